@@ -143,6 +143,7 @@ class NodeProcess:
         assert self._process is not None
         self.signal(signal.SIGKILL)
         self._process.wait(10)
+        self.paused = False
 
     def terminate(self) -> None:
         self.signal(signal.SIGTERM)

@@ -130,12 +130,14 @@ impl Driver {
             path => TlsMode::Ca(path.into()),
         };
         let addrs = call["addrs"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let broker = TicketBroker::builder()
-            .addrs(addrs.iter().map(|address| address.as_str().unwrap_or_default()))
-            .token(call["token"].as_str().unwrap_or_default())
-            .tls(tls)
-            .name(call["name"].as_str().unwrap_or_default())
-            .connect()?;
+        let builder = match call["config"].as_str() {
+            Some(path) => TicketBroker::builder().config(path),
+            None => TicketBroker::builder()
+                .addrs(addrs.iter().map(|address| address.as_str().unwrap_or_default()))
+                .token(call["token"].as_str().unwrap_or_default())
+                .tls(tls),
+        };
+        let broker = builder.name(call["name"].as_str().unwrap_or_default()).connect()?;
         locked(&self.brokers).insert(number(call, "id")?, broker);
         Ok(json!({}))
     }
@@ -153,7 +155,9 @@ impl Driver {
             };
             let lock = lock.shared(call["shared"] == true).allow_other_limits(call["allow_other_limits"] == true);
             let lock = lock.note(call["note"].as_str().unwrap_or_default());
-            lock.wait(wait).lease(lease).min_work_budget(budget).auto_extend(false).await?
+            let lock =
+                lock.auto_extend(call["auto_extend"] == true).confirm_release(call["confirm_release"] != false);
+            lock.wait(wait).lease(lease).min_work_budget(budget).await?
         } else {
             broker.acquire(text(call, "key")?, wait, lease, budget).await?
         };
@@ -186,9 +190,10 @@ impl Driver {
     fn tasks(&self) -> Value {
         let calls = self.running_callers.load(Ordering::SeqCst);
         let tasks = Handle::current().metrics().num_alive_tasks().saturating_sub(calls);
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let threads = status.lines().find_map(|line| line.strip_prefix("Threads:")?.trim().parse::<usize>().ok());
-        json!({"tasks": tasks + threads.unwrap_or(0)})
+        let threads = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
+        let names = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
+        // The log's thread belongs to no broker, and exits when it has nothing to write.
+        json!({"tasks": tasks + names.filter(|name| name.trim() != "ticketing-log").count()})
     }
 
     async fn do_call(self: Arc<Self>, call: Value) -> Result<Value, Failure> {
@@ -285,8 +290,25 @@ impl Driver {
     }
 }
 
+/// Writes to standard error and blocks when it is full, as common loggers do.
+struct Stderr;
+
+impl log::Log for Stderr {
+    fn enabled(&self, _: &log::Metadata<'_>) -> bool {
+        true
+    }
+
+    fn log(&self, record: &log::Record<'_>) {
+        eprintln!("{}", record.args());
+    }
+
+    fn flush(&self) {}
+}
+
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() {
+    log::set_logger(&Stderr).expect("no other logger");
+    log::set_max_level(log::LevelFilter::Info);
     let (lines, mut calls) = mpsc::channel::<String>(1024);
     std::thread::spawn(move || {
         for line in std::io::stdin().lock().lines().map_while(Result::ok) {

@@ -19,6 +19,8 @@ use crate::ticket::{Ticket, ensure_open};
 
 const RETRY_MIN: Nanos = 10 * MILLISECOND;
 const RETRY_MAX: Nanos = 200 * MILLISECOND;
+/// How long a try-acquire waits for the broker's own release of its key. It waits as long for a connection.
+const OWN_RELEASE: Duration = Duration::from_secs(3);
 
 /// Validated arguments.
 pub(crate) struct AcquireArgs {
@@ -82,6 +84,12 @@ pub(crate) async fn request(
     repeat: bool,
 ) -> Result<Outcome, TicketError> {
     let wait_end = if args.wait == 0 { 0 } else { wait_end };
+    // A try-acquire would find its key still held by a release that no caller waited for.
+    if args.wait == 0 {
+        if let Some(watch) = handle.with(|core| core.dispatcher.retries.watch_releases(&args.claim.keys)) {
+            handle.confirmed(watch, OWN_RELEASE).await;
+        }
+    }
     let mut retries = 0;
     loop {
         handle.bind()?;
@@ -137,7 +145,7 @@ fn into_ticket(handle: &Arc<Handle>, args: &AcquireArgs, grant: Grant) -> Result
             args.claim.limit == SHARED,
         ));
     }
-    handle.with(|core| core.compensate(grant.token, args.claim.key.clone(), grant.domain, args.lease, now));
+    handle.with(|core| core.compensate(grant.token, args.claim.keys.clone(), grant.domain, args.lease, now));
     Err(TicketError::InsufficientLease {
         detail: format!(
             "'{}' is being released: only {:.3} s of its {} s lease remained, less than the work budget of \

@@ -9,8 +9,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use crate::access::Access;
 use crate::acquire::{AcquireArgs, acquire, refused};
 use crate::clock::{Clock, MILLISECOND, NEVER, Nanos};
+use crate::config::{Connection, Source};
 use crate::core::requests::Claim;
 use crate::core::types::Key;
 use crate::core::{Settings, Task};
@@ -21,7 +23,7 @@ use crate::protocol::fields::hello_text;
 use crate::protocol::key_state::KeyState;
 use crate::shared::{Handle, Shared, TaskGuard};
 use crate::ticket::Ticket;
-use crate::tls::{Connector, TlsMode};
+use crate::tls::TlsMode;
 use crate::{arguments, connection, timer};
 
 /// The first and the longest reconnect delay.
@@ -61,8 +63,17 @@ impl TicketBroker {
         let builder = Self::builder().addrs(addrs);
         match builder.clone().connect() {
             Ok(broker) => broker,
-            Err(error) => builder.build(Vec::new(), None, Some(error)),
+            Err(error) => builder.build(Access::default(), Some(error)),
         }
+    }
+
+    /// Creates a broker from `client.toml` and the environment. See [`TicketBrokerBuilder::find_config`].
+    ///
+    /// # Errors
+    ///
+    /// Those of [`TicketBrokerBuilder::connect`].
+    pub fn from_config() -> Result<Self, TicketError> {
+        Self::builder().find_config().connect()
     }
 
     /// Returns a builder for a broker with a client token, TLS or other options.
@@ -78,7 +89,7 @@ impl TicketBroker {
     /// work needs, including pauses and the database commit, from 0 up to the lease. The call returns no ticket
     /// with less time left.
     ///
-    /// While a new broker makes its first connection, a wait of 0 waits up to three seconds for it.
+    /// While the broker connects or reconnects to the leader, a wait of 0 waits up to three seconds for that.
     ///
     /// Locks are not reentrant: a second acquire of the same key queues behind the first.
     ///
@@ -224,21 +235,8 @@ impl TicketBroker {
     /// error to its caller does not count.
     pub async fn settled(&self, timeout: Duration) -> bool {
         let now = self.handle.now();
-        let watch =
-            Watch { id: self.handle.with(|core| core.dispatcher.retries.watch(now)), handle: &self.handle };
-        let settling = self.handle.with(|core| core.effects.retry_finished.clone());
-        let by = tokio::time::Instant::now() + timeout.min(Duration::from_secs(86_400));
-        loop {
-            let mut changed = pin!(settling.notified());
-            changed.as_mut().enable();
-            if let Some(settled) = self.handle.with(|core| core.dispatcher.retries.settled(watch.id)) {
-                return settled;
-            }
-            tokio::select! {
-                () = changed => {}
-                () = tokio::time::sleep_until(by) => return false,
-            }
-        }
+        let watch = self.handle.with(|core| core.dispatcher.retries.watch(now));
+        self.handle.confirmed(watch, timeout).await
     }
 
     /// The current domain (cluster lifetime) as `<first token>.<16 hex digits>`, once one is known.
@@ -295,19 +293,8 @@ impl TicketBroker {
 
 impl fmt::Debug for TicketBroker {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let addresses = self.handle.with(|core| core.pool.settings.addresses.clone());
+        let addresses = self.handle.with(|core| core.pool.settings.target.addresses.clone());
         formatter.debug_struct("TicketBroker").field("addrs", &addresses).finish_non_exhaustive()
-    }
-}
-
-struct Watch<'a> {
-    id: u64,
-    handle: &'a Handle,
-}
-
-impl Drop for Watch<'_> {
-    fn drop(&mut self) {
-        self.handle.with(|core| core.dispatcher.retries.unwatch(self.id));
     }
 }
 
@@ -328,12 +315,11 @@ impl fmt::Debug for Closing {
     }
 }
 
-/// Configures a [`TicketBroker`]. Only the addresses are required.
+/// Configures a [`TicketBroker`]. It needs either the addresses or a configuration file.
 #[derive(Clone, Default)]
 pub struct TicketBrokerBuilder {
-    addrs: Vec<String>,
-    token: String,
-    tls: TlsMode,
+    given: Connection,
+    config: Option<Source>,
     name: String,
     allow_future_domain: bool,
     backoff: Option<(Nanos, Nanos)>,
@@ -341,6 +327,27 @@ pub struct TicketBrokerBuilder {
 }
 
 impl TicketBrokerBuilder {
+    /// Takes the addresses, client token and TLS mode from where the `ticketing` command finds them.
+    ///
+    /// `TICKETING_CONFIG` names `client.toml` or its directory. Otherwise the search order is `./client.toml`,
+    /// `./ticketing-cluster/client.toml` and `~/.config/ticketing/client.toml`. `TICKETING_ADDRS`, `TICKETING_TOKEN`
+    /// and `TICKETING_TLS` override the file, and this builder's other methods override both.
+    ///
+    /// The broker reads the file again before each connection attempt, so a rotated client token, a new CA or new
+    /// addresses need no restart. It ignores an invalid file, and a change to a TLS mode that verifies nothing.
+    #[must_use]
+    pub fn find_config(mut self) -> Self {
+        self.config = Some(Source::here(None));
+        self
+    }
+
+    /// Like [`find_config`](Self::find_config), for this `client.toml` or its directory.
+    #[must_use]
+    pub fn config(mut self, path: impl AsRef<Path>) -> Self {
+        self.config = Some(Source::here(Some(path.as_ref())));
+        self
+    }
+
     /// Sets the node addresses: `host:port`, `[ipv6]:port` or `tcp://host:port`. The port defaults to 5225, and one
     /// string may hold a comma-separated list.
     ///
@@ -352,7 +359,7 @@ impl TicketBrokerBuilder {
         I: IntoIterator,
         I::Item: Into<String>,
     {
-        self.addrs = addrs.into_iter().map(Into::into).collect();
+        self.given.addrs = Some(addrs.into_iter().map(Into::into).collect());
         self
     }
 
@@ -361,14 +368,14 @@ impl TicketBrokerBuilder {
     /// It tries the token without surrounding whitespace first, and exactly as given if a node rejects that.
     #[must_use]
     pub fn token(mut self, token: impl Into<String>) -> Self {
-        self.token = token.into();
+        self.given.token = Some(token.into());
         self
     }
 
     /// Sets the TLS mode. The default is no TLS.
     #[must_use]
     pub fn tls(mut self, mode: TlsMode) -> Self {
-        self.tls = mode;
+        self.given.tls = Some(mode);
         self
     }
 
@@ -405,27 +412,24 @@ impl TicketBrokerBuilder {
     ///
     /// # Errors
     ///
-    /// `InvalidInput` for an invalid address, and `Io` if the CA file or the system roots cannot be loaded.
+    /// `InvalidInput` for an invalid address or configuration, and `Io` if the CA file or the system roots cannot be loaded.
     pub fn connect(self) -> Result<TicketBroker, TicketError> {
-        let addresses = arguments::addresses(self.addrs.clone())?;
-        let tls = Connector::new(&self.tls)?;
-        let broker = self.build(addresses, tls, None);
+        let access = Access::new(self.given.clone(), self.config.clone())?;
+        let broker = self.build(access, None);
         if tokio::runtime::Handle::try_current().is_ok() {
             broker.handle.bind()?;
         }
         Ok(broker)
     }
 
-    fn build(self, addresses: Vec<String>, tls: Option<Connector>, unusable: Option<TicketError>) -> TicketBroker {
+    fn build(self, access: Access, unusable: Option<TicketError>) -> TicketBroker {
         let settings = Settings {
-            addresses,
-            tokens: arguments::token_spellings(self.token),
+            target: access.target(),
             hello: hello(&self.name),
-            verified: tls.as_ref().is_some_and(|tls| tls.verified),
             allow_future_domain: self.allow_future_domain,
             backoff: self.backoff.unwrap_or(BACKOFF),
         };
-        let shared = Shared::new(settings, tls, self.clock.unwrap_or_else(Clock::machine), spawn);
+        let shared = Shared::new(settings, access, self.clock.unwrap_or_else(Clock::machine), spawn);
         TicketBroker { handle: Handle::new(shared, unusable) }
     }
 }
@@ -435,8 +439,8 @@ impl fmt::Debug for TicketBrokerBuilder {
         // The token is a secret.
         formatter
             .debug_struct("TicketBrokerBuilder")
-            .field("addrs", &self.addrs)
-            .field("tls", &self.tls)
+            .field("addrs", &self.given.addrs)
+            .field("tls", &self.given.tls)
             .field("name", &self.name)
             .finish_non_exhaustive()
     }

@@ -1,29 +1,23 @@
 //! The task for one connection: it dials, runs a session, and redials when the session closes.
 
 use std::io;
-use std::net::SocketAddr;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use rustls::ClientConnection;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf, ReadHalf, WriteHalf};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
-use tokio_rustls::client::TlsStream;
 
 use crate::core::Next;
-use crate::core::session::HANDSHAKE_TIMEOUT;
-use crate::core::types::{CloseKind, CloseReason, ConnectionId, SessionId};
+use crate::core::types::{ConnectionId, SessionId};
+use crate::dial::dial;
 use crate::exit_flush::Socket;
 use crate::protocol::fields::split_address;
-use crate::resolve::Resolver;
 use crate::shared::{Shared, TaskGuard};
-use crate::tls;
+use crate::stream::Stream;
+use crate::timer::READ_FIRST;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_nanos(HANDSHAKE_TIMEOUT);
 /// How long a closing broker lets the server read its last frames. Tests allow more, because they load the
 /// machine.
 const FLUSH: Duration = Duration::from_secs(if cfg!(test) { 20 } else { 1 });
@@ -33,10 +27,12 @@ const READ_BUFFER: usize = 32 * 1024;
 pub(crate) async fn run(guard: TaskGuard, address: String, wake: Arc<Notify>) {
     let (shared, id) = (&guard.shared, guard.id);
     let Ok((host, port)) = split_address(&address) else { return };
-    let mut dialler = Dialler { resolver: Resolver::new(host, port), host, rotation: id as usize };
     while shared.with(|core| core.pool.is_wanted(id)) {
+        if let Some(changed) = shared.access.reload() {
+            shared.with(|core| core.reconfigure(changed, shared.clock.now()));
+        }
         let reason = tokio::select! {
-            dialled = dialler.dial(shared) => match dialled {
+            dialled = dial(shared, id, host, port) => match dialled {
                 Ok(stream) => {
                     let session = shared.with(|core| core.pool.connected(id, shared.clock.now()));
                     let Some(session) = session else { return };
@@ -63,70 +59,6 @@ async fn removed(shared: &Arc<Shared>, id: ConnectionId, wake: &Notify) {
     }
 }
 
-struct Dialler<'a> {
-    resolver: Resolver,
-    host: &'a str,
-    rotation: usize,
-}
-
-impl Dialler<'_> {
-    async fn dial(&mut self, shared: &Shared) -> Result<Stream, CloseReason> {
-        let late =
-            || CloseReason::new(CloseKind::Io, format!("no connection within {} s", CONNECT_TIMEOUT.as_secs()));
-        let tcp = timeout(CONNECT_TIMEOUT, self.connect())
-            .await
-            .map_err(|_| late())?
-            .map_err(|error| CloseReason::new(CloseKind::Io, format!("cannot connect: {error}")))?;
-        let Some(tls) = &shared.tls else { return Ok(Stream::Plain(tcp)) };
-        let name = tls::server_name(self.host).map_err(|detail| CloseReason::new(CloseKind::Tls, detail))?;
-        match timeout(CONNECT_TIMEOUT, tls.current().connect(name, tcp)).await {
-            Err(_) => Err(CloseReason::new(
-                CloseKind::Io,
-                format!("the TLS handshake did not finish within {} s", CONNECT_TIMEOUT.as_secs()),
-            )),
-            Ok(Ok(stream)) => Ok(Stream::Tls(Box::new(stream))),
-            Ok(Err(error)) => Err(tls_failure(&error)),
-        }
-    }
-
-    /// Tries each of the host's IP addresses.
-    async fn connect(&mut self) -> io::Result<TcpStream> {
-        let mut found = self.resolver.addresses().await?;
-        // Rotate, so that retries and parallel connections start with different addresses.
-        let first = self.rotation % found.len();
-        self.rotation = self.rotation.wrapping_add(1);
-        found.rotate_left(first);
-        let share = CONNECT_TIMEOUT / u32::try_from(found.len().min(4)).unwrap_or(4);
-        let mut failure = io::Error::from(io::ErrorKind::NotFound);
-        for target in found {
-            match timeout(share, connect_tcp(target)).await {
-                Ok(Ok(stream)) => return Ok(stream),
-                Ok(Err(error)) => failure = error,
-                Err(_) => failure = io::Error::new(io::ErrorKind::TimedOut, "timed out"),
-            }
-        }
-        Err(failure)
-    }
-}
-
-async fn connect_tcp(target: SocketAddr) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(target).await?;
-    if stream.local_addr()? == stream.peer_addr()? {
-        // TCP self-connection: the kernel chose the dialled port as the source port, so nothing listens there.
-        return Err(io::Error::new(io::ErrorKind::ConnectionRefused, "connected to itself"));
-    }
-    stream.set_nodelay(true)?;
-    Ok(stream)
-}
-
-fn tls_failure(error: &io::Error) -> CloseReason {
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
-    if matches!(cause, Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented)) {
-        return CloseReason::new(CloseKind::Tls, format!("cannot verify the server's certificate: {error}"));
-    }
-    CloseReason::new(CloseKind::Io, format!("the TLS handshake failed: {error}"))
-}
-
 /// Moves bytes between the socket and the core until the session closes.
 async fn serve(shared: &Arc<Shared>, session: SessionId, stream: Stream, wake: &Notify) {
     let (reader, writer) = tokio::io::split(stream);
@@ -134,8 +66,8 @@ async fn serve(shared: &Arc<Shared>, session: SessionId, stream: Stream, wake: &
     let mut guard = SocketGuard { shared, session, transport: Some(transport) };
     let Some(Transport { reader, writer, output }) = &mut guard.transport else { return };
     let mut buffer = vec![0; READ_BUFFER];
-    let mut timer = pin!(tokio::time::sleep(CONNECT_TIMEOUT));
-    let mut timer_at = u64::MAX;
+    let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
+    let (mut timer_at, mut overdue) = (u64::MAX, false);
     loop {
         let writable = output.is_written();
         if writable {
@@ -150,7 +82,7 @@ async fn serve(shared: &Arc<Shared>, session: SessionId, stream: Stream, wake: &
         match next {
             Next::Continue(moment) if moment == timer_at => {}
             Next::Continue(moment) => {
-                timer_at = moment;
+                (timer_at, overdue) = (moment, false);
                 timer.as_mut().reset(Instant::now() + Duration::from_nanos(moment.saturating_sub(now)));
             }
             Next::Close { flush, expects_reply } => {
@@ -187,11 +119,13 @@ async fn serve(shared: &Arc<Shared>, session: SessionId, stream: Stream, wake: &
                 Err(error) => lost(shared, session, &format!("the connection was lost: {error}")),
             },
             () = wake.notified() => {}
-            () = &mut timer => {
+            () = &mut timer => if std::mem::replace(&mut overdue, true) {
                 timer_at = u64::MAX;
                 let now = shared.clock.now();
                 shared.with(|core| core.on_timer(session, now));
-            }
+            } else {
+                timer.as_mut().reset(Instant::now() + READ_FIRST);
+            },
         }
     }
 }
@@ -220,7 +154,7 @@ impl Drop for SocketGuard<'_> {
         let unwritten = output.bytes.split_off(output.written);
         match reader.unsplit(writer).into_std() {
             Ok((tcp, tls)) => self.shared.detach(self.session, Socket::new(tcp, tls, unwritten)),
-            Err(error) => log::debug!("cannot detach a socket from its runtime: {error}"),
+            Err(error) => log!(Debug, "cannot detach a socket from its runtime: {error}"),
         }
     }
 }
@@ -254,60 +188,5 @@ impl Output {
         writer.flush().await?;
         self.flushed = true;
         Ok(())
-    }
-}
-
-/// A connection with or without TLS.
-enum Stream {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
-}
-
-impl Stream {
-    /// Detaches the socket from its runtime.
-    fn into_std(self) -> io::Result<(std::net::TcpStream, Option<Box<ClientConnection>>)> {
-        match self {
-            Self::Plain(tcp) => Ok((tcp.into_std()?, None)),
-            Self::Tls(stream) => {
-                let (tcp, tls) = stream.into_inner();
-                Ok((tcp.into_std()?, Some(Box::new(tls))))
-            }
-        }
-    }
-}
-
-impl AsyncRead for Stream {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            Self::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
-        }
-    }
-}
-
-impl AsyncWrite for Stream {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_write(context, data),
-            Self::Tls(stream) => Pin::new(stream).poll_write(context, data),
-        }
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_flush(context),
-            Self::Tls(stream) => Pin::new(stream).poll_flush(context),
-        }
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            Self::Tls(stream) => Pin::new(stream).poll_shutdown(context),
-        }
     }
 }

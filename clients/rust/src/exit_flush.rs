@@ -97,7 +97,7 @@ impl Socket {
         self.wrote |= !self.unwritten.is_empty();
         // Unwritten bytes go out with the next frames, if any. Otherwise the leases expire.
         if let Err(error) = self.write() {
-            log::debug!("could not write the final {} bytes: {error}", self.unwritten.len());
+            log!(Debug, "could not write the final {} bytes: {error}", self.unwritten.len());
         }
     }
 

@@ -1,12 +1,18 @@
 #![doc = include_str!("../README.md")]
 
+#[macro_use]
+mod logging;
+
+mod access;
 mod acquire;
 mod address;
 mod arguments;
 mod broker;
 mod clock;
+mod config;
 mod connection;
 mod core;
+mod dial;
 mod error;
 mod exit_flush;
 mod holdings;
@@ -18,6 +24,7 @@ mod resolve;
 #[cfg(test)]
 mod scripted;
 mod shared;
+mod stream;
 mod ticket;
 mod timer;
 mod tls;

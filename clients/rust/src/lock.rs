@@ -48,6 +48,7 @@ pub struct Lock {
     lease: Duration,
     min_work_budget: Duration,
     auto_extend: bool,
+    confirm_release: bool,
     shared: bool,
     allow_other_limits: bool,
     note: String,
@@ -64,6 +65,7 @@ impl Lock {
             lease: DEFAULT_TIME,
             min_work_budget: Duration::ZERO,
             auto_extend: true,
+            confirm_release: true,
             shared: false,
             note: String::new(),
             allow_other_limits: false,
@@ -91,6 +93,15 @@ impl Lock {
     /// A task on the awaiting runtime does this. Extensions can fail, so watch [`Ticket::wait_lost`].
     pub fn auto_extend(self, auto_extend: bool) -> Self {
         Self { auto_extend, ..self }
+    }
+
+    /// Sets whether [`Ticket::release`] waits for the server's reply. The default is true.
+    ///
+    /// With false, a caller waits for one consensus round per lock instead of two. The release keeps its retries, and
+    /// this broker's next request for the key is not refused because of it. In return, a revocation that the ticket has
+    /// not yet heard of goes unreported, and other clients can see the key held for one more round.
+    pub fn confirm_release(self, confirm_release: bool) -> Self {
+        Self { confirm_release, ..self }
     }
 
     /// Makes a [`lock`](crate::TicketBroker::lock) a reader's. The default is false.
@@ -144,7 +155,7 @@ impl Lock {
         if let Some(nested) =
             nested.as_ref().filter(|_| args.wait > 0 && handle.holdings().first_warning(self.site))
         {
-            log::warn!("the lock at {} waits for its own task: {nested}; {NESTED_HINT}", self.site);
+            log!(Warn, "the lock at {} waits for its own task: {nested}; {NESTED_HINT}", self.site);
         }
         let mut repeat = false;
         let outcome = loop {
@@ -172,6 +183,7 @@ impl Lock {
                 return Err(explain(handle, &args.claim.keys, error).await);
             }
         };
+        ticket.confirm_release = self.confirm_release;
         ticket.add_to_holdings(args.claim, self.site);
         Ok(if self.auto_extend { ticket.extend_automatically(&runtime) } else { ticket })
     }

@@ -3,10 +3,13 @@
 //! The mutex is never held across an `await`. Wakers are woken and dropped after it is released, because they can
 //! run arbitrary code, including a ticket's `drop`.
 
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::runtime;
 
+use crate::access::Access;
 use crate::arguments;
 use crate::clock::{Clock, Nanos};
 use crate::core::types::SessionId;
@@ -15,7 +18,7 @@ use crate::error::TicketError;
 use crate::exit_flush::{ExitFlush, Socket};
 use crate::holdings::Holdings;
 use crate::random::Random;
-use crate::tls::Connector;
+use crate::resolve::Resolver;
 
 /// Starts a task on a runtime. The broker supplies it, because the tasks themselves depend on [`Shared`].
 pub(crate) type Spawn = fn(&runtime::Handle, TaskGuard, Task);
@@ -26,15 +29,15 @@ pub(crate) struct Shared {
     /// Never locked together with the core.
     exit_flush: Mutex<ExitFlush>,
     pub(crate) clock: Clock,
-    /// `None` without TLS.
-    pub(crate) tls: Option<Connector>,
+    pub(crate) access: Access,
+    pub(crate) resolver: Resolver,
     spawn: Spawn,
 }
 
 impl Shared {
-    pub(crate) fn new(settings: Settings, tls: Option<Connector>, clock: Clock, spawn: Spawn) -> Arc<Self> {
+    pub(crate) fn new(settings: Settings, access: Access, clock: Clock, spawn: Spawn) -> Arc<Self> {
         let core = Mutex::new(Core::new(settings, Random::new()));
-        Arc::new(Self { core, exit_flush: Mutex::default(), clock, tls, spawn })
+        Arc::new(Self { core, exit_flush: Mutex::default(), clock, access, resolver: Resolver::default(), spawn })
     }
 
     /// Runs `work` under the lock, then runs its effects outside the lock.
@@ -85,6 +88,8 @@ impl Shared {
 impl Drop for Shared {
     fn drop(&mut self) {
         self.exit_flush().finish();
+        // The program may be about to exit.
+        crate::logging::flush(Duration::from_millis(100));
     }
 }
 
@@ -127,6 +132,24 @@ impl Handle {
         self.shared.with(work)
     }
 
+    /// Returns true if all requests of a watch on the retry table are confirmed within the timeout. Ends the watch.
+    pub(crate) async fn confirmed(&self, watch: u64, timeout: Duration) -> bool {
+        let watch = Watch { id: watch, handle: self };
+        let settling = self.with(|core| core.effects.retry_finished.clone());
+        let by = tokio::time::Instant::now() + timeout.min(Duration::from_secs(86_400));
+        loop {
+            let mut changed = pin!(settling.notified());
+            changed.as_mut().enable();
+            if let Some(settled) = self.with(|core| core.dispatcher.retries.settled(watch.id)) {
+                return settled;
+            }
+            tokio::select! {
+                () = changed => {}
+                () = tokio::time::sleep_until(by) => return false,
+            }
+        }
+    }
+
     /// Binds the broker to the current runtime, unless it is already bound or closed.
     pub(crate) fn bind(&self) -> Result<(), TicketError> {
         if let Some(error) = &self.unusable {
@@ -145,5 +168,16 @@ impl Drop for Handle {
     fn drop(&mut self) {
         let now = self.now();
         self.with(|core| core.close(now));
+    }
+}
+
+struct Watch<'a> {
+    id: u64,
+    handle: &'a Handle,
+}
+
+impl Drop for Watch<'_> {
+    fn drop(&mut self) {
+        self.handle.with(|core| core.dispatcher.retries.unwatch(self.id));
     }
 }

@@ -55,13 +55,23 @@ pub struct Ticket {
     keys: Key,
     slot: Option<u32>,
     shared: bool,
+    pub(crate) confirm_release: bool,
     extender: Option<AbortHandle>,
     holding: Option<HoldingId>,
 }
 
 impl Ticket {
     pub(crate) fn new(handle: Arc<Handle>, state: LeaseState, keys: Key, slot: Option<u32>, shared: bool) -> Self {
-        Self { state: Arc::new(state), handle, keys, slot, shared, extender: None, holding: None }
+        Self {
+            state: Arc::new(state),
+            handle,
+            keys,
+            slot,
+            shared,
+            confirm_release: true,
+            extender: None,
+            holding: None,
+        }
     }
 
     pub(crate) fn from_token(handle: Arc<Handle>, key: Key, token: u64) -> Self {
@@ -185,6 +195,8 @@ impl Ticket {
     /// The broker retries for five seconds, even if the future is dropped. Concurrent calls share one request, and
     /// later calls return the same result. You may call it again after an error.
     ///
+    /// With [`confirm_release(false)`](crate::Lock::confirm_release), this returns without waiting for the server.
+    ///
     /// # Errors
     ///
     /// `Io` if no reply arrives in five seconds or too many requests are pending; the key may stay locked until
@@ -193,6 +205,9 @@ impl Ticket {
     pub async fn release(&self) -> Result<bool, TicketError> {
         self.stop_holding();
         self.handle.bind()?;
+        if !self.confirm_release {
+            return self.release_unconfirmed();
+        }
         let mut changed = pin!(self.state.changed.notified());
         changed.as_mut().enable();
         let failures = match self.begin_release()? {
@@ -218,7 +233,26 @@ impl Ticket {
         }
     }
 
-    /// The error for an unconfirmed release or extension.
+    /// Ends the ticket and releases its lock in the background. Returns false if it was already lost.
+    fn release_unconfirmed(&self) -> Result<bool, TicketError> {
+        let (held, now, state) = (!self.lost(), self.handle.now(), &self.state);
+        let released = self.handle.with(|core| {
+            let mut inner = state.inner();
+            if let Some(result) = inner.result {
+                return Ok(result);
+            }
+            ensure_open(core)?;
+            (inner.result, inner.release_started) = (Some(held), true);
+            let longest = inner.longest;
+            drop(inner);
+            core.compensate(state.token, self.keys.clone(), state.domain.clone(), longest, now);
+            Ok(held)
+        });
+        state.notify();
+        released
+    }
+
+    /// The error for a release or extension that the server did not confirm.
     fn failure(&self, operation: &str, response: Response, result: &str) -> TicketError {
         let key = escaped(self.state.key.as_bytes());
         if response == Response::Denied {
@@ -343,7 +377,8 @@ fn warn_if_lost(handle: &Handle, state: &LeaseState) {
     let lost = !inner.release_started && (superseded || inner.is_lost(handle.now()));
     if lost && !std::mem::replace(&mut inner.loss_logged, true) {
         drop(inner);
-        log::warn!(
+        log!(
+            Warn,
             "the lease of '{}' was lost while its ticket was in use, so another client may hold the key; stop the \
              work at `Ticket::wait_lost`, and do not block the runtime that extends the lease",
             escaped(state.key.as_bytes())
@@ -372,7 +407,7 @@ async fn keep_extending(broker: Weak<Handle>, state: Arc<LeaseState>) {
             // The core applies the response to the lease state.
             Some(Ok(Some(response))) => {
                 if response.await == Ok(Response::Denied) {
-                    return log::warn!("{}", TicketError::denied("extend", &escaped(state.key.as_bytes())));
+                    return log!(Warn, "{}", TicketError::denied("extend", &escaped(state.key.as_bytes())));
                 }
             }
             None | Some(Err(TicketError::Io { .. })) => {}
@@ -469,7 +504,7 @@ impl Drop for Ticket {
                 inner.lost = true;
                 let longest = inner.longest;
                 drop(inner);
-                core.compensate(state.token, state.key.clone(), state.domain.clone(), longest, now);
+                core.compensate(state.token, self.keys.clone(), state.domain.clone(), longest, now);
             }
         });
     }

@@ -59,7 +59,7 @@ impl Connector {
                 Some(parse_roots(path, &pem)?)
             }
             TlsMode::InsecureSkipVerify => {
-                log::warn!("TLS verification is off: anyone on the network path can read traffic and take locks");
+                log!(Warn, "TLS verification is off: anyone on the network path can read traffic and take locks");
                 None
             }
         };
@@ -79,10 +79,10 @@ impl Connector {
                 // A new configuration also forgets the TLS sessions that the old roots verified.
                 match parse_roots(path, &pem).and_then(|roots| build(Some(roots))) {
                     Ok(connector) => {
-                        log::info!("loaded the changed CA file '{}'", path.display());
+                        log!(Info, "loaded the changed CA file '{}'", path.display());
                         current.connector = connector;
                     }
-                    Err(error) => log::warn!("{error}; the previous CA certificates stay in use"),
+                    Err(error) => log!(Warn, "{error}; the previous CA certificates stay in use"),
                 }
                 current.pem = pem;
             }

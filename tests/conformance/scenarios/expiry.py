@@ -6,6 +6,7 @@ import asyncio
 
 from tests.conformance import wire
 from tests.conformance.context import Context, Ticket, now, scenario
+from tests.conformance.scenarios.releasing import ATTEMPTS_MAX
 from tests.conformance.wire import ACQUIRE
 
 RATE = 0.998
@@ -217,7 +218,7 @@ async def an_unanswered_extension_keeps_the_old_expiry(ctx: Context) -> None:
     assert left <= granted + RATE * 30 - before + SLACK
     assert not await ticket.lost()
     attempts = [frame for frame in server.unread if frame.opcode == "X"]
-    assert 2 <= len(attempts) <= 5, attempts
+    assert 2 <= len(attempts) <= ATTEMPTS_MAX, attempts
 
 
 @scenario("client-wire-protocol")

@@ -172,8 +172,8 @@ async def a_broker_recovers_when_its_token_is_accepted_later(ctx: Context) -> No
 @scenario("client-library")
 async def the_banner_times_out_after_three_seconds(ctx: Context) -> None:
     server = await ctx.server(silent=True)
-    broker = await ctx.broker(server)
     began = now()
+    broker = await ctx.broker(server)
     await broker.ready(0)
     assert 2.9 < await (await server.session()).wait_closed() - began < 15
 
@@ -181,8 +181,8 @@ async def the_banner_times_out_after_three_seconds(ctx: Context) -> None:
 @scenario("client-library")
 async def the_first_line_times_out_after_three_seconds(ctx: Context) -> None:
     server = await ctx.server(holds_first_line=True)
-    broker = await ctx.broker(server)
     began = now()
+    broker = await ctx.broker(server)
     await broker.ready(0)
     session = await server.session()
     assert 2.9 < await session.wait_closed() - began < 15

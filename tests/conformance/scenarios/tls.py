@@ -107,7 +107,7 @@ async def an_unusable_ca_file_fails_broker_creation(ctx: Context) -> None:
 async def a_tls_handshake_times_out_after_three_seconds(ctx: Context) -> None:
     # The server accepts the connection but never sends a ServerHello.
     server = await ctx.server(silent=True, deaf=True)
-    broker = await ctx.broker(server, tls="insecure-skip-verify")
     began = now()
+    broker = await ctx.broker(server, tls="insecure-skip-verify")
     assert not await broker.ready(0)
     assert 2.9 < await (await server.session()).wait_closed() - began < 15

@@ -47,7 +47,7 @@ impl Acquires {
 
     /// Queues an unsent request on a session, lets it wait for one, or fails it.
     ///
-    /// A try-acquire goes only to the leader and waits for a session only while the pool is starting.
+    /// A try-acquire goes only to the leader and waits for a session only while the pool is searching for it.
     pub(super) fn route(&mut self, env: &mut Env, id: RequestId) {
         let Some(request) = self.requests.get_mut(&id).filter(|one| matches!(one.state, State::Queued(_))) else {
             return;
@@ -63,7 +63,7 @@ impl Acquires {
             self.complete(env.effects, id, Outcome::Closed);
         } else if let Some(reason) = env.pool.refusal() {
             self.complete(env.effects, id, Outcome::Refused(reason.clone()));
-        } else if request.wait_end == 0 && !env.pool.is_starting() {
+        } else if request.wait_end == 0 && !env.pool.is_searching() {
             self.complete(env.effects, id, Outcome::NoSession);
         } else {
             request.delayed = true;
@@ -147,6 +147,9 @@ impl Acquires {
         };
         debug_assert!(u64::from(wait) <= WAIT_MAX, "a wait of {wait} s");
         let Some(session) = env.pool.sessions.get_mut(&session_id) else { return };
+        if session.in_doubt {
+            return self.route(env, id);
+        }
         if !session.supports(&request.claim) {
             return self.complete(env.effects, id, Outcome::Unsupported);
         }

@@ -67,13 +67,14 @@ impl Dispatcher {
     }
 
     pub(super) fn on_routes_changed(&mut self, env: &mut Env) {
-        if env.pool.leader.has_route() {
-            self.acquires.route_waiting(env);
-        }
+        // Releases go first, so that an acquire does not find its key held by an earlier ticket.
         if env.pool.is_ready() {
             self.retries.follow_leader(env);
             self.retries.route_waiting(env);
             self.leave_deposed_leaders(env);
+        }
+        if env.pool.leader.has_route() {
+            self.acquires.route_waiting(env);
         }
     }
 
@@ -142,7 +143,7 @@ impl Dispatcher {
             State::Queued(Some(session)) => self.compact_queue(env, session),
             State::Sent(session, owner) => self.cancel_sent(env, session, owner, request.claim.key),
             State::Answered(Outcome::Granted(grant)) => {
-                self.compensate(env, grant.token, request.claim.key, grant.domain, request.lease);
+                self.compensate(env, grant.token, request.claim.keys, grant.domain, request.lease);
             }
             State::Queued(None) | State::Answered(_) => {}
         }
@@ -171,25 +172,30 @@ impl Dispatcher {
         let cancel =
             Retry::cancel(owner, key.clone(), session.domain.clone(), env.now + RETRY_TIMEOUT, expires_by);
         if self.retries.submit(env, Retry { fatal: true, session: Some(id), ..cancel }).is_none() {
-            log::warn!("too many pending requests: sending a cancel without retries");
+            log!(Warn, "too many pending requests: sending a cancel without retries");
             env.pool.enqueue(id, Item::Cancel(owner, key));
         }
     }
 
-    /// Releases, in the background, a grant that no caller holds.
+    /// Releases, in the background, a grant that no caller holds. `keys` are separated by spaces.
     pub(super) fn compensate(
         &mut self,
         env: &mut Env,
         token: u64,
-        key: Key,
+        keys: Key,
         domain: Option<DomainName>,
         lease: u16,
     ) {
+        let key = keys.split_once(' ').map_or_else(|| keys.clone(), |(first, _)| first.into());
         let expires_by = expires_by(env.now, lease);
         if env.pool.is_running() {
-            let release = Retry { expires_by, ..Retry::release(token, key, domain, env.now + RETRY_TIMEOUT) };
+            let release = Retry {
+                expires_by,
+                frees: Some(keys),
+                ..Retry::release(token, key, domain, env.now + RETRY_TIMEOUT)
+            };
             if self.retries.submit(env, release).is_none() {
-                log::warn!("too many pending requests: a lock stays held until its lease expires");
+                log!(Warn, "too many pending requests: a lock stays held until its lease expires");
             }
         } else if !env.pool.domains.is_superseded(domain.as_ref()) {
             // No task remains to read the reply.
@@ -224,7 +230,7 @@ impl Dispatcher {
 
     /// Writes all pending cleanup to the leader as the runtime shuts down. Repeating a frame is harmless.
     pub(super) fn flush_on_exit(&mut self, env: &mut Env) {
-        let Some(session) = env.pool.leader.choose(true) else { return };
+        let Some(session) = env.pool.leader.choose_for_retry() else { return };
         let extended = env.pool.sessions.get(&session).is_some_and(|session| session.extended);
         let mut out = Vec::new();
         for request in self.acquires.requests.values() {

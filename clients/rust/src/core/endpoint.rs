@@ -16,8 +16,12 @@ pub(super) struct Endpoint {
     pub(super) configured: bool,
     /// The node that the latest session reached. Behind a load balancer it differs from `address`.
     pub(super) node: Option<String>,
-    /// Whether the first attempt has succeeded or failed.
+    /// Whether an attempt has succeeded or failed since the search for the leader began.
     pub(super) attempted: bool,
+    /// The task waits for a name look-up.
+    pub(super) resolving: bool,
+    /// The connection was replaced, or its address is no longer configured. It ends with its session.
+    pub(super) retired: bool,
     pub(super) session: Option<SessionId>,
     /// Set if the last attempt failed for a reason that retrying cannot fix.
     pub(super) refusal: Option<CloseReason>,
@@ -59,9 +63,13 @@ impl Endpoint {
         // Apply jitter after the cap, so that clients stay spread out during a long outage.
         let delay = random.jitter(self.backoff);
         self.backoff = (self.backoff * 2).min(longest);
-        let level = if self.failures <= 1 { log::Level::Warn } else { log::Level::Info };
         let detail = self.last_error.as_ref().map_or("", |error| &error.detail);
-        log::log!(level, "{}: {detail}; reconnecting in {:.1} s", self.address, delay as f64 / SECOND as f64);
+        let message = format!("{}: {detail}; reconnecting in {:.1} s", self.address, delay as f64 / SECOND as f64);
+        if self.failures <= 1 {
+            log!(Warn, "{message}");
+        } else {
+            log!(Info, "{message}");
+        }
         delay
     }
 }

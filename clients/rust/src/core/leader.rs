@@ -16,6 +16,8 @@ pub(super) struct LeaderTracker {
     address: Option<String>,
     /// The session to the leader.
     session: Option<SessionId>,
+    /// Like `session`, but possibly in doubt.
+    last_resort: Option<SessionId>,
     /// Usable sessions whose role is unknown.
     unknown: Vec<SessionId>,
     /// The legacy sessions in `unknown`. Legacy servers send no hints, so any of them can stand in for the leader.
@@ -48,7 +50,7 @@ impl LeaderTracker {
         now: Nanos,
     ) -> bool {
         if self.address() != Some(address) {
-            log::info!("the leader is {address}");
+            log!(Info, "the leader is {address}");
             self.address = Some(address.to_owned());
         }
         let names_itself = sessions.get(&source).is_some_and(|session| session.node() == address);
@@ -84,12 +86,13 @@ impl LeaderTracker {
         let with_role =
             |role| sessions.iter().filter(move |(_, session)| session.role == role && usable(session, domains));
         // Keep the current session among equals: switching between two sessions to one leader reorders requests.
-        self.session = with_role(Role::Leader)
-            .min_by_key(|(id, session)| {
-                (self.address() != Some(session.node()), Some(**id) != self.session, session.opened)
-            })
-            .map(|(id, _)| *id);
-        self.unknown = with_role(Role::Unknown).map(|(id, _)| *id).collect();
+        let best = with_role(Role::Leader).min_by_key(|(id, one)| {
+            let superseded = self.address() != Some(one.node());
+            (superseded, one.in_doubt, one.close_by.is_some(), Some(**id) != self.session, one.opened)
+        });
+        self.last_resort = best.map(|(id, _)| *id);
+        self.session = best.filter(|(_, one)| !one.in_doubt).map(|(id, _)| *id);
+        self.unknown = with_role(Role::Unknown).filter(|(_, one)| !one.in_doubt).map(|(id, _)| *id).collect();
         self.legacy = self.unknown.iter().copied().filter(|id| !sessions[id].extended).collect();
     }
 
@@ -101,6 +104,11 @@ impl LeaderTracker {
         }
         self.rotation = self.rotation.wrapping_add(1);
         Some(candidates[self.rotation % candidates.len()])
+    }
+
+    /// Picks the session for a request that is safe to repeat. One in doubt is better than none.
+    pub(super) fn choose_for_retry(&mut self) -> Option<SessionId> {
+        self.choose(true).or(self.last_resort)
     }
 
     pub(super) fn has_route(&self) -> bool {

@@ -35,8 +35,8 @@ use self::effects::Effects;
 pub(crate) use self::effects::{Deferred, Task};
 use self::env::Env;
 use self::inspections::Inspection;
-pub(crate) use self::pool::Settings;
 use self::pool::{Pool, PoolEvent};
+pub(crate) use self::pool::{Settings, Target};
 pub(crate) use self::requests::expires_by;
 use self::requests::{Acquire, Claim, Outcome, Retry, State};
 pub(crate) use self::retries::RETRY_TIMEOUT;
@@ -112,8 +112,8 @@ impl Core {
                     env.effects.notify_all(env.effects.readiness.clone());
                 }
                 PoolEvent::Unavailable => {
-                    self.dispatcher.acquires.route_waiting(env);
                     self.dispatcher.retries.route_waiting(env);
+                    self.dispatcher.acquires.route_waiting(env);
                     env.effects.notify_all(env.effects.readiness.clone());
                 }
                 PoolEvent::DomainSuperseded => {
@@ -124,6 +124,11 @@ impl Core {
             }
         }
         result
+    }
+
+    /// After a freeze, a caller or a socket may come before any timer, so each of them calls this.
+    fn check_health(&mut self, now: Nanos) {
+        self.step(now, |_, env| env.pool.check_health(now));
     }
 
     // --- calls from the public API
@@ -146,6 +151,7 @@ impl Core {
             state: State::Queued(None),
             waker: None,
         };
+        self.check_health(now);
         self.step(now, |dispatcher, env| dispatcher.acquires.submit(env, request))
     }
 
@@ -160,6 +166,7 @@ impl Core {
 
     /// Starts a release or extension. Returns `None` if too many are pending.
     pub(crate) fn submit(&mut self, retry: Retry, now: Nanos) -> Option<RetryId> {
+        self.check_health(now);
         self.step(now, |dispatcher, env| dispatcher.retries.submit(env, retry))
     }
 
@@ -176,15 +183,23 @@ impl Core {
         Some(inspection)
     }
 
-    /// Releases a grant that no caller holds.
-    pub(crate) fn compensate(&mut self, token: u64, key: Key, domain: Option<DomainName>, lease: u16, now: Nanos) {
-        self.step(now, |dispatcher, env| dispatcher.compensate(env, token, key, domain, lease));
+    /// Releases a grant that no caller holds. `keys` are separated by spaces.
+    pub(crate) fn compensate(
+        &mut self,
+        token: u64,
+        keys: Key,
+        domain: Option<DomainName>,
+        lease: u16,
+        now: Nanos,
+    ) {
+        self.step(now, |dispatcher, env| dispatcher.compensate(env, token, keys, domain, lease));
     }
 
     // --- calls from connection tasks
 
     /// Appends queued frames to `out` if the socket is `writable`, and returns the task's next step.
     pub(crate) fn poll_session(&mut self, id: SessionId, writable: bool, out: &mut Vec<u8>, now: Nanos) -> Next {
+        self.check_health(now);
         if writable {
             self.step(now, |dispatcher, env| dispatcher.write(env, id, out));
         }
@@ -199,6 +214,7 @@ impl Core {
     pub(crate) fn received(&mut self, id: SessionId, data: &[u8], now: Nanos) {
         let Some(session) = self.pool.sessions.get_mut(&id) else { return };
         session.received(data, now);
+        self.check_health(now);
         while let Some(event) = self.pool.sessions.get_mut(&id).and_then(|session| session.next_event(now)) {
             self.step(now, |dispatcher, env| match event {
                 Event::Status(event) => env.pool.on_status(id, event, now),
@@ -206,19 +222,36 @@ impl Core {
             });
         }
         self.step(now, |_, env| env.pool.remove_if_closed(id));
+        self.check_health(now);
     }
 
     /// Checks one session's deadlines.
     pub(crate) fn on_timer(&mut self, id: SessionId, now: Nanos) {
         let Some(overdue) = self.pool.sessions.get_mut(&id).map(|session| session.on_timer(now)) else { return };
         self.step(now, |dispatcher, env| {
+            if !overdue.is_empty() {
+                env.pool.doubt_node_of(id);
+            }
+            env.pool.check_health(now);
             overdue.into_iter().for_each(|retry| dispatcher.retries.attempt_failed(env, retry, id));
             env.pool.remove_if_closed(id);
         });
     }
 
     pub(crate) fn transport_lost(&mut self, id: SessionId, detail: &str, now: Nanos) {
+        self.check_health(now);
         self.step(now, |_, env| env.pool.close_session(id, CloseKind::Io, detail));
+    }
+
+    /// See [`Pool::resolving`].
+    pub(crate) fn resolving(&mut self, id: ConnectionId, resolving: bool, now: Nanos) {
+        self.check_health(now);
+        self.step(now, |_, env| env.pool.resolving(id, resolving, now));
+    }
+
+    /// See [`Pool::reconfigure`].
+    pub(crate) fn reconfigure(&mut self, target: Target, now: Nanos) {
+        self.step(now, |_, env| env.pool.reconfigure(target));
     }
 
     /// See [`Pool::disconnected`].
@@ -254,7 +287,8 @@ impl Core {
                 if now < self.drain_deadline {
                     return self.effects.wake_by(self.drain_deadline);
                 }
-                log::warn!(
+                log!(
+                    Warn,
                     "closing with {pending} unanswered requests; their locks may stay held until they expire"
                 );
             }

@@ -35,6 +35,7 @@ pub(crate) enum Matched {
 struct Open {
     /// The requests that share this frame. Empty for a cancel that did not fit in the retry table.
     retries: Vec<RetryId>,
+    /// `NEVER` once the attempt has timed out. Its reply still counts.
     reply_by: Nanos,
     fatal: bool,
 }
@@ -78,7 +79,8 @@ impl Pending {
 
     /// Whether no live request waits for a reply.
     pub(crate) fn is_idle(&self) -> bool {
-        self.open.is_empty() && !self.extensions.values().flatten().any(|attempt| attempt.wanted)
+        self.open.values().all(|open| open.reply_by == NEVER)
+            && !self.extensions.values().flatten().any(|attempt| attempt.wanted)
     }
 
     /// Records an attempt. Returns false if its frame must not be sent, because it is already in flight or the
@@ -93,13 +95,21 @@ impl Pending {
             attempts.push_back(Attempt { retry: id, key, sent: now, lease, reply_by, wanted: true });
             return true;
         }
-        let open = self.open.entry((retry.number, retry.key.clone()));
-        if let std::collections::hash_map::Entry::Occupied(mut entry) = open {
-            entry.get_mut().retries.push(id);
-            return false;
+        let ident = (retry.number, retry.key.clone());
+        let Some(open) = self.open.get_mut(&ident) else {
+            self.open.insert(ident, Open { retries: vec![id], reply_by, fatal: retry.fatal });
+            return true;
+        };
+        if !open.retries.contains(&id) {
+            open.retries.push(id);
         }
-        open.insert_entry(Open { retries: vec![id], reply_by, fatal: retry.fatal });
-        true
+        let repeat = open.reply_by == NEVER;
+        if repeat {
+            open.reply_by = reply_by;
+            // Both copies may be answered.
+            self.abandon(ident);
+        }
+        repeat
     }
 
     /// Records a cancel that will not be retried.
@@ -177,10 +187,9 @@ impl Pending {
         }
     }
 
-    /// Abandons overdue attempts.
+    /// Reports each overdue attempt once.
     pub(crate) fn due(&mut self, now: Nanos) -> Due {
         let mut due = Due { next: NEVER, ..Due::default() };
-        let mut over = Vec::new();
         for (ident, open) in &mut self.open {
             if now < open.reply_by {
                 due.next = due.next.min(open.reply_by);
@@ -188,13 +197,9 @@ impl Pending {
                 due.fatal = Some(ident.1.clone());
                 return due;
             } else {
-                due.late.append(&mut open.retries);
-                over.push(ident.clone());
+                due.late.extend(&open.retries);
+                open.reply_by = NEVER;
             }
-        }
-        for ident in over {
-            self.open.remove(&ident);
-            self.abandon(ident);
         }
         for one in self.extensions.values_mut().flatten().filter(|one| one.wanted) {
             if now < one.reply_by {

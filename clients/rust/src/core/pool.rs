@@ -11,7 +11,8 @@ use super::domain::{Domains, Verdict};
 use super::endpoint::Endpoint;
 use super::leader::{LeaderTracker, Sessions};
 use super::redial::RedialTimer;
-use super::session::{Item, Role, Session, StatusEvent};
+use super::retries::RETRY_TIMEOUT;
+use super::session::{IDLE_TIMEOUT, Item, Role, Session, StatusEvent};
 use super::types::{CloseKind, CloseReason, ConnectionId, SessionId};
 use crate::address::is_loopback;
 use crate::clock::{NEVER, Nanos, SECOND};
@@ -21,18 +22,26 @@ use crate::random::Random;
 const HINTED_MAX: usize = 8;
 /// A hinted address is dropped after this many consecutive failures, unless it is the current leader.
 const HINTED_FAILURES_MAX: u32 = 5;
-/// The longest time for which a try-acquire waits for the broker's first leader connection.
-const STARTUP: Nanos = 3 * SECOND;
+/// The longest time for which a try-acquire waits for a connection to the leader.
+const SEARCH: Nanos = 3 * SECOND;
+/// Limit on replaced sessions that stay open for their waiters.
+const REPLACED_MAX: usize = 16;
 
-/// A broker's options. This has no `Debug`, because the client token is a secret.
-pub(crate) struct Settings {
+/// The settings that a changed `client.toml` replaces. This has no `Debug`, because the client token is a secret.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct Target {
     pub(crate) addresses: Vec<String>,
     /// The spellings of the client token, in the order to try them.
     pub(crate) tokens: Vec<String>,
-    /// The client description sent in `H`.
-    pub(crate) hello: Vec<u8>,
     /// Whether TLS verifies server names.
     pub(crate) verified: bool,
+}
+
+/// A broker's options.
+pub(crate) struct Settings {
+    pub(crate) target: Target,
+    /// The client description sent in `H`.
+    pub(crate) hello: Vec<u8>,
     pub(crate) allow_future_domain: bool,
     /// The first and the longest reconnect delay.
     pub(crate) backoff: (Nanos, Nanos),
@@ -62,8 +71,10 @@ pub(crate) struct Pool {
     pub(super) leader: LeaderTracker,
     /// Set while the cluster rejects this client; see `update_refusal`.
     refusal: Option<CloseReason>,
-    /// Set until the first search for the leader succeeds or fails.
-    startup_deadline: Option<Nanos>,
+    /// Set until a search for the leader succeeds or fails.
+    search_deadline: Option<Nanos>,
+    /// Sessions and dials call `check_health` every few seconds, so a longer gap means that the process was frozen.
+    checked: Nanos,
     redial: RedialTimer,
     events: VecDeque<PoolEvent>,
     random: Random,
@@ -80,7 +91,8 @@ impl Pool {
             sessions: Sessions::new(),
             leader: LeaderTracker::default(),
             refusal: None,
-            startup_deadline: None,
+            search_deadline: None,
+            checked: 0,
             redial: RedialTimer::default(),
             events: VecDeque::new(),
             random,
@@ -107,8 +119,8 @@ impl Pool {
         !self.connections.is_empty()
     }
 
-    pub(super) fn is_starting(&self) -> bool {
-        self.startup_deadline.is_some()
+    pub(super) fn is_searching(&self) -> bool {
+        self.search_deadline.is_some()
     }
 
     /// Whether a session reaches a serving leader.
@@ -147,16 +159,44 @@ impl Pool {
 
     /// Dials every configured address.
     pub(super) fn start(&mut self, now: Nanos) {
-        self.startup_deadline = Some(now + STARTUP);
+        self.checked = now;
+        self.search(now);
         self.update_routes();
-        let mut addresses = self.settings.addresses.clone();
-        if addresses.len() == 1 {
-            // A spare connection takes over if the first one fails silently.
-            addresses.extend_from_within(..);
-        }
+        self.dial_configured();
+    }
+
+    fn dial_configured(&mut self) {
+        let addresses = self.settings.target.addresses.clone();
+        // With one address, a spare connection takes over if the first one fails.
+        let wanted = if addresses.len() == 1 { 2 } else { 1 };
         for address in addresses {
-            self.dial(address, true);
+            for _ in self.configured().filter(|one| one.address == address).count()..wanted {
+                self.dial(address.clone(), true);
+            }
         }
+    }
+
+    fn configured(&self) -> impl Iterator<Item = &Endpoint> {
+        self.connections.iter().filter(|one| one.configured && !one.retired)
+    }
+
+    /// Uses new settings for later dials. Open sessions stay open.
+    pub(super) fn reconfigure(&mut self, target: Target) {
+        let new_token = target.tokens != self.settings.target.tokens;
+        self.settings.target = target;
+        if !self.is_running() {
+            return;
+        }
+        for one in &mut self.connections {
+            one.retired |= one.configured && !self.settings.target.addresses.contains(&one.address);
+            if new_token {
+                (one.rejections, one.refusal, one.urgent) = (0, None, true);
+            }
+            self.events.push_back(PoolEvent::Wake(one.wake.clone()));
+        }
+        self.connections.retain(|one| !one.retired || one.session.is_some());
+        self.dial_configured();
+        self.update_refusal();
     }
 
     /// Removes all connections and returns their sessions.
@@ -171,20 +211,21 @@ impl Pool {
         let (id, backoff) = (self.new_id(), self.settings.backoff.0);
         let connection = Endpoint { id, address, configured, backoff, ..Endpoint::default() };
         self.events.push_back(PoolEvent::Dial(id, connection.address.clone(), connection.wake.clone()));
-        self.connections.push(connection);
+        // Hinted connections follow the configured ones, oldest first.
+        let at = self.connections.partition_point(|one| one.configured || !configured);
+        self.connections.insert(at, connection);
     }
 
     /// Dials a hinted address if TLS will verify it, or if the hint leads from one loopback address to another.
     fn dial_hinted(&mut self, source: SessionId, address: &str) {
         let local =
             is_loopback(address) && self.sessions.get(&source).is_some_and(|one| is_loopback(&one.address));
-        if !(self.settings.verified || local)
+        if !(self.settings.target.verified || local)
             || self.closing
             || self.connections.iter().any(|one| one.address == address)
         {
             return;
         }
-        // Hinted connections follow the configured ones, oldest first.
         let oldest = self.connections.partition_point(|connection| connection.configured);
         if self.connections.len() - oldest >= HINTED_MAX {
             let evicted = self.connections.remove(oldest);
@@ -193,7 +234,7 @@ impl Pool {
                 self.close_session(session, CloseKind::Closed, "evicted for a newer leader hint");
             }
         }
-        log::info!("connecting to the leader at {address}, which is not a configured address");
+        log!(Info, "connecting to the leader at {address}, which is not a configured address");
         self.dial(address.to_owned(), false);
     }
 
@@ -208,7 +249,7 @@ impl Pool {
         let connection = find(&mut self.connections, id)?;
         connection.session = Some(session_id);
         connection.urgent = false;
-        let token = self.settings.tokens[connection.rejections % self.settings.tokens.len()].clone();
+        let token = self.settings.target.tokens[connection.rejections % self.settings.target.tokens.len()].clone();
         let hello = self.settings.hello.clone();
         self.sessions.insert(session_id, Session::new(id, connection.address.clone(), token, hello, now));
         Some(session_id)
@@ -221,17 +262,18 @@ impl Pool {
         error: Option<CloseReason>,
         now: Nanos,
     ) -> Option<Nanos> {
+        self.connections.retain(|one| one.id != id || !one.retired);
         let connection = find(&mut self.connections, id)?;
         connection.last_error = error.or(connection.last_error.take());
         let delay = connection.back_off(self.settings.backoff, &mut self.random, now);
         if connection.refusal.as_ref().is_some_and(|reason| reason.kind == CloseKind::Auth) {
             connection.rejections += 1;
-            if connection.rejections < self.settings.tokens.len() {
+            if connection.rejections < self.settings.target.tokens.len() {
                 connection.refusal = None;
                 return Some(0);
             }
         }
-        connection.attempted = true;
+        connection.attempted = connection.failures > 0;
         self.events.push_back(PoolEvent::RoutesChanged);
         if !connection.configured
             && connection.failures >= HINTED_FAILURES_MAX
@@ -249,11 +291,12 @@ impl Pool {
     ///
     /// A node that is down therefore does not hide a wrong token, and one outdated node does not fail waiting calls.
     fn update_refusal(&mut self) {
-        let configured = || self.connections.iter().filter(|one| one.configured);
+        let configured = || self.configured();
         let reasons = || configured().filter_map(|one| one.refusal.as_ref());
-        let (total, rejections) = (configured().count(), reasons().filter(|one| one.kind == CloseKind::Auth));
+        let (total, rejections) =
+            (configured().count(), reasons().filter(|one| one.kind == CloseKind::Auth).count());
         let all_failed = configured().all(|one| one.refusal.is_some() || (one.attempted && one.failures > 0));
-        let refused = (2 * reasons().count() > total || (2 * rejections.count() == total && all_failed))
+        let refused = (2 * reasons().count() > total || (2 * rejections == total && all_failed))
             && !self.sessions.values().any(|session| session.open);
         self.refusal = reasons().min_by_key(|reason| reason.kind != CloseKind::Auth).filter(|_| refused).cloned();
         if self.refusal.is_some() {
@@ -290,11 +333,91 @@ impl Pool {
             connection.opened = session.opened;
             self.events.push_back(PoolEvent::Wake(connection.wake.clone()));
         }
+        let was_ready = self.is_ready();
         self.update_routes();
+        if was_ready && !self.is_ready() {
+            self.search(self.checked);
+        }
         self.events.push_back(PoolEvent::SessionClosed(id, Box::new(session)));
     }
 
+    // --- dead connections
+
+    /// Records an unanswered attempt. The node's other sessions are behind the same firewall.
+    pub(super) fn doubt_node_of(&mut self, id: SessionId) {
+        // A replaced session says nothing about the newer ones.
+        let Some(session) = self.sessions.get(&id) else { return };
+        let (node, replaced) = (session.node().to_owned(), session.close_by.is_some());
+        for (other, session) in self.sessions.iter_mut().filter(|(_, one)| one.open && one.node() == node) {
+            session.unanswered_attempt |= *other == id || !replaced;
+        }
+    }
+
+    /// Replaces the sessions that may be dead, and closes replaced ones that are no longer needed.
+    pub(super) fn check_health(&mut self, now: Nanos) {
+        if now > self.checked + IDLE_TIMEOUT {
+            self.search(now);
+        }
+        self.checked = self.checked.max(now);
+        while let Some((&id, session)) =
+            self.sessions.iter_mut().find(|(_, one)| one.is_doubtful(now) != one.in_doubt)
+        {
+            session.in_doubt = !session.in_doubt;
+            if session.close_by.is_none() {
+                session.close_by = Some(now + RETRY_TIMEOUT);
+                self.replace(id);
+            }
+            let was_ready = self.is_ready();
+            self.update_routes();
+            if was_ready && !self.is_ready() {
+                self.search(now);
+            }
+        }
+        while let Some(id) = self.superfluous(now) {
+            self.close_session(id, CloseKind::Closed, "replaced by a new connection");
+        }
+    }
+
+    fn replace(&mut self, id: SessionId) {
+        let Some(old) = self.connections.iter_mut().find(|one| one.session == Some(id)) else { return };
+        if !std::mem::replace(&mut old.retired, true) {
+            let (address, configured) = (old.address.clone(), old.configured);
+            log!(Info, "{address}: the connection may be dead; opening another");
+            self.dial(address, configured);
+        }
+    }
+
+    /// A replaced session whose successor is open, and that neither has waiters nor may still bring a reply.
+    fn superfluous(&self, now: Nanos) -> Option<SessionId> {
+        let mut replaced = self.sessions.iter().filter(|(_, one)| one.close_by.is_some());
+        let succeeded = |old: &Session| {
+            self.sessions.values().any(|new| new.open && new.close_by.is_none() && new.address == old.address)
+        };
+        let done = |one: &Session| one.is_idle() && (!one.expects_reply() || one.close_by <= Some(now));
+        let too_many = replaced.clone().count() > REPLACED_MAX;
+        replaced.find(|(_, one)| too_many || (done(one) && succeeded(one))).map(|(id, _)| *id)
+    }
+
     // --- leader and domain
+
+    /// Lets try-acquires wait while the pool looks for the leader.
+    fn search(&mut self, now: Nanos) {
+        self.search_deadline = Some(now + SEARCH);
+        for one in &mut self.connections {
+            one.attempted &= one.session.is_some_and(|id| self.sessions.contains_key(&id));
+        }
+        self.events.push_back(PoolEvent::RoutesChanged);
+    }
+
+    /// Records the start or end of a name look-up, whose time does not count towards a search.
+    pub(super) fn resolving(&mut self, id: ConnectionId, resolving: bool, now: Nanos) {
+        let Some(connection) = find(&mut self.connections, id) else { return };
+        connection.resolving = resolving;
+        if !connection.attempted && self.is_searching() {
+            self.search_deadline = Some(now + SEARCH);
+            self.events.push_back(PoolEvent::RoutesChanged);
+        }
+    }
 
     pub(super) fn on_status(&mut self, id: SessionId, event: StatusEvent, now: Nanos) {
         match event {
@@ -316,11 +439,17 @@ impl Pool {
         self.update_routes();
     }
 
-    /// Ends start-up and redials load balancers when due. Returns when to call it again.
+    /// Ends a search and redials load balancers when due. Returns when to call it again.
     pub(super) fn seek_leader(&mut self, now: Nanos) -> Nanos {
         let ready = self.is_ready();
-        let exhausted = self.leader.address().is_none() && self.connections.iter().all(|one| one.attempted);
-        if self.startup_deadline.take_if(|deadline| ready || exhausted || now >= *deadline).is_some() {
+        let named = self.leader.address().is_some() && self.sessions.values().any(|one| one.open);
+        let exhausted = !named && self.connections.iter().all(|one| one.attempted);
+        let resolving = self.connections.iter().any(|one| one.resolving && !one.attempted);
+        if self
+            .search_deadline
+            .take_if(|deadline| ready || exhausted || (now >= *deadline && !resolving))
+            .is_some()
+        {
             self.events.push_back(PoolEvent::Unavailable);
         }
         if ready {
@@ -330,12 +459,12 @@ impl Pool {
         } else if self.redial.tick(self.leader.address(), &mut self.random, now) {
             self.redial_one();
         }
-        self.redial.due().min(self.startup_deadline.unwrap_or(NEVER))
+        self.redial.due().min(self.search_deadline.filter(|_| !resolving).unwrap_or(NEVER))
     }
 
     /// Open sessions, oldest first, whose node has another address than the configured one that was dialled.
     fn indirect_sessions(&self) -> impl Iterator<Item = (&SessionId, &Session)> {
-        let configured = |id| self.connections.iter().any(|one| one.id == id && one.configured);
+        let configured = |id| self.configured().any(|one| one.id == id);
         self.sessions
             .iter()
             .filter(move |(_, one)| one.open && one.node() != one.address && configured(one.connection))
@@ -343,7 +472,7 @@ impl Pool {
 
     fn redial_one(&mut self) {
         let reached_leader = |one: &Endpoint| self.leader.address() == Some(one.node());
-        if self.connections.iter().any(|one| one.configured && reached_leader(one)) {
+        if self.configured().any(reached_leader) {
             // That connection reconnects by itself.
             return;
         }
@@ -361,12 +490,16 @@ impl Pool {
     fn on_ready(&mut self, id: SessionId, now: Nanos) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         let Some(connection) = find(&mut self.connections, session.connection) else { return };
-        if !connection.configured && !self.settings.verified && session.domain.as_ref() != self.domains.current() {
+        if !connection.configured
+            && !self.settings.target.verified
+            && session.domain.as_ref() != self.domains.current()
+        {
             // Behind an SSH tunnel, the hinted local port may belong to another cluster. Count this as a failed dial.
             session.opened = None;
             return self.close_session(id, CloseKind::Io, "the hinted address belongs to another cluster");
         }
-        log::debug!(
+        log!(
+            Debug,
             "{}: session open, leader {}",
             session.address,
             session.leader.as_deref().unwrap_or("unknown")
@@ -417,7 +550,7 @@ impl Pool {
             Verdict::Newer => {
                 let detail =
                     format!("the cluster started the new domain {}", banner.domain.as_deref().unwrap_or_default());
-                log::warn!("{detail}; all earlier tickets are lost");
+                log!(Warn, "{detail}; all earlier tickets are lost");
                 self.leader = LeaderTracker::default();
                 let superseded =
                     self.sessions.iter().filter(|(_, one)| self.domains.is_superseded(one.domain.as_ref()));

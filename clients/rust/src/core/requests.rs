@@ -7,11 +7,17 @@ use tokio::sync::oneshot;
 
 use super::lease::LeaseState;
 use super::types::{CloseReason, DomainName, Key, Response, SessionId};
-use crate::clock::{NEVER, Nanos, SECOND};
+use crate::clock::{MILLISECOND, NEVER, Nanos, SECOND};
 use crate::protocol::fields::SHARED;
 
 /// How long an election can keep a key locked after its lease expires.
 const ELECTION: Nanos = 5 * SECOND;
+
+/// The longest wait for the reply to one attempt of a retryable request.
+pub(crate) const ATTEMPT_TIMEOUT: Nanos = 1_500 * MILLISECOND;
+const ATTEMPT_TIMEOUT_MIN: Nanos = 250 * MILLISECOND;
+/// An unanswered cancel closes its session after this.
+pub(crate) const CANCEL_TIMEOUT: Nanos = 3 * SECOND;
 
 /// When a lease granted by `granted_by` has expired on any leader, allowing for 0.2 % clock drift.
 pub(crate) fn expires_by(granted_by: Nanos, lease: u16) -> Nanos {
@@ -153,7 +159,7 @@ pub(crate) struct Acquire {
 }
 
 impl Acquire {
-    /// When to stop waiting for a session. The pool's start-up deadline limits a try-acquire instead.
+    /// When to stop waiting for a session. The pool's search deadline limits a try-acquire instead.
     pub(crate) fn deadline(&self) -> Nanos {
         if self.wait_end == 0 { NEVER } else { self.wait_end }
     }
@@ -174,6 +180,8 @@ pub(crate) struct Retry {
     /// The fencing token, or the owner for a cancel.
     pub(crate) number: u64,
     pub(crate) key: Key,
+    /// All keys of a release that no caller waits for, separated by spaces.
+    pub(crate) frees: Option<Key>,
     /// The request is valid only in this domain.
     pub(crate) domain: Option<DomainName>,
     pub(crate) deadline: Nanos,
@@ -195,6 +203,7 @@ impl Retry {
             operation,
             number,
             key,
+            frees: None,
             domain,
             deadline,
             expires_by: 0,
@@ -202,6 +211,17 @@ impl Retry {
             session: None,
             ticket: None,
             reply: None,
+        }
+    }
+
+    /// How long to wait for a reply. An extension must leave time to reconnect before its lease expires.
+    pub(crate) fn attempt_timeout(&self, now: Nanos) -> Nanos {
+        match (self.operation, &self.ticket) {
+            _ if self.fatal => CANCEL_TIMEOUT,
+            (Operation::Extend(_), Some(ticket)) => {
+                (ticket.inner().expiry.saturating_sub(now) / 3).clamp(ATTEMPT_TIMEOUT_MIN, ATTEMPT_TIMEOUT)
+            }
+            _ => ATTEMPT_TIMEOUT,
         }
     }
 

@@ -75,7 +75,7 @@ impl Retries {
         let supports = |id: &SessionId| {
             retry.operation == Operation::Release || env.pool.sessions.get(id).is_some_and(|one| one.extended)
         };
-        retry.session = env.pool.leader.choose(true).filter(supports);
+        retry.session = env.pool.leader.choose_for_retry().filter(supports);
         retry.fatal = false;
         match retry.session {
             Some(session) => env.pool.enqueue(session, Item::Retry(id)),
@@ -93,13 +93,14 @@ impl Retries {
         }
     }
 
-    /// Repeats, at the leader, the requests that wait at another node. A short lease cannot afford their timeout.
+    /// Repeats, at the leader, the requests that wait at another node or on a session in doubt. A short lease cannot afford their timeout.
     ///
     /// The earlier attempt stays valid, so the first reply from either node completes the request.
     pub(super) fn follow_leader(&mut self, env: &mut Env) {
-        let node = |id: Option<SessionId>| id.and_then(|id| env.pool.sessions.get(&id)).map(Session::node);
-        let Some(leader) = node(env.pool.leader.session()) else { return };
-        let elsewhere = self.open.iter().filter(|(_, retry)| node(retry.session).is_some_and(|at| at != leader));
+        let session = |id: Option<SessionId>| id.and_then(|id| env.pool.sessions.get(&id));
+        let Some(leader) = session(env.pool.leader.session()).map(Session::node) else { return };
+        let unpromising = |one: &Session| one.node() != leader || one.in_doubt;
+        let elsewhere = self.open.iter().filter(|(_, retry)| session(retry.session).is_some_and(unpromising));
         for id in elsewhere.map(|(id, _)| *id).collect::<BTreeSet<_>>() {
             self.route(env, id);
         }
@@ -203,6 +204,18 @@ impl Retries {
         let remaining = self.open.keys().copied().collect();
         self.watches.insert(self.next_id, Watch { remaining, failed: now < self.uncertain_until });
         self.next_id
+    }
+
+    /// Starts watching the releases of these keys that no caller waits for. Returns `None` if there are none.
+    pub(crate) fn watch_releases(&mut self, keys: &str) -> Option<u64> {
+        let overlaps = |freed: &str| freed.split(' ').any(|key| keys.split(' ').any(|wanted| wanted == key));
+        let releases = self.open.iter().filter(|(_, retry)| retry.frees.as_deref().is_some_and(overlaps));
+        let remaining: BTreeSet<RetryId> = releases.map(|(id, _)| *id).collect();
+        (!remaining.is_empty()).then(|| {
+            self.next_id += 1;
+            self.watches.insert(self.next_id, Watch { remaining, failed: false });
+            self.next_id
+        })
     }
 
     /// Whether every watched request was answered, or `None` while that is undecided.

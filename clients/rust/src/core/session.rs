@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use super::inspections::{Answer, Inspections};
 use super::pending::{Matched, Pending};
-use super::requests::{Acquire, Claim, Grant, Operation, Outcome, Retry, expires_by};
+use super::requests::{Acquire, CANCEL_TIMEOUT, Claim, Grant, Operation, Outcome, Retry, expires_by};
 use super::types::{CloseKind, CloseReason, ConnectionId, DomainName, Key, RequestId, Response, RetryId};
 use crate::clock::{MILLISECOND, NEVER, Nanos, SECOND};
 use crate::protocol::decoder::{Reply, ReplyDecoder};
@@ -24,14 +24,12 @@ use crate::protocol::key_state;
 pub(crate) const HANDSHAKE_TIMEOUT: Nanos = 3 * SECOND;
 /// Closes a silent session. A server writes at least every 3 s.
 pub(crate) const IDLE_TIMEOUT: Nanos = 10 * SECOND;
+/// Puts a silent session in doubt, because it has missed a keep-alive.
+pub(crate) const DOUBT_TIMEOUT: Nanos = 4 * SECOND;
 /// How long after its wait an acquire may stay unanswered.
 pub(crate) const REPLY_GRACE: Nanos = 5 * SECOND;
 /// How long an acquire may stay unanswered after another node is named leader.
 pub(crate) const DEPOSED_TIMEOUT: Nanos = 2 * SECOND;
-/// Limits one attempt of a retryable request.
-pub(crate) const ATTEMPT_TIMEOUT: Nanos = 3 * SECOND / 2;
-/// An unanswered cancel closes its session after this.
-pub(crate) const CANCEL_TIMEOUT: Nanos = 3 * SECOND;
 
 const TOKEN_REJECTED: &str = "the cluster rejected the client token (auth_failed), which is wrong or was removed";
 const TOKEN_MISSING: &str = "the cluster needs a client token and none was given (auth_failed); pass the token from \
@@ -144,6 +142,14 @@ pub(crate) struct Session {
     pub(crate) opened: Option<Nanos>,
     pub(crate) queue: VecDeque<Item>,
     pub(crate) inspections: Inspections,
+    /// The pool's latest verdict: the connection may be dead.
+    pub(crate) in_doubt: bool,
+    /// Set once a replacement was dialled: until then the session waits for overdue replies.
+    pub(crate) close_by: Option<Nanos>,
+    /// An attempt at this node went unanswered, and no reply has arrived here since.
+    pub(crate) unanswered_attempt: bool,
+    /// The latest bytes came after a long gap. If this process was frozen, they may be that old.
+    stale_input: bool,
     hello: Vec<u8>,
     handshake: ClientHandshake,
     decoder: ReplyDecoder,
@@ -185,6 +191,10 @@ impl Session {
             opened: None,
             queue: VecDeque::new(),
             inspections: Inspections::default(),
+            in_doubt: false,
+            close_by: None,
+            unanswered_attempt: false,
+            stale_input: false,
             hello,
             handshake: ClientHandshake::new(token),
             decoder: ReplyDecoder::default(),
@@ -227,12 +237,19 @@ impl Session {
             && (self.inspection() || claim.note.is_empty())
     }
 
+    /// Whether the connection may be dead. Legacy servers promise no keep-alives that are frequent enough.
+    pub(crate) fn is_doubtful(&self, now: Nanos) -> bool {
+        self.open
+            && self.extended
+            && (self.unanswered_attempt || self.stale_input || now >= self.last_received + DOUBT_TIMEOUT)
+    }
+
     /// When `on_timer` must be called.
     pub(crate) fn wake_at(&self) -> Nanos {
         self.wake_at
     }
 
-    fn wake_by(&mut self, moment: Nanos) {
+    pub(crate) fn wake_by(&mut self, moment: Nanos) {
         self.wake_at = self.wake_at.min(moment);
     }
 
@@ -251,10 +268,12 @@ impl Session {
         if self.close_reason.is_some() {
             return;
         }
+        self.stale_input = now >= self.last_received + DOUBT_TIMEOUT;
         self.last_received = now;
         if self.open {
             self.sample_due |= data == [frames::NEWLINE];
             self.decoder.feed(data);
+            self.wake_by(now + DOUBT_TIMEOUT);
         } else {
             self.read_handshake(data, now);
         }
@@ -283,7 +302,7 @@ impl Session {
                 if self.extended && !self.hello.is_empty() {
                     frames::encode_hello(&mut self.out, &self.hello);
                 }
-                self.wake_at = now + IDLE_TIMEOUT;
+                self.wake_at = now + DOUBT_TIMEOUT;
                 self.status(StatusEvent::Ready);
                 let rest = self.handshake.take_rest();
                 self.decoder.feed(&rest);
@@ -324,6 +343,7 @@ impl Session {
     }
 
     fn read(&mut self, reply: Reply<'_>, now: Nanos) {
+        self.unanswered_attempt &= matches!(reply, Reply::Leader(_));
         match reply {
             Reply::Granted { token, owner, slot, waited_ms, key } => {
                 self.granted(token, owner, slot, waited_ms, key, now)
@@ -542,7 +562,7 @@ impl Session {
 
     /// Encodes a retryable request, unless an identical frame is in flight.
     pub(crate) fn write_retry(&mut self, out: &mut Vec<u8>, id: RetryId, retry: &Retry, now: Nanos) {
-        let reply_by = now + if retry.fatal { CANCEL_TIMEOUT } else { ATTEMPT_TIMEOUT };
+        let reply_by = now + retry.attempt_timeout(now);
         if !self.pending.sending(id, retry, now, reply_by) {
             return;
         }
@@ -650,7 +670,8 @@ impl Session {
             self.fail(CloseKind::Io, format!("the server was silent for {} s", IDLE_TIMEOUT / SECOND));
             return Vec::new();
         }
-        let mut next = silent_at;
+        let doubt_at = self.last_received + DOUBT_TIMEOUT;
+        let mut next = if now < doubt_at { doubt_at } else { silent_at };
         for sent in self.acquires.values() {
             let mut reply_by = sent.reply_by;
             if self.deposed_deadline != NEVER && sent.request.is_some() {

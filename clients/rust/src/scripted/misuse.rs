@@ -30,7 +30,10 @@ fn warnings_about(key: &str) -> impl Fn() -> Vec<String> {
     log::set_logger(&WARNINGS).ok();
     log::set_max_level(log::LevelFilter::Warn);
     let quoted = format!("'{key}'");
-    move || WARNINGS.0.lock().unwrap().iter().filter(|line| line.contains(&quoted)).cloned().collect()
+    move || {
+        crate::logging::flush(20 * SECOND);
+        WARNINGS.0.lock().unwrap().iter().filter(|line| line.contains(&quoted)).cloned().collect()
+    }
 }
 
 async fn refusal(lock: Lock) -> String {

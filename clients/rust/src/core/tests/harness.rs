@@ -7,7 +7,7 @@ use tokio::runtime;
 
 use super::super::requests::{Outcome, Retry};
 use super::super::types::{Key, RequestId, SessionId};
-use super::super::{Core, Deferred, Next, RETRY_TIMEOUT, Settings, Task};
+use super::super::{Core, Deferred, Next, RETRY_TIMEOUT, Settings, Target, Task};
 use crate::clock::{MILLISECOND, Nanos, SECOND};
 use crate::core::lease::LeaseState;
 use crate::protocol::frames;
@@ -111,10 +111,12 @@ impl Harness {
 
     pub(super) fn with(addresses: &[&str], adjust: impl FnOnce(&mut Settings)) -> Self {
         let mut settings = Settings {
-            addresses: addresses.iter().map(|address| (*address).to_owned()).collect(),
-            tokens: vec!["s3cret".to_owned()],
+            target: Target {
+                addresses: addresses.iter().map(|address| (*address).to_owned()).collect(),
+                tokens: vec!["s3cret".to_owned()],
+                verified: false,
+            },
             hello: b"test".to_vec(),
-            verified: false,
             allow_future_domain: false,
             backoff: (100 * MILLISECOND, 3_200 * MILLISECOND),
         };

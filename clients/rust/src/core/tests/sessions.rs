@@ -90,7 +90,7 @@ fn a_node_without_a_domain_is_unused_and_redialled_once_it_joins() {
 #[test]
 fn hinted_remote_addresses_need_verified_tls_and_are_limited_to_eight() {
     for verified in [false, true] {
-        let mut harness = Harness::with(&["a:1"], |settings| settings.verified = verified);
+        let mut harness = Harness::with(&["a:1"], |settings| settings.target.verified = verified);
         let session = harness.open(0, &banner(&domain(FIRST_TOKEN, 1), "a:1"), "\n");
         harness.dialled.clear();
         for number in 1..=20 {
@@ -118,7 +118,7 @@ fn without_tls_a_hint_is_followed_only_from_loopback_to_loopback() {
 
 #[test]
 fn a_hinted_address_is_dropped_after_five_failures_unless_it_is_the_leader() {
-    let mut harness = Harness::with(&["a:1"], |settings| settings.verified = true);
+    let mut harness = Harness::with(&["a:1"], |settings| settings.target.verified = true);
     let session = harness.open(0, &banner(&domain(FIRST_TOKEN, 1), "a:1"), "Lb:1\n");
     let id = harness.core.pool.connections.last().unwrap().id;
     let end = || Some(CloseReason::new(CloseKind::Io, "refused"));
@@ -257,7 +257,8 @@ fn an_outdated_node_fails_no_call_while_a_good_one_reconnects() {
 #[test]
 fn a_missing_token_is_not_called_wrong() {
     for (token, expected) in [("", "needs a client token"), ("s3cret", "wrong or was removed")] {
-        let mut harness = Harness::with(&["a:1", "a:2"], |settings| settings.tokens = vec![token.to_owned()]);
+        let mut harness =
+            Harness::with(&["a:1", "a:2"], |settings| settings.target.tokens = vec![token.to_owned()]);
         (0..2).for_each(|number| fail_attempt(&mut harness, number, true));
         let detail = &harness.core.pool.refused_token().expect("a refusal").detail;
         assert!(detail.contains(expected) && detail.contains("wrong") != token.is_empty(), "{detail}");

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 
 use super::super::requests::{Claim, Grant, Outcome, Retry, State};
 use super::super::types::{RequestId, SessionId};
-use super::super::{Core, Deferred, Next, RETRY_TIMEOUT, Settings, expires_by};
+use super::super::{Core, Deferred, Next, RETRY_TIMEOUT, Settings, Target, expires_by};
 use super::harness::{FIRST_TOKEN, Request, banner, domain, parse};
 use crate::clock::{MILLISECOND, Nanos, SECOND};
 use crate::random::Random;
@@ -85,10 +85,12 @@ impl World {
     fn new(seed: u64) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         let settings = Settings {
-            addresses: (0..NODES).map(address).collect(),
-            tokens: vec![String::new()],
+            target: Target {
+                addresses: (0..NODES).map(address).collect(),
+                tokens: vec![String::new()],
+                verified: false,
+            },
             hello: Vec::new(),
-            verified: false,
             allow_future_domain: false,
             backoff: (5 * MILLISECOND, 20 * MILLISECOND),
         };

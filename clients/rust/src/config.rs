@@ -1,0 +1,212 @@
+//! Finds and reads `client.toml` as the `ticketing` command does.
+
+use std::collections::HashMap;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use toml::{Table, Value};
+
+use crate::address::is_padding;
+use crate::error::TicketError;
+use crate::tls::TlsMode;
+
+const FILE: &str = "client.toml";
+const KEYS: [&str; 4] = ["addrs", "token", "token_file", "tls"];
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Connection settings from one or more sources. This has no `Debug`, because the client token is a secret.
+#[derive(Clone, Default)]
+pub(crate) struct Connection {
+    pub(crate) addrs: Option<Vec<String>>,
+    pub(crate) token: Option<String>,
+    pub(crate) tls: Option<TlsMode>,
+}
+
+impl Connection {
+    fn or(self, other: Self) -> Self {
+        Self { addrs: self.addrs.or(other.addrs), token: self.token.or(other.token), tls: self.tls.or(other.tls) }
+    }
+}
+
+/// Where to look. Later changes of the working directory or the environment do not affect it.
+#[derive(Clone)]
+pub(crate) struct Source {
+    directory: PathBuf,
+    environment: HashMap<&'static str, String>,
+    /// The file that was named or found. If it is deleted, the search must not go on to another cluster's file.
+    file: Option<PathBuf>,
+    /// A pipe gives its content only once.
+    read_a_pipe: bool,
+}
+
+impl Source {
+    pub(crate) fn here(path: Option<&Path>) -> Self {
+        let names =
+            ["TICKETING_CONFIG", "TICKETING_ADDRS", "TICKETING_TOKEN", "TICKETING_TLS", "XDG_CONFIG_HOME", "HOME"];
+        let environment = names.into_iter().filter_map(|name| Some((name, std::env::var(name).ok()?)));
+        Self::new(path, std::env::current_dir().unwrap_or_default(), environment)
+    }
+
+    fn new(
+        path: Option<&Path>,
+        directory: PathBuf,
+        environment: impl Iterator<Item = (&'static str, String)>,
+    ) -> Self {
+        let environment: HashMap<_, _> = environment.filter(|(_, value)| !value.trim().is_empty()).collect();
+        let named = path.or(environment.get("TICKETING_CONFIG").map(Path::new)).map(|path| directory.join(path));
+        let file = named.map(|path| if path.is_dir() { path.join(FILE) } else { path });
+        let mut source = Self { directory, environment, file, read_a_pipe: false };
+        source.file = source.file.take().or_else(|| source.search_path().into_iter().find(|path| path.is_file()));
+        source
+    }
+
+    fn search_path(&self) -> Vec<PathBuf> {
+        let variable = |name| self.environment.get(name).map(PathBuf::from);
+        let user = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
+        let folders = [self.directory.clone(), self.directory.join("ticketing-cluster")];
+        folders.into_iter().chain(user.map(|base| base.join("ticketing"))).map(|path| path.join(FILE)).collect()
+    }
+
+    pub(crate) fn can_be_read_again(&self) -> bool {
+        self.file.is_some() && !self.read_a_pipe
+    }
+
+    /// Fills what `given` lacks from the environment, and then from the file.
+    pub(crate) fn read(&mut self, given: Connection) -> Result<Connection, TicketError> {
+        let found = given.or(Connection {
+            addrs: self.environment.get("TICKETING_ADDRS").map(|list| vec![list.clone()]),
+            token: self.environment.get("TICKETING_TOKEN").cloned(),
+            tls: self.environment.get("TICKETING_TLS").map(|text| tls_mode(text, &self.directory)),
+        });
+        match self.file.clone() {
+            _ if found.addrs.is_some() && found.token.is_some() && found.tls.is_some() => Ok(found),
+            Some(file) => match self.read_file(&file) {
+                Ok(written) => Ok(found.or(written)),
+                Err(problem) => Err(invalid(format!("'{}' ({problem})", file.display()))),
+            },
+            None if found.addrs.is_some() => Ok(found),
+            None => {
+                let looked: Vec<String> =
+                    self.search_path().iter().map(|path| path.display().to_string()).collect();
+                Err(invalid(format!("none (looked for {})", looked.join(", "))))
+            }
+        }
+    }
+
+    fn read_file(&mut self, file: &Path) -> Result<Connection, String> {
+        let content = self.read_text(file)?;
+        let table: Table = content.parse().map_err(|error: toml::de::Error| {
+            // The error's own text quotes the line, which may hold the client token.
+            let before = error.span().and_then(|span| content.get(..span.start)).unwrap_or_default();
+            format!("line {} is not valid TOML: {}", before.matches('\n').count() + 1, error.message())
+        })?;
+        if let Some(key) = table.keys().find(|key| !KEYS.contains(&key.as_str())) {
+            return Err(format!("the key '{key}' is unknown; the keys are {}", KEYS.join(", ")));
+        }
+        let text = |key: &str| match table.get(key) {
+            None => Ok(""),
+            Some(value) => value.as_str().ok_or_else(|| format!("{key} must be text in quotes")),
+        };
+        let addrs = match table.get("addrs") {
+            Some(Value::Array(items)) => items.iter().map(|item| item.as_str().map(str::to_owned)).collect(),
+            Some(Value::String(list)) => Some(vec![list.clone()]),
+            _ => None,
+        };
+        let addrs = addrs.ok_or("addrs must list the nodes, for example [\"10.0.0.1:5225\"]")?;
+        let folder = file.parent().unwrap_or(file);
+        let token = match (text("token")?, text("token_file")?) {
+            (token, "") => token.to_owned(),
+            ("", name) => {
+                let path = folder.join(name);
+                let failed = |problem| format!("token_file '{}': {problem}", path.display());
+                let token = self.read_text(&path).map_err(failed)?.trim_end_matches('\n').to_owned();
+                Some(token).filter(|token| !token.is_empty()).ok_or_else(|| failed("it is empty".to_owned()))?
+            }
+            _ => return Err("token_file cannot be combined with token; remove one of them".to_owned()),
+        };
+        let tls = if table.contains_key("tls") { tls_mode(text("tls")?, folder) } else { TlsMode::Off };
+        Ok(Connection { addrs: Some(addrs), token: Some(token), tls: Some(tls) })
+    }
+
+    /// Reads UTF-8 text with any line endings.
+    fn read_text(&mut self, path: &Path) -> Result<String, String> {
+        let mut content = Vec::new();
+        std::fs::File::open(path)
+            .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content))
+            .map_err(|error| error.to_string())?;
+        self.read_a_pipe |= !path.is_file();
+        if content.len() as u64 > FILE_BYTES_MAX {
+            return Err("it is larger than 1 MiB; check that this is the right file".to_owned());
+        }
+        let text = String::from_utf8(content).map_err(|_| "it is not UTF-8; save it as UTF-8")?;
+        Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
+    }
+}
+
+fn tls_mode(text: &str, folder: &Path) -> TlsMode {
+    match text.trim_matches(is_padding) {
+        "off" => TlsMode::Off,
+        "system-roots" => TlsMode::SystemRoots,
+        "insecure-skip-verify" => TlsMode::InsecureSkipVerify,
+        _ => TlsMode::Ca(folder.join(text)),
+    }
+}
+
+fn invalid(value: String) -> TicketError {
+    let range = "a valid client.toml or its directory; name it, or set TICKETING_CONFIG or TICKETING_ADDRS";
+    TicketError::InvalidInput { field: "config", value, range: range.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reads the configuration of a new directory with these files.
+    fn read(name: &str, files: &[(&str, &str)], variables: &[(&'static str, &str)]) -> Result<Connection, String> {
+        let root = std::env::temp_dir().join(format!("ticketing-config-{}-{name}", std::process::id()));
+        for (path, content) in files {
+            std::fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
+            std::fs::write(root.join(path), content).unwrap();
+        }
+        let environment = variables.iter().map(|(name, value)| (*name, (*value).to_owned()));
+        let found = Source::new(None, root.clone(), environment).read(Connection::default());
+        std::fs::remove_dir_all(root).ok();
+        found.map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn the_environment_overrides_the_first_file_in_the_search_order() {
+        let files = [
+            (
+                "ticketing-cluster/client.toml",
+                "\u{feff}addrs = ['cluster']\r\ntoken_file = 't'\r\ntls = 'ca.pem'\r\n",
+            ),
+            ("ticketing-cluster/t", "secret\r\n"),
+            ("other/client.toml", "addrs = 'other'"),
+        ];
+        let found = read("found", &files, &[]).unwrap();
+        assert_eq!(
+            (found.addrs.unwrap(), found.token.unwrap()),
+            (vec!["cluster".to_owned()], "secret".to_owned())
+        );
+        assert!(matches!(found.tls, Some(TlsMode::Ca(path)) if path.ends_with("ticketing-cluster/ca.pem")));
+        let found = read("named", &files, &[("TICKETING_CONFIG", "other"), ("TICKETING_TOKEN", "own")]).unwrap();
+        assert_eq!((found.addrs.unwrap(), found.token.unwrap()), (vec!["other".to_owned()], "own".to_owned()));
+        assert_eq!(read("none", &[], &[("TICKETING_ADDRS", "a,b")]).unwrap().addrs.unwrap(), ["a,b"]);
+    }
+
+    #[test]
+    fn an_invalid_file_is_named_without_its_secret() {
+        for (content, problem) in [
+            ("addrs = ['a']\ntoken = s3cret", "line 2"),
+            ("addrs = ['a']\ntokn = 's3cret'", "'tokn' is unknown"),
+            ("token = 's3cret'", "addrs must list"),
+            ("addrs = ['a']\ntoken = 's3cret'\ntoken_file = 't'", "cannot be combined"),
+            ("addrs = ['a']\ntls = false", "tls must be text"),
+        ] {
+            let error = read("invalid", &[(FILE, content)], &[]).err().unwrap();
+            assert!(error.contains(problem) && error.contains(FILE) && !error.contains("s3cret"), "{error}");
+        }
+        assert!(read("missing", &[], &[]).err().unwrap().contains("looked for"));
+    }
+}
