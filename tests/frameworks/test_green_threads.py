@@ -54,6 +54,21 @@ def test_greenlets_share_a_broker(cluster, apps, patch):
     assert apps.python("-c", patch + PROGRAM, *names).split() == ["50", "50"]
 
 
+@pytest.mark.parametrize("early", ["", EARLY_IMPORT], ids=["patched first", "imported first"])
+@pytest.mark.parametrize("patch", [GEVENT, EVENTLET], ids=["gevent", "eventlet"])
+def test_descriptors_above_1023(cluster, apps, patch, early):
+    program = """
+import os, resource, sys
+from ticketing import TicketBroker
+resource.setrlimit(resource.RLIMIT_NOFILE, (2048, 2048))
+while os.dup(2) < 1100:
+    pass
+with TicketBroker.from_config() as broker, broker.lock("high", wait=5):
+    print("locked")
+"""
+    assert apps.python("-c", early + patch + program) == "locked\n"
+
+
 @pytest.mark.parametrize("patch", [GEVENT, EVENTLET], ids=["gevent", "eventlet"])
 def test_tls(apps, patch):
     pem = certificate(apps.folder)

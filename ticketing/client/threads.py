@@ -111,9 +111,15 @@ class _Relay:
             self.writer.send(b"x")
 
     def _run(self, library: str, reader: _socket.socket, writer: _socket.socket) -> None:
-        green = importlib.import_module("gevent.select" if library == "gevent" else "eventlet.green.select")
-        # Greenlets survive a fork. The child's copy must not consume the parent's wake-ups.
-        while green.select([reader.fileno()], [], []) and self.writer is writer:
+        # Not the libraries' `select`, which gevent limits to descriptors below 1,024.
+        if library == "gevent":
+            wait = partial(importlib.import_module("gevent.socket").wait_read, reader.fileno())
+        else:
+            wait = partial(importlib.import_module("eventlet.hubs").trampoline, reader.fileno(), read=True)
+        while True:
+            wait()
+            if self.writer is not writer:
+                return  # Greenlets survive a fork. The child's copy must not consume the parent's wake-ups.
             reader.recv(4096)
             while self.backlog:
                 # One greenlet each, so that a slow or failing log handler delays no wake-up.

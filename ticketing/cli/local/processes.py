@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import select
 import signal
 import subprocess
 import threading
@@ -13,7 +12,7 @@ from pathlib import Path
 
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.local.owner import node_owner
-from ticketing.cli.polling import attempts
+from ticketing.cli.polling import attempts, readable
 from ticketing.cli.process_control import die_with_parent, own_command
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.load import load_node
@@ -131,7 +130,7 @@ def start_nodes(nodes: Sequence[NodeProcess], cancelled: Callable[[], bool] = bo
                 node.start(write)
             starting[read] = node
         for _ in attempts(START_S, 0.02):
-            for read in select.select(list(starting), [], [], 0)[0]:
+            for read in readable(starting):
                 node = starting.pop(read)
                 if not os.read(read, 1):
                     raise node.failure()
