@@ -13,6 +13,7 @@ import time
 import pytest
 
 from tests.cli.fake_admin import TOKEN, error, running
+from tests.client.support.steps import slow_name_server
 from ticketing.admin.client import AdminAccess, call, fetch_statuses, operator, require_any
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import LeaderClient
@@ -163,6 +164,21 @@ def test_unusable_ca_file_is_a_tls_error(admin, tmp_path):
 )
 def test_token_goes_only_to_configured_verified_or_local_addresses(tls, address, trusted):
     assert AdminAccess((("node-1", "a.invalid:1"),), TOKEN, tls).trusts(address) is trusted
+
+
+@pytest.mark.slow
+def test_slow_lookup_does_not_count_towards_the_timeout(admin, monkeypatch):
+    slow_name_server(monkeypatch, 3.5)
+    admin.on("GET", "/x", {"found": True}, "node-1")
+    access = AdminAccess((("node-1", admin.address("node-1").replace("127.0.0.1", "n.test")),), TOKEN)
+    assert call_first(access) == {"found": True}
+
+
+def test_failed_lookups_are_not_mistaken_for_stopped_nodes(monkeypatch):
+    slow_name_server(monkeypatch, 0)
+    with pytest.raises(AdminError, match=r"the DNS lookup of gone\.test failed") as failed:
+        require_any(fetch_statuses(AdminAccess((("node-1", "gone.test:7225"),), TOKEN)))
+    assert ("resolv.conf" in failed.value.hint, "ticketing form" in failed.value.hint) == (True, False)
 
 
 def test_blocking_call_works_inside_a_running_loop(admin):

@@ -32,6 +32,7 @@ def names(monkeypatch):
         return [(socket.AF_INET, socket_address) for socket_address in known[host]]
 
     monkeypatch.setattr(resolver, "_look_up", look_up)
+    monkeypatch.setattr(resolver, "_answers", {})
     return known
 
 

@@ -71,14 +71,14 @@ class Target(NamedTuple):
 
 
 class EpochWatcher(logging.Handler):
-    """Starts a new epoch whenever a session ends or a leader is announced."""
+    """Starts a new epoch whenever a session ends or is in doubt, or a leader is announced."""
 
     def __init__(self, record: Recorder) -> None:
         super().__init__(logging.INFO)
         self._record = record
 
     def emit(self, record: logging.LogRecord) -> None:
-        if "the leader" in record.msg:
+        if "the leader" in record.msg or "may be dead" in record.msg:
             self._changed()
 
     def on_event(self, event: Event) -> None:

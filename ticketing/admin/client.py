@@ -16,13 +16,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, cast
 from urllib.parse import quote, urlencode
 
 import msgspec
 
-from ticketing.admin.diagnosis import Diagnosis, diagnose
-from ticketing.admin.errors import AdminError, tls_reason
+from ticketing.admin import names
+from ticketing.admin.diagnosis import ClusterState, Diagnosis, diagnose
+from ticketing.admin.errors import DNS_HINT, AdminError, NameNotResolvedError, tls_reason
 from ticketing.admin.models import ErrorBody, NodeStatus, parse
 from ticketing.inputs.addresses import is_loopback, parse_address
 
@@ -157,9 +158,13 @@ class AdminClient:
         import aiohttp
         from yarl import URL
 
+        await _prepare_name(address)
         if self._session is None:
             connector = aiohttp.TCPConnector(
-                limit_per_host=6, keepalive_timeout=KEEPALIVE_S, ssl=self._tls or True
+                limit_per_host=6,
+                keepalive_timeout=KEEPALIVE_S,
+                ssl=self._tls or True,
+                resolver=cast("aiohttp.abc.AbstractResolver", names.HttpResolver()),
             )
             # A proxy from the environment, or the target of an HTTP redirect, would receive the admin token.
             self._session = aiohttp.ClientSession(
@@ -236,6 +241,9 @@ def statuses_of(replies: Iterable[Reply]) -> list[NodeStatus]:
 
 def diagnose_replies(replies: Sequence[Reply]) -> Diagnosis:
     """Diagnose a cluster from the result of `fetch_statuses`."""
+    if replies and all(isinstance(reply.error, NameNotResolvedError) for reply in replies):
+        advice = f"{DNS_HINT[0].upper()}{DNS_HINT[1:]}."
+        return Diagnosis(ClusterState.NO_RESPONSE, "the DNS lookup of every node's name failed", advice)
     local = all(is_loopback(parse_address(reply.address).host) for reply in replies)
     return diagnose(statuses_of(replies), [reply.name for reply in replies], local=local)
 
@@ -268,6 +276,13 @@ def operator() -> str:
     return "".join(char if " " <= char <= "~" else "?" for char in name)
 
 
+async def _prepare_name(address: str) -> None:
+    try:
+        await names.prepare(parse_address(address).host)
+    except OSError as error:
+        raise NameNotResolvedError("unreachable", f"{address}: {error}", DNS_HINT) from None
+
+
 async def _read_object(address: str, response: aiohttp.ClientResponse) -> dict[str, Any]:
     content = bytearray()
     async for chunk in response.content.iter_any():
@@ -295,8 +310,6 @@ def _invalid_response(address: str, reason: str) -> AdminError:
 def _connect_reason(error: BaseException | None) -> str:
     if isinstance(error, ssl.SSLError):
         return f"TLS failed: {tls_reason(error)}"
-    if isinstance(error, socket.gaierror):
-        return "unknown host name"
     # asyncio replaces the system's message with a longer one.
     return (
         os.strerror(error.errno).lower() if isinstance(error, OSError) and error.errno else "cannot connect"

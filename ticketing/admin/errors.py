@@ -7,6 +7,11 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     import ssl
 
+DNS_HINT = (
+    "check the name servers in /etc/resolv.conf and the configured host names; "
+    "under Compose or Kubernetes, a node's name resolves only while its container runs"
+)
+
 
 class AdminError(Exception):
     """An admin API request failed.
@@ -33,6 +38,10 @@ class AdminError(Exception):
     def refused(self) -> bool:
         """Whether authentication failed in either direction, or the token does not allow the request."""
         return self.code in ("unauthorized", "denied", "tls")
+
+
+class NameNotResolvedError(AdminError):
+    """A node's host name could not be resolved, which says nothing about the node. The code is `unreachable`."""
 
 
 def tls_reason(error: ssl.SSLError) -> str:

@@ -38,8 +38,6 @@ class ClusterAccess:
         self.tls = tls.context(configured.tls, logger)
         self.read_config: Callable[[], Configured] | None = None
         """Reads `client.toml` again, or raises `TicketError`."""
-        self.resolved: dict[tuple[str, int], list[Any]] = {}
-        """The latest DNS answer for each host and port."""
         self._logger = logger
         self._problem = ""
 

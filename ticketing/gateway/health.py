@@ -6,6 +6,7 @@ import asyncio
 import ssl
 import time
 
+from ticketing.admin import names
 from ticketing.client import TicketError, tls
 from ticketing.client.domain import DomainTracker, Verdict
 from ticketing.gateway.settings import GatewaySettings
@@ -56,9 +57,11 @@ class Readiness:
         return [probe.result() for probe in probes]
 
     async def _problem(self, address: str, context: ssl.SSLContext | None) -> str:
+        host, port = split_address(address)
         try:
+            await names.prepare(host)
             async with asyncio.timeout(self._settings.limits.check_s):
-                reader, writer = await asyncio.open_connection(*split_address(address), ssl=context)
+                reader, writer = await names.open_connection(host, port, context)
                 try:
                     banner = parse_banner((await reader.readline()).removesuffix(b"\n"))
                 finally:

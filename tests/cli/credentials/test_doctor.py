@@ -11,6 +11,7 @@ import pytest
 
 from tests.cli.conftest import RunCli
 from tests.cli.fake_admin import FakeAdmin, Reply, Request, error, node_status
+from tests.client.support.steps import slow_name_server
 from tests.config.test_certificate_check import HOST, INVALID, VALID, write_tls_files
 from ticketing.admin.client import Reply as NodeReply
 from ticketing.admin.client import diagnose_replies
@@ -203,17 +204,14 @@ def test_differing_secrets_are_reported_by_fingerprint(tmp_path: Path) -> None:
     assert found[-1].detail == "TICKETING_TOKEN's token is not in the files of node-2"
 
 
-def test_unresolvable_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    def look_up(host: str, *_: object, **__: object) -> list[Any]:
-        if host == "gone.example":
-            raise socket.gaierror(-2, "Name or service not known")
-        return [(0, 0, 0, "", ("10.0.0.7", 0))]
-
-    monkeypatch.setattr("ticketing.cli.diagnostics.checks.socket.getaddrinfo", look_up)
+@pytest.mark.parametrize(("slow_s", "verdict"), [(60, "ok"), (0, "warn")])
+def test_unresolvable_and_slow_names(monkeypatch: pytest.MonkeyPatch, slow_s: int, verdict: str) -> None:
+    slow_name_server(monkeypatch, 0)
+    monkeypatch.setattr(checks, "_SLOW_LOOKUP_S", slow_s)
     found = checks.names(["10.0.0.1:5225", "gone.example:5225", "here.example:5225", "here.example:7225"])
     assert [(finding.subject, finding.verdict) for finding in found] == [
         ("gone.example", "fail"),
-        ("here.example", "ok"),
+        ("here.example", verdict),
     ]
 
 

@@ -12,11 +12,11 @@ import pytest
 
 from tests.cli.conftest import RunCli
 from tests.cli.fake_admin import FakeAdmin
+from tests.client.support.steps import slow_name_server
 from tests.client.support.threaded_server import ThreadedServer
 from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.locking.connection import LockRequest, open_broker, request_lock
 from ticketing.client import LockTimeout, TicketError
-from ticketing.client.net import resolver
 from ticketing.client.net.pool import AUTH_FAILED
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.inputs.client_file import Access, ConnectionFlags, find_access
@@ -153,26 +153,16 @@ def test_command_reads_its_files_again_when_it_reconnects(isolated, tmp_path, so
         new.stop()
 
 
-@pytest.mark.parametrize("name_exists", [True, False])
-def test_slow_lookup_is_awaited_and_a_failed_one_is_named(isolated, run_cli, monkeypatch, name_exists):
-    node, look_up = ThreadedServer(), resolver._look_up
-
-    def slow(host, port, flags):
-        if flags & socket.AI_NUMERICHOST:
-            return look_up(host, port, flags)
-        time.sleep(0.6)
-        if not name_exists:
-            raise socket.gaierror(socket.EAI_NONAME, "no such name")
-        return look_up("127.0.0.1", port, flags)
-
-    monkeypatch.setattr(resolver, "_look_up", slow)
+def test_slow_lookup_is_awaited_and_a_failed_one_is_named(isolated, run_cli, monkeypatch):
+    slow_name_server(monkeypatch, 0.6)
+    node = ThreadedServer()
     try:
-        code, _, err = run_cli(
-            "acquire", "k", "--wait", "0", "--addr", node.address.replace("127.0.0.1", "n.test")
+        assert (
+            run_cli("acquire", "k", "--wait", "0", "--addr", node.address.replace("127.0.0.1", "n.test"))[0]
+            == 0
         )
     finally:
         node.stop()
-    assert code == (0 if name_exists else 7)
-    assert name_exists or (
-        "DNS lookup of n.test failed" in err and "resolv.conf" in err and "form" not in err
-    )
+    code, _, err = run_cli("acquire", "k", "--wait", "0", "--addr", "gone.test:5225")
+    assert (code, "resolv.conf" in err, "ticketing form" in err) == (7, True, False)
+    assert "the DNS lookup of gone.test failed" in err

@@ -1,6 +1,8 @@
 """Steps that many client tests share."""
 
 import asyncio
+import socket
+import time
 
 import pytest
 
@@ -47,6 +49,22 @@ def dispatcher_of(broker):
 def extended_leases(broker):
     fast = broker._runtime.fast_path
     return {*broker._runtime.extender.leases, *(fast.extender.leases if fast else ())}
+
+
+def slow_name_server(monkeypatch, delay_s):
+    """Make every lookup slow. Names that start with `gone` do not exist, and the others resolve to 127.0.0.1."""
+    look_up = resolver._look_up
+
+    def slow(host, port, flags):
+        if flags & socket.AI_NUMERICHOST:
+            return look_up(host, port, flags)
+        time.sleep(delay_s)
+        if host.startswith("gone"):
+            raise socket.gaierror(socket.EAI_NONAME, "no such name")
+        return look_up("127.0.0.1", port, flags)
+
+    monkeypatch.setattr(resolver, "_look_up", slow)
+    monkeypatch.setattr(resolver, "_answers", {})
 
 
 def resolve_names_to_loopback(monkeypatch):

@@ -19,6 +19,7 @@ from ticketing.cli.options import AdminConfig, AllowFutureDomain, Config, Output
 from ticketing.cli.output import write_json, write_line, write_table
 from ticketing.config.directory.find import node_files
 from ticketing.config.load import LoadedNode, load_node
+from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import Access, AdminSettings, ConnectionFlags, find_access, find_admin
 from ticketing.inputs.layout import NODE_FILE
 from ticketing.inputs.problems import ConfigError
@@ -80,8 +81,11 @@ def examine(
         if nodes := _nodes(folder):
             found += checks.exports(folder, nodes[0])
     addresses = [*access.addrs, *(address for _, address in (admin.nodes if admin else ()))]
-    found += checks.names(addresses)
-    found += checks.client_ports(access)
+    found += (names := checks.names(addresses))
+    # Each further lookup of these would fail just as slowly.
+    unknown = {finding.subject for finding in names if finding.verdict == FAIL}
+    known = tuple(address for address in access.addrs if parse_address(address).host not in unknown)
+    found += checks.client_ports(access._replace(addrs=known))
     found += checks.certificates(nodes)
     found += checks.secrets(nodes, access, admin)
     if admin is None:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
-import socket
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
@@ -11,10 +11,13 @@ from typing import NamedTuple
 
 from ticketing.admin import power_cut
 from ticketing.admin.client import Reply, statuses_of
+from ticketing.admin.errors import DNS_HINT
 from ticketing.admin.health import CERTIFICATE_WARNING_DAYS, DAY_MS, clock_report, cluster_health
 from ticketing.admin.models import NodeStatus
+from ticketing.admin.names import connect, resolve
 from ticketing.cli.diagnostics.port_probe import connection_error, probe
 from ticketing.client.errors import TicketError
+from ticketing.client.net.resolver import ResolveError
 from ticketing.client.tls import context
 from ticketing.config.check import check_certificate, check_path
 from ticketing.config.credentials.exports import export_directory, exported_files
@@ -42,6 +45,7 @@ _REPORTED_ELSEWHERE = (
     "auto_recover_blocked",
 )
 _PORT_S = 2.0
+_SLOW_LOOKUP_S = 2.0
 
 
 class Finding(NamedTuple):
@@ -97,23 +101,25 @@ def unfinished_operations(folder: Path) -> Iterator[Finding]:
 
 
 def names(addresses: Iterable[str]) -> list[Finding]:
-    """Check that every host name resolves on this machine."""
-    hosts = dict.fromkeys(parse_address(address).host for address in addresses)
-    found = []
-    for host in hosts:
-        if not is_name(host):
-            continue
-        try:
-            rows = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-        except OSError as error:
-            reason = (error.strerror or str(error)).lower()
-            found.append(
-                Finding("names", host, FAIL, f"does not resolve: {reason}", "check DNS or /etc/hosts")
-            )
-        else:
-            shown = ", ".join(dict.fromkeys(str(row[4][0]) for row in rows))
-            found.append(Finding("names", host, OK, shown))
-    return found
+    """Check that every host name resolves on this machine, and quickly."""
+
+    async def check_all() -> list[Finding]:
+        hosts = dict.fromkeys(parse_address(address).host for address in addresses)
+        return await asyncio.gather(*map(_name, filter(is_name, hosts)))
+
+    return asyncio.run(check_all())
+
+
+async def _name(host: str) -> Finding:
+    began_s = time.monotonic()
+    try:
+        found = await resolve(host)
+    except ResolveError as error:
+        return Finding("names", host, FAIL, str(error), DNS_HINT)
+    if (took_s := time.monotonic() - began_s) >= _SLOW_LOOKUP_S:
+        hint = "a name server in /etc/resolv.conf is probably down, which delays every new client"
+        return Finding("names", host, WARN, f"the DNS lookup took {took_s:.0f} s", hint)
+    return Finding("names", host, OK, ", ".join(dict.fromkeys(address[0] for _, address in found)))
 
 
 def peer_ports(replies: Sequence[Reply]) -> Iterator[Finding]:
@@ -122,7 +128,7 @@ def peer_ports(replies: Sequence[Reply]) -> Iterator[Finding]:
         if address := status.addresses.peer:
             subject = f"{status.place} {address}"
             try:
-                socket.create_connection(parse_address(address), timeout=_PORT_S).close()
+                connect(*parse_address(address), _PORT_S).close()
             except OSError as error:
                 hint = "the other nodes must reach the peer port; this machine does not have to"
                 yield Finding("ports", subject, WARN, f"peer port: {connection_error(error)}", hint)

@@ -8,6 +8,8 @@ import time
 from typing import NamedTuple
 
 from ticketing.admin.errors import tls_reason
+from ticketing.admin.names import connect
+from ticketing.client.net.resolver import ResolveError
 from ticketing.inputs.addresses import parse_address
 from ticketing.protocol.handshake import READY, ClientHandshake
 
@@ -31,11 +33,11 @@ class Probe(NamedTuple):
 def probe(address: str, token: str, context: ssl.SSLContext | None, *, within_s: float = TIMEOUT_S) -> Probe:
     """Connect, authenticate and disconnect. A node takes one second to reject a wrong client token."""
     host, port = parse_address(address)
-    deadline_s = time.monotonic() + within_s
     try:
-        connection = socket.create_connection((host, port), timeout=within_s)
+        connection = connect(host, port, within_s)
     except OSError as error:
         return Probe("unreachable", connection_error(error))
+    deadline_s = time.monotonic() + within_s
     try:
         expires_ms = None
         if context is not None:
@@ -77,4 +79,6 @@ def connection_error(error: OSError) -> str:
     """Describe a socket error."""
     if isinstance(error, TimeoutError):
         return "timed out"
+    if isinstance(error, ResolveError):
+        return str(error)
     return (error.strerror or str(error)).lower()

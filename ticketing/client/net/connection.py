@@ -76,7 +76,7 @@ class Connection:
         self.session: Session | None = None
         self.failures = 0
         """Consecutive attempts that produced no session."""
-        self.resolver = Resolver(*split_address(address), settings.access.resolved, settings.clock)
+        self.resolver = Resolver(*split_address(address), settings.clock)
         self._loop = loop
         self._settings = settings
         self._new_session = new_session

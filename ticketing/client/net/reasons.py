@@ -4,11 +4,6 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-DNS_HINT = (
-    "check the name servers in /etc/resolv.conf and the configured host names; "
-    "under Compose or Kubernetes, a node's name resolves only while its container runs"
-)
-
 
 class CloseReason(NamedTuple):
     """Why a session or connection attempt failed. `kind` is an error kind, `tls`, `M` or the server's `E` reason."""

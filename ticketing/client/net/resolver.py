@@ -18,14 +18,15 @@ from ticketing.units import NEVER_NS
 
 SocketAddress = tuple[int, Any]
 """An address family and the argument for `connect`."""
-Answers = dict[tuple[str, int], list[SocketAddress]]
-"""The latest successful lookup of each host and port. All threads of a broker share one."""
 
 LOOKUP_S = 20.0
 """Each dead name server costs the system's resolver 5 s, and it asks up to three."""
 REFRESH_S = 0.25
 """How long an attempt waits for a new answer if it has an earlier one."""
 _ANSWERS_MAX = 256
+
+_answers: dict[tuple[str, int], list[SocketAddress]] = {}
+"""The latest successful lookup of each host and port, shared by all brokers and threads of the process."""
 
 
 class ResolveError(OSError):
@@ -41,14 +42,18 @@ def _look_up(host: str, port: int, flags: int) -> list[SocketAddress]:
 class Resolver:
     """Resolves one name, with at most one lookup in progress."""
 
-    def __init__(self, host: str, port: int, answers: Answers, clock: Clock) -> None:
+    def __init__(self, host: str, port: int, clock: Clock) -> None:
         self.host = host
         self.blocked_until_ns = 0
         """When the latest wait for a first answer ended. `NEVER_NS` during that wait."""
         self._name = host, port
-        self._answers = answers
         self._clock = clock
         self._pending: asyncio.Future[list[SocketAddress] | OSError] | None = None
+
+    @property
+    def has_answer(self) -> bool:
+        """Whether an earlier lookup has succeeded, so that `addresses` returns within `REFRESH_S`."""
+        return self._name in _answers
 
     async def addresses(self) -> list[SocketAddress]:
         """Return all addresses in the system's order, or raise `ResolveError`.
@@ -61,7 +66,7 @@ class Resolver:
             pass
         except UnicodeError as error:  # an empty or overlong label
             raise ResolveError(f"{self.host!r} is not a valid host name: {error}") from error
-        if earlier := self._answers.get(self._name):
+        if earlier := _answers.get(self._name):
             found = await self._wait(REFRESH_S)
             return earlier if isinstance(found, OSError) else found
         self.blocked_until_ns = NEVER_NS
@@ -91,7 +96,7 @@ class Resolver:
         except OSError as error:
             complete(future, error)
             return
-        if len(self._answers) >= _ANSWERS_MAX:  # leader hints can name any number of hosts
-            self._answers.clear()
-        self._answers[self._name] = found
+        if len(_answers) >= _ANSWERS_MAX:  # leader hints can name any number of hosts
+            _answers.clear()
+        _answers[self._name] = found
         complete(future, found)
