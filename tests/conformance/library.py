@@ -56,7 +56,14 @@ def typescript_library() -> Library:
     return Library("typescript", (), "the TypeScript driver is not built: make build-typescript")
 
 
-LIBRARIES = (python_library(), rust_library(), typescript_library())
+def go_library() -> Library:
+    driver = PROJECT / "clients" / "go" / "build" / "driver"
+    if driver.is_file():
+        return Library("go", (str(driver),))
+    return Library("go", (), "the Go driver is not built: make build-go")
+
+
+LIBRARIES = (python_library(), rust_library(), typescript_library(), go_library())
 
 
 class CallError(Exception):

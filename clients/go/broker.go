@@ -1,0 +1,239 @@
+package ticketing
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+)
+
+// A Broker keeps connections to a cluster and takes locks over them. Create it with [FromConfig] or [New].
+type Broker struct {
+	access   *access
+	resolver resolver
+	settings settings
+
+	running    context.Context // ends every goroutine
+	stop       context.CancelFunc
+	goroutines sync.WaitGroup
+	wake       chan struct{}
+	close      func() error
+
+	mu      sync.Mutex
+	engine  engine
+	wakesAt instant // when the timer goroutine runs next
+}
+
+// A BrokerOption changes a setting of [New] or [FromConfig].
+type BrokerOption func(*settings)
+
+type settings struct {
+	name         string
+	logger       *slog.Logger
+	hook         func(Event)
+	futureDomain bool
+}
+
+// WithName sets the name that operators see as the holder, before the host and the process id. The default
+// is the program's file name.
+func WithName(name string) BrokerOption { return func(s *settings) { s.name = name } }
+
+// WithLogger sets the logger for failed connections, failed extensions and lost leases. The default is [slog.Default].
+func WithLogger(logger *slog.Logger) BrokerOption { return func(s *settings) { s.logger = logger } }
+
+// WithEvents installs a hook for metrics. The broker calls it from one goroutine, in order. If the hook falls
+// 4,096 events behind, the broker drops events and logs their number.
+func WithEvents(hook func(Event)) BrokerOption { return func(s *settings) { s.hook = hook } }
+
+// AllowFutureDomain accepts a cluster whose fencing tokens are dated more than 60 days ahead, as after
+// `ticketing form --first-token`.
+func AllowFutureDomain() BrokerOption { return func(s *settings) { s.futureDomain = true } }
+
+// New returns a broker for the given cluster. It connects in the background, so an unreachable cluster is no
+// error here. It fails with [ErrInvalidInput] for a bad address, and with [ErrIO] for an unusable CA file.
+func New(config Config, options ...BrokerOption) (*Broker, error) {
+	if config.TLS.isFile() {
+		config.TLS = TLS(absolute(string(config.TLS)))
+	}
+	config.Addrs = append([]string(nil), config.Addrs...)
+	return start(func() (Config, *Error) { return config, nil }, options)
+}
+
+// FromConfig returns a broker for the cluster that the `ticketing` command would use.
+//
+// The path names a client.toml or its directory. If it is empty, FromConfig uses $TICKETING_CONFIG, or looks in
+// the current directory, in ./ticketing-cluster and in $XDG_CONFIG_HOME/ticketing. The variables TICKETING_ADDRS,
+// TICKETING_TOKEN and TICKETING_TLS override the file. The broker reads the file again before each dial, so it
+// picks up a new client token, CA or address list. It never changes to a weaker TLS mode.
+func FromConfig(path string, options ...BrokerOption) (*Broker, error) {
+	file, err := findConfig(path)
+	if err != nil {
+		return nil, err
+	}
+	return start(file.read, options)
+}
+
+func start(read func() (Config, *Error), options []BrokerOption) (*Broker, error) {
+	b := &Broker{access: &access{read: read}, wake: make(chan struct{}, 1)}
+	for _, option := range options {
+		option(&b.settings)
+	}
+	target, err := b.access.refresh()
+	if err != nil {
+		return nil, err
+	}
+	if b.settings.logger == nil {
+		b.settings.logger = slog.Default()
+	}
+	b.running, b.stop = context.WithCancel(context.Background())
+	b.close = sync.OnceValue(b.shutDown)
+
+	b.engine = engine{
+		report: startReporter(b.settings.logger, b.settings.hook),
+		dial:   func(sl *slot) { b.spawn(func() { b.connect(sl) }) },
+		random: systemRandom,
+		name:   clientName(b.settings.name),
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if target.tls != nil && target.tls.InsecureSkipVerify {
+		b.engine.report.log(slog.LevelWarn, "TLS certificates are not verified; use a CA file outside tests")
+	}
+	b.engine.start(elapsed(), target.addresses)
+	b.spawn(b.runTimers)
+	return b, nil
+}
+
+// systemRandom has no state of its own, which the clones of a machine's snapshot would share.
+func systemRandom() uint64 {
+	var bytes [8]byte
+	rand.Read(bytes[:]) // It never fails.
+	return binary.BigEndian.Uint64(bytes[:])
+}
+
+func clientName(program string) string {
+	if program == "" && len(os.Args) > 0 {
+		program = filepath.Base(os.Args[0])
+	}
+	host, _ := os.Hostname() // The name is only for display.
+	return fmt.Sprintf("%s %s %d", program, host, os.Getpid())
+}
+
+// do runs f with the engine, which has then caught up with the clock. f must not ask a caller's context
+// whether it has ended, because a ticket's context may call do.
+func (b *Broker) do(f func(*engine)) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.engine.advance(elapsed())
+	f(&b.engine)
+	if next := b.engine.timers.next(); next < b.wakesAt {
+		b.wakesAt = next
+		signal(b.wake)
+	}
+}
+
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+func (b *Broker) spawn(f func()) {
+	b.goroutines.Add(1)
+	go func() {
+		defer b.goroutines.Done()
+		f()
+	}()
+}
+
+func (b *Broker) runTimers() {
+	alarm := time.NewTimer(0)
+	defer alarm.Stop()
+	for {
+		select {
+		case <-b.running.Done():
+			return
+		case <-b.wake:
+		case <-alarm.C:
+		}
+		b.do(func(e *engine) {
+			b.wakesAt = min(e.timers.next(), e.now+heartbeat)
+			alarm.Reset(b.wakesAt - e.now)
+		})
+	}
+}
+
+// WaitReady waits until the broker is connected to a serving leader. Other calls wait for that themselves, so
+// use it only to find a wrong configuration at start-up.
+//
+// It fails at once with [ErrAuth], [ErrProtocol], [ErrUnsupported] or [ErrClosed]. If ctx ends first, it fails
+// with [ErrNotConnected], which gives the reason and wraps the context's error.
+func (b *Broker) WaitReady(ctx context.Context) error {
+	for {
+		var err *Error
+		var changed chan struct{}
+		ended := ctx.Err()
+		b.do(func(e *engine) {
+			switch {
+			case e.closing:
+				err = closedError()
+			case e.current != nil:
+			case e.refusal != nil && e.refusal.Kind != ErrIO:
+				err = e.refusal
+			case ended != nil:
+				err = newError(ErrNotConnected, "the broker is not ready: %s", e.whyNoLeader()).because(ended)
+			default:
+				if e.changed == nil {
+					e.changed = make(chan struct{})
+				}
+				changed = e.changed
+			}
+		})
+		if changed == nil {
+			return err.orNil()
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// Close fails all waiting calls with [ErrClosed], waits up to 5 s for open releases and cancels, and stops the
+// broker's goroutines. It returns [ErrIO] if a release stayed unanswered. Later calls return the same result.
+//
+// Close does not release held tickets, because their work may still be running. They are no longer extended,
+// and their contexts end with their leases.
+func (b *Broker) Close() error { return b.close() }
+
+func (b *Broker) shutDown() (err error) {
+	b.do((*engine).beginClosing)
+	select {
+	case <-b.engine.idle:
+	case <-time.After(commandTimeout):
+	}
+	b.do(func(e *engine) {
+		e.stop()
+		if e.lostReleases > 0 {
+			err = newError(ErrIO, "%d releases were not confirmed before the broker closed; their keys may "+
+				"stay held until the leases expire", e.lostReleases)
+		}
+	})
+	b.stop()
+	b.goroutines.Wait()
+	var waitForReports func()
+	b.do(func(e *engine) {
+		waitForReports = e.report.stop()
+		for t := range e.tickets {
+			t.expireUnattended()
+		}
+	})
+	waitForReports()
+	return err
+}

@@ -1,0 +1,182 @@
+package ticketing
+
+import (
+	"container/list"
+	"time"
+
+	"ticketing/internal/wire"
+)
+
+// The deadlines of the specification's "Client library" section.
+const (
+	stepTimeout     = 3 * time.Second // each of connect, TLS, banner and first line
+	lookupTimeout   = 20 * time.Second
+	lookupPatience  = 250 * time.Millisecond // when an earlier answer exists
+	nextIPDelay     = 250 * time.Millisecond
+	tryWindow       = 3 * time.Second
+	doubtAfter      = 4 * time.Second
+	silenceLimit    = 10 * time.Second
+	replyGrace      = 5 * time.Second // after an acquire's wait
+	deposedGrace    = 2 * time.Second
+	commandTimeout  = 5 * time.Second
+	attemptTimeout  = 1500 * time.Millisecond
+	attemptMinimum  = 250 * time.Millisecond
+	cancelTimeout   = 3 * time.Second
+	inspectTimeout  = 5 * time.Second
+	pollTimeout     = 15 * time.Second // the leader answers a watch after 10 s
+	holderTimeout   = 100 * time.Millisecond
+	futureDomainMax = 60 * 24 * time.Hour
+)
+
+const (
+	// heartbeat is the longest time between two calls of advance, unless the process is frozen.
+	heartbeat = 250 * time.Millisecond
+	stallMin  = 4 * heartbeat
+
+	callsMax    = 100_000      // open acquires, and separately open inspections
+	commandsMax = 2 * callsMax // so that every acquire can be cancelled
+)
+
+// The engine makes all of a broker's decisions. It reads no clock, opens no socket and never blocks. Its owner
+// serialises all calls, and calls advance before each.
+type engine struct {
+	now    instant
+	wokeAt instant // the end of the last stall
+	timers timers
+	report reporter
+	dial   func(*slot)   // must lead to one call of opened or dialFailed
+	random func() uint64 // for owners and jitter
+	name   string
+
+	pool
+	route
+
+	calls       int       // open acquires
+	unsent      list.List // of *acquire
+	commands    list.List // of *command
+	inspections list.List // of *inspection
+	tickets     map[*Ticket]struct{}
+	unconfirmed map[string][]*command // open releases for which nobody waits, by key
+
+	closing      bool
+	stopped      bool
+	idle         chan struct{} // closed once the engine is closing and has no command left
+	lostReleases int           // releases that failed while closing
+}
+
+func (e *engine) start(now instant, addresses []string) {
+	e.now, e.wokeAt = now, now-commandTimeout
+	e.tickets = map[*Ticket]struct{}{}
+	e.unconfirmed = map[string][]*command{}
+	e.failures = map[string]*Error{}
+	e.idle = make(chan struct{})
+	e.windowTimer.run = e.flush
+	e.huntTimer.run = e.hunt
+	e.openWindow()
+	e.configure(addresses)
+}
+
+// advance sets the time and runs everything that is due.
+func (e *engine) advance(now instant) {
+	gap := now - e.now
+	e.now = max(e.now, now)
+	if gap >= stallMin {
+		e.wokeAt = now
+	}
+	if gap >= doubtAfter {
+		e.thaw()
+	}
+	e.timers.runDue(e.now)
+}
+
+func (e *engine) newID() uint64 { return e.random() | wire.OwnerBit }
+
+// admit returns the reason why a new call cannot start, if there is one.
+func (e *engine) admit(open int) *Error {
+	switch {
+	case e.closing:
+		return closedError()
+	case open >= callsMax:
+		return newError(ErrBusy, "this broker already has %d open calls; wait until some have ended", callsMax)
+	}
+	return e.refusal
+}
+
+// beginClosing fails every open call. Releases and cancels continue until idle is closed.
+func (e *engine) beginClosing() {
+	e.closing = true
+	for _, s := range e.sessions {
+		for _, a := range s.waiting() {
+			e.abandon(a, closedError())
+		}
+	}
+	for _, a := range snapshot[*acquire](&e.unsent) {
+		e.abandon(a, closedError())
+	}
+	e.failInspections(closedError())
+	for t := range e.tickets {
+		e.stopExtending(t, closedError())
+	}
+	e.announce()
+	e.checkIdle()
+}
+
+func (e *engine) checkIdle() {
+	if e.closing && e.commands.Len() == 0 && !isClosed(e.idle) {
+		close(e.idle)
+	}
+}
+
+// stop ends all sessions and dials.
+func (e *engine) stop() {
+	e.stopped = true
+	for _, c := range snapshot[*command](&e.commands) {
+		e.finish(c, false, c.unanswered(e))
+	}
+	for len(e.slots) > 0 {
+		e.removeSlot(e.slots[0])
+	}
+	for len(e.sessions) > 0 {
+		e.end(e.sessions[0], nil)
+	}
+}
+
+// snapshot copies a list, so that a loop can change it.
+func snapshot[T any](l *list.List) []T {
+	values := make([]T, 0, l.Len())
+	for element := l.Front(); element != nil; element = element.Next() {
+		values = append(values, element.Value.(T))
+	}
+	return values
+}
+
+// A result passes one outcome from the engine to the goroutines that wait for it.
+type result[T any] struct {
+	done  chan struct{}
+	value T
+	err   *Error
+}
+
+func newResult[T any]() result[T] { return result[T]{done: make(chan struct{})} }
+
+func (r *result[T]) set(value T, err *Error) {
+	r.value, r.err = value, err
+	close(r.done)
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+// retryDelay is the pause before a request is repeated after so many refusals: none, then 10 ms to 200 ms.
+func retryDelay(refusals int) time.Duration {
+	if refusals < 2 {
+		return 0
+	}
+	return min(10*time.Millisecond<<min(refusals-2, 5), 200*time.Millisecond)
+}

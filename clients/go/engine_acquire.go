@@ -1,0 +1,342 @@
+package ticketing
+
+import (
+	"container/list"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"ticketing/internal/wire"
+)
+
+// An acquire is one call that asks for a lock. It may take several requests, of which at most one can be
+// granted at any time. It is either in the table of its session, or in the engine's list of unsent calls.
+type acquire struct {
+	request
+	result[*Ticket]
+	values   context.Context // the ticket's context inherits its values
+	began    instant
+	deadline instant
+
+	session *session
+	sentAt  instant
+	last    bool // the wait on the wire reaches the deadline
+
+	element   *list.Element
+	blocker   *command // an unconfirmed cancel or release that the next request must follow
+	notBefore instant
+	refusals  int // V replies
+	timer     timer
+}
+
+func (a *acquire) key() string { return a.frame.Keys[0] }
+func (a *acquire) try() bool   { return a.wait == 0 }
+
+func (a *acquire) cancelling() bool { return a.blocker != nil && a.blocker.op == opCancel }
+
+func (e *engine) acquire(values context.Context, r request) *acquire {
+	a := &acquire{request: r, result: newResult[*Ticket](), values: values, began: e.now, deadline: never}
+	if r.wait < never-e.now {
+		a.deadline = e.now + r.wait
+	}
+	a.timer.run = func() { e.acquireDue(a) }
+	e.report.event(EventAsked, a.key(), "", 0)
+	err := e.admit(e.calls)
+	e.calls++
+	if err != nil {
+		e.conclude(a, nil, err)
+	} else {
+		e.dispatch(a)
+	}
+	return a
+}
+
+// dispatch sends an unsent call if it can, fails it if it may not wait, and otherwise leaves it unsent.
+func (e *engine) dispatch(a *acquire) {
+	if isClosed(a.done) || a.session != nil {
+		return
+	}
+	if !a.try() && e.now >= a.deadline {
+		e.abandon(a, e.expired(a))
+		return
+	}
+	s := e.current
+	if s == nil && e.leader == "" && a.refusals == 0 && !a.try() {
+		s = e.anyMember()
+	}
+	switch {
+	case s == nil && a.try() && !e.windowOpen():
+		e.conclude(a, nil, e.notConnected(a))
+	case s != nil && e.now >= a.notBefore && a.blocker == nil && !e.holdBack(a, s):
+		e.sendAcquire(a, s)
+	default:
+		e.park(a)
+	}
+}
+
+func (e *engine) park(a *acquire) {
+	if a.element == nil {
+		a.element = e.unsent.PushBack(a)
+	}
+	switch {
+	case a.notBefore > e.now:
+		e.timers.set(&a.timer, min(a.notBefore, a.deadline))
+	case !a.try():
+		e.timers.set(&a.timer, a.deadline)
+	}
+}
+
+// holdBack makes a call wait for an unconfirmed release of one of its keys, which could get it refused.
+func (e *engine) holdBack(a *acquire, s *session) bool {
+	for _, key := range a.frame.Keys {
+		for _, c := range e.unconfirmed[key] {
+			// Plain locks cannot conflict, so one that can queue only has to follow the release.
+			if c.last != s || a.try() || a.frame.Limit != 0 || c.ticket.limit != 0 {
+				a.blocker = c
+				c.then(func(bool, *Error) {
+					a.blocker = nil
+					e.dispatch(a)
+				})
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (e *engine) sendAcquire(a *acquire, s *session) {
+	e.unlist(a)
+	const longest = wire.MaxWaitSeconds * time.Second
+	left := max(a.deadline-e.now, 0)
+	a.session, a.sentAt, a.last = s, e.now, left <= longest
+	f := &a.frame
+	f.Owner, f.Wait = e.newID(), wholeSeconds(min(left, longest))
+	f.First, f.Now = microseconds(a.began), microseconds(e.now)
+	s.acquires[f.Owner] = a
+	e.timers.set(&a.timer, e.now+seconds(f.Wait)+replyGrace)
+	e.write(s, f.Append(s.output))
+}
+
+// unlist removes a call from its session or from the unsent calls.
+func (e *engine) unlist(a *acquire) {
+	e.timers.stop(&a.timer)
+	if a.element != nil {
+		e.unsent.Remove(a.element)
+		a.element = nil
+	}
+	if a.session != nil {
+		delete(a.session.acquires, a.frame.Owner)
+		a.session = nil
+	}
+}
+
+func (e *engine) conclude(a *acquire, t *Ticket, err *Error) {
+	e.unlist(a)
+	e.calls--
+	switch {
+	case t != nil:
+		e.report.event(EventAcquired, a.key(), "", e.now-a.began)
+	case err != nil:
+		e.report.event(EventFailed, a.key(), string(err.Kind), e.now-a.began)
+	default:
+		e.report.event(EventFailed, a.key(), "cancelled", e.now-a.began)
+	}
+	a.set(t, err)
+}
+
+func (e *engine) acquireDue(a *acquire) {
+	if s, owner := a.session, a.frame.Owner; s != nil {
+		e.accuse(s, "it did not answer a request for a lock", func() bool { return s.acquires[owner] != nil })
+	} else {
+		e.dispatch(a)
+	}
+}
+
+func (e *engine) acquireAnswered(a *acquire, r *wire.Reply) error {
+	if r.Text != a.key() {
+		return errWrongKey
+	}
+	keys := a.frame.Keys
+	switch s := a.session; r.Op {
+	case wire.Granted, wire.Permit:
+		return e.granted(a, r)
+	case wire.NotLeading:
+		e.unlist(a)
+		a.refusals++
+		a.notBefore = e.now + retryDelay(a.refusals)
+		e.notLeading(s)
+		if a.try() && a.refusals > 1 {
+			e.conclude(a, nil, newError(ErrNotConnected, "cannot try %s: the leader is changing; try again", quoted(keys)))
+		}
+		e.dispatch(a)
+	case wire.Timeout:
+		if a.last {
+			e.conclude(a, nil, a.timeout())
+			break
+		}
+		e.unlist(a)
+		e.dispatch(a)
+	case wire.Busy:
+		e.conclude(a, nil, newError(ErrBusy, "the leader refused %s because of a quota, a capacity limit or a failed "+
+			"clock or disk check; try again later, and see `ticketing status` if it persists", quoted(keys)))
+	case wire.Denied:
+		e.conclude(a, nil, deniedError(keys...))
+	case wire.Unsupported:
+		e.conclude(a, nil, newError(ErrUnsupported, "cannot lock %s: a node is too old for this kind of lock; "+
+			"upgrade every node", quoted(keys)))
+	case wire.Conflict, wire.ConflictLimit:
+		use := "as a semaphore, or with another limit"
+		if r.Op == wire.ConflictLimit {
+			if use = "as a lock"; r.Limit != 0 {
+				use = fmt.Sprintf("as a semaphore with limit %d", r.Limit)
+			}
+		}
+		e.conclude(a, nil, newError(ErrConflict, "cannot lock %s: the name is in use %s; ask for the same, "+
+			"or use another name", quoted(keys), use))
+	default:
+		return fmt.Errorf("reply %q does not answer a request for a lock", r.Op)
+	}
+	return nil
+}
+
+func (e *engine) granted(a *acquire, r *wire.Reply) error {
+	f, s := &a.frame, a.session
+	waited := time.Duration(r.WaitedMS) * time.Millisecond
+	if permit := isSemaphore(f.Limit); permit != (r.Op == wire.Permit) || permit && r.Slot >= uint32(f.Limit) {
+		return errors.New("a grant has the wrong slot")
+	}
+	if !possibleWait(a.sentAt, e.now, waited) {
+		return errors.New("a grant reports a wait that is longer than its request is old")
+	}
+	if !e.follow(s) {
+		return errors.New("a grant comes from another cluster")
+	}
+	end := grantEnd(a.sentAt, e.now, waited, seconds(f.Lease))
+	if left := end - e.now; left <= 0 || left < a.budget {
+		e.submit(&command{op: opRelease, id: r.Token, key: a.key()})
+		e.conclude(a, nil, newError(ErrInsufficientLease, "%s was granted with only %v of its lease left, and is being "+
+			"released; ask again, with a longer lease if this recurs", quoted(f.Keys), max(left, 0).Round(time.Millisecond)))
+		return nil
+	}
+	t := &Ticket{keys: f.Keys, token: r.Token, limit: f.Limit, slot: int(r.Slot), lease: f.Lease}
+	e.hold(a.values, t, &a.request, end)
+	e.conclude(a, t, nil)
+	return nil
+}
+
+// withdraw cancels a call's request, whose outcome is unknown. If the request is granted after all, the
+// session's tombstone makes the engine release the grant.
+func (e *engine) withdraw(a *acquire) *command {
+	s := a.session
+	e.unlist(a)
+	c := &command{op: opCancel, id: a.frame.Owner, key: a.key()}
+	if !s.ended {
+		s.abandoned.add(c.id, e.now)
+		c.origin = s
+	}
+	return c
+}
+
+// askAgain repeats a request under a new owner, once the old one can no longer be granted.
+func (e *engine) askAgain(a *acquire) {
+	c := e.withdraw(a)
+	c.deadline, a.blocker = never, c
+	e.park(a)
+	c.then(func(_ bool, err *Error) {
+		a.blocker = nil
+		if err != nil {
+			e.abandon(a, err)
+		}
+		e.dispatch(a)
+	})
+	e.submit(c)
+}
+
+// acquireLost handles the end of a call's session.
+func (e *engine) acquireLost(a *acquire, failure *Error) {
+	switch {
+	case !a.try():
+		e.askAgain(a)
+	case failure != nil && failure.Kind == ErrAuth:
+		e.abandon(a, newError(ErrAuth, "cannot lock %s: %s", quoted(a.frame.Keys), failure.message))
+	case failure != nil:
+		e.abandon(a, a.indeterminate("the connection to "+a.session.slot.address+" ended: "+failure.message))
+	default:
+		e.abandon(a, a.indeterminate("the leader changed"))
+	}
+}
+
+// leaveOldLeaders moves waiters to the new leader without waiting for the old one, which may be unreachable. The
+// new leader keeps their positions open only briefly.
+func (e *engine) leaveOldLeaders() {
+	for _, s := range slices.Clone(e.sessions) {
+		if s.Node == e.leader {
+			continue
+		}
+		for _, a := range s.waiting() {
+			if !a.try() {
+				e.askAgain(a)
+			}
+		}
+		e.retire(s)
+	}
+}
+
+// abandon ends a call, unless it has ended. The error is nil if the caller cancelled it.
+func (e *engine) abandon(a *acquire, err *Error) {
+	if isClosed(a.done) {
+		return
+	}
+	if a.session != nil {
+		e.submit(e.withdraw(a))
+	} else if a.cancelling() {
+		e.limit(a.blocker)
+	}
+	e.conclude(a, nil, err)
+}
+
+// interrupt ends a call whose context has ended.
+func (e *engine) interrupt(a *acquire, deadline bool) {
+	switch {
+	case !deadline:
+		e.abandon(a, nil)
+	case a.try() && a.session != nil:
+		e.abandon(a, a.indeterminate("the context's deadline passed").because(context.DeadlineExceeded))
+	case a.try():
+		e.abandon(a, e.notConnected(a).because(context.DeadlineExceeded))
+	default:
+		e.abandon(a, e.expired(a))
+	}
+}
+
+func (e *engine) notConnected(a *acquire) *Error {
+	return newError(ErrNotConnected, "cannot try %s: %s", quoted(a.frame.Keys), e.whyNoLeader())
+}
+
+// expired returns the error of a call whose wait has ended without a reply.
+func (e *engine) expired(a *acquire) *Error {
+	switch {
+	case a.cancelling():
+		return a.indeterminate("its session was lost, and the wait ended before a leader confirmed the cancel").
+			because(context.DeadlineExceeded)
+	case a.session == nil && e.current == nil:
+		return newError(ErrTimeout, "%s was not granted within %v: %s", quoted(a.frame.Keys), a.shownWait(), e.whyNoLeader())
+	}
+	return a.timeout()
+}
+
+func (a *acquire) shownWait() time.Duration { return a.wait.Round(time.Millisecond) }
+
+func (a *acquire) timeout() *Error {
+	if a.try() {
+		return newError(ErrTimeout, "%s is not free", quoted(a.frame.Keys))
+	}
+	return newError(ErrTimeout, "%s was not granted within %v", quoted(a.frame.Keys), a.shownWait())
+}
+
+func (a *acquire) indeterminate(reason string) *Error {
+	return newError(ErrIndeterminate, "the request for %s got no reply, because %s; you do not hold the lock, "+
+		"so ask again", quoted(a.frame.Keys), reason)
+}

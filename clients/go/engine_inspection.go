@@ -1,0 +1,143 @@
+package ticketing
+
+import (
+	"container/list"
+	"context"
+	"fmt"
+	"time"
+
+	"ticketing/internal/wire"
+)
+
+// An inspection asks for a key's state. It changes nothing, so it simply follows the current session.
+type inspection struct {
+	result[*KeyState]
+	key            string
+	version, token uint64
+
+	element  *list.Element
+	session  *session
+	id       uint64
+	refusals int
+	pause    timer
+	deadline timer
+	domain   wire.Domain // of the reply
+}
+
+func (e *engine) inspect(key string, version, token uint64, limit time.Duration) *inspection {
+	q := &inspection{result: newResult[*KeyState](), key: key, version: version, token: token}
+	if err := e.admit(e.inspections.Len()); err != nil {
+		q.set(nil, err)
+		return q
+	}
+	q.pause.run = func() { e.sendInspection(q) }
+	q.deadline.run = func() {
+		e.endInspection(q, nil, newError(ErrNotConnected, "cannot inspect %q: %s", key, e.whyNoLeader()))
+	}
+	e.timers.set(&q.deadline, e.now+limit)
+	q.element = e.inspections.PushBack(q)
+	e.sendInspection(q)
+	return q
+}
+
+func (e *engine) sendInspection(q *inspection) {
+	s := e.current
+	if s == nil || s == q.session || q.pause.running() || isClosed(q.done) {
+		return
+	}
+	e.leaveSession(q)
+	q.session, q.id = s, e.newID()
+	s.inspections[q.id] = q
+	e.write(s, wire.AppendInspect(s.output, q.id, q.version, q.token, q.key))
+}
+
+func (e *engine) leaveSession(q *inspection) {
+	if s := q.session; s != nil {
+		delete(s.inspections, q.id)
+		s.abandoned.add(q.id, e.now)
+		q.session = nil
+	}
+}
+
+func (e *engine) inspectionAnswered(q *inspection, r *wire.Reply) error {
+	if r.Text != q.key {
+		return errWrongKey
+	}
+	if r.Op != wire.Inspected && r.Op != wire.NotLeading && r.Op != wire.Busy && r.Op != wire.Denied {
+		return fmt.Errorf("reply %q does not answer an inspection", r.Op)
+	}
+	s := q.session
+	delete(s.inspections, q.id)
+	q.session, q.domain = nil, s.Domain
+	switch r.Op {
+	case wire.Inspected:
+		e.endInspection(q, newKeyState(r.Text, r.State), nil)
+	case wire.NotLeading:
+		q.refusals++
+		e.timers.set(&q.pause, e.now+retryDelay(q.refusals))
+		e.notLeading(s)
+	case wire.Busy:
+		e.endInspection(q, nil, newError(ErrBusy, "cannot inspect %q: the leader has too many open inspections; "+
+			"try again later", q.key))
+	case wire.Denied:
+		e.endInspection(q, nil, deniedError(q.key))
+	}
+	return nil
+}
+
+func (e *engine) endInspection(q *inspection, state *KeyState, err *Error) {
+	if !isClosed(q.done) {
+		e.leaveSession(q)
+		e.timers.stop(&q.pause)
+		e.timers.stop(&q.deadline)
+		e.inspections.Remove(q.element)
+		q.set(state, err)
+	}
+}
+
+func (e *engine) failInspections(err *Error) {
+	for _, q := range snapshot[*inspection](&e.inspections) {
+		e.endInspection(q, nil, err)
+	}
+}
+
+// adopt extends the grant that an inspection has found, because only an extension bounds its lease on this clock.
+// If the caller sets the result first, the grant is left to expire.
+func (e *engine) adopt(values context.Context, q *inspection, r *request) *result[*Ticket] {
+	adopted := newResult[*Ticket]()
+	gone := newError(ErrLeaseLost, "cannot adopt %q: token %d no longer holds it; take the lock again", q.key, q.token)
+	holders := q.value.Holders
+	if e.closing {
+		gone = closedError()
+	}
+	if e.closing || len(holders) != 1 || holders[0].Token != q.token || q.domain != e.domain {
+		adopted.set(nil, gone)
+		return &adopted
+	}
+	h := holders[0]
+	t := &Ticket{
+		keys: h.Keys, token: h.Token, limit: uint16(h.Limit), slot: h.Slot,
+		lease: max(wholeSeconds(h.Lease), r.frame.Lease),
+	}
+	if h.Shared {
+		t.limit = wire.SharedLimit
+	}
+	if len(t.keys) == 0 {
+		t.keys = []string{q.key}
+	}
+	c := &command{op: opExtend, id: t.token, key: q.key, lease: t.lease, ticket: t}
+	c.then(func(held bool, err *Error) {
+		switch {
+		case isClosed(adopted.done):
+		case err != nil:
+			adopted.set(nil, err)
+		case !held || e.now >= t.leaseEnd():
+			adopted.set(nil, gone)
+		default:
+			e.hold(values, t, r, t.leaseEnd())
+			adopted.set(t, nil)
+		}
+	})
+	e.submit(c)
+	return &adopted
+}

@@ -1,0 +1,274 @@
+package ticketing
+
+import (
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"ticketing/internal/wire"
+)
+
+const (
+	hintedMax     = 8
+	backoffMin    = 100 * time.Millisecond
+	backoffMax    = 3200 * time.Millisecond
+	stableSession = time.Second // a shorter session does not reset the back-off
+	fastHunts     = 20
+)
+
+// The pool is the part of the engine that keeps connections open.
+type pool struct {
+	addresses []string // the configured ones
+	slots     []*slot
+	sessions  []*session
+	failures  map[string]*Error // why an address has no session
+	refusal   *Error            // set while the cluster refuses this broker
+	huntTimer timer
+	hunts     int
+}
+
+// A slot keeps one connection to an address.
+type slot struct {
+	address  string
+	hinted   bool // a node named the address
+	session  *session
+	dialling bool
+	dialedAt instant
+	removed  bool
+	retry    timer
+	backoff  time.Duration
+
+	node     string // the node that the last connection reached
+	balanced bool   // connections have reached different nodes
+
+	tried     bool // a dial has ended since the try window opened
+	resolving bool // the dial is looking up a name
+}
+
+// configure applies a list of addresses. Sessions to other addresses stay open, but are not dialled again.
+func (e *engine) configure(addresses []string) {
+	if slices.Equal(addresses, e.addresses) {
+		return
+	}
+	e.addresses = addresses
+	count := map[string]int{}
+	for _, sl := range slices.Clone(e.slots) {
+		if slices.Contains(addresses, sl.address) {
+			sl.hinted = false
+			count[sl.address]++
+		} else if !sl.hinted && sl.session == nil {
+			e.removeSlot(sl)
+		}
+	}
+	for _, address := range addresses {
+		// A lone address gets a spare connection.
+		for n := count[address]; n < 1 || n < 2 && len(addresses) == 1; n++ {
+			e.addSlot(&slot{address: address})
+		}
+	}
+	e.judgeRefusal()
+}
+
+func (e *engine) addSlot(sl *slot) {
+	sl.retry.run = func() { e.redial(sl) }
+	e.slots = append(e.slots, sl)
+	e.redial(sl)
+}
+
+func (e *engine) removeSlot(sl *slot) {
+	sl.removed = true
+	e.timers.stop(&sl.retry)
+	e.slots = slices.DeleteFunc(e.slots, func(other *slot) bool { return other == sl })
+	delete(e.failures, sl.address)
+}
+
+// redial dials at once, if the slot needs a connection.
+func (e *engine) redial(sl *slot) {
+	e.timers.stop(&sl.retry)
+	if !sl.removed && !sl.dialling && (sl.session == nil || sl.session.inDoubt()) {
+		sl.dialling, sl.dialedAt = true, e.now
+		e.dial(sl)
+	}
+}
+
+func (e *engine) redialLater(sl *slot) {
+	wanted := slices.Contains(e.addresses, sl.address) || sl.hinted && sl.address == e.leader
+	if !wanted && sl.session == nil {
+		e.removeSlot(sl)
+	}
+	if !sl.removed {
+		sl.backoff = min(max(2*sl.backoff, backoffMin), backoffMax)
+		jitter := time.Duration(e.random() % uint64(sl.backoff/4))
+		e.timers.set(&sl.retry, e.now+sl.backoff-jitter)
+	}
+}
+
+// dialHint connects to a leader that a session named, if that is safe.
+func (e *engine) dialHint(from *session, address string) {
+	known := false
+	var hinted []*slot
+	for _, sl := range e.slots {
+		if sl.address == address || sl.node == address && !sl.balanced && (sl.session != nil || len(e.addresses) > 1) {
+			known = true
+			if sl.retry.running() {
+				e.timers.set(&sl.retry, min(sl.retry.at, sl.dialedAt+backoffMin))
+			}
+		}
+		if sl.hinted {
+			hinted = append(hinted, sl)
+		}
+	}
+	if known || from.Node == address || !from.verified && !(isLoopback(from.slot.address) && isLoopback(address)) {
+		return
+	}
+	if len(hinted) >= hintedMax {
+		e.removeSlot(hinted[0])
+		if s := hinted[0].session; s != nil {
+			e.end(s, nil)
+		}
+	}
+	e.addSlot(&slot{address: address, hinted: true})
+}
+
+// A greeting is the outcome of a handshake.
+type greeting struct {
+	wire.Banner
+	leader   string // according to this node
+	verified bool   // TLS verified the node's certificate
+}
+
+// opened turns a dial into a session. It returns nil if the connection is not wanted.
+func (e *engine) opened(sl *slot, g greeting, l link) *session {
+	if sl.hinted && !g.verified && g.Domain != e.domain {
+		// Behind a tunnel, a loopback port may belong to a local development cluster.
+		e.dialFailed(sl, newError(ErrProtocol, "it belongs to another cluster"))
+		return nil
+	}
+	old := sl.session
+	sl.dialling, sl.resolving, sl.tried = false, false, true
+	if sl.removed || old != nil && !old.inDoubt() {
+		return nil
+	}
+	sl.balanced = sl.balanced || sl.node != "" && sl.node != g.Node
+	sl.node = g.Node
+	s := e.newSession(sl, g, l)
+	sl.session = s
+	failure := e.failures[sl.address]
+	delete(e.failures, sl.address)
+	e.refusal = nil
+	e.hear(s, g.leader, true)
+	if failure != nil && !s.ended {
+		e.report.log(slog.LevelInfo, "connected again", "address", sl.address)
+	}
+	if old != nil && !s.ended {
+		e.replace(old, s)
+	}
+	e.reroute()
+	return s
+}
+
+func (e *engine) dialFailed(sl *slot, err *Error) {
+	sl.dialling, sl.resolving, sl.tried = false, false, true
+	if sl.removed {
+		return
+	}
+	e.noteFailure(sl.address, err)
+	e.redialLater(sl)
+	e.lostTouch(sl.address)
+	e.lostTouch(sl.node)
+	e.judgeRefusal()
+	e.reroute()
+}
+
+func (e *engine) noteFailure(address string, err *Error) {
+	if last := e.failures[address]; last == nil || last.Kind != err.Kind {
+		e.report.log(slog.LevelWarn, "a node is unavailable; the broker keeps trying", "address", address, "reason", err.message)
+	}
+	e.failures[address] = err
+}
+
+// judgeRefusal decides whether the cluster refuses this broker, and if so fails the calls that wait for it.
+// A failure of kind ErrNotConnected may pass by itself. Every other kind needs an operator.
+func (e *engine) judgeRefusal() {
+	e.refusal = nil
+	var permanent, rejected, down int
+	var kind Kind
+	for _, address := range e.addresses {
+		switch failure := e.failures[address]; {
+		case failure == nil:
+		case failure.Kind == ErrNotConnected:
+			down++
+		default:
+			permanent++
+			if failure.Kind == ErrAuth {
+				rejected++
+			}
+			if kind != ErrAuth {
+				kind = failure.Kind
+			}
+		}
+	}
+	all := len(e.addresses)
+	if len(e.sessions) > 0 || !(2*permanent > all || 2*rejected == all && rejected+down == all) {
+		return
+	}
+	e.refusal = newError(kind, "cannot use the cluster: %s", e.describeFailures())
+	e.failInspections(e.refusal)
+	for _, a := range snapshot[*acquire](&e.unsent) {
+		e.abandon(a, e.refusal)
+	}
+	if kind == ErrAuth {
+		for _, c := range snapshot[*command](&e.commands) {
+			e.finish(c, false, e.refusal)
+		}
+	}
+	e.announce()
+}
+
+func (e *engine) describeFailures() string {
+	var reasons []string
+	where := map[string][]string{}
+	for _, sl := range e.slots {
+		if failure := e.failures[sl.address]; failure != nil && !slices.Contains(where[failure.message], sl.address) {
+			if where[failure.message] == nil {
+				reasons = append(reasons, failure.message)
+			}
+			where[failure.message] = append(where[failure.message], sl.address)
+		}
+	}
+	for i, reason := range reasons {
+		reasons[i] = fmt.Sprintf("%s: %s", strings.Join(where[reason], ", "), reason)
+	}
+	return strings.Join(reasons, "; ")
+}
+
+// planHunt keeps redialling load balancers for as long as no session reaches the leader.
+func (e *engine) planHunt() {
+	switch {
+	case e.current != nil:
+		e.hunts = 0
+		e.timers.stop(&e.huntTimer)
+	case e.huntTimer.running():
+	case e.hunts < fastHunts:
+		e.timers.set(&e.huntTimer, e.now+50*time.Millisecond)
+	default:
+		e.timers.set(&e.huntTimer, e.now+time.Second)
+	}
+}
+
+func (e *engine) hunt() {
+	e.hunts++
+	unseen := e.leader != "" && !slices.ContainsFunc(e.slots, func(sl *slot) bool { return sl.node == e.leader })
+	for _, s := range e.sessions {
+		sl := s.slot
+		mayBeBalancer := s.Node != sl.address && (len(e.addresses) == 1 || sl.balanced || unseen)
+		if mayBeBalancer && sl.session == s && s.Node != e.leader && len(s.acquires)+len(s.commands) == 0 {
+			e.end(s, nil)
+			e.redial(sl)
+			break
+		}
+	}
+	e.planHunt()
+}

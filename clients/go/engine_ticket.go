@@ -1,0 +1,244 @@
+package ticketing
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"slices"
+)
+
+// holding is the part of a Ticket that belongs to the engine.
+type holding struct {
+	since      instant
+	timer      timer
+	autoExtend bool
+	renewAfter instant // delays an automatic extension after a failed one
+	extensions []*command
+
+	lost       *Error
+	expired    bool // lost by the clock, so the leader may still count the key as held
+	givenUp    bool // Release or Detach was called
+	over       bool // released or detached
+	release    *command
+	released   *result[struct{}]
+	inLimbo    bool // an unanswered release may have taken effect
+	endCounted bool
+}
+
+// hold starts looking after a ticket.
+func (e *engine) hold(values context.Context, t *Ticket, r *request, end instant) {
+	t.broker, t.domain, t.confirm, t.outer = r.broker, e.domain, !r.unconfirmed, r.outer
+	t.since, t.autoExtend = e.now, !r.manual
+	t.end.Store(int64(end))
+	t.context = newTicketContext(context.WithoutCancel(values), t)
+	t.timer.run = func() { e.tend(t) }
+	e.tickets[t] = struct{}{}
+	e.tend(t)
+}
+
+// tend expires or extends a ticket if that is due, and sets its timer.
+func (e *engine) tend(t *Ticket) {
+	if t.lost != nil || t.over || t.release != nil {
+		return
+	}
+	end := t.leaseEnd()
+	if e.now >= end {
+		t.expired = true
+		if t.autoExtend {
+			e.lose(t, "no extension was confirmed in time")
+		} else {
+			e.lose(t, "it expired")
+		}
+		return
+	}
+	renewAt := max(end-seconds(t.lease)*2/3, t.renewAfter)
+	if !t.autoExtend || len(t.extensions) > 0 {
+		e.timers.set(&t.timer, end)
+	} else if e.now < renewAt {
+		e.timers.set(&t.timer, min(renewAt, end))
+	} else {
+		e.timers.set(&t.timer, end)
+		// It needs no deadline, because the end of the lease stops it.
+		e.submit(e.newExtension(t, t.lease, never))
+	}
+}
+
+func (e *engine) newExtension(t *Ticket, lease uint16, deadline instant) *command {
+	c := &command{op: opExtend, id: t.token, key: t.Key(), lease: lease, ticket: t, deadline: deadline}
+	t.extensions = append(t.extensions, c)
+	c.then(func(held bool, err *Error) {
+		t.extensions = slices.DeleteFunc(t.extensions, func(other *command) bool { return other == c })
+		if t.givenUp || e.closing {
+			return
+		}
+		if t.lost != nil {
+			e.report.event(EventExtended, t.Key(), "unanswered", 0)
+			return
+		}
+		e.report.event(EventExtended, t.Key(), outcome("extended", held, err), 0)
+		if err != nil {
+			e.report.log(slog.LevelWarn, "cannot extend a lease", "key", t.Key(), "reason", err.message)
+			t.renewAfter = e.now + seconds(t.lease)/12
+			t.autoExtend = t.autoExtend && err.Kind != ErrDenied
+		} else if !held {
+			e.lose(t, notHeld)
+		}
+		e.tend(t)
+	})
+	return c
+}
+
+const notHeld = "the leader says that it has expired or was revoked"
+
+var errGivenUp = invalid("ticket", "(released or detached)", "held to be extended; take the lock again")
+
+// extend restarts a lease on the caller's request.
+func (e *engine) extend(t *Ticket, lease uint16) *result[struct{}] {
+	r := newResult[struct{}]()
+	switch {
+	case t.givenUp:
+		r.set(struct{}{}, errGivenUp)
+	case t.lost != nil:
+		r.set(struct{}{}, t.lost)
+	case e.closing:
+		r.set(struct{}{}, closedError())
+	default:
+		c := e.newExtension(t, lease, 0)
+		c.then(func(_ bool, err *Error) { r.set(struct{}{}, cmp.Or(err, t.lost)) })
+		e.submit(c)
+	}
+	return &r
+}
+
+// prolong moves the end of a lease forwards. It never revives one.
+func (e *engine) prolong(t *Ticket, end instant) {
+	if t.lost == nil && end > t.leaseEnd() {
+		t.end.Store(int64(end))
+	}
+}
+
+// stopExtending ends automatic extension, and fails the open extensions.
+func (e *engine) stopExtending(t *Ticket, err *Error) {
+	t.autoExtend = false
+	for len(t.extensions) > 0 {
+		e.finish(t.extensions[0], false, err)
+	}
+}
+
+func (e *engine) lose(t *Ticket, reason string) {
+	if t.lost != nil || t.over {
+		return
+	}
+	t.lost = newError(ErrLeaseLost, "the lease of %s was lost: %s; another caller may hold the lock, "+
+		"so stop the work", quoted(t.keys), reason)
+	t.context.cancel(t.lost)
+	if t.autoExtend {
+		e.report.log(slog.LevelWarn, "a lease was lost", "key", t.Key(), "token", t.token, "reason", reason)
+	}
+	e.forget(t)
+	e.stopExtending(t, t.lost)
+	e.countEnd(t, "not_held")
+}
+
+func (e *engine) forget(t *Ticket) {
+	e.timers.stop(&t.timer)
+	delete(e.tickets, t)
+}
+
+func (e *engine) countEnd(t *Ticket, how string) {
+	if !t.endCounted {
+		t.endCounted = true
+		e.report.event(EventEnded, t.Key(), how, e.now-t.since)
+	}
+}
+
+// giveUp tells the work that the lock is about to end.
+func (e *engine) giveUp(t *Ticket) {
+	t.givenUp = true
+	t.context.cancel(nil)
+	e.stopExtending(t, errGivenUp)
+}
+
+func (e *engine) detach(t *Ticket) {
+	if !t.givenUp {
+		e.giveUp(t)
+		t.over = true
+		e.forget(t)
+		e.countEnd(t, "detached")
+	}
+}
+
+// release ends a ticket. Without confirm, the result is ready at once.
+func (e *engine) release(t *Ticket, confirm bool) *result[struct{}] {
+	e.giveUp(t)
+	known := t.lost
+	switch {
+	case t.lost != nil:
+		if t.expired && t.domain == e.domain && !e.closing {
+			t.expired = false
+			e.sendRelease(t)
+			e.markUnconfirmed(t)
+		}
+	case t.over:
+	case t.release == nil && e.closing:
+		known = closedError()
+	default:
+		if t.release == nil {
+			e.sendRelease(t)
+		}
+		if confirm {
+			return t.released
+		}
+		t.over = true
+		e.forget(t)
+		e.markUnconfirmed(t)
+	}
+	r := newResult[struct{}]()
+	r.set(struct{}{}, known)
+	return &r
+}
+
+func (e *engine) sendRelease(t *Ticket) {
+	c, r := &command{op: opRelease, id: t.token, key: t.Key(), ticket: t}, newResult[struct{}]()
+	t.release, t.released = c, &r
+	// The work has ended within the lease, so an expiry during the release is no loss.
+	e.timers.stop(&t.timer)
+	c.then(func(held bool, err *Error) {
+		t.release = nil
+		// After an attempt whose reply went missing, "not held" is the expected answer.
+		held = held || err == nil && t.lost == nil && (t.inLimbo || c.attempts > 1)
+		e.countEnd(t, outcome("released", held, err))
+		switch {
+		case held:
+			t.over = true
+			e.forget(t)
+		case err == nil:
+			e.lose(t, notHeld)
+			err = t.lost
+		default:
+			t.inLimbo = t.inLimbo || c.attempts > 0 && err.Kind != ErrDenied
+			e.tend(t)
+		}
+		r.set(struct{}{}, err)
+	})
+	e.submit(c)
+}
+
+// markUnconfirmed makes later acquires of a ticket's keys follow its open release.
+func (e *engine) markUnconfirmed(t *Ticket) {
+	c := t.release
+	if c == nil || slices.Contains(e.unconfirmed[t.Key()], c) {
+		return
+	}
+	for _, key := range t.keys {
+		e.unconfirmed[key] = append(e.unconfirmed[key], c)
+	}
+	c.then(func(bool, *Error) {
+		for _, key := range t.keys {
+			e.unconfirmed[key] = slices.DeleteFunc(e.unconfirmed[key], func(other *command) bool { return other == c })
+			if len(e.unconfirmed[key]) == 0 {
+				delete(e.unconfirmed, key)
+			}
+		}
+	})
+}

@@ -1,0 +1,114 @@
+package ticketing
+
+import (
+	"context"
+	"fmt"
+)
+
+// A Kind is a class of error. Its values are the same in every ticketing library. Test for one with [errors.Is].
+type Kind string
+
+// The kinds of error.
+const (
+	// ErrTimeout means that the key stayed held, or that no leader was reached, until the wait ended.
+	ErrTimeout Kind = "timeout"
+	// ErrBusy means that a quota, a capacity limit or a clock check refused the call. Try again later.
+	ErrBusy Kind = "busy"
+	// ErrNotConnected means that a call that does not queue found no leader.
+	ErrNotConnected Kind = "not_connected"
+	// ErrIndeterminate means that a request got no reply. The caller holds nothing, and the broker cancels the request.
+	ErrIndeterminate Kind = "indeterminate"
+	// ErrInsufficientLease means that too little of the lease was left when the grant arrived. The broker releases it.
+	ErrInsufficientLease Kind = "insufficient_lease"
+	// ErrLeaseLost means that the lock ended before it was released, so another caller may have held it.
+	ErrLeaseLost Kind = "lease_lost"
+	// ErrConflict means that the name is in use with another limit, or as another kind of lock.
+	ErrConflict Kind = "conflict"
+	// ErrUnsupported means that a node is older than this library or this call needs.
+	ErrUnsupported Kind = "unsupported"
+	// ErrAuth means that the cluster rejects the client token.
+	ErrAuth Kind = "auth"
+	// ErrDenied means that a key is outside the client token's prefixes.
+	ErrDenied Kind = "denied"
+	// ErrInvalidInput means that an argument or a setting is wrong. Nothing was sent.
+	ErrInvalidInput Kind = "invalid_input"
+	// ErrClosed means that the broker was closed.
+	ErrClosed Kind = "closed"
+	// ErrProtocol means that most addresses speak another protocol or belong to an invalid domain.
+	ErrProtocol Kind = "protocol"
+	// ErrIO means an unanswered release or extension, an unusable CA file or an untrusted certificate.
+	ErrIO Kind = "io"
+)
+
+func (k Kind) Error() string { return "ticketing: " + string(k) }
+
+// Error is the type of this package's errors, except that a call that its context interrupts wraps the
+// context's error instead. A wait for a lock that reaches the context's deadline is both.
+type Error struct {
+	Kind Kind
+	// Field, Value and Range describe the argument that caused ErrInvalidInput.
+	Field, Value, Range string
+	// State shows who was in the way after ErrTimeout. It is nil if the leader did not say so within 100 ms.
+	State *KeyState
+
+	message string
+	cause   error
+}
+
+func (e *Error) Error() string { return "ticketing: " + e.message }
+
+// Is reports whether target is the error's [Kind].
+func (e *Error) Is(target error) bool { return target == error(e.Kind) }
+
+// Unwrap returns the underlying error, if there is one.
+func (e *Error) Unwrap() error { return e.cause }
+
+func newError(kind Kind, format string, args ...any) *Error {
+	return &Error{Kind: kind, message: fmt.Sprintf(format, args...)}
+}
+
+func (e *Error) because(cause error) *Error {
+	e.cause = cause
+	return e
+}
+
+func invalid(field string, value any, allowed string) *Error {
+	shown := fmt.Sprint(value)
+	if text, ok := value.(string); ok {
+		shown = fmt.Sprintf("%.160q", text)
+	}
+	err := newError(ErrInvalidInput, "invalid %s %s: it must be %s", field, shown, allowed)
+	err.Field, err.Value, err.Range = field, shown, allowed
+	return err
+}
+
+func closedError() *Error {
+	return newError(ErrClosed, "the broker is closed; close it only after its last call")
+}
+
+func deniedError(keys ...string) *Error {
+	return newError(ErrDenied, "access to %s is denied: the client token's prefixes do not cover it; "+
+		"use another key or another token", quoted(keys))
+}
+
+func interrupted(ctx context.Context, doing string) error {
+	if cause := context.Cause(ctx); cause != ctx.Err() {
+		return fmt.Errorf("ticketing: stopped %s: %w: %w", doing, ctx.Err(), cause)
+	}
+	return fmt.Errorf("ticketing: stopped %s: %w", doing, ctx.Err())
+}
+
+func quoted(keys []string) string {
+	if len(keys) == 1 {
+		return fmt.Sprintf("%q", keys[0])
+	}
+	return fmt.Sprintf("%q", keys)
+}
+
+// orNil keeps a nil *Error from becoming an error that is not nil.
+func (e *Error) orNil() error {
+	if e == nil {
+		return nil
+	}
+	return e
+}

@@ -1,0 +1,188 @@
+package ticketing
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+	"time"
+
+	"ticketing/internal/wire"
+)
+
+// KeyState says who holds and awaits a key.
+type KeyState struct {
+	Key string
+	// Holders lists the oldest 64 of HolderCount holders.
+	Holders     []Holder
+	HolderCount int
+	Waiting     int
+	// BlockedBy is set if the key is free but reserved by a waiting key set. It is the key that the set waits for.
+	BlockedBy string
+	// Version changes whenever the holders do.
+	Version uint64
+}
+
+// A Holder is one grant of a key.
+type Holder struct {
+	Token      uint64
+	Name, Note string
+	// Keys lists the keys of a key set, if the client token covers them all.
+	Keys                   []string
+	Held, Lease, LeaseLeft time.Duration
+	Shared                 bool
+	// Limit is 0 unless the holder has a semaphore's permit, whose number is Slot.
+	Limit, Slot int
+}
+
+func newKeyState(key string, s *wire.State) *KeyState {
+	state := &KeyState{
+		Key: key, HolderCount: int(s.HolderCount), Waiting: int(s.Waiting), BlockedBy: s.BlockedBy, Version: s.Version,
+	}
+	for _, h := range s.Holders {
+		holder := Holder{
+			Token: h.Token, Name: h.Name, Note: h.Note, Keys: h.Keys, Shared: h.Limit == wire.SharedLimit,
+			Held: time.Duration(h.HeldMS) * time.Millisecond, LeaseLeft: time.Duration(h.LeftMS) * time.Millisecond,
+			Lease: seconds(uint16(h.Lease)),
+		}
+		if !holder.Shared {
+			holder.Limit, holder.Slot = int(h.Limit), int(h.Slot)
+		}
+		state.Holders = append(state.Holders, holder)
+	}
+	return state
+}
+
+// Inspect returns a key's current state without locking it. It fails with [ErrNotConnected] if no leader
+// answers within 5 s.
+func (b *Broker) Inspect(ctx context.Context, key string) (*KeyState, error) {
+	q, err := b.poll(ctx, key, wire.AtOnce, 0, inspectTimeout)
+	if err != nil {
+		return nil, err
+	}
+	return q.value, nil
+}
+
+// Watch yields a key's state now and after each change of its holders. It waits through outages, and a slow loop
+// skips to the newest state. It ends by yielding an error: that of ctx, or one that waiting cannot cure.
+func (b *Broker) Watch(ctx context.Context, key string) iter.Seq2[*KeyState, error] {
+	return func(yield func(*KeyState, error) bool) {
+		version, refusals := uint64(wire.AtOnce), 0
+		for {
+			q, err := b.poll(ctx, key, version, 0, pollTimeout)
+			switch {
+			case errors.Is(err, ErrBusy):
+				refusals++
+				sleep(ctx, min(backoffMin<<min(refusals-1, 5), backoffMax))
+			case errors.Is(err, ErrNotConnected):
+			case err != nil:
+				yield(nil, err)
+				return
+			case q.value.Version != version:
+				version, refusals = q.value.Version, 0
+				if !yield(q.value, nil) {
+					return
+				}
+			}
+		}
+	}
+}
+
+func (b *Broker) poll(ctx context.Context, key string, version, token uint64, limit time.Duration) (*inspection, error) {
+	if err := checkKey(key); err != nil {
+		return nil, err
+	}
+	if ctx.Err() == nil {
+		var q *inspection
+		b.do(func(e *engine) { q = e.inspect(key, version, token, limit) })
+		select {
+		case <-q.done:
+			return q, q.err.orNil()
+		case <-ctx.Done():
+			b.do(func(e *engine) { e.endInspection(q, nil, nil) })
+		}
+	}
+	return nil, interrupted(ctx, fmt.Sprintf("inspecting %q", key))
+}
+
+// Adopt takes over a grant that another program has detached, and restarts its lease. It fails with
+// [ErrLeaseLost] if the token no longer holds the key. Of the options it uses only [Lease], which cannot shorten
+// the grant's own, [AutoExtend] and [ConfirmRelease].
+func (b *Broker) Adopt(ctx context.Context, key string, token uint64, options ...Option) (*Ticket, error) {
+	r, invalidOption := b.newRequest(ctx, []string{key}, append([]Option{Lease(time.Second)}, options...))
+	if invalidOption != nil {
+		return nil, invalidOption
+	}
+	if !wire.ValidToken(token) {
+		return nil, invalid("token", token, "from 1 to 2^62 - 1")
+	}
+	q, err := b.poll(ctx, key, wire.AtOnce, token, inspectTimeout)
+	if err != nil {
+		return nil, err
+	}
+	var adopted *result[*Ticket]
+	b.do(func(e *engine) { adopted = e.adopt(ctx, q, &r) })
+	select {
+	case <-adopted.done:
+	case <-ctx.Done():
+		b.do(func(*engine) {
+			if !isClosed(adopted.done) {
+				adopted.set(nil, nil)
+			}
+		})
+	}
+	if adopted.value == nil && adopted.err == nil {
+		return nil, interrupted(ctx, fmt.Sprintf("adopting %q", key))
+	}
+	return adopted.value, adopted.err.orNil()
+}
+
+// explainTimeout adds to an error who was in the way, if the leader says so quickly.
+func (b *Broker) explainTimeout(err *Error, r *request) {
+	for _, t := range r.outer {
+		if i := slices.IndexFunc(t.keys, func(key string) bool { return slices.Contains(r.frame.Keys, key) }); i >= 0 {
+			err.message += fmt.Sprintf(": the caller already holds %q, and locks are not re-entrant; "+
+				"use the ticket that it has", t.keys[i])
+			return
+		}
+	}
+	var asked []*inspection
+	b.do(func(e *engine) {
+		for _, key := range r.frame.Keys {
+			if e.current != nil {
+				asked = append(asked, e.inspect(key, wire.AtOnce, 0, holderTimeout))
+			}
+		}
+	})
+	for _, q := range asked {
+		<-q.done
+		if s := q.value; s != nil && (len(s.Holders) > 0 || s.BlockedBy != "" && err.State == nil) {
+			if err.State = s; len(s.Holders) > 0 {
+				break
+			}
+		}
+	}
+	if err.State != nil {
+		err.message += ": " + err.State.describe(r.shared)
+	}
+}
+
+func (s *KeyState) describe(toReader bool) string {
+	if len(s.Holders) == 0 {
+		return fmt.Sprintf("%q is reserved by a key set that waits for %q", s.Key, s.BlockedBy)
+	}
+	h := s.Holders[0]
+	text := fmt.Sprintf("%q has been held by %q for %v", s.Key, cmp.Or(h.Name, "a client"), h.Held)
+	if h.Note != "" {
+		text += fmt.Sprintf(" with the note %q", h.Note)
+	}
+	if s.HolderCount > 1 {
+		text += fmt.Sprintf(", and by %d more", s.HolderCount-1)
+	}
+	if toReader && h.Shared && s.Waiting > 0 {
+		text += "; a waiting writer stops later readers"
+	}
+	return text
+}

@@ -1,0 +1,64 @@
+// Package wire encodes and decodes the client protocol of docs/reference/wire-protocol.md. It does no I/O.
+package wire
+
+import (
+	"net"
+	"strconv"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// The ranges of the protocol's fields.
+const (
+	MaxKeyBytes     = 128
+	MaxKeys         = 16
+	MaxWaitSeconds  = 255
+	MaxLeaseSeconds = 250
+	MaxPermits      = 10_000
+	MaxHolds        = 32
+	MaxNoteBytes    = 256
+	MaxNameBytes    = 64
+	MaxAddressBytes = 120
+	MaxLineBytes    = 256
+	MaxStateBytes   = 32 << 10
+	MaxToken        = 1<<62 - 1
+)
+
+const (
+	// SharedLimit is the limit of a reader.
+	SharedLimit = 65_535
+	// OwnerBit is set in every owner and in no fencing token.
+	OwnerBit = 1 << 63
+	// AtOnce is the version that asks for a key's state without waiting for a change.
+	AtOnce = 1<<64 - 1
+)
+
+// ValidKey reports whether key may be sent as a key.
+func ValidKey(key string) bool {
+	return len(key) > 0 && len(key) <= MaxKeyBytes && utf8.ValidString(key) && !strings.ContainsAny(key, " \r\n")
+}
+
+// ValidNote reports whether note may be sent as a note.
+func ValidNote(note string) bool {
+	return len(note) <= MaxNoteBytes && utf8.ValidString(note) && !strings.ContainsFunc(note, unicode.IsControl)
+}
+
+// ValidToken reports whether token can be a fencing token.
+func ValidToken(token uint64) bool {
+	return token >= 1 && token <= MaxToken
+}
+
+// ValidAddress reports whether address is a host:port as nodes write it.
+func ValidAddress(address string) bool {
+	forbidden := func(r rune) bool { return r <= ' ' || r > '~' || r == '+' }
+	if len(address) > MaxAddressBytes || strings.ContainsFunc(address, forbidden) {
+		return false
+	}
+	host, port, err := net.SplitHostPort(address)
+	if err != nil || host == "" || net.JoinHostPort(host, port) != address {
+		return false
+	}
+	number, err := strconv.ParseUint(port, 10, 16)
+	return err == nil && number != 0
+}

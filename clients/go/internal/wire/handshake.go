@@ -1,0 +1,73 @@
+package wire
+
+import (
+	"crypto/sha256"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Domain identifies one cluster lifetime. The zero value means that there is none.
+type Domain struct {
+	Name       string // as the banner writes it
+	FirstToken uint64
+	Standalone bool
+}
+
+// Date returns the time at which the domain was formed, according to its first token.
+func (d Domain) Date() time.Time {
+	return time.Unix(int64(d.FirstToken>>20), 0)
+}
+
+// Banner is a node's opening line.
+type Banner struct {
+	Domain  Domain
+	Node    string // the node's own client address
+	Nonce   string
+	Current bool // the node has every feature of version 0.2.0
+}
+
+// ParseBanner parses a banner without its line break.
+func ParseBanner(line string) (Banner, error) {
+	head, nonce, _ := strings.Cut(line, " ")
+	if !strings.HasPrefix(head, "TICKETING/") {
+		return Banner{}, fmt.Errorf("the greeting %.40q is not that of a ticketing node", line)
+	}
+	if len(nonce) < 16 {
+		return Banner{}, errors.New("the banner's nonce is too short")
+	}
+	b := Banner{Nonce: nonce}
+	has := map[string]bool{}
+	for _, field := range strings.Split(head, "+")[1:] {
+		valid := true
+		switch name, value, _ := strings.Cut(field, "="); name {
+		case "d":
+			b.Domain, valid = parseDomain(value)
+		case "n":
+			b.Node, valid = value, ValidAddress(value)
+		default:
+			has[field] = true
+		}
+		if !valid {
+			return Banner{}, fmt.Errorf("the banner's field %q is invalid", field)
+		}
+	}
+	b.Domain.Standalone = has["s"] && b.Domain.Name != ""
+	b.Current = has["x"] && has["w"] && has["r"] && has["i"]
+	return b, nil
+}
+
+func parseDomain(text string) (Domain, bool) {
+	first, id, _ := strings.Cut(text, ".")
+	token, err := strconv.ParseUint(first, 10, 62)
+	return Domain{Name: text, FirstToken: token}, err == nil && len(id) == 16 && strings.Trim(id, "0123456789abcdef") == ""
+}
+
+// Response returns the line that proves knowledge of the client token.
+func Response(token, nonce string) []byte {
+	digest := sha256.Sum256([]byte(token + nonce))
+	return append(base64.RawURLEncoding.AppendEncode(nil, digest[:]), '\n')
+}

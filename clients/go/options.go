@@ -1,0 +1,157 @@
+package ticketing
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"ticketing/internal/wire"
+)
+
+// DefaultLease is the lease of a lock without the [Lease] option.
+const DefaultLease = 30 * time.Second
+
+// An Option changes one request for a lock.
+type Option func(*options)
+
+type options struct {
+	lease       time.Duration
+	budget      time.Duration
+	limit       *int
+	shared      bool
+	otherLimits bool
+	note        string
+	manual      bool
+	unconfirmed bool
+	outer       []*Ticket
+}
+
+// Lease sets how long the lock outlives a holder that has crashed or is cut off. It is rounded up to whole
+// seconds, and may be up to 250 s.
+func Lease(d time.Duration) Option { return func(o *options) { o.lease = d } }
+
+// MinWorkBudget refuses a grant that has less than d of its lease left on arrival, with [ErrInsufficientLease].
+func MinWorkBudget(d time.Duration) Option { return func(o *options) { o.budget = d } }
+
+// Shared asks to be one of the key's readers, which exclude only writers.
+func Shared() Option { return func(o *options) { o.shared = true } }
+
+// Semaphore asks for one of limit permits, from 1 to 10,000. All users of the key must give the same limit.
+func Semaphore(limit int) Option { return func(o *options) { o.limit = &limit } }
+
+// AllowOtherLimits lets a [Semaphore] request wait among holders with another limit, instead of failing with
+// [ErrConflict]. Use it while a deployment changes the limit.
+func AllowOtherLimits() Option { return func(o *options) { o.otherLimits = true } }
+
+// Note shows up to 256 bytes of text to whoever inspects the key, such as an elected leader's address.
+func Note(text string) Option { return func(o *options) { o.note = text } }
+
+// AutoExtend says whether the broker extends the lease until it is released. The default is true.
+func AutoExtend(on bool) Option { return func(o *options) { o.manual = !on } }
+
+// ConfirmRelease says whether [Ticket.Release] waits for the leader's reply. The default is true. With false,
+// it acts like [Ticket.ReleaseNoWait].
+func ConfirmRelease(on bool) Option { return func(o *options) { o.unconfirmed = !on } }
+
+// Inside names locks that the caller holds while it waits. The request may then pass waiters that wait for
+// those locks, which would otherwise be a deadlock. A context that derives from [Ticket.Context] names its
+// ticket already.
+func Inside(outer ...*Ticket) Option {
+	return func(o *options) { o.outer = append(o.outer, outer...) }
+}
+
+// A request is the validated form of a call's keys and options.
+type request struct {
+	options
+	broker *Broker
+	frame  wire.Acquire
+	wait   time.Duration // 0 tries once
+}
+
+func isSemaphore(limit uint16) bool { return limit != 0 && limit != wire.SharedLimit }
+
+func (b *Broker) newRequest(ctx context.Context, keys []string, given []Option) (r request, err *Error) {
+	r.broker, r.lease = b, DefaultLease
+	for _, option := range given {
+		option(&r.options)
+	}
+	f := &r.frame
+	if f.Keys, err = checkKeys(keys); err != nil {
+		return r, err
+	}
+	if f.Lease, err = checkLease(r.lease); err != nil {
+		return r, err
+	}
+	switch {
+	case r.budget < 0 || r.budget > seconds(f.Lease):
+		return r, invalid("min_work_budget", r.budget, fmt.Sprintf("from 0 to the lease of %d s", f.Lease))
+	case !wire.ValidNote(r.note):
+		return r, invalid("note", r.note, "at most 256 bytes of UTF-8 without control characters")
+	case r.limit != nil && (*r.limit < 1 || *r.limit > wire.MaxPermits):
+		return r, invalid("limit", *r.limit, "from 1 to 10000")
+	case r.limit != nil && r.shared:
+		return r, invalid("limit", *r.limit, "absent for a reader; use Semaphore or Shared, not both")
+	case r.limit == nil && r.otherLimits:
+		return r, invalid("limit", nil, "set with Semaphore if AllowOtherLimits is used")
+	case len(f.Keys) > 1 && (r.limit != nil || r.shared):
+		return r, invalid("keys", quoted(keys), "1 key for a reader or a semaphore")
+	case r.shared:
+		f.Limit = wire.SharedLimit
+	case r.limit != nil:
+		f.Limit = uint16(*r.limit)
+	}
+	f.OtherLimits, f.Note = r.otherLimits, r.note
+	if t, ok := ctx.Value(ticketKey{}).(*Ticket); ok {
+		r.outer = append(r.outer, t)
+	}
+	r.outer = b.stillHeld(r.outer)
+	for _, t := range r.outer[:min(len(r.outer), wire.MaxHolds)] {
+		f.Holds = append(f.Holds, t.token)
+	}
+	return r, nil
+}
+
+// stillHeld returns those of the tickets and their own outer tickets that this broker holds, oldest first.
+func (b *Broker) stillHeld(tickets []*Ticket) []*Ticket {
+	var held []*Ticket
+	for _, t := range tickets {
+		if t != nil {
+			held = append(append(held, t), t.outer...)
+		}
+	}
+	held = slices.DeleteFunc(held, func(t *Ticket) bool { return t.broker != b || t.context.Err() != nil })
+	slices.SortFunc(held, func(a, b *Ticket) int { return cmp.Compare(a.token, b.token) })
+	return slices.Compact(held)
+}
+
+func checkKey(key string) *Error {
+	if !wire.ValidKey(key) {
+		return invalid("key", key, "1 to 128 bytes of UTF-8 without spaces or line breaks")
+	}
+	return nil
+}
+
+// checkKeys returns a copy of the keys without repeats.
+func checkKeys(keys []string) (distinct []string, err *Error) {
+	for _, key := range keys {
+		if err := checkKey(key); err != nil {
+			return nil, err
+		}
+		if len(distinct) <= wire.MaxKeys && !slices.Contains(distinct, key) {
+			distinct = append(distinct, key)
+		}
+	}
+	if len(distinct) == 0 || len(distinct) > wire.MaxKeys {
+		return nil, invalid("keys", fmt.Sprintf("%d keys", len(keys)), "1 to 16 distinct keys")
+	}
+	return distinct, nil
+}
+
+func checkLease(lease time.Duration) (uint16, *Error) {
+	if lease <= 0 || lease > wire.MaxLeaseSeconds*time.Second {
+		return 0, invalid("lease", lease, "from 1 to 250 s")
+	}
+	return wholeSeconds(lease), nil
+}
