@@ -36,8 +36,8 @@ def server():
         if mysqld:
             subprocess.run([*command, "--initialize-insecure"], check=True)
         command += [f"--socket={socket}", "--skip-networking", "--skip-grant-tables", "--loose-mysqlx=0"]
-        # With snapshot isolation, newer MariaDB versions raise their own error before fencing sees a conflict.
-        command += ["--innodb-flush-log-at-trx-commit=0", "--loose-innodb-snapshot-isolation=0"]
+        # Snapshot isolation is the default in current MariaDB. test_snapshots.py also runs without it.
+        command += ["--innodb-flush-log-at-trx-commit=0", "--loose-innodb-snapshot-isolation=1"]
         with subprocess.Popen(command) as process:
             try:
                 deadline = time.monotonic() + START_S

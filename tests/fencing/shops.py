@@ -200,7 +200,7 @@ class Shop:
             False, (create_marks, create_marks_async), (), "CREATE TABLE stock (sold INTEGER)", lambda: None
         )
 
-    def sell(self, token, key=KEY, fail=False, before_commit=lambda: None, autocommit=False):
+    def sell(self, token, key=KEY, fail=False, before_commit=lambda: None, autocommit=False, **options):
         """Advance the mark and record one sale. With `fail`, roll back."""
 
         def finish():
@@ -210,7 +210,7 @@ class Shop:
 
         self._transact(
             autocommit,
-            (advance_mark, advance_mark_async),
+            (partial(advance_mark, **options), partial(advance_mark_async, **options)),
             (key, token),
             "INSERT INTO stock VALUES (1)",
             finish,

@@ -6,19 +6,25 @@ import itertools
 import re
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 import asyncpg
+import pymysql
 import pytest
 from sqlalchemy import text
+from sqlalchemy.exc import OperationalError
 
 from tests.fencing.shops import new_engine, open_django
-from ticketing.fencing import StaleTokenError, advance_mark, advance_marks, create_marks
+from ticketing.fencing import StaleTokenError, advance_mark, advance_marks, check_mark, create_marks
 from ticketing.testing import TemporaryNode
 
 PAGE = (Path(__file__).parents[2] / "docs/guides/fencing.md").read_text(encoding="utf-8")
 PROGRAM, *SNIPPETS = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
-POSTGRESQL, MYSQL, CONDITIONAL = re.findall(r"```sql\n(.*?)```", PAGE, re.DOTALL)
+*SCRIPTS, CONDITIONAL = re.findall(r"```sql\n(.*?)```", PAGE, re.DOTALL)
+SQL = dict(
+    zip(itertools.product(["writer", "reader"], ["postgresql", "mysql", "sqlite"]), SCRIPTS, strict=True)
+)
 
 
 @pytest.mark.process
@@ -82,18 +88,64 @@ def test_the_driver_examples_lose_no_sale_under_default_isolation(driver, databa
         assert connection.scalar(text("SELECT token FROM ticketing_marks")) > 0
 
 
+def run_sql(connection, script, values):
+    return [connection.execute(text(sql), values) for sql in script.split(";")[:-1]][-1].scalar()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("database", ["sqlite", "postgresql", "mysql"])
+def test_the_plain_sql_of_a_reader_blocks_a_writer_of_a_new_key(database, request):
+    engine, values = new_engine(request.getfixturevalue(f"{database}_url")), {"key": "new", "token": 7}
+    with engine.begin() as connection:
+        create_marks(connection)
+
+    def write():
+        with engine.begin() as connection:
+            return run_sql(connection, SQL["writer", database], values)
+
+    with ThreadPoolExecutor(1) as pool:
+        with engine.begin() as reader:
+            assert run_sql(reader, SQL["reader", database], values) == 0
+            writer = pool.submit(write)
+            assert not wait([writer], 0.3).done
+        assert writer.result(20) == 7
+
+
+def test_the_plain_sql_of_a_writer_waits_for_a_reader_without_a_row(postgresql_url):
+    engine = new_engine(postgresql_url)
+    with engine.begin() as connection:
+        create_marks(connection)
+    with engine.connect() as first, engine.connect() as second, engine.connect() as writer:
+        check_mark(first, "new", 5)
+        check_mark(second, "new", 6)
+        first.rollback()
+        writer.exec_driver_sql("SET lock_timeout = '200ms'")
+        with pytest.raises(OperationalError, match="lock timeout"):
+            run_sql(writer, SQL["writer", "postgresql"], {"key": "new", "token": 7})
+
+
+def test_the_advice_for_mysql_ends_a_frozen_transaction(mysql_url):
+    engine = new_engine(mysql_url)
+    with engine.connect() as frozen, engine.connect() as following:
+        create_marks(frozen)
+        frozen.exec_driver_sql(re.search(r"`(SET SESSION wait_timeout = )30`", PAGE)[1] + "1")
+        advance_mark(frozen, "key", 5)
+        frozen_connection = frozen.connection.driver_connection
+        advance_mark(following, "key", 6)
+        with pytest.raises(pymysql.OperationalError):
+            frozen_connection.commit()
+        frozen.invalidate()
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("database", ["sqlite", "postgresql", "mysql"])
 def test_the_plain_sql_shares_its_marks_with_the_library(database, request):
-    script = {"sqlite": POSTGRESQL.replace("GREATEST", "max"), "postgresql": POSTGRESQL, "mysql": MYSQL}[
-        database
-    ]
     with new_engine(request.getfixturevalue(f"{database}_url")).begin() as connection:
         create_seats(connection)
         for token, mark in ((7, 7), (7, 7), (8, 8), (7, 8)):
             values = {"key": "좌석", "token": token, "owner": str(token)}
-            results = [connection.execute(text(sql), values) for sql in script.split(";")[:-1]]
-            assert results[-1].scalar() == mark
+            assert run_sql(connection, SQL["writer", database], values) == mark
+            assert run_sql(connection, SQL["reader", database], values) == mark
             assert connection.execute(text(CONDITIONAL), values).rowcount == (token == mark)
         with pytest.raises(StaleTokenError):
             advance_mark(connection, "좌석", 7)

@@ -9,12 +9,13 @@ from functools import partial
 
 import pytest
 
-from tests.fencing.shops import SHOPS, BusinessError, Shop
+from tests.fencing.shops import KEY, SHOPS, BusinessError, Shop, new_engine
 from ticketing.fencing import (
     NoTransactionError,
     StaleTokenError,
     advance_mark,
     advance_mark_async,
+    check_mark,
     marks_schema,
 )
 
@@ -77,7 +78,7 @@ def test_a_reader_blocks_writers_but_not_readers(database, driver, written, requ
     writer = threading.Thread(target=shop.sell, args=(9,))
 
     def overlap():
-        if written:  # The reader that inserts a key's row holds it alone.
+        if written or database == "postgresql":  # On MySQL, the reader that inserts a row holds it alone.
             shop.read(6)
         writer.start()
         writer.join(0.15)
@@ -195,3 +196,48 @@ async def test_the_async_function_refuses_other_connections() -> None:
 def test_the_error_can_be_pickled() -> None:
     error = pickle.loads(pickle.dumps(StaleTokenError("key", 1, 2)))
     assert (error.key, error.token, error.mark) == ("key", 1, 2)
+
+
+@pytest.mark.parametrize("first_ends", ["commit", "rollback"])
+def test_the_second_reader_of_a_new_key_blocks_writers_after_the_first_has_left(postgresql_url, first_ends):
+    shop, engine = Shop(postgresql_url, "psycopg"), new_engine(postgresql_url)
+    writer = threading.Thread(target=shop.sell, args=(9,))
+    with engine.connect() as first, engine.connect() as second:
+        for reader in (first, second):
+            reader.exec_driver_sql("SET lock_timeout = '10s'")
+            check_mark(reader, KEY, 7)
+        getattr(first, first_ends)()
+        writer.start()
+        writer.join(0.3)
+        assert (writer.is_alive(), shop.sold()) == (True, 0)
+    writer.join(20)
+    assert shop.sold() == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("database", "driver"),
+    [("postgresql", driver) for driver in ("psycopg", "django", "asyncpg", "async-psycopg", "async-session")]
+    + [("mysql", "pymysql")],
+)
+def test_a_frozen_holder_blocks_the_next_only_for_its_idle_timeout(database, driver, request):
+    url = request.getfixturevalue(f"{database}_url")
+    frozen, following = Shop(url, driver), new_engine(url)
+
+    def next_holder():
+        with following.begin() as connection:
+            if database == "postgresql":
+                connection.exec_driver_sql("SET lock_timeout = '20s'")
+            advance_mark(connection, KEY, 6)
+
+    with pytest.raises(Exception, match=r"(?i)idle.in.transaction|closed|gone away|lost"):
+        frozen.sell(5, idle_timeout=0.5, before_commit=next_holder)
+    assert frozen.sold() == 0
+    with pytest.raises(StaleTokenError):
+        frozen.sell(5)
+
+
+@pytest.mark.parametrize("idle_timeout", [0, -1, 86_401, float("nan"), True, "30"])
+def test_an_invalid_idle_timeout_is_refused(idle_timeout, sqlite_url):
+    with pytest.raises(ValueError, match="invalid idle_timeout"):
+        Shop(sqlite_url, "sqlite3").sell(5, idle_timeout=idle_timeout)

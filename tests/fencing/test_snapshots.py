@@ -11,9 +11,11 @@ from ticketing.fencing import StaleSnapshotError, advance_mark, advance_marks, c
 STOCK = text("SELECT units FROM stock")
 
 
-@pytest.fixture
-def engine(mysql_url):
-    engine = create_engine(mysql_url, poolclass=NullPool)
+@pytest.fixture(params=["OFF", "ON"], ids="snapshot isolation {}".format)
+def engine(mysql_url, request):
+    # MySQL reads the statement as a comment.
+    setting = {"init_command": f"/*M! SET SESSION innodb_snapshot_isolation = {request.param} */"}
+    engine = create_engine(mysql_url, poolclass=NullPool, connect_args=setting)
     with engine.begin() as connection:
         create_marks(connection)
         connection.execute(text("CREATE TABLE stock SELECT 10 AS units"))
@@ -48,9 +50,9 @@ def test_a_harmless_early_read_passes_and_earlier_writes_are_kept(engine, level,
         second.scalar(STOCK)
         sell(first, 5, key)
         first.commit()
-        second.execute(text("UPDATE stock SET units = 100"))
+        second.execute(text("INSERT INTO stock VALUES (100)"))
         advance_mark(second, "b", 6)
-        assert second.scalar(STOCK) == 100
+        assert second.scalar(text("SELECT max(units) FROM stock")) == 100
 
 
 def test_fencing_opens_no_snapshot_of_its_own(engine):

@@ -10,6 +10,7 @@ from ticketing.fencing.marks import (
     POSTGRESQL,
     TABLE,
     Grant,
+    idle_statements,
     is_reader,
     mark_keys,
     mark_parameters,
@@ -28,7 +29,9 @@ async def create_marks_async(connection: Any, *, table: str = TABLE) -> None:
         await _sqlalchemy(connection).run_sync(create_marks, table=table)
 
 
-async def advance_mark_async(connection: Any, key: str, token: int, *, table: str = TABLE) -> None:
+async def advance_mark_async(
+    connection: Any, key: str, token: int, *, table: str = TABLE, idle_timeout: float | None = None
+) -> None:
     """Like `advance_mark`, with the same errors, for asyncio.
 
     Args:
@@ -37,30 +40,39 @@ async def advance_mark_async(connection: Any, key: str, token: int, *, table: st
         key: `ticket.key`.
         token: `ticket.token`.
         table: The marks table.
+        idle_timeout: As for `advance_mark`.
 
     """
-    await _fence(connection, [key], token, table, shared=False)
+    await _fence(connection, [key], token, table, idle_timeout, shared=False)
 
 
-async def check_mark_async(connection: Any, key: str, token: int, *, table: str = TABLE) -> None:
+async def check_mark_async(
+    connection: Any, key: str, token: int, *, table: str = TABLE, idle_timeout: float | None = None
+) -> None:
     """Like `check_mark`, for any connection that `advance_mark_async` accepts."""
-    await _fence(connection, [key], token, table, shared=True)
+    await _fence(connection, [key], token, table, idle_timeout, shared=True)
 
 
-async def advance_marks_async(connection: Any, ticket: Grant, *, table: str = TABLE) -> None:
+async def advance_marks_async(
+    connection: Any, ticket: Grant, *, table: str = TABLE, idle_timeout: float | None = None
+) -> None:
     """Like `advance_marks`, for any connection that `advance_mark_async` accepts."""
-    await _fence(connection, mark_keys(ticket), ticket.token, table, shared=is_reader(ticket))
+    await _fence(connection, mark_keys(ticket), ticket.token, table, idle_timeout, shared=is_reader(ticket))
 
 
-async def _fence(connection: Any, keys: list[str], token: int, table: str, *, shared: bool) -> None:
+async def _fence(
+    connection: Any, keys: list[str], token: int, table: str, idle_timeout: float | None, *, shared: bool
+) -> None:
     if _is_asyncpg(connection):
         execute = _execute_asyncpg
     elif is_a(connection, "psycopg", "AsyncConnection"):
         execute = _execute_psycopg
     else:
-        await _sqlalchemy(connection).run_sync(fence, keys, token, table, shared=shared)
+        await _sqlalchemy(connection).run_sync(fence, keys, token, table, idle_timeout, shared=shared)
         return
     statements = mark_statements(POSTGRESQL, table, shared=shared)
+    for statement in idle_statements(POSTGRESQL, idle_timeout):
+        await execute(connection, statement, {})
     for key in keys:
         parameters = mark_parameters(POSTGRESQL, key, token)
         rows = [await execute(connection, statement, parameters) for statement in statements]

@@ -11,6 +11,7 @@ from ticketing.fencing.marks import (
     SQLITE,
     TABLE,
     Grant,
+    idle_statements,
     is_reader,
     mark_keys,
     mark_parameters,
@@ -40,7 +41,9 @@ def create_marks(connection: object, *, table: str = TABLE) -> None:
     database.execute(marks_schema(database.dialect, table), {})
 
 
-def advance_mark(connection: object, key: str, token: int, *, table: str = TABLE) -> None:
+def advance_mark(
+    connection: object, key: str, token: int, *, table: str = TABLE, idle_timeout: float | None = None
+) -> None:
     """Check a fencing token against the key's mark, and raise the mark to it.
 
     Call this first in the transaction that it protects. It blocks other writers of the key until that transaction
@@ -52,45 +55,63 @@ def advance_mark(connection: object, key: str, token: int, *, table: str = TABLE
         key: `ticket.key`.
         token: `ticket.token`.
         table: The marks table.
+        idle_timeout: Seconds after which PostgreSQL or MariaDB ends the session if this transaction sends nothing.
+            Without it, a holder that freezes blocks later holders for as long as its connection lives. MariaDB keeps
+            the setting for the session. SQLite ignores it.
 
     Raises:
         StaleTokenError: A later holder has written. Roll back.
         StaleSnapshotError: A MySQL transaction read before an earlier holder committed. Roll back and repeat it.
         NoTransactionError: The connection is in autocommit mode and has no open transaction.
-        ValueError: The key, token or table name is invalid, or a session has several possible databases.
+        ValueError: An argument is invalid, a session has several possible databases, or MySQL got `idle_timeout`.
         TypeError: The driver or database is not supported.
 
     """
-    fence(connection, [key], token, table, shared=False)
+    fence(connection, [key], token, table, idle_timeout, shared=False)
 
 
-def check_mark(connection: object, key: str, token: int, *, table: str = TABLE) -> None:
+def check_mark(
+    connection: object, key: str, token: int, *, table: str = TABLE, idle_timeout: float | None = None
+) -> None:
     """Check a reader's fencing token against the key's mark, and leave the mark as it is.
 
     Call this first in a transaction that reads under a shared lock. It blocks writers of the key until that
     transaction finishes. It takes the arguments of `advance_mark`, and raises the same errors.
     """
-    fence(connection, [key], token, table, shared=True)
+    fence(connection, [key], token, table, idle_timeout, shared=True)
 
 
-def advance_marks(connection: object, ticket: Grant, *, table: str = TABLE) -> None:
+def advance_marks(
+    connection: object, ticket: Grant, *, table: str = TABLE, idle_timeout: float | None = None
+) -> None:
     """Call `advance_mark` for everything that a ticket holds: a key, each key of a set, or a permit's slot.
 
     For a reader's ticket it calls `check_mark`. It takes the same connections and raises the same errors. After an
     error, roll back to restore all the marks.
     """
-    fence(connection, mark_keys(ticket), ticket.token, table, shared=is_reader(ticket))
+    fence(connection, mark_keys(ticket), ticket.token, table, idle_timeout, shared=is_reader(ticket))
 
 
-def fence(connection: object, keys: Sequence[str], token: int, table: str, *, shared: bool) -> None:
+def fence(
+    connection: object,
+    keys: Sequence[str],
+    token: int,
+    table: str,
+    idle_timeout: float | None,
+    *,
+    shared: bool,
+) -> None:
     """Lock and check the marks of `keys` in order. A writer also raises them."""
     database = adapt(connection, table)
     statements = mark_statements(database.dialect, table, shared=shared)
     marks = {key: mark_parameters(database.dialect, key, token) for key in keys}
     if database.dialect == MYSQL:
+        mysql.limit_idle_time(database, idle_timeout)
         mysql.fence(database, marks, token, table, shared=shared)
         return
     require_transaction(database.in_transaction())
+    for statement in idle_statements(database.dialect, idle_timeout):
+        database.execute(statement, {})
     for key, parameters in marks.items():
         rows = [database.execute(statement, parameters) for statement in statements]
         require_current(key, token, rows[-1], raised=not shared)

@@ -99,7 +99,7 @@ def pyformat(statement: str) -> str:
 
 def returns_row(statement: str) -> bool:
     """Whether a statement has a result. In a pipeline, a cursor's `description` is unset until the row is fetched."""
-    return statement.startswith("SELECT") or " RETURNING " in statement
+    return statement.startswith("SELECT") or " FOR SELECT " in statement or " RETURNING " in statement
 
 
 def unsupported(connection: object, supported: str) -> TypeError:

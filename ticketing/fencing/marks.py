@@ -6,6 +6,7 @@ an earlier domain. Two clusters that share a database need separate tables.
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Sequence
 from typing import Any, Protocol
@@ -28,6 +29,10 @@ _COLUMNS = {
     MYSQL: f"(`key` VARBINARY({_MYSQL_KEY_BYTES}) PRIMARY KEY, token BIGINT NOT NULL) ENGINE=InnoDB",
 }
 
+# PostgreSQL cannot share the lock on a row that is missing or uncommitted. Until a key has been written, its readers
+# and writers therefore also take an advisory lock.
+_UNWRITTEN = "WHERE NOT EXISTS (SELECT FROM {0} WHERE key = :key AND token > 0)"
+
 # Each sequence locks the row, raises the mark, and returns it. Row counts are no substitute: MySQL reports the same
 # count for an equal and a stale token, and a psycopg pipeline reports none.
 _ADVANCE = {
@@ -40,7 +45,8 @@ _ADVANCE = {
     ),
     POSTGRESQL: (
         (
-            "INSERT INTO {} AS mark (key, token) VALUES (:key, :token)"
+            "INSERT INTO {0} AS mark (key, token) SELECT :key, CAST(:token AS bigint)"  # noqa: S608 (constants)
+            f" FROM (SELECT count(pg_advisory_xact_lock(hashtextextended(:key, 1))) {_UNWRITTEN}) AS readers"
             " ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token) RETURNING token"
         ),
     ),
@@ -58,8 +64,16 @@ _CHECK = {
         "SELECT token FROM {} WHERE key = :key",
     ),
     POSTGRESQL: (
-        "INSERT INTO {} (key, token) VALUES (:key, 0) ON CONFLICT (key) DO NOTHING",
-        "SELECT token FROM {} WHERE key = :key FOR SHARE",
+        f"SELECT count(pg_advisory_xact_lock_shared(hashtextextended(:key, 1))) {_UNWRITTEN}",
+        # Only one reader inserts, because the others would wait for it. The row also stops writers that take no
+        # advisory lock. At stricter isolation levels every reader inserts, which is how it detects an old snapshot.
+        (
+            "INSERT INTO {0} (key, token) SELECT :key, 0 WHERE CASE"
+            " WHEN EXISTS (SELECT FROM {0} WHERE key = :key) THEN false"
+            " WHEN current_setting('transaction_isolation') <> 'read committed' THEN true"
+            " ELSE pg_try_advisory_xact_lock(hashtextextended(:key, 2)) END ON CONFLICT (key) DO NOTHING"
+        ),
+        "SELECT COALESCE((SELECT token FROM {0} WHERE key = :key FOR SHARE), 0)",
     ),
     MYSQL: (
         "INSERT IGNORE INTO {} (`key`, token) VALUES (UNHEX(:key), 0)",
@@ -70,6 +84,8 @@ _CHECK = {
 MYSQL_SNAPSHOT = "SELECT token FROM {} WHERE `key` = UNHEX(:key)"
 """Reads the mark as the transaction's snapshot shows it."""
 MYSQL_RAISE = "UPDATE {} SET token = :token WHERE `key` = UNHEX(:key)"
+
+_IDLE_TIMEOUT_MAX_S = 86_400
 
 
 class StaleTokenError(Exception):
@@ -153,6 +169,23 @@ def mark_statements(dialect: str, table: str, *, shared: bool) -> list[str]:
     return [
         statement.format(_checked_table(table)) for statement in (_CHECK if shared else _ADVANCE)[dialect]
     ]
+
+
+def idle_statements(dialect: str, idle_timeout: object) -> list[str]:
+    """Return the SQL that makes the database end a transaction that is idle for this many seconds."""
+    if idle_timeout is None:
+        return []
+    if type(idle_timeout) is bool or not (
+        isinstance(idle_timeout, int | float) and 0 < idle_timeout <= _IDLE_TIMEOUT_MAX_S
+    ):
+        raise ValueError(
+            f"invalid idle_timeout {idle_timeout!r}; pass seconds above 0 and at most {_IDLE_TIMEOUT_MAX_S}, or None"
+        )
+    return {
+        SQLITE: [],
+        POSTGRESQL: [f"SET LOCAL idle_in_transaction_session_timeout = {math.ceil(idle_timeout * 1000)}"],
+        MYSQL: [f"SET SESSION idle_transaction_timeout = {math.ceil(idle_timeout)}"],
+    }[dialect]
 
 
 def mark_parameters(dialect: str, key: object, token: object) -> dict[str, object]:

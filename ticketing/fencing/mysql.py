@@ -14,12 +14,29 @@ from ticketing.fencing.marks import (
     MYSQL_RAISE,
     MYSQL_SNAPSHOT,
     StaleSnapshotError,
+    idle_statements,
     mark_statements,
     require_current,
     require_transaction,
 )
 
+_RECORD_CHANGED = 1020
+_UNKNOWN_VARIABLE = 1193
 _NO_SUCH_SAVEPOINT = 1305
+
+
+def limit_idle_time(database: Database, idle_timeout: float | None) -> None:
+    """Make MariaDB end this session's idle transactions. Raise `ValueError` on MySQL, which has no such setting."""
+    try:
+        for statement in idle_statements(MYSQL, idle_timeout):
+            database.execute(statement, {})
+    except Exception as error:
+        if not _has_code(error, _UNKNOWN_VARIABLE):
+            raise
+        raise ValueError(
+            "cannot apply idle_timeout: MySQL has no limit for idle transactions alone;"
+            " omit it, and set wait_timeout on the connection instead"
+        ) from error
 
 
 def fence(
@@ -39,20 +56,39 @@ def fence(
     require_transaction(_roll_back_probe(database))
     current = {}
     for key, parameters in marks.items():
-        rows = [database.execute(statement, parameters) for statement in statements]
+        try:
+            rows = [database.execute(statement, parameters) for statement in statements]
+        except Exception as error:
+            if not _has_code(error, _RECORD_CHANGED):
+                raise
+            # With innodb_snapshot_isolation, MariaDB refuses to lock a row that is newer than the snapshot.
+            row = database.execute(
+                f"SET STATEMENT innodb_snapshot_isolation = OFF FOR {statements[-1]}", parameters
+            )
+            require_current(key, token, row, raised=False)
+            raise _stale_snapshot(key, int(row[0])) from error
         require_current(key, token, rows[-1], raised=False)
         current[key] = int(rows[-1][0])
     for key, mark in current.items():
         # A holder may have committed since the probe. Only a second read shows whether the snapshot is old.
         if mark != seen[key] and mark != in_snapshot(key):
-            raise StaleSnapshotError(
-                f"cannot fence {key!r}: this transaction ran a SELECT before the holder of token {mark} committed,"
-                " so it would read outdated rows; roll back, and begin the transaction after taking the lock"
-            )
+            raise _stale_snapshot(key, mark)
         if mark < token and not shared:
             database.execute(MYSQL_RAISE.format(table), marks[key])
             # Without strict mode, a column that is too narrow stores a smaller value in silence.
             require_current(key, token, database.execute(statements[-1], marks[key]), raised=True)
+
+
+def _stale_snapshot(key: str, mark: int) -> StaleSnapshotError:
+    return StaleSnapshotError(
+        f"cannot fence {key!r}: this transaction began reading before the holder of token {mark} committed,"
+        " so it would read outdated rows; roll back, and begin the transaction after taking the lock"
+    )
+
+
+def _has_code(error: Exception, code: int) -> bool:
+    """Whether this is the server's error `code`, from a driver or wrapped by SQLAlchemy."""
+    return getattr(error, "orig", error).args[:1] == (code,)
 
 
 def _roll_back_probe(database: Database) -> bool:
@@ -63,7 +99,7 @@ def _roll_back_probe(database: Database) -> bool:
     try:
         database.execute("ROLLBACK TO SAVEPOINT ticketing_probe", {})
     except Exception as error:
-        if getattr(error, "orig", error).args[:1] != (_NO_SUCH_SAVEPOINT,):
+        if not _has_code(error, _NO_SUCH_SAVEPOINT):
             raise
         return False
     return True
