@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import gc
 import json
 import logging
@@ -90,6 +91,8 @@ class Driver:
         self._tickets: dict[int, Ticket] = {}
         self._calls: dict[int, asyncio.Task[None]] = {}
         self._callers: dict[int, Caller] = {}
+        self._blocks: dict[int, contextlib.AsyncExitStack] = {}
+        """The open blocks of tickets with `confirm_release=False`, which only leaving a block honours."""
         self._watches: dict[int, AsyncIterator[KeyState]] = {}
         self._dropped: set[int] = set()
         self._handlers: dict[str, Callable[[Call], Awaitable[dict[str, Any]]]] = {
@@ -196,6 +199,9 @@ class Driver:
                 self._callers[call["inside"]] if "inside" in call else Caller()
             )
             ticket = await caller.run(lock.acquire)
+        if call.get("confirm_release") is False:
+            block = self._blocks[call["id"]] = contextlib.AsyncExitStack()
+            await block.enter_async_context(ticket)
         return self._locked(call, ticket)
 
     async def _inspect(self, call: Call) -> dict[str, Any]:
@@ -228,7 +234,12 @@ class Driver:
         return {}
 
     async def _release(self, call: Call) -> dict[str, Any]:
-        return {"released": await self._ticket(call).release()}
+        ticket = self._ticket(call)
+        if block := self._blocks.get(call["ticket"]):
+            held = not ticket.lost
+            await block.aclose()
+            return {"released": held}
+        return {"released": await ticket.release()}
 
     async def _extend(self, call: Call) -> dict[str, Any]:
         lease_ms = call.get("lease_ms")

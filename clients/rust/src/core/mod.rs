@@ -230,7 +230,7 @@ impl Core {
         let Some(overdue) = self.pool.sessions.get_mut(&id).map(|session| session.on_timer(now)) else { return };
         self.step(now, |dispatcher, env| {
             if !overdue.is_empty() {
-                env.pool.doubt_node_of(id);
+                env.pool.doubt_node_of(id, now);
             }
             env.pool.check_health(now);
             overdue.into_iter().for_each(|retry| dispatcher.retries.attempt_failed(env, retry, id));

@@ -344,12 +344,14 @@ impl Pool {
     // --- dead connections
 
     /// Records an unanswered attempt. The node's other sessions are behind the same firewall.
-    pub(super) fn doubt_node_of(&mut self, id: SessionId) {
+    pub(super) fn doubt_node_of(&mut self, id: SessionId, now: Nanos) {
         // A replaced session says nothing about the newer ones.
         let Some(session) = self.sessions.get(&id) else { return };
         let (node, replaced) = (session.node().to_owned(), session.close_by.is_some());
         for (other, session) in self.sessions.iter_mut().filter(|(_, one)| one.open && one.node() == node) {
-            session.unanswered_attempt |= *other == id || !replaced;
+            if *other == id || !replaced {
+                session.unanswered_attempt = Some(now);
+            }
         }
     }
 

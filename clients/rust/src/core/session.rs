@@ -146,8 +146,8 @@ pub(crate) struct Session {
     pub(crate) in_doubt: bool,
     /// Set once a replacement was dialled: until then the session waits for overdue replies.
     pub(crate) close_by: Option<Nanos>,
-    /// An attempt at this node went unanswered, and no reply has arrived here since.
-    pub(crate) unanswered_attempt: bool,
+    /// When an attempt at this node went unanswered, if no reply has arrived here since.
+    pub(crate) unanswered_attempt: Option<Nanos>,
     /// The latest bytes came after a long gap. If this process was frozen, they may be that old.
     stale_input: bool,
     hello: Vec<u8>,
@@ -193,7 +193,7 @@ impl Session {
             inspections: Inspections::default(),
             in_doubt: false,
             close_by: None,
-            unanswered_attempt: false,
+            unanswered_attempt: None,
             stale_input: false,
             hello,
             handshake: ClientHandshake::new(token),
@@ -241,7 +241,7 @@ impl Session {
     pub(crate) fn is_doubtful(&self, now: Nanos) -> bool {
         self.open
             && self.extended
-            && (self.unanswered_attempt || self.stale_input || now >= self.last_received + DOUBT_TIMEOUT)
+            && (self.unanswered_attempt.is_some() || self.stale_input || now >= self.last_received + DOUBT_TIMEOUT)
     }
 
     /// When `on_timer` must be called.
@@ -270,6 +270,8 @@ impl Session {
         }
         self.stale_input = now >= self.last_received + DOUBT_TIMEOUT;
         self.last_received = now;
+        // Otherwise a session whose replacement is refused would never be used again.
+        self.unanswered_attempt.take_if(|since| now >= *since + DOUBT_TIMEOUT);
         if self.open {
             self.sample_due |= data == [frames::NEWLINE];
             self.decoder.feed(data);
@@ -343,7 +345,7 @@ impl Session {
     }
 
     fn read(&mut self, reply: Reply<'_>, now: Nanos) {
-        self.unanswered_attempt &= matches!(reply, Reply::Leader(_));
+        self.unanswered_attempt.take_if(|_| !matches!(reply, Reply::Leader(_)));
         match reply {
             Reply::Granted { token, owner, slot, waited_ms, key } => {
                 self.granted(token, owner, slot, waited_ms, key, now)
