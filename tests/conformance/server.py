@@ -264,8 +264,9 @@ class Server:
 
     def take(self, request: Request) -> None:
         if request.frame.key == PROBE.encode():
-            self.probes += 1
-            request.answer("B")
+            # A client cancels a probe that is on its way when the leader changes.
+            self.probes += request.frame.opcode != "C"
+            request.answer("N" if request.frame.opcode == "C" else "B")
             return
         if request.frame.opcode == "I" and not self.scripts_inspections:
             request.answer("B")

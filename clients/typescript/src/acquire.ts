@@ -20,7 +20,13 @@ export interface Demand extends Terms, Omit<AcquireFields, "keys"> {
 }
 
 const REPLY_MS = 5000;
-const DISPLACED_REPLY_MS = 2000;
+/**
+ * How long a waiter stays with a node after another was named as the leader. The new leader keeps its position only
+ * briefly, but in a planned change the old leader's refusal is already on its way and saves a cancel.
+ */
+const DISPLACED_MS = 25;
+/** A try-lock has no position to keep, and no time for a second request. */
+const DISPLACED_TRY_MS = 2000;
 const CANCEL_MS = 3000;
 const UNSENT_MAX = 100_000;
 
@@ -32,8 +38,8 @@ interface Sent {
   readonly waitS: number;
   /** Whether the call's wait outlasts this request's. */
   readonly partial: boolean;
-  /** When another node was named as the leader. */
-  displacedAt: number;
+  /** Finite once another node has been named as the leader. */
+  leaveAt: number;
 }
 
 type Phase =
@@ -111,13 +117,10 @@ class Acquisition implements AcquireCaller {
   leaderChanged(elsewhere: boolean): void {
     const sent = this.#phase;
     if (sent.name !== "sent") return;
-    if (elsewhere && !this.#isTry) {
-      // The new leader keeps a returning waiter's position only briefly, so the old one's reply is not awaited.
-      this.#recover(sent, "another node became the leader");
-    } else {
-      sent.displacedAt = elsewhere ? Math.min(sent.displacedAt, now()) : Infinity;
-      this.#alarm.set(replyDue(sent));
-    }
+    sent.leaveAt = elsewhere
+      ? Math.min(sent.leaveAt, now() + (this.#isTry ? DISPLACED_TRY_MS : DISPLACED_MS))
+      : Infinity;
+    this.#alarm.set(replyDue(sent));
   }
 
   #enter(phase: Phase, alarmAt?: number): void {
@@ -179,7 +182,7 @@ class Acquisition implements AcquireCaller {
       stamp,
       waitS,
       partial: leftS > waitS,
-      displacedAt: Infinity,
+      leaveAt: Infinity,
     };
     this.#enter(sent, replyDue(sent));
   }
@@ -202,6 +205,7 @@ class Acquisition implements AcquireCaller {
     if (phase.name === "cancelling") this.#fail(this.#indeterminate(phase.reason));
     else if (phase.name !== "sent") this.#ask(now());
     else if (time < replyDue(phase)) this.#alarm.set(replyDue(phase));
+    else if (time >= phase.leaveAt && !this.#isTry) this.#recover(phase, "another node became the leader");
     else phase.session.fail("the reply to an acquire is overdue");
   }
 
@@ -309,8 +313,8 @@ class Acquisition implements AcquireCaller {
   }
 }
 
-function replyDue({ stamp, waitS, displacedAt }: Sent): number {
-  return Math.min(stamp.at + waitS * 1000 + REPLY_MS, displacedAt + DISPLACED_REPLY_MS);
+function replyDue({ stamp, waitS, leaveAt }: Sent): number {
+  return Math.min(stamp.at + waitS * 1000 + REPLY_MS, leaveAt);
 }
 
 function refusalError(answer: Answer, { keys }: Demand): TicketError {

@@ -1,5 +1,5 @@
 import { X509Certificate } from "node:crypto";
-import { existsSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { resolve } from "node:path";
 import { createSecureContext, type SecureContext } from "node:tls";
 import { type Address, parseAddresses, trim } from "../core/address.js";
@@ -31,7 +31,7 @@ export class Access {
   tokens: readonly string[];
   tls: Tls | undefined;
   #mode: TlsMode;
-  #roots: string | undefined;
+  #ca: string | undefined;
   #refreshing: Promise<void> | undefined;
   #problem = "";
 
@@ -43,11 +43,11 @@ export class Access {
     this.addresses = parseAddresses(settings.addrs);
     this.tokens = spellings(settings.token ?? "");
     this.#mode = checkMode(settings.tls ?? "off");
-    const file = rootsFile(this.#mode);
+    const mode = this.#mode;
     try {
-      this.#useTls(this.#mode, file === undefined ? undefined : readTextSync(file));
+      this.#useTls(mode, typeof mode === "object" ? readTextSync(mode.caFile) : undefined);
     } catch (cause) {
-      throw unusable(file, cause);
+      throw unusable(mode, cause);
     }
     if (this.#mode === "insecure-skip-verify") {
       telemetry.log("warn", "certificates are not verified, so anyone on the path can pose as a node");
@@ -73,13 +73,11 @@ export class Access {
     const offered = settings?.tls ?? "off";
     // A changed file must not weaken TLS.
     const mode = offered === "off" || offered === "insecure-skip-verify" ? this.#mode : checkMode(offered);
-    const file = rootsFile(mode);
     try {
-      const roots = file === undefined ? undefined : await readText(file);
-      if (roots !== this.#roots || (typeof mode === "string" && mode !== this.#mode))
-        this.#useTls(mode, roots);
+      const ca = typeof mode === "object" ? await readText(mode.caFile) : undefined;
+      if (ca === undefined ? mode !== this.#mode : ca !== this.#ca) this.#useTls(mode, ca);
     } catch (cause) {
-      throw unusable(file, cause);
+      throw unusable(mode, cause);
     }
     this.#mode = mode;
     if (settings) {
@@ -89,13 +87,14 @@ export class Access {
     this.#problem = "";
   }
 
-  #useTls(mode: TlsMode, roots: string | undefined): void {
+  #useTls(mode: TlsMode, ca: string | undefined): void {
     if (mode === "off") return;
     // OpenSSL would accept a file without any certificate, and then trust nothing.
-    if (roots !== undefined) new X509Certificate(roots);
-    const context = createSecureContext(roots === undefined ? {} : { ca: roots });
+    if (ca !== undefined) new X509Certificate(ca);
+    const roots = mode === "system-roots" ? systemRoots() : ca;
+    const context = createSecureContext(roots === undefined ? {} : { ca: [roots] });
     this.tls = { context, verify: mode !== "insecure-skip-verify" };
-    this.#roots = roots;
+    this.#ca = ca;
   }
 }
 
@@ -110,12 +109,13 @@ function checkMode(mode: TlsMode): TlsMode {
   throw invalid("tls", mode, '"off", "system-roots", "insecure-skip-verify" or { caFile: PATH }');
 }
 
-function rootsFile(mode: TlsMode): string | undefined {
-  if (typeof mode === "object") return mode.caFile;
-  return mode === "system-roots" ? process.env.SSL_CERT_FILE || SYSTEM_BUNDLES.find(existsSync) : undefined;
+function systemRoots(): string | undefined {
+  const bundle = process.env.SSL_CERT_FILE || SYSTEM_BUNDLES.find(existsSync);
+  return bundle === undefined ? undefined : readFileSync(bundle, "utf8");
 }
 
-function unusable(file: string | undefined, cause: unknown): TicketError {
-  const message = `cannot use the CA file ${file}: ${messageOf(cause)}; give the path of the cluster's ca.pem`;
+function unusable(mode: TlsMode, cause: unknown): TicketError {
+  const file = typeof mode === "object" ? `the CA file ${mode.caFile}` : "the system's root certificates";
+  const message = `cannot use ${file}: ${messageOf(cause)}; give the path of the cluster's ca.pem`;
   return new TicketError("io", message, { cause });
 }

@@ -154,9 +154,10 @@ export class Cluster {
     this.#sessions.set(session, link);
     this.#pool.failures.delete(link.address.text);
     this.options.telemetry.emit("session_opened", "", link.address.text);
+    const old = link.attach(session);
     if (connection.leader === undefined) this.#depose(session);
     else this.#hear(session, connection.leader);
-    if (session.open) link.attach(session);
+    old?.retire();
     this.#update();
   }
 
@@ -182,8 +183,6 @@ export class Cluster {
     if (link.session === session) {
       link.detach(session);
       if (!this.#stopped) this.#record(link, reason);
-    } else if (!link.session) {
-      link.fail(reason);
     }
     if (this.leads(session) && !this.#members().some((other) => this.leads(other)))
       this.#reconsider(this.#leader);

@@ -73,14 +73,14 @@ export class Link {
     );
   }
 
-  /** Makes `session` the link's own, and retires the one before it. */
-  attach(session: Session): void {
+  /** Makes `session` the link's own, and returns the one before it. */
+  attach(session: Session): Session | undefined {
     const old = this.session;
     this.session = session;
     const { node } = session;
     if (node !== undefined && !this.nodes.includes(node)) this.nodes = [...this.nodes.slice(-1), node];
     if (old && now() - old.openedAt >= STABLE_MS) this.#backoff.reset();
-    old?.retire();
+    return old;
   }
 
   detach(session: Session): void {
