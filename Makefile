@@ -4,7 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 
-.PHONY: demo test test-slow test-bounds build-rust test-rust check format docs screenshots sim bench bench-peers compiled test-compiled mutants chaos clean
+.PHONY: demo test test-slow test-bounds build-rust test-rust build-typescript test-typescript check format docs screenshots sim bench bench-peers compiled test-compiled mutants chaos clean
 
 demo: $(STAMP)
 	$(BIN)/ticketing demo
@@ -40,6 +40,23 @@ test-rust: $(STAMP)
 	cd clients/rust && cargo test --locked --quiet
 ifneq ($(CONFORMANCE),no)
 	TICKETING_RUST_DRIVER=clients/rust/target/debug/examples/conformance_driver $(BIN)/pytest -q tests/conformance -k rust
+endif
+
+TYPESCRIPT := clients/typescript
+$(TYPESCRIPT)/node_modules/.package-lock.json: $(TYPESCRIPT)/package-lock.json
+	cd $(TYPESCRIPT) && npm ci --silent
+
+# Compiles the library, its tests and its conformance driver in strict mode. Needs Node 20 or later, and npm.
+build-typescript: $(TYPESCRIPT)/node_modules/.package-lock.json
+	cd $(TYPESCRIPT) && npm run --silent build && npm run --silent build:tests
+
+# CONFORMANCE=no leaves the tests that need servers to `make test-slow`.
+test-typescript: $(STAMP) build-typescript
+	cd $(TYPESCRIPT) && npm run --silent lint
+	cd $(TYPESCRIPT) && npm run --silent check:package
+	cd $(TYPESCRIPT) && npm test --silent
+ifneq ($(CONFORMANCE),no)
+	$(BIN)/pytest -q tests/conformance -k typescript
 endif
 
 check: $(STAMP)
@@ -83,7 +100,7 @@ COPIED := ticketing saro_ticketing pytest_ticketing tests tools benchmarks docs 
 compiled: $(STAMP)
 	rm -rf $(addprefix $(COMPILED)/,$(COPIED))
 	mkdir -p $(COMPILED)
-	tar -c --exclude=__pycache__ --exclude=clients/rust/target $(COPIED) | tar -x -C $(COMPILED)
+	tar -c --exclude=__pycache__ --exclude=node_modules --exclude=clients/rust/target $(COPIED) | tar -x -C $(COMPILED)
 	cd $(COMPILED) && TICKETING_COMPILE=1 ../$(BIN)/python setup.py --quiet build_ext --inplace
 
 # The tests of what is compiled, and the simulator's runs compared byte for byte with those of the sources.
@@ -112,4 +129,4 @@ $(STAMP): pyproject.toml
 	touch $(STAMP)
 
 clean:
-	rm -rf $(VENV) $(COMPILED) clients/rust/target .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) $(COMPILED) clients/rust/target $(addprefix $(TYPESCRIPT)/,node_modules dist build) .mypy_cache .ruff_cache .pytest_cache .hypothesis
