@@ -20,7 +20,7 @@ class Redis(System):
     def start(self) -> None:
         self._redis, self._asyncio = client_library("redis"), client_library("redis.asyncio")
         host, (port,) = self.hosts[0], free_ports(1)
-        self._address = {"host": host, "port": port}
+        self._address, self.addresses = {"host": host, "port": port}, [f"{host}:{port}"]
         self.run(
             *("redis-server", "--bind", host, "--port", str(port), "--save", "", "--appendonly", "no"),
             # Any other host is a private network namespace, whose clients Redis would refuse.

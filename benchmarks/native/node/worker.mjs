@@ -1,0 +1,78 @@
+// A benchmark worker for the TypeScript library and its rivals. docs/performance/libraries.md defines the protocol.
+
+import { createInterface } from "node:readline";
+
+const { client, addrs, token, keys, lease_ms: leaseMs } = JSON.parse(process.argv[2]);
+
+async function connectRedis() {
+  const { Redis } = await import("ioredis");
+  return new Redis(`redis://${addrs[0]}`);
+}
+
+/** Each entry connects, and returns a function that acquires a key and resolves to something with `release()`. */
+const clients = {
+  async ticketing() {
+    const { TicketBroker } = await import("../../../clients/typescript/dist/index.js");
+    const broker = new TicketBroker({ addrs, token });
+    return (key) => broker.lock(key, { waitMs: Infinity, leaseMs });
+  },
+  async redlock() {
+    const { default: Redlock } = await import("redlock");
+    const redlock = new Redlock([await connectRedis()], { retryCount: -1 });
+    return async (key) => {
+      const lock = await redlock.lock(key, leaseMs);
+      return { release: () => lock.unlock() };
+    };
+  },
+  async "redis-semaphore"() {
+    const { Mutex } = await import("redis-semaphore");
+    const redis = await connectRedis();
+    return async (key) => {
+      const mutex = new Mutex(redis, key, { acquireTimeout: Infinity, lockTimeout: leaseMs });
+      await mutex.acquire();
+      return mutex;
+    };
+  },
+};
+
+async function repeatPairs(acquire, { seconds = Infinity, pairs = Infinity }) {
+  const began = performance.now();
+  const end = began + seconds * 1000;
+  const waits = [];
+  let started = 0;
+  let finished = 0;
+  async function caller(key) {
+    for (let asked = performance.now(); asked < end && started++ < pairs; ) {
+      const lock = await acquire(key);
+      waits.push(performance.now() - asked);
+      await lock.release();
+      asked = performance.now();
+      if (asked < end) finished++;
+    }
+  }
+  await Promise.all(keys.map(caller));
+  return {
+    pairs: finished,
+    seconds: Math.min(seconds, (performance.now() - began) / 1000),
+    p99_us: Float64Array.from(waits).sort()[Math.ceil(0.99 * waits.length) - 1] * 1000,
+  };
+}
+
+async function liveHeap() {
+  // Buffers are freed after the collection that finds them dead, so a second one follows.
+  gc();
+  await new Promise(setImmediate);
+  gc();
+  const { heapUsed, external } = process.memoryUsage();
+  return heapUsed + external;
+}
+
+const acquire = await clients[client]();
+await (await acquire(keys[0])).release();
+console.log("ready");
+for await (const line of createInterface({ input: process.stdin })) {
+  const command = JSON.parse(line);
+  const result = await repeatPairs(acquire, command);
+  console.log(JSON.stringify({ ...result, heap_bytes: command.pairs ? await liveHeap() : 0 }));
+}
+process.exit();

@@ -1,0 +1,78 @@
+"""The languages, their clients and the workloads."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Callable
+from typing import NamedTuple
+
+from benchmarks.systems.ours import ThreeNodes
+from benchmarks.systems.processes import PROJECT, python_module
+from benchmarks.systems.redis import Redis
+from benchmarks.systems.system import first_line
+
+FOLDER = PROJECT / "benchmarks" / "native"
+
+
+class Row(NamedTuple):
+    """A client, by its name in the worker and its title in the table, and the name of its system."""
+
+    client: str
+    title: str
+    system: str
+
+
+class Program(NamedTuple):
+    """A built worker, and the versions of its runtime and third-party clients."""
+
+    command: list[str]
+    versions: str = ""
+
+
+class Language(NamedTuple):
+    """The first row is the project's own library."""
+
+    name: str
+    build: Callable[[], Program]
+    rows: tuple[Row, ...]
+
+
+class Workload(NamedTuple):
+    """Caller `n` uses key `n % keys`."""
+
+    name: str
+    callers: int
+    keys: int
+
+
+def build_typescript() -> Program:
+    folder = FOLDER / "node"
+    subprocess.run(["make", "--silent", "build-typescript"], cwd=PROJECT, check=True)
+    installed = folder / "node_modules" / ".package-lock.json"
+    if not installed.exists() or installed.stat().st_mtime < (folder / "package-lock.json").stat().st_mtime:
+        subprocess.run(["npm", "ci", "--silent"], cwd=folder, check=True)
+    rivals = json.loads((folder / "package.json").read_text())["dependencies"]
+    versions = [f"Node {first_line('node', '--version').removeprefix('v')}", *map(" ".join, rivals.items())]
+    return Program(["node", "--expose-gc", str(folder / "worker.mjs")], ", ".join(versions))
+
+
+REFERENCE = Language(
+    "raw",
+    lambda: Program(python_module("benchmarks.native.raw_worker")),
+    (Row("raw", "raw client", ThreeNodes.name),),
+)
+LANGUAGES = (
+    Language(
+        "typescript",
+        build_typescript,
+        (
+            Row("ticketing", "TypeScript library", ThreeNodes.name),
+            Row("redlock", "node-redlock", Redis.name),
+            Row("redis-semaphore", "redis-semaphore", Redis.name),
+        ),
+    ),
+)
+
+WORKLOADS = (Workload("64 callers, own keys", 64, 64), Workload("16 callers, 1 key", 16, 1))
+MEMORY_WORKLOAD = Workload("memory", 256, 256)
