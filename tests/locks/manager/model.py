@@ -20,6 +20,7 @@ class Acquire:
     owner: int
     key: bytes
     read_ns: int
+    postponed: bool = False
 
     @property
     def due_ns(self) -> int:
@@ -89,6 +90,9 @@ class Model:
         self.ring: list[int] = []
         self.waiting: list[Acquire] = []
         self.flights: dict[bytes, Command] = {}
+        self.followed: list[Command] = []
+        """Ends in flight that have the next grant behind them."""
+        self.postponed: list[tuple[Acquire, int]] = []
         self.backlog: list[Request] = []
         self.pending: list[Command] = []
         self.cancels: list[Request] = []
@@ -169,7 +173,8 @@ class Model:
         return self.budget == "full" or (end and self.budget == "ends")
 
     def emit(self, command: Command) -> None:
-        assert command.key not in self.flights
+        if command.key in self.flights:
+            self.followed.append(self.flights[command.key])
         self.flights[command.key] = command
         if command.next is not None and command.next in self.waiting:
             self.waiting.remove(command.next)
@@ -186,8 +191,21 @@ class Model:
     # --- scheduling
 
     def settle(self, key: bytes) -> None:
-        if key in self.flights:
-            return
+        if key not in self.flights:
+            self.settle_idle(key)
+        flight = self.flights.get(key)
+        ending = flight is not None and flight.kind == "change" and flight.next is None
+        if ending and not any(request.key == key for request in self.backlog):
+            self.grant_next(key)
+
+    def grant_next(self, key: bytes) -> None:
+        after = self.try_waiter(key)
+        if after is None or self.cancelling(after.owner):
+            after = self.head(key)
+        if after is not None and self.gate and self.fits(end=False):
+            self.emit(Command("change", key, 0, after))
+
+    def settle_idle(self, key: bytes) -> None:
         while key not in self.flights:
             holder = self.held.get(key)
             self.find_resends(key)
@@ -202,11 +220,7 @@ class Model:
                 self.backlog.remove(request)
                 continue
             if holder is None:
-                after = self.try_waiter(key)
-                if after is None or self.cancelling(after.owner):
-                    after = self.head(key)
-                if after is not None and self.gate and self.fits(end=False):
-                    self.emit(Command("change", key, 0, after))
+                self.grant_next(key)
             break
         for acquire in self.queue(key):
             if not acquire.wait:
@@ -269,9 +283,19 @@ class Model:
         )
         for key in keys:
             self.settle(key)
+        self.admit_postponed()
         for key, holder in list(self.held.items()):
             if key not in self.flights and self.now >= holder.stamp_ns + holder.lease * S:
                 self.end(key, None, holder.renewal)
+                self.settle(key)
+
+    def admit_postponed(self) -> None:
+        for acquire, token in list(self.postponed):
+            if token not in acquire.session.releases:
+                self.postponed.remove((acquire, token))
+                if not acquire.session.ended:
+                    self.acquire(acquire)
+                    self.settle(acquire.key)
 
     # --- requests
 
@@ -296,21 +320,40 @@ class Model:
             if ending and self.try_waiter(key) is None and self.head(key) is None:
                 self.waiting.append(acquire)
             else:
-                self.reply(acquire.session, "T", owner, key)
+                self.refuse_try(acquire)
         elif holder is not None or self.try_waiter(key) is not None or self.head(key) is not None:
-            self.reply(acquire.session, "T", owner, key)
+            self.refuse_try(acquire)
         elif self.gate:
             self.waiting.append(acquire)
         else:
             self.reply(acquire.session, "B", owner, key)
 
+    def refuse_try(self, acquire: Acquire) -> None:
+        holder = self.held.get(acquire.key)
+        repeated = acquire.postponed or any(other.owner == acquire.owner for other, _ in self.postponed)
+        if holder is not None and holder.token in acquire.session.releases and not repeated:
+            acquire.postponed = True
+            self.postponed.append((acquire, holder.token))
+        else:
+            self.reply(acquire.session, "T", acquire.owner, acquire.key)
+
+    def answered(self, request: Request, letter: str) -> None:
+        if request.kind == "release":
+            request.session.releases.pop(request.number, None)
+        self.reply(request.session, letter, request.number, request.key)
+
     def release(self, session: Client, token: int, key: bytes) -> None:
+        session.releases[token] = None
         self.backlog.append(Request("release", session, token, key))
 
     def extend(self, session: Client, token: int, lease: int, key: bytes) -> None:
         self.backlog.append(Request("extend", session, token, key, lease))
 
     def cancel(self, session: Client, owner: int, key: bytes) -> None:
+        for acquire, token in list(self.postponed):
+            if acquire.owner == owner:
+                self.postponed.remove((acquire, token))
+                self.reply(acquire.session, "T", owner, acquire.key)
         mine = [a for a in self.waiting if a.owner == owner]
         flight, holder = self.flights.get(key), self.held.get(key)
         if (
@@ -364,7 +407,10 @@ class Model:
             if command.kind == "cancel":
                 self.ring += [request.number for request in command.requests]
             else:
-                del self.flights[command.key]
+                if command in self.followed:
+                    self.followed.remove(command)
+                else:
+                    del self.flights[command.key]
                 (self.change_owner if command.kind == "change" else self.extended)(command)
         for command in entry:
             if command.kind == "cancel":
@@ -382,7 +428,7 @@ class Model:
             self.held[key] = new = Holder(token, after.owner, after.lease, self.now, after.session)
             self.grant(key, new, after, max(0, command.taken_ns - after.read_ns) // MS)
         if request is not None:
-            self.reply(request.session, "R", request.number, key)
+            self.answered(request, "R")
 
     def grant(self, key: bytes, holder: Holder, acquire: Acquire, waited_ms: int) -> None:
         if acquire.session.ended:
@@ -429,7 +475,7 @@ class Model:
             elif holder is not None and holder.token == request.number:
                 self.backlog.append(request)
             else:
-                self.reply(request.session, "N", request.number, request.key)
+                self.answered(request, "N")
             self.settle(request.key)
         self.barriers.pop(0)
 
@@ -452,12 +498,12 @@ class Model:
     def step_down(self) -> list[str]:
         """Return the sorted titles of the sessions with unanswerable requests."""
         lost = [f.next.session for f in self.flights.values() if f.next is not None and f.taken_ns >= 0]
-        requests = [f.request for f in self.flights.values() if f.request is not None]
+        requests = [f.request for f in (*self.flights.values(), *self.followed) if f.request is not None]
         requests += [*self.backlog, *self.cancels, *self.deferred_cancels, *self.barrier_next]
         requests += [request for entry in self.log for command in entry for request in command.requests]
         requests += [request for requests in self.barriers for request in requests]
         lost += [request.session for request in requests]
         untaken = [f.next for f in self.flights.values() if f.next is not None and f.taken_ns < 0]
-        for acquire in [*self.waiting, *untaken]:
+        for acquire in [*self.waiting, *untaken, *(acquire for acquire, _ in self.postponed)]:
             self.reply(acquire.session, "B" if acquire.op == "A" else "V", acquire.owner, acquire.key)
         return sorted({session.title for session in lost if not session.ended})

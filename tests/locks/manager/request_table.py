@@ -61,7 +61,7 @@ CELLS = (
     Cell("try", "grant in flight", "T9", "", "T9", "a:A1", "a"),
     Cell("try", "hand-over in flight", "T9", "", "T9", "a:R1,h:A2", "h"),
     Cell("try", "extend in flight", "T9", "", "T9", "a:X1", "a"),
-    Cell("try", "ending in flight", "", "", "A9", "a:R1", "me"),
+    Cell("try", "ending in flight", "", "change 0>me", "A9", "a:R1", "me"),
     Cell("try", "ending in flight, closed", "", "", "B9", "a:R1", "-"),
     Cell("try", "ending in flight, waited", "T9", "", "T9", "a:R1,h:A2", "h"),
     # acquire, wait > 0
@@ -75,7 +75,7 @@ CELLS = (
     Cell("acquire", "grant in flight", "", "", "", "a:A1", "a"),
     Cell("acquire", "hand-over in flight", "", "", "", "a:R1,h:A2", "h"),
     Cell("acquire", "extend in flight", "", "", "", "a:X1", "a"),
-    Cell("acquire", "ending in flight", "", "", "A9", "a:R1", "me"),
+    Cell("acquire", "ending in flight", "", "change 0>me", "A9", "a:R1", "me"),
     # R with the holder's token
     Cell("release", "held", "", "change a>-", "R1", "", "-"),
     Cell("release", "held, waited", "", "change a>h", "R1", "h:A2", "h"),

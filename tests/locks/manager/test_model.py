@@ -293,8 +293,8 @@ def check(harness: Harness) -> None:
     in_flight = [
         c.key for c in (*harness.in_flight, *manager.proposals._pending) if not isinstance(c, Cancel)
     ]  # type: ignore[union-attr]
-    assert len(in_flight) == len(set(in_flight)), "two in flight for one key"
-    assert sorted(in_flight) == sorted(k for k, state in manager.keys.states.items() if state.in_flight)
+    tracked = [key for key, state in manager.keys.states.items() if state.in_flight]
+    assert sorted(in_flight) == sorted([*tracked, *manager._ends.followed])
 
 
 def _queue(state: Any) -> list[Any]:
@@ -320,6 +320,7 @@ def assert_empty(harness: Harness) -> None:
     assert not manager.proposals.cancelling
     assert not manager.keys._watchers
     assert not manager.expiry.in_flight
+    assert not manager._postponed.acquires
     assert not manager.keys.deferred_ends
     assert not manager.keys.deferred_grants
     assert not manager._ended_sessions

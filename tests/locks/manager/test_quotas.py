@@ -96,9 +96,12 @@ def test_long_run_of_waiters_over_quota_is_refused_in_slices(harness, other):
 def test_try_acquire_behind_a_release_is_checked_again(harness, other):
     team = named(max_held=1)
     harness.release(other, harness.hold(other, 1))
+    harness.budget = 0
     harness.want(team, 2, wait=0)
+    harness.budget = 10_000
+    harness.lock_manager.proposals.clear_congestion()
     harness.want(team, 3, b"free")
-    assert replies(harness, team) == ["G3", "B2"]
+    assert replies(harness, team) == ["B2", "G3"]
 
 
 @pytest.mark.parametrize("limit", [0, 1])

@@ -41,6 +41,7 @@ class Scene:
             self.harness.budget = 0
         if "waited" in notes and base != "held":
             self.harness.acquire(self.h, 2)
+            self.harness.propose()
         self.harness.write()
         self.harness.lock_manager.probes.clear()
 

@@ -61,9 +61,7 @@ def test_consecutive_readers_share_one_entry(harness, client):
     harness.run()
     harness.release(client, token)
     harness.propose()
-    harness.commit()
-    harness.propose()
-    assert [command.owner - OWNER for command in harness.log[0]] == list(range(2, 1_002))
+    assert [command.owner - OWNER for command in harness.log[0][1:]] == list(range(2, 1_002))
 
 
 def test_more_readers_than_one_slice_grants_all_get_the_key(harness, client):
@@ -308,3 +306,29 @@ def test_only_calls_that_waited_at_the_old_leader_are_delayed(client, heard_ms_a
     assert replies(harness, client) == ([] if delayed else ["G2"])
     harness.wait(0.25)
     assert replies(harness, client) == (["G2"] if delayed else [])
+
+
+def test_rounds_of_passing_survive_the_renewal_of_a_long_wait(harness, client):
+    token = take(harness, client, 1, limit=SHARED, lease=250)
+    harness.want(client, 2, wait=255)
+    for owner in range(10, 10 + passing.ROUNDS_MAX):
+        token, former = take(harness, client, owner, limit=SHARED, holds=[token], lease=250), token
+        release(harness, client, former)
+        harness.wait(15)
+    harness.wait(15)
+    assert replies(harness, client) == ["T2"]
+    harness.want(client, 3, wait=255, age_ms=255_000)
+    harness.want(client, 4, limit=SHARED, holds=[token])
+    harness.wait(1)
+    assert replies(harness, client) == []
+    assert release(harness, client, token) == ["G3"]
+
+
+@pytest.mark.parametrize("limit", [0, SHARED])
+@pytest.mark.parametrize(("named", "name", "passes"), [(32, "a", True), (31, "a", False), (32, "b", False)])
+def test_request_with_full_holds_passes_for_any_grant_of_its_client(harness, limit, named, name, passes):
+    holder, other, caller = clients("ao" + name)
+    tokens = [take(harness, holder, 1 + row, b"row%d" % row, limit=limit) for row in range(40)]
+    harness.want(other, 50, b"row39 row40")
+    harness.want(caller, 51, b"row40", holds=tokens[:named])
+    assert replies(harness, caller) == ["G51"] * passes

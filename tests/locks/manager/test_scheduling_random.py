@@ -261,6 +261,10 @@ def test_invariants_hold_and_nothing_is_left(seed):
     assert sorted(reply[2] for reply in run.watcher.replies) == list(range(len(run.watches)))
     waiters = manager._waiters
     assert not any((waiters.by_held_token, waiters.nested_on, waiters.passed, manager._passing.rechecks))
+    ends = manager._ends
+    assert not any((ends.names, ends.leaving, ends.followed, ends._certain, manager._postponed.acquires))
+    assert not any(client.releases for client in run.clients)
+    assert not waiters.holding_more
     assert not any((held.level, held.readers, held.shared_keys, manager.groups.level_in_flight()))
     assert not any((held.count, held.groups, held.permits, held.aliases, held.semaphores, held.by_token_name))
     assert not any(

@@ -150,10 +150,18 @@ MUTANTS = (
     Mutant(
         "freed-key-not-settled",
         "ticketing/locks/manager/key_commands.py",
-        "return not self._keys.drop_if_idle(state)",
-        "return not self._keys.drop_if_idle(state) and (outcome or state.backlog or state.undelivered)",
-        "a request that arrives during a release is never served",
+        "and not self._keys.drop_if_idle(state)",
+        "and not self._keys.drop_if_idle(state) and outcome",
+        "a request that has to wait for a release to be applied is never served",
         "no stuck request",
+    ),
+    Mutant(
+        "grant-behind-no-end",
+        "ticketing/locks/manager/ends.py",
+        "return not state.in_flight and state.key in self.leaving",
+        "return not state.in_flight",
+        "the other keys of a set count as freed although its end is not in flight",
+        "assertion in the product",
     ),
     Mutant(
         "snapshot-without-saved-records",

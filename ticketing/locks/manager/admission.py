@@ -11,6 +11,7 @@ from ticketing.locks.manager.groups import GroupGrants
 from ticketing.locks.manager.key_commands import KeyCommands
 from ticketing.locks.manager.keystate import FREEING, RESERVED, Group, KeyState, Waiter
 from ticketing.locks.manager.pauses import Pauses
+from ticketing.locks.manager.postponed import Postponed
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.quotas import HeldQuotas
 from ticketing.locks.manager.replies import Replies
@@ -49,6 +50,7 @@ class Admission:
         quotas: HeldQuotas,
         cancellations: Cancellations,
         pauses: Pauses,
+        postponed: Postponed,
         limits: ManagerLimits,
     ) -> None:
         self.probes: list[ManagerSession] = []
@@ -66,6 +68,7 @@ class Admission:
         self._quotas = quotas
         self._cancelled_by_token = cancellations.by_token_name
         self._pauses = pauses
+        self._postponed = postponed
         self._limits = limits
 
     def admit(self, waiter: Waiter, key: bytes, now_ns: int, age_ns: int = 0) -> None:
@@ -80,7 +83,8 @@ class Admission:
             self._replies.timeout(waiter, key, "cancelled_owner")
             return
         if rights.max_held is not None and not (self._quotas.allows(waiter) or self._is_repeat(waiter, key)):
-            self._replies.over_quota(waiter, key, "busy_max_held")
+            if not self._postponed.add(waiter, key, age_ns, any_key=True):
+                self._replies.over_quota(waiter, key, "busy_max_held")
             return
         if age_ns:
             names = waiter.group.keys if waiter.group else (key,)
@@ -97,7 +101,7 @@ class Admission:
         shared = held is None and (key in self._held.semaphores or key in groups.pending)
         contended = held is not None or shared or key in keys.states or key in self._pauses.keys
         if contended and held is None and (limit := groups.conflict(key, None)) is not None:
-            self._replies.conflict(waiter, key, limit)
+            self._conflict(waiter, key, limit, age_ns)
             return
         # Sharing the holder's key object saves memory when many keys have one waiter each.
         state = keys.activate(held.key if held is not None and held.key == key else key, held is None)
@@ -106,7 +110,7 @@ class Admission:
             held or shared or state.first or state.try_waiter or state.grantee or state.in_flight == RESERVED
         )
         if new_key and groups.keys_left() < 0:
-            self._replies.busy(waiter, key, "busy_keys")
+            self._over_key_limit(waiter, key, age_ns)
         elif contended:
             self._admit_contended(waiter, state, held, now_ns, age_ns)
             return
@@ -120,6 +124,14 @@ class Admission:
             self._queue(waiter, state, age_ns)
             keys.defer(state, keys.deferred_grants)
         keys.drop_if_idle(state)
+
+    def _conflict(self, waiter: Waiter, key: bytes, limit: int, age_ns: int) -> None:
+        if not self._postponed.add(waiter, key, age_ns):
+            self._replies.conflict(waiter, key, limit)
+
+    def _over_key_limit(self, waiter: Waiter, key: bytes, age_ns: int) -> None:
+        if not self._postponed.add(waiter, key, age_ns, any_key=True):
+            self._replies.busy(waiter, key, "busy_keys")
 
     def _may_pass(self, key: bytes) -> bool:
         """Return whether a key without a holder is reserved for a waiter that a nested request might pass."""
@@ -158,7 +170,8 @@ class Admission:
             self._queue(waiter, state, age_ns)
         else:
             self._try_acquire(waiter, state, held)
-        if state.in_flight or (held is not None and state.first is not None and self._resends is None):
+        stays_held = type(held) is LockRecord and state.first is not None and self._resends is None
+        if state.in_flight != FREEING and (state.in_flight or stays_held):
             return  # Hot path: one more waiter for a busy key changes no decision.
         if not self._keys.drop_if_idle(state) and state.deferred_in is None:
             self._scheduler.settle(state, now_ns)
@@ -169,7 +182,8 @@ class Admission:
         available = state.in_flight == FREEING if state.in_flight else held is None
         available = available and not self._groups.is_shared(state.key)
         if not available or fronts.live_try_waiter(state) or fronts.head(state, waiter.read_ns):
-            self._replies.timeout(waiter, state.key, "not_free")
+            if not self._postponed.add(waiter, state.key):
+                self._replies.timeout(waiter, state.key, "not_free")
         elif not state.in_flight and not scheduler.gate_open:
             self._replies.busy(waiter, state.key, "busy_clock")
         else:
@@ -179,7 +193,7 @@ class Admission:
         keys, groups, key = self._keys, self._groups, group.keys[0]
         for each in group.keys:
             if groups.level and (limit := groups.conflict(each, group)) is not None:
-                self._replies.conflict(waiter, key, limit)
+                self._conflict(waiter, key, limit, age_ns)
                 return
         if not groups.supports(group):
             self._replies.unsupported(waiter, key)
@@ -189,7 +203,10 @@ class Admission:
         # Waiting for what is already held takes no further key.
         held = all(each in self._held or groups.is_full(each, group.limit) for each in group.keys)
         if reason or (groups.keys_left() < 0 and not held):
-            self._replies.busy(waiter, key, reason or "busy_keys")
+            if reason:
+                self._replies.busy(waiter, key, reason)
+            else:
+                self._over_key_limit(waiter, key, age_ns)
             for state in states:
                 keys.drop_if_idle(state)
             return
@@ -201,6 +218,8 @@ class Admission:
         if not waiter.wait and waiter.state is not None:
             if states[0].deferred_in is keys.deferred_grants:
                 self._fronts.refuse(waiter, "busy_waiters" if self._scheduler.gate_open else "busy_clock")
+            elif self._postponed.add(waiter, key):
+                self._waiters.remove(waiter)
             else:
                 self._fronts.time_out(waiter, "not_free")
         elif waiter.state is not None and self._waiters.over_quota(waiter.session, 0):

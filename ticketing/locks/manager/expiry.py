@@ -53,6 +53,7 @@ class LeaseExpiry:
             state = self._keys.activate(held.key)
             if state.in_flight or self._scheduler.propose_end(state, held, None, now_ns, held.renewal):
                 self.in_flight.add(held.key)
+                self._scheduler.settle(state, now_ns)
                 continue
             self._keys.drop_if_idle(state)
             self.deferred |= self._proposals.ends_blocked

@@ -9,7 +9,8 @@ from ticketing.locks.codec import size_of
 from ticketing.locks.commands import ANY_LIMIT_LEVEL, GRANT_LEVEL, Grant, GrantAnyLimit
 from ticketing.locks.counts import add_count
 from ticketing.locks.manager.active_keys import ActiveKeys
-from ticketing.locks.manager.keystate import NOTHING, RESERVED, Group, KeyState, Waiter
+from ticketing.locks.manager.ends import Ends
+from ticketing.locks.manager.keystate import FREEING, NOTHING, RESERVED, Group, KeyState, Waiter
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.quotas import HeldQuotas
 from ticketing.locks.table.index import HeldKeys
@@ -22,7 +23,13 @@ class GroupGrants:
     """Reserves keys and permits from the proposal of a `Grant` until it is applied."""
 
     def __init__(
-        self, held: HeldKeys, keys: ActiveKeys, proposals: ProposalBuffer, quotas: HeldQuotas, key_limit: int
+        self,
+        held: HeldKeys,
+        keys: ActiveKeys,
+        proposals: ProposalBuffer,
+        quotas: HeldQuotas,
+        ends: Ends,
+        key_limit: int,
     ) -> None:
         self.level = 0
         """The feature level that every member has. A request that needs a higher one receives `U`."""
@@ -30,8 +37,6 @@ class GroupGrants:
         """The grantee and batch of each `Grant`, in log order. These states belong to no key."""
         self.grantees: dict[int, int] = {}
         """The number of sets and permits in flight by owner id. The scheduler adds its hand-overs of permits."""
-        self.ending: dict[KeyState, tuple[bytes, ...]] = {}
-        """For each command in flight that ends a set or permit: the names to settle once it is applied."""
         self.permits_in_flight = 0
         self.pending: dict[bytes, Limits] = {}
         """By name: the limits of its permits or readers in flight."""
@@ -40,6 +45,7 @@ class GroupGrants:
         self._keys = keys
         self._proposals = proposals
         self._quotas = quotas
+        self._ends = ends
         self._key_limit = key_limit
 
     def level_in_flight(self) -> int:
@@ -65,11 +71,20 @@ class GroupGrants:
         return self._key_limit - used
 
     def occupancy(self, state: KeyState) -> tuple[int, int]:
-        """Return the number of a key's holders and the smallest of their limits. Grants in flight count as held."""
-        key = state.key
-        if state.in_flight or state.backlog or key in self._held:
+        """Return the number of a key's holders and the smallest of their limits, once all in flight is applied.
+
+        At the key limit, an ending grant counts until it has left the table.
+        """
+        key, held = state.key, self._held.get(state.key)
+        if state.backlog:
             return 1, 1
-        return self._sharers(key)
+        if state.in_flight or held is not None:
+            free = self._ends.is_freeing(state, held) and self.keys_left() > 0
+            return self._sharers(key) if free else (1, 1)
+        holders, smallest = self._sharers(key)
+        if key in self._ends.leaving and self.keys_left() > 0:
+            holders -= self._ends.leaving[key]
+        return holders, smallest
 
     def _sharers(self, key: bytes) -> tuple[int, int]:
         holders, smallest = 0, SHARED
@@ -132,10 +147,19 @@ class GroupGrants:
         grant.grantee, grant.batch = waiter, proposals.batch
         self.in_flight.append(grant)
         add_count(self.grantees, waiter.owner_id, 1)
+        for key in () if group.limit else group.keys:
+            self.claim(self._keys.states[key])
         self._reserve(command, +1)
         if waiter.session.rights.name:
             self._quotas.charge(grant, waiter, None)
         return True
+
+    def claim(self, state: KeyState) -> None:
+        """Prepare a key for the exclusive grant that was just proposed, possibly behind the end of its holder."""
+        if state.in_flight == FREEING:
+            self._ends.make_way(state)
+        if not state.free:
+            self._keys.set_free(state, True)  # The key limit must count it between the end and the grant.
 
     def applied(self, command: Grant) -> KeyState:
         """End the reservation of the oldest grant in flight, and return its entry in `in_flight`."""

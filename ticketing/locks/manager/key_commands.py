@@ -11,11 +11,13 @@ from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner, Extend, Grant, Lo
 from ticketing.locks.counts import add_count
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.backlogs import Backlogs, names_holder
+from ticketing.locks.manager.ends import Ends
 from ticketing.locks.manager.groups import GroupGrants
 from ticketing.locks.manager.keystate import (
     CANCEL,
     EXTEND,
     EXTENDING,
+    FOLLOWED,
     FREEING,
     GRANTING,
     NOTHING,
@@ -51,6 +53,7 @@ class KeyCommands:
         resends: Resends | None,
         groups: GroupGrants,
         quotas: HeldQuotas,
+        ends: Ends,
         stats: LockStats,
     ) -> None:
         self._held = table.held
@@ -63,6 +66,7 @@ class KeyCommands:
         self._resends = resends
         self._groups = groups
         self._quotas = quotas
+        self._ends = ends
         self._stats = stats
 
     def has_budget(self) -> bool:
@@ -76,7 +80,7 @@ class KeyCommands:
     # --- proposing; each method returns False if the command has to wait
 
     def propose_grant(self, state: KeyState, waiter: Waiter) -> bool:
-        """Propose to grant a free key. The clock gate must be open."""
+        """Propose to grant a key that is free, or will be. The clock gate must be open."""
         wall_ms = self._proposals.wall_ms
         name, token_name = waiter.session.name, waiter.session.rights.name
         label = holder_label(name, token_name, waiter.note) if token_name or waiter.note else name
@@ -125,10 +129,10 @@ class KeyCommands:
         if token_name or SEPARATOR in held.label:
             self._quotas.charge(state, waiter, held, may_fail=command is not change)
         if type(held) is GroupRecord:
-            self._groups.ending[state] = held.keys
+            self._ends.group_proposed(state, held)
             if waiter is not None:
                 add_count(self._groups.grantees, waiter.owner_id, 1)
-                # `ending` settles the queue, without an extra iteration.
+                # The apply settles the queue, without an extra iteration.
                 self._waiters.unblocked.pop(self._keys.states[held.keys[0]], None)
         # An extension overwrites the grant's timestamp, which leaves only the wall clock to measure by.
         self._stats.holds.add(
@@ -175,6 +179,8 @@ class KeyCommands:
             size = size_of(command)
         if not self._proposals.add(command, size, reserve):
             return False
+        if not reserve and (state.in_flight or not state.free):
+            self._groups.claim(state)
         state.batch = self._proposals.batch
         state.request = request
         state.in_flight = FREEING if waiter is None else GRANTING
@@ -206,7 +212,7 @@ class KeyCommands:
         """Reply to the requests behind the key's command in flight. Return whether the caller must settle the key."""
         assert state.in_flight, state.key
         assert state.batch.taken_ns >= 0, "applied before it was proposed"
-        waiter, request = state.grantee, state.request
+        waiter, request, followed = state.grantee, state.request, state.in_flight == FOLLOWED
         state.in_flight = NOTHING
         state.grantee = state.request = None
         if state.watched is not None:
@@ -246,7 +252,7 @@ class KeyCommands:
         if granted and state.first is not None and self._resends is None:
             # Hot path: after a hand-over, the rest of the queue just waits for the new holder.
             return bool(state.backlog or state.undelivered or state.try_waiter or state.free)
-        return not self._keys.drop_if_idle(state)
+        return not followed and not self._keys.drop_if_idle(state)
 
     def group_applied(self, command: Grant, token: int) -> KeyState:
         """Reply to the grantee of a key set or permit, and return the state of the new record's key."""

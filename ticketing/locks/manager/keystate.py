@@ -20,6 +20,7 @@ FREEING: Final = 1
 GRANTING: Final = 2
 EXTENDING: Final = 3
 RESERVED: Final = 4  # by the grant of a key set
+FOLLOWED: Final = 5  # an end with the next grant in flight behind it; see `Ends.followed`
 
 # Values of `Request.kind`.
 RELEASE: Final = 1
@@ -166,7 +167,7 @@ class Request:
 class KeyState:
     """An active key: one with waiters, unanswered requests or a command in flight.
 
-    Invariants: at most one command is in flight, and `grantee` is set exactly while that command is a grant.
+    Invariants: it tracks at most one command in flight, and `grantee` is set exactly while that command is a grant.
     """
 
     __slots__ = (

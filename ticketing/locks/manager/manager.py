@@ -14,6 +14,7 @@ from ticketing.locks.manager.awaited import AwaitedKeys
 from ticketing.locks.manager.backlogs import Backlogs
 from ticketing.locks.manager.barriers import BarrierQueue
 from ticketing.locks.manager.cancellations import Cancellations
+from ticketing.locks.manager.ends import Ends
 from ticketing.locks.manager.expiry import LeaseExpiry
 from ticketing.locks.manager.fronts import QueueFronts
 from ticketing.locks.manager.groups import GroupGrants
@@ -22,6 +23,7 @@ from ticketing.locks.manager.key_commands import KeyCommands
 from ticketing.locks.manager.keystate import (
     CANCEL,
     EXTEND,
+    FREEING,
     INSPECT,
     RELEASE,
     RESEND,
@@ -33,6 +35,7 @@ from ticketing.locks.manager.keystate import (
 )
 from ticketing.locks.manager.passing import Passing
 from ticketing.locks.manager.pauses import Pauses
+from ticketing.locks.manager.postponed import Postponed
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.quotas import HeldQuotas
 from ticketing.locks.manager.replies import Replies, grants_in
@@ -91,18 +94,20 @@ class LockManager:
         self._replies = replies = Replies(stats, dirty)
         self._resends = resends = Resends(keys, waiters, barriers) if legacy_resend else None
         self._quotas = quotas = HeldQuotas(table.held)
-        self.groups = groups = GroupGrants(table.held, keys, proposals, quotas, limits.keys)
+        self._ends = ends = Ends(quotas)
+        self._postponed = Postponed(table.held)
+        self.groups = groups = GroupGrants(table.held, keys, proposals, quotas, ends, limits.keys)
         self.pauses = pauses = Pauses(keys, waiters, groups)
         self.awaited = AwaitedKeys(keys, waiters, groups, pauses.keys)
         self._fronts = fronts = QueueFronts(pauses, waiters, proposals, quotas, replies)
         self._backlogs = backlogs = Backlogs(table.held, keys, waiters, barriers, replies)
         self._commands = commands = KeyCommands(
-            table, keys, waiters, proposals, backlogs, replies, resends, groups, quotas, stats
+            table, keys, waiters, proposals, backlogs, replies, resends, groups, quotas, ends, stats
         )
         self._passing = Passing(table, waiters)
         rule = GrantRule(pauses, fronts, groups, self._passing)
         self._scheduler = KeyScheduler(
-            table.held, keys, fronts, rule, groups, backlogs, commands, resends, pauses
+            table.held, keys, fronts, rule, groups, backlogs, commands, resends, pauses, ends
         )
         self._cancellations = Cancellations(waiters, proposals, fronts)
         self._admission = Admission(
@@ -119,6 +124,7 @@ class LockManager:
             quotas,
             self._cancellations,
             pauses,
+            self._postponed,
             limits,
         )
         self.expiry = LeaseExpiry(table, keys, proposals, self._scheduler)
@@ -193,6 +199,7 @@ class LockManager:
         """Handle `R`. The reply is `R` once the release is applied, or `N` if `token` does not hold the key."""
         assert self._first_token
         request = Request(RELEASE, session, token, key)
+        session.releases[token] = None
         state = self.keys.states.get(key)
         if state is None or not (state.in_flight or state.backlog or state.undelivered):
             # Hot path: with nothing ahead of this request, `settle` would have no other choice.
@@ -210,6 +217,8 @@ class LockManager:
                         state or self.keys.activate(key), held, request, now_ns
                     )
                 if proposed:
+                    if state is not None and state.in_flight == FREEING:
+                        self._scheduler.settle(state, now_ns)
                     return
         self._submit(request, now_ns)
 
@@ -228,6 +237,8 @@ class LockManager:
         assert self._first_token
         request = Request(CANCEL, session, owner, key)
         request.owner_id = owner_id_of(owner, session.rights.name)
+        if (postponed := self._postponed.acquires.pop(request.owner_id, None)) is not None:
+            self._replies.timeout(postponed.waiter, postponed.key, "cancelled_waiting")
         waiter = self._waiters.by_owner.get(request.owner_id)
         if (
             isinstance(waiter, Waiter)
@@ -282,6 +293,7 @@ class LockManager:
         if self._inspections.watched:
             self._wake_watches(commands, outcomes)
         touched: dict[KeyState, None] = {}
+        ends = self._ends
         for position, command in enumerate(commands):
             outcome = outcomes[position]
             if type(command) is not ChangeOwner:
@@ -294,15 +306,23 @@ class LockManager:
                     self._touch(command.keys, touched)
                     continue
                 command = command.change if isinstance(command, Revoke) else command
-            state = self.keys.states[command.key]
+            key = command.key
+            state = ends.followed.pop(key) if key in ends.followed else self.keys.states[key]
             if self._commands.applied(state, command, outcome):
                 touched[state] = None
-            if state in self.groups.ending:
-                self._touch(self.groups.ending.pop(state), touched)
-            if command.key in self.expiry.in_flight:
-                self.expiry.applied(command.key)
+            if key in ends.names:
+                self._touch(ends.group_applied(key), touched)
+            if key in self.expiry.in_flight:
+                self.expiry.applied(key)
         if touched:
             self._settle_touched(touched, now_ns)
+        if self._postponed.acquires:
+            self._admit_postponed(now_ns)
+
+    def _admit_postponed(self, now_ns: int) -> None:
+        for waiter, key, age_ns, _ in self._postponed.take_ready():
+            if not waiter.session.ended:
+                self._admission.admit(waiter, key, now_ns, age_ns)
 
     def _wake_watches(self, commands: Sequence[LockCommand], outcomes: Sequence[int]) -> None:
         for command, outcome in zip(commands, outcomes, strict=True):
@@ -311,7 +331,7 @@ class LockManager:
             if isinstance(change, Grant):
                 keys = change.keys
             elif isinstance(change, ChangeOwner) and outcome != NO_EFFECT:
-                keys = self.groups.ending.get(self.keys.states[change.key], (change.key,))
+                keys = self._ends.names.get(change.key, (change.key,))
             for key in keys:
                 self._inspections.changed(key)
 
@@ -341,7 +361,7 @@ class LockManager:
         # A reply in a later slice is still true, because a fencing token never becomes valid again.
         for _ in range(BARRIER_REPLIES_PER_SLICE):
             if not self.barriers.ready:
-                return
+                break
             request = self.barriers.pop()
             if isinstance(request, Inspection):
                 self._inspections.confirmed(request)
@@ -351,6 +371,8 @@ class LockManager:
                 self._submit(request, now_ns)
             else:
                 self._replies.result(request, succeeded=False)
+        if self._postponed.acquires:
+            self._admit_postponed(now_ns)
 
     def _answer_resend(self, request: Request, now_ns: int) -> None:
         resends, waiter, token, key = self._resends, request.waiter, request.ident, request.key
@@ -398,7 +420,7 @@ class LockManager:
                 if waiter is not None and waiter.owner_id not in self.proposals.cancelling:
                     self._commands.take_over(state, waiter)
             else:
-                self._scheduler.settle(state, now_ns)
+                self._settle_touched({state: None}, now_ns)
         self._settle_touched(touched, now_ns)
         self._ended_sessions.append(session)
         self._drop_disconnected()
@@ -529,7 +551,9 @@ class LockManager:
         unanswered = [request for request in self.barriers.unanswered() if request.kind != INSPECT]
         others = self.proposals.abandon() + applied_cancels + unanswered
         self._inspections.step_down()
-        states = chain(self.keys.states.values(), self.groups.in_flight)
+        for waiter, key, _, _ in self._postponed.acquires.values():
+            self._replies.not_leading(waiter, key)
+        states = chain(self.keys.states.values(), self._ends.followed.values(), self.groups.in_flight)
         self._step_down = StepDown(states, self._waiters, self._replies, others)
         self._step_down.advance(limit)
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from itertools import islice
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice
 from typing import Final
 
 from ticketing.locks.manager.keystate import KeyState, Waiter
 from ticketing.locks.manager.wait_queue import WaitQueues
+from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import LockTable
 from ticketing.protocol.fields import SET_KEYS_MAX
 from ticketing.units import MS, NEVER_NS
@@ -24,7 +26,8 @@ RECHECK_NS: Final = 100 * MS
 class Passing:
     """Searches the wait-for graph. A waiter waits for the holders that fill its keys and for the first of its queues.
 
-    A holder is linked to its own waiting requests by the fencing tokens in their `holds`.
+    A holder is linked to its own waiting requests by the fencing tokens in their `holds`. If those are full, it
+    is linked by its client's name.
     """
 
     def __init__(self, table: LockTable, waiters: WaitQueues) -> None:
@@ -121,9 +124,21 @@ class Passing:
         if semaphore is not None:
             self._steps_left -= min(len(semaphore.permits), len(by_token)) // 16
             tokens = sorted(semaphore.permits.keys() & by_token.keys())
-        requests = (waiter for token in tokens for waiter in by_token.get(token, ()))
+        requests: Iterator[Waiter] = (waiter for token in tokens for waiter in by_token.get(token, ()))
+        if self._waiters.holding_more and record is not None:
+            requests = chain(requests, self._requests_by_name((record,)))
+        elif self._waiters.holding_more and semaphore is not None:
+            requests = chain(requests, self._requests_by_name(semaphore.permits.values()))
         # A client can name any token, but it cannot hold a key outside its scope.
         return [waiter for waiter in islice(requests, limit) if waiter.session.rights.allows(key)]
+
+    def _requests_by_name(self, holders: Iterable[LockRecord]) -> list[Waiter]:
+        """Return the requests that may hold one of these grants without naming it."""
+        names = [(held.name, held.token_name) for held in islice(holders, SEARCH_MAX)]
+        requests = list(islice(self._waiters.holding_more, SEARCH_MAX))
+        self._steps_left -= (len(names) + len(requests)) // 4
+        known = set(names)
+        return [one for one in requests if (one.session.name, one.session.rights.name) in known]
 
     def _rounds(self, waiter: Waiter) -> int:
         """Return the number of the round in which passing this waiter would fall."""

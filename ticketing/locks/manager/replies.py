@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from ticketing.locks.counts import add_count
-from ticketing.locks.manager.keystate import CANCEL, EXTEND, Request, Waiter
+from ticketing.locks.manager.keystate import CANCEL, EXTEND, RELEASE, Request, Waiter
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.table.record import GroupRecord
@@ -77,6 +77,8 @@ class Replies:
 
     def result(self, request: Request, *, succeeded: bool) -> None:
         """Reply `R`, `X` or `N` to a release, cancel or extension."""
+        if request.kind == RELEASE:
+            request.session.releases.pop(request.ident, None)
         if not succeeded:
             self.send(request.session, frames.encode_not_held(request.ident, request.key), "not_held")
         elif request.kind == EXTEND:

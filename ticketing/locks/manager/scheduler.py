@@ -5,10 +5,11 @@ from __future__ import annotations
 from ticketing.locks.commands import ANY_RENEWAL
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.backlogs import Backlogs, names_holder
+from ticketing.locks.manager.ends import Ends
 from ticketing.locks.manager.fronts import UNDECIDED, QueueFronts
 from ticketing.locks.manager.groups import GroupGrants
 from ticketing.locks.manager.key_commands import KeyCommands
-from ticketing.locks.manager.keystate import EXTEND, NOTHING, REVOKE, KeyState, Request, Waiter
+from ticketing.locks.manager.keystate import EXTEND, FREEING, NOTHING, REVOKE, KeyState, Request, Waiter
 from ticketing.locks.manager.pauses import Pauses
 from ticketing.locks.manager.resend import Resends
 from ticketing.locks.manager.rule import GRANT, GrantRule
@@ -21,7 +22,7 @@ BATCHED_PER_SLICE = 1_024
 
 
 class KeyScheduler:
-    """Keeps at most one command in flight per key. `settle` decides which command comes next."""
+    """A key has at most one command in flight, or an end and the grants behind it. `settle` decides what is next."""
 
     def __init__(
         self,
@@ -34,6 +35,7 @@ class KeyScheduler:
         commands: KeyCommands,
         resends: Resends | None,
         pauses: Pauses,
+        ends: Ends,
     ) -> None:
         self.gate_open = False
         """The clock gate. While it is closed, no command grants a key."""
@@ -46,6 +48,7 @@ class KeyScheduler:
         self._commands = commands
         self._resends = resends
         self._pauses = pauses
+        self._ends = ends
         self._batched_left = BATCHED_PER_SLICE
 
     def begin_slice(self) -> None:
@@ -53,13 +56,26 @@ class KeyScheduler:
         self._batched_left = BATCHED_PER_SLICE
 
     def settle(self, state: KeyState, now_ns: int) -> None:
-        """Decide what a key with nothing in flight does next.
+        """Decide what a key does next.
 
         The order is: release an undelivered grant, serve the backlog in arrival order, then grant the key to
         whomever the rule chooses. Call this after anything that can change the decision. An extra call is harmless.
         """
-        if state.in_flight != NOTHING:
-            return
+        if state.in_flight == NOTHING:
+            self._settle_idle(state, now_ns)
+        if state.in_flight == FREEING:
+            self._grant_behind(state, now_ns)
+
+    def _grant_behind(self, state: KeyState, now_ns: int) -> None:
+        """Grant what an end in flight makes room for, on each name that it frees."""
+        for name in self._ends.names.get(state.key) or (state.key,):
+            queue = self._keys.states.get(name)
+            if queue is state:
+                self._grant_next(state, now_ns)
+            elif queue is not None:
+                self.settle(queue, now_ns)
+
+    def _settle_idle(self, state: KeyState, now_ns: int) -> None:
         keys, resends = self._keys, self._resends
         held = self._held.get(state.key)
         while not state.in_flight:
@@ -70,7 +86,7 @@ class KeyScheduler:
                 if progressed:
                     state.backlog.popleft()
             else:
-                if held is None:
+                if held is None or state.key in self._ends.leaving:
                     self._grant_next(state, now_ns)
                 elif resends is not None and state.first is not None and not isinstance(held, GroupRecord):
                     resends.collect(state, held, now_ns)
@@ -85,7 +101,7 @@ class KeyScheduler:
                 self._fronts.time_out(waiter, "not_free")
             elif not self.gate_open:
                 self._fronts.refuse(waiter, "busy_clock")
-        if state.free != (held is None):
+        if state.free != (held is None) and state.key not in self._ends.leaving:
             keys.set_free(state, held is None)
         if not state.in_flight:
             keys.drop_if_idle(state)
@@ -122,7 +138,7 @@ class KeyScheduler:
         return True
 
     def _grant_next(self, state: KeyState, now_ns: int) -> None:
-        """Grant what the rule allows on a key without an exclusive holder. Consecutive readers share one entry."""
+        """Grant what the rule allows on a key that is or will be free. Consecutive readers share one entry."""
         while state.first is not None or state.try_waiter is not None:
             if not self.gate_open:
                 if (self._fronts.live_try_waiter(state) or state.first) and not self._groups.is_full(
@@ -141,7 +157,7 @@ class KeyScheduler:
                 proposed = self._commands.propose_group(waiter.group)
             if not proposed:
                 self._keys.defer(state, self._keys.deferred_grants)
-            if not proposed or state.in_flight or not self._batched_left:
+            if not proposed or state.in_flight not in (NOTHING, FREEING) or not self._batched_left:
                 return  # The next slice continues a batch, because a removed group unblocks its keys.
             self._batched_left -= 1
 
@@ -155,7 +171,7 @@ class KeyScheduler:
     ) -> bool:
         """Propose to end `held`, with a hand-over if the next waiter can have it as it is.
 
-        Any other waiter is granted after the command is applied. Returns False if the command has to wait.
+        For any other waiter, the caller must settle the key. Returns False if the command has to wait.
         """
         if now_ns < self._pauses.guess_until_ns:
             self._pauses.guess_from_end(held)

@@ -13,7 +13,17 @@ from ticketing.protocol.rights import FULL_RIGHTS
 class ManagerSession:
     """An authenticated client connection. The node's `ClientSession` extends this class."""
 
-    __slots__ = ("_offset_ns", "_offset_read_ns", "ended", "name", "out", "queued", "rights", "source")
+    __slots__ = (
+        "_offset_ns",
+        "_offset_read_ns",
+        "ended",
+        "name",
+        "out",
+        "queued",
+        "releases",
+        "rights",
+        "source",
+    )
 
     def __init__(self, source: str) -> None:
         self.source = source
@@ -28,6 +38,8 @@ class ManagerSession:
         """The session is in the `dirty` list."""
         self.ended = False
         """The connection is closed, so nothing more can be delivered."""
+        self.releases: dict[int, None] = {}
+        """The fencing tokens of its unanswered releases."""
         self._offset_ns: int | None = None
         self._offset_read_ns = 0
 

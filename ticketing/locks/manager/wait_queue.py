@@ -17,12 +17,13 @@ from operator import attrgetter
 from ticketing.locks.counts import add_count
 from ticketing.locks.manager.keystate import SERIAL_BITS, Group, KeyState, Waiter
 from ticketing.locks.manager.session import ManagerSession
-from ticketing.protocol.fields import WAIT_MAX
+from ticketing.protocol.fields import HOLDS_MAX, WAIT_MAX
 from ticketing.units import NEVER_NS
 
 OWNER_SEARCH_MAX = 64
 """Bounds the work of `find`. An owner identifies one request, so only a faulty client has more than two waiting."""
-
+CARRIED_MAX = 4_096
+"""The most calls whose rounds of passing are remembered between two of their requests."""
 
 _rank_of = attrgetter("rank")
 
@@ -53,10 +54,14 @@ class WaitQueues:
         """The keys that have gained a first waiter. `AwaitedKeys` empties this."""
         self.by_held_token: dict[int, dict[Waiter, None]] = {}
         """Nested requests by each fencing token that their caller holds."""
+        self.holding_more: dict[Waiter, None] = {}
+        """Nested requests that name as many grants as fit, so that their caller may hold others too."""
         self.nested_on: dict[KeyState, int] = {}
         """The number of nested requests in each queue that has any."""
         self.passed: dict[Waiter, tuple[int, int]] = {}
         """For `Passing`: how many rounds a request has been passed for, and the first fencing token of the last."""
+        self._carried: OrderedDict[tuple[bytes, int], tuple[int, int]] = OrderedDict()
+        """The `passed` entries of calls that may ask again, by first key and `first_us`."""
         # A searchable copy of the front of each queue that has needed an insertion before its end. Waiters that
         # were appended since are not copied, so a busy key returns to constant-time hand-overs.
         self._sorted: dict[KeyState, list[Waiter]] = {}
@@ -101,6 +106,10 @@ class WaitQueues:
             add_count(self.nested_on, state, 1)
             for token in waiter.holds:
                 self.by_held_token.setdefault(token, {})[waiter] = None
+            if len(waiter.holds) >= HOLDS_MAX:
+                self.holding_more[waiter] = None
+        if age_ns and self._carried and (rounds := self._carried.pop((state.key, waiter.first_us), None)):
+            self.passed[waiter] = rounds
         self.count += 1
         if name := waiter.session.rights.name:
             add_count(self.by_token_name, name, 1)
@@ -149,8 +158,10 @@ class WaitQueues:
             self.unblocked[state] = None  # A writer may have been all that stopped the readers behind it.
         if waiter.holds:
             self._forget_holds(state, waiter, waiter.holds)
-        if self.passed:
-            self.passed.pop(waiter, None)
+        if self.passed and waiter in self.passed:
+            self._carried[state.key, waiter.first_us] = self.passed.pop(waiter)
+            if len(self._carried) > CARRIED_MAX:
+                self._carried.popitem(last=False)
         self._unlink_due(waiter)
         own = self._sessions[waiter.session]
         del own[waiter]
@@ -167,6 +178,7 @@ class WaitQueues:
 
     def _forget_holds(self, state: KeyState, waiter: Waiter, holds: tuple[int, ...]) -> None:
         add_count(self.nested_on, state, -1)
+        self.holding_more.pop(waiter, None)
         for token in set(holds):
             del self.by_held_token[token][waiter]
             if not self.by_held_token[token]:
