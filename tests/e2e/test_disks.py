@@ -15,6 +15,7 @@ import pytest
 from tests.e2e.cluster import run_ticketing, wait_status
 from tests.e2e.waiting import until_async
 from ticketing import TicketBroker
+from ticketing.admin.diagnosis import FORM_PRECONDITION
 from ticketing.server.host import HOST_ID
 
 EXT4_IOC_SHUTDOWN = 0x8004587D
@@ -121,6 +122,8 @@ async def test_a_volume_on_another_host_needs_the_operator(on_disks):
         )
 
     await until_async(reason_is_shown, "`status` says why the nodes do not recover")
+    result = await command(cluster, "node", "start", "--all", "--detach", "--wait", "1")
+    assert (result.status, FORM_PRECONDITION in result.error) == (7, True)
     assert (await command(cluster, "form", "--first", "--yes")).status == 0
 
 

@@ -157,6 +157,7 @@ def test_only_the_same_host_proves_that_the_writer_has_exited(
     bound, doubt = LeaseFile(folder).examine(1_000)
     assert reason in doubt if reason else not doubt
     assert (bound is not None) == (final or not reason)
+    assert LeaseFile(folder).may_run_elsewhere() == (not final and writer not in ("", reader))
 
 
 def test_a_network_file_system_proves_nothing_and_says_so_beforehand(folder, monkeypatch):

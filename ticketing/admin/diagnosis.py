@@ -84,6 +84,8 @@ def diagnose(statuses: Iterable[NodeStatus], nodes: Iterable[str] = (), *, local
     known = list(statuses)
     if not known:
         return _no_response(local)
+    # `node start --all` cannot vouch for a process on another host.
+    local = local and not any(status.process.moved_here for status in known)
     names = set(nodes).union(*(status.configured for status in known))
     running = {name for status in known for name in (status.place, *status.links.formats)}
     missing = names - running
@@ -112,8 +114,8 @@ def diagnose(statuses: Iterable[NodeStatus], nodes: Iterable[str] = (), *, local
         voters, lost, silent = names, running - member_peers, missing
     if _is_majority(voters - lost, voters):
         return _majority_unreachable(silent - lost, voters, local)
-    if all(membership.auto_recover for membership in memberships) and not local:
-        return _recovering(lost, missing, memberships)
+    if all(membership.auto_recover for membership in memberships):
+        return _recovering(lost, missing, memberships, local)
     return _majority_lost(lost, missing, local)
 
 
@@ -211,17 +213,22 @@ def _majority_lost(lost: set[str], missing: set[str], local: bool) -> Diagnosis:
     return Diagnosis(ClusterState.MAJORITY_LOST, cause, f"First {_FORM_ADVICE}.", FORM)
 
 
-def _recovering(lost: set[str], missing: set[str], memberships: Sequence[MembershipStatus]) -> Diagnosis:
+def _recovering(
+    lost: set[str], missing: set[str], memberships: Sequence[MembershipStatus], local: bool
+) -> Diagnosis:
     cause = f"{_list(lost)} no longer hold the in-memory lock state, and auto_recover is set"
-    if missing:
-        command, start = _start(local=False)
-        advice = f"Run {start}. The nodes recover by themselves once {_list(missing)} can be reached."
-        return Diagnosis(ClusterState.MAJORITY_LOST, cause, advice, command)
     obstacles = "; ".join(next((each.waiting_for for each in memberships if each.waiting_for), ()))
-    advice = f"Run `{_STATUS}` in 30 seconds. If the nodes have not recovered by then, {_FORM_ADVICE}."
-    return Diagnosis(
-        ClusterState.MAJORITY_LOST, f"{cause} ({obstacles})" if obstacles else cause, advice, _STATUS
-    )
+    if obstacles and not missing:
+        cause += f" ({obstacles})"
+    command, start = _start(local)
+    if local:
+        advice = f"Run {_recovery(local)}."
+    elif missing:
+        advice = f"Run {start}. The nodes recover by themselves once {_list(missing)} can be reached."
+    else:
+        command = _STATUS
+        advice = f"Run `{_STATUS}` in 30 seconds. If the nodes have not recovered by then, {_FORM_ADVICE}."
+    return Diagnosis(ClusterState.MAJORITY_LOST, cause, advice, command)
 
 
 def _recovery(local: bool) -> str:

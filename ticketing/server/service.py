@@ -367,6 +367,7 @@ class Service:
             "loaded": self.loaded(),
             "settings": self.settings.fixed,
             "restart_needed": self._restart_needed,
+            "moved_here": self.shell.moved_here,
             "recovery_obstacle": self.shell.leases.recovery_obstacle,
         }
 

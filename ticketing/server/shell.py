@@ -62,6 +62,8 @@ class AsyncioShell:
         self._node: NodeApi
         self._folder = folder
         self.leases = state_dir.LeaseFile(folder)
+        self.moved_here = self.leases.may_run_elsewhere()
+        """Whether the directory's last member ran on another host and may still run there."""
         self._log = log
         self._disk = DiskWriter(loop, log)
         self.iterations = LongestIteration()
@@ -187,7 +189,7 @@ class AsyncioShell:
         self._write(name, partial(state_dir.write_atomically, self._folder / name, content), done)
 
     def store_lease_bound(self, bound: LeaseBound, done: Callable[[], None], *, final: bool = False) -> None:  # noqa: D102
-        now_ns = self.elapsed_ns()
+        now_ns, self.moved_here = self.elapsed_ns(), False
         self._write(LEASES, partial(self.leases.write, bound, now_ns, final=final), done)
         if not final:
             self._check_space()

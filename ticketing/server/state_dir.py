@@ -269,8 +269,7 @@ class LeaseFile:
         stored = self._decode()
         if stored is None or not self._is_original(stored):
             return None, ""
-        same_boot = bool(self._boot) and stored.boot == self._boot
-        same_host = same_boot or (bool(self._host) and stored.host == self._host)
+        same_host = self._same_host(stored)
         doubt = self.recovery_obstacle if self._shared or not same_host else ""
         if not same_host and not doubt:
             writer = "another host" if stored.host else "a process that did not identify its host"
@@ -282,10 +281,21 @@ class LeaseFile:
             return None, doubt
         if stored.record.endswith(_FROM_EXIT):
             return stored.bound.on_another_clock(), doubt
-        if same_boot and stored.elapsed_ns <= now_ns:
+        if self._same_boot(stored) and stored.elapsed_ns <= now_ns:
             return stored.bound.after(now_ns - stored.elapsed_ns), doubt
         # Release 6077f92 did not sync its running bounds.
         return stored.bound.on_another_clock() if stored.final else None, doubt
+
+    def may_run_elsewhere(self) -> bool:
+        """Return whether the file names another host, whose process has not recorded a clean stop."""
+        stored = self._decode()
+        return stored is not None and bool(stored.host) and not stored.final and not self._same_host(stored)
+
+    def _same_boot(self, stored: _StoredBound) -> bool:
+        return bool(self._boot) and stored.boot == self._boot
+
+    def _same_host(self, stored: _StoredBound) -> bool:
+        return self._same_boot(stored) or (bool(self._host) and stored.host == self._host)
 
     def _is_original(self, stored: _StoredBound) -> bool:
         """Return whether the files are the ones that the last process left here."""

@@ -50,6 +50,11 @@ def test_not_if_another_process_responds(cluster, statuses):
     assert not form_requests(cluster, statuses)
 
 
+def test_not_if_a_node_may_still_run_on_the_host_that_its_directory_came_from(cluster, statuses):
+    statuses[3]["process"] = PROCESS | {"moved_here": True}
+    assert not form_requests(cluster, statuses)
+
+
 def test_not_if_a_node_directory_is_elsewhere(cluster, statuses):
     shutil.rmtree(cluster.path / "node-3")
     assert not form_requests(cluster, statuses)

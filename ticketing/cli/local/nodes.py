@@ -90,8 +90,11 @@ class LocalNodes:
 
         A node process holds the lock on its state directory until it exits, even while it is paused. So if every
         configured node's lock is held here by the process that responded, no older process is left. An unfinished
-        replacement or resize breaks the proof, because a new directory may have been copied to another host.
+        replacement or resize breaks the proof, because a new directory may have been copied to another host. So
+        does a directory that came from another host, where its process may still run.
         """
+        if any(status.process.moved_here for status in statuses):
+            return False
         pids = {status.place: status.process.pid for status in statuses if status.process.pid}
         if self.configured == set(self.nodes) and pids == {name: self.pid(name) for name in self.nodes}:
             with contextlib.suppress(ConfigError, OSError):
