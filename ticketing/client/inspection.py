@@ -127,7 +127,18 @@ def _describe(state: KeyState) -> str:
     holder = state.holders[0]
     note = f", note {_quoted(holder.note)}" if holder.note else ""
     others = f" and {state.holder_count - 1} more" if state.holder_count > 1 else ""
-    return f"held by {escaped(holder.name.encode()) or 'another client'} (token {holder.token}{note}){others}"
+    held = f"held by {escaped(holder.name.encode()) or 'another client'} (token {holder.token}{note}){others}"
+    return f"{held}; {queue}" if (queue := describe_queue(state)) else held
+
+
+def describe_queue(state: KeyState) -> str:
+    """Say why the queue stops a request although the holders leave room for it, or return an empty string."""
+    if state.waiting and state.holders:
+        if state.holders[0].shared:
+            return "a writer is waiting, and later readers queue behind it"
+        if state.holder_count < min(holder.limit or 1 for holder in state.holders):
+            return "a permit is free, but an earlier request waits for fewer holders"
+    return ""
 
 
 def _quoted(text: str) -> str:

@@ -12,6 +12,7 @@ from ticketing.cli.cells import seconds
 from ticketing.cli.errors import CommandFailed, say
 from ticketing.cli.output import printable
 from ticketing.client import KeyState, TicketBroker, TicketError
+from ticketing.client.inspection import describe_queue
 from ticketing.inputs.client_file import Access, read_admin_file
 from ticketing.inputs.layout import ADMIN_FILE
 from ticketing.inputs.problems import ConfigError
@@ -35,7 +36,8 @@ def describe_state(state: KeyState) -> str:
         queue = f", {state.waiting} waiting" if state.waiting else ""
         left = seconds(round(first.lease_left_s * 1000))
         name = printable(first.name or "an unnamed client")
-        return f"{key} is held by {name} ({note}fencing token {first.token}, lease expires in {left}{queue}){others}"
+        held = f"{key} is held by {name} ({note}fencing token {first.token}, lease expires in {left}{queue}){others}"
+        return f"{held}; {reason}" if (reason := describe_queue(state)) else held
     if state.blocked_by:
         return f"{key} is reserved by a request that waits for {printable(state.blocked_by)}"
     return f"{key} is reserved by an earlier request" if state.waiting else ""
