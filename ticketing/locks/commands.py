@@ -31,7 +31,7 @@ class ChangeOwner(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False)
     lease: int = 0
     """Whole seconds, 1..250."""
     wall_ms: int = 0
-    """The leader's Unix time in milliseconds, for display only."""
+    """The leader's Unix time in milliseconds, for display only. Up to 0.2.0, it is 0 if the key becomes free."""
     name: str = ""
     """The new holder's `holder_label`."""
     renewal: int = ANY_RENEWAL

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import heapq
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
 from typing import Any
 
 from ticketing.admin.client import Reply
@@ -18,17 +18,64 @@ def merged_history(replies: Iterable[Reply], limit: int) -> dict[str, Any] | Non
     """
     bodies = [reply.body for reply in replies if reply.body is not None]
     bodies.sort(key=lambda body: parse(History, body).since_ms or 0)
-    events: list[dict[str, Any]] = []
-    for body in bodies:
-        known = set(map(_identity, events))
-        missing = [event for event in objects(body.get("events")) if _identity(event) not in known]
-        # Merging keeps each node's order, which is more exact than the times.
-        events = list(heapq.merge(events, missing, key=lambda event: event.get("time_ms") or 0, reverse=True))
-    return bodies[0] | {"events": events[:limit]} if bodies else None
+    merged: dict[tuple[object, ...], _Merged] = {}
+    for node, body in enumerate(bodies):
+        newest_grant = 0
+        for raw in reversed(objects(body.get("events"))):
+            event = parse(HistoryEvent, raw)
+            token = int(event.token) if event.token and event.token.isdecimal() else 0
+            newest_grant = max(newest_grant, token)
+            known = merged.setdefault((event.what, event.key, token), _Merged(raw, event, token, set()))
+            known.after = max(known.after, newest_grant)
+            known.nodes.add(node)
+    return bodies[0] | {"events": _without_overlaps(merged.values())[:limit]} if bodies else None
 
 
-def _identity(event: dict[str, Any]) -> tuple[object, ...]:
-    return event.get("what"), event.get("key"), event.get("token")
+@dataclass
+class _Merged:
+    """An event as the longest-running node that knows it reported it."""
+
+    raw: dict[str, Any]
+    event: HistoryEvent
+    token: int
+    nodes: set[int]
+    after: int = 0
+    """The highest fencing token that is known to have been granted by then."""
+
+
+def _without_overlaps(merged: Collection[_Merged]) -> list[dict[str, Any]]:
+    """Return the events newest first, such that each hold ends before the next that excludes it.
+
+    Fencing tokens give each key's order. The times yield to it, because they can come from different clocks.
+    """
+    ended = {(one.event.key, one.token) for one in merged if one.event.what != "granted"}
+    later_ms: dict[str, float] = {}
+    later_grants: dict[str, list[_Merged]] = {}
+    events = []
+    for one in sorted(merged, key=_position)[::-1]:
+        event = one.event
+        if event.what == "granted":
+            later = later_grants.setdefault(event.key, [])
+            if ended and (event.key, one.token) not in ended and any(_outdates(each, one) for each in later):
+                continue
+            later.append(one)
+        time_ms = later_ms[event.key] = min(event.time_ms, later_ms.get(event.key, event.time_ms))
+        changes = {"time_ms": time_ms} if time_ms < event.time_ms else {}
+        if changes and event.held_ms:
+            changes["held_ms"] = max(0, event.held_ms - (event.time_ms - time_ms))
+        events.append(one.raw | changes)
+    return sorted(events, key=lambda event: event.get("time_ms") or 0, reverse=True)
+
+
+def _position(one: _Merged) -> tuple[int, bool, float]:
+    return one.after, one.event.what != "granted", one.event.time_ms
+
+
+def _outdates(later: _Merged, running: _Merged) -> bool:
+    """Return whether only lagging nodes list a grant as running, and the others have not kept its end."""
+    new, old = later.event, running.event
+    excludes = not (new.shared and old.shared) and new.slot == old.slot
+    return excludes and later.nodes.isdisjoint(running.nodes)
 
 
 def event_holder(event: HistoryEvent) -> str:

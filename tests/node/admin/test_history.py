@@ -73,6 +73,27 @@ def test_history_tells_each_end_apart_and_survives_the_leader(cluster):
     assert {event["key"] for event in history(cluster.followers[0], prefix=b"o")} == {"other"}
 
 
+def test_follower_that_stalled_reports_the_leaders_times(cluster):
+    stalled, client = cluster.followers[0], cluster.connect(cluster.leader)
+    stalled.pause()
+    for _ in range(3):
+        cycle(cluster, client, b"k")
+    cluster.world.run(2 * SECOND)
+    stalled.resume()
+    cluster.world.run(200 * MS)
+    assert history(stalled, b"k") == history(cluster.leader, b"k")
+    assert history(stalled, b"k", ago_s=1) == history(stalled, b"k")
+
+
+def test_clock_that_steps_back_shows_no_overlap(cluster):
+    client = cluster.connect(cluster.leader)
+    cycle(cluster, client, b"k")
+    cluster.leader.wall_offset_ns -= 100 * MS
+    cycle(cluster, client, b"k")
+    times = [event["time_ms"] for event in history(cluster.leader, b"k")]
+    assert (len(times), times) == (4, sorted(times, reverse=True))
+
+
 def test_a_busy_key_shows_what_happened_a_while_ago(cluster):
     client = cluster.connect(cluster.leader)
     ended = cycle(cluster, client, b"k")

@@ -116,7 +116,7 @@ class KeyCommands:
         wall_ms = self._proposals.wall_ms
         token_name = ""
         if waiter is None:
-            change = ChangeOwner(state.key, held.token, 0, 0, 0, "", renewal)
+            change = ChangeOwner(state.key, held.token, 0, 0, wall_ms, "", renewal)
         else:
             name, token_name = waiter.session.name, waiter.session.rights.name
             label = holder_label(name, token_name, waiter.note) if token_name or waiter.note else name

@@ -77,8 +77,8 @@ class LockTable:
         """The ids of the last 1,024 admin commands, oldest first."""
         self.revocations: list[Revocation] = []
         """Revocations that the node has not audited yet. The node clears the list."""
-        self.ended: deque[tuple[LockRecord, int, int, bool]] = deque(maxlen=ENDED_MAX)
-        """Ended grants that the node has not taken yet: the record, its end, `next_token` then, and if it expired."""
+        self.ended: deque[tuple[LockRecord, int, int, bool, int]] = deque(maxlen=ENDED_MAX)
+        """Ended grants that the node has not taken yet. See `activity.End`."""
         self.due_floor_ns = NEVER_NS
         """No lease expires before this time. It can lag, because a release does not raise it."""
         # Interned client names: a few names appear in many records.
@@ -144,7 +144,9 @@ class LockTable:
                 return NO_EFFECT
             if type(held) is GroupRecord:
                 return self._end_group(held, change, stamp_ns)
-            self.ended.append((held, stamp_ns, self.next_token, change.renewal != ANY_RENEWAL))
+            self.ended.append(
+                (held, stamp_ns, self.next_token, change.renewal != ANY_RENEWAL, change.wall_ms)
+            )
             key = held.key  # the index keeps this object, so sharing it saves memory
         owner = change.owner
         if not owner:
@@ -189,7 +191,7 @@ class LockTable:
         # Commands must name the record's own key, which is where the leader serializes them. Only permits hand over.
         if change.key != held.key or (change.owner and not held.limit):
             return NO_EFFECT
-        self.ended.append((held, stamp_ns, self.next_token, change.renewal != ANY_RENEWAL))
+        self.ended.append((held, stamp_ns, self.next_token, change.renewal != ANY_RENEWAL, change.wall_ms))
         self._unlink_due(held)
         if not change.owner:
             self.held.remove_group(held)

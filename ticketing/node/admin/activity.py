@@ -35,10 +35,11 @@ WINDOW_NS = 30 * SECOND
 EXPIRIES_PER_S = 10
 """Further expiries are counted in the log and missing from the event stream. The history has them."""
 
-End = tuple[LockRecord, int, int, object]
-"""An ended grant: its record, the end's timestamp, the table's next fencing token then, and the cause.
+End = tuple[LockRecord, int, int, object, int]
+"""An ended grant: its record, the end's timestamp, the table's next fencing token then, the cause, and `wall_ms`.
 
-The cause is False for a release, True for an expiry, or a `Revoked`.
+The cause is False for a release, True for an expiry, or a `Revoked`. `wall_ms` is the leader's time of the end, or
+0 from an older leader. The timestamp is late if this node stalled, so it is shown only without `wall_ms`.
 """
 
 
@@ -177,10 +178,10 @@ class Activity:
                 totals.add(sums)
                 sums.clear()
 
-    def _file_ends(self, ended: deque[tuple[LockRecord, int, int, bool]], now_ns: int) -> list[bytes]:
+    def _file_ends(self, ended: deque[tuple[LockRecord, int, int, bool, int]], now_ns: int) -> list[bytes]:
         """Empty the table's queue, and return the key of each end."""
         # Plain releases take one pass. Anything else makes `keys` shorter, and takes the loop.
-        keys = [held.key for held, _, _, expired in ended if not expired and type(held) is LockRecord]
+        keys = [held.key for held, _, _, expired, _ in ended if not expired and type(held) is LockRecord]
         releases: Sequence[End] = ended
         rare: list[bytes] = []
         if self._revocations or len(keys) < len(ended):
@@ -221,17 +222,17 @@ class Activity:
         return [(key, last[key]) for key in sorted(keys)]
 
     def _file_if_rare(self, end: End, keys: tuple[bytes, ...], now_ns: int) -> bool:
-        held, stamp_ns, next_token, expired = end
+        held, stamp_ns, next_token, expired, wall_ms = end
         cause = self._revocations.pop(held.token, expired)
         if not cause:
             return False
         for key in keys:
-            (self.expired if expired else self.revoked).add(key, (held, stamp_ns, next_token, cause))
+            (self.expired if expired else self.revoked).add(key, (held, stamp_ns, next_token, cause, wall_ms))
         if expired:
-            self._report_expiry(held, keys[0], now_ns)
+            self._report_expiry(held, keys[0], wall_ms or self._shell.wall_ns() // MS, now_ns)
         return True
 
-    def _report_expiry(self, held: LockRecord, key: bytes, now_ns: int) -> None:
+    def _report_expiry(self, held: LockRecord, key: bytes, ended_ms: int, now_ns: int) -> None:
         if not self._expiries:
             self._second_ends_ns = now_ns + SECOND
         self._expiries += 1
@@ -241,7 +242,7 @@ class Activity:
                 "token": str(held.token),
                 "name": held.name,
                 "token_name": held.token_name or None,
-                "held_ms": max(0, self._shell.wall_ns() // MS - held.granted_wall_ms),
+                "held_ms": max(0, ended_ms - held.granted_wall_ms),
             }
             message = "A lease expired, because its holder neither released nor extended it."
             self._shell.log("info", "lease expired", message=message, **fields)

@@ -27,7 +27,7 @@ class _Item(NamedTuple):
     """An event before it is rendered."""
 
     order: tuple[int, int, int]
-    """By fencing token, because grants and ends are timed by different clocks. An end precedes the next grant."""
+    """By fencing token, because wall clocks can step back. An end precedes the next grant."""
     what: str
     key: bytes
     held: LockRecord
@@ -54,8 +54,7 @@ class HistoryQueries:
         activity = self._activity
         activity.collect(table, now_ns, leading=self._leadership.leader is not None)
         offset_ns = self._shell.wall_ns() - now_ns
-        until_ns = now_ns - ago_s * SECOND if ago_s else NEVER_NS
-        until_ms = (until_ns + offset_ns) // MS
+        until_ms = (now_ns - ago_s * SECOND + offset_ns) // MS if ago_s else NEVER_NS
         items: list[_Item] = []
         stores = {"released": activity.released, "expired": activity.expired, "revoked": activity.revoked}
         for what, store in stores.items():
@@ -63,7 +62,7 @@ class HistoryQueries:
                 continue
             found = [(key, store.of(key))] if key else _latest_keys(store, prefix, limit)
             if what in kinds:
-                ends = _newest(found, limit, lambda end: end[1] <= until_ns)
+                ends = _newest(found, limit, lambda end: _ended_ms(end, offset_ns) <= until_ms)
                 items += (_Item(_end_order((name, end)), what, name, end[0], end) for name, end in ends)
             if "granted" in kinds:
                 ends = _newest(found, limit, lambda end: end[0].granted_wall_ms <= until_ms)
@@ -71,7 +70,7 @@ class HistoryQueries:
         if "granted" in kinds:
             items += (_grant(name, held) for name, held in _running(table, key, prefix, limit, until_ms))
         newest = nlargest(limit, items, key=lambda item: item.order)
-        events = tuple(_render(item, offset_ns) for item in newest)
+        events = tuple(_render_all(newest, offset_ns))
         return as_json(models.History(events, (activity.since_ns + offset_ns) // MS))
 
     def hot(
@@ -115,7 +114,7 @@ def _newest(
 
 
 def _end_order(pair: tuple[bytes, End]) -> tuple[int, int, int]:
-    _, (_, stamp_ns, next_token, _) = pair
+    _, (_, stamp_ns, next_token, _, _) = pair
     return next_token, 0, stamp_ns
 
 
@@ -142,10 +141,22 @@ def _running(
             held = held.older
 
 
-def _render(item: _Item, offset_ns: int) -> models.HistoryEvent:
+def _ended_ms(end: End, offset_ns: int) -> int:
     """`offset_ns` turns an elapsed time into a wall time."""
-    held, granted_ms = item.held, item.held.granted_wall_ms
-    time_ms = granted_ms if item.end is None else max(granted_ms, (item.end[1] + offset_ns) // MS)
+    return max(end[0].granted_wall_ms, end[4] or (end[1] + offset_ns) // MS)
+
+
+def _render_all(newest: list[_Item], offset_ns: int) -> Iterator[models.HistoryEvent]:
+    """Date no event after a later one of its key. Leaders' clocks differ, and that must not look like an overlap."""
+    later_ms: dict[bytes, int] = {}
+    for item in newest:
+        time_ms = item.held.granted_wall_ms if item.end is None else _ended_ms(item.end, offset_ns)
+        time_ms = later_ms[item.key] = min(time_ms, later_ms.get(item.key, time_ms))
+        yield _render(item, time_ms)
+
+
+def _render(item: _Item, time_ms: int) -> models.HistoryEvent:
+    held = item.held
     cause = None if item.end is None else item.end[3]
     group = held if isinstance(held, GroupRecord) else None
     return models.HistoryEvent(
@@ -156,7 +167,7 @@ def _render(item: _Item, offset_ns: int) -> models.HistoryEvent:
         name=held.name,
         note=held.note or None,
         token_name=held.token_name or None,
-        held_ms=None if item.end is None else time_ms - granted_ms,
+        held_ms=None if item.end is None else max(0, time_ms - held.granted_wall_ms),
         lease_s=held.lease,
         slot=group.slot if group is not None and group.limit and not group.shared else None,
         shared=group is not None and group.shared,

@@ -1,0 +1,32 @@
+"""Merging the nodes' histories never suggests that two clients held one key."""
+
+import pytest
+
+from ticketing.tui.history import merged_history
+
+
+class Reply:
+    def __init__(self, since_ms, text):
+        """`text` lists events oldest first: `+5@100` grants token 5 at 100 ms, and `-5@120` releases it."""
+        events = []
+        for word in text.split():
+            token, time_ms = word[1:].split("@")
+            what = "granted" if word[0] == "+" else "released"
+            events.append({"what": what, "key": "k", "token": token, "time_ms": int(time_ms)})
+        self.body = {"events": events[::-1], "since_ms": since_ms}
+
+
+@pytest.mark.parametrize(
+    ("oldest", "other", "expected"),
+    [
+        pytest.param("+1@10 -1@900", "+1@10 -1@20 +2@30", "+1@10 -1@30 +2@30", id="older version stalled"),
+        pytest.param("+1@10", "+1@10 -1@10 +2@10", "+1@10 -1@10 +2@10", id="same millisecond"),
+        pytest.param("+1@50 -1@60", "+2@40 -2@70", "+1@40 -1@40 +2@40 -2@70", id="clock stepped back"),
+        pytest.param("+1@10", "+9@50 -9@60", "+9@50 -9@60", id="the end was not kept"),
+        pytest.param("+1@10", "+9@50", "+1@10 +9@50", id="only grants"),
+        pytest.param("+1@10 +2@20 -1@30", "+1@10 +2@20 -1@30", "+1@10 +2@20 -1@30", id="real overlap"),
+    ],
+)
+def test_merge(oldest, other, expected):
+    merged = merged_history([Reply(2, other), Reply(1, oldest)], 100)
+    assert merged["events"] == Reply(0, expected).body["events"]
