@@ -197,6 +197,15 @@ async def test_slow_release_still_succeeds_on_the_replaced_session(new_server, n
     assert first.session.lost
 
 
+async def test_release_whose_deadline_passes_in_a_freeze_gets_another_chance(server, broker, clock):
+    ticket = await broker.lock("key").acquire()
+    server.cut()
+    call = asyncio.ensure_future(ticket.release())
+    await run_pending()
+    freeze(clock, 20)
+    assert await call is True
+
+
 async def test_release_is_repeated_before_a_held_acquire_is_sent(server, broker, clock):
     ticket = await broker.lock("key").acquire()
     server.cut()

@@ -166,6 +166,7 @@ class Retryable:
         "key",
         "opcode",
         "outcome",
+        "prolonged",
         "response_due_ns",
         "session",
     )
@@ -192,6 +193,8 @@ class Retryable:
         self.expired_by_ns = expired_by_ns
         """When the grant has expired even if this request fails. 0 if a caller is told about the failure."""
         self.attempts = 0
+        self.prolonged = False
+        """It got more time, because its deadline passed while the process was frozen."""
         self.fatal = False
         """Close the session if the current attempt times out."""
         self.session: Carrier | None = None

@@ -24,6 +24,10 @@ from ticketing.units import NEVER_NS, SECOND
 RETRY_NS = 5 * SECOND
 """Total time for all attempts of one request, counted from the call."""
 OPEN_MAX = 65_536
+_FROZEN_NS = SECOND // 2
+"""A deadline that is noticed this late passed while the process was frozen."""
+_AFTER_FREEZE_NS = 2 * SECOND
+"""Enough for a new connection and one attempt."""
 _ELECTION_NS = 5 * SECOND
 """An election can keep an expired grant in the lock table for this long."""
 
@@ -178,6 +182,10 @@ class RetryQueue:
     def _expire(self, now: int) -> None:
         earliest = NEVER_NS
         for request in list(self.open):
+            frozen = now >= request.deadline_ns + _FROZEN_NS
+            if frozen and not (request.prolonged or isinstance(request, Extension)):
+                # Giving up would leave the key held, although the cluster may be healthy.
+                request.deadline_ns, request.prolonged = now + _AFTER_FREEZE_NS, True
             if now >= request.deadline_ns:
                 self.finish(request, UNANSWERED)
             else:
