@@ -206,23 +206,26 @@ func (b *Broker) WaitReady(ctx context.Context) error {
 }
 
 // Close fails all waiting calls with [ErrClosed], waits up to 5 s for open releases and cancels, and stops the
-// broker's goroutines. It returns [ErrIO] if a release stayed unanswered. Later calls return the same result.
+// broker's goroutines. It returns [ErrIO] if one of them stayed unanswered. Later calls return the same result.
 //
 // Close does not release held tickets, because their work may still be running. They are no longer extended,
 // and their contexts end with their leases.
 func (b *Broker) Close() error { return b.close() }
 
 func (b *Broker) shutDown() (err error) {
-	b.do((*engine).beginClosing)
+	b.do(func(e *engine) {
+		e.unconfirmedEnds = 0
+		e.beginClosing()
+	})
 	select {
 	case <-b.engine.idle:
 	case <-time.After(commandTimeout):
 	}
 	b.do(func(e *engine) {
 		e.stop()
-		if e.lostReleases > 0 {
-			err = newError(ErrIO, "%d releases were not confirmed before the broker closed; their keys may "+
-				"stay held until the leases expire", e.lostReleases)
+		if e.unconfirmedEnds > 0 {
+			err = newError(ErrIO, "%d releases or cancels were not confirmed before the broker closed; "+
+				"their keys may stay held until the leases expire", e.unconfirmedEnds)
 		}
 	})
 	b.stop()

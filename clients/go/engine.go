@@ -58,10 +58,10 @@ type engine struct {
 	tickets     map[*Ticket]struct{}
 	unconfirmed map[string][]*command // open releases for which nobody waits, by key
 
-	closing      bool
-	stopped      bool
-	idle         chan struct{} // closed once the engine is closing and has no command left
-	lostReleases int           // releases that failed while closing
+	closing         bool
+	stopped         bool
+	idle            chan struct{} // closed once the engine is closing and has no command left
+	unconfirmedEnds int           // releases and cancels that failed, and may have left a key held
 }
 
 func (e *engine) start(now instant, addresses []string) {
@@ -107,7 +107,7 @@ func (e *engine) beginClosing() {
 	e.closing = true
 	for _, s := range e.sessions {
 		for _, a := range s.waiting() {
-			e.abandon(a, closedError())
+			e.abandon(a, a.indeterminate("the broker was closed").because(ErrClosed))
 		}
 	}
 	for _, a := range snapshot[*acquire](&e.unsent) {

@@ -319,8 +319,7 @@ func (e *engine) notConnected(a *acquire) *Error {
 func (e *engine) expired(a *acquire) *Error {
 	switch {
 	case a.cancelling():
-		return a.indeterminate("its session was lost, and the wait ended before a leader confirmed the cancel").
-			because(context.DeadlineExceeded)
+		return a.indeterminate("its session was lost, and the wait ended before a leader confirmed the cancel")
 	case a.session == nil && e.current == nil:
 		return newError(ErrTimeout, "%s was not granted within %v: %s", quoted(a.frame.Keys), a.shownWait(), e.whyNoLeader())
 	}
@@ -337,6 +336,6 @@ func (a *acquire) timeout() *Error {
 }
 
 func (a *acquire) indeterminate(reason string) *Error {
-	return newError(ErrIndeterminate, "the request for %s got no reply, because %s; you do not hold the lock, "+
-		"so ask again", quoted(a.frame.Keys), reason)
+	return newError(ErrIndeterminate, "the request for %s got no reply, because %s; "+
+		"the caller does not hold the lock", quoted(a.frame.Keys), reason)
 }

@@ -198,9 +198,7 @@ func (e *engine) finish(c *command, held bool, err *Error) {
 	}
 	if err != nil && c.op != opExtend {
 		e.report.log(slog.LevelWarn, "a key may stay held until its lease expires", "key", c.key, "reason", err.message)
-		if e.closing && c.op == opRelease {
-			e.lostReleases++
-		}
+		e.unconfirmedEnds++
 	}
 	for _, callback := range c.callbacks {
 		callback(held, err)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"time"
 )
 
@@ -16,26 +17,17 @@ import (
 //
 // Locks are not re-entrant: a second call for the same key waits for the first ticket.
 func (b *Broker) Lock(ctx context.Context, key string, options ...Option) (*Ticket, error) {
-	return b.lock(ctx, []string{key}, false, options)
+	return b.LockAll(ctx, []string{key}, options...)
 }
 
 // TryLock is like [Broker.Lock] but does not queue: it fails with [ErrTimeout] if the key is not free. It allows
 // the broker 3 s to connect or reconnect, and during a longer outage it fails at once with [ErrNotConnected].
 func (b *Broker) TryLock(ctx context.Context, key string, options ...Option) (*Ticket, error) {
-	return b.lock(ctx, []string{key}, true, options)
-}
-
-// LockAll is like [Broker.Lock] for up to 16 keys. It takes all of them at once, so overlapping sets cannot deadlock.
-func (b *Broker) LockAll(ctx context.Context, keys []string, options ...Option) (*Ticket, error) {
-	return b.lock(ctx, keys, false, options)
-}
-
-// TryLockAll is like [Broker.TryLock] for up to 16 keys.
-func (b *Broker) TryLockAll(ctx context.Context, keys []string, options ...Option) (*Ticket, error) {
-	return b.lock(ctx, keys, true, options)
+	return b.Lock(ctx, key, append(slices.Clip(options), MaxWait(0))...)
 }
 
 // WithLock calls [Broker.Lock] and then [Ticket.Do]. The context therefore bounds both the wait and the work.
+// Use [MaxWait] to bound only the wait.
 func (b *Broker) WithLock(ctx context.Context, key string, work func(context.Context, *Ticket) error, options ...Option) error {
 	t, err := b.Lock(ctx, key, options...)
 	if err != nil {
@@ -44,23 +36,24 @@ func (b *Broker) WithLock(ctx context.Context, key string, work func(context.Con
 	return t.Do(ctx, work)
 }
 
-func (b *Broker) lock(ctx context.Context, keys []string, try bool, options []Option) (*Ticket, error) {
+// LockAll is like [Broker.Lock] for up to 16 keys. It takes all of them at once, so overlapping sets cannot deadlock.
+func (b *Broker) LockAll(ctx context.Context, keys []string, options ...Option) (*Ticket, error) {
 	r, err := b.newRequest(ctx, keys, options)
 	if err != nil {
 		return nil, err
 	}
-	deadline, bounded := ctx.Deadline()
 	switch {
 	case ctx.Err() == context.DeadlineExceeded:
 		return nil, newError(ErrTimeout, "cannot lock %s: the context's deadline has already passed; "+
 			"use TryLock to ask without waiting", quoted(keys)).because(ctx.Err())
 	case ctx.Err() != nil:
 		return nil, interrupted(ctx, "waiting for "+quoted(keys))
-	case try:
-	case bounded:
-		r.wait = max(time.Until(deadline), 1)
-	default:
-		r.wait = never
+	}
+	deadline, byContext := ctx.Deadline()
+	if left := max(time.Until(deadline), 1); byContext && left <= r.wait {
+		r.wait = left
+	} else {
+		byContext = false
 	}
 	var a *acquire
 	b.do(func(e *engine) { a = e.acquire(ctx, r) })
@@ -77,9 +70,10 @@ func (b *Broker) lock(ctx context.Context, keys []string, try bool, options []Op
 		return nil, interrupted(ctx, "waiting for "+quoted(keys))
 	case a.err.Kind == ErrTimeout:
 		b.explainTimeout(a.err, &r)
-		if !try {
-			a.err.cause = context.DeadlineExceeded
-		}
+	}
+	// The engine may see the deadline pass a moment before the context does.
+	if byContext && (a.err.Kind == ErrTimeout || a.err.Kind == ErrIndeterminate) && a.err.cause == nil {
+		a.err.cause = context.DeadlineExceeded
 	}
 	return nil, a.err
 }

@@ -17,6 +17,7 @@ const DefaultLease = 30 * time.Second
 type Option func(*options)
 
 type options struct {
+	wait        time.Duration // 0 tries once
 	lease       time.Duration
 	budget      time.Duration
 	limit       *int
@@ -31,6 +32,10 @@ type options struct {
 // Lease sets how long the lock outlives a holder that has crashed or is cut off. It is rounded up to whole
 // seconds, and may be up to 250 s.
 func Lease(d time.Duration) Option { return func(o *options) { o.lease = d } }
+
+// MaxWait bounds the wait without a deadline in the context, for when that context also governs the work. The
+// leader measures this wait, in whole seconds. MaxWait(0) tries once, like [Broker.TryLock].
+func MaxWait(d time.Duration) Option { return func(o *options) { o.wait = d } }
 
 // MinWorkBudget refuses a grant that has less than d of its lease left on arrival, with [ErrInsufficientLease].
 func MinWorkBudget(d time.Duration) Option { return func(o *options) { o.budget = d } }
@@ -67,13 +72,12 @@ type request struct {
 	options
 	broker *Broker
 	frame  wire.Acquire
-	wait   time.Duration // 0 tries once
 }
 
 func isSemaphore(limit uint16) bool { return limit != 0 && limit != wire.SharedLimit }
 
 func (b *Broker) newRequest(ctx context.Context, keys []string, given []Option) (r request, err *Error) {
-	r.broker, r.lease = b, DefaultLease
+	r.broker, r.wait, r.lease = b, never, DefaultLease
 	for _, option := range given {
 		option(&r.options)
 	}
@@ -85,6 +89,8 @@ func (b *Broker) newRequest(ctx context.Context, keys []string, given []Option) 
 		return r, err
 	}
 	switch {
+	case r.wait < 0:
+		return r, invalid("wait", r.wait, "0 or more")
 	case r.budget < 0 || r.budget > seconds(f.Lease):
 		return r, invalid("min_work_budget", r.budget, fmt.Sprintf("from 0 to the lease of %d s", f.Lease))
 	case !wire.ValidNote(r.note):

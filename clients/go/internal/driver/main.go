@@ -104,7 +104,7 @@ func start(c *call) {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancels.Store(c.ID, cancel)
 	stop := func() {}
-	if c.Do == "wait_ready" || c.Wait > 0 {
+	if c.Do == "wait_ready" || c.Do == "lock" && c.Wait > 0 {
 		ctx, stop = context.WithTimeout(ctx, (c.Timeout + c.Wait).duration())
 	}
 	running := make(chan struct{})
@@ -182,14 +182,14 @@ func runOnBroker(ctx watchedContext, c *call, broker *ticketing.Broker) (object,
 	case "wait_ready":
 		return whether("ready", broker.WaitReady(ctx), ticketing.ErrNotConnected)
 	case "acquire":
-		c.Keys = []string{c.Key}
-		fallthrough
+		// A wait has two forms. This call uses the option, and "lock" uses the context's deadline.
+		return c.keep(broker.Lock(ctx, c.Key, append(c.options(), ticketing.MaxWait(c.Wait.duration()))...))
 	case "lock":
-		lock := broker.LockAll
+		options := c.options()
 		if c.Wait == 0 {
-			lock = broker.TryLockAll
+			options = append(options, ticketing.MaxWait(0))
 		}
-		return c.keep(lock(ctx, c.Keys, c.options()...))
+		return c.keep(broker.LockAll(ctx, c.Keys, options...))
 	case "adopt":
 		token, err := strconv.ParseUint(c.Token, 10, 64)
 		if err != nil {
