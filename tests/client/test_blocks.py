@@ -84,6 +84,31 @@ def test_wrapper_moves_to_another_exit_stack(semaphore):
         assert held(moved, ticket) == [False, True]
 
 
+def test_pop_all_moves_a_block_to_the_new_stack(semaphore):
+    def take():
+        with contextlib.ExitStack() as stack:
+            return stack.enter_context(semaphore), stack.pop_all()
+
+    (first, first_stack), (second, second_stack), (third, third_stack) = take(), take(), take()
+    second_stack.close()
+    assert held(first, second, third) == [True, False, True]
+    with first_stack:
+        pass
+    assert held(first, third) == [False, True]
+    third_stack.close()
+
+
+async def test_pop_all_moves_an_async_block_to_the_new_stack(semaphore):
+    async def take():
+        async with contextlib.AsyncExitStack() as stack:
+            return await stack.enter_async_context(semaphore), stack.pop_all()
+
+    (first, first_stack), (second, second_stack) = await take(), await take()
+    await first_stack.aclose()
+    assert held(first, second) == [False, True]
+    await second_stack.aclose()
+
+
 def test_start_and_stop_methods_end_their_objects_block(semaphore):
     x, y = Job(semaphore), Job(semaphore)
     tickets = x.start(), y.start()

@@ -1,16 +1,22 @@
 """A thread or task that locks a key which it already holds."""
 
 import asyncio
+import contextlib
 import contextvars
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
+from greenlet import greenlet
 
 from tests.client.support.fake_server import until
 from tests.client.support.lock_table import FakeLockTable
 from ticketing import InsufficientLease, LeaseLost, LockTimeout, TicketBroker
-from ticketing.client.holdings import held_on, oldest_tokens
+from ticketing.client.holdings import callers_holdings, held_on, oldest_tokens
 from ticketing.protocol import frames
+from ticketing.protocol.fields import HOLDS_MAX
+
+PARENT = "the task or thread that started this one holds 'key'"
 
 
 @pytest.fixture
@@ -66,13 +72,93 @@ async def test_only_the_same_task_and_broker_reenters(threaded, broker, caplog):
     lock = broker.lock("key", wait=0, reentrant=True)
     async with lock, TicketBroker([threaded.address]) as other:
         await enter(lock)
-        for call in (
-            asyncio.create_task(enter(lock)),
-            asyncio.to_thread(lock(lambda: None)),
-            enter(other.lock("key", wait=0, reentrant=True)),
-        ):
-            with pytest.raises(LockTimeout, match=r"is not free$"):
+        for call in (asyncio.create_task(enter(lock)), asyncio.to_thread(lock(lambda: None))):
+            with pytest.raises(LockTimeout, match=PARENT):
                 await call
+        with pytest.raises(LockTimeout, match=r"is not free$"):
+            await enter(other.lock("key", wait=0, reentrant=True))
+    assert not caplog.records
+
+
+async def test_child_that_waits_long_for_its_parent_is_warned(new_server, new_broker, clock, caplog):
+    server = await new_server()
+    locks = FakeLockTable(server)
+    broker = new_broker(server)
+    async with broker.lock("key"):
+        child = asyncio.create_task(broker.lock("key", wait=None).acquire())
+        await until(lambda: locks.waiting(b"key"))
+        await clock.advance(6, server)
+        await until(lambda: PARENT in caplog.text)
+    assert await (await child).release()
+
+
+def enters(broker):
+    try:
+        with broker.lock("key", wait=0, reentrant=True):
+            return True
+    except LockTimeout:
+        return False
+
+
+def test_ticket_is_reentered_only_by_the_caller_inside_its_block(broker):
+    with ThreadPoolExecutor(1) as pool:
+        ticket = pool.submit(broker.lock("key").acquire_sync).result()
+        assert not pool.submit(enters, broker).result()
+        with ticket:
+            assert not pool.submit(enters, broker).result()
+            assert enters(broker)
+            assert ticket.extend_sync()
+    ticket = broker.lock("key").acquire_sync()
+    with pytest.raises(LockTimeout, match="enter its block with `with ticket:`"):
+        broker.lock("key", wait=0, reentrant=True).__enter__()
+    assert ticket.release_sync()
+
+
+@pytest.mark.parametrize("way", ["explicit", "exit stack", "generator"])
+def test_block_that_outlives_its_pool_job_is_not_reentered_by_the_next_job(broker, way):
+    def generator():
+        with lock:
+            yield
+
+    def job():
+        if way == "explicit":
+            lock.__enter__()
+            stack.push(lock)
+        elif way == "exit stack":
+            stack.enter_context(lock)
+        else:
+            stack.enter_context(contextlib.contextmanager(generator)())
+        return enters(broker)
+
+    lock = broker.lock("key")
+    with ThreadPoolExecutor(1) as pool, contextlib.ExitStack() as stack:
+        assert pool.submit(job).result()
+        assert not pool.submit(enters, broker).result()
+
+
+def test_block_whose_key_was_released_by_token_is_not_reentered(broker):
+    with pytest.raises(LeaseLost, match="cannot re-enter"), broker.lock("key") as ticket:  # noqa: PT012
+        broker.release_sync("key", ticket.token)
+        enters(broker)
+
+
+def test_sibling_contexts_and_greenlets_do_not_reenter(broker):
+    assert enters(broker)
+    first, second, lock = contextvars.copy_context(), contextvars.copy_context(), broker.lock("key")
+    first.run(lock.__enter__)
+    assert not second.run(enters, broker)
+    lock.__exit__(None, None, None)
+    with lock:
+        child = greenlet(enters)
+        child.gr_context = contextvars.copy_context()
+        assert not child.switch(broker)
+        assert enters(broker)
+
+
+def test_request_names_this_brokers_oldest_grants(threaded, broker):
+    with TicketBroker([threaded.address]) as other, other.lock("elsewhere"), contextlib.ExitStack() as stack:
+        tokens = [stack.enter_context(broker.lock(f"key-{n}")).token for n in range(HOLDS_MAX + 1)]
+        assert oldest_tokens(callers_holdings(None), broker._runtime) == tuple(tokens[:HOLDS_MAX])
 
 
 def test_next_caller_on_a_pool_thread_does_not_reenter(broker):
@@ -88,7 +174,7 @@ async def test_task_keeps_its_locks_across_sync_to_async(broker):
     """asgiref copies the callee's context variables back to the caller."""
     lock = broker.lock("key", wait=0, reentrant=True)
     async with lock as outer:
-        with pytest.raises(LockTimeout, match=r"is not free$"):
+        with pytest.raises(LockTimeout, match=PARENT):
             await sync_to_async(lock(lambda: None))()
         async with lock as inner:
             assert inner is outer
@@ -103,19 +189,16 @@ def test_thread_keeps_its_locks_across_async_to_sync(broker, callee):
     lock = broker.lock("key", wait=0, reentrant=True)
     in_thread = sync_to_async(lock(lambda: None), thread_sensitive=False)
     with lock as outer:
-        with pytest.raises(LockTimeout, match=r"is not free$"):
+        with pytest.raises(LockTimeout, match=PARENT):
             async_to_sync(in_task if callee == "task" else in_thread)()
         with lock as inner:
             assert inner is outer
 
 
 def test_detached_ticket_is_no_longer_the_callers(broker):
-    ticket = broker.lock("key").acquire_sync()
-    with broker.lock("key", reentrant=True):
-        pass
-    ticket.detach()
-    with pytest.raises(LockTimeout, match=r"is not free$"), broker.lock("key", wait=0, reentrant=True):
-        pass
+    with broker.lock("key") as ticket:
+        ticket.detach()
+        assert not enters(broker)
 
 
 @pytest.mark.parametrize("search", ["held_on", "oldest_tokens"])
@@ -145,7 +228,7 @@ async def test_reentry_checks_the_outer_lease(new_server, new_broker, clock):
     server = await new_server()
     FakeLockTable(server)
     broker = new_broker(server)
-    ticket = await broker.lock("key", lease=3, auto_extend=False).acquire()
+    ticket = await (await broker.lock("key", lease=3, auto_extend=False).acquire()).__aenter__()
     with pytest.raises(InsufficientLease):
         await broker.lock("key", min_work_budget=5, reentrant=True).__aenter__()
     with pytest.raises(LeaseLost, match="inside the block"):

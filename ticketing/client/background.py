@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Generic, TypeVar
 
 from ticketing.client.errors import BrokerClosed, IndeterminateCancelledError, TicketError, TicketErrorKind
-from ticketing.client.futures import Inbox, post
+from ticketing.client.futures import Inbox, post, raise_if_from_signal_handler
 from ticketing.client.threads import green_library, native_lock, new_signal, start_thread
 
 T = TypeVar("T")
@@ -72,6 +73,19 @@ class _Call(Generic[T]):
         return self._value
 
 
+class _Loop(asyncio.SelectorEventLoop):
+    """asyncio ignores every `OSError` while it wakes a loop, including a `TimeoutError` from a signal handler."""
+
+    _csock: socket.socket | None
+
+    def _write_to_self(self) -> None:
+        try:
+            if (waker := self._csock) is not None:
+                waker.send(b"\0")
+        except OSError as error:  # A full socket wakes the loop too, and a closed one has no loop to wake.
+            raise_if_from_signal_handler(error)
+
+
 class BackgroundLoop:
     """An event loop on a daemon thread."""
 
@@ -98,7 +112,7 @@ class BackgroundLoop:
     def _run(self) -> None:
         try:
             # Created here, because a monkey-patched selector belongs to the thread that creates it.
-            loop = self.loop = asyncio.SelectorEventLoop()
+            loop = self.loop = _Loop()
             self._inbox = Inbox(loop)
         except Exception as error:
             self._error = error

@@ -1,7 +1,8 @@
 """Match each exit from a shared `Lock` to its entry. Blocks overlap on a semaphore, and after a lost lease.
 
-The rule: an exit ends the latest block of the same function call or `ExitStack`, or else the only block of the same
-object (the calling method's `self`), or else the only open block. Any other exit is refused.
+The rule: a `with` statement ends its own block. Any other exit ends the latest block of the same function call or
+`ExitStack`, or else the only block of the same object (the calling method's `self`), or else the only open block.
+Otherwise it is refused.
 
 If several blocks share a wrapper object, the rule applies again to the wrapper's caller. The thread or task cannot
 decide, because a generator may move between them.
@@ -9,59 +10,45 @@ decide, because a generator may move between them.
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack
 from types import FrameType
 
 from ticketing.client.errors import LeaseLost, TicketError, TicketErrorKind
+from ticketing.client.loss_watcher import LossWatcher, stack_identity
 from ticketing.client.ticket import Ticket
 
 _DELEGATES = frozenset(
     ("__enter__", "__exit__", "__aenter__", "__aexit__", "enter_context", "enter_async_context")
 )
 """The methods through which an exit stack or another context manager reaches a lock."""
+_STACK_ENTRIES = (ExitStack.enter_context.__code__, AsyncExitStack.enter_async_context.__code__)
 _ONE_CALL = 8
 """Two values of `f_lasti` that are at most this far apart may belong to the same call."""
 Call = tuple[FrameType, int]
 """A frame, and the position of a call in its code."""
 
 
-class LossWatcher:
-    """Cancels the current task when a lease is lost."""
-
-    def __init__(self, ticket: Ticket) -> None:
-        task = asyncio.current_task()
-        assert task is not None
-        self._task = task
-        self._earlier_cancels = task.cancelling()
-        self._fired = False
-        self._watcher = asyncio.create_task(self._watch(ticket), name="ticketing loss watcher")
-
-    async def _watch(self, ticket: Ticket) -> None:
-        if await ticket.lost and ticket.lost_while_held:
-            self._fired = self._task.cancel()
-
-    def stop(self) -> bool:
-        """Stop watching. Return whether this watcher, and nobody else, cancelled the task."""
-        if not self._watcher.get_loop().is_closed():
-            self._watcher.cancel()
-        return self._fired and self._task.uncancel() <= self._earlier_cancels
-
-
 class Block:
-    """One entered block. Only a lock's entry method may create one."""
+    """One entered block."""
 
-    __slots__ = ("frame", "lease", "outer", "position", "ticket", "watcher")
+    __slots__ = ("frame", "lease", "outer", "position", "stack", "ticket", "watcher")
 
-    def __init__(self, ticket: Ticket, watcher: LossWatcher | None = None) -> None:
+    def __init__(self, ticket: Ticket, frame: FrameType, watcher: LossWatcher | None = None) -> None:
+        """`frame` calls or awaits the lock's entry method."""
         self.ticket = ticket
         self.lease = ticket._lease
         self.watcher = watcher
-        frame = self.frame = _calling_frame()
+        self.frame = frame
         self.position = frame.f_lasti
-        self.outer = _outer_calls(frame) if frame.f_code.co_name in _DELEGATES else ()
+        self.outer: tuple[Call, ...] = ()
+        self.stack: object | None = None
+        """Identifies the innermost exit stack that entered, also after `pop_all`."""
+        if frame.f_code.co_name in _DELEGATES:
+            callers = list(_callers(frame))
+            self.outer = tuple((each, each.f_lasti) for each in callers[1:])
+            self.stack = next((_stack(each) for each in callers if each.f_code in _STACK_ENTRIES), None)
 
     def calls(self) -> tuple[Call, ...]:
         """Return the calls that entered, innermost first."""
@@ -72,12 +59,10 @@ class Block:
         """Whether this is a forked child's copy."""
         return self.ticket._runtime.inherited
 
-    def release_soon(self) -> None:
-        """End the block without waiting. A ticket that re-entered blocks share is released by the last."""
-        if self.lease.nested_blocks:
-            self.lease.nested_blocks -= 1
-        else:
-            self.ticket.close()
+    def leave(self) -> bool:
+        """Stop using the ticket. Return whether it must be released, because no re-entered block still uses it."""
+        self.lease.open_blocks.discard(id(self))
+        return not self.lease.open_blocks
 
     def report_loss(self, error: BaseException | None) -> None:
         """Raise `LeaseLost` if the lease was lost, or attach a note if the block raised its own error."""
@@ -101,8 +86,10 @@ def _callers(frame: FrameType) -> Iterator[FrameType]:
         frame = outer
 
 
-def _outer_calls(frame: FrameType) -> tuple[Call, ...]:
-    return tuple((each, each.f_lasti) for each in _callers(frame))[1:]
+def _stack(frame: FrameType) -> object | None:
+    """Return the identity of the exit stack whose method the frame runs, or None."""
+    owner = _self(frame)
+    return stack_identity(owner) if isinstance(owner, ExitStack | AsyncExitStack) else None
 
 
 def _self(frame: FrameType) -> object:
@@ -125,21 +112,21 @@ def _own_block(blocks: list[Block], frame: FrameType) -> Block | None:
                 return block if abs(caller.f_lasti - position) > _ONE_CALL else None
         if (owner := _self(caller)) is None:
             return None
+        if (stack := _stack(caller)) is not None:
+            return next((block for block in reversed(blocks) if block.stack is stack), None)
         entries = ((block, block.calls()[depth][0]) for block in blocks)
         blocks = [
             block for block, entry in entries if entry.f_code is not caller.f_code and _self(entry) is owner
         ]
-        if len(blocks) == 1 or (blocks and isinstance(owner, ExitStack | AsyncExitStack)):
-            return blocks[-1]
+        if len(blocks) == 1:
+            return blocks[0]
     return None
 
 
-def _calling_frame() -> FrameType:
+def calling_frame() -> FrameType:
     """Return the frame that calls or awaits the lock's entry or exit method. A greenlet's first function has none."""
-    try:
-        return sys._getframe(3)
-    except ValueError:
-        return sys._getframe(2)
+    frame = sys._getframe(1)
+    return frame.f_back or frame
 
 
 class OpenBlocks(list[Block]):
@@ -147,19 +134,33 @@ class OpenBlocks(list[Block]):
 
     _unmatched_exits = 0
 
-    def end(self) -> Block:
-        """Remove and return the block that is ending. Only a lock's exit method may call this."""
-        try:
-            block = self[0] if len(self) == 1 else self._match(_calling_frame())
+    def ending(self, frame: FrameType, own: Block | None = None) -> Block:
+        """Return the block that an exit from `frame` ends. A `with` statement knows its `own`."""
+        if own is not None and id(own) in own.lease.open_blocks:
+            return own
+        return self[0] if len(self) == 1 else self._match(frame)
+
+    def end(self, block: Block) -> bool:
+        """Remove a block, and return whether its ticket must be released. This can be repeated."""
+        if block in self:
             self.remove(block)
-            return block
-        finally:
-            # The tickets of refused exits are known once no other block remains.
-            if self._unmatched_exits and len(left := list(self)) <= self._unmatched_exits:
-                self._unmatched_exits = 0
-                for each in left:
-                    self.remove(each)
-                    each.release_soon()
+        if self._unmatched_exits:
+            self._end_unmatched()
+        return block.leave()
+
+    def abandon(self, block: Block) -> None:
+        """End a block without waiting or reporting, wherever its entry or exit was interrupted."""
+        if self.end(block):
+            block.ticket.close()
+        if block.watcher is not None:
+            block.watcher.stop()
+
+    def _end_unmatched(self) -> None:
+        """The tickets of refused exits are known once no other block remains."""
+        if len(left := list(self)) <= self._unmatched_exits:
+            self._unmatched_exits = 0
+            for each in left:
+                self.abandon(each)
 
     def _match(self, frame: FrameType) -> Block:
         blocks = list(self)
@@ -172,6 +173,7 @@ class OpenBlocks(list[Block]):
         if not blocks:
             raise TicketError(TicketErrorKind.INVALID_INPUT, "cannot exit this Lock: it has not been entered")
         self._unmatched_exits += 1
+        self._end_unmatched()
         text = (
             f"cannot tell which of this shared Lock's {len(blocks)} blocks is ending, so its ticket stays held until "
             "all have ended; use a `with` statement, or create a separate Lock for each block"

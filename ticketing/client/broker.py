@@ -23,7 +23,7 @@ from ticketing.client.decorator import Keys
 from ticketing.client.domain import DomainTracker
 from ticketing.client.errors import BrokerClosed, LockTimeout, TicketError
 from ticketing.client.futures import running_loop
-from ticketing.client.holdings import callers_holdings
+from ticketing.client.holdings import callers_holdings, related_holdings
 from ticketing.client.key_state import KeyState
 from ticketing.client.lease import LeaseState
 from ticketing.client.lock import Lock
@@ -197,7 +197,7 @@ class TicketBroker:
             auto_extend: Extend the lease while the block runs. A duration stops extending after that time.
             cancel_on_loss: Cancel an async block as soon as its lease is lost.
             on_retry: Called with the error when a request is lost and will be replaced.
-            reentrant: If this thread or task already holds the key, reuse its ticket instead of queueing.
+            reentrant: If this thread or task is in a block that holds the key, reuse its ticket instead of queueing.
             note: Up to 256 bytes of text that `inspect` and `watch` show with the grant, such as an address.
             shared: Hold the key together with other readers. Writers use the default, and all share one queue.
                 Entering raises `Unsupported` if a node is too old for readers.
@@ -388,6 +388,10 @@ class TicketBroker:
         raw, token = arguments.key_bytes(key), arguments.fencing_token(token)
         lease = LeaseState(self._settings, self._domains, raw, token, None, LEASE_MAX, 0, 0)
         lease.detached = True
+        for holdings in related_holdings():
+            for held in holdings.copy():
+                if held.token == token and raw in held.keys:
+                    held.mark_lost()  # nobody may re-enter its block
         return Ticket(self, self._get_runtime(loop), lease)
 
     async def extend(self, key: str, token: int, lease: Seconds) -> float | None:
@@ -470,7 +474,7 @@ class TicketBroker:
         work, extend_ns = _adoption(key, token, lease), _extend_ns(auto_extend)
         runtime = self._get_runtime(asyncio.get_running_loop())
         ticket = Ticket(self, runtime, await runtime.call(work), extend_ns, callers_holdings(running_loop()))
-        return note_origin(ticket.__enter__())
+        return note_origin(ticket._start_extending(running_loop(), self._settings.clock()))
 
     def adopt_sync(
         self, key: str, token: int, *, lease: Seconds | None = None, auto_extend: bool | Seconds = True
@@ -479,7 +483,7 @@ class TicketBroker:
         work, extend_ns = _adoption(key, token, lease), _extend_ns(auto_extend)
         runtime = self._get_runtime(None)
         ticket = Ticket(self, runtime, runtime.call_sync(work), extend_ns, callers_holdings(running_loop()))
-        return note_origin(ticket.__enter__())
+        return note_origin(ticket._start_extending(running_loop(), self._settings.clock()))
 
     async def wait_ready(self, timeout: Seconds) -> bool:  # noqa: ASYNC109 - public signature
         """Return True once a serving leader is connected, or False after `timeout` seconds.

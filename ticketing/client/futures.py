@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections import deque
 from collections.abc import Callable
 from contextvars import Context, copy_context
@@ -19,8 +20,16 @@ def post(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *args
     try:
         loop.call_soon_threadsafe(callback, *args)
     except RuntimeError:
+        if not loop.is_closed():
+            raise  # from a signal handler
         return False
     return True
+
+
+def raise_if_from_signal_handler(error: OSError) -> None:
+    """A time limit raises `TimeoutError`, which is an `OSError`. A socket's errors have an errno, and never ETIME."""
+    if error.errno in (None, errno.ETIME):
+        raise error
 
 
 class Inbox:

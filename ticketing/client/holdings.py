@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextvars import ContextVar
 from itertools import islice
 from threading import get_ident
+from types import FrameType
 
 from ticketing.client.lease import LeaseState
+from ticketing.client.threads import green_library
 from ticketing.protocol.fields import HOLDS_MAX
 
 Holdings = dict[LeaseState, object]
@@ -29,9 +32,11 @@ def held_on(holdings: Holdings, runtime: object, keys: tuple[bytes, ...]) -> lis
 
 
 def oldest_tokens(holdings: Holdings, runtime: object) -> tuple[int, ...]:
-    """Return as many fencing tokens as a request can name."""
+    """Return as many fencing tokens as a request can name. The leader reads a full list as "perhaps more"."""
     oldest = _take(holdings, iter, HOLDS_MAX)
-    return tuple(lease.token for lease in oldest if holdings.get(lease) is runtime)
+    if len(oldest) == HOLDS_MAX and any(holdings.get(lease) is not runtime for lease in oldest):
+        oldest = list(holdings.copy())
+    return tuple(islice((lease.token for lease in oldest if holdings.get(lease) is runtime), HOLDS_MAX))
 
 
 def _take(
@@ -47,19 +52,41 @@ def _take(
 # A context variable, because a pool's thread serves unrelated callers, each in its own context. It is keyed by
 # caller, because asgiref copies a callee's variables back. Contexts share the value, so it is replaced, never changed.
 _holdings: ContextVar[dict[object, Holdings]] = ContextVar("ticketing_holdings")
+_NOBODY: dict[object, Holdings] = {}
 
 
 def callers_holdings(loop: asyncio.AbstractEventLoop | None) -> Holdings:
     """Return the holdings of the current task, or else of this thread or greenlet. `loop` is the running loop."""
     task = None if loop is None else asyncio.current_task(loop)
-    caller = get_ident() if task is None else weakref.ref(task)
-    by_caller = _holdings.get(None)
-    if by_caller is None:
-        by_caller = {}
-    elif (found := by_caller.get(caller)) is not None:
+    caller: object = get_ident() if task is None else weakref.ref(task)
+    # SQLAlchemy runs parts of one task in greenlets, whereas gevent's and eventlet's are separate callers.
+    if (greenlet := sys.modules.get("greenlet")) and (task is None or green_library()):
+        current = greenlet.getcurrent()
+        caller = caller if current.parent is None else (caller, weakref.ref(current))
+    by_caller = _holdings.get(_NOBODY)
+    found = by_caller.get(caller)
+    # A thread starts again when it holds nothing, because copies of its context may serve unrelated callers.
+    if found or (found is not None and task is not None):
         return found
-    else:
-        by_caller = {other: held for other, held in by_caller.items() if held}
+    by_caller = {other: held for other, held in by_caller.items() if held}
     found = by_caller[caller] = {}
     _holdings.set(by_caller)
     return found
+
+
+def related_holdings() -> Collection[Holdings]:
+    """Return the caller's holdings, and those of the tasks and threads from which it inherited its context."""
+    return _holdings.get(_NOBODY).values()
+
+
+def pool_job() -> object | None:
+    """Return a weak reference to the `ThreadPoolExecutor` job that this thread is running, if any.
+
+    The jobs of one such thread share a context, so only this tells them apart. It walks the stack.
+    """
+    frame: FrameType | None = sys._getframe()
+    while frame is not None:
+        if frame.f_code.co_qualname == "_WorkItem.run":
+            return weakref.ref(frame.f_locals["self"])
+        frame = frame.f_back
+    return None

@@ -47,12 +47,15 @@ class LeaseState:
         "end_ns",
         "extend_until_ns",
         "granted_ns",
+        "holdings",
         "key",
         "keys",
         "lease_s",
         "lost_while_held",
-        "nested_blocks",
         "next_extension_ns",
+        "open_blocks",
+        "origin",
+        "pool_job",
         "release",
         "release_started",
         "released",
@@ -80,8 +83,14 @@ class LeaseState:
         self.key = key
         self.keys: tuple[bytes, ...] = (key,)
         """All keys of a set. Releases and extensions name only the first."""
-        self.nested_blocks = 0
-        """How many more re-entrant blocks have started than ended."""
+        self.holdings: dict[LeaseState, object] | None = None
+        """The holdings that list a grant of a `Lock`."""
+        self.open_blocks: set[int] = set()
+        """The IDs of the blocks that use the grant. A set, so that an interrupted exit can be repeated."""
+        self.pool_job: object | None = None
+        """The thread pool job that entered the first block, if the block can outlive that job."""
+        self.origin: tuple[str, int] | None = None
+        """The file and line that acquired a ticket without a block."""
         self.slot: int | None = None
         self.shared = False
         self.detached = False
@@ -117,6 +126,11 @@ class LeaseState:
         ):
             self._lost = True
         return self._lost
+
+    def mark_lost(self) -> None:
+        """Record that the grant has ended, or is being released without its ticket."""
+        self._lost = True
+        self._notify()
 
     def remaining_s(self) -> float:
         """Return the seconds for which the lease is certainly valid."""
@@ -185,8 +199,7 @@ class LeaseState:
             return  # the release withdrew this extension, or overtook it on another connection
         # The application may already have seen the lease expire, so a late response must not revive it.
         if outcome == NOT_HELD or self.is_lost():
-            self._lost = True
-            self._notify()
+            self.mark_lost()
         elif outcome == EXTENDED:
             # The server keeps the longer of the old and the new lease.
             self.lease_s = max(self.lease_s, request.lease)

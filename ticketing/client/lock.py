@@ -5,21 +5,25 @@ Invariants, in addition to those of `lock_call`:
 1. A block that ends without an exception held its lease throughout, as far as the client can know.
 2. `cancel_on_loss` absorbs only the cancellation that it caused.
 3. Re-entered blocks share one ticket, and the last of them to end releases it.
+4. If a signal handler raises anywhere in a `with` statement, the key is released and the exception reaches the caller.
 """
 
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Callable
 from types import TracebackType
 from typing import Any, NoReturn, TypeVar, cast
 
 from ticketing.client import arguments
-from ticketing.client.blocks import Block, LossWatcher, OpenBlocks
+from ticketing.client.blocks import Block, OpenBlocks, calling_frame
 from ticketing.client.decorator import Keys, decorate, is_async
 from ticketing.client.errors import TicketError
 from ticketing.client.lock_call import GetRuntime, LockCall, LockOptions
+from ticketing.client.loss_watcher import LossWatcher
 from ticketing.client.ticket import Ticket, note_origin
+from ticketing.client.with_statement import WithStatement, entering_statement, explicit_exit, guarded_exit
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -50,76 +54,121 @@ class Lock:
     async def acquire(self) -> Ticket:
         """Wait for the lock without a block. Keep the ticket: it is extended until it is released or dropped."""
         self._refuse_reentrant()
-        return note_origin(
-            await LockCall(self._get_runtime, asyncio.get_running_loop(), self._keys, self._options).run()
-        )
+        call = LockCall(self._get_runtime, asyncio.get_running_loop(), self._keys, self._options)
+        try:
+            return note_origin(await call.run())
+        except BaseException:
+            call.release_grant()
+            raise
 
     def acquire_sync(self) -> Ticket:
         """Blocking form of `acquire`."""
         self._refuse_reentrant()
-        return note_origin(LockCall(self._get_runtime, None, self._keys, self._options).run_sync())
+        call = LockCall(self._get_runtime, None, self._keys, self._options)
+        try:
+            return note_origin(call.run_sync())
+        except BaseException:
+            call.release_grant()
+            raise
 
     def __enter__(self) -> Ticket:
+        statement = entering_statement()
         if self._options.cancel_on_loss:
             _refuse_cancel_on_loss()
-        call = LockCall(self._get_runtime, None, self._keys, self._options)
-        ticket = call.reentered or call.run_sync()
+        call, block = LockCall(self._get_runtime, None, self._keys, self._options), None
         try:
-            self._blocks.append(block := Block(ticket))
-        except BaseException:  # Ctrl-C: no exit follows, and a shared lock would keep the ticket for ever
+            ticket = call.reentered or call.run_sync()
+            block = Block(ticket, statement.frame if statement else calling_frame())
             if not call.reentered:
-                ticket.close()
+                ticket._note_pool_job(statement)
+            return self._open(block, statement)
+        except BaseException:
+            self._undo_entry(call, block)
             raise
-        if call.reentered:
-            block.lease.nested_blocks += 1
-        return ticket
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        block = self._blocks.end()
+    async def __aenter__(self) -> Ticket:
+        statement = entering_statement()
+        watcher = LossWatcher(sys._getframe()) if self._options.cancel_on_loss else None
+        call, block = LockCall(self._get_runtime, asyncio.get_running_loop(), self._keys, self._options), None
         try:
-            if block.lease.nested_blocks:
-                block.release_soon()
-            else:
-                block.ticket.__exit__(kind, error, trace)
+            ticket = call.reentered or await call.run()
+            block = Block(ticket, statement.frame if statement else calling_frame(), watcher)
+            if watcher is not None:
+                watcher.start(ticket)
+            return self._open(block, statement)
+        except BaseException:
+            self._undo_entry(call, block)
+            raise
+
+    def _open(self, block: Block, statement: WithStatement | None) -> Ticket:
+        block.lease.open_blocks.add(id(block))
+        self._blocks.append(block)
+        if statement is not None:
+            statement.arm(self._blocks.abandon, block)
+        return block.ticket
+
+    def _undo_entry(self, call: LockCall, block: Block | None) -> None:
+        """No exit follows a failed entry, and the traceback would keep its ticket alive and extended."""
+        if block is None:
+            call.release_grant()
+        else:
+            self._blocks.abandon(block)
+
+    def _exit(
+        self, statement: WithStatement, _kind: object, error: BaseException | None, _trace: object
+    ) -> None:
+        block = self._blocks.ending(statement.frame, statement.subject)
+        try:
+            if self._blocks.end(block):
+                block.ticket._end_block(error)
         except TicketError:
             block.report_loss(error)
             raise
         except BaseException:  # Ctrl-C, perhaps before the release started
-            block.release_soon()
+            self._blocks.abandon(block)
             raise
+        finally:
+            statement.watch = None
         if block.lease.lost_while_held or not block.lease.released:
             block.report_loss(error)
 
-    async def __aenter__(self) -> Ticket:
-        call = LockCall(self._get_runtime, asyncio.get_running_loop(), self._keys, self._options)
-        ticket = call.reentered or await call.run()
-        self._blocks.append(
-            block := Block(ticket, LossWatcher(ticket) if self._options.cancel_on_loss else None)
-        )
-        if call.reentered:
-            block.lease.nested_blocks += 1
-        return ticket
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    async def _aexit(
+        self, statement: WithStatement, _kind: object, error: BaseException | None, _trace: object
     ) -> None:
-        block = self._blocks.end()
-        cancelled = (
-            block.watcher is not None and block.watcher.stop() and isinstance(error, asyncio.CancelledError)
-        )
+        block = self._blocks.ending(statement.frame, statement.subject)
         try:
-            # After a loss the cluster may be unreachable, so do not delay the error by waiting for the release.
-            if cancelled or block.lease.nested_blocks:
-                block.release_soon()
-            else:
-                await block.ticket.__aexit__(kind, error, trace)
+            if (
+                block.watcher is not None
+                and block.watcher.stop()
+                and isinstance(error, asyncio.CancelledError)
+            ):
+                # After a loss the cluster may be unreachable, so do not delay the error by waiting for the release.
+                self._blocks.abandon(block)
+                error = None
+            elif self._blocks.end(block):
+                await block.ticket._end_block_async(error)
         except TicketError:
             block.report_loss(error)
             raise
+        except BaseException:
+            self._blocks.abandon(block)
+            raise
+        finally:
+            statement.watch = None
         if block.lease.lost_while_held or not block.lease.released:
-            block.report_loss(None if cancelled else error)
+            block.report_loss(error)
+
+    @guarded_exit(_exit)
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._exit(explicit_exit(calling_frame()), kind, error, trace)
+
+    @guarded_exit(_aexit)
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self._aexit(explicit_exit(calling_frame()), kind, error, trace)
 
     def _refuse_reentrant(self) -> None:
         if self._options.reentrant:

@@ -28,7 +28,7 @@ from ticketing.client.errors import (
     TicketError,
 )
 from ticketing.client.futures import post, running_loop
-from ticketing.client.holdings import callers_holdings, held_on, oldest_tokens
+from ticketing.client.holdings import callers_holdings, held_on, oldest_tokens, pool_job, related_holdings
 from ticketing.client.inspection import explain_timeout
 from ticketing.client.lease import LeaseState
 from ticketing.client.net.direct import DirectConnection
@@ -44,6 +44,8 @@ from ticketing.units import SECOND
 
 GetRuntime = Callable[[asyncio.AbstractEventLoop | None], Runtime]
 _WAIT_MAX_NS = WAIT_MAX * SECOND
+PARENT_WARNING_S = 5.0
+"""How long a child task waits for its parent's key before the client logs a warning."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +72,7 @@ class LockCall:
         "_broker",
         "_claim",
         "_deadline_ns",
+        "_granted",
         "_holdings",
         "_loop",
         "_nested",
@@ -97,6 +100,7 @@ class LockCall:
         self._claim = Claim(raw, options.limit)
         self._options = options
         self._deadline_ns = 0
+        self._granted: Ticket | None = None
         self._nested = ""
         self._sent: Acquire | None = None
         """A request on the direct connection for which the loop has no coroutine yet."""
@@ -111,26 +115,53 @@ class LockCall:
 
     def _check_nesting(self, held: list[LeaseState]) -> None:
         options, keys = self._options, self._claim.keys
-        reading = options.limit == SHARED
-        permits = 0 if reading else options.limit
-        # A lock and a semaphore of one name never wait for each other: the server refuses the request.
-        held = [lease for lease in held if (lease.slot is None) == (not permits)]
-        covering = [each for each in held if set(keys) <= set(each.keys) and (reading or not each.shared)]
-        if options.reentrant and covering:
-            self.reentered = self._reenter(covering[0])
+        held = [lease for lease in held if lease.pool_job is None or lease.pool_job is pool_job()]
+        covering = [
+            lease
+            for lease in self._same_kind(held)
+            if set(keys) <= set(lease.keys) and (options.limit == SHARED or not lease.shared)
+        ]
+        # A ticket without an open block may have been passed to other code, which relies on excluding this caller.
+        entered = [lease for lease in covering if lease.open_blocks]
+        if options.reentrant and entered:
+            self.reentered = self._reenter(entered[0])
             if self.reentered is not None:
                 return
-        held = [lease for lease in held if not (lease.is_lost() or (reading and lease.shared))]
-        if len(held) >= (permits or 1):
-            key = escaped(next(key for key in keys if key in held[0].keys))
-            advice = (
-                "or pass reentrant=True to reuse the ticket" if covering else "or take the wider lock first"
-            )
+        if key := self._key_blocked_by(held):
+            advice = "pass reentrant=True to reuse the ticket" if covering else "take the wider lock first"
+            if covering and not entered:
+                advice = f"enter its block with `with ticket:` and {advice}"
             self._nested = (
-                f"this thread or task already holds '{key}', so it waits for itself; release it, {advice}"
+                f"this thread or task already holds '{key}', so it waits for itself; release it, or {advice}"
             )
             if options.wait_ns:
                 self._runtime.settings.logger.warning("nested lock: %s", self._nested)
+
+    def _same_kind(self, held: list[LeaseState]) -> list[LeaseState]:
+        """A lock and a semaphore of one name never wait for each other: the server refuses the request."""
+        return [lease for lease in held if (lease.slot is None) == (self._options.limit in (0, SHARED))]
+
+    def _key_blocked_by(self, held: list[LeaseState]) -> str:
+        """Return a key that this call cannot get while these grants last, or an empty string."""
+        reading = self._options.limit == SHARED
+        held = [each for each in self._same_kind(held) if not (each.is_lost() or (reading and each.shared))]
+        if len(held) < (1 if reading else self._options.limit or 1):
+            return ""
+        return escaped(next(key for key in self._claim.keys if key in held[0].keys))
+
+    def _parent_hint(self) -> str:
+        """Explain the wait if the caller inherited its context from the key's holder."""
+        others = (holdings for holdings in related_holdings() if holdings is not self._holdings)
+        held = [lease for holdings in others for lease in held_on(holdings, self._runtime, self._claim.keys)]
+        key = self._key_blocked_by(held)
+        return key and (
+            f"the task or thread that started this one holds '{key}', and cannot release it while it waits for this "
+            "one; reentrant=True does not cross tasks or threads, so pass the ticket instead of locking again"
+        )
+
+    def _warn_of_parent(self) -> None:
+        if hint := self._parent_hint():
+            self._runtime.settings.logger.warning("nested lock: %s", hint)
 
     def _reenter(self, lease: LeaseState) -> Ticket | None:
         keys, left_s = describe_keys(self._claim.keys), lease.remaining_s()
@@ -156,7 +187,7 @@ class LockCall:
                     self._attempt(dispatcher) if dispatcher else runtime.call(self._attempt, _discard)
                 )
                 if isinstance(result, Ticket):
-                    return result._enter(loop, result._lease.granted_ns)
+                    return result._start_extending(loop, result._lease.granted_ns)
                 self._report_retry(result)
         except IndeterminateCancelledError as error:
             # anyio recognizes its own cancellation by the original arguments.
@@ -169,14 +200,14 @@ class LockCall:
         connection = runtime.direct.borrow(self._claim)
         try:
             if connection is not None and (ticket := self._attempt_directly(connection)):
-                return ticket._enter(None, ticket._lease.granted_ns)
+                return ticket._start_extending(None, ticket._lease.granted_ns)
             while isinstance(result := runtime.call_sync(self._attempt_and_offer, _discard), TicketError):
                 self._report_retry(result)
         except BaseException as error:
             if self._sent is not None:
                 post(runtime.shared.loop, self._abandon, connection, error)
             raise
-        return result._enter(None, result._lease.granted_ns)
+        return result._start_extending(None, result._lease.granted_ns)
 
     def _attempt_directly(self, connection: DirectConnection) -> Ticket | None:
         """Send the first request from this thread. Return None if the call must continue on the loop."""
@@ -223,9 +254,15 @@ class LockCall:
 
     def _ticket(self, lease: LeaseState) -> Ticket:
         options = self._options
-        return Ticket(
+        self._granted = Ticket(
             self._broker, self._runtime, lease, options.extend_ns, self._holdings, options.confirm_release
         )
+        return self._granted
+
+    def release_grant(self) -> None:
+        """Release the ticket, if there is one yet, of a call whose caller was interrupted."""
+        if self._granted is not None:
+            self._granted.close()
 
     async def _attempt(self, dispatcher: Dispatcher) -> Ticket | TicketError:
         """Return a ticket, or an error for `on_retry` after which the caller attempts again. Raise other errors."""
@@ -238,6 +275,10 @@ class LockCall:
             request = request or self._next_request(dispatcher.clock())
             if request is None:
                 break
+            # A child may well wait for a parent that does not wait for it, so only a long wait is worth a warning.
+            warning = None
+            if len(related_holdings()) > 1:
+                warning = dispatcher.loop.call_later(PARENT_WARNING_S, self._warn_of_parent)
             try:
                 return self._ticket(await acquire(dispatcher, request, self._runtime.unconfirmed))
             except LockTimeout as error:
@@ -250,6 +291,9 @@ class LockCall:
                     raise
                 if options.on_retry is not None:
                     return error
+            finally:
+                if warning is not None:
+                    warning.cancel()
         problems = "" if dispatcher.pool.is_ready else dispatcher.pool.describe_problems()
         raise await self._timeout(
             dispatcher,
@@ -266,7 +310,12 @@ class LockCall:
     async def _timeout(self, dispatcher: Dispatcher, text: str) -> LockTimeout:
         if self._nested:
             return LockTimeout(f"{text}: {self._nested}")
-        return await explain_timeout(dispatcher, self._claim.keys, text)
+        explained = await explain_timeout(dispatcher, self._claim.keys, text)
+        if not (hint := self._parent_hint()):
+            return explained
+        error = LockTimeout(f"{explained}: {hint}")
+        error.state = explained.state
+        return error
 
     async def _confirm(self, dispatcher: Dispatcher, cancel: Retryable) -> None:
         """Repeat the cancel of a lost request until the leader answers it, even through a long outage."""

@@ -114,8 +114,12 @@ class Runtime:
         """Block until a request has an outcome or the runtime stops. Call `check_may_block` first."""
         self._background.wait_sync(request.subscribe)
 
-    def rescue_release(self, request: Retryable) -> None:
+    def rescue_release(self, request: Retryable, on_fast_path: bool) -> None:
         """On the background loop: send a release whose caller was interrupted while it was starting it."""
+        if on_fast_path:  # the other loop may have the request too, so each sends its own
+            original = request
+            original.attempts += 2
+            request = original.copy(original.deadline_ns, lambda _, outcome: original.resolve(outcome))
         for connection in self.direct.connections:
             if request in connection.releases():
                 connection.close("a call was interrupted")

@@ -6,8 +6,10 @@ import asyncio
 import sys
 import warnings
 import weakref
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from functools import partial
+from inspect import CO_GENERATOR
+from operator import attrgetter
 from types import TracebackType
 from typing import NoReturn
 
@@ -15,12 +17,13 @@ from ticketing.client import arguments
 from ticketing.client.arguments import Seconds
 from ticketing.client.errors import BrokerClosed, TicketError, TicketErrorKind
 from ticketing.client.futures import post, running_loop
-from ticketing.client.holdings import Holdings
+from ticketing.client.holdings import Holdings, callers_holdings, pool_job
 from ticketing.client.lease import LeaseState
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import UNANSWERED, UNCONFIRMED, Retryable
 from ticketing.client.net.retries import RETRY_NS
 from ticketing.client.runtime import Runtime
+from ticketing.client.with_statement import WithStatement, entering_statement, guarded_exit
 from ticketing.protocol.fields import escaped
 
 
@@ -71,9 +74,8 @@ class Ticket:
         "_broker",
         "_confirms",
         "_extend_ns",
-        "_holdings",
         "_lease",
-        "_origin",
+        "_on_drop",
         "_runtime",
         "domain",
         "token",
@@ -90,8 +92,6 @@ class Ticket:
     ) -> None:
         self._broker = broker  # an unreferenced broker closes itself
         self._runtime = runtime
-        self._holdings = holdings
-        self._origin: tuple[str, int] | None = None
         self._lease = lease
         self._extend_ns = extend_ns
         self._confirms = confirm_release
@@ -100,7 +100,11 @@ class Ticket:
         """The fencing token, larger than every earlier one from this cluster."""
         self.domain = lease.domain
         """`<first token>.<16 hex digits>`, or None from a legacy server."""
+        self._on_drop: Callable[[], object] = (
+            _DO_NOTHING if lease.detached else partial(_release_dropped, broker, runtime, lease)
+        )
         if holdings is not None:
+            lease.holdings = holdings
             lease.ticket = weakref.ref(self)
             holdings[lease] = runtime
 
@@ -207,10 +211,17 @@ class Ticket:
         """
         self._runtime.check_process()
         self._lease.detached = True
-        self._runtime.stop_extending(self._lease)
-        if self._holdings is not None:
-            self._holdings.pop(self._lease, None)
+        self._let_go()
         self._lease.report_end("detached")
+
+    def _let_go(self) -> None:
+        """Stop extending the grant, counting it as the caller's, and releasing it on garbage collection."""
+        lease = self._lease
+        self._on_drop = _DO_NOTHING
+        if lease.extend_until_ns:
+            self._runtime.stop_extending(lease)
+        if lease.holdings is not None:
+            lease.holdings.pop(lease, None)
 
     def close(self) -> None:
         """Start the release without waiting for it. Does nothing in a forked child."""
@@ -237,24 +248,24 @@ class Ticket:
         local = None if blocking else runtime.dispatcher_on(loop)
         now = runtime.settings.clock()
         request = lease.new_release(now)
-        # No call separates the check from the assignment, so another thread cannot run between them.
-        if (current := lease.release) is not None:
-            return current
-        lease.release = request
         retries = (local or runtime.shared).retries
         try:
-            if lease.extend_until_ns:
-                runtime.stop_extending(lease)
-            if self._holdings is not None:
-                self._holdings.pop(lease, None)
+            # No call separates the check from the assignment, so another thread cannot run between them.
+            if (current := lease.release) is not None:
+                return current
+            lease.release = request
+            self._let_go()
             if blocking and (connection := runtime.direct.borrow(None, lease.domain)):
                 (connection.release if confirm else connection.release_unconfirmed)(request)
                 return request
             if retries.add(request, now) if local and not defer else retries.add_threadsafe(request):
                 return request
         except BaseException:
-            if local is None:  # Ctrl-C: the request may be unsent, or sent with its response unread
-                post(runtime.shared.loop, runtime.rescue_release, request)
+            if (
+                lease.release is request
+            ):  # Ctrl-C: the request may be unsent, or sent with its response unread
+                self._let_go()
+                post(runtime.shared.loop, runtime.rescue_release, request, local is not None)
             raise
         if defer:
             post(runtime.shared.loop, request.resolve, UNANSWERED)
@@ -321,8 +332,8 @@ class Ticket:
         request = lease.new_extension(lease_s, dispatcher.clock() + RETRY_NS)
         return await dispatcher.retries.extend(request) and not lease.is_lost()
 
-    def _enter(self, loop: asyncio.AbstractEventLoop | None, now: int) -> Ticket:
-        """Start the block. `loop` is the running loop, and `now` a recent clock reading."""
+    def _start_extending(self, loop: asyncio.AbstractEventLoop | None, now: int) -> Ticket:
+        """Start auto-extension, if the ticket has it. `loop` is the running loop, and `now` a recent clock reading."""
         self._block_loop = loop
         lease = self._lease
         if self._extend_ns and not lease.extend_until_ns:
@@ -330,13 +341,29 @@ class Ticket:
             self._runtime.start_extending(lease, loop, now)
         return self
 
-    def __enter__(self) -> Ticket:
-        extends = self._extend_ns and not self._runtime.inherited
-        return self._enter(running_loop(), self._runtime.settings.clock()) if extends else self
+    def _note_pool_job(self, statement: WithStatement | None) -> None:
+        """A block that a generator or an explicit call enters can stay open while its thread serves other callers."""
+        if statement is None or statement.frame.f_code.co_flags & CO_GENERATOR:
+            self._lease.pool_job = pool_job()
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __enter__(self) -> Ticket:
+        if statement := entering_statement():
+            statement.arm(Ticket.close, self)
+        lease, loop = self._lease, running_loop()
+        if lease.holdings is not None and not lease.open_blocks and lease.holdings.pop(lease, None):
+            # The ticket now belongs to the caller that enters its block, wherever it was acquired.
+            lease.holdings = callers_holdings(loop)
+            lease.holdings[lease] = self._runtime
+            lease.open_blocks.add(id(self))
+            self._note_pool_job(statement)
+        if self._runtime.inherited:
+            return self
+        return self._start_extending(loop, self._runtime.settings.clock())
+
+    async def __aenter__(self) -> Ticket:
+        return self.__enter__()
+
+    def _end_block(self, error: BaseException | None) -> None:
         try:
             if self._confirms:
                 self.release_sync()
@@ -347,25 +374,44 @@ class Ticket:
         finally:
             self._finish_block()
 
-    async def __aenter__(self) -> Ticket:
-        self._block_loop = running_loop()
-        return self.__enter__()
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def _end_block_async(self, error: BaseException | None) -> None:
         try:
             # A coroutine that is collected after its loop was closed cannot await.
-            if kind is not GeneratorExit or running_loop() is self._block_loop:
-                if self._confirms:
-                    await self.release()
-                elif (request := self._release_unconfirmed(running_loop())) and not request.attempts:
-                    # The loop writes its requests at the end of the iteration, and the caller may block it next.
-                    await asyncio.sleep(0)
+            if isinstance(error, GeneratorExit) and running_loop() is not self._block_loop:
+                return
+            if self._confirms:
+                await self.release()
+            elif (request := self._release_unconfirmed(running_loop())) and not request.attempts:
+                # The loop writes its requests at the end of the iteration, and the caller may block it next.
+                await asyncio.sleep(0)
         except TicketError as failure:
             self._release_failed(error, failure)
         finally:
             self._finish_block()
+
+    def _exit(
+        self, statement: WithStatement, _kind: object, error: BaseException | None, _trace: object
+    ) -> None:
+        self._end_block(error)
+        statement.watch = None
+
+    async def _aexit(
+        self, statement: WithStatement, _kind: object, error: BaseException | None, _trace: object
+    ) -> None:
+        await self._end_block_async(error)
+        statement.watch = None
+
+    @guarded_exit(_exit)
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._end_block(error)
+
+    @guarded_exit(_aexit)
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self._end_block_async(error)
 
     def _release_failed(self, error: BaseException | None, failure: TicketError) -> None:
         if self._runtime.inherited:
@@ -382,36 +428,43 @@ class Ticket:
                 "the lease of '%s' (token %d) was lost inside its block", escaped(self._lease.key), self.token
             )
 
-    def __del__(self) -> None:
-        # The attribute is missing if a signal interrupted `__init__`.
-        lease = getattr(self, "_lease", None)
-        if lease is None or lease.release_started or lease.detached or sys.is_finalizing():
-            return
-        runtime = self._runtime
-        if self._holdings is not None:
-            self._holdings.pop(lease, None)
-        if runtime.inherited or runtime.shared.retries.stopped:
-            return
-        post((runtime.dispatcher_on(running_loop()) or runtime.shared).loop, lease.report_end, "collected")
-        message = f"{self!r} was never released; releasing it now"
-        self._release_in_background(defer=True)
-        if lease.lost_while_held:
-            return
-        if self._origin is not None:
-            # Python hides ResourceWarning by default. A finalizer must not take a log handler's lock itself.
-            text = (
-                "the ticket for '%s', acquired at %s:%d, was dropped without a release, so the key is now free for "
-                "others; keep the ticket while the work runs, or use a `with` block"
-            )
-            post(
-                runtime.shared.loop, runtime.settings.logger.warning, text, escaped(lease.key), *self._origin
-            )
-        warnings.warn(message, ResourceWarning, source=self, stacklevel=2)
+    # Python discards an exception that a signal handler raises inside a finalizer. So a released ticket, which is
+    # dropped at the end of every block, runs no Python code when it is collected.
+    __del__ = property(attrgetter("_on_drop"))
+
+
+_DO_NOTHING = type(None)
+
+
+def _release_dropped(broker: object, runtime: Runtime, lease: LeaseState) -> None:
+    """Release the grant of a ticket that was collected without a release."""
+    if sys.is_finalizing():
+        return
+    if lease.holdings is not None:
+        lease.holdings.pop(lease, None)
+    if runtime.inherited or runtime.shared.retries.stopped:
+        return
+    loop = running_loop()
+    post((runtime.dispatcher_on(loop) or runtime.shared).loop, lease.report_end, "collected")
+    ticket = Ticket(broker, runtime, lease)
+    ticket._on_drop = _DO_NOTHING
+    message = f"{ticket!r} was never released; releasing it now"
+    ticket._release_in_background(defer=True)
+    if lease.lost_while_held:
+        return
+    if lease.origin is not None:
+        # Python hides ResourceWarning by default. A finalizer must not start the thread that writes the log.
+        text = (
+            "the ticket for '%s', acquired at %s:%d, was dropped without a release, so the key is now free for "
+            "others; keep the ticket while the work runs, or use a `with` block"
+        )
+        post(runtime.shared.loop, runtime.settings.logger.warning, text, escaped(lease.key), *lease.origin)
+    warnings.warn(message, ResourceWarning, stacklevel=2)
 
 
 def note_origin(ticket: Ticket) -> Ticket:
     """Record where the application called the function that calls this one, for the warning about a dropped ticket."""
     frame = sys._getframe(1)
     frame = frame.f_back or frame  # a greenlet's first function has no caller
-    ticket._origin = (frame.f_code.co_filename, frame.f_lineno)
+    ticket._lease.origin = (frame.f_code.co_filename, frame.f_lineno)
     return ticket

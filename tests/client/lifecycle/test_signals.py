@@ -1,0 +1,233 @@
+"""A signal handler raises at every point of entering and leaving a block.
+
+Each time, the exception must reach the application, and the key must become free although the application keeps the
+`Lock`, the ticket and the traceback.
+"""
+
+import _thread
+import asyncio
+import gc
+import itertools
+import signal
+import sys
+
+import pytest
+
+from tests.client.lifecycle.test_direct import lent
+from ticketing import Counters, TicketBroker
+from ticketing.client.futures import post
+from ticketing.client.net import direct
+
+
+class Interrupter:
+    """Raises where Python runs signal handlers: when a function starts or resumes, and after a built-in returns."""
+
+    def __init__(self, point, error):
+        self.error, self.raised_in = error, None
+        self._points = itertools.count(-point)
+
+    def __call__(self, frame, event, _):
+        if event in ("call", "c_return") and next(self._points) == 0:
+            self.raised_in = f"{event} in {frame.f_code.co_qualname}:{frame.f_lineno}"
+            raise self.error
+
+    def run(self, function, *args):
+        previous = sys.getprofile()
+        gc.disable()  # A collection would run unrelated finalizers.
+        try:
+            sys.setprofile(self)
+            return function(*args)
+        finally:
+            sys.setprofile(previous)
+            gc.enable()
+
+
+class Interrupted:
+    """Awaits a coroutine, and interrupts only that. An event loop cannot survive an exception in its own code."""
+
+    def __init__(self, interrupter, coroutine):
+        self._interrupter, self._coroutine = interrupter, coroutine
+
+    def __await__(self):
+        while True:
+            try:
+                yield self._interrupter.run(self._coroutine.send, None)
+            except StopIteration:
+                return
+
+
+def block(context, kept):
+    with context as ticket:
+        kept += [ticket]
+
+
+def reentered(lock, kept):
+    with lock:
+        block(lock, kept)
+
+
+async def async_block(context, kept):
+    async with context as ticket:
+        kept += [ticket]
+
+
+def arrives(interrupter, work):
+    """Return the exception, whose traceback keeps every frame alive."""
+    try:
+        work()
+    except BaseException as error:
+        if error is not interrupter.error:
+            raise
+        return error
+    assert interrupter.raised_in is None, f"the exception was lost: {interrupter.raised_in}"
+    return None
+
+
+def assert_released(threaded, broker, interrupter):
+    try:
+        broker.wait_ready_sync(5)  # the loop has run what the interrupted call posted
+        threaded.wait_until(lambda: broker.settled_sync(5) and threaded.locks.holder(b"key") is None)
+    except BaseException as error:
+        error.add_note(f"after an exception at {interrupter.raised_in}")
+        raise
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+@pytest.mark.parametrize("route", ["direct", "handed over", "background"])
+@pytest.mark.parametrize(
+    ("form", "error"),
+    [
+        ("with", KeyboardInterrupt),
+        ("with", TimeoutError),
+        ("with", RuntimeError),
+        ("unconfirmed", TimeoutError),
+        ("reentered", TimeoutError),
+        ("decorator", TimeoutError),
+    ],
+)
+def test_blocking_lock(threaded, monkeypatch, route, form, error):
+    monkeypatch.setattr(direct, "DIAL_AFTER_CALLS", 10**9 if route == "background" else 1)
+    monkeypatch.setattr(direct, "SECOND", 0)
+    with TicketBroker([threaded.address], on_event=Counters()) as broker:
+        lock = broker.lock("key", reentrant=form == "reentered", confirm_release=form != "unconfirmed")
+        kept, decorated = [], lock(lambda: None)
+        work = {"reentered": lambda: reentered(lock, kept), "decorator": decorated}.get(
+            form, lambda: block(lock, kept)
+        )
+        work()
+        for point in itertools.count():
+            if route != "background":
+                monkeypatch.setattr(direct, "PATIENCE_MS", 10_000 if form != "unconfirmed" else 5)
+                lent(threaded, broker)
+            if route == "handed over":
+                monkeypatch.setattr(direct, "PATIENCE_MS", 0)
+            interrupter = Interrupter(point, error())
+            kept.append(arrives(interrupter, lambda: interrupter.run(work)))  # noqa: B023
+            if interrupter.raised_in is None:
+                break
+            assert_released(threaded, broker, interrupter)
+            assert not lock._blocks, interrupter.raised_in
+            for connection in broker._runtime.direct.connections:
+                if connection._lent and connection not in connection._free:
+                    post(broker._runtime.shared.loop, connection.close, "as the next ticks would")
+    assert point > 50
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("options", [{}, {"confirm_release": False}, {"cancel_on_loss": True}], ids=str)
+async def test_async_lock(threaded, options):
+    async with TicketBroker([threaded.address]) as broker:
+        lock, kept, previous = broker.lock("key", **options), [], None
+        await async_block(lock, kept)
+        for point in itertools.count():
+            interrupter = Interrupter(point, TimeoutError())
+            try:
+                async with asyncio.timeout(10):
+                    await Interrupted(interrupter, async_block(lock, kept))
+            except TimeoutError as error:
+                assert error is interrupter.error, f"the client hangs after an exception at {previous}"  # noqa: PT017
+                previous = interrupter.raised_in
+                kept.append(error)
+            else:
+                assert interrupter.raised_in is None, f"the exception was lost: {interrupter.raised_in}"
+                break
+            await asyncio.to_thread(assert_released, threaded, broker, interrupter)
+            assert not lock._blocks, interrupter.raised_in
+    assert point > 50
+
+
+@pytest.mark.parametrize("awaited", [False, True])
+def test_leaving_a_tickets_block(threaded, awaited):
+    def leave():
+        with ticket:
+            sys.setprofile(interrupter)
+
+    async def leave_async():
+        async with ticket:
+            sys.setprofile(interrupter)
+
+    def work():
+        try:
+            leave_async().send(None) if awaited else leave()
+        finally:
+            sys.setprofile(None)
+
+    with TicketBroker([threaded.address]) as broker:
+        for point in range(4 if awaited else 20):
+            ticket, interrupter = broker.lock("key").acquire_sync(), Interrupter(point, TimeoutError())
+            error = arrives(interrupter, work)
+            assert_released(threaded, broker, interrupter)
+            assert error is interrupter.error
+
+
+def test_real_signal_as_the_block_ends(threaded):
+    """`in` runs the search in C, so Python handles the signal only on the first instruction of the exit method."""
+
+    def expire(*_):
+        raise TimeoutError
+
+    def work():
+        with lock:
+            return 0 in signals
+
+    previous = signal.signal(signal.SIGUSR1, expire)
+    try:
+        with TicketBroker([threaded.address]) as broker:
+            lock, signals = broker.lock("key"), map(_thread.interrupt_main, [signal.SIGUSR1])
+            with pytest.raises(TimeoutError) as caught:
+                work()
+            assert [entry.name for entry in caught.traceback[-2:]] == ["_exit", "expire"]
+            threaded.wait_until(lambda: threaded.locks.holder(b"key") is None)
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+
+
+def test_collected_generator_keeps_the_lock_until_its_block_ends(threaded):
+    def steps():
+        with lock:
+            try:
+                yield
+            finally:
+                assert broker.settled_sync(5)
+                holders.append(threaded.locks.holder(b"key"))
+
+    with TicketBroker([threaded.address]) as broker:
+        lock, holders, cycle = broker.lock("key"), [], [steps()]
+        next(cycle[0])
+        gc.disable()  # The background thread must not be the one that collects it.
+        try:
+            cycle.append(cycle)
+            del cycle
+            gc.collect()
+        finally:
+            gc.enable()
+        assert (holders, threaded.locks.holder(b"key")) == ([1], None)
+
+
+def test_looking_up_the_exit_method_ends_no_block(threaded):
+    with TicketBroker([threaded.address]) as broker, (lock := broker.lock("key")) as ticket:
+        assert callable(lock.__exit__)
+        assert callable(ticket.__exit__)
+        assert ticket.extend_sync()

@@ -1,0 +1,107 @@
+"""End a `with` block even if a signal handler raises before the first line of its exit method.
+
+Python runs signal handlers when a function starts, so no `try` inside `__exit__` can catch that exception. But the
+`with` statement holds the only reference to the exit method that it looked up, and drops it while the exception
+passes. `guarded_exit` gives each statement its own callable, and a weak reference to it reports that moment.
+
+Invariant: `undo` runs only when the statement's own frame drops the callable, so never while its body can run.
+"""
+
+from __future__ import annotations
+
+import opcode
+import sys
+import threading
+import weakref
+from collections.abc import Callable
+from functools import partial
+from inspect import iscoroutinefunction
+from types import FrameType, MethodType
+from typing import Any, TypeVar, cast
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_WITH_OPCODES = frozenset(
+    opcode.opmap[name]
+    for name in ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
+    if name in opcode.opmap
+)
+"""The instructions that look up an exit method for a `with` statement. Python 3.14 has only the last."""
+_latest = threading.local()
+"""Its `statement` has looked up an exit method, and is about to call the entry method."""
+
+
+class WithStatement:
+    """One run of a `with` or `async with` statement."""
+
+    __slots__ = ("_undo", "exit", "frame", "subject", "watch")
+
+    frame: FrameType
+    exit: Callable[[], object]
+    """A weak reference to the statement's exit callable."""
+    subject: Any
+    """What the entry method passed to `arm`."""
+    watch: object
+    """The exit method sets this to None once it has ended the block."""
+
+    def arm(self, undo: Callable[[Any], object], subject: object) -> None:
+        """Call `undo(subject)` if the statement ends while `watch` is set."""
+        self._undo, self.subject = undo, subject
+        self.watch = weakref.ref(self.exit(), self._dropped)
+
+    def await_exit(self, method: Callable[..., object], owner: object, *error: object) -> object:
+        """Return the exit coroutine and watch it instead, because `async with` drops the callable before it awaits."""
+        coroutine = method(owner, self, *error)
+        self.watch = weakref.ref(coroutine, self._dropped)
+        return coroutine
+
+    def _dropped(self, _: object) -> None:
+        # The garbage collector also gets here, before it closes a suspended generator. That exit is still to come.
+        if sys._getframe().f_back is self.frame:
+            self.watch = None
+            self._undo(self.subject)
+
+
+def entering_statement() -> WithStatement | None:
+    """Return the statement that calls this entry method, or None for an explicit call. Call this first."""
+    statement: WithStatement | None = vars(_latest).pop("statement", None)
+    return statement if statement is not None and statement.exit() is not None else None
+
+
+def explicit_exit(frame: FrameType) -> WithStatement:
+    """Return what stands for the statement when `frame` calls an exit method itself."""
+    statement = WithStatement()
+    statement.frame, statement.subject = frame, None
+    return statement
+
+
+class _GuardedExit:
+    def __init__(self, explicit: Callable[..., object], method: Callable[..., object]) -> None:
+        self._explicit = explicit
+        self._method = method
+        self._is_async = iscoroutinefunction(method)
+
+    def __get__(self, owner: object, _: type | None = None) -> Callable[..., object]:
+        if owner is None:
+            return self._explicit
+        frame = sys._getframe().f_back
+        if frame is None or frame.f_code.co_code[frame.f_lasti] not in _WITH_OPCODES:
+            return MethodType(self._explicit, owner)
+        statement = WithStatement()
+        # A partial is not among its function's arguments, so a traceback cannot keep it alive.
+        if self._is_async:
+            method = partial(statement.await_exit, self._method, owner)
+        else:
+            method = partial(self._method, owner, statement)
+        statement.frame, statement.exit, statement.subject = frame, weakref.ref(method), None
+        _latest.statement = statement
+        return method
+
+
+def guarded_exit(method: Callable[..., object]) -> Callable[[F], F]:
+    """Decorate an exit method so that `with` statements call `method(self, statement, kind, error, trace)` instead."""
+
+    def decorate(explicit: F) -> F:
+        return cast("F", _GuardedExit(explicit, method))
+
+    return decorate
