@@ -61,10 +61,12 @@ __all__ = [
 ]
 
 
-def __getattr__(name: str) -> object:
-    """Import the client library on first use, which keeps the command's start-up fast."""
-    if name not in __all__:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from ticketing import client
+if not TYPE_CHECKING:  # Type checkers would take it for a promise that every name exists.
 
-    return getattr(client, name)
+    def __getattr__(name: str) -> object:
+        """Import the client library on first use, which keeps the command's start-up fast."""
+        if name not in __all__:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from ticketing import client
+
+        return getattr(client, name)

@@ -6,6 +6,7 @@ import pytest
 from tests.client.support.fake_server import FakeClock, Server, run_pending
 from tests.client.support.threaded_server import ThreadedServer
 from ticketing.client import TicketBroker
+from ticketing.client.reporter import flush_reports
 
 
 @pytest.fixture(autouse=True)
@@ -16,9 +17,22 @@ async def no_leaks():
     loop.set_exception_handler(lambda _, context: unhandled.append(context))
     yield
     await run_pending()
+    flush_reports()  # or they would appear in the next test's log
     left = [task for task in asyncio.all_tasks() if task.get_name().startswith("ticketing")]
     assert not left
     assert not unhandled
+
+
+@pytest.fixture
+def caplog(caplog):
+    """The client logs from a thread, so wait for it before each look at the log."""
+
+    class Flushed:
+        def __getattr__(self, name):
+            flush_reports()
+            return getattr(caplog, name)
+
+    return Flushed()
 
 
 @pytest.fixture

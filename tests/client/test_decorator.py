@@ -7,6 +7,7 @@ import functools
 import sys
 
 import pytest
+from celery import Celery
 
 from ticketing import InvalidInputError, TicketBroker
 
@@ -118,3 +119,12 @@ def test_annotation_may_name_a_class_that_is_not_defined_yet(broker):
             return other
 
     assert Account().merge(1, None) is None
+
+
+def test_lock_above_a_celery_task_is_refused(broker):
+    @Celery(set_as_current=False).task(shared=False)
+    def task():
+        pass
+
+    with pytest.raises(InvalidInputError, match=r"below `@app\.task`"):
+        broker.lock("key")(task)

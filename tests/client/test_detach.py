@@ -46,3 +46,9 @@ async def test_concurrent_extensions_report_only_what_each_response_proves(new_s
 async def test_invalid_extension_is_refused(new_server, new_broker, arguments):
     with pytest.raises(InvalidInputError):
         await new_broker(await new_server()).extend(*arguments)
+
+
+async def test_token_given_as_text_is_refused_for_its_type(new_server, new_broker):
+    broker = new_broker(await new_server())
+    with pytest.raises(InvalidInputError, match=r"as an int, not str: '17'; convert it with int\(\)"):
+        await broker.adopt("key", "17")

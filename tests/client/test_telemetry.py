@@ -3,7 +3,10 @@
 import asyncio
 import gc
 import logging
+import sys
+import time
 import warnings
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -114,6 +117,7 @@ async def test_callback_exception_is_logged_and_ignored(new_server, new_broker, 
             async with await broker.acquire(f"key-{number}", 5, 30, 0):
                 pass
     assert locks.holder(b"key-0") is None
+    await broker.aclose()
     kinds = [event.kind for event in seen if event.key]
     assert kinds == [EventKind.ASKED, EventKind.ACQUIRED, EventKind.ENDED] * 5
     assert sum("on_event" in record.message for record in caplog.records) == 1
@@ -135,3 +139,25 @@ def test_blocking_calls_emit_events():
             assert counters.ended == {"released": 1}
     finally:
         threaded.stop()
+
+
+def test_counters_stay_exact_without_the_gil(monkeypatch):
+    """Tracing each instruction lets threads switch inside `+=`, as they do on a free-threaded build."""
+
+    def switch(frame, *_):
+        frame.f_trace_opcodes = True
+        time.sleep(0)
+        return switch
+
+    def count():
+        sys.settrace(switch)
+        for _ in range(50):
+            counters(Event(EventKind.ASKED, "key"))
+            counters(Event(EventKind.FAILED, "key", "timeout"))
+
+    monkeypatch.setattr("ticketing.client.telemetry._HAS_GIL", False)
+    counters = Counters()
+    with ThreadPoolExecutor(4) as pool:
+        for call in [pool.submit(count) for _ in range(4)]:
+            call.result()
+    assert (counters.waiting, counters.failed) == (0, {"timeout": 200})

@@ -145,7 +145,7 @@ MUTANTS = (
         "try-acquire-redirected-without-limit",
         "a_try_acquire_is_retried_only_once",
         "client/acquire.py",
-        " and (request.wait_ns or not redirects)",
+        " and (request.wait_end_ns or not redirects)",
         "",
     ),
     Mutant(

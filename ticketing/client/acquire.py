@@ -8,6 +8,8 @@ broker's unconfirmed releases may have caused.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from typing import TypeVar
 
 from ticketing.client.errors import (
     OUT_OF_SCOPE,
@@ -30,6 +32,7 @@ from ticketing.client.net.connection import jitter
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import (
     CLOSED,
+    FINISHED,
     NO_SESSION,
     QUEUED,
     REFUSED,
@@ -56,6 +59,8 @@ from ticketing.protocol.frames import (
 from ticketing.protocol.handshake import PROTOCOL
 from ticketing.units import MS, RATE_PER_MILLE, SECOND
 
+T = TypeVar("T")
+
 RETRY_MIN_NS = 10 * MS
 RETRY_MAX_NS = 200 * MS
 WAITING_MAX = 100_000
@@ -80,8 +85,13 @@ def retry_pause_ns(redirects: int) -> int:
     return min(RETRY_MIN_NS << min(redirects - 2, 10), RETRY_MAX_NS) if redirects > 1 else 0
 
 
-async def acquire(dispatcher: Dispatcher, request: Acquire, unconfirmed: UnconfirmedReleases) -> LeaseState:
-    """Send a request unless a direct connection has. Return the granted lease, or raise TicketError."""
+async def acquire(
+    dispatcher: Dispatcher,
+    request: Acquire,
+    unconfirmed: UnconfirmedReleases,
+    new_ticket: Callable[[LeaseState], T],
+) -> T:
+    """Send a request unless a direct connection has. Return the ticket for its grant, or raise TicketError."""
     try:
         if request.state == QUEUED:
             if dispatcher.settings.events is not None:
@@ -108,10 +118,12 @@ async def acquire(dispatcher: Dispatcher, request: Acquire, unconfirmed: Unconfi
             else:
                 break
             dispatcher.submit(request)
+        return new_ticket(conclude(dispatcher, request, dispatcher.clock()))
     except BaseException as interruption:
-        give_up(dispatcher, request, interruption)
+        # `conclude` has dealt with its own errors. Ctrl-C can come at any point until the grant has a ticket.
+        if request.state != FINISHED or not isinstance(interruption, TicketError):
+            give_up(dispatcher, request, interruption)
         raise
-    return conclude(dispatcher, request, dispatcher.clock())
 
 
 def conclude(dispatcher: Dispatcher, request: Acquire, now: int) -> LeaseState:

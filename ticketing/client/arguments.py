@@ -69,7 +69,11 @@ def token_text(token: object) -> str:
 
 def fencing_token(token: object) -> int:
     """Validate a fencing token."""
-    if type(token) is not int or not 0 <= token < TOKEN_LIMIT:
+    if type(token) is not int:
+        advice = "; convert it with int()" if isinstance(token, str) else ""
+        problem = f"expected the fencing token as an int, not {type(token).__name__}: {token!r:.80}{advice}"
+        raise invalid("token", token, "0 to 2^62 - 1", problem)
+    if not 0 <= token < TOKEN_LIMIT:
         raise invalid("token", token, "0 to 2^62 - 1", f"{token!r} is outside the range of 0 to 2^62 - 1")
     return token
 

@@ -340,13 +340,12 @@ class TicketBroker:
         loop = asyncio.get_running_loop()
         runtime = self._get_runtime(loop)
         if dispatcher := runtime.dispatcher_on(loop):
+            new_ticket = partial(Ticket, self, runtime, extend_ns=extend_ns)
             try:  # `_acquire`, without the cost of another coroutine
-                granted = await acquire(
-                    dispatcher, Acquire(*request, dispatcher.clock()), runtime.unconfirmed
-                )
+                sent = Acquire(*request, dispatcher.clock())
+                return note_origin(await acquire(dispatcher, sent, runtime.unconfirmed, new_ticket))
             except LockTimeout as error:
                 raise await inspection.explain_timeout(dispatcher, request[:1], str(error)) from None
-            return note_origin(Ticket(self, runtime, granted, extend_ns))
         return note_origin(
             await runtime.call(partial(self._acquire, runtime, request, extend_ns), Ticket.close)
         )
@@ -370,11 +369,13 @@ class TicketBroker:
     async def _acquire(
         self, runtime: Runtime, request: tuple[bytes, int, int, int], extend_ns: int, dispatcher: Dispatcher
     ) -> Ticket:
+        new_ticket = partial(Ticket, self, runtime, extend_ns=extend_ns)
         try:
-            granted = await acquire(dispatcher, Acquire(*request, dispatcher.clock()), runtime.unconfirmed)
+            return await acquire(
+                dispatcher, Acquire(*request, dispatcher.clock()), runtime.unconfirmed, new_ticket
+            )
         except LockTimeout as error:
             raise await inspection.explain_timeout(dispatcher, request[:1], str(error)) from None
-        return Ticket(self, runtime, granted, extend_ns)
 
     async def release(self, key: str, token: int) -> bool:
         """Release a grant by its key and fencing token. Results and errors are those of `Ticket.release`."""

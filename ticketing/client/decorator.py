@@ -32,6 +32,11 @@ def decorate(function: Any, keys: Keys, new_lock: Callable[[tuple[str, ...]], An
         raise _refusal(
             function, f"cannot decorate {function!r:.80}; put `@broker.lock(KEY)` directly above a `def`"
         )
+    # A worker calls the registered task, so it would never reach a wrapper around it.
+    if not inspect.isroutine(function) and callable(getattr(function, "apply_async", None)):
+        raise _refusal(
+            function, "a Celery task would run without the lock; put `@broker.lock(KEY)` below `@app.task`"
+        )
     if any(_has_body(function, test) for test in (inspect.isgeneratorfunction, inspect.isasyncgenfunction)):
         raise _refusal(
             function, "a generator would run after the lock is released; use a `with` block inside it"

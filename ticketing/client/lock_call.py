@@ -280,7 +280,7 @@ class LockCall:
             if len(related_holdings()) > 1:
                 warning = dispatcher.loop.call_later(PARENT_WARNING_S, self._warn_of_parent)
             try:
-                return self._ticket(await acquire(dispatcher, request, self._runtime.unconfirmed))
+                return await acquire(dispatcher, request, self._runtime.unconfirmed, self._ticket)
             except LockTimeout as error:
                 if request.wait_ns == options.wait_ns:
                     raise await self._timeout(dispatcher, str(error)) from None

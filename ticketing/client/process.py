@@ -7,6 +7,7 @@ import contextlib
 import threading
 from typing import Protocol
 
+from ticketing.client.reporter import flush_reports
 from ticketing.client.threads import after_fork
 
 
@@ -50,12 +51,14 @@ def _after_main_thread() -> None:
     for runtime in list(running):
         if not runtime.inherited:
             runtime.prepare_for_exit()
+    flush_reports()
 
 
 def _after_all_threads() -> None:
     for runtime in list(running):
         if not runtime.inherited:
             runtime.close()
+    flush_reports()
 
 
 after_fork(_after_fork)

@@ -35,6 +35,7 @@ from ticketing.client.net.direct import DirectPool
 from ticketing.client.net.dispatcher import DRAIN_S, Dispatcher
 from ticketing.client.net.requests import UNANSWERED, Retryable
 from ticketing.client.net.retries import all_answered
+from ticketing.client.reporter import flush_reports
 from ticketing.client.settings import Settings
 from ticketing.client.threads import GlobalLock, green_library
 from ticketing.client.unconfirmed import UnconfirmedReleases
@@ -234,6 +235,7 @@ class Runtime:
                 shared.retries.finish(request, UNANSWERED)
             for request in list(fast.dispatcher.retries.open) if fast else ():
                 request.resolve(UNANSWERED)
+            flush_reports()  # This blocks the loop, which has nothing left to do.
         finally:
             process.running.discard(self)
             shared.loop.stop()

@@ -1,20 +1,28 @@
 """Events for application metrics: waits, holds, extensions and sessions.
 
-The callback runs inside the client's I/O handling, on any thread, so it must be quick and must not block.
-Its exceptions are logged and otherwise ignored.
+The callback runs on a reporter thread, in the order of the events, so it cannot delay the client. Its exceptions are
+logged and otherwise ignored.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import sys
+from _thread import RLock
 from collections.abc import Callable
 from enum import StrEnum
 from functools import partial
 from typing import Any, NamedTuple
 
+from ticketing.client import reporter
 from ticketing.client.errors import TicketError
-from ticketing.client.threads import call_application
+from ticketing.client.threads import after_fork
+
+_HAS_GIL: bool = getattr(sys, "_is_gil_enabled", lambda: True)()
+_counting = RLock()
+"""Guards all `Counters` without the GIL. It is re-entrant, because a signal handler may take a lock."""
+after_fork(_counting._at_fork_reinit)  # type: ignore[attr-defined]
 
 
 class EventKind(StrEnum):
@@ -49,28 +57,46 @@ OnEvent = Callable[[Event], object]
 
 
 class ClientLogger(logging.LoggerAdapter[logging.Logger]):
-    """A logger that the background thread can use even if gevent or eventlet has patched the handlers' locks."""
+    """A logger whose calls never wait for a handler."""
 
     def log(self, level: int, msg: object, *args: object, **kwargs: Any) -> None:
-        """Pass a record to the application's logger."""
-        call_application(partial(self.logger.log, level, msg, *args, **kwargs))
+        """Queue a record for the application's logger."""
+        logger: object = self.logger
+        # Not `isEnabledFor`, which takes the logging module's lock.
+        if not (
+            isinstance(logger, logging.Logger) and (logger.disabled or level < logger.getEffectiveLevel())
+        ):
+            reporter.logs.submit(partial(self._write, level, msg, args, kwargs))
+
+    def _write(self, level: int, msg: object, args: tuple[object, ...], kwargs: dict[str, Any]) -> None:
+        if dropped := reporter.logs.take_dropped():
+            self.logger.warning(
+                "dropped %d log records, because a log handler blocks or is too slow", dropped
+            )
+        self.logger.log(level, msg, *args, **kwargs)
 
 
 class EventEmitter:
-    """Calls the application's callback and contains its exceptions."""
+    """Queues events for the application's callback, and contains its exceptions."""
 
     __slots__ = ("_callback", "_logger", "_warned")
 
     def __init__(self, callback: OnEvent, logger: logging.Logger) -> None:
         self._callback = callback
-        self._logger = logger
+        self._logger = ClientLogger(logger)
         self._warned = False
 
     def emit(self, kind: EventKind, key: bytes, detail: str = "", nanoseconds: int = 0) -> None:
         """Report one event."""
-        call_application(partial(self._deliver, Event(kind, key.decode(), detail, max(0, nanoseconds) / 1e9)))
+        event = Event(kind, key.decode(), detail, max(0, nanoseconds) / 1e9)
+        if type(self._callback) is Counters:  # it cannot block, and programs read it right after a call
+            self._callback(event)
+        else:
+            reporter.events.submit(partial(self._deliver, event))
 
     def _deliver(self, event: Event) -> None:
+        if dropped := reporter.events.take_dropped():
+            self._logger.warning("dropped %d events, because on_event blocks or is too slow", dropped)
         try:
             self._callback(event)
         except Exception as error:
@@ -114,7 +140,13 @@ class Counters:
 
     def __call__(self, event: Event) -> None:
         """Count one event."""
-        # No lock: Ctrl-C could leave it held. CPython switches threads only at calls and loops, never within `+=`.
+        if _HAS_GIL:  # CPython then switches threads only at calls and loops, never within `+=`
+            self._count(event)
+        else:
+            with _counting:
+                self._count(event)
+
+    def _count(self, event: Event) -> None:
         kind = event.kind
         if kind is EventKind.ASKED:
             self.waiting += 1

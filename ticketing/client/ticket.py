@@ -13,7 +13,7 @@ from operator import attrgetter
 from types import TracebackType
 from typing import NoReturn
 
-from ticketing.client import arguments
+from ticketing.client import arguments, reporter
 from ticketing.client.arguments import Seconds
 from ticketing.client.errors import BrokerClosed, TicketError, TicketErrorKind
 from ticketing.client.futures import post, running_loop
@@ -459,7 +459,12 @@ def _release_dropped(broker: object, runtime: Runtime, lease: LeaseState) -> Non
             "others; keep the ticket while the work runs, or use a `with` block"
         )
         post(runtime.shared.loop, runtime.settings.logger.warning, text, escaped(lease.key), *lease.origin)
-    warnings.warn(message, ResourceWarning, stacklevel=2)
+    if (
+        loop is not None and loop is runtime.shared.loop
+    ):  # the garbage collector runs on any thread, and a warning may block
+        post(loop, reporter.logs.submit, partial(warnings.warn, message, ResourceWarning))
+    else:
+        warnings.warn(message, ResourceWarning, stacklevel=2)
 
 
 def note_origin(ticket: Ticket) -> Ticket:

@@ -1,5 +1,6 @@
 """`ticketing run` and the examples of docs/guides/jobs.md, against a real node."""
 
+import contextlib
 import json
 import os
 import re
@@ -233,3 +234,36 @@ def test_waiting_command_names_the_holder_and_its_note_without_admin_access(tick
             )
             holder.stdin.close()
         assert waiter.returncode == 0
+
+
+@pytest.mark.parametrize(
+    "locale", [{}, {"LC_CTYPE": "POSIX"}, {"LC_CTYPE": "C.UTF-8"}, {"LANG": "C"}], ids=str
+)
+def test_job_gets_the_callers_locale(standalone, locale):
+    environment = {"PATH": f"{BIN}:{os.defpath}", "TICKETING_CONFIG": str(standalone.config)} | locale
+    script = "ticketing run locale -- sh -c 'echo ${LC_CTYPE-unset}'"
+    assert shell(script, environment) == (0, locale.get("LC_CTYPE", "unset") + "\n", "")
+
+
+def test_full_stderr_pipe_delays_neither_the_kill_nor_the_release(ticketing):
+    reader, writer = os.pipe()
+    os.set_blocking(writer, False)
+    with contextlib.suppress(BlockingIOError):
+        while os.write(writer, bytes(4096)):
+            pass
+    os.set_blocking(writer, True)
+    options = ["--max-time", "0.5", "--grace", "0.2", "--lease", "200"]
+    command = [
+        f"{BIN}/ticketing",
+        "run",
+        "stalled",
+        *options,
+        "--",
+        "sh",
+        "-c",
+        "trap '' TERM; exec sleep 100",
+    ]
+    with open(reader, "rb"), open(writer, "wb") as stalled:  # noqa: PTH123
+        done = subprocess.run(command, env=ticketing.environment, stderr=stalled, timeout=TIMEOUT_S)
+    assert done.returncode == 124
+    assert shell(f"{BIN}/ticketing run stalled --wait 0 -- true", ticketing.environment) == (0, "", "")

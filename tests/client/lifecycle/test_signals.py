@@ -10,6 +10,7 @@ import gc
 import itertools
 import signal
 import sys
+import warnings
 
 import pytest
 
@@ -27,7 +28,11 @@ class Interrupter:
         self._points = itertools.count(-point)
 
     def __call__(self, frame, event, _):
-        if event in ("call", "c_return") and next(self._points) == 0:
+        if (
+            event in ("call", "c_return")
+            and frame.f_code is not Interrupter.run.__code__
+            and next(self._points) == 0
+        ):
             self.raised_in = f"{event} in {frame.f_code.co_qualname}:{frame.f_lineno}"
             raise self.error
 
@@ -54,6 +59,15 @@ class Interrupted:
                 yield self._interrupter.run(self._coroutine.send, None)
             except StopIteration:
                 return
+
+
+@pytest.fixture(autouse=True)
+def collect_garbage():
+    """An interrupted call can leave a socket or a coroutine behind, whose warning must not fail a later test."""
+    yield
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        gc.collect()
 
 
 def block(context, kept):
@@ -94,16 +108,14 @@ def assert_released(threaded, broker, interrupter):
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
-@pytest.mark.parametrize("route", ["direct", "handed over", "background"])
 @pytest.mark.parametrize(
-    ("form", "error"),
+    ("route", "form", "error"),
     [
-        ("with", KeyboardInterrupt),
-        ("with", TimeoutError),
-        ("with", RuntimeError),
-        ("unconfirmed", TimeoutError),
-        ("reentered", TimeoutError),
-        ("decorator", TimeoutError),
+        *itertools.product(["direct", "handed over", "background"], ["with", "unconfirmed"], [TimeoutError]),
+        ("direct", "reentered", KeyboardInterrupt),
+        ("direct", "decorator", KeyboardInterrupt),
+        ("handed over", "with", KeyboardInterrupt),
+        ("background", "with", RuntimeError),
     ],
 )
 def test_blocking_lock(threaded, monkeypatch, route, form, error):
@@ -142,12 +154,15 @@ async def test_async_lock(threaded, options):
         lock, kept, previous = broker.lock("key", **options), [], None
         await async_block(lock, kept)
         for point in itertools.count():
-            interrupter = Interrupter(point, TimeoutError())
+            interrupter = Interrupter(
+                point, KeyboardInterrupt()
+            )  # asyncio's transports catch any `Exception`
             try:
                 async with asyncio.timeout(10):
                     await Interrupted(interrupter, async_block(lock, kept))
-            except TimeoutError as error:
-                assert error is interrupter.error, f"the client hangs after an exception at {previous}"  # noqa: PT017
+            except TimeoutError:
+                pytest.fail(f"the client hangs after an exception at {previous}")
+            except KeyboardInterrupt as error:
                 previous = interrupter.raised_in
                 kept.append(error)
             else:

@@ -10,6 +10,7 @@ from argparse import Namespace
 
 from ticketing.cli.arguments import Invocation, parse_key, seconds, wants_json, whole_number
 from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
+from ticketing.cli.locking.background_stderr import background_stderr
 from ticketing.cli.locking.connection import LockRequest, find_cluster, open_broker, request_lock
 from ticketing.cli.locking.lease_watch import Job
 from ticketing.cli.locking.signal_relay import STOP_SIGNALS, SignalRelay
@@ -76,7 +77,8 @@ def acquire(options: Namespace, request: LockRequest, job: Job | None, *, debug:
         access, debug=debug, name=request.name, allow_future_domain=options.allow_future_domain
     )
     try:
-        return asyncio.run(_acquire(connection, request, access, job, as_json=as_json))
+        with background_stderr():
+            return asyncio.run(_acquire(connection, request, access, job, as_json=as_json))
     except CommandFailed as failure:
         failure.quiet = request.quiet and failure.code == ExitCode.NOT_ACQUIRED
         if fail_code is not None and ExitCode.NOT_ACQUIRED <= failure.code <= ExitCode.REFUSED:

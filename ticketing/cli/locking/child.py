@@ -153,6 +153,26 @@ class Child:
         tree.first_exited = True
 
 
+def inherited_environment() -> dict[str, str]:
+    """Return the environment that this process was started with.
+
+    In the C locale, as under cron, Python sets `LC_CTYPE` for itself (PEP 538). That would change how a job's programs
+    read bytes, and so what `grep` matches.
+    """
+    environment = dict(os.environ)
+    if environment.get("LC_CTYPE") not in ("C.UTF-8", "C.utf8", "UTF-8"):
+        return environment
+    try:
+        entries = os.fsdecode(Path("/proc/self/environ").read_bytes()).split("\0")
+    except OSError:
+        # The C locale also turns on UTF-8 mode. Without that sign, the value is the user's.
+        if not sys.flags.utf8_mode or "PYTHONUTF8" in environment:
+            return environment
+        entries = []
+    del environment["LC_CTYPE"]
+    return environment | dict(entry.split("=", 1) for entry in entries if entry.startswith("LC_CTYPE="))
+
+
 def _inherited_descendants() -> frozenset[int]:
     """Return the processes that a shell started before it replaced itself with this one, as in `tee & exec ...`."""
     try:

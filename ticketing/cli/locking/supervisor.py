@@ -9,7 +9,7 @@ import signal
 import time
 
 from ticketing.cli.errors import CommandFailed, ExitCode, say, warn
-from ticketing.cli.locking.child import Child
+from ticketing.cli.locking.child import Child, inherited_environment
 from ticketing.cli.locking.job_guard import Launch
 from ticketing.cli.locking.lease_watch import CHECK_S, KILL_RETRY_S, Action, Job, LeaseWatch
 from ticketing.cli.locking.signal_relay import STOP_SIGNALS, SignalRelay
@@ -110,7 +110,7 @@ class Supervisor:
                 hint="use a longer --lease",
             )
         # These override inherited values, so that a nested job sees its own lock.
-        environment = os.environ | {
+        environment = inherited_environment() | {
             "TICKETING_KEY": ticket.key,
             "TICKETING_KEYS": " ".join(ticket.keys),
             "TICKETING_SLOT": "" if ticket.slot is None else str(ticket.slot),

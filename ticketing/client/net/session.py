@@ -338,8 +338,8 @@ class Session(asyncio.BufferedProtocol):
 
     def _schedule_flush(self) -> None:
         if not self._flush_due and self._queue:
-            self._flush_due = True
             self._loop.call_soon(self.flush)
+            self._flush_due = True  # last, so that Ctrl-C cannot make others rely on a flush that never comes
 
     def flush(self) -> None:
         """Write queued requests until the write buffer is full."""

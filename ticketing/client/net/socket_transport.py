@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 import select
 import socket
 import ssl
 import weakref
 from typing import Any
 
+from ticketing.client.futures import raise_if_from_signal_handler
 from ticketing.client.net.resolver import SocketAddress
 from ticketing.client.net.session import Session
 from ticketing.client.threads import disconnect_descriptor
@@ -18,12 +18,6 @@ from ticketing.client.threads import disconnect_descriptor
 _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError)
 _READ_BYTES = 400
 """Holds any one response, and is small enough for Python's fast allocator."""
-
-
-def _raise_if_from_signal_handler(error: OSError) -> None:
-    """A time limit raises `TimeoutError`, which is an `OSError`. A socket's errors have an errno, and never ETIME."""
-    if error.errno in (None, errno.ETIME):
-        raise error
 
 
 class SocketTransport(asyncio.Transport):
@@ -72,7 +66,7 @@ class SocketTransport(asyncio.Transport):
             if self._socket.send(frame) == len(frame):
                 return True
         except OSError as error:
-            _raise_if_from_signal_handler(error)
+            raise_if_from_signal_handler(error)
         self._shut_down()
         return False
 
@@ -83,7 +77,7 @@ class SocketTransport(asyncio.Transport):
         except _WOULD_BLOCK:
             pass
         except OSError as error:
-            _raise_if_from_signal_handler(error)
+            raise_if_from_signal_handler(error)
             self._shut_down()
         return b""
 

@@ -37,11 +37,12 @@ class DeadlineTimer:
         """Request a callback at this time, unless an earlier one is pending."""
         if deadline_ns >= self.at_ns:
             return
-        if self._handle is not None:
-            self._handle.cancel()
+        # The new timer comes first, so that Ctrl-C cannot leave a deadline without one.
+        later = self._handle
+        self._handle = self._loop.call_later(max(0, deadline_ns - self._clock()) / SECOND, self._fire)
         self.at_ns = deadline_ns
-        delay = max(0, deadline_ns - self._clock()) / SECOND
-        self._handle = self._loop.call_later(delay, self._fire)
+        if later is not None:
+            later.cancel()
 
     def _fire(self, has_read: bool = False) -> None:
         now = self._clock()
