@@ -163,7 +163,7 @@ class Ticket:
 
         This does not replace fencing: the process can pause right after the call.
         """
-        return self._lease.remaining_s()
+        return 0.0 if self._lease.release_started and not self._confirms else self._lease.remaining_s()
 
     async def release(self) -> bool:
         """Release the lock. Concurrent calls share one request, and later calls return the same result.

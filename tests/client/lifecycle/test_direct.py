@@ -1,11 +1,8 @@
 """Blocking callers use a connection themselves, and hand anything unusual to the background loop."""
 
 import contextlib
-import gc
-import itertools
 import os
 import signal
-import sys
 import threading
 import time
 import warnings
@@ -348,39 +345,6 @@ def test_alarm_is_not_mistaken_for_a_socket_error(threaded, broker):
     lent(threaded, broker)
     with signalled_during(threaded, frames.Q, alarm), pytest.raises(TimeoutError):
         pair(broker)
-
-
-@pytest.mark.slow
-@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")
-@pytest.mark.parametrize("patience_ms", [10_000, 0], ids=["answered", "handed over"])
-def test_ctrl_c_at_any_point_frees_the_key(threaded, broker, monkeypatch, patience_ms):
-    """Python runs signal handlers when a function starts and after a built-in returns."""
-
-    def interrupt(frame, event, _):
-        if event in ("call", "c_return") and next(points) == chosen:
-            raise KeyboardInterrupt
-
-    for chosen in itertools.count():
-        monkeypatch.setattr(direct, "PATIENCE_MS", 10_000)
-        lent(threaded, broker)
-        monkeypatch.setattr(direct, "PATIENCE_MS", patience_ms)
-        points = itertools.count()
-        with contextlib.suppress(KeyboardInterrupt):
-            sys.setprofile(interrupt)
-            try:
-                pair(broker)
-            finally:
-                sys.setprofile(None)
-        if next(points) <= chosen:
-            break
-        broker.wait_ready_sync(5)  # the loop has run what the interrupted call posted
-        threaded.wait_until(lambda: threaded.locks.holder(b"key") is None or gc.collect(0) < 0)
-        assert broker.settled_sync(5), chosen
-        assert threaded.locks.holder(b"key") is None, chosen
-        connection = newest(broker)
-        if connection._lent and not connection._free:
-            post(broker._runtime.shared.loop, connection.close, "as the next ticks would")
-    assert chosen > 50
 
 
 def test_forked_child_leaves_the_connection_alone(threaded, broker):

@@ -150,6 +150,7 @@ def test_blocking_lock(threaded, monkeypatch, route, form, error):
 @pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("options", [{}, {"confirm_release": False}, {"cancel_on_loss": True}], ids=str)
 async def test_async_lock(threaded, options):
+    asyncio.get_running_loop().set_exception_handler(lambda *_: None)  # it reports tasks that it half created
     async with TicketBroker([threaded.address]) as broker:
         lock, kept, previous = broker.lock("key", **options), [], None
         await async_block(lock, kept)

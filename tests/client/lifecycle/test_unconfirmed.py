@@ -145,6 +145,7 @@ async def test_refusal_for_another_reason_is_final(new_server, new_broker):
 async def test_tasks_have_written_their_releases_when_their_blocks_end(new_server, new_broker):
     async def attempts(key):
         ticket = await block(broker.lock(key, confirm_release=False))
+        assert ticket.conservative_remaining() == 0
         return ticket._lease.released or ticket._lease.release.attempts
 
     server = await new_server()
