@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import random
 
 from tests.conformance.context import Acquire, Broker, Context, Ticket, now, scenario
@@ -411,3 +412,32 @@ async def a_follower_finds_the_leader_by_its_note_and_adopts_its_lock(ctx: Conte
     successor = await waiter.ticket()
     assert holder_tokens(await next_state().answer()) == [successor.token]
     assert await follower.adopt("elected", ticket.token).kind() == "lease_lost"
+
+
+@scenario("lease-end-and-release")
+async def a_try_lock_follows_its_own_unconfirmed_release_on_real_nodes(ctx: Context) -> None:
+    broker = await connected(ctx, await ctx.cluster())
+    kinds = (
+        (("own/a",), {}),
+        (("own/b", "own/a"), {}),
+        (("own/a",), {"shared": True}),
+        (("own/a",), {"limit": 1}),
+    )
+    for before, after in itertools.product(kinds, repeat=2):
+        for keys, options in (before, after):
+            ticket = await broker.lock(*keys, wait=0, confirm_release=False, **options).ticket()
+            assert await ticket.released()
+
+
+@scenario("lease-end-and-release")
+async def an_unconfirmed_release_outlives_a_leader_that_dies_before_committing_it(ctx: Context) -> None:
+    async with ctx.cluster_for_faults() as cluster:
+        broker, rival = await connected(ctx, cluster), await connected(ctx, cluster)
+        ticket = await broker.lock("unconfirmed", lease=250, confirm_release=False).ticket()
+        leader = await cluster.leader()
+        await leader.pause()
+        assert await ticket.released()
+        leader.kill()
+        following = await rival.lock("unconfirmed", wait=30).ticket()
+        assert following.token > ticket.token
+        await release_with_failover(following)
