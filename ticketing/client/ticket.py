@@ -392,13 +392,21 @@ class Ticket:
     def _exit(
         self, statement: WithStatement, _kind: object, error: BaseException | None, _trace: object
     ) -> None:
-        self._end_block(error)
+        try:
+            self._end_block(error)
+        except TicketError:
+            statement.watch = None  # the release has had its retries
+            raise
         statement.watch = None
 
     async def _aexit(
         self, statement: WithStatement, _kind: object, error: BaseException | None, _trace: object
     ) -> None:
-        await self._end_block_async(error)
+        try:
+            await self._end_block_async(error)
+        except TicketError:
+            statement.watch = None
+            raise
         statement.watch = None
 
     @guarded_exit(_exit)

@@ -15,7 +15,7 @@ import warnings
 import pytest
 
 from tests.client.lifecycle.test_direct import lent
-from ticketing import Counters, TicketBroker
+from ticketing import AccessDenied, Counters, TicketBroker
 from ticketing.client.futures import post
 from ticketing.client.net import direct
 
@@ -247,3 +247,12 @@ def test_looking_up_the_exit_method_ends_no_block(threaded):
         assert callable(lock.__exit__)
         assert callable(ticket.__exit__)
         assert ticket.extend_sync()
+
+
+def test_failed_release_is_not_mistaken_for_an_interrupted_exit(threaded):
+    with TicketBroker([threaded.address]) as broker:
+        ticket = broker.acquire_sync("key", 5, 30, 0)
+        threaded.server.answer = lambda request: request.denied()
+        with pytest.raises(AccessDenied), ticket:
+            pass
+    assert len(threaded.server.log) == 2
