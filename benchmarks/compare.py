@@ -71,7 +71,7 @@ def main() -> None:
         parser.error("the network part creates network namespaces: run it as root")
     results = Results()
     run(results, options.part, options.rounds, options.seconds, options.without)
-    print(page.peers(results), page.variants(results), sep="\n\n")
+    print(page.peers(results), page.variants(results), page.goals(results), sep="\n\n")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,6 @@
-"""Measure the longest gap between grants while the leader fails, with one `lock()` every 10 ms.
+"""Measure the longest gap between grants while the leader fails.
+
+The load is either a new key every 10 ms, or workers that each hold the same key for 5 ms, again and again.
 
 Each trial uses a new three-node cluster. The leader is killed, stopped with SIGTERM, or cut off. For a cut, each
 node runs with TLS in its own network namespace, and the leader's link goes silent, which needs root.
@@ -29,6 +31,7 @@ from tests.namespaces import network
 SIGKILL, SIGTERM, CUT = KINDS = "SIGKILL", "SIGTERM", "host cut off"
 NODES = ("one", "two", "three")
 INTERVAL_S = 0.01
+HOLD_S = 0.005
 GRANTS = 50
 """The number of grants before the fault, and of requests that are both sent and granted after it."""
 WITHIN_S = 30.0
@@ -42,8 +45,10 @@ def longest_gap(granted: Sequence[float], fault_at: float) -> float:
     return max(after - before for before, after in itertools.pairwise(ordered) if after > fault_at - BEFORE_S)
 
 
-async def outage(system: System, client: str, inject: Callable[[int], None]) -> dict[str, float]:
-    """Call `inject` with the leader's index. Every lock stays held until the end, to see whether it was lost."""
+async def outage(
+    system: System, client: str, workers: int, inject: Callable[[int], None]
+) -> dict[str, float]:
+    """Call `inject` with the leader's index. A new key stays held until the end, to see whether it was lost."""
     grants: list[tuple[float, float]] = []
     counts = {"failed": 0, "lost": 0}
     over, leader = asyncio.Event(), system.leader()
@@ -54,7 +59,7 @@ async def outage(system: System, client: str, inject: Callable[[int], None]) -> 
             async with lock(key) as ticket:
                 grants.append((asked, time.monotonic()))
                 granted = True
-                await over.wait()
+                await (asyncio.sleep(HOLD_S) if workers else over.wait())
                 held = ticket is None or await ticket.release()
             counts["lost"] += not held
         except Exception:  # Each client has its own errors.
@@ -67,8 +72,13 @@ async def outage(system: System, client: str, inject: Callable[[int], None]) -> 
             tasks.create_task(hold(f"outage-{number}"))
             await asyncio.sleep(INTERVAL_S)
 
+    async def work() -> None:
+        while not over.is_set():
+            await hold("outage")
+
     async with system.asynchronous(client) as lock, asyncio.TaskGroup() as tasks:
-        tasks.create_task(call())
+        for load in [work] * workers or [call]:
+            tasks.create_task(load())
         await until(lambda: len(grants) >= GRANTS, "grants before the fault", WITHIN_S)
         fault_at = time.monotonic()
         inject(leader)
@@ -78,25 +88,26 @@ async def outage(system: System, client: str, inject: Callable[[int], None]) -> 
     return {"gap_s": round(gap_s, 4), **counts}
 
 
-def trial(kind: str, subject: Subject) -> dict[str, float]:
+def trial(kind: str, subject: Subject, workers: int = 0) -> dict[str, float]:
     with contextlib.ExitStack() as stack:
         if kind != CUT:
             system = stack.enter_context(SYSTEMS[subject.system]())
             number = signal.Signals[kind]
             return uvloop.run(
-                outage(system, subject.client, lambda index: system.processes[index].signal(number))
+                outage(system, subject.client, workers, lambda index: system.processes[index].signal(number))
             )
         hosts = stack.enter_context(network(["client", *NODES]))
         stack.enter_context(hosts.inside("client"))
         names = {hosts.address(name): name for name in NODES}
         system = stack.enter_context(ThreeNodesTls(list(names), lambda address: hosts.prefix(names[address])))
-        return uvloop.run(outage(system, subject.client, lambda index: hosts.cut(NODES[index])))
+        return uvloop.run(outage(system, subject.client, workers, lambda index: hosts.cut(NODES[index])))
 
 
-def run(results: Results, kind: str, count: int, subject: Subject = OURS) -> None:
+def run(results: Results, kind: str, count: int, subject: Subject = OURS, workers: int = 0) -> None:
     logging.getLogger("ticketing").setLevel(logging.ERROR)  # The broker reports each lost leader.
     for _ in range(count):
-        results.add("failovers", "failover", {**subject._asdict(), "kind": kind, **trial(kind, subject)})
+        labels = {**subject._asdict(), "workers": workers, "kind": kind}
+        results.add("failovers", "failover", labels | trial(kind, subject, workers))
 
 
 def main() -> None:
@@ -105,9 +116,10 @@ def main() -> None:
     parser.add_argument(
         "--kinds", nargs="*", choices=KINDS, default=KINDS if os.geteuid() == 0 else KINDS[:2]
     )
+    parser.add_argument("--workers", type=int, nargs="*", default=[0], help="on one key; 0 means new keys")
     options, results = parser.parse_args(), Results()
-    for kind in options.kinds:
-        run(results, kind, options.trials)
+    for workers, kind in itertools.product(options.workers, options.kinds):
+        run(results, kind, options.trials, OURS, workers)
     print(page.failover(results))
 
 

@@ -7,10 +7,12 @@ processes, and new keys, because etcd scans a key's deleted entries until it com
 from __future__ import annotations
 
 import asyncio
+import itertools
 import multiprocessing
 import os
 import time
 from collections import defaultdict
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.connection import Connection
 from typing import Any, Literal, NamedTuple
@@ -23,6 +25,7 @@ from benchmarks.systems.system import System
 
 WARM_UP_S = 0.2
 RESPONSE_S = 60.0
+CHANGING_KEYS = 1_000
 
 
 class Workload(NamedTuple):
@@ -32,6 +35,12 @@ class Workload(NamedTuple):
     style: Literal["processes", "threads", "tasks"]
     workers: int
     keys: int
+    changing: bool = False
+    """Each pair has another key than the one before, as the requests of a web server do."""
+
+    def keys_from(self, key: str) -> Iterator[str]:
+        """Yield the key of each pair of one worker."""
+        return itertools.cycle([f"{key}-{n}" for n in range(CHANGING_KEYS)] if self.changing else [key])
 
 
 class Tally:
@@ -120,12 +129,13 @@ def _receive(pipe: Connection) -> Any:
 def _work(system: System, client: str, workload: Workload, keys: list[str], pipe: Connection) -> None:
     die_with_parent()
     if workload.style == "tasks":
-        uvloop.run(_work_in_tasks(system, client, keys, pipe))
+        uvloop.run(_work_in_tasks(system, client, workload, keys, pipe))
         return
 
-    def repeat(key: str) -> None:
+    def repeat(first: str) -> None:
+        own = workload.keys_from(first)
         while (asked := time.monotonic()) < tally.end:
-            with lock(key):
+            with lock(key := next(own)):
                 tally.grants.append((key, asked, time.monotonic()))
 
     with system.blocking(client) as lock, ThreadPoolExecutor(len(keys)) as threads:
@@ -136,10 +146,13 @@ def _work(system: System, client: str, workload: Workload, keys: list[str], pipe
         pipe.send(tally)
 
 
-async def _work_in_tasks(system: System, client: str, keys: list[str], pipe: Connection) -> None:
-    async def repeat(key: str) -> None:
+async def _work_in_tasks(
+    system: System, client: str, workload: Workload, keys: list[str], pipe: Connection
+) -> None:
+    async def repeat(first: str) -> None:
+        own = workload.keys_from(first)
         while (asked := time.monotonic()) < tally.end:
-            async with lock(key):
+            async with lock(key := next(own)):
                 tally.grants.append((key, asked, time.monotonic()))
 
     async with system.asynchronous(client) as lock:

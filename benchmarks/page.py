@@ -23,6 +23,7 @@ COLUMNS = {
     "Client CPU µs": ("client_cpu_us", 1),
 }
 """The statistic of each column, and its divisor."""
+_FAILOVER = ("workers", "kind", "system", "client")
 Runs = list[dict[str, Any]]
 
 
@@ -35,20 +36,20 @@ def median(runs: Runs, statistic: str, unit: float = 1) -> str:
 
 
 def ratio(runs: Runs, baseline: Runs) -> str:
-    """Return the median over the rounds of the ratio of rates within a round."""
+    """Return the median over the rounds of the ratio of rates within a round, then the lowest and the highest."""
     rates = {run["round"]: run["rate"] for run in baseline}
-    return (
-        f"{statistics.median(run['rate'] / rates[run['round']] for run in runs if run['round'] in rates):.2f}"
-    )
+    ratios = [run["rate"] / rates[run["round"]] for run in runs if run["round"] in rates]
+    spread = "" if runs is baseline else f" ({min(ratios):.2f} to {max(ratios):.2f})"
+    return f"{statistics.median(ratios):.2f}{spread}"
 
 
 def _throughput(results: Results, *, main: bool) -> str:
-    """List either the baselines and their peers, or all other subjects."""
+    """List either `lock()` and its peers, or all other subjects."""
     baselines: dict[str, Runs] = {}
     rows = []
     for (workload, system, client), runs in results.grouped("runs", "workload", "system", "client").items():
         baseline = baselines.setdefault(workload, runs)
-        if main == (runs is baseline or system in plan.PEERS):
+        if main == (runs is baseline or system in plan.PEERS or (system, client) == plan.OURS_UNCONFIRMED):
             cells = (median(runs, *column) for column in COLUMNS.values())
             rows.append(
                 [workload, label(system, client), median(runs, "rate"), ratio(runs, baseline), *cells]
@@ -64,6 +65,15 @@ def variants(results: Results) -> str:
     return _throughput(results, main=False)
 
 
+def goals(results: Results) -> str:
+    groups, rows = results.grouped("runs", "workload", "system", "client"), []
+    for workload, other, least in plan.GOALS:
+        runs, baseline = (groups.get((workload.name, *one)) for one in (plan.OURS_UNCONFIRMED, other))
+        if runs and baseline:
+            rows.append([workload.name, label(*other), str(len(runs)), ratio(runs, baseline), f"{least:g}"])
+    return markdown(["Workload", "Compared with", "Rounds", "Relative rate", "Goal"], rows)
+
+
 def order(results: Results) -> str:
     rows = [
         [label(system, client), *(f"{sum(run[name] for run in runs):,}" for name in ("pairs", "overtaken"))]
@@ -75,13 +85,24 @@ def order(results: Results) -> str:
 
 def failover(results: Results) -> str:
     rows = []
-    for (kind, system, client), trials in results.grouped("failovers", "kind", "system", "client").items():
+    for (workers, kind, system, client), trials in results.grouped("failovers", *_FAILOVER).items():
+        load = f"1 key, {workers} worker{'s' * (workers > 1)}" if workers else "New keys"
         longest = number(max(trial["gap_s"] for trial in trials) * 1000)
         lost = NOTHING if system in plan.PEERS else str(sum(trial["lost"] for trial in trials))
         rows.append(
-            [kind, label(system, client), str(len(trials)), median(trials, "gap_s", 0.001), longest, lost]
+            [
+                load,
+                kind,
+                label(system, client),
+                str(len(trials)),
+                median(trials, "gap_s", 0.001),
+                longest,
+                lost,
+            ]
         )
-    return markdown(["Fault", "System; client", "Trials", "Median ms", "Longest", "Grants lost"], rows)
+    return markdown(
+        ["Load", "Fault", "System; client", "Trials", "Median ms", "Longest", "Grants lost"], rows
+    )
 
 
 def figures(results: Results, *, sizing: bool) -> str:
@@ -124,13 +145,31 @@ def headline(results: Results) -> str:
                 for work, *how in columns.values()
             ),
         ]
-        for subject in (plan.OURS, plan.ETCD, plan.REDIS)
+        for subject in (plan.OURS, plan.OURS_UNCONFIRMED, plan.ETCD, plan.REDIS)
+        if (plan.PROCESSES.name, *subject) in groups
     ]
-    text = markdown(["System; client", *columns], rows)
-    if trials := results.grouped("failovers", "kind", "system", "client").get(("SIGKILL", *plan.OURS)):
-        gap_ms = median(trials, "gap_s", 0.001)
-        text += f"\n\nAfter the leader is killed, `lock()` succeeds again in a median of {gap_ms} ms."
-    return text
+    return "\n\n".join(
+        filter(None, (markdown(["System; client", *columns], rows), _failover_headline(results)))
+    )
+
+
+def _failover_headline(results: Results) -> str:
+    groups = results.grouped("failovers", *_FAILOVER)
+    sentences = {
+        (
+            0,
+            "SIGKILL",
+        ): "After the leader is killed, `lock()` on a new key succeeds again in a median of {} ms.",
+        (1, "SIGKILL"): "A key that one worker keeps using stalls for {} ms.",
+        (8, "SIGKILL"): "A key with a queue stalls for {} ms, so that its waiters keep their order.",
+        (8, "SIGTERM"): "In a planned restart, that key stalls for {} ms.",
+        (0, "host cut off"): "If the leader's host falls silent instead, a new key takes {} ms.",
+    }
+    return " ".join(
+        sentence.format(median(groups[*case, *plan.OURS], "gap_s", 0.001))
+        for case, sentence in sentences.items()
+        if (*case, *plan.OURS) in groups
+    )
 
 
 BLOCKS: dict[str, Callable[[Results], str]] = {
@@ -138,6 +177,7 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     "headline": headline,
     "peers": peers,
     "variants": variants,
+    "goals": goals,
     "order": order,
     "failover": failover,
     "figures": lambda results: figures(results, sizing=False),

@@ -24,13 +24,19 @@ from benchmarks.systems.processes import PROJECT
 MODULES = ("stalled", "session_close", "gateway", "queue_failover", "sizing", "scale", "snapshot")
 """Each has a function `figures(quick)`."""
 PARTS = (*plan.WORKLOADS, "failover", *MODULES)
-ROUNDS, SECONDS, QUICK_S = 5, 0.8, 0.3
+ROUNDS, SECONDS, QUICK_S = 7, 0.6, 0.3
 TRIALS = (
-    (failover.SIGKILL, 11, plan.OURS),
-    (failover.CUT, 11, plan.OURS),
-    (failover.SIGTERM, 3, plan.OURS),
-    (failover.SIGKILL, 3, plan.ETCD),
+    (failover.SIGKILL, 9, plan.OURS, 0),
+    (failover.CUT, 7, plan.OURS, 0),
+    (failover.SIGTERM, 3, plan.OURS, 0),
+    (failover.SIGKILL, 3, plan.ETCD, 0),
+    (failover.SIGKILL, 9, plan.OURS, 1),
+    (failover.SIGTERM, 3, plan.OURS, 1),
+    (failover.SIGKILL, 5, plan.OURS, 8),
+    (failover.CUT, 3, plan.OURS, 8),
+    (failover.SIGTERM, 5, plan.OURS, 8),
 )
+"""The fault, the number of trials, the subject, and the workers on one key."""
 PART_S = 360.0
 CLEAN_UP_S = 10.0
 
@@ -40,8 +46,8 @@ def run_part(part: str, path: Path, quick: bool) -> None:
     if part in plan.WORKLOADS:
         compare.run(results, part, *((1, QUICK_S) if quick else (ROUNDS, SECONDS)))
     elif part == "failover":
-        for kind, count, subject in TRIALS:
-            failover.run(results, kind, 1 if quick else count, subject)
+        for kind, count, subject, workers in TRIALS:
+            failover.run(results, kind, 1 if quick else count, subject, workers)
     else:
         for figure in importlib.import_module(f"benchmarks.{part}").figures(quick):
             results.add_figure(part, figure)

@@ -20,6 +20,7 @@ from ticketing.inputs.layout import CLUSTER_FOLDER, NODE_FILE
 from ticketing.node.settings import NodeSpec
 
 LOCK, ACQUIRE, SOCKET = "`lock()`", "`acquire()`", "bare socket"
+UNCONFIRMED = "`lock(confirm_release=False)`"
 
 
 class ThreeNodes(System):
@@ -70,12 +71,13 @@ class ThreeNodes(System):
                 yield lock
         else:
             with self._broker() as broker:
-                yield partial(broker.lock, lease=LEASE_S)
+                yield partial(broker.lock, lease=LEASE_S, confirm_release=client != UNCONFIRMED)
 
     @contextlib.asynccontextmanager
     async def asynchronous(self, client: str) -> AsyncIterator[LockFactory]:
         async with self._broker() as broker:
-            yield partial(_Acquired, broker) if client == ACQUIRE else partial(broker.lock, lease=LEASE_S)
+            lock = partial(broker.lock, lease=LEASE_S, confirm_release=client != UNCONFIRMED)
+            yield partial(_Acquired, broker) if client == ACQUIRE else lock
 
 
 class _Acquired:

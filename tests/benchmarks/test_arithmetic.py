@@ -44,4 +44,4 @@ def test_ratios_are_taken_within_a_round():
     def runs(*rates):
         return [{"round": number, "rate": rate} for number, rate in enumerate(rates)]
 
-    assert ratio(runs(50, 8, 60), runs(100, 10, 100)) == "0.60"
+    assert ratio(runs(50, 8, 60), runs(100, 10, 100)) == "0.60 (0.50 to 0.80)"

@@ -10,7 +10,7 @@ from benchmarks import failover, plan
 from benchmarks.load import Workload, measure
 from benchmarks.support.delayed_network import DelayedNetwork
 from benchmarks.systems.bare_replicated import BareReplicated
-from benchmarks.systems.ours import ACQUIRE, LOCK, SOCKET, ThreeNodes
+from benchmarks.systems.ours import ACQUIRE, LOCK, SOCKET, UNCONFIRMED, ThreeNodes
 from tests.operations.needs import missing, need_namespaces
 
 pytestmark = pytest.mark.process
@@ -22,6 +22,7 @@ def test_every_client_and_style_completes_pairs():
         for client in (LOCK, ACQUIRE):
             assert measure(nodes, client, Workload("", "tasks", 4, 1), 0.5)["overtaken"] == 0
         assert measure(nodes, LOCK, Workload("", "threads", 2, 2), 0.5)["pairs"]
+        assert measure(nodes, UNCONFIRMED, Workload("", "processes", 1, 1, changing=True), 0.5)["pairs"]
         for system in (nodes, reference):
             assert measure(system, SOCKET, Workload("", "processes", 2, 1), 0.5)["pairs"]
 
