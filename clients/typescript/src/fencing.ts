@@ -1,8 +1,14 @@
 /** Fencing on PostgreSQL, with the same `ticketing_marks` table and row locks as the other libraries. */
 
-import { checkKeys, checkOptions, checkToken, invalid } from "./core/checks.js";
+import { checkDuration, checkKeys, checkOptions, checkToken, invalid } from "./core/checks.js";
 import { quote } from "./core/errors.js";
 
+const IDLE_TIMEOUT_MS_MAX = 86_400_000;
+const TRANSACTION_ID = "SELECT txid_current()::text AS value";
+const LIMIT_IDLE_TIME = "SELECT set_config('idle_in_transaction_session_timeout', $1, true) AS value";
+
+/** Runs a statement and returns the `value` of its first row. Numbers travel as text, because drivers convert a bigint differently. */
+type Read = (sql: string, values: string[]) => Promise<string | undefined>;
 type Rows = readonly unknown[] | { readonly rows: readonly unknown[] };
 
 /** Runs one statement with `$1` placeholders in the caller's transaction, and returns its rows as objects. */
@@ -22,6 +28,14 @@ export interface Fenced {
 export interface MarksOptions {
   /** An unquoted name, optionally with a schema. Default: `ticketing_marks`. */
   readonly table?: string | undefined;
+}
+
+export interface FenceOptions extends MarksOptions {
+  /**
+   * Makes PostgreSQL close the connection if this transaction sends nothing for so long: 1 to 86,400,000.
+   * Without it, a holder that freezes in its transaction blocks later holders for as long as its connection lives.
+   */
+  readonly idleTimeoutMs?: number | undefined;
 }
 
 /** A later holder has already written. Roll back, and lock again to retry. */
@@ -51,6 +65,7 @@ export class NoTransactionError extends Error {
 
 /** Returns the `CREATE TABLE IF NOT EXISTS` statement for the marks table. Run it once, in a migration. */
 export function marksSchema(options: MarksOptions = {}): string {
+  checkOptions(options, ["table"]);
   return `CREATE TABLE IF NOT EXISTS ${tableName(options)} (key text COLLATE "C" PRIMARY KEY, token bigint NOT NULL)`;
 }
 
@@ -65,33 +80,59 @@ export function marksSchema(options: MarksOptions = {}): string {
 export async function advanceMarks(
   database: Database,
   ticket: Fenced,
-  options: MarksOptions = {},
+  options: FenceOptions = {},
 ): Promise<void> {
+  checkOptions(options, ["table", "idleTimeoutMs"]);
   const table = tableName(options);
+  const { idleTimeoutMs } = options;
+  if (idleTimeoutMs !== undefined) checkDuration("idleTimeoutMs", idleTimeoutMs, 1, IDLE_TIMEOUT_MS_MAX);
   const token = checkToken(ticket?.token);
   const keys = markKeys(ticket);
   const read = reader(database);
-  // A query function hides its connection, so only the server can say whether two statements share a transaction.
-  const transaction = await read("SELECT txid_current()::text AS value", []);
-  if (transaction !== (await read("SELECT txid_current()::text AS value", [])))
-    throw new NoTransactionError();
 
-  // Tokens travel as text, because drivers differ in how they convert a bigint.
-  const insert = `INSERT INTO ${table} AS mark (key, token) VALUES ($1, $2::text::bigint) ON CONFLICT (key)`;
+  // A query function hides its connection, so only the server can say whether two statements share a transaction.
+  const transaction = await read(TRANSACTION_ID, []);
+  if (idleTimeoutMs !== undefined) await read(LIMIT_IDLE_TIME, [String(Math.ceil(idleTimeoutMs))]);
+  if (transaction !== (await read(TRANSACTION_ID, []))) throw new NoTransactionError();
+
   for (const key of keys) {
-    let mark: string | undefined;
-    if (ticket.shared) {
-      // Only an existing row can be locked.
-      await read(`${insert} DO NOTHING RETURNING token::text AS value`, [key, "0"]);
-      mark = await read(`SELECT token::text AS value FROM ${table} WHERE key = $1 FOR SHARE`, [key]);
-    } else {
-      const raise =
-        "DO UPDATE SET token = GREATEST(mark.token, excluded.token) RETURNING token::text AS value";
-      mark = await read(`${insert} ${raise}`, [key, String(token)]);
-    }
+    const mark = await (ticket.shared ? lockMark(read, table, key) : raiseMark(read, table, key, token));
     if (mark === undefined) throw unreadable();
     if (BigInt(mark) > token) throw new StaleTokenError(key, token, BigInt(mark));
   }
+}
+
+/** A key that nobody has written may have no row to lock, so its readers and writers meet at an advisory lock. */
+function lockUnwritten(lock: string, table: string): string {
+  return `SELECT count(${lock}(hashtextextended($1::text, 1)))::text AS value
+    WHERE NOT EXISTS (SELECT FROM ${table} WHERE key = $1::text AND token > 0)`;
+}
+
+function raiseMark(read: Read, table: string, key: string, token: bigint): ReturnType<Read> {
+  return read(
+    `INSERT INTO ${table} AS mark (key, token)
+      SELECT $1::text, $2::text::bigint FROM (${lockUnwritten("pg_advisory_xact_lock", table)}) AS readers
+      ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token) RETURNING token::text AS value`,
+    [key, String(token)],
+  );
+}
+
+async function lockMark(read: Read, table: string, key: string): ReturnType<Read> {
+  await read(lockUnwritten("pg_advisory_xact_lock_shared", table), [key]);
+  // The row stops writers that take no advisory lock. Only one reader inserts it, or the others would wait for that
+  // one. At stricter isolation levels every reader inserts, which is how PostgreSQL detects an old snapshot.
+  await read(
+    `INSERT INTO ${table} (key, token) SELECT $1::text, 0 WHERE CASE
+      WHEN EXISTS (SELECT FROM ${table} WHERE key = $1::text) THEN false
+      WHEN current_setting('transaction_isolation') <> 'read committed' THEN true
+      ELSE pg_try_advisory_xact_lock(hashtextextended($1::text, 2)) END
+      ON CONFLICT (key) DO NOTHING RETURNING token::text AS value`,
+    [key],
+  );
+  return read(
+    `SELECT COALESCE((SELECT token FROM ${table} WHERE key = $1::text FOR SHARE), 0)::text AS value`,
+    [key],
+  );
 }
 
 /** All libraries lock the rows in UTF-8 byte order, so that overlapping key sets cannot deadlock. */
@@ -101,8 +142,7 @@ function markKeys({ keys, slot }: Fenced): string[] {
     .sort((one, other) => Buffer.compare(Buffer.from(one), Buffer.from(other)));
 }
 
-/** Returns a function that runs a statement and returns the `value` of its first row, if it has a row. */
-function reader(database: Database): (sql: string, values: string[]) => Promise<string | undefined> {
+function reader(database: Database): Read {
   if (typeof database !== "function" && typeof database?.query !== "function") throw unreadable();
   return async (sql, values) => {
     const result = await (typeof database === "function"
@@ -112,7 +152,7 @@ function reader(database: Database): (sql: string, values: string[]) => Promise<
     if (!Array.isArray(rows)) throw unreadable();
     if (rows.length === 0) return undefined;
     const value: unknown = rows[0]?.value;
-    if (typeof value !== "string" || !/^-?\d+$/.test(value)) throw unreadable();
+    if (typeof value !== "string") throw unreadable();
     return value;
   };
 }
@@ -125,9 +165,7 @@ function unreadable(): Error {
   );
 }
 
-function tableName(options: MarksOptions): string {
-  checkOptions(options, ["table"]);
-  const { table = "ticketing_marks" } = options;
+function tableName({ table = "ticketing_marks" }: MarksOptions): string {
   // The name becomes part of the SQL.
   if (typeof table === "string" && /^[A-Za-z_]\w{0,62}(\.[A-Za-z_]\w{0,62})?$/.test(table)) return table;
   throw invalid("table", table, "an unquoted name or schema.name");

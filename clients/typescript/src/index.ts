@@ -11,6 +11,7 @@ export {
   advanceMarks,
   type Database,
   type Fenced,
+  type FenceOptions,
   type MarksOptions,
   marksSchema,
   NoTransactionError,

@@ -184,7 +184,7 @@ export class Retry implements RepeatableCaller {
 export class Retrier {
   readonly #open = new Set<Retry>();
   #onSettled: (() => void) | undefined;
-  #stopped = false;
+  stopped = false;
 
   constructor(private readonly cluster: Cluster) {
     cluster.observers.add(() => {
@@ -195,7 +195,7 @@ export class Retrier {
 
   submit(plan: Plan): Retry {
     const retry = new Retry(plan, this.cluster, this.#ended);
-    if (this.#stopped) {
+    if (this.stopped) {
       retry.finishLater(brokerClosed());
     } else if (this.#open.size >= OPEN_MAX) {
       retry.finishLater(
@@ -221,7 +221,7 @@ export class Retrier {
   }
 
   stop(): void {
-    this.#stopped = true;
+    this.stopped = true;
     for (const retry of this.#open) retry.finishLater(brokerClosed());
   }
 

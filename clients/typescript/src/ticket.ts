@@ -160,8 +160,15 @@ export class Ticket {
   /** Ends an `await using` block: releases, and throws `LeaseLostError` if the lease was lost before. */
   async [Symbol.asyncDispose](): Promise<void> {
     if (this.#detached) return;
-    const held = await this.#startRelease(this.#terms.confirmRelease && !this.lost);
-    if (this.#loss && !(held && this.#heldToTheEnd)) throw this.#loss;
+    const release = this.#startRelease(this.#terms.confirmRelease && !this.lost);
+    // The loss matters more to the caller than a failure to release what was lost.
+    const held = this.#heldToTheEnd
+      ? await release
+      : await release.then(
+          () => false,
+          () => false,
+        );
+    if (!held) throw this.#loss;
   }
 
   /** Ends a `using` block. It cannot wait, so the release is unconfirmed. */
@@ -193,7 +200,9 @@ export class Ticket {
     this.#stopExtending();
     if (this.#gone) this.#release ??= Promise.resolve(false);
     if (!this.#release) {
-      this.#release = confirm ? this.#releaseConfirmed() : this.#releaseUnconfirmed();
+      // A closed broker cannot send the release, and the caller must hear of that.
+      this.#release =
+        confirm || this.#client.retrier.stopped ? this.#releaseConfirmed() : this.#releaseUnconfirmed();
     } else if (!confirm && !this.#released && !this.#gone) {
       // A confirmed release is on its way, and this caller does not want to wait for it.
       return Promise.resolve(!this.lost);

@@ -58,7 +58,7 @@ export class Session {
   #readAt = this.openedAt;
   /** The number of freezes that fresh bytes have followed. */
   #freezesSurvived = freezes.count;
-  #overdue = false;
+  #overdueAt: number | undefined;
 
   constructor(
     { socket, banner }: Connection,
@@ -80,11 +80,15 @@ export class Session {
   /** Whether the connection may be dead, by the specification's three causes. */
   inDoubt(time: number): boolean {
     noticeFreeze(time);
-    return this.#overdue || time - this.#readAt >= DOUBT_MS || this.#freezesSurvived !== freezes.count;
+    return (
+      this.#overdueAt !== undefined ||
+      time - this.#readAt >= DOUBT_MS ||
+      this.#freezesSurvived !== freezes.count
+    );
   }
 
   markOverdue(): void {
-    this.#overdue = true;
+    this.#overdueAt = now();
   }
 
   sendAcquire(
@@ -175,6 +179,8 @@ export class Session {
     if ("id" in reply) {
       this.#answer(reply, time);
     } else if (reply.type === "keepAlive") {
+      // An early keep-alive proves only one direction. A node gives up on a connection that is dead in the other.
+      if (this.#overdueAt !== undefined && time - this.#overdueAt >= DOUBT_MS) this.#overdueAt = undefined;
       this.#write(encodeClockSample(time), time);
     } else if (reply.type === "error") {
       this.close(closedBy(reply.text));
@@ -186,7 +192,7 @@ export class Session {
 
   #answer(answer: Answer, time: number): void {
     const match = this.#table.match(answer, time);
-    this.#overdue = false;
+    this.#overdueAt = undefined;
     if (answer.type === "notLeader") this.events.notLeader(this);
     if (match.to === "acquire") match.caller.answered(answer, time);
     else if (match.to === "repeatable") match.caller.answered(answer, match.leaseEnd, this);

@@ -1,0 +1,77 @@
+import assert from "node:assert/strict";
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { dirname, join } from "node:path";
+import { type TestContext, test } from "node:test";
+import { findConfig } from "../src/net/config.js";
+
+function folderWith(context: TestContext, files: Record<string, string>): string {
+  const folder = mkdtempSync(join(tmpdir(), "ticketing-config-"));
+  context.after(() => rmSync(folder, { recursive: true }));
+  for (const [name, text] of Object.entries(files)) {
+    mkdirSync(dirname(join(folder, name)), { recursive: true });
+    writeFileSync(join(folder, name), text);
+  }
+  return folder;
+}
+
+test("the search order is that of the command, and a deleted file does not restart it", async (context) => {
+  const names = ["client.toml", "ticketing-cluster/client.toml", ".config/ticketing/client.toml"];
+  const here = folderWith(
+    context,
+    Object.fromEntries(names.map((name, index) => [name, `addrs = ["host-${index}"]`])),
+  );
+  for (const [index, name] of names.entries()) {
+    const read = await findConfig(undefined, {}, { HOME: here }, here);
+    assert.deepEqual((await read()).addrs, [`host-${index}:5225`]);
+    rmSync(join(here, name));
+    await assert.rejects(read(), { kind: "invalid_input", field: "path" });
+  }
+  await assert.rejects(
+    findConfig(undefined, {}, { HOME: here }, here),
+    /no client.toml was found.*TICKETING_CONFIG/,
+  );
+});
+
+test("options override variables, which override the file", async (context) => {
+  const here = folderWith(context, {
+    "etc/client.toml": '\ufeffaddrs = ["file"]\ntoken_file = "token"\ntls = "ca.pem"',
+    "etc/token": "from the file\n",
+  });
+  const read = async (options: object, env: object) =>
+    (await findConfig(undefined, options, { TICKETING_CONFIG: "etc", ...env }, here))();
+  const written = { addrs: ["file:5225"], token: "from the file", tls: { caFile: join(here, "etc/ca.pem") } };
+  assert.deepEqual(await read({}, { TICKETING_TOKEN: "" }), written);
+  assert.deepEqual(
+    await read({ token: "option" }, { TICKETING_TOKEN: "variable", TICKETING_TLS: "other.pem" }),
+    {
+      ...written,
+      token: "option",
+      tls: { caFile: join(here, "other.pem") },
+    },
+  );
+});
+
+test("variables alone are enough", async (context) => {
+  const read = await findConfig(undefined, {}, { TICKETING_ADDRS: "a,b" }, folderWith(context, {}));
+  assert.deepEqual(await read(), { addrs: "a,b", token: undefined, tls: undefined });
+});
+
+test("an invalid file is named with its problem, but never with its token", async (context) => {
+  const problems = {
+    'addrs = ["a"]\ntoken = "secret': /line 2 is not valid TOML/,
+    'addrs = ["a"]\ntsl = "ca.pem"': /"tsl" is not one of/,
+    'addrs = ["a"]\ntls = true': /tls is not a string/,
+    'addrs = ["a"]\ntoken = "secret"\ntoken_file = "t"': /both token and token_file/,
+    'token = "secret"': /invalid addrs/,
+    [`# ${"x".repeat(1 << 20)}`]: /at most 1 MiB/,
+  };
+  for (const [text, problem] of Object.entries(problems)) {
+    const read = await findConfig(undefined, {}, {}, folderWith(context, { "client.toml": text }));
+    await assert.rejects(read(), (error: Error) => {
+      assert.match(error.message, problem);
+      assert.match(error.message, /client\.toml"/);
+      return !error.message.includes("secret");
+    });
+  }
+});

@@ -1,0 +1,72 @@
+"""A project outside the checkout that has installed the packed TypeScript library."""
+
+import json
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.docs.new_user import PROJECT, code_blocks
+from tests.fencing.conftest import postgres  # noqa: F401 (a fixture)
+from tests.fencing.postgres import USER
+from tests.operations.needs import missing
+from tests.own_network import shared_network
+from ticketing.testing import TemporaryNode
+
+LIBRARY = PROJECT / "clients/typescript"
+GUIDE = code_blocks("docs/guides/typescript.md")
+
+
+def run(*command: str | Path, cwd: Path) -> str:
+    done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False, timeout=240)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@pytest.fixture(scope="session")
+def built():
+    if not shutil.which("npm") or not (LIBRARY / "build/test").is_dir():
+        missing("the TypeScript library is not built: make build-typescript")
+
+
+@pytest.fixture(scope="session")
+def project(built, tmp_path_factory):
+    """Follow the guide's installation in a copy of the sources, and then delete the copy."""
+    home = tmp_path_factory.mktemp("typescript")
+    ignore = shutil.ignore_patterns("node_modules", "dist", "build", "*.tgz")
+    shutil.copytree(LIBRARY, home / "ticketing/clients/typescript", ignore=ignore)
+    application = home / "application"
+    application.mkdir()
+    (application / "package.json").write_text("{}")
+    pack, install = (script for language, script in GUIDE if language == "sh")
+    locked = json.loads((LIBRARY / "package-lock.json").read_text())["packages"]
+    tools = [
+        f"{name}@{locked[f'node_modules/{name}']['version']}" for name in ("pg", "@types/pg", "@types/node")
+    ]
+    with shared_network(), pytest.MonkeyPatch.context() as patch:
+        patch.setenv("npm_config_prefer_offline", "true")
+        run("bash", "-ec", pack, cwd=home)
+        run("bash", "-ec", install, cwd=application)
+        run("npm", "install", *tools, cwd=application)
+    shutil.rmtree(home / "ticketing")
+    return application
+
+
+@pytest.fixture(scope="module")
+def node():
+    """A node that child processes find through the environment."""
+    with TemporaryNode() as started, pytest.MonkeyPatch.context() as patch:
+        for name in [name for name in os.environ if name.startswith("TICKETING_") and "TESTS" not in name]:
+            patch.delenv(name)
+        patch.setenv("TICKETING_CONFIG", str(started.config))
+        yield started
+
+
+@pytest.fixture
+def database(postgres, monkeypatch):  # noqa: F811
+    """An empty database that libpq and `pg` find through the environment."""
+    for name, value in {"HOST": postgres.folder, "USER": USER, "DATABASE": postgres.new_database()}.items():
+        monkeypatch.setenv(f"PG{name}", str(value))
+    monkeypatch.setenv("PGOPTIONS", "-c lock_timeout=60s")  # A failed test must not leave a thread waiting.
