@@ -47,7 +47,7 @@ class Line(msgspec.Struct, omit_defaults=True):
 
     what: str
     """`asked`, `retried`, `granted`, `refused`, `releasing`, `released`, `extending`, `extended`, `wrote`, `stale`,
-    `kept`, `reopened` or `fault`."""
+    `kept`, `reopened`, `fault`, or `left` at the end of a `with` statement."""
     at: int
     n: int = 0
     epoch: int = 0

@@ -289,7 +289,14 @@ class Workload:
         assert set(ticket.keys) == set(target.keys), (ticket, target)
         assert ticket.slot in (range(POOLS[key]) if key in POOLS else (None,)), (ticket, target)
         resources = () if target.method == "reader" else _resources(ticket)
-        write("granted", n=number, key=key, resources=resources, token=ticket.token, until=_end(ticket))
+        write(
+            "granted",
+            n=number,
+            key=key,
+            resources=resources,
+            token=ticket.token,
+            until=conservative_end(ticket),
+        )
         if not resources:
             self._readers.add(number)
         return number, ticket
@@ -327,7 +334,7 @@ class Workload:
         except TicketError as error:
             self.record.write("extended", n=number, held=None, kind=str(error.kind))
         else:
-            self.record.write("extended", n=number, held=held, until=_end(ticket) if held else 0)
+            self.record.write("extended", n=number, held=held, until=conservative_end(ticket) if held else 0)
 
     async def _write(self, number: int, ticket: Ticket) -> None:
         if number in self._readers:
@@ -341,7 +348,7 @@ class Workload:
             self.record.write("wrote", n=number)
 
 
-def _end(ticket: Ticket) -> int:
+def conservative_end(ticket: Ticket) -> int:
     """Return the conservative lease end in CLOCK_MONOTONIC time. Reading the clock first errs on the early side."""
     now = time.monotonic_ns()
     return now + int(ticket.conservative_remaining() * S)
