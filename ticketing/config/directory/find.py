@@ -31,6 +31,10 @@ def choose_node(here: Path, config: Path | None = None, node: str | None = None)
     is not running is selected.
     """
     if config is not None and not config.is_dir():
+        with contextlib.suppress(OSError):  # Loading the file reports any other problem.
+            if not config.exists():
+                hint = "check the path; on a new host, run `ticketing config push` first, or copy the node's directory"
+                raise config_error("no such file or directory", file=config, hint=hint)
         return Chosen(_check_name(config, node))
     folders = [config] if config is not None else search_path(here)
     for folder in folders:

@@ -21,6 +21,15 @@ fi
 getent group ticketing >/dev/null || groupadd --system ticketing
 getent passwd ticketing >/dev/null ||
     useradd --system --gid ticketing --home-dir $base --shell /usr/sbin/nologin ticketing
+if ! problem=$(cd / && runuser -u ticketing -- <<program>> --version 2>&1); then
+    fail "the user ticketing cannot run <<program>>: $problem
+hint: install the program and its Python outside home directories, readable by all users (umask 022)"
+fi
+for file in <<program>> "$(sed -n '1s/^#! *\([^ ]*\).*/\1/p' <<program>>)"; do
+    case $(readlink -f "$file") in /home/* | /root/*)
+        fail "$file leads into a home directory, which the unit hides; install it under /opt or /usr" ;;
+    esac
+done
 install -d -m 755 $base
 install -m 644 "$(dirname "$0")/ticketing@.service" /etc/systemd/system/
 systemctl daemon-reload
