@@ -2,12 +2,13 @@
 
 import base64
 import json
+import shutil
 
 import kubernetes_validate
 import pytest
 import yaml
 
-from tests.deploy.containers import Pod
+from tests.deploy.containers import Container, Pod
 from tests.deploy.generate import deploy, init, pod_hosts
 from tests.e2e.waiting import until
 from ticketing.cli.credentials.named import store
@@ -120,4 +121,41 @@ async def test_pods_bootstrap_restart_and_load_a_rotated_secret(tmp_path, engine
         pod.project(manifests(directory)["ticketing-nodes"])
     acquire = ("ticketing", "acquire", "other", "--lease", "1")
     await until(lambda: first.main.run(*acquire).returncode == 0, "the leader accepts the new token", 60)
+    assert grant["token"] in first.main.check("ticketing", "locks", "show", "seat")
+
+
+@pytest.mark.process
+async def test_pod_with_a_new_volume_replaces_a_node(tmp_path, engine):
+    """Follows kubernetes.md. The operator's commands run where the pod names resolve."""
+    directory, hosts = init(tmp_path, pod_hosts()), pod_hosts()
+    objects = manifests(directory)
+    spec = objects["StatefulSet"]["spec"]["template"]["spec"]
+    pods = [Pod(engine, host, spec, objects["ticketing-nodes"]) for host in hosts]
+    for pod in pods:
+        pod.start()
+    first, second, _ = pods
+    await until(first.main.is_healthy, "the cluster is healthy", 60)
+    grant = json.loads(first.main.check("ticketing", "acquire", "seat", "--lease", "250", "-o", "json"))
+    mounts = [(directory, "/cluster", False)]
+    operator = Container(engine, "ops", "ops", user="0:0", mounts=mounts, workdir="/cluster")
+
+    def delete_pod():
+        second.main.process.terminate()
+        second.main.process.wait(60)
+
+    def apply():
+        secret = manifests(directory)["ticketing-nodes"]
+        for pod in pods:
+            pod.project(secret)
+
+    delete_pod()
+    shutil.rmtree(second.volumes["node"] / "state")
+    second.start()
+    operator.check("ticketing", "node", "replace", "--node", "2", "--yes", "--no-wait")
+    apply()
+    delete_pod()
+    second.start()
+    operator.check("ticketing", "node", "replace", "--node", "2")
+    apply()
+    await until(second.main.is_healthy, "the new node votes", 60)
     assert grant["token"] in first.main.check("ticketing", "locks", "show", "seat")

@@ -9,6 +9,7 @@ from ticketing.config.check import promoted_tokens
 from ticketing.config.directory import cluster as directory
 from ticketing.config.directory.find import node_files
 from ticketing.config.load import LoadedNode, load_node
+from ticketing.config.replacement import unfinished_replacements
 from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.node.settings import NodeSpec
 
@@ -42,8 +43,11 @@ def read_cluster(path: Path) -> DeployedCluster:
             raise config_error(f"differs from {first.file}; make them equal", file=node.file, key="cluster")
         if problems := promoted_tokens(node, nodes.values()):
             raise ConfigError(problems)
-    if (resize := directory.ClusterDirectory(path).operations.resize) and not resize.recorded:
-        # The new nodes must run before the resize can commit.
-        specs += tuple(resize.add)
-        nodes |= {name: load_node(path / prepared) for name, prepared in resize.directories.items()}
-    return DeployedCluster(path.absolute(), specs, {spec.name: nodes[spec.name] for spec in specs})
+    # New nodes must run from their prepared directories before a replacement or a resize can commit.
+    cluster = directory.ClusterDirectory(path)
+    prepared = unfinished_replacements(cluster)
+    if (resize := cluster.operations.resize) and not resize.recorded:
+        prepared |= {name: path / folder for name, folder in resize.directories.items()}
+    nodes = {spec.name: nodes[spec.name] for spec in specs}
+    nodes |= {name: load_node(folder) for name, folder in prepared.items()}
+    return DeployedCluster(path.absolute(), tuple(node.spec for node in nodes.values()), nodes)

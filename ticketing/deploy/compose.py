@@ -4,16 +4,35 @@ from __future__ import annotations
 
 import json
 import os
+import re
+from pathlib import Path
 
 from ticketing.config.load import LoadedNode
 from ticketing.deploy.cluster import DeployedCluster
 from ticketing.deploy.files import Files, render
 from ticketing.inputs.addresses import is_loopback, is_name, parse_address
+from ticketing.inputs.files import read_bytes
 from ticketing.inputs.problems import config_error
 
+_HOST_IDENTITY = """
+      # auto_recover trusts state/ only on the host that wrote it.
+      - {type: bind, source: /etc/machine-id, target: /etc/machine-id, read_only: true}"""
 
-def compose_files(cluster: DeployedCluster, image: str) -> Files:
-    """Return `compose.yaml`. Containers run as the directory's owner, who alone can read the secrets."""
+
+def last_image(out: Path) -> str:
+    """Return the image of the project in `out`, so that a replacement or a resize does not change it."""
+    file = out / "compose.yaml"
+    text = read_bytes(file).decode(errors="replace") if file.is_file() else ""
+    found = re.search(r'^  image: "?([^"\s]+)', text, re.MULTILINE)
+    return found[1].replace("$$", "$") if found else "ticketing:local"
+
+
+def compose_files(cluster: DeployedCluster, image: str, out: Path) -> Files:
+    """Return the files for the directory `out`.
+
+    Containers run as the cluster directory's owner, who alone can read the secrets. Paths are relative, so the
+    result is the same when this runs in the `cli` container.
+    """
     services = ""
     taken: set[str] = set()
     for spec in cluster.specs:
@@ -26,21 +45,32 @@ def compose_files(cluster: DeployedCluster, image: str) -> Files:
                 file=cluster.path,
             )
         taken |= hosts
-        _require_relative_paths(cluster.nodes[spec.name])
-        directory = _quote(str(cluster.nodes[spec.name].file.parent.resolve()))
+        node = cluster.nodes[spec.name]
+        _require_relative_paths(node)
         services += render(
-            "compose-node.yaml", name=spec.name, hosts=_quote(sorted(hosts)), directory=directory
+            "compose-node.yaml",
+            name=spec.name,
+            hosts=_quote(sorted(hosts)),
+            directory=_source(node.file.parent, out),
+            # Only where needed, because some hosts have no such file.
+            host_identity=_HOST_IDENTITY if node.model.cluster.auto_recover else "",
+            ready_url=_quote(f"{'https' if node.settings.tls else 'http'}://{spec.admin}/readyz?voter=true"),
         )
     owner = cluster.path.stat()
     text = render(
         "compose.yaml",
         image=_quote(image),
         user=f"{owner.st_uid}:{owner.st_gid}",
-        directory=_quote(str(cluster.path)),
+        directory=_source(cluster.path, out),
         nodes=services,
         grace_s=cluster.stop_timeout_s,
     )
-    return {"compose.yaml": text}
+    script = render("compose-rollout.sh", nodes=" ".join(cluster.nodes), wait_for=render("wait-for.sh"))
+    return {"compose.yaml": text, "rollout.sh": script}
+
+
+def _source(directory: Path, out: Path) -> str:
+    return _quote(f"./{os.path.relpath(directory.resolve(), out.resolve())}")
 
 
 def _require_relative_paths(node: LoadedNode) -> None:

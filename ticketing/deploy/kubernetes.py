@@ -21,7 +21,7 @@ from ticketing.inputs.layout import TOKENS_SUFFIX
 from ticketing.inputs.problems import config_error
 from ticketing.inputs.reader import read_toml
 from ticketing.node.settings import NodeSpec
-from ticketing.node.state_files import PERMIT
+from ticketing.node.state_files import PERMIT, REPLACE
 
 _POD_HOST = re.compile(
     r"node-1(?P<suffix>\.(?P<service>[a-z][a-z0-9-]*)\.(?P<namespace>[a-z0-9-]+)\.svc(\..+)?)"
@@ -66,7 +66,12 @@ def kubernetes_files(cluster: DeployedCluster, image: str, storage: str = STORAG
         "secrets.yaml": _secret(f"{service}-nodes", namespace, mounted)
         + _secret(f"{service}-client", namespace, client),
         "ticketing.yaml": manifest,
-        "rollout.sh": render("rollout.sh", namespace=namespace, pods=" ".join(cluster.nodes)),
+        "rollout.sh": render(
+            "kubernetes-rollout.sh",
+            namespace=namespace,
+            pods=" ".join(cluster.nodes),
+            wait_for=render("wait-for.sh"),
+        ),
     }
 
 
@@ -107,8 +112,9 @@ def _node_files(name: str, node: LoadedNode, ports: dict[str, int]) -> dict[str,
     if settings.tls is not None:
         config["tls"] = {"ca": f"{name}.ca.pem", "certificate": f"{name}.pem", "key": f"{name}.key"}
         files = {file: getattr(settings.tls, key).read_bytes() for key, file in config["tls"].items()}
-    if (permit := settings.state_dir / PERMIT).exists():
-        files[f"{name}.{PERMIT}"] = permit.read_bytes()
+    for admission in (PERMIT, REPLACE):
+        if (path := settings.state_dir / admission).exists():
+            files[f"{name}.{admission}"] = path.read_bytes()
     if (named := tokens_content(node.file)) is not None:
         files[name + TOKENS_SUFFIX] = named
     text, revision = tomli_w.dumps(config), read_revision(read_text(node.file))

@@ -79,27 +79,34 @@ def systemd(
 
 @app.command(epilog=example("ticketing deploy compose --image ticketing:local"))
 def compose(
-    image: Image = "ticketing:local",
+    image: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME",
+            help="Image built from the Dockerfile. Default: as in the last file, or ticketing:local.",
+        ),
+    ] = None,
     directory: Directory = None,
     out: Out = None,
     force: Force = False,
     output: Output = "text",
 ) -> int:
-    """Write a Docker Compose project.
+    """Write a Docker Compose project and a rollout script.
 
     Each node needs its own host name: create the cluster with --host node-1 --host node-2 --host node-3.
     """
-    from ticketing.deploy.compose import compose_files
+    from ticketing.deploy.compose import compose_files, last_image
 
     cluster, out = _read(directory, out, "compose")
-    files = compose_files(cluster, image)
+    image = last_image(out) if image is None else image
+    files = compose_files(cluster, image, out)
     _check_image(cluster, image)
     if cluster.path.stat().st_uid == 0:
         warn(
             "the containers will run as root, who owns the cluster directory; chown it and repeat with --force"
         )
-    command = f"docker compose -f {_quote(out / 'compose.yaml')}"
-    return _write(files, out, [f"{command} up -d", f"{command} run --rm cli status"], force, output)
+    status = f"docker compose -f {_quote(out / 'compose.yaml')} run --rm cli status"
+    return _write(files, out, [f"sh {_quote(out / 'rollout.sh')}", status], force, output)
 
 
 @app.command(epilog=example("ticketing deploy kubernetes --image registry.example/ticketing:1"))

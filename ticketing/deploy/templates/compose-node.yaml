@@ -3,4 +3,5 @@
     networks:
       default: {aliases: <<hosts>>}
     volumes:
-      - {type: bind, source: <<directory>>, target: /node}
+      - {type: bind, source: <<directory>>, target: /node}<<host_identity>>
+    environment: {READY_URL: <<ready_url>>, no_proxy: "*"}

@@ -1,3 +1,6 @@
+# Start and update the nodes with rollout.sh, which recreates one at a time.
+# Recreating all of them together LOSES EVERY LOCK. They are in the profile "nodes" so that a plain
+# `docker compose up -d` refuses, with "no service selected". Never run `up` with that profile on a running cluster.
 # Applications join the network ticketing_default and use the cluster's client.toml.
 name: ticketing
 
@@ -11,21 +14,22 @@ x-container: &container
 
 x-node: &node
   <<: *container
-  restart: on-failure
-  # Docker can only tell 0 from other exit codes. A restart cannot cure 2 (invalid configuration) or 12 (replaced),
-  # so they become 0. A stop by Docker becomes 143, so that the node returns after a reboot.
-  entrypoint: [sh, -c]
-  command:
-    - |
-      ticketing node start --config /node/node.toml &
-      node=$$!
-      trap 'kill -TERM $$node; wait $$node; exit 143' TERM INT
-      trap 'kill -HUP $$node; reloaded=yes' HUP
-      while reloaded=; wait $$node; code=$$?; [ -n "$$reloaded" ]; do :; done
-      case $$code in 2 | 12) exit 0 ;; *) exit $$code ;; esac
+  profiles: [nodes]
+  command: [node, start, --config, /node/node.toml]
+  # Unlike on-failure, this also starts the node after a reboot.
+  restart: always
+  # Without this, Docker takes a reload by `docker kill -s HUP` for a stop, and cancels the restart policy.
+  stop_signal: SIGTERM
   # A stopping node waits up to node.stop_wait_s for the leader's approval.
   stop_grace_period: <<grace_s>>s
-  ulimits: {nofile: 65536}
+  # A node is healthy while it votes and knows a serving leader. The request carries no secret, so it verifies nothing.
+  healthcheck:
+    test: >-
+      python -c "import os, ssl, sys, urllib.request as web; sys.tracebacklimit = 0;
+      web.urlopen(os.environ['READY_URL'], timeout=5, context=ssl._create_unverified_context())"
+    interval: 5s
+    timeout: 10s
+    start_period: 30s
 
 services:
 <<nodes>>
@@ -35,5 +39,7 @@ services:
     profiles: [tools]
     command: [status]
     working_dir: /cluster
+    # Keeps commands from starting a node in this container.
+    environment: {TICKETING_COMPOSE_CLI: "1"}
     volumes:
       - {type: bind, source: <<directory>>, target: /cluster}

@@ -60,11 +60,12 @@ spec:
         runAsGroup: 10001
         runAsNonRoot: true
         fsGroup: 10001
-        # The default changes every file at each start, which makes the node distrust its state.
+        # The default would change the group and mode of every file at each start.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       initContainers:
-        # Installs the one-time bootstrap permit, unless this volume has already been part of a cluster.
+        # Installs the one-time file that admits a new node, unless this volume has already been part of a cluster:
+        # the bootstrap permit, or the command of `ticketing node replace`.
         - name: permit
           image: &image <<image>>
           command: [sh, -ec]
@@ -73,14 +74,21 @@ spec:
               umask 077
               mkdir -p /node/state
               cd /node/state
-              permit=/etc/ticketing/$POD.permit.json
-              if [ -e "$permit" ] && [ ! -e record.json ] && [ ! -e floor.json ]; then
-                cat "$permit" > permit.json.new
-                mv -f permit.json.new permit.json
-              fi
+              if [ -e record.json ] || [ -e floor.json ]; then exit 0; fi
+              for file in permit.json replace.json; do
+                if [ -e "/etc/ticketing/$POD.$file" ]; then
+                  cat "/etc/ticketing/$POD.$file" > "$file.new"
+                  mv -f "$file.new" "$file"
+                else
+                  rm -f "$file"
+                fi
+              done
           env: &env
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            # auto_recover trusts a volume only on the host that wrote it.
+            - name: TICKETING_HOST_ID
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
           securityContext: &restricted
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -46,6 +46,7 @@ from ticketing.cli.polling import attempts
 from ticketing.cli.process_control import caught_signals
 from ticketing.config.directory.journal import lock_directory
 from ticketing.config.load import load_node
+from ticketing.deploy.steps import in_tools_container
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.raft.quorum import majority
 
@@ -82,6 +83,7 @@ def restart(
     access, cluster = admin_access_and_directory(ConnectionFlags(config=config, admin_config=admin_config))
     if rolling == (node is not None):
         raise usage_error("give either a node or --rolling", hint="for example: ticketing node restart 2")
+    supervised = supervised or in_tools_container()
     names = list(dict(access.nodes if node is None else [find_node(access, node)]))
     with contextlib.nullcontext() if supervised else lock_directory(cluster):
         done = [] if supervised else _resume(access, cluster, wait_s)

@@ -21,6 +21,7 @@ from ticketing.cli.output import write_json, write_line
 from ticketing.cli.process_control import in_terminal_foreground
 from ticketing.config.directory.find import choose_node, node_files, search_path
 from ticketing.config.load import load_node
+from ticketing.deploy.steps import in_tools_container
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
 from ticketing.inputs.problems import ConfigError
 
@@ -86,6 +87,11 @@ def start(
         raise usage_error(f"--log-format must be one of {', '.join(_LOG_FORMATS)}, not {log_format!r}")
     wait_s = WAIT_S if wait is None else seconds(wait, "--wait", 0, 86_400)
     options = [*(() if rejoin else ["--no-rejoin"]), *(["--log-format", log_format] if log_format else ())]
+    if in_tools_container():
+        hint = "start the stopped nodes with `docker compose --profile nodes up -d --no-recreate`"
+        raise usage_error(
+            "a node cannot run in the cli container, because its peers could not reach it", hint=hint
+        )
     config, cluster = _locate(config)
     if everything and cluster is not None:
         local = LocalNodes.find(cluster, *options)

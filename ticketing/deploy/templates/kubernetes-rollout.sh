@@ -5,9 +5,8 @@
 set -eu
 
 pods="<<pods>>"
-timeout=${TIMEOUT:-300}
 options=$*
-
+<<wait_for>>
 # shellcheck disable=SC2086
 kube() { kubectl --namespace <<namespace>> $options "$@"; }
 field() { kube get "$1" -o "jsonpath={$2}"; }
@@ -30,24 +29,8 @@ next_pod() {
     return 1
 }
 
-wait_for() {
-    what=$1
-    shift
-    deadline=$(($(date +%s) + timeout))
-    until "$@" 2>"$errors"; do
-        if [ "$(date +%s)" -ge "$deadline" ]; then
-            cat "$errors" >&2
-            echo "error: timed out waiting for $what. Fix the cause, then run this script again." >&2
-            exit 1
-        fi
-        sleep 2
-    done
-}
-
 is_healthy() { kube exec node-1 -- ticketing status --check >&2; }
 
-errors=$(mktemp)
-trap 'rm -f "$errors"' EXIT
 generation=$(field statefulset/node .metadata.generation)
 wait_for "the StatefulSet controller" is_observed
 revision=$(field statefulset/node .status.updateRevision)
