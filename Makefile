@@ -4,7 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 
-.PHONY: demo test test-slow test-bounds build-rust test-rust build-typescript test-typescript check format docs screenshots sim bench bench-peers compiled test-compiled mutants chaos clean
+.PHONY: demo test test-slow test-deploy test-deploy-short test-bounds build-rust test-rust build-typescript test-typescript check format docs screenshots sim bench bench-peers compiled test-compiled mutants chaos clean
 
 demo: $(STAMP)
 	$(BIN)/ticketing demo
@@ -21,6 +21,15 @@ test: $(STAMP)
 # These tests often wait for leases and elections, so it takes three processes to keep two cores busy.
 test-slow: $(STAMP)
 	$(PYTEST) --numprocesses 3 -m 'not ($(QUICK))'
+
+# Follows the operations manual under a booted systemd and Compose (docs/internals/deployment-tests.md). Needs root.
+test-deploy: $(STAMP)
+	.ci/install-packages deploy
+	$(BIN)/pytest -q tests/deploy/lab
+
+test-deploy-short: $(STAMP)
+	.ci/install-packages deploy
+	TICKETING_TESTS_SHORT=1 $(BIN)/pytest -q tests/deploy/lab/test_systemd_host.py
 
 # Installs the project and follows the README twice: with the lowest allowed dependencies, and on the newest Python.
 NEWEST_PYTHON ?= python3.15

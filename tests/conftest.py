@@ -27,7 +27,6 @@ _WITHOUT_LOOPBACK = (
     "locks/",
     "mutants/",
     "node/",
-    "operations/test_runbook.py",
     "protocol/",
     "raft/",
     "sim/",

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from tests.chaos.processes import Supervised, start
 from tests.e2e.cluster import COMMAND, environment
 from tests.namespaces import Network
-from tests.operations.machines import faked_wall_clock, forget_faked_clock
+from tests.operations.faked_clock import faked_wall_clock, forget_faked_clock
 from tests.operations.needs import faketime_library
 
 REMOVED = 12

@@ -11,6 +11,9 @@ from tests.operations.needs import missing
 
 __all__ = ["make_cluster", "open_session"]
 
+# The lab runs only when it is named, as `make test-deploy` does.
+collect_ignore = ["lab"]
+
 
 @pytest.fixture
 def engine(tmp_path):

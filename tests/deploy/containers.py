@@ -1,4 +1,4 @@
-"""Runs container commands without a container engine.
+"""Runs the commands of Kubernetes pods without a kubelet.
 
 Each container has its own network namespace, a read-only root and an unprivileged user. The host's /usr and
 this Python environment stand in for the image.

@@ -36,3 +36,9 @@ def read_page(name):
     found = sections((PAGES / f"{name}.md").read_text())
     assert found, f"{name}.md has no commands to run"
     return found
+
+
+def code_blocks(page, title, language):
+    """Return the blocks in one language under a `##` heading."""
+    section = page.read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
+    return re.findall(rf"^```{language}\n(.*?)^```", section, re.MULTILINE | re.DOTALL)

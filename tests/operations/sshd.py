@@ -1,18 +1,20 @@
-"""A real sshd for each test host, with private keys, accounts and /var/lib."""
+"""A real sshd in a network namespace, with private keys, accounts and /var/lib."""
 
+import contextlib
 import shutil
 import subprocess
 import time
 from pathlib import Path
 
-from tests.operations.needs import missing
+from tests.namespaces import network
+from tests.operations.needs import missing, need_namespaces
 
 SERVICE_UID = 64_010
 SSHD = "/usr/sbin/sshd"
 
 
-def write_ssh_files(directory, network, hosts):
-    """Write keys, configuration and an `ssh` wrapper that uses nothing from the user's own ~/.ssh."""
+def _write_files(directory, etc):
+    """Write keys, accounts and a configuration that uses nothing from the user's own ~/.ssh."""
     if not (Path(SSHD).exists() and shutil.which("ssh")):
         missing("this test needs ssh and sshd (Debian: apt-get install openssh-server)")
     for name in ("host_key", "user_key"):
@@ -26,30 +28,39 @@ def write_ssh_files(directory, network, hosts):
         f"HostKey {directory}/host_key\nAuthorizedKeysFile /var/lib/authorized_keys\n"
         "StrictModes no\nPidFile none\nUsePAM no\nAuthenticationMethods publickey\n"
     )
-    (directory / "ssh").write_text(f'#!/bin/sh\nexec {shutil.which("ssh")} -F {directory}/ssh_config "$@"\n')
-    (directory / "ssh").chmod(0o755)
     users = {"root": 0, "ticketing": SERVICE_UID, "sshd": SERVICE_UID + 1, "guest": SERVICE_UID + 2}
-    for host in hosts:
-        shutil.copy(directory / "user_key.pub", host.path("/var/lib/authorized_keys"))
-        etc = network.etc(host.name)
-        (etc / "passwd").write_text(
-            "".join(f"{name}:*:{uid}:{uid}::/:/bin/sh\n" for name, uid in users.items())
+    shutil.copy(directory / "user_key.pub", directory / "var/lib/authorized_keys")
+    (etc / "passwd").write_text("".join(f"{name}:*:{uid}:{uid}::/:/bin/sh\n" for name, uid in users.items()))
+    (etc / "group").write_text("".join(f"{name}:*:{uid}:\n" for name, uid in users.items()))
+    if Path("/etc/sudoers").exists():
+        (etc / "sudoers").write_text(
+            "Defaults !fqdn, !syslog, !pam_session\nguest ALL=(root) NOPASSWD: ALL\n"
         )
-        (etc / "group").write_text("".join(f"{name}:*:{uid}:\n" for name, uid in users.items()))
-        if Path("/etc/sudoers").exists():
-            (etc / "sudoers").write_text(
-                "Defaults !fqdn, !syslog, !pam_session\nguest ALL=(root) NOPASSWD: ALL\n"
-            )
-        (etc / "shadow").write_text("".join(f"{name}:*:::::::\n" for name in users))
+    (etc / "shadow").write_text("".join(f"{name}:*:::::::\n" for name in users))
 
 
-def start_sshd(directory, host):
-    script = (
-        f"mount -t tmpfs none /run && mkdir -m 755 /run/sshd && exec {SSHD} -D -e -f {directory}/sshd_config"
-    )
-    process = host.spawn("sshd", ["sh", "-c", script])
-    deadline = time.monotonic() + 20
-    while "Server listening" not in (log := host.log("sshd").read_text()):
-        assert process.poll() is None, log
-        assert time.monotonic() < deadline, log
-        time.sleep(0.02)
+@contextlib.contextmanager
+def running_sshd(directory, host):
+    """Serve `host`, whose /var/lib is `directory`/var/lib. The script `directory`/ssh reaches it."""
+    need_namespaces()
+    (directory / "var/lib/ticketing").mkdir(parents=True)
+    with network([host]) as created, (directory / "sshd.log").open("w") as log:
+        _write_files(directory, created.etc(host))
+        ssh = " ".join([*created.prefix(host), shutil.which("ssh")])
+        (directory / "ssh").write_text(f'#!/bin/sh\nexec {ssh} -F {directory}/ssh_config "$@"\n')
+        (directory / "ssh").chmod(0o755)
+        # `ip netns exec` keeps these mounts private.
+        script = (
+            f"mount --bind {directory}/var/lib /var/lib; mount -t tmpfs none /run; mkdir -m 755 /run/sshd;"
+            f" exec setpriv --pdeathsig KILL {SSHD} -D -e -f {directory}/sshd_config"
+        )
+        with subprocess.Popen([*created.prefix(host), "sh", "-ec", script], stderr=log) as process:
+            try:
+                deadline = time.monotonic() + 20
+                while "Server listening" not in (text := Path(log.name).read_text()):
+                    assert process.poll() is None, text
+                    assert time.monotonic() < deadline, text
+                    time.sleep(0.02)
+                yield
+            finally:
+                process.kill()

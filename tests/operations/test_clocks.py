@@ -15,7 +15,7 @@ import pytest
 from tests.e2e.cluster import Cluster, NodeProcess, run_ticketing, wait_status
 from tests.e2e.conftest import MakeCluster, OpenSession
 from tests.e2e.waiting import until_async
-from tests.operations.machines import faked_wall_clock, forget_faked_clock
+from tests.operations.faked_clock import faked_wall_clock, forget_faked_clock
 from tests.operations.needs import libfaketime
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]

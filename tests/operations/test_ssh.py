@@ -5,9 +5,8 @@ import shutil
 
 import pytest
 
-from tests.operations.machines import running_machines
 from tests.operations.needs import missing
-from tests.operations.sshd import SERVICE_UID
+from tests.operations.sshd import SERVICE_UID, running_sshd
 from ticketing.cli.errors import CommandFailed
 from ticketing.cli.remote.ssh import Target, inspect, write
 from ticketing.config.directory.journal import digest
@@ -22,14 +21,10 @@ DIGESTS = {name: digest(content) for name, content in FILES.items()}
 
 @pytest.fixture
 def remote(tmp_path, monkeypatch):
-    """The host's node directory. This process's `ssh` runs in the operator's namespace."""
-    with running_machines(tmp_path, ["a.example"]) as machines:
-        (tmp_path / "ssh").write_text(
-            f'#!/bin/sh\nexec {" ".join(machines.prefix())} {tmp_path}/bin/ssh "$@"\n'
-        )
-        (tmp_path / "ssh").chmod(0o755)
+    """The host's node directory."""
+    with running_sshd(tmp_path, "a.example"):
         monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-        yield machines.hosts["a.example"].path(TARGET.directory)
+        yield tmp_path / TARGET.directory.lstrip("/")
 
 
 def contents(directory):

@@ -1,0 +1,158 @@
+"""Builds the read-only layers of the machines' root file system. Only this module uses the network.
+
+Whatever does not depend on the checkout is cached. Delete the cache to get newer packages.
+"""
+
+import fcntl
+import hashlib
+import os
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+from tests.e2e.cluster import PROJECT
+from tests.operations.needs import missing
+
+CACHE = Path(os.environ.get("TICKETING_TESTS_CACHE", "/var/cache/ticketing-tests"))
+RELEASE, PYTHON = "bookworm", "3.11"
+PACKAGES = (
+    "ca-certificates,dbus,iproute2,openssh-client,openssh-server,python3-venv,sudo,systemd,systemd-sysv"
+)
+ENGINE_PACKAGES = "aardvark-dns catatonit crun iptables netavark podman"
+COMPOSE = "docker-compose=2.29.7"
+"""Version 5.5.1 recreates every container at each `up` under this podman."""
+SOURCE = (
+    "ticketing",
+    "saro_ticketing",
+    "pytest_ticketing",
+    "pyproject.toml",
+    "setup.py",
+    "README.md",
+    "LICENSE",
+)
+
+
+def run(*words, **options):
+    done = subprocess.run(words, capture_output=True, text=True, timeout=1200, check=False, **options)
+    assert done.returncode == 0, f"{words}\n{done.stdout[-3000:]}{done.stderr[-3000:]}"
+    return done.stdout
+
+
+def write(root, files):
+    """Write files by their absolute paths under `root`. Scripts become executable."""
+    for name, text in files.items():
+        path = root / name.lstrip("/")
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+        path.chmod(0o755 if text.startswith("#!") else 0o644)
+
+
+def _cached(name, inputs, build):
+    """Return the directory that `build` fills. An interrupted build is never used."""
+    CACHE.mkdir(parents=True, exist_ok=True)
+    path, draft = CACHE / f"{name}-{hashlib.sha256(repr(inputs).encode()).hexdigest()[:8]}", CACHE / "draft"
+    with (CACHE / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not path.exists():
+            shutil.rmtree(draft, ignore_errors=True)
+            draft.mkdir()
+            build(draft)
+            draft.rename(path)
+    return path
+
+
+def _in_overlay(lower, upper, script, *namespaces):
+    """Run a script in the `lower` layers, and keep its changes in `upper`."""
+    work = upper.with_name(f"{upper.name}.work")
+    for name in ("work", "root"):
+        (work / name).mkdir(parents=True, exist_ok=True)
+    enter = (
+        f"mount -t overlay overlay -o lowerdir={':'.join(map(str, lower))},upperdir={upper},workdir=work root"
+        ' && mount -t proc proc root/proc && exec chroot root sh -ec "$0"'
+    )
+    environment = {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin", "DEBIAN_FRONTEND": "noninteractive"}
+    try:
+        run(
+            "unshare",
+            "-mpf",
+            "--kill-child",
+            *namespaces,
+            "sh",
+            "-c",
+            enter,
+            script,
+            cwd=work,
+            env=environment,
+        )
+    finally:
+        shutil.rmtree(work)
+
+
+def debian():
+    """Debian with systemd, sshd and Python, from debootstrap's default mirror or `DEBIAN_MIRROR`."""
+
+    def build(root):
+        mirror = os.environ.get("DEBIAN_MIRROR", "").split()
+        options = ("--variant=minbase", f"--include={PACKAGES}")
+        run("unshare", "-mpf", "--kill-child", "debootstrap", *options, RELEASE, root, *mirror)
+        shutil.rmtree(root / "var/cache/apt/archives")
+
+    return _cached("debian", (RELEASE, PACKAGES), build)
+
+
+def wheels():
+    """Lets `pip install .` work without a network."""
+    project = tomllib.loads((PROJECT / "pyproject.toml").read_text())
+    wanted = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
+
+    def build(root):
+        options = ("--python-version", PYTHON, "--only-binary", ":all:", "--dest", root / "srv/wheels")
+        run(sys.executable, "-m", "pip", "download", *options, *wanted)
+        write(root, {"/etc/pip.conf": "[global]\nno-index = true\nfind-links = /srv/wheels\n"})
+
+    return _cached("wheels", (PYTHON, wanted), build)
+
+
+def engine():
+    """podman, and Compose from conda-forge, because Debian 12 has only version 1."""
+    base = debian()
+
+    def build(root):
+        if not shutil.which("micromamba"):
+            missing("the Compose tests need micromamba on PATH, to install Compose from conda-forge")
+        run(
+            "micromamba",
+            "create",
+            "-y",
+            "-p",
+            root / "opt/compose",
+            "--override-channels",
+            "-c",
+            "conda-forge",
+            COMPOSE,
+        )
+        write(root, {name: Path(name).read_text() for name in ("/etc/hosts", "/etc/resolv.conf")})
+        install = f"apt-get update -qq; apt-get install -y -qq --no-install-recommends {ENGINE_PACKAGES}"
+        _in_overlay([base], root, f"mkdir -p /var/cache/apt/archives/partial; {install}; apt-get clean")
+
+    return _cached("engine", (base.name, ENGINE_PACKAGES, COMPOSE), build)
+
+
+def copy_source(target, commit=None):
+    """Copy what an installation needs, from the working tree or from a commit."""
+    target.mkdir(parents=True, exist_ok=True)
+    if commit:
+        pack = f"git -c safe.directory='*' archive {commit} {' '.join(SOURCE)}"
+    else:
+        pack = f"tar -c --exclude=__pycache__ {' '.join(SOURCE)} Dockerfile .dockerignore"
+    run("bash", "-c", f'set -o pipefail; {pack} | tar -xC "$0"', target, cwd=PROJECT)
+
+
+def installed(root, commands, commit=None):
+    """Run the installation commands in a checkout, once for all machines. Return all layers, the top one first."""
+    lower = [wheels(), debian()]
+    copy_source(root / "srv/checkout", commit)
+    _in_overlay(lower, root, f"cd /srv/checkout\n{commands}", "--net")
+    return [root, *lower]
