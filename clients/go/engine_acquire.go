@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"ticketing/internal/wire"
@@ -271,8 +270,17 @@ func (e *engine) acquireLost(a *acquire, failure *Error) {
 // leaveOldLeaders moves waiters to the new leader without waiting for the old one, which may be unreachable. The
 // new leader keeps their positions open only briefly.
 func (e *engine) leaveOldLeaders() {
-	for _, s := range slices.Clone(e.sessions) {
-		if s.Node == e.leader {
+	e.moveWaiters(func(s *session) bool { return s.Node != e.leader })
+}
+
+// leaveDeadSessions moves waiters from connections that stay silent although the leader speaks on the current one.
+func (e *engine) leaveDeadSessions() {
+	e.moveWaiters(func(s *session) bool { return s.silent && !s.stale && e.now >= s.readAt+doubtAfter })
+}
+
+func (e *engine) moveWaiters(from func(*session) bool) {
+	for _, s := range e.sessions {
+		if len(s.acquires) == 0 || !from(s) {
 			continue
 		}
 		for _, a := range s.waiting() {
@@ -280,7 +288,6 @@ func (e *engine) leaveOldLeaders() {
 				e.askAgain(a)
 			}
 		}
-		e.retire(s)
 	}
 }
 

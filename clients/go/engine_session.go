@@ -39,9 +39,10 @@ type session struct {
 	abandoned   tombstones
 
 	// The reasons for doubt.
-	silent  bool // a keep-alive is missing
-	stale   bool // the process was frozen, and the socket has not been drained since
-	overdue bool // an attempt is unanswered
+	silent    bool // a keep-alive is missing
+	stale     bool // the process was frozen, and the socket has not been drained since
+	overdue   bool // an attempt is unanswered
+	overdueAt instant
 
 	charges []charge
 	silence timer
@@ -138,6 +139,9 @@ func (e *engine) received(s *session, input []byte) (used int) {
 	if doubted && !s.inDoubt() {
 		e.reroute()
 	}
+	if s == e.current {
+		e.leaveDeadSessions()
+	}
 	e.retire(s)
 	return used
 }
@@ -145,6 +149,8 @@ func (e *engine) received(s *session, input []byte) (used int) {
 func (e *engine) handle(s *session, r *wire.Reply) error {
 	switch r.Op {
 	case wire.KeepAlive:
+		// An earlier keep-alive proves only one direction.
+		s.overdue = s.overdue && e.now < s.overdueAt+doubtAfter
 		e.write(s, wire.AppendClockSample(s.output, microseconds(e.now)))
 	case wire.Leader:
 		e.hear(s, r.Text, false)
@@ -230,7 +236,7 @@ func (e *engine) checkSilence(s *session) {
 func (e *engine) doubtNode(node string) {
 	for _, s := range e.sessions {
 		if s.Node == node && !s.overdue {
-			s.overdue = true
+			s.overdue, s.overdueAt = true, e.now
 			e.redial(s.slot)
 		}
 	}

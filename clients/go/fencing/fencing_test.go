@@ -1,0 +1,34 @@
+package fencing
+
+import (
+	"testing"
+	"time"
+)
+
+// tests/go/test_fencing.py runs the SQL on PostgreSQL.
+
+type grant uint64
+
+func (grant) Keys() []string    { return []string{"key"} }
+func (g grant) Token() uint64   { return uint64(g) }
+func (grant) Slot() (int, bool) { return 0, false }
+func (grant) Shared() bool      { return false }
+
+func TestBadArgumentsRunNoStatement(t *testing.T) {
+	run := func(_ *int64, statement string, _ ...any) error {
+		t.Errorf("ran %s", statement)
+		return nil
+	}
+	for name, err := range map[string]error{
+		"a table with SQL":  advance(grant(1), []Option{Table("marks; DROP TABLE seats")}, run),
+		"a table with a LF": advance(grant(1), []Option{Table("marks\n")}, run),
+		"no idle time":      advance(grant(1), []Option{IdleTimeout(0)}, run),
+		"a long idle time":  advance(grant(1), []Option{IdleTimeout(25 * time.Hour)}, run),
+		"token 0":           advance(grant(0), nil, run),
+		"a token too large": advance(grant(1<<62), nil, run),
+	} {
+		if err == nil {
+			t.Errorf("%s was accepted", name)
+		}
+	}
+}

@@ -1,0 +1,179 @@
+"""All libraries use the same keys of one TLS cluster, through each kind of leader change."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import Counter
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from tests.conformance.clusters import STARTUP_S, Clusters
+from tests.conformance.context import Broker, Context, Ticket
+from tests.conformance.library import LIBRARIES, Driver, Library
+from tests.conformance.scenarios.clusters import connected, release_with_failover
+from tests.e2e.cluster import Cluster
+from tests.e2e.waiting import until, until_async
+
+pytestmark = pytest.mark.process
+
+BUILT = [library for library in LIBRARIES if library.command]
+WAIT_S = 600
+ARRIVAL_GAP_S = 0.25
+"""Waiters keep their order across leaders only if they arrived more than one network delay apart."""
+
+
+class Ledger:
+    """Checks exclusion and rising tokens.
+
+    A hold is recorded from after its grant until before its release, so an overlap here is a real one.
+    """
+
+    def __init__(self) -> None:
+        self._holders: dict[str, str] = {}
+        self._tokens: dict[str, int] = {}
+        self.holds: Counter[str] = Counter()
+
+    @contextlib.asynccontextmanager
+    async def holding(self, library: str, ticket: Ticket) -> AsyncIterator[None]:
+        keys = ticket.keys or [ticket.key]
+        for key in keys:
+            assert key not in self._holders, f"{library} got {key} while {self._holders[key]} held it"
+            assert ticket.token > self._tokens.get(key, 0), f"the token of {key} fell at {library}"
+            self._holders[key], self._tokens[key] = library, ticket.token
+        yield
+        assert not await ticket.lost(), f"{library} lost {keys}"
+        for key in keys:
+            del self._holders[key]
+        await release_with_failover(ticket)
+        self.holds[library] += 1
+
+
+async def take(broker: Broker, *keys: str) -> Ticket:
+    lock = broker.lock(*keys, wait=WAIT_S, lease=60, auto_extend=True)
+    await until(lambda: lock.done, f"{broker.driver.library.name} gets {keys}", WAIT_S)
+    return await lock.ticket()
+
+
+@contextlib.asynccontextmanager
+async def contention(brokers: dict[str, Broker], ledger: Ledger) -> AsyncIterator[None]:
+    """Keep every library contending for a key and for a set with that key, from before the block until after it."""
+    over = False
+
+    async def contend(library: str, *keys: str) -> None:
+        while not over:
+            async with ledger.holding(library, await take(brokers[library], *keys)):
+                await asyncio.sleep(0.01)
+
+    async def progress() -> None:
+        before = ledger.holds.copy()
+        await until(
+            lambda: len(ledger.holds - before) == len(brokers), "every library gets a lock", STARTUP_S
+        )
+
+    async with asyncio.TaskGroup() as callers:
+        for library in brokers:
+            callers.create_task(contend(library, "hot"))
+            callers.create_task(contend(library, "warm", "hot"))
+        await progress()
+        yield
+        await progress()
+        over = True
+
+
+@contextlib.asynccontextmanager
+async def queue(brokers: dict[str, Broker], ledger: Ledger, holder: str) -> AsyncIterator[None]:
+    """Queue two waiters of each library behind a holder. After the block, they must be served in that order."""
+    arrivals = list(enumerate([*brokers, *reversed(brokers)]))
+    served = []
+
+    async def wait(position: int, library: str) -> None:
+        async with ledger.holding(library, await take(brokers[library], "queue")):
+            served.append((position, library))
+
+    async def until_waiting(count: int) -> None:
+        async def reached() -> bool:
+            return (await brokers[holder].begin("inspect", key="queue").answer())["waiting"] == count
+
+        await until_async(reached, f"{count} waiters are queued", STARTUP_S)
+
+    async with asyncio.TaskGroup() as waiters, ledger.holding(holder, await take(brokers[holder], "queue")):
+        for position, library in arrivals:
+            waiters.create_task(wait(position, library))
+            await until_waiting(position + 1)
+            await asyncio.sleep(ARRIVAL_GAP_S)
+        yield
+        assert await brokers[holder].ready(30)
+        await until_waiting(len(arrivals))
+    assert served == arrivals
+
+
+@contextlib.asynccontextmanager
+async def killed_leader(cluster: Cluster) -> AsyncIterator[None]:
+    leader = await cluster.leader()
+    leader.kill()
+    await cluster.leader(cluster.others(leader), STARTUP_S)
+    yield
+    leader.start()
+
+
+@contextlib.asynccontextmanager
+async def silent_leader(cluster: Cluster) -> AsyncIterator[None]:
+    leader = await cluster.leader()
+    await leader.pause()
+    await cluster.leader(cluster.others(leader), STARTUP_S)
+    yield
+    leader.resume()
+
+
+@contextlib.asynccontextmanager
+async def rolling_restart(cluster: Cluster) -> AsyncIterator[None]:
+    leader = await cluster.leader()
+    for node in (leader, *cluster.others(leader)):
+        node.terminate()
+        await node.ended(STARTUP_S)
+        node.start()
+        await cluster.wait_healthy(STARTUP_S)
+    yield
+
+
+@contextlib.asynccontextmanager
+async def broker_of(library: Library, cluster: Cluster, folder: Path) -> AsyncIterator[Broker]:
+    driver = Driver(library, folder / f"{library.name}.log")
+    await driver.start()
+    try:
+        yield await connected(Context(driver, folder, Clusters(folder)), cluster)
+    finally:
+        status = await driver.end()
+        print(f"--- {library.name}\n{driver.stderr()}")
+    assert (status, driver.stderr() if status else "") == (0, "")
+
+
+@pytest.mark.skipif(len(BUILT) < 2, reason="only one library's driver is built")
+@pytest.mark.parametrize("libraries", [BUILT], ids=["+".join(library.name for library in BUILT)])
+async def test_exclusion_tokens_and_order_hold_across_libraries(
+    libraries: list[Library], tmp_path: Path
+) -> None:
+    async with contextlib.AsyncExitStack() as stack:
+        cluster = Cluster(tmp_path / "cluster", 3, ("--tls",))
+        stack.callback(lambda: print(cluster.logs()))
+        stack.callback(cluster.end)
+        cluster.start()
+        await cluster.wait_healthy(STARTUP_S)
+        brokers = {
+            library.name: await stack.enter_async_context(broker_of(library, cluster, tmp_path))
+            for library in libraries
+        }
+        ledger = Ledger()
+        for number, fault in enumerate((killed_leader, silent_leader, rolling_restart)):
+            holder = libraries[-1 - number % len(libraries)].name
+            # The failed node returns only after the libraries have managed without it.
+            async with (
+                contextlib.AsyncExitStack() as recovery,
+                contention(brokers, ledger),
+                queue(brokers, ledger, holder),
+            ):
+                await recovery.enter_async_context(fault(cluster))
+            await cluster.wait_healthy(STARTUP_S)
