@@ -4,7 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 
-.PHONY: demo test test-slow test-deploy test-deploy-short test-bounds build-rust test-rust build-typescript test-typescript check format docs screenshots sim bench bench-peers compiled test-compiled mutants chaos clean
+.PHONY: demo test test-slow test-deploy test-deploy-short test-bounds build-rust test-rust build-typescript test-typescript build-go test-go lint-go-benchmark check format docs screenshots sim bench bench-peers compiled test-compiled mutants chaos clean
 
 demo: $(STAMP)
 	$(BIN)/ticketing demo
@@ -68,6 +68,33 @@ ifneq ($(CONFORMANCE),no)
 	$(BIN)/pytest -q tests/conformance -k typescript
 endif
 
+# Everything is compiled with the race detector, so that all steps share one set of compiled packages.
+GO := GOFLAGS="$$(go env GOFLAGS) -race"
+STATICCHECK := $(CURDIR)/clients/go/build/staticcheck
+lint-go = cd $(1) && $(GO) go vet ./... && $(GO) $(STATICCHECK) ./...
+
+$(STATICCHECK):
+	GOBIN=$(@D) go install honnef.co/go/tools/cmd/staticcheck@v0.8.2
+
+# Compiles the conformance driver. The race detector needs a C compiler.
+build-go:
+	cd clients/go && $(GO) go build -o build/driver ./internal/driver
+
+# Needs Go 1.26 for staticcheck. CONFORMANCE=no leaves the scenarios, fencing and the guide to `make test-slow`.
+test-go: $(STAMP) build-go $(STATICCHECK)
+	! gofmt -l clients/go tests/go benchmarks/native/go | grep .
+	$(call lint-go,clients/go)
+	$(call lint-go,clients/go/gocronlock)
+	$(call lint-go,tests/go/holder)
+	$(GO) $(BIN)/python -m tests.go.with_node sh -ec 'cd clients/go; go test ./...; cd gocronlock; go test ./...'
+ifneq ($(CONFORMANCE),no)
+	$(BIN)/pytest -q tests/go tests/conformance -k 'go] or test_fencing or test_guide or together'
+endif
+
+# Not part of test-go, because compiling etcd's client takes longer than all of that.
+lint-go-benchmark: $(STATICCHECK)
+	$(call lint-go,benchmarks/native/go)
+
 check: $(STAMP)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
@@ -109,7 +136,7 @@ COPIED := ticketing saro_ticketing pytest_ticketing tests tools benchmarks docs 
 compiled: $(STAMP)
 	rm -rf $(addprefix $(COMPILED)/,$(COPIED))
 	mkdir -p $(COMPILED)
-	tar -c --exclude=__pycache__ --exclude=node_modules --exclude=clients/rust/target $(COPIED) | tar -x -C $(COMPILED)
+	tar -c --exclude=__pycache__ --exclude=node_modules --exclude=clients/rust/target --exclude=go/build $(COPIED) | tar -x -C $(COMPILED)
 	cd $(COMPILED) && TICKETING_COMPILE=1 ../$(BIN)/python setup.py --quiet build_ext --inplace
 
 # The tests of what is compiled, and the simulator's runs compared byte for byte with those of the sources.
@@ -138,4 +165,4 @@ $(STAMP): pyproject.toml
 	touch $(STAMP)
 
 clean:
-	rm -rf $(VENV) $(COMPILED) clients/rust/target $(addprefix $(TYPESCRIPT)/,node_modules dist build) .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) $(COMPILED) clients/rust/target clients/go/build $(addprefix $(TYPESCRIPT)/,node_modules dist build) .mypy_cache .ruff_cache .pytest_cache .hypothesis

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 from collections.abc import Callable
 from typing import NamedTuple
 
+from benchmarks.systems.etcd import Etcd
 from benchmarks.systems.ours import ThreeNodes
 from benchmarks.systems.processes import PROJECT, python_module
 from benchmarks.systems.redis import Redis
@@ -57,6 +59,18 @@ def build_typescript() -> Program:
     return Program(["node", "--expose-gc", str(folder / "worker.mjs")], ", ".join(versions))
 
 
+def build_go() -> Program:
+    folder = FOLDER / "go"
+    subprocess.run(["go", "build", "-o", "build/worker"], cwd=folder, check=True)
+    required = dict(re.findall(r"^\t(\S+) v(\S+)$", (folder / "go.mod").read_text(), re.MULTILINE))
+    versions = [
+        f"Go {first_line('go', 'env', 'GOVERSION').removeprefix('go')}",
+        f"redsync {required['github.com/go-redsync/redsync/v4']}",
+        f"etcd client {required['go.etcd.io/etcd/client/v3']}",
+    ]
+    return Program([str(folder / "build" / "worker")], ", ".join(versions))
+
+
 REFERENCE = Language(
     "raw",
     lambda: Program(python_module("benchmarks.native.raw_worker")),
@@ -70,6 +84,15 @@ LANGUAGES = (
             Row("ticketing", "TypeScript library", ThreeNodes.name),
             Row("redlock", "node-redlock", Redis.name),
             Row("redis-semaphore", "redis-semaphore", Redis.name),
+        ),
+    ),
+    Language(
+        "go",
+        build_go,
+        (
+            Row("ticketing", "Go library", ThreeNodes.name),
+            Row("redsync", "redsync", Redis.name),
+            Row("etcd", "etcd's mutex", Etcd.name),
         ),
     ),
 )
