@@ -18,6 +18,7 @@ from types import FrameType
 from ticketing.client.errors import LeaseLost, TicketError, TicketErrorKind
 from ticketing.client.loss_watcher import LossWatcher, stack_identity
 from ticketing.client.ticket import Ticket
+from ticketing.client.with_statement import WithStatement
 
 _DELEGATES = frozenset(
     ("__enter__", "__exit__", "__aenter__", "__aexit__", "enter_context", "enter_async_context")
@@ -58,11 +59,6 @@ class Block:
     def inherited(self) -> bool:
         """Whether this is a forked child's copy."""
         return self.ticket._runtime.inherited
-
-    def leave(self) -> bool:
-        """Stop using the ticket. Return whether it must be released, because no re-entered block still uses it."""
-        self.lease.open_blocks.discard(id(self))
-        return not self.lease.open_blocks
 
     def report_loss(self, error: BaseException | None) -> None:
         """Raise `LeaseLost` if the lease was lost, or attach a note if the block raised its own error."""
@@ -134,19 +130,25 @@ class OpenBlocks(list[Block]):
 
     _unmatched_exits = 0
 
-    def ending(self, frame: FrameType, own: Block | None = None) -> Block:
-        """Return the block that an exit from `frame` ends. A `with` statement knows its `own`."""
-        if own is not None and id(own) in own.lease.open_blocks:
-            return own
+    def begin(self, block: Block, statement: WithStatement | None) -> None:
+        """Add a block. Its `with` statement, if it has one, ends it whatever happens from now on."""
+        block.lease.open_blocks[id(block)] = None
+        self.append(block)
+        if statement is not None:
+            statement.undo, statement.subject = self.abandon, block
+
+    def ending(self, frame: FrameType) -> Block:
+        """Return the block that an explicit exit from `frame` ends."""
         return self[0] if len(self) == 1 else self._match(frame)
 
     def end(self, block: Block) -> bool:
-        """Remove a block, and return whether its ticket must be released. This can be repeated."""
+        """Remove a block. Return whether no re-entered block still uses its ticket. This can be repeated."""
         if block in self:
             self.remove(block)
         if self._unmatched_exits:
             self._end_unmatched()
-        return block.leave()
+        block.lease.open_blocks.pop(id(block), None)
+        return not block.lease.open_blocks
 
     def abandon(self, block: Block) -> None:
         """End a block without waiting or reporting, wherever its entry or exit was interrupted."""

@@ -340,7 +340,7 @@ class TicketBroker:
         loop = asyncio.get_running_loop()
         runtime = self._get_runtime(loop)
         if dispatcher := runtime.dispatcher_on(loop):
-            new_ticket = partial(Ticket, self, runtime, extend_ns=extend_ns)
+            new_ticket = partial(Ticket, self, runtime, extend_ns)
             try:  # `_acquire`, without the cost of another coroutine
                 sent = Acquire(*request, dispatcher.clock())
                 return note_origin(await acquire(dispatcher, sent, runtime.unconfirmed, new_ticket))
@@ -369,7 +369,7 @@ class TicketBroker:
     async def _acquire(
         self, runtime: Runtime, request: tuple[bytes, int, int, int], extend_ns: int, dispatcher: Dispatcher
     ) -> Ticket:
-        new_ticket = partial(Ticket, self, runtime, extend_ns=extend_ns)
+        new_ticket = partial(Ticket, self, runtime, extend_ns)
         try:
             return await acquire(
                 dispatcher, Acquire(*request, dispatcher.clock()), runtime.unconfirmed, new_ticket
@@ -393,7 +393,7 @@ class TicketBroker:
             for held in holdings.copy():
                 if held.token == token and raw in held.keys:
                     held.mark_lost()  # nobody may re-enter its block
-        return Ticket(self, self._get_runtime(loop), lease)
+        return Ticket(self, self._get_runtime(loop), 0, lease)
 
     async def extend(self, key: str, token: int, lease: Seconds) -> float | None:
         """Restart a grant's lease (1 to 250 s) by its key and fencing token. Errors are those of `Ticket.extend`.
@@ -474,7 +474,7 @@ class TicketBroker:
         """
         work, extend_ns = _adoption(key, token, lease), _extend_ns(auto_extend)
         runtime = self._get_runtime(asyncio.get_running_loop())
-        ticket = Ticket(self, runtime, await runtime.call(work), extend_ns, callers_holdings(running_loop()))
+        ticket = Ticket(self, runtime, extend_ns, await runtime.call(work), callers_holdings(running_loop()))
         return note_origin(ticket._start_extending(running_loop(), self._settings.clock()))
 
     def adopt_sync(
@@ -483,7 +483,7 @@ class TicketBroker:
         """Blocking form of `adopt`."""
         work, extend_ns = _adoption(key, token, lease), _extend_ns(auto_extend)
         runtime = self._get_runtime(None)
-        ticket = Ticket(self, runtime, runtime.call_sync(work), extend_ns, callers_holdings(running_loop()))
+        ticket = Ticket(self, runtime, extend_ns, runtime.call_sync(work), callers_holdings(running_loop()))
         return note_origin(ticket._start_extending(running_loop(), self._settings.clock()))
 
     async def wait_ready(self, timeout: Seconds) -> bool:  # noqa: ASYNC109 - public signature

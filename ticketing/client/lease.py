@@ -85,8 +85,8 @@ class LeaseState:
         """All keys of a set. Releases and extensions name only the first."""
         self.holdings: dict[LeaseState, object] | None = None
         """The holdings that list a grant of a `Lock`."""
-        self.open_blocks: set[int] = set()
-        """The IDs of the blocks that use the grant. A set, so that an interrupted exit can be repeated."""
+        self.open_blocks: dict[int, None] = {}
+        """The IDs of the blocks that use the grant. Not a count, so that an interrupted exit can be repeated."""
         self.pool_job: object | None = None
         """The thread pool job that entered the first block, if the block can outlive that job."""
         self.origin: tuple[str, int] | None = None
@@ -163,7 +163,6 @@ class LeaseState:
         request = Retryable(RELEASE, self.token, self.key, self.domain, now + RETRY_NS, 0, self._on_release)
         if not self.release_started:
             self.lost_while_held = self.is_lost(now)
-            self.release_started = True  # last, because a signal can interrupt any call
         return request
 
     def _on_release(self, request: Retryable, outcome: int) -> None:

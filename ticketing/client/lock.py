@@ -72,55 +72,56 @@ class Lock:
             raise
 
     def __enter__(self) -> Ticket:
-        statement = entering_statement()
-        if self._options.cancel_on_loss:
-            _refuse_cancel_on_loss()
-        call, block = LockCall(self._get_runtime, None, self._keys, self._options), None
+        statement, call, block = entering_statement(), None, None
         try:
+            if self._options.cancel_on_loss:
+                _refuse_cancel_on_loss()
+            call = LockCall(self._get_runtime, None, self._keys, self._options)
             ticket = call.reentered or call.run_sync()
             block = Block(ticket, statement.frame if statement else calling_frame())
             if not call.reentered:
                 ticket._note_pool_job(statement)
-            return self._open(block, statement)
+            self._blocks.begin(block, statement)
         except BaseException:
-            self._undo_entry(call, block)
+            self._undo_entry(statement, call, block)
             raise
+        return ticket
 
     async def __aenter__(self) -> Ticket:
-        statement = entering_statement()
-        watcher = LossWatcher(sys._getframe()) if self._options.cancel_on_loss else None
-        call, block = LockCall(self._get_runtime, asyncio.get_running_loop(), self._keys, self._options), None
+        statement, call, block = entering_statement(), None, None
         try:
+            watcher = LossWatcher(sys._getframe()) if self._options.cancel_on_loss else None
+            call = LockCall(self._get_runtime, asyncio.get_running_loop(), self._keys, self._options)
             ticket = call.reentered or await call.run()
             block = Block(ticket, statement.frame if statement else calling_frame(), watcher)
             if watcher is not None:
                 watcher.start(ticket)
-            return self._open(block, statement)
+            self._blocks.begin(block, statement)
         except BaseException:
-            self._undo_entry(call, block)
+            self._undo_entry(statement, call, block)
             raise
+        return ticket
 
-    def _open(self, block: Block, statement: WithStatement | None) -> Ticket:
-        block.lease.open_blocks.add(id(block))
-        self._blocks.append(block)
-        if statement is not None:
-            statement.arm(self._blocks.abandon, block)
-        return block.ticket
-
-    def _undo_entry(self, call: LockCall, block: Block | None) -> None:
+    def _undo_entry(
+        self, statement: WithStatement | None, call: LockCall | None, block: Block | None
+    ) -> None:
         """No exit follows a failed entry, and the traceback would keep its ticket alive and extended."""
-        if block is None:
-            call.release_grant()
-        else:
+        if block is not None:
             self._blocks.abandon(block)
+        elif call is not None:
+            call.release_grant()
+        if statement is not None:
+            statement.watch = None
 
     def _exit(
-        self, statement: WithStatement, _kind: object, error: BaseException | None, _trace: object
+        self, statement: WithStatement, kind: object, error: BaseException | None, trace: object
     ) -> None:
-        block = self._blocks.ending(statement.frame, statement.subject)
+        block = (
+            statement.subject if statement.subject in self._blocks else self._blocks.ending(statement.frame)
+        )
         try:
             if self._blocks.end(block):
-                block.ticket._end_block(error)
+                block.ticket._exit(statement, kind, error, trace)
         except TicketError:
             block.report_loss(error)
             raise
@@ -133,9 +134,11 @@ class Lock:
             block.report_loss(error)
 
     async def _aexit(
-        self, statement: WithStatement, _kind: object, error: BaseException | None, _trace: object
+        self, statement: WithStatement, kind: object, error: BaseException | None, trace: object
     ) -> None:
-        block = self._blocks.ending(statement.frame, statement.subject)
+        block = (
+            statement.subject if statement.subject in self._blocks else self._blocks.ending(statement.frame)
+        )
         try:
             if (
                 block.watcher is not None
@@ -146,7 +149,7 @@ class Lock:
                 self._blocks.abandon(block)
                 error = None
             elif self._blocks.end(block):
-                await block.ticket._end_block_async(error)
+                await block.ticket._aexit(statement, kind, error, trace)
         except TicketError:
             block.report_loss(error)
             raise

@@ -255,7 +255,7 @@ class LockCall:
     def _ticket(self, lease: LeaseState) -> Ticket:
         options = self._options
         self._granted = Ticket(
-            self._broker, self._runtime, lease, options.extend_ns, self._holdings, options.confirm_release
+            self._broker, self._runtime, options.extend_ns, lease, self._holdings, options.confirm_release
         )
         return self._granted
 

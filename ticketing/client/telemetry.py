@@ -10,6 +10,7 @@ import asyncio
 import logging
 import sys
 from _thread import RLock
+from collections import deque
 from collections.abc import Callable
 from enum import StrEnum
 from functools import partial
@@ -20,8 +21,9 @@ from ticketing.client.errors import TicketError
 from ticketing.client.threads import after_fork
 
 _HAS_GIL: bool = getattr(sys, "_is_gil_enabled", lambda: True)()
+_uncounted: deque[tuple[Counters, Event]] = deque()
 _counting = RLock()
-"""Guards all `Counters` without the GIL. It is re-entrant, because a signal handler may take a lock."""
+"""Without the GIL, whoever gets this lock counts the events of all threads. Nobody waits for it."""
 after_fork(_counting._at_fork_reinit)  # type: ignore[attr-defined]
 
 
@@ -142,9 +144,19 @@ class Counters:
         """Count one event."""
         if _HAS_GIL:  # CPython then switches threads only at calls and loops, never within `+=`
             self._count(event)
-        else:
-            with _counting:
-                self._count(event)
+            return
+        _uncounted.append((self, event))
+        while _uncounted:
+            try:  # Not `with`: Python 3.14 can run a signal handler between its entry and its body.
+                if not _counting.acquire(blocking=False):
+                    return
+                while _uncounted:
+                    Counters._count(*_uncounted.popleft())
+            finally:
+                try:  # noqa: SIM105 - a signal could interrupt `suppress`
+                    _counting.release()
+                except RuntimeError:  # this thread did not get it
+                    pass
 
     def _count(self, event: Event) -> None:
         kind = event.kind

@@ -85,8 +85,8 @@ class Ticket:
         self,
         broker: object,
         runtime: Runtime,
+        extend_ns: int,
         lease: LeaseState,
-        extend_ns: int = 0,
         holdings: Holdings | None = None,
         confirm_release: bool = True,
     ) -> None:
@@ -253,7 +253,7 @@ class Ticket:
             # No call separates the check from the assignment, so another thread cannot run between them.
             if (current := lease.release) is not None:
                 return current
-            lease.release = request
+            lease.release, lease.release_started = request, True
             self._let_go()
             if blocking and (connection := runtime.direct.borrow(None, lease.domain)):
                 (connection.release if confirm else connection.release_unconfirmed)(request)
@@ -348,22 +348,24 @@ class Ticket:
 
     def __enter__(self) -> Ticket:
         if statement := entering_statement():
-            statement.arm(Ticket.close, self)
-        lease, loop = self._lease, running_loop()
+            statement.undo, statement.subject = Ticket.close, self
+        lease = self._lease
         if lease.holdings is not None and not lease.open_blocks and lease.holdings.pop(lease, None):
             # The ticket now belongs to the caller that enters its block, wherever it was acquired.
-            lease.holdings = callers_holdings(loop)
+            lease.holdings = callers_holdings(running_loop())
             lease.holdings[lease] = self._runtime
-            lease.open_blocks.add(id(self))
+            lease.open_blocks[id(self)] = None
             self._note_pool_job(statement)
-        if self._runtime.inherited:
-            return self
-        return self._start_extending(loop, self._runtime.settings.clock())
+        extends = self._extend_ns and not self._runtime.inherited
+        return self._start_extending(running_loop(), self._runtime.settings.clock()) if extends else self
 
     async def __aenter__(self) -> Ticket:
+        self._block_loop = running_loop()
         return self.__enter__()
 
-    def _end_block(self, error: BaseException | None) -> None:
+    def _exit(
+        self, statement: WithStatement, _kind: object, error: BaseException | None, _trace: object
+    ) -> None:
         try:
             if self._confirms:
                 self.release_sync()
@@ -372,12 +374,14 @@ class Ticket:
         except TicketError as failure:
             self._release_failed(error, failure)
         finally:
-            self._finish_block()
+            self._finish_block(statement)
 
-    async def _end_block_async(self, error: BaseException | None) -> None:
+    async def _aexit(
+        self, statement: WithStatement, kind: object, error: BaseException | None, _trace: object
+    ) -> None:
         try:
             # A coroutine that is collected after its loop was closed cannot await.
-            if isinstance(error, GeneratorExit) and running_loop() is not self._block_loop:
+            if kind is GeneratorExit and running_loop() is not self._block_loop:
                 return
             if self._confirms:
                 await self.release()
@@ -387,39 +391,19 @@ class Ticket:
         except TicketError as failure:
             self._release_failed(error, failure)
         finally:
-            self._finish_block()
-
-    def _exit(
-        self, statement: WithStatement, _kind: object, error: BaseException | None, _trace: object
-    ) -> None:
-        try:
-            self._end_block(error)
-        except TicketError:
-            statement.watch = None  # the release has had its retries
-            raise
-        statement.watch = None
-
-    async def _aexit(
-        self, statement: WithStatement, _kind: object, error: BaseException | None, _trace: object
-    ) -> None:
-        try:
-            await self._end_block_async(error)
-        except TicketError:
-            statement.watch = None
-            raise
-        statement.watch = None
+            self._finish_block(statement)
 
     @guarded_exit(_exit)
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._end_block(error)
+        self._exit(WithStatement(), kind, error, trace)
 
     @guarded_exit(_aexit)
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._end_block_async(error)
+        await self._aexit(WithStatement(), kind, error, trace)
 
     def _release_failed(self, error: BaseException | None, failure: TicketError) -> None:
         if self._runtime.inherited:
@@ -428,9 +412,10 @@ class Ticket:
             raise failure
         error.add_note(f"the lock could not be released: {failure}")
 
-    def _finish_block(self) -> None:
+    def _finish_block(self, statement: WithStatement) -> None:
         if not self._lease.release_started and not self._runtime.inherited:
             self._release_in_background(defer=True)
+        statement.watch = None
         if self._lease.lost_while_held:
             self._runtime.settings.logger.warning(
                 "the lease of '%s' (token %d) was lost inside its block", escaped(self._lease.key), self.token
@@ -454,7 +439,7 @@ def _release_dropped(broker: object, runtime: Runtime, lease: LeaseState) -> Non
         return
     loop = running_loop()
     post((runtime.dispatcher_on(loop) or runtime.shared).loop, lease.report_end, "collected")
-    ticket = Ticket(broker, runtime, lease)
+    ticket = Ticket(broker, runtime, 0, lease)
     ticket._on_drop = _DO_NOTHING
     message = f"{ticket!r} was never released; releasing it now"
     ticket._release_in_background(defer=True)

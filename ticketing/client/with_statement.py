@@ -12,12 +12,12 @@ from __future__ import annotations
 import opcode
 import sys
 import threading
-import weakref
 from collections.abc import Callable
 from functools import partial
 from inspect import iscoroutinefunction
 from types import FrameType, MethodType
 from typing import Any, TypeVar, cast
+from weakref import ref
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -34,38 +34,43 @@ _latest = threading.local()
 class WithStatement:
     """One run of a `with` or `async with` statement."""
 
-    __slots__ = ("_undo", "exit", "frame", "subject", "watch")
+    __slots__ = ("frame", "subject", "undo", "watch")
 
     frame: FrameType
-    exit: Callable[[], object]
-    """A weak reference to the statement's exit callable."""
+    undo: Callable[[Any], object]
+    """Set by the entry method, before `subject`."""
     subject: Any
-    """What the entry method passed to `arm`."""
-    watch: object
-    """The exit method sets this to None once it has ended the block."""
+    """Set by the entry method once there is a block to end. `undo` receives it."""
+    watch: Callable[[], object] | None
+    """A weak reference to the exit callable. The owner sets it to None when the entry fails or the block has ended."""
 
-    def arm(self, undo: Callable[[Any], object], subject: object) -> None:
-        """Call `undo(subject)` if the statement ends while `watch` is set."""
-        self._undo, self.subject = undo, subject
-        self.watch = weakref.ref(self.exit(), self._dropped)
-
-    def await_exit(self, method: Callable[..., object], owner: object, *error: object) -> object:
-        """Return the exit coroutine and watch it instead, because `async with` drops the callable before it awaits."""
-        coroutine = method(owner, self, *error)
-        self.watch = weakref.ref(coroutine, self._dropped)
-        return coroutine
-
-    def _dropped(self, _: object) -> None:
+    def __call__(self, _watch: object) -> None:
+        """End the block, because the exit callable was dropped too early."""
         # The garbage collector also gets here, before it closes a suspended generator. That exit is still to come.
         if sys._getframe().f_back is self.frame:
             self.watch = None
-            self._undo(self.subject)
+            if self.subject is not None:
+                self.undo(self.subject)
+
+
+def _exit_coroutine(
+    method: Callable[..., object],
+    owner: object,
+    statement: WithStatement,
+    kind: object,
+    error: object,
+    trace: object,
+) -> object:
+    """Return the exit coroutine and watch it instead, because `async with` drops the callable before it awaits."""
+    coroutine = method(owner, statement, kind, error, trace)
+    statement.watch = ref(coroutine, statement)
+    return coroutine
 
 
 def entering_statement() -> WithStatement | None:
     """Return the statement that calls this entry method, or None for an explicit call. Call this first."""
-    statement: WithStatement | None = vars(_latest).pop("statement", None)
-    return statement if statement is not None and statement.exit() is not None else None
+    statement: WithStatement | None = _latest.__dict__.pop("statement", None)
+    return statement if statement is not None and statement.watch is not None else None
 
 
 def explicit_exit(frame: FrameType) -> WithStatement:
@@ -84,16 +89,19 @@ class _GuardedExit:
     def __get__(self, owner: object, _: type | None = None) -> Callable[..., object]:
         if owner is None:
             return self._explicit
-        frame = sys._getframe().f_back
-        if frame is None or frame.f_code.co_code[frame.f_lasti] not in _WITH_OPCODES:
+        try:
+            frame = sys._getframe(1)
+        except ValueError:  # a greenlet's first function has no caller
+            return MethodType(self._explicit, owner)
+        if frame.f_code.co_code[frame.f_lasti] not in _WITH_OPCODES:
             return MethodType(self._explicit, owner)
         statement = WithStatement()
         # A partial is not among its function's arguments, so a traceback cannot keep it alive.
         if self._is_async:
-            method = partial(statement.await_exit, self._method, owner)
+            method = partial(_exit_coroutine, self._method, owner, statement)
         else:
             method = partial(self._method, owner, statement)
-        statement.frame, statement.exit, statement.subject = frame, weakref.ref(method), None
+        statement.frame, statement.subject, statement.watch = frame, None, ref(method, statement)
         _latest.statement = statement
         return method
 
