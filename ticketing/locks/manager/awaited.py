@@ -66,7 +66,8 @@ class AwaitedKeys:
         return queues
 
     def _rebuild(self, kept: list[bytes]) -> None:
-        queued = (state.key for states in reversed(self._waiters.by_length) for state in states)
+        longest_first = chain.from_iterable(reversed(self._waiters.by_length))
+        queued = [state.key for state in islice(longest_first, KEYS_MAX + 1)]
         self.keys, self.overflowed = {}, False
         self._add(chain(self._paused, queued, kept))
 

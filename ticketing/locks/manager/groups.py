@@ -147,8 +147,9 @@ class GroupGrants:
         grant.grantee, grant.batch = waiter, proposals.batch
         self.in_flight.append(grant)
         add_count(self.grantees, waiter.owner_id, 1)
-        for key in () if group.limit else group.keys:
-            self.claim(self._keys.states[key])
+        if not group.limit:
+            for key in group.keys:
+                self.claim(self._keys.states[key])
         self._reserve(command, +1)
         if waiter.session.rights.name:
             self._quotas.charge(grant, waiter, None)
