@@ -271,7 +271,7 @@ MUTANTS = (
         "dropped-ticket-not-released",
         "a_ticket_that_is_dropped_is_released_by_its_token",
         "client/ticket.py",
-        "if lease is None or lease.release_started or lease.detached or sys.is_finalizing():",
+        "if sys.is_finalizing():",
         "if True:",
     ),
     Mutant(

@@ -261,9 +261,8 @@ class Ticket:
             if retries.add(request, now) if local and not defer else retries.add_threadsafe(request):
                 return request
         except BaseException:
-            if (
-                lease.release is request
-            ):  # Ctrl-C: the request may be unsent, or sent with its response unread
+            # Ctrl-C: the request may be unsent, or sent with its response unread.
+            if lease.release is request:
                 self._let_go()
                 post(runtime.shared.loop, runtime.rescue_release, request, local is not None)
             raise
