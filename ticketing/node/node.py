@@ -323,7 +323,7 @@ class Node:
             self.node_lists.learn(member.state.members.nodes, self.shell.elapsed_ns())
 
     def _nodes_changed(self, now_ns: int) -> None:
-        if self.local.retirement:
+        if self.node_lists.must_exit(now_ns):
             self.shutdown.exit(REMOVED, self.local.retirement)
             return
         self.rejoin.start_over()

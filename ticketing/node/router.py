@@ -35,7 +35,7 @@ from ticketing.node.membership.messages import (
     decode_membership,
     decode_stop,
 )
-from ticketing.node.membership.node_lists import NodeLists, retirement_text
+from ticketing.node.membership.node_lists import NodeLists
 from ticketing.node.membership.rejoin import REMOVED, Stop, removed
 from ticketing.node.membership.rejoin_driver import RejoinDriver
 from ticketing.node.membership.removal import RemovalNotices
@@ -216,7 +216,9 @@ class PeerRouter:
     def handshake_failed(self, name: str, failure: LinkFailure, remote: str) -> None:
         """Handle a failed handshake."""
         if failure.reason == Refusal.RETIRED and failure.by_peer:
-            self._shutdown.exit(REMOVED, retirement_text(self._local.spec.name, name or "another node"))
+            self._node_lists.retire(name or "another node")
+            if self._node_lists.must_exit(self._shell.elapsed_ns()):
+                self._shutdown.exit(REMOVED, self._local.retirement)
         elif failure.reason == Refusal.RETIRED and failure.peer is not None:
             self._node_lists.refused(failure.peer.facts, remote, self._shell.elapsed_ns())
         if self._rejoin.protocol is not None:

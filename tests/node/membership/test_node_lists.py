@@ -92,7 +92,8 @@ def form_again(cluster, machines):
     for machine in machines:
         machine.start()
     cluster.world.run(2 * SECOND)
-    proposer = next(m for m in running(cluster) if m.spec.name == in_use(m).names[0])
+    current = (machine for machine in running(cluster) if not machine.up.local.retirement)
+    proposer = next(machine for machine in current if machine.spec.name == in_use(machine).names[0])
     proposer.call(lambda: proposer.up.form(first=True, first_token=0))
     cluster.world.until(cluster.serving)
 
@@ -249,7 +250,7 @@ def test_operator_retires_a_destroyed_host_without_a_leader():
     cluster.world.until(lambda: in_use(c) == nodes)
     a.disk.pop(NODES, None)
     form_again(cluster, [a, old, install(cluster, "b", nodes), c])
-    assert old.stopped[0] == 12
+    assert status_of_exit(cluster, old) == 12
 
 
 def prepare(cluster, host, generation=1, command_id="command"):
@@ -277,8 +278,8 @@ def test_undone_installation_stays_out_of_later_domains(host):
     for machine in (a, abandoned, c):
         machine.start()
     assert status_of_exit(cluster, abandoned) == 12
-    reported = [row for m in (a, c) for row in m.up.status()["membership"]["retired"]]
-    assert {row["address"] for row in reported} == {f"{host}:6225"}
+    for machine in (a, c):
+        assert [row["address"] for row in machine.up.status()["membership"]["retired"]] == [f"{host}:6225"]
     form_again(cluster, [a, old, c])
 
 
@@ -331,7 +332,7 @@ def test_removed_node_passes_on_the_only_copy_of_the_list():
     for machine in kept:
         del machine.disk[NODES]
     form_again(cluster, [*kept, first])
-    assert first.stopped[0] == 12
+    assert status_of_exit(cluster, first) == 12
     assert len(cluster.leader.up.raft.configuration.voters) == 3
 
 

@@ -27,7 +27,9 @@ REPEAT_NS = 2 * SECOND
 LEADERLESS_NS = 3 * SECOND
 """Longer than an election, which reopening the links would disturb."""
 HAND_OVER_NS = 3 * SECOND
-"""How long a process that starts as retired offers its list. After a power cut it may have the only copy."""
+"""How long a retired process that is not a member stays up. After a power cut it may have the only copy of the list,
+and every node that is starting should get that list, or learn that this installation exists.
+"""
 ATTEMPTS_MAX = 16
 ATTEMPTS_KEPT_NS = 24 * 3600 * SECOND
 
@@ -74,7 +76,7 @@ class NodeLists:
         self._dismissed: set[int] = set()
         """Incarnations that were linked when the list retired them. They redial once, which is not worth a report."""
         self._repeat_ns = 0
-        self._exit_ns = shell.elapsed_ns() + HAND_OVER_NS
+        self._exit_ns = 0
         self.on_changed: Callable[[int], None] = lambda _now_ns: None
         """Called with the time after the list or `local.retirement` has changed."""
         if self._is_settled(self._configured):
@@ -91,9 +93,18 @@ class NodeLists:
         """Whether the configuration file has an older list than the one in use."""
         return self._configured.generation < self._local.settings.generation
 
+    def retire(self, source: str) -> None:
+        """Note that `source`, a list or another node, excludes this installation."""
+        if not self._local.retirement:
+            self._exit_ns = self._shell.elapsed_ns() + HAND_OVER_NS
+            self._local.retirement = (
+                f"removed from the cluster: according to {source}, this installation of {self._local.spec.name} was"
+                " replaced or removed, or its joining was cancelled; disable its service and delete its directory"
+            )
+
     def must_exit(self, now_ns: int) -> bool:
-        """Return whether this process started as retired and has had its chance to pass the list on."""
-        return bool(self._local.retirement) and now_ns >= self._exit_ns
+        """Return whether this process is retired and has had its chance to pass the list on."""
+        return bool(self._local.retirement) and (self._local.member is not None or now_ns >= self._exit_ns)
 
     # --- sources
 
@@ -158,9 +169,7 @@ class NodeLists:
             return False
         if nodes.retires(own.name, own.generation, generation, own.peer):
             self._settled = nodes
-            self._local.retirement = retirement_text(
-                own.name, f"the node list of generation {nodes.generation}"
-            )
+            self.retire(f"the node list of generation {nodes.generation}")
             return True
         if nodes.find(own.name) is None:
             return False  # This node is yet to be added.
@@ -225,14 +234,6 @@ class NodeLists:
 
     def _wall_ms(self) -> int:
         return self._shell.wall_ns() // MS
-
-
-def retirement_text(name: str, source: str) -> str:
-    """Explain the exit of a retired installation."""
-    return (
-        f"removed from the cluster: according to {source}, this installation of {name} was replaced or removed,"
-        " or its joining was cancelled; disable its service and delete its directory"
-    )
 
 
 def _generations(nodes: NodeList) -> tuple[int, list[tuple[str, int]]]:
