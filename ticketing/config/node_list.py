@@ -23,8 +23,14 @@ from ticketing.node.settings import NodeList, NodeSpec
 
 
 def newest(lists: Iterable[NodeList]) -> NodeList:
-    """Return the first list of the highest generation."""
-    return max(lists, key=lambda nodes: nodes.generation)
+    """Return the first settled list of the highest generation.
+
+    A node that has yet to join reports the list with itself in it, so on a tie the older installations count.
+    """
+    return max(
+        lists,
+        key=lambda nodes: (nodes.settled, nodes.generation, -sum(spec.generation for spec in nodes.nodes)),
+    )
 
 
 def local_list(cluster: ClusterDirectory) -> NodeList:
@@ -54,6 +60,17 @@ def on_host(spec: NodeSpec, host: str | None, port_offset: int = 0) -> NodeSpec:
     return spec._replace(client=move(spec.client), peer=spec.peer and move(spec.peer), admin=move(spec.admin))
 
 
+def placement_problem(spec: NodeSpec, nodes: NodeList) -> str:
+    """Return why a node cannot have these addresses beside the other nodes of a list, or ""."""
+    host = parse_address(spec.client).host
+    for other in nodes.nodes:
+        if other.name != spec.name and set(_addresses(spec)) & set(_addresses(other)):
+            return f"{other.name} already uses these ports on {host}"
+        if is_loopback(host) != is_loopback(parse_address(other.client).host):
+            return f"{host} and {other.name} must both be on loopback, or neither"
+    return ""
+
+
 def plan_new_nodes(
     nodes: NodeList, count: int, hosts: Sequence[str], is_free: Callable[[Address], bool]
 ) -> list[NodeSpec]:
@@ -74,9 +91,9 @@ def plan_new_nodes(
         else:
             problem = f"{host} already has a node" if host else "is needed, because no higher ports are free"
             raise config_error(problem, key="--host", hint="give each new node a host of its own")
-        if is_loopback(parse_address(spec.client).host) != local:
-            raise config_error(f"{host} and {first.name} must both be on loopback, or neither", key="--host")
         planned.append(spec._replace(name=name, generation=nodes.generation + 1))
+        if problem := placement_problem(planned[-1], nodes):
+            raise config_error(problem, key="--host")
     return planned[len(nodes.nodes) :]
 
 

@@ -20,7 +20,7 @@ from ticketing.config.directory.find import is_running
 from ticketing.config.edit import edited
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.config.named_tokens import tokens_content
-from ticketing.config.node_list import is_adoptable, node_edits, on_host
+from ticketing.config.node_list import is_adoptable, node_edits
 from ticketing.config.ownership import give_all_to_owner, give_folder_to_owner
 from ticketing.config.revision import read_revision, with_revision
 from ticketing.config.topology import certificate_hosts
@@ -33,9 +33,9 @@ from ticketing.inputs.layout import (
     TLS_FOLDER,
     TOKENS_FILE,
 )
-from ticketing.inputs.problems import ConfigError, config_error
-from ticketing.node.settings import NodeList, NodeSpec, OperatorCommand
-from ticketing.node.state_files import RECORD, REPLACE
+from ticketing.inputs.problems import config_error
+from ticketing.node.settings import NodeList, OperatorCommand
+from ticketing.node.state_files import REPLACE
 
 
 def default_folder(root: Path, name: str) -> Path:
@@ -82,23 +82,12 @@ def read_command(directory: Path) -> OperatorCommand | None:
         raise config_error(f"cannot be read: {error}", file=path) from None
 
 
-def plan_addresses(root: Path, name: str, target: Path, host: str | None) -> NodeSpec:
-    """Return the addresses of the replacement, after checking that `target` is unused or prepared for it."""
-    if not target.exists():
-        try:
-            source = load_node(root / name / NODE_FILE)
-        except ConfigError as error:
-            hint = "run this in the cluster directory; if the file is lost, see docs/operations/replace-a-node.md"
-            raise ConfigError(error.problems, hint) from None
-        return on_host(source.spec, host)
-    if read_command(target) is None and not (target / STATE_FOLDER / RECORD).is_file():
-        hint = "move it, or choose another directory with --dir"
-        raise config_error("already exists and was not prepared for a replacement", file=target, hint=hint)
-    spec = load_node(target).spec
-    if spec.name != name or on_host(spec, host) != spec:
-        hint = "cancel that replacement first with --undo"
-        raise config_error(f"was prepared for {spec.name} at {spec.client}", file=target, hint=hint)
-    return spec
+def require_signing_key(root: Path, source: LoadedNode) -> None:
+    """Raise `ConfigError` if a new node needs a certificate that this directory cannot sign."""
+    if source.settings.tls is not None:
+        from ticketing.config.credentials.certificate_files import signing_ca
+
+        signing_ca(root)
 
 
 def prepare(

@@ -60,6 +60,8 @@ class Hosts:
             self.directories[name] = self.remote / host / name
             shutil.copytree(self.root / name, self.directories[name])
         self.running, self.old_version = {}, set()
+        self.old_leader = False
+        """Whether the leader runs 0.2.0, which makes no node list for an undo."""
         self._certificate_errors = {}
         self.retired = []
         """The directories of replaced and removed installations."""
@@ -77,14 +79,12 @@ class Hosts:
             "cli.credentials.rollout.VERIFY_S": 0,
             "cli.credentials.tokens.probe": self._probe,
             "cli.credentials.tokens.fetch_statuses": self._statuses,
-            "cli.commands.node.replace.fetch_statuses": self._poll,
-            "cli.commands.node.recovery.fetch_statuses": self._poll,
-            "cli.commands.node.recovery.form_domain": lambda *_: self.leader.form(),
-            "cli.commands.resize.fetch_statuses": self._poll,
-            "cli.commands.resize.LeaderClient": lambda _: self.leader,
+            "cli.procedures.observe.fetch_statuses": self._poll,
+            "cli.procedures.observe.LeaderClient": lambda _: self.leader,
+            "cli.procedures.driver.LeaderClient": lambda _: self.leader,
+            "cli.procedures.driver.form_domain": lambda *_: self.leader.form(),
+            "cli.procedures.driver.POLL_S": 0,
             "cli.commands.resize.is_free": lambda _: True,
-            "cli.commands.node.replace.LeaderClient": lambda _: self.leader,
-            "cli.commands.membership.POLL_S": 0,
             # The commands read the same files hundreds of times.
             "inputs.files._check_syntax": functools.cache(_check_syntax),
             "inputs.reader.find_lines": functools.cache(find_lines),
@@ -253,7 +253,7 @@ class Leader:
             "raft": {"members": list(self.voters.values())},
         }
 
-    def post(self, path, body, method="POST"):
+    def request(self, method, path, body):
         self._require_leader()
         if self.error:
             raise self.error
@@ -264,14 +264,17 @@ class Leader:
         if not body.get("check"):
             self.hosts.effect()
 
-    def get(self, path):
+    def get(self, path, within_s):
         self._require_leader()
-        self.tick()
         changes = [
-            {"place": name, "state": "announced", "command_id": body["id"]}
+            {"place": name, "state": "announced", "operator": True, "command_id": body["id"]}
             for name, body in self.announced.items()
         ]
-        resize = self.resize and {"state": "waiting", "why": "the new nodes are not running"}
+        resize = self.resize and {
+            "state": "waiting",
+            "why": "the new nodes are not running",
+            "generation": self.resize["generation"],
+        }
         members = list(self.voters.values())
         return {"members": members, "changes": changes, "node_list": self._listed(), "resize": resize}
 
@@ -279,7 +282,7 @@ class Leader:
         self.polls += 1
         if self.polls > 80:
             raise KeyboardInterrupt  # The operator gives up waiting.
-        if self.polls > 5:
+        if self.polls > 8:
             self.join()
 
     def join(self):
@@ -368,14 +371,18 @@ class Leader:
 
     def _replace(self, name, body, method):
         command, code = (body["id"], "no_replace") if method == "POST" else (body["command_id"], "no_undo")
+        if self.hosts.old_leader and "generation" in body:
+            raise AdminError("bad_request", "unknown field")
+        if "generation" in body:
+            self.nodes = NodeList(body["generation"] + 1, self.nodes.nodes)
         if command in self.used:
             raise AdminError(code, f"{name} was replaced by this command already")
         if command in self.undone:
             raise AdminError(code, "this command was undone" + " already" * (method == "DELETE"))
         if method == "POST":
             self.announced[name] = body
-        elif not command:
-            raise AdminError(code, "nothing to undo")
+        elif not command and "generation" not in body:
+            raise AdminError(code, f"{name} is not being replaced")
         else:
             self.undone.add(command)
             self.announced.pop(name, None)

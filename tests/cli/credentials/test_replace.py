@@ -24,7 +24,7 @@ from ticketing.inputs.client_file import read_admin_file, read_client_file
 from ticketing.server.state_dir import StateLock
 
 REPLACE = "node replace --node 2 --yes"
-MODULE = "ticketing.cli.commands.membership"
+MODULE = "ticketing.cli.procedures"
 
 
 def test_prepare_then_resume(hosts):
@@ -113,18 +113,18 @@ def test_resuming_a_stale_directory_does_not_revive_credentials(hosts):
 def test_restart_of_the_old_node_is_not_mistaken_for_the_replacement(hosts):
     get = hosts.leader.get
 
-    def new_leader_after_a_restart(path):
+    def new_leader_after_a_restart(path, within_s):
         if hosts.leader.polls == 3:
             hosts.leader.get, hosts.leader.announced = get, {}
             hosts.leader.voters["node-2"]["node_id"] = "9"
-        return get(path)
+        return get(path, within_s)
 
     hosts.leader.get = new_leader_after_a_restart
     assert hosts.run(REPLACE)["node_id"] == "4"
 
 
 def test_wait_ends_if_the_leader_does_not_keep_the_announcement(hosts):
-    hosts.leader.post = lambda *_: None  # A cached response, after someone else has undone the command.
+    hosts.leader.request = lambda *_: None  # A cached response, after someone else has undone the command.
     hosts.run(REPLACE, 1)
 
 
@@ -154,8 +154,8 @@ def test_exit_of_the_new_process_is_reported_with_its_log(hosts, monkeypatch):
         (directory / "node.log").write_text("disk on fire\n")
         pids.append(7)
 
-    monkeypatch.setattr(f"{MODULE}.start_detached", start)
-    monkeypatch.setattr(f"{MODULE}.node_pid", lambda _: pids.pop() if pids else None)
+    monkeypatch.setattr(f"{MODULE}.hosts.start_detached", start)
+    monkeypatch.setattr(f"{MODULE}.driver.node_pid", lambda _: pids.pop() if pids else None)
     hosts.run(f"{REPLACE} --start", 1)
     assert "disk on fire" in hosts.output
 
@@ -207,12 +207,33 @@ def test_old_installation_keeps_a_lower_generation(make_hosts, mode):
     assert hosts.leader.nodes.retires("node-2", 0, 0)
 
 
-def test_undone_copy_is_older_than_the_next_replacement(make_hosts):
+@pytest.mark.parametrize(("undo", "old_leader"), [(False, False), (True, False), (True, True)])
+def test_second_host_outranks_the_first(make_hosts, undo, old_leader):
     hosts = make_hosts("ssh")
+    hosts.old_leader = old_leader
     hosts.run(f"{REPLACE} --host d.example --no-wait")
-    hosts.run(f"{REPLACE} --undo")
+    hosts.ssh_down.add("typo.example")
+    hosts.refuses(f"{REPLACE} --host typo.example", 1)
+    if undo:
+        hosts.run(f"{REPLACE} --undo")
+        assert hosts.leader.nodes.retires("node-2", 1, 0) != old_leader
     hosts.run(f"{REPLACE} --host e.example")
-    assert [own_generation(hosts.remote / f"{host}.example/node-2") for host in "bde"] == [0, 1, 2]
+    b, d, e = (own_generation(hosts.remote / f"{host}.example/node-2") for host in "bde")
+    assert b < d < e == hosts.leader.nodes.find("node-2").generation
+
+
+def test_host_of_an_undone_replacement_can_be_used_again(pushed):
+    pushed.run(f"{REPLACE} --host d.example --no-wait")
+    pushed.run(f"{REPLACE} --undo")
+    assert pushed.run(f"{REPLACE} --host d.example")["state"] == "done"
+
+
+def test_push_spares_the_host_of_a_replacement_at_the_same_address(pushed):
+    shutil.rmtree(pushed.directories["node-2"])
+    del pushed.running["node-2"]
+    pushed.run(f"{REPLACE} --no-wait")
+    pushed.run("config push")
+    assert own_generation(pushed.remote / "b.example/node-2") == 1
 
 
 def test_files_stay_readable_for_an_older_version(make_hosts):
@@ -223,12 +244,21 @@ def test_files_stay_readable_for_an_older_version(make_hosts):
     assert not any(b"generation =" in content for content in hosts.files().values())
 
 
-def test_outdated_copy_of_the_directory_is_refused(make_hosts):
-    hosts = make_hosts("ssh")
-    shutil.copytree(hosts.root, "backup")
-    hosts.run(f"{REPLACE} --host d.example")
+def test_outdated_copy_of_the_directory_adopts_the_newer_list(pushed):
+    shutil.copytree(pushed.root, "backup")
+    pushed.run(f"{REPLACE} --host d.example")
+    pushed.run("node replace --node 3 --host e.example --yes --config backup")
+    assert read_client_file(Path("backup/client.toml")).addrs == tuple(
+        f"{host}.example:5225" for host in "ade"
+    )
+
+
+def test_copy_with_revoked_credentials_is_refused(pushed):
+    shutil.copytree(pushed.root, "backup")
+    pushed.run(f"{REPLACE} --host d.example")
+    pushed.run("token rotate --kind peer --yes")
     for command in ("node replace --node 3 --host e.example", "resize --nodes 5 --host e.example,f.example"):
-        hosts.refuses(f"{command} --yes --config backup", 9)
+        pushed.refuses(f"{command} --yes --config backup", 9)
 
 
 @pytest.fixture
@@ -269,6 +299,16 @@ def test_recovery_resumes_after_an_interruption(pushed, kill_after):
     hosts.run(command, INTERRUPTED, kill_after=kill_after)
     assert hosts.run(command)["state"] == "done"
     assert_recovered(hosts)
+
+
+def test_second_host_takes_over_a_recovery(pushed):
+    destroy(pushed, "node-2")
+    pushed.run(f"{REPLACE} --host dead.example --form --no-wait")
+    dead = load_node(pushed.remote / "dead.example/node-2")
+    pushed.retired.append(dead.file.parent)
+    pushed.run(f"{REPLACE} --host d.example")
+    assert_recovered(pushed)
+    assert pushed.leader.nodes.retires("node-2", dead.spec.generation, dead.settings.node.generation)
 
 
 def test_recovery_cancels_a_resize_that_did_not_commit(pushed):

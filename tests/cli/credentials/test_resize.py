@@ -1,7 +1,6 @@
 """`resize` on simulated hosts. tests/cli/nodes/test_resize.py runs it with real nodes."""
 
 import itertools
-import shutil
 from pathlib import Path
 
 import pytest
@@ -111,14 +110,16 @@ def test_refusals_change_nothing(hosts):
     assert hosts.leader.resize is None
 
 
-def test_shrinking_needs_two_members_and_a_removed_host_must_be_cleaned(hosts):
+def test_shrinking_needs_two_members_and_a_removed_host_can_return(hosts):
     hosts.run(GROW)
     for options in ("", "--remove 4", "--remove 4,4", "--remove 4,9", "--remove 3,4,5"):
         hosts.refuses(f"resize --nodes 3 {options} --yes", 2)
     hosts.run("resize --nodes 3 --remove 4,5 --yes")
+    file = hosts.remote / "d.example/node-4/node.toml"
+    ours = file.read_text()
+    file.write_text(f"{ours}# Another cluster's node.\n")
     hosts.refuses(GROW, 1)
-    for directory in hosts.retired:
-        shutil.rmtree(directory)
+    file.write_text(ours)
     hosts.retired.clear()
     hosts.run(GROW)
     assert_settled(hosts, FIVE)

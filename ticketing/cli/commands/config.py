@@ -17,12 +17,13 @@ from ticketing.cli.credentials.rollout import size_problems
 from ticketing.cli.errors import ExitCode, say, usage_error, warn
 from ticketing.cli.options import Addr, Config, Node, Output, Tls, TokenFile, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
+from ticketing.cli.procedures import adopt
+from ticketing.cli.procedures.hosts import pushable
 from ticketing.cli.remote.push import plan_push, push, require_valid_certificates, ssh_targets
 from ticketing.config.check import Checked, check_path, display_value, effective_values
 from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.find import is_running
-from ticketing.config.directory.rebuild import missing_files
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import ConnectionFlags, find_access
@@ -118,6 +119,8 @@ def push_files(
     """
     as_json, cluster = wants_json(output), ClusterDirectory.find(folder, os.environ)
     with contextlib.nullcontext() if dry_run else cluster.lock():
+        if not dry_run:
+            adopt.adopt_newest_list(cluster)
         nodes = _nodes_to_push(cluster, node)
         plans = plan_push(cluster, nodes, force=force)
         if dry_run:
@@ -172,14 +175,12 @@ def rebuild(ssh_user: SshUser = "", folder: Dir = None, output: Output = "text")
     """Rebuild a lost cluster directory from the nodes' files.
 
     Copy each node's directory back from its host first, without state/. This writes client.toml, admin.toml and
-    ca/ca.pem where they are missing.
+    ca/ca.pem where they are missing, and follows the nodes' newest node list. A node whose host is lost gets a
+    directory like another's, so that you can replace it.
     """
     as_json, cluster = wants_json(output), ClusterDirectory.find(folder, os.environ)
     with cluster.lock():
-        files = missing_files(cluster, check_ssh_user(ssh_user))
-        for path in files:
-            path.parent.mkdir(mode=0o700, exist_ok=True)
-        cluster.commit(files)
+        files = adopt.rebuild(cluster, check_ssh_user(ssh_user))
     if as_json:
         write_json({"files": [str(path) for path in files]})
     else:
@@ -195,11 +196,17 @@ def _nodes_to_push(cluster: ClusterDirectory, only: str | None) -> list[LoadedNo
     if skipped := [node.name for node in selected if node.name not in targets]:
         message = f"admin.toml has no SSH target for {', '.join(skipped)}"
         if not nodes:
-            raise usage_error(message, hint='add ssh = "root@HOST" to each [[nodes]] table')
+            hint = 'add ssh = "root@HOST" to each [[nodes]] table, or copy the node directories by hand, without state/'
+            raise usage_error(message, hint=hint)
         warn(message)
     if problems := size_problems(nodes):
         raise ConfigError(problems)
-    return nodes
+    free = pushable(cluster, nodes)
+    for name in (node.name for node in nodes if node not in free):
+        warn(
+            f"skipped {name}, whose host is being replaced; finish that with `ticketing node replace --node {name}`"
+        )
+    return free
 
 
 def _check_running_node(checked: Checked) -> Checked:

@@ -3,37 +3,29 @@
 from __future__ import annotations
 
 import math
-import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Annotated
 
 import typer
 
 from ticketing.admin.client import (
-    AdminAccess,
     Reply,
-    call,
     diagnose_replies,
-    fetch_statuses,
     require_any,
     statuses_of,
 )
 from ticketing.admin.diagnosis import FIRST_PRECONDITION, FORM_PRECONDITION, ClusterState, serving_leader
-from ticketing.admin.leader import new_id
 from ticketing.admin.models import NodeStatus
 from ticketing.cli.arguments import wants_json
 from ticketing.cli.commands.first_token import parse_first_token
 from ticketing.cli.confirm import confirm
-from ticketing.cli.errors import CommandFailed, ExitCode, say
+from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.options import AdminConfig, Config, Output, Yes, admin_access, example, new_app
 from ticketing.cli.output import write_json, write_line
+from ticketing.cli.procedures.form import end_quarantine, form_domain
+from ticketing.cli.procedures.observe import ask_nodes
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.node.state.initial import QUARANTINE_S
-
-WITHIN_S = 60.0
-"""A surviving member takes part after 30 s without a leader. Anything slower needs an operator."""
-
-POLL_S = 0.25
 
 _SKIP_WAIT = f"--first skips the wait for old leases: make sure that {FIRST_PRECONDITION}."
 
@@ -63,7 +55,9 @@ def form(
     as_json = wants_json(output)
     floor = parse_first_token(first_token)
     access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
-    access, replies = _with_newest_nodes(access)
+    # A crash during a resize or replacement can leave admin.toml behind the nodes' own list.
+    replies = require_any(list(ask_nodes(access)[1].replies))
+    access = access._replace(nodes=tuple((reply.name, reply.address) for reply in replies))
     statuses, diagnosis = statuses_of(replies), diagnose_replies(replies)
     if diagnosis.state is not ClusterState.WAITING_FOR_LEASES:
         _check_can_form(replies)
@@ -73,9 +67,7 @@ def form(
         confirm(
             f"Old leases may be valid for another {math.ceil(diagnosis.remaining_s)} s. {_SKIP_WAIT}", yes=yes
         )
-        address = next(reply.address for reply in replies if reply.status and reply.status.serves_in_s)
-        _request(access, address, first=first, floor=floor)
-        leader = _wait_for_leader(access, lambda status: status.serving)
+        leader = end_quarantine(access, replies, floor)
     else:
         raise CommandFailed(f"the domain is already formed: {diagnosis.cause}", hint=diagnosis.advice)
 
@@ -88,54 +80,13 @@ def form(
     return ExitCode.DONE
 
 
-def form_domain(
-    access: AdminAccess, replies: Sequence[Reply], *, first: bool = False, floor: int = 0
-) -> NodeStatus:
-    """Request a new domain without asking, and return its leader's status. The leader may still wait for leases."""
-    proposer = replies[0]  # Only the first node proposes.
-    _request(access, proposer.address, first=first, floor=floor)
-    say(f"{proposer.name} is proposing a new domain")
-    old_domains = {status.domain for status in statuses_of(replies)}
-    leader = _wait_for_leader(access, lambda status: status.domain not in old_domains)
-    # With `auto_recover`, the nodes may have fixed the domain just before the request arrived.
-    if leader.seniority[0] < floor:
-        raise CommandFailed(
-            f"the nodes recovered by themselves, with fencing tokens from {leader.seniority[0]}",
-            hint="to raise them, set first_token in every node.toml and restart all nodes together",
-        )
-    if first and leader.serves_in_s:
-        _request(access, proposer.address, first=True, floor=floor)
-        leader = _wait_for_leader(access, lambda status: status.serving)
-    return leader
-
-
-def _request(access: AdminAccess, address: str, *, first: bool, floor: int) -> None:
-    call(access, address, "POST", "/v1/form", {"first": first, "first_token": str(floor), "id": new_id()})
-
-
-def _with_newest_nodes(access: AdminAccess) -> tuple[AdminAccess, Sequence[Reply]]:
-    """Fetch the statuses. A crash during a resize or replacement can leave admin.toml behind the nodes' own list."""
-    replies = require_any(fetch_statuses(access))
-    lists = (status.membership.node_list for status in statuses_of(replies))
-    newest = max(lists, key=lambda known: known.generation)
-    nodes = tuple((node.place, node.admin or "") for node in newest.nodes)
-    if (
-        not newest.generation
-        or nodes == tuple(access.nodes)
-        or not all(access.trusts(admin) for _, admin in nodes)
-    ):
-        return access, replies
-    access = access._replace(nodes=nodes)
-    return access, require_any(fetch_statuses(access))
-
-
 def _check_can_form(replies: Sequence[Reply]) -> None:
     if silent := "; ".join(
         f"{reply.name} does not answer ({reply.error})" for reply in replies if reply.error
     ):
         hint = (
-            "start the missing nodes with `ticketing node start`; if a host is gone for good,"
-            " run `ticketing node replace --node N --host HOST --form`"
+            "start the missing nodes with `ticketing node start`; if a host is gone for good or its node exits with 12,"
+            f" run `ticketing node replace --node {next(r.name for r in replies if r.error)} --host HOST --form`"
         )
         raise CommandFailed(f"forming a domain needs every node: {silent}", ExitCode.UNREACHABLE, hint=hint)
     statuses = statuses_of(replies)
@@ -159,26 +110,3 @@ def _question(statuses: Sequence[NodeStatus], *, first: bool) -> str:
         f"This forms a new domain{f' and discards domain {old} with its locks' if old else ''}."
         f" {_SKIP_WAIT if first else wait}\nFirst {FORM_PRECONDITION}. Otherwise two clients may hold one key."
     )
-
-
-def _wait_for_leader(access: AdminAccess, wanted: Callable[[NodeStatus], bool]) -> NodeStatus:
-    """Poll until a leader satisfies `wanted`, printing each obstacle once."""
-    deadline_s = time.monotonic() + WITHIN_S
-    printed: set[str] = set()
-    while True:
-        replies = fetch_statuses(access)
-        for status in statuses_of(replies):
-            if status.role == "leader" and (status.serving or status.serves_in_s) and wanted(status):
-                return status
-        # Only the proposer knows of the request. The other nodes still report that they have no permit.
-        for obstacle in (replies[0].status or NodeStatus()).membership.waiting_for:
-            if obstacle not in printed:
-                printed.add(obstacle)
-                say(f"waiting for {obstacle}")
-        if time.monotonic() >= deadline_s:
-            raise CommandFailed(
-                f"the cluster is not ready after {WITHIN_S:g} s: {diagnose_replies(replies).cause}",
-                ExitCode.UNREACHABLE,
-                hint="the nodes keep trying for 10 minutes; follow them with `ticketing status`",
-            )
-        time.sleep(POLL_S)

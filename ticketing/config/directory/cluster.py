@@ -55,6 +55,8 @@ class PendingReplacement(msgspec.Struct):
     """Whether the cluster had no majority, so that the replacement ends by forming a domain."""
     recorded: bool = False
     """Whether the local files list the new node. After that, the replacement cannot be undone."""
+    spec: NodeSpec | None = None
+    """The new installation, in case its directory is deleted. 0.2.0 and earlier did not note it."""
 
 
 class PendingResize(msgspec.Struct):

@@ -19,11 +19,15 @@ from ticketing.config.edit import replace_file
 from ticketing.config.ownership import permissions_for, user_name
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import JOURNAL_FILE
-from ticketing.inputs.problems import ConfigError, config_error
+from ticketing.inputs.problems import ConfigError, Problem, config_error
 from ticketing.server.state_dir import write_atomically
 
 Changes = dict[Path, bytes | None]
 """The new content of each file. None deletes the file."""
+
+
+class DirectoryBusy(ConfigError):  # noqa: N818
+    """Another command holds the lock of the cluster directory."""
 
 
 class _Entry(msgspec.Struct):
@@ -46,9 +50,8 @@ def lock_directory(root: Path) -> Iterator[None]:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise config_error(
-                "is being changed by another command", file=root, hint="retry when it has finished"
-            ) from None
+            problem = Problem(root, "", "is being changed by another command")
+            raise DirectoryBusy([problem], "retry when it has finished") from None
         if (root / JOURNAL_FILE).exists():
             _apply(root, _read_journal(root / JOURNAL_FILE))
         yield

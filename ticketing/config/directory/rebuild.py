@@ -7,28 +7,13 @@ from ticketing.config.directory.journal import Changes
 from ticketing.config.directory.templates import admin_toml, client_toml
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import ADMIN_FILE, CA_FOLDER, CLIENT_FILE
-from ticketing.inputs.problems import config_error
+from ticketing.node.settings import NodeList
 
 
-def missing_files(cluster: ClusterDirectory, ssh_user: str) -> Changes:
-    """Return `client.toml`, `admin.toml` and `ca/ca.pem` as far as they are missing.
-
-    Raises:
-        ConfigError: A node's directory is missing, or has another node list.
-
-    """
-    nodes = cluster.all_nodes()
-    settings = max((node.settings for node in nodes), key=lambda own: own.node.generation)
-    specs, tls = settings.node.places, settings.tls is not None
-    current = [node.spec for node in nodes if node.settings.node.cluster == settings.node.cluster]
-    if wrong := {spec.name for spec in specs if spec not in current} | {
-        node.name for node in nodes if node.spec not in specs
-    }:
-        hint = (
-            "copy each node's directory from its host; for a lost host, see docs/operations/replace-a-node.md"
-        )
-        message = f"the files of {', '.join(sorted(wrong))} are missing or out of date"
-        raise config_error(message, file=cluster.root, hint=hint)
+def missing_files(cluster: ClusterDirectory, nodes: NodeList, ssh_user: str) -> Changes:
+    """Return `client.toml`, `admin.toml` and `ca/ca.pem` for a node list, as far as they are missing."""
+    settings = max((node.settings for node in cluster.all_nodes()), key=lambda own: own.node.generation)
+    specs, tls = nodes.nodes, settings.tls is not None
     # During a rotation the last token is the new one.
     client_token, admin_token = (
         (("", *own)[-1]) for own in (settings.node.client_tokens, settings.admin_tokens)

@@ -11,10 +11,10 @@ from ticketing.admin.leader import LeaderClient
 from ticketing.admin.models import Member, Members, NodeStatus, objects, parse
 from ticketing.cli.arguments import wants_json
 from ticketing.cli.cells import failures_left, seconds, text
-from ticketing.cli.commands.changes import describe_change, describe_resize
 from ticketing.cli.errors import ExitCode, say, warn
 from ticketing.cli.options import AdminConfig, Config, Interval, Output, Watch, admin_access, example, new_app
 from ticketing.cli.output import write_line, write_table
+from ticketing.cli.procedures.progress import describe_change, describe_resize
 from ticketing.cli.watch import interval, report
 from ticketing.inputs.client_file import ConnectionFlags
 

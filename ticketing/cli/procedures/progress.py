@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ticketing.admin.models import Change, Resize, parse
+from ticketing.admin.models import Change, Resize, objects, parse
 from ticketing.cli.cells import text
 
 
@@ -21,3 +21,11 @@ def describe_resize(body: dict[str, Any]) -> str:
     """Describe `resize` in `/v1/members` in one line."""
     resize = parse(Resize, body)
     return f"resize: {text(resize.state.replace('_', ' '))}: {text(resize.why)}"
+
+
+def progress_lines(members: dict[str, Any], name: str) -> dict[str, object]:
+    """Map each line about a node's replacement, or about the resize if `name` is empty, to its JSON value."""
+    changes = [change for change in objects(members.get("changes")) if name in ("", change.get("place"))]
+    lines: dict[str, object] = {describe_change(change): change for change in changes}
+    resize = members.get("resize")
+    return {describe_resize(resize): resize} | lines if not name and isinstance(resize, dict) else lines

@@ -1,0 +1,85 @@
+"""Bring a cluster directory that is outdated or was lost up to the nodes' newest list. Callers hold its lock."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from ticketing.admin.client import AdminAccess
+from ticketing.cli.errors import CommandFailed, say
+from ticketing.cli.procedures import directory
+from ticketing.cli.procedures.model import Facts, Record, Run
+from ticketing.cli.procedures.observe import ask_nodes, read_files
+from ticketing.cli.procedures.planner import follow_list
+from ticketing.cli.remote.push import HISTORY_MAX
+from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
+from ticketing.config.directory.journal import digest
+from ticketing.config.directory.rebuild import missing_files
+from ticketing.config.load import referenced_files
+from ticketing.config.named_tokens import tokens_content
+from ticketing.inputs.client_file import read_admin_file
+from ticketing.inputs.files import read_bytes
+from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE
+from ticketing.inputs.problems import config_error
+from ticketing.inputs.values import parse_token
+
+
+def adopt_newest_list(cluster: ClusterDirectory) -> None:
+    """Update the local files if a node has a newer list."""
+    if (cluster.root / ADMIN_FILE).is_file():
+        admin, files = read_admin_file(cluster.root / ADMIN_FILE), read_files(cluster)
+        facts = Facts(files, ask_nodes(AdminAccess(admin.nodes, admin.token, admin.tls), files)[1])
+        _record(cluster, follow_list(facts, Run()))
+
+
+def rebuild(cluster: ClusterDirectory, ssh_user: str) -> list[Path]:
+    """Complete a directory that holds copies of the nodes' directories. Return the operator's files that were missing.
+
+    A node that does not respond gets a directory like another's, so that it can be replaced.
+    """
+    copies, files = cluster.all_nodes(), read_files(cluster)
+    first = copies[0].settings
+    known = (spec for node in copies for spec in node.settings.node.places)
+    addresses = dict.fromkeys((spec.name, spec.admin) for spec in (*files.nodes.nodes, *known))
+    token, tls = parse_token(("", *first.admin_tokens)[-1]), "off" if first.tls is None else str(first.tls.ca)
+    facts = Facts(files, ask_nodes(AdminAccess(tuple(addresses), token, tls), files)[1])
+    specs = [node.spec for node in copies]
+    lacking = [spec.name for spec in facts.nodes.nodes if spec not in specs]
+    running = {
+        reply.name
+        for reply in facts.sighting.replies
+        if reply.status or (reply.error and reply.error.refused)
+    }
+    if wrong := ", ".join(
+        spec.admin for spec in facts.nodes.nodes if spec.name in running.intersection(lacking)
+    ):
+        message = (
+            f"the files of {', '.join(sorted(running.intersection(lacking)))} are missing or out of date"
+        )
+        hint = f"copy the node directories from the hosts at {wrong}, without state/, and run this again"
+        raise config_error(message, file=cluster.root, hint=hint)
+    missing = missing_files(cluster, files.nodes, ssh_user)
+    for path in missing:
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+    for node in copies:
+        # These files came from the hosts, so a push may overwrite them, and a new generation must exceed theirs.
+        contents = [
+            read_bytes(node.file.parent / name) for name in (NODE_FILE, *referenced_files(node.model))
+        ]
+        digests = [digest(content) for content in (*contents, tokens_content(node.file))]
+        if cluster.root / ADMIN_FILE in missing:
+            cluster.operations.pushes.setdefault(
+                node.name, PushHistory(digests[:HISTORY_MAX], installed=True)
+            )
+        cluster.operations.generation = max(cluster.operations.generation, node.spec.generation)
+    cluster.commit(missing)
+    if lacking or any(nodes != facts.nodes for nodes in files.homes.values()):
+        _record(cluster, follow_list(facts, Run(), ended=True))
+    return list(missing)
+
+
+def _record(cluster: ClusterDirectory, step: Record | CommandFailed | None) -> None:
+    if isinstance(step, CommandFailed):
+        raise step
+    if step is not None:
+        directory.record(cluster, step.nodes, step.joined)
+        say(f"updated {cluster.root} to the cluster's node list: {', '.join(step.nodes.names)}")

@@ -1,0 +1,350 @@
+"""Repeat observe, decide and act until a procedure ends."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from ticketing.admin.client import AdminAccess
+from ticketing.admin.errors import AdminError
+from ticketing.admin.leader import LeaderClient, new_id
+from ticketing.cli.confirm import confirm
+from ticketing.cli.credentials.reload import reload_node
+from ticketing.cli.errors import CommandFailed, say, warn
+from ticketing.cli.local.owner import node_owner
+from ticketing.cli.local.processes import LOG, last_lines, node_pid
+from ticketing.cli.output import write_json
+from ticketing.cli.procedures import directory, hosts, old_nodes, wanted
+from ticketing.cli.procedures.form import form_domain
+from ticketing.cli.procedures.model import (
+    Action,
+    Announce,
+    Approve,
+    Cancel,
+    Change,
+    Close,
+    Deliver,
+    Distribute,
+    Done,
+    Facts,
+    Files,
+    Form,
+    Goal,
+    Prepare,
+    Record,
+    Run,
+    Wait,
+    Withdraw,
+)
+from ticketing.cli.procedures.observe import ask_leader, ask_nodes, read_files
+from ticketing.cli.procedures.planner import next_step
+from ticketing.cli.remote import ssh
+from ticketing.config import replacement
+from ticketing.config.check import check_path
+from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.directory.journal import DirectoryBusy
+from ticketing.config.load import load_node
+from ticketing.config.topology import node_addresses
+from ticketing.deploy.steps import apply_steps
+from ticketing.inputs.addresses import is_loopback, parse_address
+from ticketing.inputs.problems import ConfigError, config_error
+from ticketing.node.settings import NodeSpec
+
+POLL_S = 0.3
+LOCK_WAIT_S = 120.0
+"""How long a command that has begun waits for another one to release the cluster directory."""
+
+_UNDECIDED = ("unreachable", "not_an_admin_plane", "no_leader", "not_leader", "indeterminate")
+
+
+class Driver:
+    """Runs one `node replace` or `resize`. `here` starts new nodes on this machine, and `yes` skips questions."""
+
+    def __init__(
+        self,
+        access: AdminAccess,
+        cluster: ClusterDirectory,
+        goal: Goal,
+        *,
+        here: bool,
+        yes: bool,
+        as_json: bool,
+    ) -> None:
+        self._configured = self._access = access
+        self._cluster, self._goal = cluster, goal
+        self._here, self._yes, self._as_json = here, yes, as_json
+        self._run = Run()
+        self._leader_seen_s = time.monotonic()
+        self._spent_before = 0
+        self._shown: set[str] = set()
+        self._local: list[Path] | None = None
+        """The new nodes that ran on this machine when the wait began."""
+
+    def run(self) -> Done:
+        """Take steps until the goal is reached. Raise `CommandFailed` with a hint if it cannot be."""
+        facts = None
+        while True:
+            with self._locked(patient=facts is not None):
+                files = read_files(self._cluster)
+                facts = self._observe(files) if facts is None else Facts(files, facts.sighting)
+                while isinstance(step := next_step(self._goal, facts, self._run), Action):
+                    self._act(step, facts)
+                    files = read_files(self._cluster)
+                    # A dead host delays every observation, so skip it after a step that the nodes cannot notice.
+                    local = isinstance(step, Prepare | Record | Close)
+                    facts = Facts(files, facts.sighting) if local else self._observe(files)
+            # Wait without the lock, so that another terminal can cancel the change.
+            while isinstance(step, Wait):
+                self._wait(step)
+                facts = self._observe(facts.files)
+                step = next_step(self._goal, facts, self._run)
+            if isinstance(step, CommandFailed):
+                raise step
+            if isinstance(step, Done):
+                for note in step.notes:
+                    say(note)
+                return step
+
+    @contextlib.contextmanager
+    def _locked(self, *, patient: bool) -> Iterator[None]:
+        deadline_s = time.monotonic() + LOCK_WAIT_S * patient
+        with contextlib.ExitStack() as stack:
+            while True:
+                try:
+                    stack.enter_context(self._cluster.lock())
+                    break
+                except DirectoryBusy:
+                    if time.monotonic() >= deadline_s:
+                        raise
+                self._wait(Wait(None, {f"waiting for another command to release {self._cluster.root}": None}))
+            yield
+
+    def _observe(self, files: Files) -> Facts:
+        run = self._run
+        self._access, sighting = ask_nodes(self._configured, files)
+        sighting = ask_leader(self._access, sighting)
+        run.first_nodes = run.first_nodes or files.nodes
+        if sighting.leader is not None:
+            run.had_leader, self._leader_seen_s = True, time.monotonic()
+        run.leaderless_s = time.monotonic() - self._leader_seen_s
+        return Facts(files, sighting)
+
+    def _act(self, step: Action, facts: Facts) -> None:
+        run, cluster = self._run, self._cluster
+        match step:
+            case Approve(change, question):
+                self._check(change, facts.files)
+                confirm(question, yes=self._yes or not question)
+                run.approved, run.approved_form = True, change.form
+                self._leader_seen_s = time.monotonic()
+            case Prepare(change):
+                self._prepare(change, facts)
+            case Withdraw(change, failure):
+                directory.close(cluster, change, self._spent_before, committed=False)
+                raise failure
+            case Announce(change) | Cancel(change):
+                self._request(change, cancel=isinstance(step, Cancel))
+            case Deliver(change):
+                self._deliver(change, facts)
+            case Record(nodes, joined):
+                directory.record(cluster, nodes, joined)
+                run.recorded, run.fresh = nodes, False
+                self._configured = hosts.with_current_nodes(self._configured, cluster)
+            case Distribute(nodes):
+                hosts.distribute(cluster)
+                run.distributed = nodes
+            case Form(replies):
+                form_domain(self._access._replace(nodes=tuple((r.name, r.address) for r in replies)), replies)
+            case Close():
+                self._close(step, facts)
+
+    # --- steps
+
+    def _check(self, change: Change, files: Files) -> None:
+        """Find what would stop a new change, while nothing has been changed yet."""
+        cluster = self._cluster
+        if change.is_same(files.changes.get(change.key)):
+            return
+        source = directory.template(cluster, change.key)
+        if not change.key:
+            if problems := [problem for file in check_path(cluster.root) for problem in file.problems]:
+                raise ConfigError(problems)
+            self._post(change, {"check": True})
+            if change.add and source.settings.tls is None and source.settings.insecure:
+                warn(
+                    "without TLS, applications use only the addresses that they are given; add the new ones first"
+                )
+        if change.add:
+            replacement.require_signing_key(cluster.root, source)
+        if self._here:
+            node_owner(source.file)  # Raises if the nodes could not run as their owner.
+        earlier = files.changes[change.key].directories.values() if change.key in files.changes else ()
+        for path in change.directories.values():
+            if path.exists() and path.resolve() not in map(Path.resolve, earlier):
+                hint = "move it, or choose another directory with --dir"
+                raise config_error(
+                    "already exists and was not prepared for this replacement", file=path, hint=hint
+                )
+        for spec in change.add:
+            self._require_ports(spec)
+            if target := self._target(spec):
+                hosts.require_usable(cluster, spec, target)
+
+    def _require_ports(self, spec: NodeSpec) -> None:
+        if self._here and self._old_node_uses(spec):
+            hint = f"stop it first with `ticketing node stop --node {spec.name}`, or move it with --host"
+            raise CommandFailed(f"{spec.name} is still running on these ports", hint=hint)
+
+    def _old_node_uses(self, spec: NodeSpec) -> bool:
+        """Return whether the old process runs on this machine with the new node's addresses."""
+        return (
+            hosts.keeps_address(self._cluster, spec) and node_pid(self._cluster.root / spec.name) is not None
+        )
+
+    def _target(self, spec: NodeSpec) -> ssh.Target | None:
+        return None if self._here else hosts.target_of(self._cluster, spec)
+
+    def _prepare(self, change: Change, facts: Facts) -> None:
+        run, files = self._run, facts.files
+        run.fresh, self._spent_before = change.key not in files.changes, files.spent
+        run.change, run.recorded = change, None
+        domain = max(facts.statuses, key=lambda status: status.seniority).domain if facts.statuses else None
+        directory.prepare(self._cluster, change, files, (domain or "").partition(".")[2])
+        if not change.generation:
+            warn(
+                "a node runs an older version, which cannot refuse the old host; never start that host again"
+            )
+
+    def _request(self, change: Change, *, cancel: bool) -> None:
+        """Send an announcement or an undo. The next observation shows its effect."""
+        run = self._run
+        run.change, run.requests, run.may_request, run.refusal = change, run.requests + 1, False, None
+        try:
+            self._cancel(change) if cancel else self._post(change, {})
+        except AdminError as error:
+            reason = old_nodes.reason_of(error)
+            if error.code in _UNDECIDED:
+                run.fresh = False  # The leader may have accepted it.
+            elif change.key and not change.generation and reason in ("already_replaced", "already_undone"):
+                run.verdict = reason
+            else:
+                run.refusal = error
+        else:
+            if not (cancel or run.announced or change.key):
+                say(f"the leader has accepted the resize, which {wanted.summary(change)}")
+            run.announced, run.fresh = not cancel, False
+
+    def _post(self, change: Change, options: dict[str, object]) -> None:
+        if change.key:
+            self._send("POST", change, {**node_addresses(change.add[0]), "id": change.command_id or new_id()})
+            return
+        add = [{"place": spec.name, **node_addresses(spec)} for spec in change.add]
+        body = {"generation": change.generation, "add": add, "remove": change.remove, "check": False}
+        try:
+            self._send("POST", change, body | options)
+        except AdminError as error:
+            if error.code == "not_found":
+                error.hint = "the leader's version cannot resize; upgrade every node first"
+            raise
+
+    def _cancel(self, change: Change) -> None:
+        body: dict[str, object] = {"command_id": change.command_id} if change.key else {}
+        if change.generation:
+            try:
+                self._send("DELETE", change, body | {"generation": change.generation})
+            except AdminError as error:
+                if not (change.key and old_nodes.rejects_generation(error)):
+                    raise
+            else:
+                return
+        try:
+            self._send("DELETE", change, body)
+        except AdminError as error:
+            if old_nodes.reason_of(error) not in ("already_undone", "nothing_to_undo"):
+                raise
+        self._run.verdict = "already_undone"
+
+    def _send(self, method: str, change: Change, body: dict[str, object]) -> None:
+        route = f"/v1/members/{change.key}/replace" if change.key else "/v1/resize"
+        reason = self._goal.reason if method == "DELETE" else change.reason
+        LeaderClient(self._access).request(method, route, {"id": new_id(), "reason": reason} | body)
+
+    def _deliver(self, change: Change, facts: Facts) -> None:
+        cluster, run = self._cluster, self._run
+        run.change, run.delivered = change, True
+        for spec in change.add:
+            path, target = facts.files.directory_of(change, spec.name), self._target(spec)
+            if change.recorded and spec.name not in facts.silent:
+                continue
+            if not change.recorded:
+                replacement.refresh_credentials(cluster, directory.template(cluster, spec.name), path)
+                say(f"the files of the new {spec.name} are in {path}")
+                if node_pid(path) is None:
+                    self._require_ports(spec)
+                if self._old_node_uses(spec):
+                    say(f"stop the old node, which uses the same ports: ticketing node stop {spec.name}")
+            try:
+                if target:
+                    hosts.deliver(cluster, path, target)
+            except CommandFailed as failure:
+                failure.hint += f"; {wanted.way_out(change)}"
+                raise
+            hosts.start(cluster, path, target, here=self._here)
+        for status in facts.statuses if change.form else ():
+            if not status.membership.node_list.nodes:
+                say(f"restart {status.place}: its older version reads the node list only at its start")
+
+    def _close(self, step: Close, facts: Facts) -> None:
+        change, run, cluster = step.change, self._run, self._cluster
+        if change.is_same(facts.files.changes.get(change.key)):
+            if step.committed and change.key and not step.then_begin:
+                self._require_credentials(change.key)
+            directory.close(cluster, change, facts.files.spent, committed=step.committed)
+        if step.committed:
+            say("updated all local files; if an address has changed, give client.toml to applications")
+        elif change.key != self._goal.key or step.then_begin:
+            say(f"cancelled {change.subject}" + (f" at {change.add[0].client}" if change.key else ""))
+        gone = change.remove if step.committed else [spec.name for spec in change.add if not change.key]
+        if gone and (steps := apply_steps(cluster.root)):
+            say(f"to stop {' and '.join(gone)} for good, {steps}")
+        elif gone and not is_loopback(parse_address(facts.nodes.nodes[0].client).host):
+            say(
+                f"retire the hosts of {' and '.join(gone)}; see docs/operations/replace-a-node.md#retire-a-host"
+            )
+        if change.key == self._goal.key:
+            run.closed.append(change)
+            run.change = change
+        if step.then_begin:
+            run.start_over()
+
+    def _require_credentials(self, name: str) -> None:
+        home = self._cluster.root / name
+        if (result := reload_node(load_node(home), "node replaced")).outcome in ("elsewhere", "refused"):
+            hint = (
+                f"run `ticketing config push`, or copy {home} without state/ to its host; then run this again"
+            )
+            raise CommandFailed(f"the new {name} has other credentials: {result.detail}", hint=hint)
+
+    def _wait(self, step: Wait) -> None:
+        run, change = self._run, step.change
+        if change is not None:
+            run.change = change
+            if self._local is None:
+                self._local = [path for path in change.directories.values() if node_pid(path) is not None]
+                if change.add and not (self._local or self._goal.undo):
+                    say(
+                        f"waiting for {change.subject}; after Ctrl-C, resume with `{change.command}`;"
+                        f" {wanted.way_out(change)}"
+                    )
+            for path in () if self._goal.undo else self._local:
+                if path.exists() and node_pid(path) is None:
+                    hint = f"fix the cause and run this again with --start; {wanted.way_out(change)}"
+                    raise CommandFailed(f"the new process exited:\n{last_lines(path / LOG)}", hint=hint)
+        for line, value in step.lines.items():
+            if line not in self._shown:
+                write_json(value) if self._as_json and value is not None else say(line)
+        self._shown = set(step.lines)
+        run.may_request, run.requests = True, 0 if step.progressing else run.requests
+        time.sleep(POLL_S)

@@ -1,0 +1,71 @@
+"""Ask the nodes for a new domain, and wait for its leader."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+
+from ticketing.admin.client import AdminAccess, Reply, call, diagnose_replies, fetch_statuses, statuses_of
+from ticketing.admin.leader import new_id
+from ticketing.admin.models import NodeStatus
+from ticketing.cli.errors import CommandFailed, ExitCode, say
+
+WITHIN_S = 60.0
+"""A surviving member takes part after 30 s without a leader. Anything slower needs an operator."""
+
+POLL_S = 0.25
+
+
+def form_domain(
+    access: AdminAccess, replies: Sequence[Reply], *, first: bool = False, floor: int = 0
+) -> NodeStatus:
+    """Request a new domain without asking, and return its leader's status. The leader may still wait for leases."""
+    proposer = replies[0]  # Only the first node proposes.
+    _request(access, proposer.address, first=first, floor=floor)
+    say(f"{proposer.name} is proposing a new domain")
+    old_domains = {status.domain for status in statuses_of(replies)}
+    leader = _wait_for_leader(access, lambda status: status.domain not in old_domains)
+    # With `auto_recover`, the nodes may have fixed the domain just before the request arrived.
+    if leader.seniority[0] < floor:
+        raise CommandFailed(
+            f"the nodes recovered by themselves, with fencing tokens from {leader.seniority[0]}",
+            hint="to raise them, set first_token in every node.toml and restart all nodes together",
+        )
+    if first and leader.serves_in_s:
+        _request(access, proposer.address, first=True, floor=floor)
+        leader = _wait_for_leader(access, lambda status: status.serving)
+    return leader
+
+
+def end_quarantine(access: AdminAccess, replies: Sequence[Reply], floor: int) -> NodeStatus:
+    """End a new domain's wait for old leases, and return its leader's status."""
+    address = next(reply.address for reply in replies if reply.status and reply.status.serves_in_s)
+    _request(access, address, first=True, floor=floor)
+    return _wait_for_leader(access, lambda status: status.serving)
+
+
+def _request(access: AdminAccess, address: str, *, first: bool, floor: int) -> None:
+    call(access, address, "POST", "/v1/form", {"first": first, "first_token": str(floor), "id": new_id()})
+
+
+def _wait_for_leader(access: AdminAccess, wanted: Callable[[NodeStatus], bool]) -> NodeStatus:
+    """Poll until a leader satisfies `wanted`, printing each obstacle once."""
+    deadline_s = time.monotonic() + WITHIN_S
+    printed: set[str] = set()
+    while True:
+        replies = fetch_statuses(access)
+        for status in statuses_of(replies):
+            if status.role == "leader" and (status.serving or status.serves_in_s) and wanted(status):
+                return status
+        # Only the proposer knows of the request. The other nodes still report that they have no permit.
+        for obstacle in (replies[0].status or NodeStatus()).membership.waiting_for:
+            if obstacle not in printed:
+                printed.add(obstacle)
+                say(f"waiting for {obstacle}")
+        if time.monotonic() >= deadline_s:
+            raise CommandFailed(
+                f"the cluster is not ready after {WITHIN_S:g} s: {diagnose_replies(replies).cause}",
+                ExitCode.UNREACHABLE,
+                hint="the nodes keep trying for 10 minutes; follow them with `ticketing status`",
+            )
+        time.sleep(POLL_S)

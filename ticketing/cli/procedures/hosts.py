@@ -1,0 +1,133 @@
+"""Bring a node's files to its host, and start it there or say how to."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable
+from pathlib import Path
+
+from ticketing.admin.client import AdminAccess
+from ticketing.cli.credentials.reload import reload_node
+from ticketing.cli.errors import CommandFailed, say, warn
+from ticketing.cli.local.processes import LOG, node_pid, start_detached
+from ticketing.cli.polling import attempts
+from ticketing.cli.remote import ssh
+from ticketing.cli.remote.push import plan_host, plan_push, push, ssh_target, ssh_targets
+from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
+from ticketing.config.load import LoadedNode, load_node
+from ticketing.config.node_list import admin_entry, local_list
+from ticketing.config.replacement import unfinished_replacements
+from ticketing.config.topology import node_addresses
+from ticketing.deploy.steps import apply_steps
+from ticketing.inputs.addresses import is_loopback, parse_address
+from ticketing.inputs.client_file import read_admin_file
+from ticketing.inputs.files import read_bytes
+from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE, STATE_FOLDER
+from ticketing.inputs.problems import ConfigError
+from ticketing.node.settings import NodeSpec
+from ticketing.node.state_files import PERMIT, RECORD, REPLACE
+
+EXIT_WAIT_S = 10.0
+_COMMAND = f"{STATE_FOLDER}/{REPLACE}"
+
+
+def keeps_address(cluster: ClusterDirectory, spec: NodeSpec) -> bool:
+    """Return whether the local list has a node of this name at the same addresses."""
+    listed = local_list(cluster).find(spec.name)
+    return listed is not None and node_addresses(listed) == node_addresses(spec)
+
+
+def target_of(cluster: ClusterDirectory, spec: NodeSpec) -> ssh.Target | None:
+    """Return the SSH target of a new node, if it gets one."""
+    targets = ssh_targets(cluster.root)
+    replaces = spec.name in local_list(cluster).names
+    if not targets or (replaces and (spec.name not in targets or keeps_address(cluster, spec))):
+        return targets.get(spec.name)
+    admin = read_admin_file(cluster.root / ADMIN_FILE)
+    return ssh_target(admin_entry(admin.entries, spec), admin.push)
+
+
+def require_usable(cluster: ClusterDirectory, spec: NodeSpec, target: ssh.Target) -> None:
+    """Check that a new node's host can be reached, and that its directory holds nothing that is still needed.
+
+    The directory of an installation that never voted can be reused, and so can one that this cluster has retired.
+    """
+    remote = ssh.inspect(target, (NODE_FILE,), STATE_FOLDER)
+    if REPLACE in remote.state or {RECORD, PERMIT}.isdisjoint(remote.state):
+        return
+    if keeps_address(cluster, spec):
+        hint = f"if {spec.name} is intact, start it; otherwise choose another --host, or stop it and rename state/"
+    elif remote.digests[NODE_FILE] in cluster.operations.pushes.get(spec.name, PushHistory()).digests:
+        return
+    else:
+        hint = (
+            "it did not come from this cluster directory; choose another --host, or stop it and rename state/"
+        )
+    raise CommandFailed(f"{target} already holds a node's state", hint=hint)
+
+
+def deliver(cluster: ClusterDirectory, directory: Path, target: ssh.Target) -> None:
+    """Copy a new node's files to a host that `require_usable` has accepted."""
+    node = load_node(directory)
+    plan = plan_host(cluster, node, target, force=True)
+    if (directory / _COMMAND).is_file():
+        plan.files[_COMMAND] = read_bytes(directory / _COMMAND)
+        plan.remote.digests.update(ssh.inspect(target, (_COMMAND,), STATE_FOLDER).digests)
+    push(cluster, [plan])
+
+
+def start(cluster: ClusterDirectory, directory: Path, target: ssh.Target | None, *, here: bool) -> None:
+    """Start a new node on this machine, or tell the operator how to start it."""
+    if node_pid(directory) is not None:
+        return
+    spec = load_node(directory).spec
+    host = parse_address(spec.client).host
+    if here:
+        say(f"started {spec.name} as process {start_detached(directory)}; its log is {directory / LOG}")
+    elif target:
+        say(f"start {spec.name} on {host}: systemctl enable --now ticketing@{spec.name}")
+    elif steps := apply_steps(cluster.root):
+        say(f"to start {spec.name}, {steps}")
+    elif is_loopback(host):
+        say(
+            f"start {spec.name} in another terminal: ticketing node start --config {shlex.quote(str(directory))}"
+        )
+    else:
+        say(f"copy {directory} to {host} and run there: ticketing node start --config {directory.name}")
+
+
+def pushable(cluster: ClusterDirectory, nodes: Iterable[LoadedNode]) -> list[LoadedNode]:
+    """Leave out each node whose host may hold the files of its unfinished replacement."""
+    listed = local_list(cluster)
+    prepared = (load_node(path).spec for path in unfinished_replacements(cluster).values())
+    waiting = (spec for spec in prepared if not listed.retires(spec.name, spec.generation, 0, spec.peer))
+    taken = {spec.peer for spec in waiting if spec not in listed.nodes}
+    return [node for node in nodes if node.spec.peer not in taken]
+
+
+def with_current_nodes(access: AdminAccess, cluster: ClusterDirectory) -> AdminAccess:
+    """Return `access` with the nodes that admin.toml has now."""
+    file = cluster.root / ADMIN_FILE
+    return access._replace(nodes=read_admin_file(file).nodes) if file.is_file() else access
+
+
+def distribute(cluster: ClusterDirectory) -> None:
+    """Push and reload each node's files. A node that misses this learns the list from its peers."""
+    targets = ssh_targets(cluster.root)
+    for node in pushable(cluster, cluster.all_nodes()):
+        try:
+            push(cluster, plan_push(cluster, [node]))
+        except (CommandFailed, ConfigError) as error:
+            warn(f"{error}; update {node.name} later with `ticketing config push`")
+        if node.name in targets or node_pid(node.file.parent) is not None:
+            reload_node(node, "the node list changed")
+    if not targets and not is_loopback(parse_address(local_list(cluster).nodes[0].client).host):
+        steps = apply_steps(cluster.root) or "copy each node's directory, without state/, to its host"
+        say(f"the nodes learn the new list from each other; to update their files too, {steps}")
+
+
+def wait_for_exit(directory: Path) -> None:
+    """Give a local process that has left the cluster time to exit."""
+    for _ in attempts(EXIT_WAIT_S):
+        if node_pid(directory) is None:
+            return

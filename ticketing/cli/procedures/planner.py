@@ -1,0 +1,439 @@
+"""Choose the next step of a procedure. Nothing here does I/O.
+
+Invariants:
+- The newest node list is the truth. It alone says whether a change has committed, and the files follow it.
+- A generation is spent before its directory exists, and no step lowers the list's. An undo makes a newer list.
+- Every refusal names a command or an action that leads on, and every wait says what it waits for.
+"""
+
+from __future__ import annotations
+
+import math
+from enum import Enum
+
+from ticketing.admin import models
+from ticketing.admin.client import require_any
+from ticketing.admin.diagnosis import FORM_PRECONDITION, ClusterState
+from ticketing.admin.errors import AdminError
+from ticketing.admin.health import cluster_health
+from ticketing.cli.errors import CommandFailed, ExitCode, admin_failure, usage_error
+from ticketing.cli.procedures import old_nodes, wanted
+from ticketing.cli.procedures.model import (
+    RESIZE,
+    Announce,
+    Approve,
+    Cancel,
+    Change,
+    Close,
+    Deliver,
+    Distribute,
+    Done,
+    Facts,
+    Form,
+    Goal,
+    Prepare,
+    Record,
+    Run,
+    Step,
+    Wait,
+    Withdraw,
+)
+from ticketing.cli.procedures.progress import progress_lines
+from ticketing.config.node_list import with_node
+from ticketing.node.settings import NodeList
+
+REQUESTS_MAX = 15
+"""How often in a row a command repeats a request that the leader refuses or does not keep."""
+LEADERLESS_S = 10.0
+"""An election takes much less than this."""
+
+_NO_MAJORITY = (ClusterState.MAJORITY_LOST, ClusterState.MAJORITY_UNREACHABLE)
+_FORMED = (ClusterState.SERVING, ClusterState.WAITING_FOR_LEASES)
+_PASSING = ("busy", "committing")
+
+
+class Outcome(Enum):
+    """How a change stands."""
+
+    OPEN = "open"
+    COMMITTED = "committed"
+    ABANDONED = "abandoned"
+
+
+def next_step(goal: Goal, facts: Facts, run: Run) -> Step:
+    """Return the one thing to do now."""
+    step: Step | None
+    stored = facts.files.changes.get(goal.key)
+    change = run.change if run.change and not run.change.is_same(stored) else stored
+    if change is None and not run.closed:
+        change = _foreign_change(goal.key, facts)
+    ended = None if change is None else outcome(change, facts, run)
+    if goal.undo and change and change.key and ended is Outcome.COMMITTED:
+        return _too_late(change)
+    if step := follow_list(facts, run, need=goal.key, ended=ended not in (None, Outcome.OPEN)):
+        return step
+    if run.recorded is not None and run.recorded != run.distributed:
+        return Distribute(run.recorded)
+    if step := _other_changes(goal, facts, run):
+        return step
+    if change is None:
+        return _begin(goal, facts, run)
+    if ended is not Outcome.OPEN:
+        return _end(goal, change, facts, run, committed=ended is Outcome.COMMITTED)
+    if not change.foreign and not change.is_same(stored):
+        return CommandFailed(f"another command has cancelled {change.subject}", hint="run `ticketing status`")
+    if goal.undo:
+        return _cancel(goal, change, facts, run)
+    if not wanted.continues(goal, change):
+        return _supersede(goal, change, facts, run)
+    prepared = change.directories.get(goal.key)
+    if goal.directory and prepared and goal.directory != prepared:
+        return usage_error(
+            f"a replacement is already prepared in {prepared}", hint="resume it, or use --undo"
+        )
+    return _advance(goal, change, facts, run)
+
+
+def outcome(change: Change, facts: Facts, run: Run) -> Outcome:
+    """Return how a change stands according to the newest list."""
+    nodes = facts.nodes
+    listed = all(
+        (own := nodes.find(spec.name))
+        and (own == spec or (own.generation >= spec.generation and (change.foreign or not change.key)))
+        for spec in change.add
+    )
+    if not change.key:
+        # After a power cut the list can be ahead of the voters. The leader then still shows the resize.
+        running = facts.members.resize
+        if nodes.generation < change.generation or (running and running.generation == change.generation):
+            return Outcome.OPEN
+        return (
+            Outcome.COMMITTED if listed and not set(change.remove) & set(nodes.names) else Outcome.ABANDONED
+        )
+    verdict = run.verdict if change.is_same(run.change) else ""
+    if change.generation:
+        if listed:
+            return Outcome.COMMITTED
+        if change.key not in nodes.names or nodes.retires(
+            change.key, change.generation, 0, change.add[0].peer
+        ):
+            return Outcome.ABANDONED
+    elif not change.foreign and verdict != "already_undone":
+        forgotten = run.announced and run.requests > 1 and not _is_shown(change, facts)
+        if verdict or old_nodes.has_joined(change, facts.voter(change.key), forgotten=forgotten):
+            return Outcome.COMMITTED
+    return Outcome.ABANDONED if verdict == "already_undone" else Outcome.OPEN
+
+
+def follow_list(
+    facts: Facts, run: Run, *, need: str = "", ended: bool = False
+) -> Record | CommandFailed | None:
+    """Return the step that makes the files match the newest list, if they need one.
+
+    They do if they are older, if they lack the directory of the node `need`, or if a change has just `ended`.
+    """
+    files, nodes, joined = facts.files, facts.nodes, _joined(facts, run)
+    for change in joined:
+        nodes = with_node(nodes, change.add[0])  # Without generations, the nodes report no list.
+    behind = any(own.generation < facts.reported.generation for own in files.homes.values())
+    lost = need in nodes.names and need not in files.homes
+    if run.recorded == nodes or not (behind or lost or ended):
+        return None
+    if nodes.generation > files.nodes.generation and not files.changes and not _same_credentials(facts):
+        return CommandFailed(
+            f"{files.root} is out of date: another copy of it has changed the cluster's nodes and credentials",
+            ExitCode.UNHEALTHY,
+            hint="use that copy, or copy the nodes' directories from their hosts and run `ticketing config rebuild`;"
+            " see docs/operations/set-up.md",
+        )
+    return Record(nodes, joined)
+
+
+def _joined(facts: Facts, run: Run) -> tuple[Change, ...]:
+    replacements = (change for change in facts.files.changes.values() if change.key)
+    return tuple(change for change in replacements if outcome(change, facts, run) is Outcome.COMMITTED)
+
+
+def _same_credentials(facts: Facts) -> bool:
+    """One matching node is enough, because the others may have missed a rotation."""
+    own = facts.files.credentials
+    loaded = [status.process.loaded for status in facts.statuses if status.process.loaded]
+    return not loaded or any(all(each.get(kind, own[kind]) == own[kind] for kind in own) for each in loaded)
+
+
+def _foreign_change(key: str, facts: Facts) -> Change | None:
+    """Return the change that the leader runs although the cluster directory has no record of it."""
+    members = facts.members
+    if key == RESIZE:
+        resize = members.resize
+        return None if resize is None else wanted.foreign(key, resize.generation, resize.add, resize.remove)
+    if any(
+        change.place == key and change.operator for change in members.changes if change.state != "completing"
+    ):
+        versioned = old_nodes.knows_generations(key, facts.nodes, facts.statuses)
+        return wanted.foreign(key, facts.nodes.generation + 1 if versioned else 0, (key,), ())
+    return None
+
+
+def _other_changes(goal: Goal, facts: Facts, run: Run) -> Step | None:
+    """Keep replacements and resizes apart."""
+    for other in facts.files.changes.values():
+        if bool(other.key) == bool(goal.key):
+            continue
+        ended = outcome(other, facts, run)
+        if not other.key and ended is not Outcome.OPEN:
+            return follow_list(facts, run, ended=True) or Close(other, ended is Outcome.COMMITTED)
+        # A list that `--form` makes cancels the resize.
+        forms = _must_form(goal, facts.files.changes.get(goal.key), facts, run)
+        if not (forms if goal.key else RESIZE in facts.files.changes):
+            hint = f"finish it with `{other.command}`, or cancel it by adding --undo"
+            return CommandFailed(f"{other.subject} is unfinished", ExitCode.UNHEALTHY, hint=hint)
+    return None
+
+
+# --- beginning a change
+
+
+def _begin(goal: Goal, facts: Facts, run: Run) -> Step:
+    if goal.undo:
+        if goal.key and (step := _need_leader(goal, facts, run)):
+            return step
+        problem = f"{goal.key} is not being replaced" if goal.key else "no resize is unfinished"
+        return CommandFailed(problem, hint="to reverse a finished change, replace the node or resize again")
+    if run.first_nodes and not run.closed and wanted.has_happened(goal, facts, run.first_nodes):
+        return _report(goal, facts)
+    forms = _must_form(goal, None, facts, run)
+    change = wanted.new_change(goal, facts, form=forms)
+    if change is None:
+        return Done("unchanged", facts.nodes)
+    if isinstance(change, CommandFailed):
+        return change
+    if not forms and (step := _need_leader(goal, facts, run)):
+        return step
+    return _approval(change, facts, run) or Prepare(change)
+
+
+def _supersede(goal: Goal, change: Change, facts: Facts, run: Run) -> Step:
+    """Another host is an undo followed by a new replacement. Check that host first."""
+    if not change.key:
+        hint = "resume it with `ticketing resize`, or cancel it by adding --undo"
+        return usage_error(f"an unfinished resize {wanted.summary(change)}", hint=hint)
+    forms = _must_form(goal, change, facts, run)
+    if not forms and (step := _need_leader(goal, facts, run)):
+        return step
+    successor = wanted.new_change(goal, facts, form=forms)
+    if isinstance(successor, CommandFailed):
+        return successor
+    assert successor is not None
+    return _approval(successor, facts, run) or (
+        Close(change, committed=False, then_begin=True) if forms else _cancel(goal, change, facts, run)
+    )
+
+
+def _approval(change: Change, facts: Facts, run: Run) -> Approve | None:
+    if run.approved_form if change.form else run.approved:
+        return None
+    if change.form:
+        question = (
+            f"This replaces {change.key} for good, and forms a new domain without the old locks."
+            f"\nFirst {FORM_PRECONDITION}. Otherwise two clients may hold one key."
+        )
+    elif change.key:
+        runs = change.key not in facts.silent
+        question = f"{change.key} is running. It will be removed when its replacement has caught up." * runs
+    else:
+        question = f"This {wanted.summary(change)}. The cluster keeps serving and keeps its locks."
+    return Approve(change, question)
+
+
+# --- an open change
+
+
+def _must_form(goal: Goal, change: Change | None, facts: Facts, run: Run) -> bool:
+    """Return whether the operator has asked for a new domain, now or when the change began, and one is needed."""
+    # A bootstrap that waits for a dead host shows as "forming", not as a lost majority.
+    stalled = bool(facts.silent) and any(status.membership.forming for status in facts.statuses)
+    asked = goal.form or run.approved_form or (change is not None and change.form)
+    return asked and not goal.undo and (facts.diagnosis.state in _NO_MAJORITY or stalled)
+
+
+def _advance(goal: Goal, change: Change, facts: Facts, run: Run) -> Step:
+    step: Step | None
+    if not change.foreign and _must_form(goal, change, facts, run):
+        change = change._replace(form=True)
+        if step := _approval(change, facts, run) or (None if change.prepared else Prepare(change)):
+            return step
+        generation = wanted.unrivalled_generation(facts) if change.generation else 0
+        return Record(
+            NodeList(generation, with_node(facts.nodes, change.add[0]).nodes), (*_joined(facts, run), change)
+        )
+    if step := _need_leader(goal, facts, run):
+        return step
+    if change.foreign:
+        if not _is_shown(change, facts):
+            hint = "run the command that began it again, with the same options"
+            return CommandFailed(f"the leader no longer expects {change.subject}", hint=hint)
+    elif not change.prepared:
+        return Prepare(change)
+    elif not (run.announced and _is_shown(change, facts)) and (step := _request(Announce(change), run)):
+        return step
+    elif run.announced and not run.delivered:
+        return Deliver(change)
+    if not goal.wait and (run.delivered or change.foreign):
+        return Done("announced", facts.nodes, directory=change.directories.get(change.key))
+    return _wait(change, facts, run)
+
+
+def _cancel(goal: Goal, change: Change, facts: Facts, run: Run) -> Step:
+    return _need_leader(goal, facts, run) or _request(Cancel(change), run) or Wait(change, _refusal_line(run))
+
+
+def _request(step: Announce | Cancel, run: Run) -> Step | None:
+    """Return `step` if it is due, or the failure once the leader keeps refusing it."""
+    change, refusal = step.change, run.refusal
+    if refusal is not None:
+        passing = old_nodes.reason_of(refusal) in _PASSING
+        if run.fresh and (not passing or run.requests > REQUESTS_MAX):
+            return Withdraw(change, _refused(change, refusal, begun=False))
+        if run.requests > REQUESTS_MAX:
+            return _refused(change, refusal, begun=True)
+    if run.requests > REQUESTS_MAX:
+        hint = f"run `{change.command}` again, or cancel it by adding --undo"
+        return CommandFailed(f"the leader does not act on the request for {change.subject}", hint=hint)
+    return step if run.may_request else None
+
+
+def _refused(change: Change, error: AdminError, *, begun: bool) -> CommandFailed:
+    failure = admin_failure(error)
+    failure.hint = failure.hint or {
+        "resizing": "finish the resize with `ticketing resize`, or cancel it by adding --undo",
+        "other_replacement": f"cancel it with `{change.command} --undo`",
+        "node_down": "`ticketing status` names the node; start it, or replace it with `ticketing node replace`",
+        **dict.fromkeys(
+            _PASSING, "`ticketing node list` shows that change; run this again when it has ended"
+        ),
+    }.get(old_nodes.reason_of(error), "")
+    if begun:
+        failure.hint += f"{'; or' if failure.hint else 'to give up,'} cancel with `{change.command} --undo`"
+    return failure
+
+
+def _is_shown(change: Change, facts: Facts) -> bool:
+    members = facts.members
+    if not change.key:
+        return members.resize is not None
+    return any(each.place == change.key and each.operator for each in members.changes)
+
+
+def _need_leader(goal: Goal, facts: Facts, run: Run) -> Step | None:
+    """Return the wait for a leader, or the refusal once none can be expected."""
+    if facts.sighting.leader is not None:
+        return None
+    diagnosis = facts.diagnosis
+    # In the middle of a change, one observation can catch the nodes between two configurations.
+    hopeless = not run.had_leader and (diagnosis.state in _NO_MAJORITY or not facts.statuses)
+    if not hopeless and run.leaderless_s < LEADERLESS_S:
+        return Wait(None, {f"waiting for a leader ({diagnosis.title})": None})
+    try:
+        require_any(list(facts.sighting.replies))
+    except AdminError as error:
+        return admin_failure(error)
+    hint = f"{diagnosis.advice or 'Run `ticketing status`.'} Then run this command again."
+    if goal.key and not goal.undo and goal.key in facts.silent:
+        hint += f" If the host of {goal.key} is gone for good, add --form to this command."
+    elif facts.silent and diagnosis.state is not ClusterState.WAITING_FOR_LEASES:
+        hint += f" But {_if_gone(facts.silent[0])}."
+    return CommandFailed(f"no leader serves: {diagnosis.summary}", ExitCode.UNREACHABLE, hint=hint)
+
+
+def _if_gone(name: str) -> str:
+    return f"if the host of {name} is gone for good, run `ticketing node replace --node {name} --host HOST --form`"
+
+
+def _wait(change: Change, facts: Facts, run: Run) -> Wait:
+    lines = progress_lines(facts.sighting.leader or {}, change.key) | _refusal_line(run)
+    for name in facts.silent:
+        if name != change.key and name not in change.remove:
+            lines[
+                f"{name} does not respond; start it, or cancel with `{change.command} --undo` and replace it"
+            ] = None
+    return Wait(change, lines, progressing=run.announced and _is_shown(change, facts))
+
+
+def _refusal_line(run: Run) -> dict[str, object]:
+    return {} if run.refusal is None else {f"waiting for the leader: {run.refusal}": None}
+
+
+# --- an ended change
+
+
+def _too_late(change: Change) -> CommandFailed:
+    hint = f"finish it with `{change.command}`; to move the node to another host instead, add --host"
+    return CommandFailed(
+        f"the new {change.key} is already in the node list, so it cannot be undone", hint=hint
+    )
+
+
+def _end(goal: Goal, change: Change, facts: Facts, run: Run, *, committed: bool) -> Step:
+    # The options of a command that finds an ended change may ask for the next one.
+    continues = wanted.continues(goal, change)
+    begins = not goal.undo and (
+        not continues or (not committed and run.change is None and wanted.is_complete(goal))
+    )
+    if committed and change.key and not begins and (step := _form(goal, change, facts, run)):
+        return step
+    if begins and change.key and not run.approved:
+        # Keep the record until the next host is known to be usable, because it may hold the request to form.
+        forms = _must_form(goal, change, facts, run)
+        successor = wanted.new_change(goal, facts, form=forms)
+        if isinstance(successor, Change) and (step := _approval(successor, facts, run)):
+            return step
+    if not any(change.is_same(each) for each in run.closed):
+        return Close(change, committed, then_begin=begins)
+    if goal.undo and committed:
+        problem = f"{change.subject} committed before it could be undone; the local files match the cluster"
+        return CommandFailed(problem, hint="to reverse it, resize again")
+    if not goal.undo and not committed:
+        hint = f"to begin again, run `{wanted.command_line(change)}`"
+        return CommandFailed(f"{change.subject} was cancelled; the local files match the cluster", hint=hint)
+    return _report(goal, facts)
+
+
+def _form(goal: Goal, change: Change, facts: Facts, run: Run) -> Step | None:
+    """Return the next step towards a domain in which the new node votes, if the operator has asked for one."""
+    if not (change.form or run.approved_form or _must_form(goal, change, facts, run)) or change.foreign:
+        return None
+    diagnosis, name = facts.diagnosis, change.key
+    if diagnosis.state not in _FORMED and (step := _approval(change._replace(form=True), facts, run)):
+        return step
+    own = next((reply.status for reply in facts.sighting.replies if reply.name == name), None)
+    if diagnosis.state in _FORMED and own is not None and own.role in ("follower", "leader"):
+        return None
+    if not run.delivered:
+        return Deliver(change)
+    if not goal.wait:
+        return Done("announced", facts.nodes, directory=facts.files.directory_of(change, name))
+    if facts.silent:
+        why = f"waiting for {', '.join(facts.silent)} to start; {_if_gone(facts.silent[0])}"
+    elif diagnosis.state is ClusterState.MAJORITY_LOST:
+        return Form(facts.sighting.replies)
+    else:
+        why = str(diagnosis) if diagnosis.advice else f"waiting for {name} to join"
+    return Wait(change, {why: {"place": name, "state": "waiting", "why": why}})
+
+
+def _report(goal: Goal, facts: Facts) -> Done:
+    findings = cluster_health(facts.sighting.replies).findings
+    notes = [f"note: {finding.message}" for finding in findings if finding.code == "retired_host"]
+    diagnosis = facts.diagnosis
+    if diagnosis.remaining_s:
+        notes.append(
+            f"the domain serves in {math.ceil(diagnosis.remaining_s)} s, when the old leases have expired"
+        )
+    elif diagnosis.state in (*_NO_MAJORITY, ClusterState.NO_RESPONSE):
+        notes.append(f"note: the cluster is not serving; {diagnosis}")
+    newest = max(
+        facts.statuses, key=lambda status: (status.seniority, status.serving), default=models.NodeStatus()
+    )
+    node_id = facts.voter(goal.key).node_id or newest.raft.member(goal.key).node_id
+    return Done("undone" if goal.undo else "done", facts.nodes, node_id, notes=tuple(notes))

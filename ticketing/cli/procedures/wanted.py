@@ -1,0 +1,131 @@
+"""Turn an operator's options into the change that they ask for. Nothing here does I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ticketing.cli.errors import CommandFailed, usage_error
+from ticketing.cli.procedures import old_nodes
+from ticketing.cli.procedures.model import RESIZE, Change, Facts, Goal
+from ticketing.config.node_list import on_host, placement_problem, plan_new_nodes
+from ticketing.config.topology import size_error
+from ticketing.inputs.addresses import parse_address
+from ticketing.node.settings import NodeList, NodeSpec
+
+
+def new_change(goal: Goal, facts: Facts, *, form: bool) -> Change | CommandFailed | None:
+    """Return the change to begin, or None if the cluster is already as the options describe it."""
+    return _replacement(goal, facts, form=form) if goal.key else _resize(goal, facts.nodes)
+
+
+def foreign(key: str, generation: int, add: Sequence[str], remove: Sequence[str]) -> Change:
+    """Return a change of which only the names are known."""
+    specs = tuple(NodeSpec(name, "", "", "", generation) for name in add)
+    return Change(key, generation, specs, tuple(remove), foreign=True)
+
+
+def unrivalled_generation(facts: Facts) -> int:
+    """Return a generation for a list that is made without a leader.
+
+    A node that does not respond may have seen one more swap or undo, and an undo goes one above the spent generation.
+    """
+    return max(facts.nodes.generation + 1, facts.files.spent) + 2
+
+
+def is_complete(goal: Goal) -> bool:
+    """Return whether the options describe a change by themselves, and do not merely resume one."""
+    return bool(goal.hosts) if goal.key else goal.size is not None
+
+
+def continues(goal: Goal, change: Change) -> bool:
+    """Return whether the options describe this change, or say nothing against it."""
+    if goal.size not in (None, 5 if change.add else 3) or not set(goal.remove) <= set(change.remove):
+        return False
+    return not goal.hosts if change.foreign else _are_on(change.add, goal.hosts)
+
+
+def has_happened(goal: Goal, facts: Facts, before: NodeList) -> bool:
+    """Return whether the change is one that the cluster directory had missed, and has just learned of."""
+    if not goal.key:
+        return goal.size is None and len(before.nodes) != len(facts.nodes.nodes)
+    old, new = before.find(goal.key), facts.nodes.find(goal.key)
+    replaced = old is not None and new is not None and old.generation < new.generation
+    return replaced and goal.key not in facts.silent and _are_on([new] if new else [], goal.hosts)
+
+
+def summary(change: Change) -> str:
+    """Say what a resize does."""
+    added = " and ".join(f"{spec.name} at {spec.client}" if spec.client else spec.name for spec in change.add)
+    return f"adds {added}" if added else f"removes {' and '.join(change.remove)}"
+
+
+def command_line(change: Change) -> str:
+    """Return the command that begins a change like this one."""
+    hosts = [parse_address(spec.client).host if spec.client else "HOST" for spec in change.add]
+    words = [] if change.key else [f"--nodes {5 if change.add else 3}"]
+    if (
+        len(set(hosts)) == len(hosts) or change.foreign
+    ):  # New nodes on one machine differ only by their ports.
+        words += [f"--host {host}" for host in hosts]
+    return " ".join([change.command, *words, *(f"--remove {name}" for name in change.remove)])
+
+
+def way_out(change: Change) -> str:
+    """Say what to do if the new host of a change never works."""
+    if not change.key:
+        return "if a new host is unusable, cancel with `ticketing resize --undo`"
+    other = f"if the new host is unusable, run `{change.command} --host HOST`"
+    return other if change.recorded else f"{other}, or cancel with `{change.command} --undo`"
+
+
+def _replacement(goal: Goal, facts: Facts, *, form: bool) -> Change | CommandFailed:
+    name, nodes, files = goal.key, facts.nodes, facts.files
+    listed = nodes.find(name)
+    if listed is None:
+        return usage_error(f"there is no node named {name}; the nodes are {', '.join(nodes.names)}")
+    # The later of two generations would exclude the earlier one, so open replacements share theirs.
+    others = [change.generation for change in files.changes.values() if change.key not in (name, RESIZE)]
+    if not old_nodes.knows_generations(name, nodes, facts.statuses):
+        generation = 0
+    elif form:
+        generation = unrivalled_generation(facts)
+    elif files.spent in others and files.spent > nodes.generation and name not in files.changes:
+        generation = files.spent
+    else:
+        generation = max(nodes.generation, files.spent) + 1
+    spec = on_host(listed, goal.hosts[0] if goal.hosts else None)._replace(generation=generation)
+    if problem := placement_problem(spec, nodes):
+        return usage_error(f"--host: {problem}", hint="choose another host")
+    directories = {name: goal.directory} if goal.directory else {}
+    reason, voter = goal.reason or "ticketing node replace", facts.voter(name)
+    return Change(
+        name, generation, (spec,), (), directories, old_node_id=voter.node_id, reason=reason, form=form
+    )
+
+
+def _resize(goal: Goal, nodes: NodeList) -> Change | CommandFailed | None:
+    size, names = goal.size, goal.remove
+    if size is None:
+        return usage_error("no resize is unfinished", hint="start one with --nodes 5 or --nodes 3")
+    if error := size_error(size):
+        return usage_error(f"--nodes: {error}")
+    if 1 in (size, len(nodes.nodes)):
+        return usage_error(
+            "a resize is possible only between 3 and 5 nodes", hint="see docs/operations/resize.md"
+        )
+    count, listed = size - len(nodes.nodes), ", ".join(nodes.names)
+    if count == 0:
+        if set(names) & set(nodes.names) or not _are_on(nodes.nodes, goal.hosts):
+            hint = "to move a node, use `ticketing node replace`"
+            return usage_error(f"the cluster already has {size} nodes ({listed})", hint=hint)
+        return None
+    if names if count > 0 else goal.hosts:
+        return usage_error("use --host only to grow, and --remove only to shrink")
+    if count < 0 and not len(names) == len(set(names) & set(nodes.names)) == -count:
+        return usage_error(f"name {-count} different nodes with --remove; the nodes are {listed}")
+    add = plan_new_nodes(nodes, count, goal.hosts, goal.is_free) if count > 0 else []
+    return Change(RESIZE, nodes.generation + 1, tuple(add), names, reason=goal.reason or "ticketing resize")
+
+
+def _are_on(specs: Sequence[NodeSpec], hosts: Sequence[str]) -> bool:
+    return all(any(on_host(spec, host) == spec for spec in specs) for host in hosts)
