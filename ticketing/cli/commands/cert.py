@@ -13,8 +13,8 @@ import typer
 from ticketing.cli.arguments import wants_json, whole_number
 from ticketing.cli.confirm import confirm
 from ticketing.cli.credentials.options import Dir, Finish, NoPause, command_line
-from ticketing.cli.credentials.reload import reload_node, report_reloads
-from ticketing.cli.credentials.rollout import require_no_replacement, run_rotation
+from ticketing.cli.credentials.rollout import Outcome, Policy, require_no_replacement, roll_out
+from ticketing.cli.credentials.rotation import run_rotation
 from ticketing.cli.errors import CommandFailed, ExitCode, usage_error, warn
 from ticketing.cli.options import Node, Output, Yes, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
@@ -107,7 +107,7 @@ def renew(node: Node = None, folder: Dir = None, output: Output = "text") -> int
     with cluster.lock():
         nodes = cluster.nodes(node)
         cluster.commit(renew_certificates(nodes, signing_ca(cluster.root)))
-        return _reload_renewed(nodes, {}, as_json=as_json)
+        return _reload_renewed(cluster, nodes, {}, as_json=as_json)
 
 
 @app.command("add-ca", epilog=example("ticketing cert add-ca", "Afterwards: ticketing cert use-ca"))
@@ -120,15 +120,10 @@ def add_ca(folder: Dir = None, output: Output = "text") -> int:
         require_no_replacement(cluster)
         name, changes = ca_files.add_ca(cluster)
         cluster.commit(changes)
-        results = [reload_node(node, f"CA {name} added") for node in cluster.nodes()]
-    if as_json:
-        changed = [
-            str(file) for file in ca_files.trust_files(cluster.root, cluster.nodes()) if file in changes
-        ]
-        write_json({"authority": name, "changed": changed, "nodes": [result._asdict() for result in results]})
-    else:
-        write_line(f"CA {name} added. Give ca/ca.pem to applications, then run `ticketing cert use-ca`.")
-    return report_reloads(results)
+        outcome = roll_out(cluster, f"CA {name} added", Policy.RELOAD_ONLY)
+    changed = [str(file) for file in ca_files.trust_files(cluster.root, cluster.nodes()) if file in changes]
+    line = f"CA {name} added. Give ca/ca.pem to applications, then run `ticketing cert use-ca`."
+    return outcome.report({"authority": name, "changed": changed}, [line], as_json=as_json)
 
 
 @app.command("use-ca", epilog=example("ticketing cert use-ca", "Afterwards: ticketing cert remove-ca"))
@@ -147,7 +142,7 @@ def use_ca(folder: Dir = None, yes: Yes = False, output: Output = "text") -> int
         name, changes = ca_files.use_ca(cluster)
         confirm("Applications without the new ca/ca.pem will be unable to connect.", yes=yes)
         cluster.commit(changes)
-        return _reload_renewed(cluster.nodes(), {"authority": name}, as_json=as_json)
+        return _reload_renewed(cluster, cluster.nodes(), {"authority": name}, as_json=as_json)
 
 
 @app.command("remove-ca", epilog=example("ticketing cert remove-ca"))
@@ -168,20 +163,12 @@ def remove_ca(folder: Dir = None, yes: Yes = False, output: Output = "text") -> 
         if cluster.path == cluster.root:
             cluster.operations.rotations.pop("ca", None)
         cluster.commit(changes)
-        results = [reload_node(node, "old CA removed") for node in cluster.nodes()] if changes else []
-    if as_json:
-        write_json(
-            {
-                "authorities": names,
-                "changed": list(map(str, changes)),
-                "nodes": [result._asdict() for result in results],
-            }
-        )
-    elif changes:
-        write_line(f"CA {', '.join(names)} removed from {len(changes)} files")
+        outcome = roll_out(cluster, "old CA removed", Policy.RELOAD_ONLY) if changes else Outcome()
+    lines = [f"CA {', '.join(names)} removed from {len(changes)} files"] if changes else []
+    code = outcome.report({"authorities": names, "changed": list(map(str, changes))}, lines, as_json=as_json)
     if not changes:
         raise CommandFailed("there is no old CA to remove", ExitCode.NOTHING_HELD)
-    return report_reloads(results)
+    return code
 
 
 def _open(folder: Path | None) -> ClusterDirectory:
@@ -194,20 +181,22 @@ def _open(folder: Path | None) -> ClusterDirectory:
     return cluster
 
 
-def _reload_renewed(nodes: list[LoadedNode], extra: dict[str, str], *, as_json: bool) -> int:
+def _reload_renewed(
+    cluster: ClusterDirectory, nodes: list[LoadedNode], extra: dict[str, str], *, as_json: bool
+) -> int:
     from ticketing.config.credentials.certificate_files import describe_certificates
 
-    results = [reload_node(node, "certificate renewed") for node in nodes]
+    outcome = roll_out(cluster, "certificate renewed", Policy.RELOAD_ONLY, nodes=nodes)
     rows = [
         describe_certificates(node)[0] | {"reload": result.outcome}
-        for node, result in zip(nodes, results, strict=True)
+        for node, result in zip(nodes, outcome.reloads, strict=True)
     ]
     if as_json:
         write_json({**extra, "renewed": rows})
     else:
         for row in rows:
             write_line(f"{row['place']}: renewed until {_expiry(row)}")
-    return report_reloads(results)
+    return outcome.finish()
 
 
 def _expiry(row: dict[str, Any]) -> str:

@@ -14,15 +14,9 @@ from ticketing.cli.arguments import wants_json
 from ticketing.cli.completers import choices
 from ticketing.cli.confirm import confirm
 from ticketing.cli.credentials import named, tokens
-from ticketing.cli.credentials.delivery import Delivery, deliver
 from ticketing.cli.credentials.options import Dir, Finish, NoPause, command_line
-from ticketing.cli.credentials.reload import reload_node, report_reloads
-from ticketing.cli.credentials.rollout import (
-    distribute,
-    record_token_change,
-    require_no_replacement,
-    run_rotation,
-)
+from ticketing.cli.credentials.rollout import Disconnect, Outcome, Policy, require_no_replacement, roll_out
+from ticketing.cli.credentials.rotation import run_rotation
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
 from ticketing.cli.options import Output, Yes, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
@@ -215,8 +209,7 @@ def _add_unnamed(
         if kind == "peer" and changed:
             cluster.operations.rotations.pop(kind, None)  # That rotation's secret is no longer the newest.
         cluster.commit(changes)
-        record_token_change(cluster)
-        results = [reload_node(node, f"{kind} token {name} added") for node in cluster.nodes()]
+        outcome = roll_out(cluster, f"{kind} token {name} added", Policy.RELOAD_ONLY, tokens_changed=True)
         use_command = command_line(["token", "use", name, "--kind", kind], folder)
         switched = None
         try:
@@ -232,7 +225,7 @@ def _add_unnamed(
             raise ConfigError(error.problems, f"fix this, then run: {use_command}") from None
         finally:
             if as_json:
-                reloads = [result._asdict() for result in results]
+                reloads = [result._asdict() for result in outcome.reloads]
                 write_json(
                     {
                         "kind": kind,
@@ -248,7 +241,7 @@ def _add_unnamed(
                 )
                 if switched:
                     write_line(f"every node accepts it, and {switched} now uses it")
-    return report_reloads(results)
+    return outcome.finish()
 
 
 @app.command(epilog=example("ticketing token update --name billing --max-held 5000"))
@@ -276,7 +269,8 @@ def update(
 def export(folder: Dir = None, output: Output = "text") -> int:
     """Rewrite the connection settings of named tokens.
 
-    Writes tokens/NAME in the cluster directory for every name. Run this when a node's address changes.
+    Writes tokens/NAME in the cluster directory for every name. Run this if those files are lost, or after you have
+    edited an address or the CA by hand. `node replace`, `resize` and rotations rewrite them without it.
     """
     as_json, cluster = wants_json(output), _open(CLIENT, folder).whole()
     with cluster.lock():
@@ -362,9 +356,11 @@ def remove(
     with cluster.lock():
         if not selectors:
             confirm("Nodes will close the sessions of every token that was removed or rotated out.", yes=yes)
-            return deliver(cluster, "closing removed tokens' sessions", disconnect=()).report(
-                {}, (), as_json=as_json
+            reason = "closing removed tokens' sessions"
+            outcome = roll_out(
+                cluster, reason, Policy.BEST_EFFORT, tokens_changed=True, disconnect=Disconnect()
             )
+            return outcome.report({}, (), as_json=as_json)
         require_no_replacement(cluster)
         if target := (name, None) if name is not None else _find_named(cluster, kind, which):
             return named.remove(cluster.whole(), *target, disconnect=disconnect, yes=yes, as_json=as_json)
@@ -377,16 +373,15 @@ def remove(
         changed = [node.name for node in cluster.nodes() if set(removed) & set(secrets_of(node, kind))]
         fields: dict[str, object] = {"kind": kind, "fingerprints": names, "changed": changed}
         if not changed:
-            Delivery(()).report(fields, (), as_json=as_json)
+            Outcome().report(fields, (), as_json=as_json)
             raise CommandFailed("there is no old token to remove", ExitCode.NOTHING_HELD)
         _remove(cluster, kind, removed, keep_current=old, disconnect=disconnect, yes=yes)
         reason = f"{kind} token {', '.join(names)} removed"
-        if disconnect:
-            delivery = deliver(cluster, reason, disconnect=removed)
-        else:
-            record_token_change(cluster)
-            delivery = Delivery([reload_node(node, reason) for node in cluster.nodes()])
-    return delivery.report(fields, [f"{reason} from the files of {', '.join(changed)}"], as_json=as_json)
+        policy, closing = (
+            (Policy.BEST_EFFORT, Disconnect(removed)) if disconnect else (Policy.RELOAD_ONLY, None)
+        )
+        outcome = roll_out(cluster, reason, policy, tokens_changed=True, disconnect=closing)
+    return outcome.report(fields, [f"{reason} from the files of {', '.join(changed)}"], as_json=as_json)
 
 
 def _find_named(cluster: ClusterDirectory, kind: str, which: str | None) -> tuple[str, str | None] | None:
@@ -423,9 +418,9 @@ def _remove(
     confirm(tokens.removal_question(f"{kind} token {', '.join(names)}", disconnect=disconnect), yes=yes)
     rotations = cluster.operations.rotations
     if kind == "peer" and keep:
-        tokens.require_peer_secret_loaded(cluster.all_nodes(), keep)
+        tokens.require_peer_secret_loaded(cluster, keep)
         if ssh_targets(cluster.root):
-            distribute(cluster, "Checking the nodes")
+            roll_out(cluster, "Checking the nodes", Policy.EVERY_NODE)
             rotations[kind] = Rotation(names[0], fingerprint(keep))
             tokens.switch_peer_secret(cluster, keep)
     if (

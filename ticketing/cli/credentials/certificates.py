@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from ticketing.admin.errors import AdminError
 from ticketing.cli.credentials.reload import local_fingerprints, node_status
-from ticketing.cli.credentials.rollout import Progress, distribute, require_no_replacement
+from ticketing.cli.credentials.rollout import Policy, require_no_replacement, roll_out
+from ticketing.cli.credentials.rotation import Progress
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.remote.push import plan_push, push
 from ticketing.config.credentials.ca_files import CA_BUNDLE, add_ca, next_ca, remove_old_cas, use_ca
@@ -36,7 +37,7 @@ def advance_renewal(cluster: ClusterDirectory, _confirmed: bool) -> Progress:
         push(cluster, [plan for plan in plan_push(cluster, cluster.nodes()) if not plan.changed])
         cluster.operations.rotations["certificate"] = Rotation()
         cluster.commit(changes)
-    distribute(cluster, "Installing new certificates")
+    roll_out(cluster, "Installing new certificates", Policy.EVERY_NODE)
     del cluster.operations.rotations["certificate"]
     cluster.commit()
     return Progress()
@@ -49,10 +50,10 @@ def advance_ca_rotation(cluster: ClusterDirectory, confirmed: bool) -> Progress:
     if rotation is None or next_ca(cluster.root):
         name, changes = add_ca(cluster)
         if rotation is None or rotation.new != name:
-            distribute(cluster, "Checking the nodes")
+            roll_out(cluster, "Checking the nodes", Policy.EVERY_NODE)
             rotation = cluster.operations.rotations["ca"] = Rotation(new=name)
         cluster.commit(changes)
-        distribute(cluster, f"{'Checking' if rotation.announced else 'Trusting'} CA {name}")
+        roll_out(cluster, f"{'Checking' if rotation.announced else 'Trusting'} CA {name}", Policy.EVERY_NODE)
         if not (confirmed and rotation.announced):
             rotation.announced = True
             cluster.commit(exports := prepare_exports(cluster))
@@ -65,9 +66,9 @@ def advance_ca_rotation(cluster: ClusterDirectory, confirmed: bool) -> Progress:
     ca = signing_ca(cluster.root)
     # `cert use-ca --dir NODE` may have reissued only one certificate.
     cluster.commit(renew_certificates([node for node in cluster.nodes() if not is_issued_by(node, ca)], ca))
-    distribute(cluster, "Installing certificates from the new CA")
+    roll_out(cluster, "Installing certificates from the new CA", Policy.EVERY_NODE)
     cluster.commit(remove_old_cas(cluster)[1])
-    distribute(cluster, "Removing the old CA")
+    roll_out(cluster, "Removing the old CA", Policy.EVERY_NODE)
     del cluster.operations.rotations["ca"]
     cluster.commit(prepare_exports(cluster))
     return Progress(rotation.new)

@@ -12,13 +12,8 @@ from msgspec.structs import asdict, replace
 
 from ticketing.cli.arguments import whole_number
 from ticketing.cli.confirm import confirm
-from ticketing.cli.credentials.delivery import deliver
-from ticketing.cli.credentials.rollout import (
-    Progress,
-    distribute,
-    record_token_change,
-    require_no_replacement,
-)
+from ticketing.cli.credentials.rollout import Disconnect, Policy, require_no_replacement, roll_out
+from ticketing.cli.credentials.rotation import Progress
 from ticketing.cli.credentials.tokens import new_secret, removal_question
 from ticketing.cli.errors import CommandFailed, say, usage_error, warn
 from ticketing.cli.output import write_table
@@ -93,13 +88,14 @@ def store(cluster: ClusterDirectory, token: NamedToken, out: Path | None = None)
 def publish(
     cluster: ClusterDirectory, token: NamedToken, verb: str, out: Path | None = None, *, as_json: bool
 ) -> int:
-    """Store a token that was `added` or `updated`, deliver it, and return the exit code."""
+    """Store a token that was `added` or `updated`, roll it out, and return the exit code."""
     changed, directory = store(cluster, token, out), export_directory(cluster, token.name)
     fields = _fields(cluster, token) | {"changed": changed, "directory": str(directory)}
     lines = [f"Token {token.name} {verb if changed else 'is unchanged'}: {_describe(token)}."]
     if verb == "added":
         lines.append(f"Give its users the directory {directory}")
-    return deliver(cluster, f"token {token.name} {verb}").report(fields, lines, as_json=as_json)
+    outcome = roll_out(cluster, f"token {token.name} {verb}", Policy.BEST_EFFORT, tokens_changed=True)
+    return outcome.report(fields, lines, as_json=as_json)
 
 
 def read_only_secret(root: Path, name: str) -> str:
@@ -171,10 +167,11 @@ def remove(
         with contextlib.suppress(OSError):  # The operator may keep other files there.
             export_directory(cluster, name).rmdir()
     kind, fingerprints = next(iter(found.values())).kind, list(map(fingerprint, removed))
-    delivery = deliver(
-        cluster, f"{subject} removed", disconnect=removed if disconnect else None, name=None if kept else name
+    closing = Disconnect(removed, None if kept else name) if disconnect else None
+    outcome = roll_out(
+        cluster, f"{subject} removed", Policy.BEST_EFFORT, tokens_changed=True, disconnect=closing
     )
-    return delivery.report(
+    return outcome.report(
         {"kind": kind, "name": name, "fingerprints": fingerprints, "changed": list(found)},
         [f"Removed {subject}."],
         as_json=as_json,
@@ -186,23 +183,24 @@ def advance_rotation(cluster: ClusterDirectory, name: str, confirmed: bool) -> P
     require_no_replacement(cluster)
     token, key, rotations = require(cluster, name), ROTATION_PREFIX + name, cluster.operations.rotations
     if key not in rotations or rotations[key].new != fingerprint(token.secrets[-1]):
-        distribute(cluster, "Checking the nodes")
+        roll_out(cluster, "Checking the nodes", Policy.EVERY_NODE)
         token = replace(token, secrets=(*token.secrets, new_secret())[:2])
         rotations[key] = Rotation(fingerprint(token.secrets[0]), fingerprint(token.secrets[1]))
     rotation = rotations[key]
     store(cluster, token)
     if len(token.secrets) > 1:
-        record_token_change(cluster)
-        distribute(
-            cluster, f"{'Checking' if rotation.announced else 'Adding'} secret {rotation.new} of {name}"
+        roll_out(
+            cluster,
+            f"{'Checking' if rotation.announced else 'Adding'} secret {rotation.new} of {name}",
+            Policy.EVERY_NODE,
+            tokens_changed=True,
         )
         if not (confirmed and rotation.announced):
             rotation.announced = True
             store(cluster, token)
             return Progress(rotation.new, export_directory(cluster, name))
         store(cluster, replace(token, secrets=token.secrets[1:]))
-    record_token_change(cluster)
-    distribute(cluster, f"Removing secret {rotation.old} of {name}")
+    roll_out(cluster, f"Removing secret {rotation.old} of {name}", Policy.EVERY_NODE, tokens_changed=True)
     del rotations[key]
     cluster.commit()
     return Progress(rotation.new)

@@ -5,14 +5,12 @@ A node reloads the files on its own host, so only the fingerprints that it repor
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any, Literal, NamedTuple
 
 from ticketing.admin.client import AdminAccess, call
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
 from ticketing.admin.models import NAMED_CREDENTIALS, NodeStatus, ProcessStatus, parse
-from ticketing.cli.errors import ExitCode, warn
 from ticketing.config.load import LoadedNode
 from ticketing.inputs.values import parse_token
 from ticketing.server.fingerprints import loaded_certificates, loaded_secrets
@@ -69,20 +67,6 @@ def restart_needed(node: LoadedNode) -> list[str] | None:
     except AdminError:
         return None
     return changed_keys(running, node.settings.fixed) if running else None
-
-
-def report_reloads(results: Sequence[ReloadResult]) -> int:
-    """Warn about each node that has not loaded the local files, and return the exit code."""
-    for name, outcome, detail in results:
-        if outcome == "refused":
-            warn(f"{name} did not reload: {detail}")
-        elif outcome != "reloaded":
-            warn(
-                f"{name} has not confirmed the change ({detail}); if it is remote, run `ticketing config push`"
-            )
-        elif detail:
-            warn(f"{name} {detail}")
-    return ExitCode.FAILURE if any(result.outcome == "refused" for result in results) else ExitCode.DONE
 
 
 def call_node(node: LoadedNode, method: str, path: str, body: object = None) -> dict[str, Any]:

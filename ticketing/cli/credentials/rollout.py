@@ -1,40 +1,136 @@
-"""The checks and the distribution step that all credential changes share.
-
-Invariant: a rotation starts its next step only after every node has loaded the previous one. Adjacent steps are
-compatible, so an interruption at any point leaves peers, applications and operators able to connect.
-"""
+"""Bring changed credentials from the local files to the running nodes. Every command does so through `roll_out`."""
 
 from __future__ import annotations
 
-import sys
 import time
-from collections.abc import Callable, Sequence
-from pathlib import Path
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import NamedTuple
 
 from ticketing.admin.errors import AdminError
-from ticketing.cli.credentials.old_clients import OldClients, find_old_clients
-from ticketing.cli.credentials.reload import node_status, reload_node
-from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
+from ticketing.admin.leader import new_id
+from ticketing.admin.models import Disconnected, parse
+from ticketing.cli.credentials.reload import ReloadResult, call_node, node_status, reload_node
+from ticketing.cli.errors import CommandFailed, ExitCode, say, warn
 from ticketing.cli.output import write_json, write_line
-from ticketing.cli.remote.push import plan_push, push
+from ticketing.cli.remote.push import plan_push, push, ssh_targets
 from ticketing.config.credentials.revisions import record_revision
-from ticketing.config.directory.cluster import ClusterDirectory, rotation_command
+from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.directory.journal import digest
 from ticketing.config.load import LoadedNode
 from ticketing.config.replacement import unfinished_changes
+from ticketing.inputs.layout import NODE_FILE
 from ticketing.inputs.problems import ConfigError, Problem
+from ticketing.inputs.values import parse_token
+from ticketing.server.fingerprints import fingerprint
 
 VERIFY_S = 15.0
 """A node whose certificate has expired cannot be asked to reload, but it notices new files within 10 s."""
 POLL_S = 0.5
 
 
-class Progress(NamedTuple):
-    """How far a rotation has come."""
+class Policy(Enum):
+    """Whether a roll-out pushes the files over SSH, and what it does about a node that fails."""
 
-    fingerprint: str | None = None
-    waiting_for: Path | None = None
-    """The file that applications must receive before the rotation continues. None when it is complete."""
+    RELOAD_ONLY = auto()
+    """Push nothing, and report the nodes that have not loaded the local files. For the manual steps."""
+    BEST_EFFORT = auto()
+    """Push, and continue past a node that fails, because a dead host must not delay a revocation."""
+    EVERY_NODE = auto()
+    """Check all hosts, push, and raise `CommandFailed` unless every node loads the files. For a rotation's steps."""
+
+
+class Disconnect(NamedTuple):
+    """The connections to close once a node has reloaded."""
+
+    secrets: Sequence[str] = ()
+    """The removed secrets. None at all means every removed secret."""
+    name: str | None = None
+    """A named token, whose earlier secrets count too."""
+
+
+@dataclass
+class Outcome:
+    """How the nodes took a change."""
+
+    reloads: list[ReloadResult] = field(default_factory=list)
+    failures: list[str] = field(default_factory=list)
+    """The pushes and disconnections that failed."""
+    closed: int | None = None
+    """The number of closed connections, if that was requested."""
+
+    def report(self, fields: dict[str, object], lines: Sequence[str], *, as_json: bool) -> int:
+        """Print a command's result as `fields` or `lines`, add the nodes' outcomes, and return the exit code."""
+        if self.closed is not None:
+            fields, lines = fields | {"closed": self.closed}, (*lines, f"Connections closed: {self.closed}")
+        if as_json:
+            write_json(fields | {"nodes": [result._asdict() for result in self.reloads]})
+        else:
+            for line in lines:
+                write_line(line)
+        return self.finish()
+
+    def finish(self) -> int:
+        """Warn about each node that has not taken the change, and return the exit code."""
+        for name, outcome, detail in self.reloads:
+            if outcome == "refused":
+                warn(f"{name} did not reload: {detail}")
+            elif outcome != "reloaded":
+                warn(
+                    f"{name} has not confirmed the change ({detail}); if it is remote, run `ticketing config push`"
+                )
+            elif detail:
+                warn(f"{name} {detail}")
+        for failure in self.failures:
+            warn(failure)
+        if self.failures:
+            retry = "config push" if self.closed is None else "token remove --disconnect"
+            say(f"hint: the local files are up to date; fix the above, then run `ticketing {retry}`")
+            return ExitCode.UNHEALTHY
+        return (
+            ExitCode.FAILURE if any(result.outcome == "refused" for result in self.reloads) else ExitCode.DONE
+        )
+
+
+def roll_out(
+    cluster: ClusterDirectory,
+    reason: str,
+    policy: Policy,
+    *,
+    nodes: Sequence[LoadedNode] | None = None,
+    tokens_changed: bool = False,
+    disconnect: Disconnect | None = None,
+) -> Outcome:
+    """Make the nodes load the local files. The caller holds the lock of the cluster directory.
+
+    Args:
+        cluster: The cluster directory, with the change committed.
+        reason: Goes to the nodes' audit logs. `Policy.EVERY_NODE` also prints it as the name of the step.
+        policy: See `Policy`.
+        nodes: Only these nodes. The default is all of them.
+        tokens_changed: Raise the token revision first, so that a node that misses the change notices it later.
+        disconnect: Also close these connections.
+
+    """
+    if tokens_changed:
+        _record_revision(cluster)
+    nodes = cluster.nodes() if nodes is None else nodes
+    if policy is Policy.EVERY_NODE:
+        say(reason)
+        push(cluster, plan_push(cluster, nodes))
+    deadline_s = time.monotonic() + VERIFY_S
+    while True:
+        outcome = Outcome(closed=None if disconnect is None else 0)
+        for node in nodes:
+            if policy is Policy.BEST_EFFORT:
+                _try_push(cluster, node, outcome)
+            outcome.reloads.append(reload_node(node, reason))
+            if disconnect is not None:
+                _try_disconnect(node, disconnect, reason, outcome)
+        if policy is not Policy.EVERY_NODE or _verified(outcome.reloads, deadline_s):
+            return outcome
+        time.sleep(POLL_S)
 
 
 def require_no_replacement(cluster: ClusterDirectory) -> None:
@@ -61,20 +157,7 @@ def size_problems(nodes: Sequence[LoadedNode]) -> list[Problem]:
     return problems
 
 
-def require_running(nodes: Sequence[LoadedNode]) -> None:
-    """Check that every node responds. A TLS error passes, because new certificates may be the cure."""
-    for node in nodes:
-        try:
-            node_status(node)
-        except AdminError as error:
-            if error.code != "tls":
-                hint = "a rotation needs every node; start or replace this one first"
-                raise CommandFailed(
-                    f"{node.name} does not respond: {error}", ExitCode.UNHEALTHY, hint=hint
-                ) from None
-
-
-def record_token_change(cluster: ClusterDirectory) -> None:
+def _record_revision(cluster: ClusterDirectory) -> None:
     """Raise the token revision if the tokens have changed. A failure must not delay a revocation."""
     try:
         record_revision(cluster)
@@ -82,106 +165,64 @@ def record_token_change(cluster: ClusterDirectory) -> None:
         warn(f"cannot record the token revision, so a stopped node will not notice this change: {error}")
 
 
-def distribute(cluster: ClusterDirectory, step: str) -> None:
-    """Push the local files, and return when every node has loaded them."""
-    say(step)
-    nodes = cluster.nodes()
-    push(cluster, plan_push(cluster, nodes))
-    deadline_s = time.monotonic() + VERIFY_S
-    while failed := [result for node in nodes if (result := reload_node(node, step)).outcome != "reloaded"]:
-        if time.monotonic() >= deadline_s or any(result.outcome == "elsewhere" for result in failed):
-            raise CommandFailed(
-                "; ".join(f"{result.place} has not loaded the files: {result.detail}" for result in failed),
-                ExitCode.UNHEALTHY,
-                hint="start stopped nodes; for remote ones, set `ssh` and `directory` in admin.toml or copy"
-                " the files yourself; then run this command again to resume",
-            )
-        time.sleep(POLL_S)
-    say(f"  verified on {', '.join(node.name for node in nodes)}")
+def _verified(reloads: Sequence[ReloadResult], deadline_s: float) -> bool:
+    """Return whether every node has loaded the files. Raise `CommandFailed` if waiting cannot help."""
+    failed = [result for result in reloads if result.outcome != "reloaded"]
+    if not failed:
+        say(f"  verified on {', '.join(result.place for result in reloads)}")
+    elif time.monotonic() >= deadline_s or any(result.outcome == "elsewhere" for result in failed):
+        raise CommandFailed(
+            "; ".join(f"{result.place} has not loaded the files: {result.detail}" for result in failed),
+            ExitCode.UNHEALTHY,
+            hint="start stopped nodes; for remote ones, set `ssh` and `directory` in admin.toml or copy"
+            " the files yourself; then run this command again to resume",
+        )
+    return not failed
 
 
-def run_rotation(
-    cluster: ClusterDirectory,
-    kind: str,
-    advance: Callable[[bool], Progress],
-    command: str,
-    *,
-    finish: bool,
-    yes: bool,
-    as_json: bool,
-    lists_clients: bool = False,
-) -> int:
-    """Start or resume a rotation and print the result.
-
-    Args:
-        cluster: The cluster directory. It is not locked while the operator is being asked.
-        kind: The rotation's key in `Operations.rotations`.
-        advance: Runs as many steps as it can. Its argument says whether applications have the new file.
-        command: The command line that resumes the rotation.
-        finish: The operator confirms that applications have the new file. This never starts a rotation.
-        yes: Do not pause.
-        as_json: Print JSON.
-        lists_clients: The credential is a client token, so nodes can tell who still uses the old one.
-
-    """
-    progress, old_clients, may_ask = None, OldClients(), True
-    while True:
-        # The list may lead to a question, so it is made without the lock.
-        if lists_clients and (paused := cluster.whole().operations.rotations.get(kind)) and paused.announced:
-            old_clients = find_old_clients(cluster.nodes(), paused.old)
-            old_clients.report(paused.old)
-            if finish and old_clients.clients and not yes and _is_terminal():
-                finish = _confirmed(
-                    "Type yes to remove the old token anyway, or press Enter to finish later:"
-                )
-                may_ask = False
-        with cluster.lock():
-            rotation = cluster.operations.rotations.get(kind)
-            if finish and rotation is None:
-                progress = None
-                break
-            _require_whole_cluster(cluster)
-            if rotation is None:
-                require_running(cluster.nodes())
-            # A confirmation does not carry over to a rotation that another command started during the pause.
-            same = progress is None or (rotation is not None and rotation.new == progress.fingerprint)
-            progress = advance(finish and same)
-        if progress.waiting_for is None or not (finish := yes or (may_ask and _ask(progress.waiting_for))):
-            break
-    fingerprint, file = progress or Progress()
-    if as_json:
-        state = "idle" if progress is None else "waiting" if file else "done"
-        fields = {"kind": kind, "state": state, "fingerprint": fingerprint, "file": file and str(file)}
-        write_json(fields | (old_clients.fields() if lists_clients else {}))
-    elif file:
-        write_line(f"Paused. Give {file} to everything that uses it, then run: {command} --finish")
-    else:
-        write_line("Rotation complete." if progress else f"No {kind} rotation is in progress.")
-    if others := [f"`{rotation_command(other)}`" for other in cluster.operations.rotations if other != kind]:
-        say(f"Other rotations are unfinished. Resume them with {', '.join(others)}")
-    return ExitCode.DONE
+def _try_push(cluster: ClusterDirectory, node: LoadedNode, outcome: Outcome) -> None:
+    try:
+        _push_installed(cluster, node)
+    except (CommandFailed, ConfigError) as error:
+        outcome.failures.append(f"{node.name} did not get the files: {error}")
 
 
-def _require_whole_cluster(cluster: ClusterDirectory) -> None:
-    nodes = cluster.nodes()
-    if missing := {spec.name for node in nodes for spec in node.settings.node.places} - {
-        n.name for n in nodes
-    }:
-        message = f"a rotation changes all nodes, but {cluster.path} lacks {', '.join(sorted(missing))}"
-        raise usage_error(message, hint="pass the cluster directory with --dir")
-    if problems := size_problems(nodes):
+def _push_installed(cluster: ClusterDirectory, node: LoadedNode) -> None:
+    if node.name not in ssh_targets(cluster.root):
+        return
+    if problems := size_problems([node]):
         raise ConfigError(problems)
+    (plan,) = plan_push(cluster, [node])
+    # Installing a node is left to `config push`, which checks every host before it sends a bootstrap permit.
+    if plan.remote.digests[NODE_FILE] != digest(None):
+        files = {name: content for name, content in plan.files.items() if name in plan.remote.digests}
+        push(cluster, [plan._replace(files=files)])
 
 
-def _ask(file: Path) -> bool:
-    question = f"Give {file} to everything that uses it. Then type yes, or press Enter to finish later:"
-    return _is_terminal() and _confirmed(question)
+def _try_disconnect(node: LoadedNode, disconnect: Disconnect, reason: str, outcome: Outcome) -> None:
+    reloaded = outcome.reloads[-1].outcome
+    if reloaded != "reloaded":
+        outcome.failures.append(f"{node.name} may still accept the token and serve its sessions")
+    if reloaded != "unreachable":
+        try:
+            outcome.closed = (outcome.closed or 0) + _disconnect(node, *disconnect, reason)
+        except AdminError as error:
+            why = "its version cannot do that, so restart it" if error.code == "not_found" else error
+            outcome.failures.append(f"{node.name} did not close the sessions: {why}")
 
 
-def _is_terminal() -> bool:
-    return sys.stdin is not None and sys.stdin.isatty()
-
-
-def _confirmed(question: str) -> bool:
-    say(question)
-    return sys.stdin.readline().strip().lower() in ("y", "yes")
+def _disconnect(node: LoadedNode, secrets: Sequence[str], name: str | None, reason: str) -> int:
+    fingerprints = [fingerprint(parse_token(secret)) for secret in secrets]
+    body = {"id": new_id(), "reason": reason, "fingerprints": fingerprints}
+    try:
+        response = call_node(node, "POST", "/v1/disconnect", body | ({"names": [name]} if name else {}))
+    except AdminError as error:
+        if not name or error.code != "bad_request":
+            raise
+        response = call_node(node, "POST", "/v1/disconnect", body)
+        warn(
+            f"{node.name} runs an older version, which keeps the sessions on earlier secrets of {name};"
+            " if you ever rotated it, run `ticketing token remove --disconnect`"
+        )
+    result = parse(Disconnected, response)
+    return result.sessions + result.admin_connections

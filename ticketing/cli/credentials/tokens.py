@@ -4,18 +4,13 @@ from __future__ import annotations
 
 import logging
 import secrets
-from collections.abc import Sequence
 from pathlib import Path
 
 from ticketing.admin.client import AdminAccess, fetch_statuses
 from ticketing.admin.errors import AdminError
-from ticketing.cli.credentials.reload import node_status, reload_node
-from ticketing.cli.credentials.rollout import (
-    Progress,
-    distribute,
-    record_token_change,
-    require_no_replacement,
-)
+from ticketing.cli.credentials.reload import node_status
+from ticketing.cli.credentials.rollout import Policy, require_no_replacement, roll_out
+from ticketing.cli.credentials.rotation import Progress
 from ticketing.cli.diagnostics.port_probe import probe
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
 from ticketing.client.tls import context
@@ -31,7 +26,6 @@ from ticketing.config.credentials.secret_files import (
     user_file,
 )
 from ticketing.config.directory.cluster import ClusterDirectory, Rotation
-from ticketing.config.load import LoadedNode
 from ticketing.inputs.client_file import read_admin_file, read_client_file
 from ticketing.inputs.values import parse_token
 from ticketing.server.fingerprints import fingerprint
@@ -100,10 +94,11 @@ def switch_token(cluster: ClusterDirectory, file: Path, kind: str, token: str) -
     cluster.commit(use_token(file, token))
 
 
-def require_peer_secret_loaded(nodes: Sequence[LoadedNode], secret: str) -> None:
+def require_peer_secret_loaded(cluster: ClusterDirectory, secret: str) -> None:
     """Refuse to rely on a peer secret that a running node does not have."""
+    nodes = cluster.all_nodes()
+    roll_out(cluster, "checking peer secrets", Policy.RELOAD_ONLY, nodes=nodes)
     for node in nodes:
-        reload_node(node, "checking peer secrets")
         try:
             loaded = node_status(node).process.loaded.get("peer_secrets")
         except AdminError:
@@ -126,8 +121,12 @@ def advance_rotation(cluster: ClusterDirectory, kind: str, confirmed: bool) -> P
     new = known[rotation.new]
     if old := known.get(rotation.old):
         cluster.commit(add_secret(cluster.nodes(), kind, new))
-        record_token_change(cluster)
-        distribute(cluster, f"{'Checking' if rotation.announced else 'Adding'} {kind} token {rotation.new}")
+        roll_out(
+            cluster,
+            f"{'Checking' if rotation.announced else 'Adding'} {kind} token {rotation.new}",
+            Policy.EVERY_NODE,
+            tokens_changed=True,
+        )
         if file := user_file(cluster.root, kind):
             if current_secret(cluster, kind) == old:
                 switch_token(cluster, file, kind, new)
@@ -141,8 +140,7 @@ def advance_rotation(cluster: ClusterDirectory, kind: str, confirmed: bool) -> P
         else:
             raise usage_error(f"{cluster.root} has no {kind}.toml", hint="restore it to resume the rotation")
         cluster.commit(remove_secrets(cluster.nodes(), kind, [old], new))
-    record_token_change(cluster)
-    distribute(cluster, f"Removing {kind} token {rotation.old}")
+    roll_out(cluster, f"Removing {kind} token {rotation.old}", Policy.EVERY_NODE, tokens_changed=True)
     del cluster.operations.rotations[kind]
     cluster.commit()
     if others := [name for name in known if name not in (rotation.old, rotation.new)]:
@@ -153,7 +151,7 @@ def advance_rotation(cluster: ClusterDirectory, kind: str, confirmed: bool) -> P
 def switch_peer_secret(cluster: ClusterDirectory, secret: str) -> None:
     """Have all nodes present `secret`. Otherwise the first node to drop the old secret would reject the rest."""
     cluster.commit(present_peer_secret(cluster.nodes(), secret))
-    distribute(cluster, f"Switching to peer token {fingerprint(secret)}")
+    roll_out(cluster, f"Switching to peer token {fingerprint(secret)}", Policy.EVERY_NODE)
 
 
 def _start(cluster: ClusterDirectory, kind: str) -> Rotation:
@@ -165,7 +163,7 @@ def _start(cluster: ClusterDirectory, kind: str) -> Rotation:
         )
     new = new_secret()
     changes = add_secret(nodes, kind, new)
-    distribute(cluster, "Checking the nodes")
+    roll_out(cluster, "Checking the nodes", Policy.EVERY_NODE)
     rotation = cluster.operations.rotations[kind] = Rotation(fingerprint(old), fingerprint(new))
     cluster.commit(changes)
     return rotation
