@@ -1,0 +1,220 @@
+/* Bootstrap, recovery and generations. Read this beside docs/internals/recovery.md, which states the bounds.
+ *
+ * Raft is assumed to be correct: a domain's replicated state is one variable, which changes only while a majority of
+ * its voters runs. Any step may be delayed for ever, which covers stopped hosts, lost messages, pauses and slow disks.
+ * Time passes in ticks of one lease. Timeouts only forbid steps, so the model leaves them out.
+ *
+ * test_model.py defines the limits DOMAINS, JOINS, GRANTS, FAULTS and PREPARES, and sets each switch to 1 or 0. */
+
+#define NONE 255
+#define SLOTS (3 + PREPARES)              /* node-1, node-2, and each installation of node-3 */
+#define NAME(p) (p < 2 -> p : 2)
+#define MAX(a, b) (a > b -> a : b)
+#define TWO(bits) (((bits) & ((bits) - 1)) != 0)
+
+typedef List { byte gen, third = 2 }      /* A node list: its generation, and the slot that it lists as node-3. */
+typedef Bound { byte dom, members, id; bit busy }  /* An epoch, a node id, and whether a lease may be alive. */
+typedef Slot {
+    byte gen, mark; List list; Bound bound;  /* a node directory */
+    bit promised; byte dom, id               /* its process; a node id is one bit, so 7 is the three initial voters */
+}
+typedef Domain {
+    bit formed, quarantine, lease, inherited;  /* `inherited`: a removed member may have granted the lease */
+    byte running, members, voters;             /* sets of node ids */
+    byte token; List list
+}
+mtype = { PERMIT, OPERATOR, RECOVERY }
+typedef Attempt { mtype cause; bit abandoned, wait; byte dom, recorded, ids; Bound epoch }
+
+Slot s[SLOTS]; Domain d[DOMAINS + 1]; Attempt a;  /* Domain 0 means none. */
+byte ids_of[3], domains, newest, joins, grants, faults;
+byte prepared = 2, open = NONE, spent_gen;        /* the operator's cluster directory */
+byte last_token, retired; bit state_lost;         /* only for the properties */
+hidden byte i, j;                                 /* scratch, within one step */
+
+#define QUORUM(n) (d[n].formed && TWO(d[n].running & d[n].voters))
+#define SERVES(n) (QUORUM(n) && !d[n].quarantine)
+#define MEMBER(p) (d[s[p].dom].formed && (d[s[p].dom].members & s[p].id))
+#define VOTER(p) (QUORUM(s[p].dom) && (d[s[p].dom].voters & s[p].id))
+#define SAME_EPOCH(x, y) (x.dom == y.dom && x.members == y.members)
+#define UNREAD (newest == DOMAINS || !GRANTS)  /* Nothing depends on the bounds any more, so the search skips them. */
+#define STORED(p) (UNREAD || (s[p].bound.dom == s[p].dom && s[p].bound.members == d[s[p].dom].members))
+#define ANY_OTHER(p, test) \
+    (test((p + 1) % SLOTS) || test((p + 2) % SLOTS) || test((p + 3) % SLOTS) || test((p + 4) % SLOTS))
+
+/* A list excludes an installation that was replaced, one that was abandoned, and the twin of the listed one. */
+#define EXCLUDES(l, p) (p >= 2 && p != l.third && s[p].list.gen <= l.gen && ( \
+    s[p].gen < s[l.third].gen || (s[l.third].gen < s[p].gen && s[p].gen < l.gen) || \
+    (s[p].gen == s[l.third].gen && s[p].list.gen < s[p].gen)))
+
+#define adopt(to, from) if :: from.gen > to.gen -> to.gen = from.gen; to.third = from.third :: else fi
+#define set(to, n, m, k, b) to.busy = b; to.dom = n; to.members = m; to.id = k
+
+inline leave(p) {
+    j = s[p].dom; d[j].running = d[j].running & ~s[p].id; s[p].dom = 0; s[p].id = 0;
+    if  /* Forgetting what can no longer matter keeps the search small. */
+    :: j && !d[j].running && j != a.dom -> d[j].members = 0; d[j].voters = 0; d[j].token = 0; d[j].list.gen = 0;
+       d[j].list.third = 2; d[j].quarantine = 0; d[j].inherited = 0
+    :: else -> skip
+    fi
+}
+inline restart(p) {
+    if :: s[p].dom && s[p].bound.dom != s[p].dom -> set(s[p].bound, 0, 0, 0, 0) :: else fi;  /* a newer record.json */
+    s[p].promised = 0; a.abandoned = a.abandoned || (p == 0 && a.dom); leave(p)
+}
+#define enter(p, n, k) leave(p); s[p].dom = n; s[p].id = k; d[n].running = d[n].running | k
+
+/* --- Bootstrap: node-1 proposes, all promise, all record, and only then the domain exists.
+ * The promises are one step, because they write nothing and each node repeats its checks before it records. */
+
+#define THIRD s[0].list.third
+#define ALL(test) (test(0) && test(1) && test(THIRD))
+#define SAME_LIST(p) (s[p].list.gen == s[0].list.gen && s[p].list.third == THIRD)
+#define HAS_PERMIT(p) (!s[p].dom && !PERMIT_USED_ONCE)
+#define AGREES(p, epoch) (s[p].bound.dom && (SAME_EPOCH(s[p].bound, epoch) || !BOUNDS_AGREE))
+#define AGREES_WITH_FIRST(p) AGREES(p, s[0].bound)
+#define COMPLETE(ids, epoch) ((ids) == epoch.members || !BOUNDS_AGREE)
+#define PROVEN (ALL(AGREES_WITH_FIRST) && COMPLETE(s[0].bound.id | s[1].bound.id | s[THIRD].bound.id, s[0].bound))
+
+inline end_attempt() {
+    for (i : 0 .. SLOTS - 1) { s[i].promised = 0 };
+    a.cause = 0; a.abandoned = 0; a.wait = 0; a.dom = 0; a.recorded = 0; a.ids = 0; set(a.epoch, 0, 0, 0, 0)
+}
+inline record(p) {
+    a.wait = a.wait || !AGREES(p, a.epoch) || s[p].bound.busy; a.ids = a.ids | s[p].bound.id;
+    a.recorded = a.recorded | 1 << NAME(p); s[p].promised = 0; s[p].mark = MAX(s[p].mark, d[a.dom].token);
+    enter(p, a.dom, 1 << NAME(p))
+}
+inline propose(why) {
+    end_attempt(); domains++; a.dom = domains; a.cause = why; set(a.epoch, s[0].bound.dom, s[0].bound.members, 0, 0);
+    d[a.dom].members = 7; d[a.dom].voters = 7; adopt(d[a.dom].list, s[0].list);
+    j = MAX(s[0].mark, s[1].mark); j = MAX(j, s[THIRD].mark);
+    d[a.dom].token = (state_lost && CLOCK_OR_STATE -> MAX(j, last_token) : j);  /* The clock helps only if it must. */
+    s[1].promised = 1; s[THIRD].promised = 1; record(0)
+}
+/* What the operator confirms with `form`: no old process runs, except on the nodes that take part. */
+inline stop_unseen_processes() {
+    for (i : 1 .. DOMAINS) { d[i].running = 0 };
+    for (i : 0 .. SLOTS - 1) { d[s[i].dom].running = d[s[i].dom].running | s[i].id };
+    for (i : 2 .. SLOTS - 1) { if :: i != THIRD -> restart(i) :: else fi }
+}
+
+active proctype proposer() {
+    d_step {  /* The search starts in a healthy first domain. */
+        domains = 1; d[1].formed = 1; d[1].members = 7; d[1].voters = 7;
+        for (i : 0 .. 2) { ids_of[i] = 1 << i; enter(i, 1, 1 << i); set(s[i].bound, 1, 7, 1 << i, 0) };
+        newest = 1
+    };
+#define CAN_PROPOSE (domains < DOMAINS && ALL(SAME_LIST))
+end: do
+    :: d_step { CAN_PROPOSE && ALL(HAS_PERMIT) -> propose(PERMIT) }
+    :: d_step { CAN_PROPOSE && PROVEN && MEMBER(0) + MEMBER(1) + MEMBER(THIRD) < 2 -> propose(RECOVERY) }
+    :: d_step { CAN_PROPOSE -> if :: OPERATOR_CHECKS -> stop_unseen_processes() :: else fi; propose(OPERATOR) }
+    :: d_step { a.recorded == 7 && !a.abandoned -> newest = a.dom; d[newest].formed = 1;
+                d[newest].quarantine = a.cause != PERMIT && (a.wait || !COMPLETE(a.ids, a.epoch));
+                if :: UNREAD -> for (i : 0 .. SLOTS - 1) { set(s[i].bound, 0, 0, 0, 0); s[i].mark = 0 }; skip :: else fi;
+                end_attempt() }
+    od
+}
+
+active [SLOTS] proctype node() {
+    byte me = _pid - 1;
+#define home d[s[me].dom]
+#define LEADS(q) (s[q].dom == s[me].dom && VOTER(q) && (STORED(q) || !EPOCH_BEFORE_PROMOTION))
+    newest;  /* Wait for the first domain. */
+end: do
+    /* The process exits, and the next one starts. The search skips restarts that would doom the last bootstrap. */
+    :: d_step { (s[me].dom || s[me].promised) && !(a.dom == DOMAINS && (me == 0 || s[me].promised)) -> restart(me) }
+    /* An acceptor records the initial state, and leaves its old domain for good. */
+    :: d_step { s[me].promised && SAME_LIST(me) && s[me].list.gen == d[a.dom].list.gen &&
+                (a.cause != RECOVERY || AGREES(me, a.epoch)) && (s[me].mark <= d[a.dom].token || !MARK_CHECKED_AGAIN) ->
+                record(me) }
+
+    /* A member writes its bound. */
+    :: d_step { MEMBER(me) && !STORED(me) ->
+                set(s[me].bound, s[me].dom, home.members, s[me].id,
+                    (s[me].bound.dom == s[me].dom && s[me].bound.busy) ||
+                    (home.inherited && BOUND_COVERS_REMOVED) || (home.quarantine && BOUND_COVERS_QUARANTINE)) }
+
+    /* A leader grants a lock. Its quorum includes node-1 or node-2, whose mark keeps up within the margin. */
+    :: d_step { VOTER(me) && !home.quarantine && s[me].bound.dom == s[me].dom && grants < GRANTS && !UNREAD ->
+                grants++; home.token++; last_token = home.token; home.lease = 1;
+                s[me].bound.busy = s[me].bound.busy || BOUND_BEFORE_GRANT;
+                j = (me < 2 -> me : (s[0].dom == s[me].dom && VOTER(0) -> 0 : 1));
+                if :: MARK_BEFORE_GRANT -> s[me].mark = home.token; s[j].mark = home.token :: else fi }
+
+    /* A restarted or new process joins as a learner, and then replaces its node's voter. */
+    :: d_step { me <= prepared && !MEMBER(me) && !s[me].promised && (!a.dom || s[me].dom != a.dom) && QUORUM(newest) &&
+                !EXCLUDES(d[newest].list, me) && joins < JOINS ->
+                enter(me, newest, 8 << joins); joins++; ids_of[NAME(me)] = ids_of[NAME(me)] | s[me].id;
+                home.members = home.voters | s[me].id; s[me].mark = MAX(s[me].mark, home.token);
+                set(s[me].bound, 0, 0, 0, 0) }
+    :: d_step { MEMBER(me) && !VOTER(me) && ANY_OTHER(me, LEADS) && !EXCLUDES(home.list, me) ->
+                home.voters = home.voters & ~ids_of[NAME(me)] | s[me].id; home.members = home.voters;
+                home.inherited = home.lease;
+                if
+                :: me >= 2 && me != home.list.third ->
+                   home.list.gen = MAX(home.list.gen + 1, s[me].gen); home.list.third = me
+                :: else
+                fi }
+
+    /* Node lists spread from the log to the members, between linked nodes, and from a leader to its log. */
+    :: d_step { MEMBER(me) && home.list.gen > s[me].list.gen && !EXCLUDES(home.list, me) -> adopt(s[me].list, home.list) }
+    :: d_step { s[me].list.gen > s[0].list.gen -> adopt(s[0].list, s[me].list) }
+    :: d_step { s[0].list.gen > s[me].list.gen && !EXCLUDES(s[0].list, me) -> adopt(s[me].list, s[0].list) }
+    :: d_step { VOTER(me) && s[me].list.gen > home.list.gen -> adopt(home.list, s[me].list) }
+
+    /* Faults: the directory is lost or restored, or its volume moves to another host while the process runs on. */
+    :: d_step { !s[me].dom && !s[me].promised && me <= prepared && faults < FAULTS && !UNREAD ->
+                faults++; state_lost = 1; s[me].mark = 0;
+                if :: RESTORE_DETECTED -> set(s[me].bound, 0, 0, 0, 0) :: else -> s[me].bound.busy = 0 fi }
+    :: d_step { MEMBER(me) && faults < FAULTS && !UNREAD -> faults++;
+                s[me].id = 0; restart(me);  /* The old id stays in `running`. */
+                if :: HOST_CHECKED -> set(s[me].bound, 0, 0, 0, 0) :: else fi }
+    od
+}
+
+/* --- The operator replaces node-3, changes their mind, and may lose the cluster directory. */
+
+#define now d[newest].list
+#define KEPT(p) (s[p].list.gen == now.gen && s[p].list.third == now.third)
+
+inline prepare() { prepared++; open = prepared; s[open].gen = j; spent_gen = j * GENERATION_SPENT }
+
+active proctype operator() {
+    newest;  /* Wait for the first domain. */
+end: do
+    :: d_step { open == NONE && prepared < SLOTS - 1 && QUORUM(newest) ->  /* node replace */
+                j = MAX(now.gen, spent_gen) + 1; prepare(); s[open].list.gen = now.gen; s[open].list.third = now.third }
+    :: d_step { open != NONE && QUORUM(newest) && now.third != open && now.gen <= s[open].gen ->  /* --undo */
+                now.gen = s[open].gen + 1 }
+    :: d_step { prepared < SLOTS - 1 && domains < DOMAINS ->  /* --form; the files follow as lists spread */
+                j = MAX(s[0].list.gen, s[1].list.gen); j = MAX(j + 1, spent_gen) + 2;
+                prepare(); s[open].list.gen = j; s[open].list.third = open;
+                for (i : 2 .. SLOTS - 1) { restart(i) }; restart(0); restart(1) }
+    :: d_step { open != NONE && faults < FAULTS && !OPERATIONS_KEPT -> faults++; open = NONE; spent_gen = 0 }
+    /* The command reports success. From now on, the installations that it has ruled out are retired. */
+    :: d_step { open != NONE && QUORUM(newest) && (KEPT(0) || KEPT(1) || !LIST_STORED) &&
+                (now.third == open -> VOTER(open) : now.gen > s[open].gen) ->
+                retired = retired | (now.third == open -> (1 << open) - 4 : 1 << open); open = NONE }
+
+    /* One tick: every lease expires, and so does every wait that has begun. */
+    :: d_step { for (i : 1 .. DOMAINS) { d[i].lease = 0; d[i].inherited = 0; d[i].quarantine = 0 };
+                for (i : 0 .. SLOTS - 1) { s[i].bound.busy = 0 }; skip }
+    od
+}
+
+/* --- The properties hold in every state. A failed assertion prints its text, so each one is a name. */
+
+#define ANY_EARLIER(test) ((newest > 1 && test(1)) || (newest > 2 && test(2)))
+#define LEASE(n) d[n].lease
+#define RETIRED_VOTES(p) ((retired & 1 << (p)) && VOTER(p))
+
+active proctype properties() {
+    bit TWO_DOMAINS_GRANT, TOKENS_FALL, RETIRED_NODE_VOTES;
+end: if
+    :: SERVES(newest) && (ANY_EARLIER(QUORUM) || ANY_EARLIER(LEASE)) -> assert(TWO_DOMAINS_GRANT)
+    :: SERVES(newest) && d[newest].token < last_token -> assert(TOKENS_FALL)
+    :: ANY_OTHER(0, RETIRED_VOTES) -> assert(RETIRED_NODE_VOTES)
+    fi
+}
