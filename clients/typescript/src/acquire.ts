@@ -27,6 +27,8 @@ const REPLY_MS = 5000;
 const DISPLACED_MS = 25;
 /** A try-lock has no position to keep, and no time for a second request. */
 const DISPLACED_TRY_MS = 2000;
+/** A request that lasted this long was queued, so its refusal is a new leader change and no reason to back off. */
+const QUEUED_MS = 1000;
 const CANCEL_MS = 3000;
 const UNSENT_MAX = 100_000;
 
@@ -104,7 +106,7 @@ class Acquisition implements AcquireCaller {
     }
     this.#enter(PAUSED);
     if (answer.type === "granted") this.#granted(answer, sent, time);
-    else if (answer.type === "notLeader") this.#askAgain(true);
+    else if (answer.type === "notLeader") this.#askAgain(time - sent.stamp.at < QUEUED_MS);
     else if (answer.type !== "timeout") this.#fail(refusalError(answer, this.demand));
     else if (sent.partial) this.#ask(now());
     else this.#succeed(undefined);
@@ -187,15 +189,16 @@ class Acquisition implements AcquireCaller {
     this.#enter(sent, replyDue(sent));
   }
 
-  #askAgain(afterRefusal: boolean): void {
+  #askAgain(refusedAtOnce: boolean): void {
     if (this.#repeats++ === 0) {
       this.#ask(now());
     } else if (this.#isTry) {
       this.#fail(this.#unreachable());
-    } else if (afterRefusal) {
+    } else if (refusedAtOnce) {
       this.#backoff ??= new Backoff(10, 200);
       this.#enter(PAUSED, Math.min(this.#deadline, now() + this.#backoff.next()));
     } else {
+      this.#backoff?.reset();
       this.#ask(now());
     }
   }

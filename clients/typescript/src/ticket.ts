@@ -133,7 +133,9 @@ export class Ticket {
       throw invalid("ticket", this.key, "a ticket that has not been released");
     if (this.#client.closed) throw brokerClosed();
     const extended = new Promise<boolean>((resolve, reject) => {
-      this.#sendExtension(leaseS, false, (error) => (error ? reject(error) : resolve(!this.lost)));
+      this.#sendExtension(leaseS, false, (result) =>
+        result instanceof TicketError ? reject(result) : resolve(result),
+      );
     });
     return abortable(extended, options.signal);
   }
@@ -257,7 +259,11 @@ export class Ticket {
     });
   }
 
-  #sendExtension(leaseS: number, background: boolean, settle: (error?: TicketError) => void): Retry {
+  #sendExtension(
+    leaseS: number,
+    background: boolean,
+    settle: (result: boolean | TicketError) => void,
+  ): Retry {
     return this.#client.retrier.submit({
       request: { op: "extend", id: this.token, key: this.key, leaseS },
       domain: this.domain,
@@ -270,19 +276,19 @@ export class Ticket {
         if (result.answer.type !== "extended" && !this.#release) this.#lose(NOT_HELD, true);
         if (!this.lost) this.#end = Math.max(this.#end, result.leaseEnd);
         this.#schedule();
-        settle();
+        settle(result.answer.type === "extended" && !this.lost);
       },
     });
   }
 
   #extendAutomatically(): void {
     const { leaseS } = this.#terms;
-    this.#extension = this.#sendExtension(leaseS, true, (error) => {
+    this.#extension = this.#sendExtension(leaseS, true, (result) => {
       this.#extension = undefined;
-      if (error) {
-        this.#client.telemetry.log("warn", `the extension of ${quote(this.key)} failed: ${error.message}`);
+      if (result instanceof TicketError) {
+        this.#client.telemetry.log("warn", `the extension of ${quote(this.key)} failed: ${result.message}`);
         // An unanswered extension has taken five seconds already, but a refusal comes at once.
-        if (error.kind !== "io") this.#extendNotBefore = now() + (leaseS * 1000) / 12;
+        if (result.kind !== "io") this.#extendNotBefore = now() + (leaseS * 1000) / 12;
       }
       this.#schedule();
     });

@@ -15,8 +15,6 @@ export interface Tls {
   readonly verify: boolean;
 }
 
-/** A slow disk must not delay the dial that saves a lease. */
-const REFRESH_MS = 250;
 /** Node trusts only its own list of roots by default, so a CA that the administrator installed is read from here. */
 const SYSTEM_BUNDLES = [
   "/etc/ssl/certs/ca-certificates.crt",
@@ -54,8 +52,8 @@ export class Access {
     }
   }
 
-  /** Reads the files again. An unusable file changes nothing. */
-  async refresh(): Promise<void> {
+  /** Reads the files again, and waits at most `ms` for that. An unusable file changes nothing. */
+  async refresh(ms: number): Promise<void> {
     this.#refreshing ??= this.#reload()
       .catch((error) => {
         const problem = messageOf(error);
@@ -65,7 +63,7 @@ export class Access {
       .finally(() => {
         this.#refreshing = undefined;
       });
-    await within(REFRESH_MS, this.#refreshing, () => {});
+    await within(ms, this.#refreshing, () => {});
   }
 
   async #reload(): Promise<void> {

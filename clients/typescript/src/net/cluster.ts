@@ -182,7 +182,9 @@ export class Cluster {
     this.options.telemetry.emit("session_ended", "", link.address.text, now() - session.openedAt);
     if (link.session === session) {
       link.detach(session);
-      if (!this.#stopped) this.#record(link, reason);
+      // After a rotation, client.toml may hold a newer token already. Only the next dial can show a refusal.
+      const failure = reason.kind === "auth" ? new TicketError("not_connected", reason.message) : reason;
+      if (reason.kind !== "closed") this.#record(link, failure);
     }
     if (this.leads(session) && !this.#members().some((other) => this.leads(other)))
       this.#reconsider(this.#leader);

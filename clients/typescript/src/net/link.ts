@@ -11,13 +11,16 @@ import type { Session } from "./session.js";
 export interface LinkEvents {
   /** The settings have been read again. */
   refreshed(): void;
-  /** The name look-up of the current dial has ended. */
-  resolved(link: Link, tookMs: number): void;
+  /** The current dial has its settings and IP addresses, or its name look-up has failed. */
+  prepared(link: Link): void;
   connected(link: Link, connection: Connection): void;
   failed(link: Link, error: TicketError): void;
 }
 
 const STABLE_MS = 1000;
+/** A slow disk must not delay the dial that saves a lease. */
+const REFRESH_MS = 250;
+const REFRESH_AFTER_REFUSAL_MS = 3000;
 
 /** Keeps one session open to an address, and dials a replacement while that session is in doubt. */
 export class Link {
@@ -27,7 +30,7 @@ export class Link {
   dialledAt = -Infinity;
   /** When a dial last succeeded or failed. */
   triedAt = -Infinity;
-  resolving = false;
+  preparing = false;
   #dialling: AbortController | undefined;
   #acceptedToken: string | undefined;
   #stopped = false;
@@ -112,15 +115,34 @@ export class Link {
   }
 
   async #connect(signal: AbortSignal): Promise<Connection> {
-    await this.access.refresh();
-    signal.throwIfAborted();
-    this.events.refreshed();
-    const began = now();
-    this.resolving = true;
-    const ips = await this.resolver.resolve().finally(() => {
-      this.resolving = false;
-      this.events.resolved(this, now() - began);
-    });
+    const { access } = this;
+    const ips = await this.#prepare(signal);
+    const { tokens, tls } = access;
+    try {
+      return await this.#authenticate(ips, signal);
+    } catch (error) {
+      if (!(error instanceof TicketError) || error.kind === "not_connected") throw error;
+      // A refusal fails the caller's requests, so it counts only if the files really have nothing newer.
+      await access.refresh(REFRESH_AFTER_REFUSAL_MS);
+      if (access.tls === tls && access.tokens.at(-1) === tokens.at(-1)) throw error;
+      return this.#authenticate(ips, signal);
+    }
+  }
+
+  async #prepare(signal: AbortSignal): Promise<string[]> {
+    this.preparing = true;
+    try {
+      await this.access.refresh(REFRESH_MS);
+      signal.throwIfAborted();
+      this.events.refreshed();
+      return await this.resolver.resolve();
+    } finally {
+      this.preparing = false;
+      this.events.prepared(this);
+    }
+  }
+
+  async #authenticate(ips: readonly string[], signal: AbortSignal): Promise<Connection> {
     const { tokens, tls } = this.access;
     let rejection: unknown;
     for (const token of tokens[1] === this.#acceptedToken ? tokens.toReversed() : tokens) {

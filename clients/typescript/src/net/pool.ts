@@ -41,7 +41,9 @@ export class Pool {
       connected: events.connected,
       failed: events.failed,
       refreshed: () => this.#addConfigured(),
-      resolved: (link, tookMs) => {
+      prepared: (link) => {
+        // Neither a look-up nor a program that blocks its event loop at start-up uses up the time for connecting.
+        const tookMs = now() - link.dialledAt;
         if (this.#delaysGrace(link))
           this.#graceEnd = Math.max(this.#graceEnd, this.#graceFrom + GRACE_MS + tookMs);
         events.changed();
@@ -92,7 +94,7 @@ export class Pool {
   }
 
   graceEnd(leaderNamed: boolean): number {
-    if (this.links.some((link) => link.resolving && this.#delaysGrace(link))) return Infinity;
+    if (this.links.some((link) => link.preparing && this.#delaysGrace(link))) return Infinity;
     const allTried = this.links.every((link) => link.triedAt >= this.#graceFrom);
     return allTried && !leaderNamed ? -Infinity : this.#graceEnd;
   }

@@ -190,6 +190,14 @@ test("neither an idle broker nor a forgotten ticket keeps the process alive", as
   assert.equal(await runProgram('await broker.lock("forgotten"); console.log("done")'), "done");
 });
 
+test("a first try-lock works although the program blocked its event loop while it started", async () => {
+  const block = "Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 3200)";
+  assert.equal(
+    await runProgram(`${block}; console.log(await (await broker.tryLock("start")).release())`),
+    "true",
+  );
+});
+
 test("a wait keeps the process alive, and so does an unconfirmed release", async () => {
   const holder = await broker.lock("alive");
   const program =
