@@ -65,7 +65,7 @@ test-typescript: $(STAMP) build-typescript
 	cd $(TYPESCRIPT) && npm run --silent check:package
 	cd $(TYPESCRIPT) && npm test --silent
 ifneq ($(CONFORMANCE),no)
-	$(BIN)/pytest -q tests/conformance -k typescript
+	$(BIN)/pytest -q tests/conformance tests/typescript -k typescript
 endif
 
 # Everything is compiled with the race detector, so that all steps share one set of compiled packages.
