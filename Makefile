@@ -53,7 +53,7 @@ endif
 
 TYPESCRIPT := clients/typescript
 $(TYPESCRIPT)/node_modules/.package-lock.json: $(TYPESCRIPT)/package-lock.json
-	cd $(TYPESCRIPT) && npm ci --silent
+	cd $(TYPESCRIPT) && npm ci --silent --prefer-offline
 
 # Compiles the library, its tests and its conformance driver in strict mode. Needs Node 20 or later, and npm.
 build-typescript: $(TYPESCRIPT)/node_modules/.package-lock.json

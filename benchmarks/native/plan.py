@@ -53,7 +53,7 @@ def build_typescript() -> Program:
     subprocess.run(["make", "--silent", "build-typescript"], cwd=PROJECT, check=True)
     installed = folder / "node_modules" / ".package-lock.json"
     if not installed.exists() or installed.stat().st_mtime < (folder / "package-lock.json").stat().st_mtime:
-        subprocess.run(["npm", "ci", "--silent"], cwd=folder, check=True)
+        subprocess.run(["npm", "ci", "--silent", "--prefer-offline"], cwd=folder, check=True)
     rivals = json.loads((folder / "package.json").read_text())["dependencies"]
     versions = [f"Node {first_line('node', '--version').removeprefix('v')}", *map(" ".join, rivals.items())]
     return Program(["node", "--expose-gc", str(folder / "worker.mjs")], ", ".join(versions))
