@@ -66,7 +66,9 @@ def test_each_obstacle_is_named(third, reason, code):
 
 
 def test_an_older_node_leaves_the_answer_open():
-    assert "node-3 runs an older version" in answer(node(1), node(2), node(3, recovery_obstacle=None))[1]
+    text = answer(node(1), node(2), node(3, recovery_obstacle=None))[1]
+    assert "might not recover by itself node-3 runs an older version" in text
+    assert "would not recover" in answer(node(1), None, node(3, recovery_obstacle=None))[1]
 
 
 def test_a_learner_is_an_obstacle_until_it_votes():

@@ -69,6 +69,14 @@ def test_a_container_needs_the_variable_whatever_its_storage_driver(identity, tm
     assert identity(ONE, "node-1", HOST) not in ("", first)
 
 
+def test_a_leftover_marker_does_not_make_a_host_a_container(identity, tmp_path):
+    expected = identity(ONE, "a", HOST)
+    (tmp_path / ".dockerenv").touch()
+    (tmp_path / "proc/self/ns").mkdir()
+    (tmp_path / "proc/self/ns/uts").symlink_to("uts:[4026531838]")
+    assert identity(ONE, "a", HOST) == expected
+
+
 @pytest.mark.parametrize(
     ("folder", "expected"),
     [

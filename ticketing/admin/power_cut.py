@@ -23,6 +23,8 @@ class Obstacle(NamedTuple):
 
     reason: str
     remedy: str
+    certain: bool = True
+    """False if it only makes the outcome unknown."""
 
 
 def will_auto_recover(status: NodeStatus) -> bool:
@@ -58,7 +60,9 @@ def _start_obstacles(status: NodeStatus) -> Iterator[Obstacle]:
             f"{name} could not record a new domain ({status.disk_fault})", "free or repair that disk"
         )
     if process.reload_fault:
-        yield Obstacle(f"{name} may not start with its files ({process.reload_fault})", "fix those files")
+        yield Obstacle(
+            f"{name} may not start with its files ({process.reload_fault})", "fix those files", certain=False
+        )
     if process.certificate_fault:
         yield Obstacle(f"{name} could not connect with its certificate", "run `ticketing cert rotate`")
 
@@ -67,7 +71,9 @@ def _evidence_obstacles(status: NodeStatus) -> Iterator[Obstacle]:
     name, reason = status.place, status.process.recovery_obstacle
     if reason is None:
         yield Obstacle(
-            f"{name} runs an older version, which does not check its state directory", "upgrade it"
+            f"{name} runs an older version, which does not check its state directory",
+            "upgrade it",
+            certain=False,
         )
     elif reason:
         yield Obstacle(f"{name}: {reason}", "see docs/operations/quorum-loss.md#without-an-operator")

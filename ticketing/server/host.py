@@ -15,6 +15,8 @@ _ROOT = Path("/")
 _MACHINE_ID = "etc/machine-id"
 _CONTAINER_FILES = (".dockerenv", "run/.containerenv")
 _CONTAINER_VARIABLES = ("container", "KUBERNETES_SERVICE_HOST")
+_FIRST_UTS_NAMESPACE = f"uts:[{0xEFFFFFFE}]"
+"""Linux gives the namespace that holds the host's name this fixed inode, PROC_UTS_INIT_INO."""
 _SHARED_FILE_SYSTEMS = re.compile(
     r"nfs4?|cifs|smb3|ceph|afs|lustre|gfs2|ocfs2|gpfs|beegfs|pvfs2|9p|virtiofs|vboxsf|fuse(\..*)?"
 )
@@ -39,7 +41,8 @@ def _built_in_identity(root: Path) -> str:
         or any((root / marker).exists() for marker in _CONTAINER_FILES)
         or any(variable in os.environ for variable in _CONTAINER_VARIABLES)
     )
-    if not in_container:
+    # A virtual machine that was built from an image keeps the marker files, but the name is then the kernel's own.
+    if not in_container or _has_the_kernels_name(root):
         # The name tells cloned virtual machines apart, which often share their machine id.
         return f"{machine_id} {name}" if machine_id or name.partition(".")[0] != "localhost" else ""
     # An image's machine id and a pod's name are the same on every host.
@@ -47,6 +50,12 @@ def _built_in_identity(root: Path) -> str:
         return machine_id
     # By default, Docker and Podman use the container's random id as its name, and a container never changes hosts.
     return name if re.fullmatch(r"[0-9a-f]{12}", name) else ""
+
+
+def _has_the_kernels_name(root: Path) -> bool:
+    with contextlib.suppress(OSError):
+        return str((root / "proc/self/ns/uts").readlink()) == _FIRST_UTS_NAMESPACE
+    return False
 
 
 def shared_file_system(folder: Path, root: Path = _ROOT) -> str:

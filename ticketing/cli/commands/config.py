@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+from itertools import zip_longest
 from pathlib import Path
 from typing import Annotated
 
@@ -12,8 +13,8 @@ import typer
 from ticketing.cli.arguments import wants_json
 from ticketing.cli.commands.init import SshUser, check_ssh_user
 from ticketing.cli.credentials.options import Dir
-from ticketing.cli.credentials.reload import reload_node, restart_needed
-from ticketing.cli.credentials.rollout import size_problems
+from ticketing.cli.credentials.reload import restart_needed
+from ticketing.cli.credentials.rollout import Policy, roll_out, size_problems
 from ticketing.cli.errors import ExitCode, say, usage_error, warn
 from ticketing.cli.options import Addr, Config, Node, Output, Tls, TokenFile, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
@@ -130,9 +131,13 @@ def push_files(
             if any(read_bytes(plan.node.file) != plan.files[NODE_FILE] for plan in plans):
                 plans = plan_push(cluster, nodes, force=force)
             push(cluster, plans)
-        results = [None if dry_run else reload_node(item, "configuration pushed") for item in nodes]
+        reloads = (
+            []
+            if dry_run
+            else roll_out(cluster, "configuration pushed", Policy.RELOAD_ONLY, nodes=nodes).reloads
+        )
     rows, code = [], ExitCode.DONE
-    for plan, result in zip(plans, results, strict=True):
+    for plan, result in zip_longest(plans, reloads):
         keys = restart_needed(plan.node)
         rows.append(
             {

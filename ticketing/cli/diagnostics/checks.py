@@ -268,8 +268,9 @@ def recovery(replies: Sequence[Reply]) -> Iterator[Finding]:
             "the cluster would need `ticketing form`, because auto_recover is not set",
         )
     else:
-        yield Finding("recovery", "power cut", WARN, "the cluster may not recover by itself")
-        for reason, remedy in obstacles:
+        verb = "would" if any(obstacle.certain for obstacle in obstacles) else "might"
+        yield Finding("recovery", "power cut", WARN, f"the cluster {verb} not recover by itself")
+        for reason, remedy, _ in obstacles:
             yield Finding("recovery", "power cut", WARN, reason, remedy)
 
 
