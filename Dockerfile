@@ -7,7 +7,7 @@ COPY . /src
 # Run `make test-compiled` before changing its version.
 RUN if [ "$COMPILE" = 0 ]; then package=/src; else \
         python -m venv /opt/build && \
-        /opt/build/bin/pip install --no-cache-dir /src "setuptools>=70.1" "mypy==2.5.0" && \
+        /opt/build/bin/pip install --no-cache-dir /src "setuptools>=77" "mypy==2.5.0" && \
         TICKETING_COMPILE=1 /opt/build/bin/pip wheel --no-build-isolation --no-deps --wheel-dir /opt/wheels /src && \
         package=$(ls /opt/wheels/*.whl); \
     fi && \
