@@ -88,9 +88,8 @@ class Operator:
         machine.write(
             {"/srv/client.py": Path(__file__).with_name("client.py").read_text(), "/srv/client.log": ""}
         )
-        machine.check(
-            f"systemd-run --collect -u client -p StandardOutput=append:/srv/client.log {self.client_command}"
-        )
+        options = "--collect -u client -p KillMode=mixed -p StandardOutput=append:/srv/client.log"
+        machine.check(f"systemd-run {options} {self.client_command}")
 
         def lines():
             text = log.read_text()

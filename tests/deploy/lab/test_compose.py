@@ -64,6 +64,11 @@ class ComposeOperator(Operator):
         }
 
 
+def assert_hints_fit(output):
+    assert "`ticketing deploy compose --force`, then deploy/compose/rollout.sh" in output
+    assert not re.search("ticketing node (start|stop)", output)
+
+
 @pytest.fixture(scope="module")
 def operator(installation, tmp_path_factory):
     top, *lower = installation()
@@ -140,7 +145,7 @@ def test_replacement_loses_no_lock(operator, running):
     with operator.client():
         if not running:
             operator.shell("docker compose stop node-2; rm -r ../../node-2/state/*")
-        assert "rollout.sh" in operator.follow("compose", "Replace a node")
+        assert_hints_fit(operator.follow("compose", "Replace a node"))
         containers = operator.containers()
         operator.shell("docker compose run --rm cli deploy compose; ./rollout.sh")
         assert operator.containers() == containers
@@ -149,7 +154,7 @@ def test_replacement_loses_no_lock(operator, running):
 
 def test_resize_loses_no_lock(operator):
     with operator.client():
-        operator.follow("compose", "Grow to five nodes")
+        assert_hints_fit(operator.follow("compose", "Grow to five nodes"))
         assert operator.healthy()["redundancy"] == 2
         operator.follow("compose", "Shrink to three nodes")
         assert sorted(operator.containers()) == ["node-1", "node-2", "node-3"]
