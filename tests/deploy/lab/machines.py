@@ -25,6 +25,7 @@ _MASKED = (
     # These would change the kernel that the machines share with the real one.
     *("systemd-sysctl.service", "systemd-binfmt.service", "systemd-modules-load.service", "fstrim.timer"),
     *("console-getty.service", "apt-daily.timer", "apt-daily-upgrade.timer"),
+    "systemd-machine-id-commit.service",  # It would fail on the read-only id.
 )
 _BOOT = """
 mount -t tmpfs tmpfs /run

@@ -101,7 +101,7 @@ def test_timer_runs_a_job_on_one_host_and_stops_it_with_one_signal(operator):
     wait_for(lambda: output(first), "the timer starts the job")
     second.check("systemctl start backup")
     wait_for(lambda: second.unit("backup", "MainPID") == "0", "the other host skips the job")
-    first.check("systemctl stop backup")
+    first.check("systemctl stop backup.timer backup")
     assert (output(first), output(second)) == (["started", "TERM"], [])
     for host in hosts:
         host.check("systemctl disable --now backup.timer; systemctl is-system-running")
