@@ -103,6 +103,21 @@ def test_acquire_behind_its_own_sessions_release_fits_the_quota(harness, client)
     assert replies(harness, client) == [f"X{token}", f"R{token}", "G2"]
 
 
+def test_postponed_acquire_keeps_its_place_in_the_queue(harness):
+    client, other = clients("ab")
+    token = take(harness, other, 9, b"busy")
+    client.rights = Rights("app", max_held=1)
+    own = hold(harness, client, "lock")
+    harness.extend(client, own)
+    harness.release(client, own)
+    harness.want(client, 2, b"busy")
+    harness.wait(0.001)
+    harness.want(other, 3, b"busy")
+    replies(harness, client)
+    harness.release(other, token, b"busy")
+    assert replies(harness, client) == ["G2"]
+
+
 @pytest.mark.parametrize(("event", "reply"), [("waiter", "T2"), ("cancel", "T2"), ("step-down", "V2")])
 def test_postponed_acquire_can_still_be_refused(harness, event, reply):
     client, other = clients("ab")

@@ -95,7 +95,7 @@ class LockManager:
         self._resends = resends = Resends(keys, waiters, barriers) if legacy_resend else None
         self._quotas = quotas = HeldQuotas(table.held)
         self._ends = ends = Ends(quotas)
-        self._postponed = Postponed(table.held)
+        self._postponed = Postponed(table.held, waiters)
         self.groups = groups = GroupGrants(table.held, keys, proposals, quotas, ends, limits.keys)
         self.pauses = pauses = Pauses(keys, waiters, groups)
         self.awaited = AwaitedKeys(keys, waiters, groups, pauses.keys)
@@ -390,6 +390,7 @@ class LockManager:
         if waiter.due_ns <= now_ns:
             self._replies.timeout(waiter, key, "timeout")
         else:
+            waiter.rank = 0
             self._admission.admit(waiter, key, now_ns)
         if resends.abandon(token, key):
             self._settle_touched(self._mark_undelivered([(token, key)]), now_ns)

@@ -6,6 +6,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from ticketing.locks.manager.keystate import Waiter
+from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.index import HeldKeys
 
 POSTPONED_MAX: Final = 1_024
@@ -30,10 +31,11 @@ class Postponed:
     that waits for an extension in flight, or a name that changes from a lock to a semaphore.
     """
 
-    def __init__(self, held: HeldKeys) -> None:
+    def __init__(self, held: HeldKeys, waiters: WaitQueues) -> None:
         self.acquires: dict[int, PostponedAcquire] = {}
         """By owner id, in arrival order."""
         self._held = held
+        self._waiters = waiters
         self._readmitted: set[Waiter] = set()
 
     def add(self, waiter: Waiter, key: bytes, age_ns: int = 0, *, any_key: bool = False) -> bool:
@@ -51,6 +53,8 @@ class Postponed:
                 own = self._held.semaphores[name].permits.keys() & releases.keys()
                 tokens.update(sorted(own)[-RELEASES_MAX:])
         if tokens:
+            if not waiter.rank:
+                self._waiters.assign_rank(waiter, age_ns)
             self.acquires[waiter.owner_id] = PostponedAcquire(waiter, key, age_ns, tokens)
         return bool(tokens)
 

@@ -75,16 +75,13 @@ class WaitQueues:
     # --- adding and removing
 
     def add(self, state: KeyState, waiter: Waiter, age_ns: int | None = 0) -> None:
-        """Queue a waiter as if it had arrived `age_ns` earlier. With None it returns to its previous position."""
-        if age_ns is not None:
-            if waiter.read_ns > self._newest_ns:
-                self._newest_ns = waiter.read_ns
-            if state.first or state.grantee or state.try_waiter or age_ns or waiter.group or not waiter.wait:
-                self._serial += 1
-                arrival_ns = waiter.read_ns - age_ns if age_ns else self._newest_ns
-                waiter.rank = (arrival_ns << SERIAL_BITS) + self._serial
-        else:
+        """Queue a waiter as if it had arrived `age_ns` earlier. With None, or with a rank, it keeps its position."""
+        if age_ns is None or waiter.rank:
             waiter.ensure_rank()
+        elif state.first or state.grantee or state.try_waiter or age_ns or waiter.group or not waiter.wait:
+            self.assign_rank(waiter, age_ns)
+        elif waiter.read_ns > self._newest_ns:
+            self._newest_ns = waiter.read_ns
         waiter.state = state
         if waiter.wait or waiter.group:
             self._link_key(state, waiter)
@@ -113,6 +110,14 @@ class WaitQueues:
         self.count += 1
         if name := waiter.session.rights.name:
             add_count(self.by_token_name, name, 1)
+
+    def assign_rank(self, waiter: Waiter, age_ns: int) -> None:
+        """Rank a request that began `age_ns` before it arrived. A new one ranks behind all others."""
+        self._serial += 1
+        if waiter.read_ns > self._newest_ns:
+            self._newest_ns = waiter.read_ns
+        arrival_ns = waiter.read_ns - age_ns if age_ns else self._newest_ns
+        waiter.rank = (arrival_ns << SERIAL_BITS) + self._serial
 
     def add_group(self, states: list[KeyState], waiter: Waiter, group: Group, age_ns: int) -> None:
         """Queue a request on all of its keys with one rank, so that any two requests are ordered alike everywhere."""
