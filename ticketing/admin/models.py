@@ -145,6 +145,8 @@ class MembershipStatus(Model, frozen=True):
     node_list: NodeList = NodeList()
     config_outdated: bool = False
     """The node uses a newer list than the one in its node.toml."""
+    list_unsaved: bool = False
+    """The node is still writing its list to `state/`, so a power cut could lose it."""
     retired: tuple[RetiredHost, ...] = ()
 
 

@@ -41,9 +41,6 @@ def test_replace_a_node_whose_directory_is_lost(cluster):
     kill([cluster.pids()[1]])
     until(lambda: cluster.run("status")[0] == 0)
     shutil.rmtree(cluster.path / "node-2")
-    shutil.copytree(cluster.path / "node-1", cluster.path / "node-2", ignore=shutil.ignore_patterns("state"))
-    file = cluster.path / "node-2/node.toml"
-    file.write_text(file.read_text().replace('place = "node-1"', 'place = "node-2"', 1))
     follow(cluster, "replace-a-node", "On one machine")
     until(lambda: cluster.run("status", "--check")[0] == 0)
     cluster.ok("release", "key", token)

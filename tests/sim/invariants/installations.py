@@ -16,7 +16,9 @@ if TYPE_CHECKING:
 def is_retired(spec: NodeSpec, nodes: NodeList) -> bool:
     """An independent version of `NodeList.retires`."""
     listed = [other.generation for other in nodes.nodes if other.name == spec.name]
-    return spec.generation < listed[0] if listed else spec.generation <= nodes.generation
+    if listed:
+        return listed[0] != spec.generation < nodes.generation
+    return spec.generation <= nodes.generation
 
 
 class Installations:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 
 from ticketing.admin.client import AdminAccess
@@ -10,17 +11,19 @@ from ticketing.cli.procedures import directory
 from ticketing.cli.procedures.model import Facts, Record, Run
 from ticketing.cli.procedures.observe import ask_nodes, read_files
 from ticketing.cli.procedures.planner import follow_list
-from ticketing.cli.remote.push import HISTORY_MAX
 from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
 from ticketing.config.directory.journal import digest
 from ticketing.config.directory.rebuild import missing_files
-from ticketing.config.load import referenced_files
+from ticketing.config.load import LoadedNode, referenced_files
 from ticketing.config.named_tokens import tokens_content
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.inputs.files import read_bytes
-from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE
+from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE, OPERATIONS_FILE
 from ticketing.inputs.problems import config_error
 from ticketing.inputs.values import parse_token
+
+UNKNOWN_GENERATIONS = 100
+"""How many generations count as spent after a rebuild, because the lost directory may have prepared them."""
 
 
 def adopt_newest_list(cluster: ClusterDirectory) -> None:
@@ -60,21 +63,26 @@ def rebuild(cluster: ClusterDirectory, ssh_user: str) -> list[Path]:
     missing = missing_files(cluster, files.nodes, ssh_user)
     for path in missing:
         path.parent.mkdir(mode=0o700, exist_ok=True)
-    for node in copies:
-        # These files came from the hosts, so a push may overwrite them, and a new generation must exceed theirs.
-        contents = [
-            read_bytes(node.file.parent / name) for name in (NODE_FILE, *referenced_files(node.model))
-        ]
-        digests = [digest(content) for content in (*contents, tokens_content(node.file))]
-        if cluster.root / ADMIN_FILE in missing:
-            cluster.operations.pushes.setdefault(
-                node.name, PushHistory(digests[:HISTORY_MAX], installed=True)
-            )
-        cluster.operations.generation = max(cluster.operations.generation, node.spec.generation)
+    if not (cluster.root / OPERATIONS_FILE).exists() and cluster.root / ADMIN_FILE in missing:
+        _restore_operations(cluster, copies, facts.nodes.generation)
     cluster.commit(missing)
     if lacking or any(nodes != facts.nodes for nodes in files.homes.values()):
         _record(cluster, follow_list(facts, Run(), ended=True))
     return list(missing)
+
+
+def _restore_operations(cluster: ClusterDirectory, copies: Sequence[LoadedNode], generation: int) -> None:
+    """Stand in for the lost record of what was pushed and which generations are spent."""
+    for node in copies:
+        # These files came from the hosts, so a push may overwrite them.
+        contents = [
+            read_bytes(node.file.parent / name) for name in (NODE_FILE, *referenced_files(node.model))
+        ]
+        digests = [digest(content) for content in (*contents, tokens_content(node.file))]
+        cluster.operations.pushes[node.name] = PushHistory(digests, installed=True)
+    cluster.operations.generation = (
+        max(generation, *(node.spec.generation for node in copies)) + UNKNOWN_GENERATIONS
+    )
 
 
 def _record(cluster: ClusterDirectory, step: Record | CommandFailed | None) -> None:

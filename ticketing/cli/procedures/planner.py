@@ -332,7 +332,7 @@ def _need_leader(goal: Goal, facts: Facts, run: Run) -> Step | None:
     diagnosis = facts.diagnosis
     # In the middle of a change, one observation can catch the nodes between two configurations.
     hopeless = not run.had_leader and (diagnosis.state in _NO_MAJORITY or not facts.statuses)
-    if not hopeless and run.leaderless_s < LEADERLESS_S:
+    if not hopeless and run.leaderless_s + diagnosis.remaining_s < LEADERLESS_S:
         return Wait(None, {f"waiting for a leader ({diagnosis.title})": None})
     try:
         require_any(list(facts.sighting.replies))
@@ -388,6 +388,11 @@ def _end(goal: Goal, change: Change, facts: Facts, run: Run, *, committed: bool)
         successor = wanted.new_change(goal, facts, form=forms)
         if isinstance(successor, Change) and (step := _approval(successor, facts, run)):
             return step
+    if facts.statuses and all(status.membership.list_unsaved for status in facts.statuses):
+        # Until then, a power cut would take back what this command reports.
+        return Wait(
+            None, {"waiting for a node to store the new list; `ticketing status` names a failed disk": None}
+        )
     if not any(change.is_same(each) for each in run.closed):
         return Close(change, committed, then_begin=begins)
     if goal.undo and committed:

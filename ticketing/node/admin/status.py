@@ -154,6 +154,7 @@ class StatusReporter:
             cluster=local.settings.cluster,
             node_list=describe_nodes(local.settings.node_list),
             config_outdated=lists.config_outdated,
+            list_unsaved=lists.unsaved,
             retired=tuple(
                 models.RetiredHost(known.name, known.address, known.generation, known.total, known.last_ms)
                 for known in lists.attempts(now_ns)

@@ -26,9 +26,9 @@ from ticketing.units import MS, SECOND
 REPEAT_NS = 2 * SECOND
 LEADERLESS_NS = 3 * SECOND
 """Longer than an election, which reopening the links would disturb."""
-HAND_OVER_NS = 3 * SECOND
-"""How long a retired process that is not a member stays up. After a power cut it may have the only copy of the list,
-and every node that is starting should get that list, or learn that this installation exists.
+HAND_OVER_NS = 6 * SECOND
+"""How long after its start a retired process stays up, unless it is a member. After a power cut it may have the only
+copy of the list, and the other nodes start at about the same time.
 """
 ATTEMPTS_MAX = 16
 ATTEMPTS_KEPT_NS = 24 * 3600 * SECOND
@@ -76,7 +76,8 @@ class NodeLists:
         self._dismissed: set[int] = set()
         """Incarnations that were linked when the list retired them. They redial once, which is not worth a report."""
         self._repeat_ns = 0
-        self._exit_ns = 0
+        self._exit_ns = shell.elapsed_ns() + HAND_OVER_NS
+        self._writes = 0
         self.on_changed: Callable[[int], None] = lambda _now_ns: None
         """Called with the time after the list or `local.retirement` has changed."""
         if self._is_settled(self._configured):
@@ -93,10 +94,14 @@ class NodeLists:
         """Whether the configuration file has an older list than the one in use."""
         return self._configured.generation < self._local.settings.generation
 
+    @property
+    def unsaved(self) -> bool:
+        """Whether the list in use is in no file yet."""
+        return self._writes > 0 and self.config_outdated
+
     def retire(self, source: str) -> None:
         """Note that `source`, a list or another node, excludes this installation."""
         if not self._local.retirement:
-            self._exit_ns = self._shell.elapsed_ns() + HAND_OVER_NS
             self._local.retirement = (
                 f"removed from the cluster: according to {source}, this installation of {self._local.spec.name} was"
                 " replaced or removed, or its joining was cancelled; disable its service and delete its directory"
@@ -112,13 +117,17 @@ class NodeLists:
         """Use a settled list if it is newer than the current one."""
         if not self._take(nodes):
             return
-        self._shell.store(NODES, msgspec.json.encode(nodes), lambda: None)
+        self._writes += 1
+        self._shell.store(NODES, msgspec.json.encode(nodes), self._stored)
         self._shell.log(
             "audit", "node list changed", generation=nodes.generation, nodes=", ".join(nodes.names)
         )
         self._announce(nodes, now_ns)
         self._dismissed = self._peers.dismiss(self.is_retired, now_ns)
         self.on_changed(now_ns)
+
+    def _stored(self) -> None:
+        self._writes -= 1
 
     def receive(self, payload: bytes, now_ns: int) -> None:
         """Handle a peer's list. Raises `msgspec.DecodeError` if it is invalid."""
