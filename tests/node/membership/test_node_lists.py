@@ -584,4 +584,4 @@ def test_shrunk_cluster_forms_again_without_its_first_node():
         machine.disk.pop(NODES, None)
     form_again(cluster, cluster.machines)
     assert len(cluster.leader.up.raft.configuration.voters) == 3
-    assert (a.stopped[0], b.stopped[0]) == (12, 12)
+    assert (status_of_exit(cluster, a), status_of_exit(cluster, b)) == (12, 12)
