@@ -91,7 +91,8 @@ func (t *Ticket) Extend(ctx context.Context, lease time.Duration) error {
 //
 // It returns an [ErrLeaseLost] if the lock had ended earlier, which means that the work was not protected to
 // its end. It returns an [ErrIO] if no leader answers within 5 s; the call can then be repeated. Otherwise a
-// repeated call returns the first result.
+// repeated call returns the first result. If the broker had to send the release twice, "not held" counts as
+// success, because the first one may have worked. A revocation at that moment goes unnoticed.
 //
 // A context that has already ended is ignored, because that is how deferred calls meet it. If it ends during
 // the call, Release returns its error and the release continues in the background.
