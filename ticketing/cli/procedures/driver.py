@@ -302,9 +302,9 @@ class Driver:
             if step.committed and change.key and not step.then_begin:
                 self._require_credentials(change.key)
             directory.close(cluster, change, facts.files.spent, committed=step.committed)
-        if step.committed:
+        if step.committed and not step.then_begin:
             say("updated all local files; if an address has changed, give client.toml to applications")
-        elif change.key != self._goal.key or step.then_begin:
+        elif not step.committed and (change.key != self._goal.key or step.then_begin):
             say(f"cancelled {change.subject}" + (f" at {change.add[0].client}" if change.key else ""))
         gone = change.remove if step.committed else [spec.name for spec in change.add if not change.key]
         if gone and (steps := apply_steps(cluster.root)):
