@@ -100,8 +100,9 @@ class Acquisition implements AcquireCaller {
     const sent = this.#phase;
     if (sent.name !== "sent") {
       // The call ended while the session was delivering this reply.
-      if (answer.type === "granted")
+      if (answer.type === "granted") {
         this.client.discard(answer.token, answer.key, this.client.cluster.domain);
+      }
       return;
     }
     this.#enter(PAUSED);

@@ -67,8 +67,9 @@ export class TicketBroker {
     const { name = "", logger, onEvent } = options;
     if (typeof name !== "string") throw invalid("name", name, "a string");
     if (onEvent !== undefined) checkFunction("onEvent", onEvent);
-    if (logger !== undefined)
+    if (logger !== undefined) {
       for (const level of ["info", "warn"] as const) checkFunction(`logger.${level}`, logger?.[level]);
+    }
     const telemetry = new Telemetry(logger, onEvent);
     this.#client = new Client({
       access: new Access(options, sources.get(options), telemetry),

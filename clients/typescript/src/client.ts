@@ -51,8 +51,9 @@ export class Client {
   }
 
   addUnconfirmed(keys: readonly string[], release: UnconfirmedRelease): void {
-    for (const key of keys)
+    for (const key of keys) {
       this.#unconfirmed.set(key, (this.#unconfirmed.get(key) ?? new Set()).add(release));
+    }
     release.ended.then(() => {
       for (const key of keys) {
         const open = this.#unconfirmed.get(key);

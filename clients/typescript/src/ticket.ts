@@ -129,8 +129,9 @@ export class Ticket {
     const leaseS = options.leaseMs === undefined ? this.#terms.leaseS : checkLease(options.leaseMs);
     options.signal?.throwIfAborted();
     if (this.lost) return false;
-    if (this.#released || this.#release)
+    if (this.#released || this.#release) {
       throw invalid("ticket", this.key, "a ticket that has not been released");
+    }
     if (this.#client.closed) throw brokerClosed();
     const extended = new Promise<boolean>((resolve, reject) => {
       this.#sendExtension(leaseS, false, (result) =>
@@ -163,14 +164,10 @@ export class Ticket {
   async [Symbol.asyncDispose](): Promise<void> {
     if (this.#detached) return;
     const release = this.#startRelease(this.#terms.confirmRelease && !this.lost);
+    if (this.#heldToTheEnd && (await release)) return;
     // The loss matters more to the caller than a failure to release what was lost.
-    const held = this.#heldToTheEnd
-      ? await release
-      : await release.then(
-          () => false,
-          () => false,
-        );
-    if (!held) throw this.#loss;
+    await release.catch(() => {});
+    throw this.#loss;
   }
 
   /** Ends a `using` block. It cannot wait, so the release is unconfirmed. */

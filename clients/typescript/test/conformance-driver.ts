@@ -117,8 +117,9 @@ const handlers: Record<string, (call: Call, signal: AbortSignal) => unknown> = {
       await brokers.at(call.broker).waitReady({ timeoutMs: call.timeout_ms, signal });
       return { ready: true };
     } catch (error) {
-      if (error instanceof TicketError && ["not_connected", "io"].includes(error.kind))
+      if (error instanceof TicketError && ["not_connected", "io"].includes(error.kind)) {
         return { ready: false };
+      }
       throw error;
     }
   },

@@ -93,8 +93,9 @@ test("a damaged stream closes the session and fails only the call", async (conte
         socket.on("error", () => {});
         socket.write(`TICKETING/1+x+w+r+i+d=1.0000000000000000+n=${node} 0123456789abcdef\nL${node}\n`);
         socket.on("data", (data) => {
-          if (data.includes("seat\n"))
+          if (data.includes("seat\n")) {
             socket.write(Buffer.concat([stream, Buffer.alloc(2 * FRAME_BYTES_MAX, "Z")]));
+          }
         });
       });
       await once(server.listen(0, "127.0.0.1").unref(), "listening");

@@ -9,7 +9,12 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate, setTimeout } from "node:timers/promises";
 import fc from "fast-check";
+import { acquire } from "../src/acquire.js";
+import { Client } from "../src/client.js";
+import { lockDemand } from "../src/demand.js";
 import { type Ticket, TicketBroker, TicketError } from "../src/index.js";
+import { Access } from "../src/net/access.js";
+import { Telemetry } from "../src/runtime/telemetry.js";
 import { ModelCluster } from "./model-cluster.js";
 
 const pause = fc.constantFrom(0, 0, 1, 3, 20);
@@ -58,8 +63,9 @@ async function search(seed: number): Promise<void> {
         )
         .catch((error) => {
           const expected = options.waitMs === 0 ? ["timeout", "indeterminate", "not_connected"] : [];
-          if (error !== "aborted" && !(error instanceof TicketError && expected.includes(error.kind)))
+          if (error !== "aborted" && !(error instanceof TicketError && expected.includes(error.kind))) {
             throw error;
+          }
         });
     }
   }
@@ -90,3 +96,26 @@ for (let seed = 1; seed <= Number(process.env.FAULT_SEEDS ?? 8); seed++) {
     search(seed),
   );
 }
+
+test("a leader change does not visit every waiter once for each waiter", async (context) => {
+  const waiters = 500;
+  const cluster = new ModelCluster();
+  await cluster.start();
+  const telemetry = new Telemetry(undefined, undefined);
+  const access = new Access({ addrs: cluster.addresses }, undefined, telemetry);
+  const client = new Client({ access, telemetry, hello: Buffer.from("H\n"), allowFutureDomain: false });
+  context.after(() => client.close().finally(() => cluster.stop()));
+  const untilQueued = async () => {
+    while (cluster.waiters.length < waiters) await setTimeout(10);
+  };
+
+  cluster.held.set("key", { token: 1n, owner: 1n });
+  for (let count = 0; count < waiters; count++)
+    acquire(client, lockDemand("key", { waitMs: Infinity })).catch(() => {});
+  await untilQueued();
+  let rounds = 0;
+  client.cluster.observers.add(() => rounds++);
+  cluster.changeLeader(1, true);
+  await untilQueued();
+  assert.ok(rounds < waiters / 10, `${rounds} rounds`);
+});

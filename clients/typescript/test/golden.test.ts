@@ -143,8 +143,9 @@ test("key states", () => {
 
 test("malformed replies and banners", () => {
   for (const { name, hex } of basic.bad_replies) assert.throws(() => decode(hex), malformed, name);
-  for (const { name, line } of basic.bad_banners)
+  for (const { name, line } of basic.bad_banners) {
     assert.throws(() => parseBanner(line.slice(0, -1)), malformed, name);
+  }
 });
 
 test("banners", () => {
@@ -164,8 +165,9 @@ test("banners", () => {
 });
 
 test("handshakes", () => {
-  for (const { token, nonce, response } of basic.responses)
+  for (const { token, nonce, response } of basic.responses) {
     assert.equal(respond(token, nonce), `${response}\n`);
+  }
   for (const each of basic.handshakes) {
     assert.equal(
       respond(each.client_token, parseBanner(each.banner.slice(0, -1)).nonce),

@@ -49,8 +49,9 @@ export class ModelCluster {
       if (planned) reply(socket, "V", [owner], key);
       else socket.destroy();
     }
-    for (const socket of this.sockets.keys())
+    for (const socket of this.sockets.keys()) {
       if (socket.writable) socket.write(`L${this.addresses[this.#leader]}\n`);
+    }
   }
 
   #accept(socket: Socket, node: number): void {
@@ -82,8 +83,9 @@ export class ModelCluster {
             owner: bytes.readBigUInt64BE(opcode === "W" ? 5 : 1),
             key: bytes.toString("utf8", textAt, end),
           };
-          if (request.owner !== 0n)
+          if (request.owner !== 0n) {
             this.#serve(opcode, request, bytes.readUInt16BE(1) === 0, node === this.#leader);
+          }
         }
         bytes = bytes.subarray(end + 1);
       }

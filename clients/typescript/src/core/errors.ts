@@ -70,8 +70,9 @@ export class LeaseLostError extends TicketError {
 
 /** Formats a value for a message, with control characters escaped and a bounded length. */
 export function quote(value: unknown): string {
-  if (typeof value === "string")
+  if (typeof value === "string") {
     return JSON.stringify(value.length > 160 ? `${value.slice(0, 160)}…` : value);
+  }
   return value !== null && (typeof value === "object" || typeof value === "function")
     ? `(${typeof value})`
     : String(value);

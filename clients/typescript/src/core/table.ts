@@ -119,7 +119,8 @@ export class RequestTable<A, R> {
 
 function checkGrant({ slot, waitedMs }: Grant, { limit, stamp }: SentAcquire<unknown>, now: number): void {
   const permit = limit !== EXCLUSIVE && limit !== SHARED;
-  if (permit ? slot === undefined || slot >= limit : slot !== undefined)
+  if (permit ? slot === undefined || slot >= limit : slot !== undefined) {
     throw malformed("a grant with a wrong slot");
+  }
   if (!isPossibleWait(stamp.at, now, waitedMs)) throw malformed(`the impossible wait of ${waitedMs} ms`);
 }

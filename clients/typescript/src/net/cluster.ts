@@ -45,8 +45,10 @@ export class Cluster {
         this.#update();
       },
       notLeader: (session) => {
+        // Every waiter gets this reply, and an update visits every waiter, so only the first may cause one.
+        const led = this.leads(session);
         this.#depose(session);
-        this.#update();
+        if (led) this.#update();
       },
       orphaned: (session, grant) => options.orphaned(grant, session.domain?.text),
       doubtChanged: () => this.#update(),
@@ -92,17 +94,20 @@ export class Cluster {
 
   /** A grant proves that its node leads, even if no node has said so yet. */
   granted(session: Session): void {
-    if (this.#leader === undefined && session.node !== undefined)
+    if (this.#leader === undefined && session.node !== undefined) {
       this.#sessionEvents.namedLeader(session, session.node);
+    }
   }
 
   /** A request sent at `sentAt` is overdue. Whatever broke its connection may have broken the node's others too. */
   overdue(session: Session, sentAt: number): void {
     if (!session.open) return;
-    for (const other of this.#sessions.keys()) {
-      if (other.node === session.node && other.openedAt <= sentAt) other.markOverdue();
-    }
-    this.#update();
+    const suspects = [...this.#sessions.keys()].filter(
+      (other) => other.node === session.node && other.openedAt <= sentAt && !other.overdue,
+    );
+    for (const suspect of suspects) suspect.markOverdue();
+    // Thousands of requests can be overdue together, and an update visits all of them.
+    if (suspects.length > 0) this.#update();
   }
 
   /** Until when a try-acquire waits for a connection to the leader. */
@@ -121,8 +126,9 @@ export class Cluster {
       ...foreign.map(([, link]) => `${link.address.text}: not in the cluster's domain`),
     ];
     let summary = `the leader ${this.#leader} ${this.#route ? "did not answer" : "is not reachable"}`;
-    if (this.#leader === undefined)
+    if (this.#leader === undefined) {
       summary = this.#sessions.size > 0 ? "no node knows a leader" : "no node is reachable";
+    }
     return `${summary}${details.length > 0 ? ` (${details.join("; ")})` : ""}; run \`ticketing doctor\``;
   }
 
@@ -165,8 +171,9 @@ export class Cluster {
     if (domain && !this.options.allowFutureDomain && isFarAhead(domain, Date.now())) {
       return `its domain ${domain.text} is dated over 60 days ahead; correct the clocks, or set allowFutureDomain`;
     }
-    if (this.#pool.unverified.has(link) && domain?.text !== this.domain)
+    if (this.#pool.unverified.has(link) && domain?.text !== this.domain) {
       return "it belongs to another cluster";
+    }
     return undefined;
   }
 
@@ -186,8 +193,9 @@ export class Cluster {
       const failure = reason.kind === "auth" ? new TicketError("not_connected", reason.message) : reason;
       if (reason.kind !== "closed") this.#record(link, failure);
     }
-    if (this.leads(session) && !this.#members().some((other) => this.leads(other)))
+    if (this.leads(session) && !this.#members().some((other) => this.leads(other))) {
       this.#reconsider(this.#leader);
+    }
     this.#update();
   }
 
@@ -222,11 +230,12 @@ export class Cluster {
     const old = this.#domain;
     this.#domain = domain;
     this.#leader = undefined;
-    if (old)
+    if (old) {
       this.options.telemetry.log(
         "warn",
         `the domain changed to ${domain.text}, so all earlier tickets are lost`,
       );
+    }
     for (const observer of [...this.domainObservers]) observer();
     for (const session of [...this.#sessions.keys()]) {
       if (session.domain && !this.#isMember(session)) session.fail("the broker follows another domain now");

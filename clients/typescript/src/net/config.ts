@@ -25,8 +25,9 @@ export async function findConfig(
   const addrs = overrides.addrs ?? (env.TICKETING_ADDRS || undefined);
   const token = overrides.token ?? (env.TICKETING_TOKEN || undefined);
   const tls = overrides.tls ?? (env.TICKETING_TLS ? tlsMode(env.TICKETING_TLS, here) : undefined);
-  if (addrs !== undefined && token !== undefined && tls !== undefined)
+  if (addrs !== undefined && token !== undefined && tls !== undefined) {
     return async () => ({ addrs, token, tls });
+  }
 
   const named = path ?? (env.TICKETING_CONFIG || undefined);
   const candidates = searchPath(env, here);

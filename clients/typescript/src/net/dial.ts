@@ -127,8 +127,9 @@ function readLine(socket: Socket): Promise<string> {
       const end = bytes.subarray(0, LINE_BYTES_MAX).indexOf("\n");
       if (end < 0 && bytes.length < LINE_BYTES_MAX) return;
       socket.pause().off("data", read).off("close", closed);
-      if (end < 0)
+      if (end < 0) {
         return reject(malformed("an overlong line in the handshake; check that this is a client port"));
+      }
       if (end + 1 < bytes.length) socket.unshift(bytes.subarray(end + 1));
       resolve(bytes.toString("utf8", 0, end));
     };

@@ -5,8 +5,9 @@ const FILE_BYTES_MAX = 1024 * 1024;
 
 /** Reading a pipe or a device could block a thread for ever. */
 function checkFile(stats: Stats): void {
-  if (!stats.isFile() || stats.size > FILE_BYTES_MAX)
+  if (!stats.isFile() || stats.size > FILE_BYTES_MAX) {
     throw new Error("it is not a regular file of at most 1 MiB");
+  }
 }
 
 /** The decoder also drops a byte order mark. */

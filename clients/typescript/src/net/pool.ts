@@ -44,8 +44,9 @@ export class Pool {
       prepared: (link) => {
         // Neither a look-up nor a program that blocks its event loop at start-up uses up the time for connecting.
         const tookMs = now() - link.dialledAt;
-        if (this.#delaysGrace(link))
+        if (this.#delaysGrace(link)) {
           this.#graceEnd = Math.max(this.#graceEnd, this.#graceFrom + GRACE_MS + tookMs);
+        }
         events.changed();
       },
     };
@@ -71,8 +72,9 @@ export class Pool {
     if (!verified && !(isLoopback(source.address) && isLoopback(address))) return;
     const link = this.#add(address, new Resolver(address.host));
     if (!verified) this.unverified.add(link);
-    for (const old of this.links.filter((each) => !this.#isListed(each)).slice(0, -UNLISTED_MAX))
+    for (const old of this.links.filter((each) => !this.#isListed(each)).slice(0, -UNLISTED_MAX)) {
       this.#remove(old);
+    }
   }
 
   /** Redials addresses that may lead to another node next time, until `endSearch`. */
@@ -123,8 +125,9 @@ export class Pool {
       const known = this.links.filter((link) => link.address.text === address.text);
       for (const link of known) this.unverified.delete(link);
       const resolver = new Resolver(address.host);
-      for (let count = known.length; count < (addresses.length === 1 ? 2 : 1); count++)
+      for (let count = known.length; count < (addresses.length === 1 ? 2 : 1); count++) {
         this.#add(address, resolver);
+      }
     }
   }
 

@@ -80,11 +80,11 @@ export class Session {
   /** Whether the connection may be dead, by the specification's three causes. */
   inDoubt(time: number): boolean {
     noticeFreeze(time);
-    return (
-      this.#overdueAt !== undefined ||
-      time - this.#readAt >= DOUBT_MS ||
-      this.#freezesSurvived !== freezes.count
-    );
+    return this.overdue || time - this.#readAt >= DOUBT_MS || this.#freezesSurvived !== freezes.count;
+  }
+
+  get overdue(): boolean {
+    return this.#overdueAt !== undefined;
   }
 
   markOverdue(): void {

@@ -124,8 +124,9 @@ test("an aborted wait rejects with the signal's reason and leaves the queue", as
     broker.waitReady({ signal }),
     holder.extend({ signal }),
   ];
-  for (const result of await Promise.allSettled([...waits, ...later]))
+  for (const result of await Promise.allSettled([...waits, ...later])) {
     assert.deepEqual(result, { status: "rejected", reason: "enough" });
+  }
   await untilWaiting("abort", 0);
   await assert.rejects(broker.lock("abort", { waitMs: 0 }), LockTimeoutError);
 });
