@@ -142,6 +142,16 @@ class Facts:
         """The leader's view. It is empty without a leader."""
         return parse(Members, self.sighting.leader)
 
+    def runs_predecessor_of(self, spec: NodeSpec) -> bool:
+        """Return whether an earlier installation of a node answers at the new one's address."""
+        listed = (
+            node
+            for status in self.statuses
+            if status.place == spec.name
+            for node in status.membership.node_list.nodes
+        )
+        return any(node.admin == spec.admin and node.generation < spec.generation for node in listed)
+
     def voter(self, name: str) -> Member:
         """Return a node's voter according to the leader, or an empty member."""
         voters = (member for member in self.members.members if member.role == "voter")

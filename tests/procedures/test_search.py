@@ -1,0 +1,59 @@
+"""A sample of the search, and the schedules that have found a fault. `python -m tests.procedures` runs all of it."""
+
+import pytest
+
+from tests.procedures.scenario import PROCEDURES
+from tests.procedures.search import play, scratch, search
+from ticketing.cli.procedures import wanted
+
+pytestmark = pytest.mark.slow
+
+PUSHED = "push to d"
+SCHEDULES = {
+    "the first host of a recovery never comes up": ("form", [(PUSHED, "new-host-dies")]),
+    "undo after the swap and a power cut": (
+        "move",
+        [("b stores its list", "power-cut"), ("d records a domain", "undo")],
+    ),
+    "an undone host boots after a power cut": ("undo-replace", [("push to c", "power-cut")]),
+    "undo at the same address, then a power cut": (
+        "in-place",
+        [("push to b", "undo"), ("push to a", "power-cut")],
+    ),
+    "only a removed node stores the list": ("shrink", [("g learns a list", "power-cut-after-g")]),
+    "only a new node stores the list": ("grow", [("d learns a list", "power-cut-after-d")]),
+    "the directory is lost after the commit": ("grow", [("a stores its list", "lost-directory")]),
+    "admin.toml has the old address of the leader": (
+        "move",
+        [("push to c", "power-cut"), ("POST /v1/form", "old-directory")],
+    ),
+    "a rebuild is interrupted": (
+        "replace",
+        [(PUSHED, "lost-directory"), ("write ticketing-cluster/client.toml", "other-host")],
+    ),
+    "an outdated directory is restored": ("replace", [("push to c", "old-directory")]),
+}
+
+
+def violation_of(title):
+    with scratch() as directory:
+        scenario, violation = play(*SCHEDULES[title], directory)
+    assert violation or not scenario.schedule, f"never reached: {scenario.schedule}"
+    return violation and "\n".join((*scenario.operator.transcript, violation))
+
+
+@pytest.mark.parametrize("title", SCHEDULES)
+def test_hints_lead_out(title):
+    assert violation_of(title) is None
+
+
+@pytest.mark.parametrize("name", PROCEDURES)
+def test_sample_of_the_search(name):
+    result = search(name, limits=(6, 8))
+    assert result.violations == []
+    assert result.runs == [1, 6, 8]
+
+
+def test_search_finds_an_ignored_second_host(monkeypatch):
+    monkeypatch.setattr(wanted, "continues", lambda goal, change: True)
+    assert "no healthy cluster" in violation_of("the first host of a recovery never comes up")
