@@ -4,7 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 
-.PHONY: demo test test-slow test-deploy test-deploy-short test-bounds build-rust test-rust build-typescript test-typescript build-go test-go lint-go-benchmark check format docs screenshots sim bench bench-peers compiled test-compiled mutants chaos clean
+.PHONY: demo test test-slow test-deploy test-deploy-short test-bounds build-rust test-rust build-typescript test-typescript build-go test-go lint-go-benchmark check format docs site screenshots sim bench bench-peers compiled test-compiled mutants chaos clean
 
 demo: $(STAMP)
 	$(BIN)/ticketing demo
@@ -117,6 +117,20 @@ docs: $(STAMP)
 	$(BIN)/python -m tools.config_reference
 	$(BIN)/python -m tools.metrics_reference
 
+# Builds the manual as a site in build/site, and fails on a broken link. Needs npm, which fetches Mermaid.
+SITE := .site
+MERMAID := 11.17.2
+site: $(SITE)/.installed
+	NO_MKDOCS_2_WARNING=1 $(SITE)/venv/bin/python -m mkdocs build --config-file tools/site/mkdocs.yml
+	@echo "To read it, run: $(PYTHON) -m http.server --bind 127.0.0.1 --directory build/site"
+
+$(SITE)/.installed: tools/site/requirements.txt Makefile
+	$(PYTHON) -m venv $(SITE)/venv
+	$(SITE)/venv/bin/python -m pip install --quiet --requirement $<
+	cd $(SITE) && npm pack --silent mermaid@$(MERMAID)
+	tar -xzf $(SITE)/mermaid-$(MERMAID).tgz -C $(SITE) --strip-components 2 package/dist/mermaid.min.js
+	touch $@
+
 # Regenerates the dashboard pictures in docs/images from a temporary cluster.
 screenshots: $(STAMP)
 	$(BIN)/python -m tools.screenshots
@@ -165,4 +179,4 @@ $(STAMP): pyproject.toml
 	touch $(STAMP)
 
 clean:
-	rm -rf $(VENV) $(COMPILED) clients/rust/target clients/go/build $(addprefix $(TYPESCRIPT)/,node_modules dist build) .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) $(COMPILED) $(SITE) build/site clients/rust/target clients/go/build $(addprefix $(TYPESCRIPT)/,node_modules dist build) .mypy_cache .ruff_cache .pytest_cache .hypothesis

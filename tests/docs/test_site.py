@@ -1,0 +1,58 @@
+"""The conversion of pages for `make site`, and what the diagrams, tabs and tables repeat from elsewhere."""
+
+import re
+
+from tests.docs.new_user import PROJECT, code_blocks
+from tests.docs.test_links import MANUAL
+from tools.site import pages
+
+
+def test_marked_sections_become_tabs():
+    page = "<!-- tabs -->\n### Rust\n\n```rust,no_run\nlock()\n```\n\n### Go\n\nText\n<!-- end tabs -->\n### After\n"
+    assert pages.convert(page, str) == (
+        '=== "Rust"\n\n    ```rust\n    lock()\n    ```\n\n=== "Go"\n\n    Text\n\n### After\n'
+    )
+
+
+def test_links_and_nested_lists_change_only_outside_code():
+    code = "```yaml\n  - calls[0](a.md)\n```\n"
+    page = "- [a](a.md#top), [b](https://b.example), [c](#c)\n  - nested\n\n"
+    assert pages.convert(page + code, str.upper) == (
+        "- [a](A.MD#top), [b](https://b.example), [c](#c)\n    - nested\n\n" + code
+    )
+
+
+def test_the_navigation_has_every_page_once():
+    docs = PROJECT / "docs"
+    sections = pages.navigation((docs / "index.md").read_text())
+    listed = [docs / link for links in sections.values() for link in links]
+    assert sorted([docs / "index.md", *listed]) == MANUAL
+
+
+def test_the_language_tabs_repeat_examples_that_other_tests_run():
+    page = PROJECT / "docs/guides/languages.md"
+    sources = {*page.parent.glob("*.md"), *PROJECT.glob("clients/*/README.md")} - {page}
+    # The crate's README connects by address, because it starts a cluster without a token.
+    tested = "".join(source.read_text() for source in sources).replace(
+        'connect(["127.0.0.1:5225"])', "from_config()?"
+    )
+    examples = re.findall(
+        r"^```\S+\n.*?^```", page.read_text().partition("<!-- tabs -->")[2], re.MULTILINE | re.DOTALL
+    )
+    assert examples
+    assert [example for example in examples if example not in tested] == []
+
+
+def test_the_architecture_lists_every_package():
+    page = (PROJECT / "docs/internals/architecture.md").read_text()
+    (diagram,) = (text for kind, text in code_blocks("docs/internals/architecture.md") if kind == "mermaid")
+    names = {path.parent.name for path in PROJECT.glob("ticketing/*/__init__.py")} | {
+        path.stem for path in PROJECT.glob("ticketing/[a-z]*.py")
+    }
+    assert {name for name in names if f"\n| `{name}` |" not in page} == set()
+    assert names - set(re.findall(r"\w+", diagram)) == set()
+
+
+def test_user_pages_name_no_commit():
+    user_pages = [PROJECT / "README.md", *(page for page in MANUAL if page.parent.name != "internals")]
+    assert [page.name for page in user_pages if re.search("9c2d369|6077f92|5b25216", page.read_text())] == []
