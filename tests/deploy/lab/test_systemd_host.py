@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from tests.deploy.lab.machines import wait_for
+from tests.deploy.lab.machines import Machine, wait_for
 from tests.deploy.lab.operator import HOSTS
 from tests.operations.runbook import PAGES, code_blocks
 
@@ -110,10 +110,14 @@ def test_timer_runs_a_job_on_one_host_and_stops_it_with_one_signal(operator):
 def test_cluster_recovers_from_a_power_cut_with_a_late_network(operator):
     before, token = operator.healthy(), operator.fencing_token()
     assert "cannot work" not in operator.shell("ticketing status")
-    hosts = {f"ticketing@{name}": operator.machines[host] for name, host in NODES.items()}
-    for step in ("unplug", "power_off", "boot"):
-        for host in hosts.values():
-            getattr(host, step)()
+    # Two nodes listen on their host's own address, so they cannot start without it. The third listens on all.
+    hosts = {f"ticketing@{name}": operator.machines[NODES[name]] for name in ("node-1", "node-2")}
+    for name in ("node-1", "node-2"):
+        operator.shell(rf"sed -i 's/\[::\]/{NODES[name]}/' ticketing-cluster/{name}/node.toml")
+    operator.shell("ticketing config push")
+    for step in (Machine.unplug, Machine.power_off, Machine.boot):
+        for host in NODES.values():
+            step(operator.machines[host])
 
     def kept_trying(unit, host):
         assert host.unit(unit, "ActiveState") != "failed", f"systemd gave up on {unit}"
@@ -125,6 +129,7 @@ def test_cluster_recovers_from_a_power_cut_with_a_late_network(operator):
             when for _, when, fields in journal(host, unit, "-p err") if fields["event"] == "cannot start"
         ]
         assert times[FAILED_STARTS - 1] - times[FAILED_STARTS - 2] >= FAILED_STARTS, "no back-off"
-        host.plug_in()
+    for host in NODES.values():
+        operator.machines[host].plug_in()
     assert operator.healthy()["domain"] != before["domain"]
     assert operator.fencing_token() > token
