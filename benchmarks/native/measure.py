@@ -55,7 +55,8 @@ def speed(results: Results, subjects: Sequence[Subject], rounds: int, seconds: f
                     if row not in workers or row.system == Etcd.name:
                         workers[row] = start(subject, systems[row.system], workload)
                         stack.callback(workers[row].close)
-                        workers[row].begin(seconds=seconds / 5 if row.system == Etcd.name else seconds)
+                        warm_up = 0.2 if row.system == Etcd.name else subject.program.warm_up_rounds
+                        workers[row].begin(seconds=warm_up * seconds)
                         workers[row].result()
                     stats = workers[row].measure(seconds)
                     labels = {

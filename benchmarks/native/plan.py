@@ -30,6 +30,8 @@ class Program(NamedTuple):
 
     command: list[str]
     versions: str = ""
+    warm_up_rounds: int = 1
+    """A just-in-time compiler needs several, or its own work counts as the client's CPU time."""
 
 
 class Language(NamedTuple):
@@ -56,7 +58,7 @@ def build_typescript() -> Program:
         subprocess.run(["npm", "ci", "--silent", "--prefer-offline"], cwd=folder, check=True)
     rivals = json.loads((folder / "package.json").read_text())["dependencies"]
     versions = [f"Node {first_line('node', '--version').removeprefix('v')}", *map(" ".join, rivals.items())]
-    return Program(["node", "--expose-gc", str(folder / "worker.mjs")], ", ".join(versions))
+    return Program(["node", "--expose-gc", str(folder / "worker.mjs")], ", ".join(versions), warm_up_rounds=3)
 
 
 def build_go() -> Program:
