@@ -33,7 +33,7 @@ SHARED = (
 OWN = (
     Mutant(
         "end-too-late",
-        "ticketing/client/acquire.py",
+        "ticketing/client/calls/acquire.py",
         "    return min(by_request, by_response)\n",
         "    return min(by_request, by_response) + lease_ns // 2\n",
         "the library overestimates its lease by 50 %",

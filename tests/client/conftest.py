@@ -6,7 +6,7 @@ import pytest
 from tests.client.support.fake_server import FakeClock, Server, run_pending
 from tests.client.support.threaded_server import ThreadedServer
 from ticketing.client import TicketBroker
-from ticketing.client.reporter import flush_reports
+from ticketing.client.system.reporter import flush_reports
 
 
 @pytest.fixture(autouse=True)
@@ -38,7 +38,7 @@ def caplog(caplog):
 @pytest.fixture
 async def clock(monkeypatch):
     # The background thread runs on real time, and would mistake a clock jump for a stalled loop.
-    monkeypatch.setattr("ticketing.client.fast_path.SUPERVISE_S", 3600)
+    monkeypatch.setattr("ticketing.client.runtime.fast_path.SUPERVISE_S", 3600)
     return FakeClock()
 
 

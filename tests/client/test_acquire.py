@@ -9,7 +9,8 @@ import pytest
 from tests.client.support.fake_server import DOMAIN, Request, run_pending
 from tests.client.support.lock_table import FakeLockTable
 from tests.client.support.steps import acquiring, dispatcher_of
-from ticketing.client import Ticket, TicketError, acquire
+from ticketing.client import Ticket, TicketError
+from ticketing.client.calls import acquire
 from ticketing.protocol import frames
 
 

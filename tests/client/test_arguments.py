@@ -13,8 +13,8 @@ from ticketing.client import (
     InvalidInputError,
     TicketBroker,
     TicketError,
-    arguments,
 )
+from ticketing.client.options import arguments
 from ticketing.units import SECOND
 
 NAN, INFINITE = math.nan, math.inf

@@ -12,7 +12,7 @@ from tests.client.support.fake_server import run_pending
 from tests.client.support.lock_table import FakeLockTable
 from tests.client.support.steps import dispatcher_of, extended_leases
 from ticketing.client import Ticket, TicketBroker, TicketError
-from ticketing.client.auto_extend import extend_at_ns, pause_ns
+from ticketing.client.grants.auto_extend import extend_at_ns, pause_ns
 from ticketing.protocol import frames
 from ticketing.units import SECOND
 

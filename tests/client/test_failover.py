@@ -7,7 +7,7 @@ import pytest
 from tests.client.support.fake_server import run_pending, until
 from tests.client.support.steps import acquiring, dispatcher_of, failure, two_nodes
 from ticketing.client import TicketError
-from ticketing.client.acquire import retry_pause_ns
+from ticketing.client.calls.acquire import retry_pause_ns
 from ticketing.protocol import frames
 
 

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from ticketing.client.futures import Inbox
+from ticketing.client.system.futures import Inbox
 
 
 @pytest.fixture

@@ -24,7 +24,7 @@ def answer(request):
 
 
 def test_blocking_forms(threaded, monkeypatch):
-    monkeypatch.setattr("ticketing.client.inspection.EXPLAIN_S", 10)
+    monkeypatch.setattr("ticketing.client.calls.inspection.EXPLAIN_S", 10)
     threaded.server.inspection, threaded.server.answer = True, answer
     with TicketBroker([threaded.address]) as broker:
         state = broker.inspect_sync("key")

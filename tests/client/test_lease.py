@@ -11,7 +11,7 @@ from tests.client.support.fake_server import run_pending
 from tests.client.support.lock_table import FakeLockTable
 from tests.client.support.steps import held
 from ticketing.client import TicketError
-from ticketing.client.acquire import conservative_end_ns
+from ticketing.client.calls.acquire import conservative_end_ns
 from ticketing.clock import linux_clock
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND

@@ -12,7 +12,7 @@ from greenlet import greenlet
 from tests.client.support.fake_server import until
 from tests.client.support.lock_table import FakeLockTable
 from ticketing import InsufficientLease, LeaseLost, LockTimeout, TicketBroker
-from ticketing.client.holdings import callers_holdings, held_on, oldest_tokens
+from ticketing.client.grants.holdings import callers_holdings, held_on, oldest_tokens
 from ticketing.protocol import frames
 from ticketing.protocol.fields import HOLDS_MAX
 

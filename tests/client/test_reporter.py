@@ -10,7 +10,7 @@ import time
 import pytest
 
 from ticketing import LockTimeout, TicketBroker
-from ticketing.client import reporter
+from ticketing.client.system import reporter
 from ticketing.protocol import frames
 
 

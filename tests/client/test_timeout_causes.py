@@ -4,7 +4,7 @@ import pytest
 
 from ticketing.cli.locking.explain import describe_state
 from ticketing.client import Holder, KeyState
-from ticketing.client.inspection import _describe
+from ticketing.client.calls.inspection import _describe
 
 
 @pytest.mark.parametrize("describe", [_describe, describe_state])

@@ -13,7 +13,7 @@ from ticketing.admin.client import Reply, diagnose_replies, statuses_of
 from ticketing.admin.diagnosis import ClusterState, Diagnosis, serving_leader
 from ticketing.admin.models import NAMED_CREDENTIALS, ClockStatus, NodeStatus, RetiredHost
 from ticketing.admin.power_cut import SET_AUTO_RECOVER, will_auto_recover
-from ticketing.client.domain import AHEAD_MAX_S
+from ticketing.client.net.domain import AHEAD_MAX_S
 
 AHEAD_NOTICE_S = 120
 CERTIFICATE_WARNING_DAYS = 30

@@ -20,7 +20,7 @@ from ticketing.client.errors import (
 )
 from ticketing.client.key_state import Holder, KeyState
 from ticketing.client.lock import Lock
-from ticketing.client.name_conflict import check_name_conflict
+from ticketing.client.system.name_conflict import check_name_conflict
 from ticketing.client.telemetry import Counters, Event, EventKind
 from ticketing.client.ticket import Lost, Ticket
 

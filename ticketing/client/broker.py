@@ -14,30 +14,31 @@ from functools import lru_cache, partial
 from types import TracebackType
 from typing import Any, NoReturn
 
-from ticketing.client import arguments, inspection
-from ticketing.client import tls as tls_modes
-from ticketing.client.access import ClusterAccess, ConfigFile, Configured
-from ticketing.client.acquire import acquire, refusal_error
-from ticketing.client.arguments import Seconds
-from ticketing.client.decorator import Keys
-from ticketing.client.domain import DomainTracker
+from ticketing.client.blocks.decorator import Keys
+from ticketing.client.calls import inspection
+from ticketing.client.calls.acquire import acquire, refusal_error
+from ticketing.client.calls.lock_call import LockOptions
 from ticketing.client.errors import BrokerClosed, LockTimeout, TicketError
-from ticketing.client.futures import running_loop
-from ticketing.client.holdings import callers_holdings, related_holdings
+from ticketing.client.grants.holdings import callers_holdings, related_holdings
+from ticketing.client.grants.lease import LeaseState
 from ticketing.client.key_state import KeyState
-from ticketing.client.lease import LeaseState
 from ticketing.client.lock import Lock
-from ticketing.client.lock_call import LockOptions
 from ticketing.client.net.dispatcher import Dispatcher
+from ticketing.client.net.domain import DomainTracker
 from ticketing.client.net.reasons import CloseReason, LookupPending
 from ticketing.client.net.requests import Acquire, Extension
 from ticketing.client.net.retries import RETRY_NS
-from ticketing.client.runtime import Runtime, Work
-from ticketing.client.settings import DIRECT_CONNECTIONS, Settings
+from ticketing.client.options import arguments
+from ticketing.client.options import tls as tls_modes
+from ticketing.client.options.access import ClusterAccess, ConfigFile, Configured
+from ticketing.client.options.arguments import Seconds
+from ticketing.client.options.settings import DIRECT_CONNECTIONS, Settings
+from ticketing.client.options.tls import TlsMode
+from ticketing.client.runtime.runtime import Runtime, Work
+from ticketing.client.system.futures import running_loop
+from ticketing.client.system.threads import GlobalLock
 from ticketing.client.telemetry import ClientLogger, EventEmitter, OnEvent
-from ticketing.client.threads import GlobalLock
 from ticketing.client.ticket import Ticket, note_origin
-from ticketing.client.tls import TlsMode
 from ticketing.clock import Clock, best_effort_elapsed_ns
 from ticketing.protocol.fields import LEASE_MAX, SHARED
 from ticketing.units import NEVER_NS, SECOND

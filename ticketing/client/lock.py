@@ -16,14 +16,19 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any, NoReturn, TypeVar, cast
 
-from ticketing.client import arguments
-from ticketing.client.blocks import Block, OpenBlocks, calling_frame
-from ticketing.client.decorator import Keys, decorate, is_async
+from ticketing.client.blocks.decorator import Keys, decorate, is_async
+from ticketing.client.blocks.loss_watcher import LossWatcher
+from ticketing.client.blocks.open_blocks import Block, OpenBlocks, calling_frame
+from ticketing.client.calls.lock_call import GetRuntime, LockCall, LockOptions
 from ticketing.client.errors import TicketError
-from ticketing.client.lock_call import GetRuntime, LockCall, LockOptions
-from ticketing.client.loss_watcher import LossWatcher
+from ticketing.client.options import arguments
+from ticketing.client.system.with_statement import (
+    WithStatement,
+    entering_statement,
+    explicit_exit,
+    guarded_exit,
+)
 from ticketing.client.ticket import Ticket, note_origin
-from ticketing.client.with_statement import WithStatement, entering_statement, explicit_exit, guarded_exit
 
 F = TypeVar("F", bound=Callable[..., Any])
 

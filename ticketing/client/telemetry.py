@@ -16,9 +16,9 @@ from enum import StrEnum
 from functools import partial
 from typing import Any, NamedTuple
 
-from ticketing.client import reporter
 from ticketing.client.errors import TicketError
-from ticketing.client.threads import after_fork
+from ticketing.client.system import reporter
+from ticketing.client.system.threads import after_fork
 
 _HAS_GIL: bool = getattr(sys, "_is_gil_enabled", lambda: True)()
 _uncounted: deque[tuple[Counters, Event]] = deque()

@@ -13,17 +13,18 @@ from operator import attrgetter
 from types import TracebackType
 from typing import NoReturn
 
-from ticketing.client import arguments, reporter
-from ticketing.client.arguments import Seconds
 from ticketing.client.errors import BrokerClosed, TicketError, TicketErrorKind
-from ticketing.client.futures import post, running_loop
-from ticketing.client.holdings import Holdings, callers_holdings, pool_job
-from ticketing.client.lease import LeaseState
+from ticketing.client.grants.holdings import Holdings, callers_holdings, pool_job
+from ticketing.client.grants.lease import LeaseState
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import UNANSWERED, UNCONFIRMED, Retryable
 from ticketing.client.net.retries import RETRY_NS
-from ticketing.client.runtime import Runtime
-from ticketing.client.with_statement import WithStatement, entering_statement, guarded_exit
+from ticketing.client.options import arguments
+from ticketing.client.options.arguments import Seconds
+from ticketing.client.runtime.runtime import Runtime
+from ticketing.client.system import reporter
+from ticketing.client.system.futures import post, running_loop
+from ticketing.client.system.with_statement import WithStatement, entering_statement, guarded_exit
 from ticketing.protocol.fields import escaped
 
 

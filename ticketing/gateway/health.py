@@ -7,8 +7,9 @@ import ssl
 import time
 
 from ticketing.admin import names
-from ticketing.client import TicketError, tls
-from ticketing.client.domain import DomainTracker, Verdict
+from ticketing.client import TicketError
+from ticketing.client.net.domain import DomainTracker, Verdict
+from ticketing.client.options import tls
 from ticketing.gateway.settings import GatewaySettings
 from ticketing.gateway.token_check import silent_logger, with_flag_names
 from ticketing.protocol.fields import split_address

@@ -13,8 +13,8 @@ import pytest
 from tests.client.support.threaded_server import ThreadedServer
 from tests.client.test_tls import certificate, server_context
 from ticketing import Counters, InsufficientLease, InvalidInputError, LockTimeout, TicketBroker, TicketError
-from ticketing.client.futures import post
 from ticketing.client.net import direct
+from ticketing.client.system.futures import post
 from ticketing.protocol import frames
 
 

@@ -13,7 +13,7 @@ import pytest
 from tests.client.support.fake_server import FIRST_TOKEN, until
 from tests.client.support.threaded_server import ThreadedServer
 from ticketing import TicketBroker
-from ticketing.client.runtime import FAST_PATH_CALLS
+from ticketing.client.runtime.runtime import FAST_PATH_CALLS
 from ticketing.protocol import frames
 
 # asyncio warns about the transports of a loop that is closed without a shutdown.

@@ -14,10 +14,10 @@ import pytest
 from tests.client.support.fake_server import Request, run_pending, until
 from tests.client.support.steps import dispatcher_of, held
 from ticketing.client import TicketBroker, TicketError, TicketErrorKind
-from ticketing.client.background import BackgroundLoop
-from ticketing.client.futures import post
 from ticketing.client.net.requests import Retryable
 from ticketing.client.net.session import Session
+from ticketing.client.runtime.background import BackgroundLoop
+from ticketing.client.system.futures import post
 from ticketing.protocol import frames
 from ticketing.units import SECOND
 
@@ -138,7 +138,7 @@ async def test_tickets_can_be_released_while_closing(new_server, new_broker):
 
 
 async def test_redirected_request_is_not_resent_while_closing(new_server, new_broker, clock, monkeypatch):
-    monkeypatch.setattr("ticketing.client.acquire.retry_pause_ns", lambda _: SECOND)
+    monkeypatch.setattr("ticketing.client.calls.acquire.retry_pause_ns", lambda _: SECOND)
     server = await new_server()
     broker = new_broker(server)
     ticket = await held(server, broker)
@@ -348,7 +348,7 @@ async def test_cancelled_close_still_stops_the_thread(
     ticket = await asyncio.to_thread(broker.acquire_sync, "key-0", 5, 30, 0)
     (thread,) = [t for t in set(threading.enumerate()) - before if t.name == "ticketing-loop"]
     threaded.server.answer = lambda request: None
-    monkeypatch.setattr("ticketing.client.runtime.DRAIN_S", 0.5)
+    monkeypatch.setattr("ticketing.client.runtime.runtime.DRAIN_S", 0.5)
     ticket.close()
     closing = asyncio.ensure_future(broker.aclose())
     await run_pending()

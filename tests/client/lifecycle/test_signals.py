@@ -16,8 +16,8 @@ import pytest
 
 from tests.client.lifecycle.test_direct import lent
 from ticketing import AccessDenied, Counters, TicketBroker
-from ticketing.client.futures import post
 from ticketing.client.net import direct
+from ticketing.client.system.futures import post
 
 
 class Interrupter:

@@ -6,7 +6,7 @@ import time
 
 from ticketing.cli.arguments import whole_number
 from ticketing.cli.errors import warn
-from ticketing.client.domain import AHEAD_MAX_S
+from ticketing.client.net.domain import AHEAD_MAX_S
 from ticketing.node.state.initial import FIRST_TOKEN_MAX, TOKENS_PER_S
 
 

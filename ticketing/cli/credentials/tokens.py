@@ -13,7 +13,7 @@ from ticketing.cli.credentials.rollout import Policy, require_no_replacement, ro
 from ticketing.cli.credentials.rotation import Progress
 from ticketing.cli.diagnostics.port_probe import probe
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
-from ticketing.client.tls import context
+from ticketing.client.options.tls import context
 from ticketing.config.credentials.secret_files import (
     add_secret,
     by_fingerprint,

@@ -18,7 +18,7 @@ from ticketing.admin.names import connect, resolve
 from ticketing.cli.diagnostics.port_probe import connection_error, probe
 from ticketing.client.errors import TicketError
 from ticketing.client.net.resolver import ResolveError
-from ticketing.client.tls import context
+from ticketing.client.options.tls import context
 from ticketing.config.check import check_certificate, check_path
 from ticketing.config.credentials.exports import export_directory, exported_files
 from ticketing.config.directory.cluster import ROTATION_PREFIX, ClusterDirectory, rotation_command

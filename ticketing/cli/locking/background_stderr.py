@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import TextIO
 
-from ticketing.client.reporter import FLUSH_S, Reporter
+from ticketing.client.system.reporter import FLUSH_S, Reporter
 
 _writer = Reporter("ticketing-stderr")
 

@@ -19,8 +19,8 @@ from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.locking.explain import describe_holder, describe_state, show_wait, with_diagnosis
 from ticketing.cli.output import printable
 from ticketing.client import KeyState, LockConflict, LockTimeout, Ticket, TicketBroker, TicketError
-from ticketing.client.access import ConfigFile
 from ticketing.client.net.reasons import DomainAhead, LookupFailed, LookupPending
+from ticketing.client.options.access import ConfigFile
 from ticketing.inputs.client_file import Access, ConnectionFlags
 
 CONNECT_S = 5.0

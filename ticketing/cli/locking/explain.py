@@ -12,7 +12,7 @@ from ticketing.cli.cells import seconds
 from ticketing.cli.errors import CommandFailed, say
 from ticketing.cli.output import printable
 from ticketing.client import KeyState, TicketBroker, TicketError
-from ticketing.client.inspection import describe_queue
+from ticketing.client.calls.inspection import describe_queue
 from ticketing.inputs.client_file import Access, read_admin_file
 from ticketing.inputs.layout import ADMIN_FILE
 from ticketing.inputs.problems import ConfigError

@@ -14,8 +14,8 @@ from functools import partial
 from ticketing.client.net.reasons import CloseReason, LookupFailed, LookupPending
 from ticketing.client.net.resolver import ResolveError, Resolver, SocketAddress
 from ticketing.client.net.session import STEP_NS, Session
-from ticketing.client.settings import Settings
-from ticketing.client.threads import disconnect_descriptor
+from ticketing.client.options.settings import Settings
+from ticketing.client.system.threads import disconnect_descriptor
 from ticketing.protocol.fields import split_address
 from ticketing.protocol.frames import AUTH_FAILED
 from ticketing.units import NEVER_NS, SECOND

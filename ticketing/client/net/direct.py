@@ -19,15 +19,15 @@ import contextlib
 import os
 import select
 
-from ticketing.client.futures import post
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import FINISHED, SENT, UNANSWERED, Acquire, Claim, Retryable
 from ticketing.client.net.retries import RETRY_NS
 from ticketing.client.net.session import GRANTS, Session
 from ticketing.client.net.socket_transport import SocketTransport
 from ticketing.client.net.timer import DeadlineTimer
+from ticketing.client.system.futures import post
+from ticketing.client.system.threads import green_library
 from ticketing.client.telemetry import EventKind
-from ticketing.client.threads import green_library
 from ticketing.protocol.decoder import ReplyDecoder
 from ticketing.protocol.fields import OWNER_BYTES, split_address
 from ticketing.protocol.frames import RELEASED, encode_release

@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
-from ticketing.client.domain import DomainTracker
-from ticketing.client.futures import running_loop
+from ticketing.client.net.domain import DomainTracker
 from ticketing.client.net.health import DOUBT_NS
 from ticketing.client.net.pool import ConnectionPool
 from ticketing.client.net.reasons import CloseReason
@@ -26,7 +25,8 @@ from ticketing.client.net.requests import (
 from ticketing.client.net.retries import RETRY_NS, RetryQueue, all_answered, expired_by_ns
 from ticketing.client.net.session import FLUSH_S, Session, SessionListener
 from ticketing.client.net.timer import SCAN_NS, DeadlineTimer
-from ticketing.client.settings import Settings
+from ticketing.client.options.settings import Settings
+from ticketing.client.system.futures import running_loop
 from ticketing.protocol.frames import AUTH_FAILED, CANCEL, RELEASE, UNSUPPORTED
 from ticketing.units import NEVER_NS, SECOND
 

@@ -9,15 +9,15 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from ticketing.client.domain import DomainTracker, Verdict
 from ticketing.client.net.connection import Connection
+from ticketing.client.net.domain import DomainTracker, Verdict
 from ticketing.client.net.reasons import CloseReason, DomainAhead
 from ticketing.client.net.redial import Redialer
 from ticketing.client.net.search import LeaderSearch
 from ticketing.client.net.session import FOLLOWER, LEADING, UNKNOWN, Session
-from ticketing.client.settings import Settings
+from ticketing.client.options.settings import Settings
+from ticketing.client.options.tls import verified
 from ticketing.client.telemetry import EventKind
-from ticketing.client.tls import verified
 from ticketing.inputs.addresses import is_loopback
 from ticketing.protocol.fields import address_problem, split_address
 from ticketing.protocol.frames import AUTH_FAILED

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
-from ticketing.client.futures import complete
 from ticketing.client.net.health import Health
+from ticketing.client.system.futures import complete
 from ticketing.protocol.frames import DENIED, EXTEND, NO_OPTIONS, Options
 from ticketing.units import NEVER_NS, RATE_PER_MILLE, SECOND
 

@@ -11,8 +11,8 @@ import socket
 from functools import partial
 from typing import Any
 
-from ticketing.client.futures import complete
-from ticketing.client.threads import start_thread
+from ticketing.client.system.futures import complete
+from ticketing.client.system.threads import start_thread
 from ticketing.clock import Clock
 from ticketing.units import NEVER_NS
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-from ticketing.client.domain import DomainTracker
 from ticketing.client.errors import (
     OUT_OF_SCOPE,
     AccessDenied,
@@ -12,11 +11,12 @@ from ticketing.client.errors import (
     TicketError,
     TicketErrorKind,
 )
-from ticketing.client.futures import Inbox
+from ticketing.client.net.domain import DomainTracker
 from ticketing.client.net.pool import ConnectionPool
 from ticketing.client.net.requests import UNANSWERED, UNCONFIRMED, Extension, Retryable
 from ticketing.client.net.timer import SCAN_NS, DeadlineTimer
-from ticketing.client.settings import Settings
+from ticketing.client.options.settings import Settings
+from ticketing.client.system.futures import Inbox
 from ticketing.protocol.fields import escaped
 from ticketing.protocol.frames import DENIED, EXTENDED, NOT_HELD, RELEASE, RELEASED
 from ticketing.units import NEVER_NS, SECOND

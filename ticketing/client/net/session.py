@@ -29,7 +29,7 @@ from ticketing.client.net.requests import (
 )
 from ticketing.client.net.resolver import SocketAddress
 from ticketing.client.net.timer import DeadlineTimer
-from ticketing.client.settings import Settings
+from ticketing.client.options.settings import Settings
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
 from ticketing.protocol.fields import LEASE_MAX, OWNER_BYTES, OWNER_TOP_BIT, SHARED, escaped

@@ -10,10 +10,10 @@ import ssl
 import weakref
 from typing import Any
 
-from ticketing.client.futures import raise_if_from_signal_handler
 from ticketing.client.net.resolver import SocketAddress
 from ticketing.client.net.session import Session
-from ticketing.client.threads import disconnect_descriptor
+from ticketing.client.system.futures import raise_if_from_signal_handler
+from ticketing.client.system.threads import disconnect_descriptor
 
 _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError)
 _READ_BYTES = 400

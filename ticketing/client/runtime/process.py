@@ -7,8 +7,8 @@ import contextlib
 import threading
 from typing import Protocol
 
-from ticketing.client.reporter import flush_reports
-from ticketing.client.threads import after_fork
+from ticketing.client.system.reporter import flush_reports
+from ticketing.client.system.threads import after_fork
 
 
 class Running(Protocol):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
-from ticketing.client.acquire import refusal_error
+from ticketing.client.calls.acquire import refusal_error
 from ticketing.client.errors import (
     OUT_OF_SCOPE,
     AccessDenied,
@@ -16,8 +16,8 @@ from ticketing.client.errors import (
     ServerBusy,
     Unsupported,
 )
+from ticketing.client.grants.lease import LeaseState
 from ticketing.client.key_state import KeyState, key_state
-from ticketing.client.lease import LeaseState
 from ticketing.client.net.connection import jitter
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.inspections import Response

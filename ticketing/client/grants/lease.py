@@ -12,11 +12,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from ticketing.client.domain import DomainTracker
-from ticketing.client.futures import post
+from ticketing.client.net.domain import DomainTracker
 from ticketing.client.net.requests import UNANSWERED, UNCONFIRMED, Extension, Retryable
 from ticketing.client.net.retries import RETRY_NS, expired_by_ns
-from ticketing.client.settings import Settings
+from ticketing.client.options.settings import Settings
+from ticketing.client.system.futures import post
 from ticketing.client.telemetry import EventKind
 from ticketing.protocol.frames import DENIED, EXTENDED, NOT_HELD, RELEASE, RELEASED
 from ticketing.units import SECOND

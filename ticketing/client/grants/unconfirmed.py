@@ -13,7 +13,7 @@ from functools import partial
 
 from ticketing.client.net.requests import UNCONFIRMED, Acquire, Retryable
 from ticketing.client.net.retries import RETRY_NS, all_answered
-from ticketing.client.settings import Settings
+from ticketing.client.options.settings import Settings
 from ticketing.protocol.frames import BUSY, CONFLICT, CONFLICT_LIMIT, TIMEOUT
 from ticketing.units import SECOND
 

@@ -15,7 +15,7 @@ from itertools import pairwise
 from types import FrameType, MethodType
 from typing import Any
 
-from ticketing.client import arguments
+from ticketing.client.options import arguments
 from ticketing.client.ticket import Ticket
 
 _ADVICE = "enter the lock in the task that does the work, or into an AsyncExitStack that this task uses in `async with`"

@@ -15,10 +15,10 @@ from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack
 from types import FrameType
 
+from ticketing.client.blocks.loss_watcher import LossWatcher, stack_identity
 from ticketing.client.errors import LeaseLost, TicketError, TicketErrorKind
-from ticketing.client.loss_watcher import LossWatcher, stack_identity
+from ticketing.client.system.with_statement import WithStatement
 from ticketing.client.ticket import Ticket
-from ticketing.client.with_statement import WithStatement
 
 _DELEGATES = frozenset(
     ("__enter__", "__exit__", "__aenter__", "__aexit__", "enter_context", "enter_async_context")

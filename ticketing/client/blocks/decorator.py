@@ -13,8 +13,8 @@ import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterable
 from typing import Any
 
-from ticketing.client import arguments
 from ticketing.client.errors import InvalidInputError
+from ticketing.client.options import arguments
 
 Key = str | Callable[..., str]
 Keys = tuple[Key, ...] | Callable[..., Iterable[str]]

@@ -14,8 +14,8 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from ticketing.client.errors import BrokerClosed, IndeterminateCancelledError, TicketError, TicketErrorKind
-from ticketing.client.futures import Inbox, post, raise_if_from_signal_handler
-from ticketing.client.threads import green_library, native_lock, new_signal, start_thread
+from ticketing.client.system.futures import Inbox, post, raise_if_from_signal_handler
+from ticketing.client.system.threads import green_library, native_lock, new_signal, start_thread
 
 T = TypeVar("T")
 

@@ -27,7 +27,8 @@ from ticketing.client.errors import (
     TicketErrorKind,
     Unsupported,
 )
-from ticketing.client.lease import LeaseState
+from ticketing.client.grants.lease import LeaseState
+from ticketing.client.grants.unconfirmed import REFUSALS, UnconfirmedReleases
 from ticketing.client.net.connection import jitter
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import (
@@ -44,7 +45,6 @@ from ticketing.client.net.requests import (
 )
 from ticketing.client.net.session import GRANTS
 from ticketing.client.telemetry import EventKind, failure_detail
-from ticketing.client.unconfirmed import REFUSALS, UnconfirmedReleases
 from ticketing.protocol.fields import SHARED, escaped
 from ticketing.protocol.frames import (
     AUTH_FAILED,

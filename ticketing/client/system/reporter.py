@@ -13,7 +13,7 @@ from _queue import Empty, SimpleQueue  # gevent and eventlet replace the one in 
 from collections.abc import Callable
 from contextvars import Context, copy_context
 
-from ticketing.client.threads import after_fork, call_application, green_library, native_lock
+from ticketing.client.system.threads import after_fork, call_application, green_library, native_lock
 
 BACKLOG_MAX = 100_000
 """Calls beyond this backlog are dropped and counted."""

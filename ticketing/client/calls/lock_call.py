@@ -14,9 +14,9 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from ticketing.client import arguments
-from ticketing.client.acquire import acquire, conclude, describe_keys, give_up
-from ticketing.client.decorator import Keys
+from ticketing.client.blocks.decorator import Keys
+from ticketing.client.calls.acquire import acquire, conclude, describe_keys, give_up
+from ticketing.client.calls.inspection import explain_timeout
 from ticketing.client.errors import (
     OUT_OF_SCOPE,
     AccessDenied,
@@ -27,15 +27,21 @@ from ticketing.client.errors import (
     LockTimeout,
     TicketError,
 )
-from ticketing.client.futures import post, running_loop
-from ticketing.client.holdings import callers_holdings, held_on, oldest_tokens, pool_job, related_holdings
-from ticketing.client.inspection import explain_timeout
-from ticketing.client.lease import LeaseState
+from ticketing.client.grants.holdings import (
+    callers_holdings,
+    held_on,
+    oldest_tokens,
+    pool_job,
+    related_holdings,
+)
+from ticketing.client.grants.lease import LeaseState
 from ticketing.client.net.direct import DirectConnection
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import UNANSWERED, Acquire, Claim, Retryable
 from ticketing.client.net.retries import RETRY_NS
-from ticketing.client.runtime import Runtime
+from ticketing.client.options import arguments
+from ticketing.client.runtime.runtime import Runtime
+from ticketing.client.system.futures import post, running_loop
 from ticketing.client.telemetry import EventKind
 from ticketing.client.ticket import Ticket
 from ticketing.protocol.fields import SHARED, WAIT_MAX, escaped

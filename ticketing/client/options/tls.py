@@ -6,8 +6,8 @@ import ssl
 from logging import Logger
 from pathlib import Path
 
-from ticketing.client.arguments import invalid
 from ticketing.client.errors import TicketError, TicketErrorKind
+from ticketing.client.options.arguments import invalid
 from ticketing.client.telemetry import ClientLogger
 
 OFF = "off"

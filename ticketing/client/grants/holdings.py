@@ -11,8 +11,8 @@ from itertools import islice
 from threading import get_ident
 from types import FrameType
 
-from ticketing.client.lease import LeaseState
-from ticketing.client.threads import green_library
+from ticketing.client.grants.lease import LeaseState
+from ticketing.client.system.threads import green_library
 from ticketing.protocol.fields import HOLDS_MAX
 
 Holdings = dict[LeaseState, object]

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from enum import Enum
 
-from ticketing.client.threads import GlobalLock
+from ticketing.client.system.threads import GlobalLock
 from ticketing.protocol.handshake import Banner
 
 _switching = GlobalLock()

@@ -8,7 +8,7 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from ticketing.client.access import ClusterAccess
+from ticketing.client.options.access import ClusterAccess
 from ticketing.client.telemetry import ClientLogger, EventEmitter
 from ticketing.clock import Clock
 from ticketing.protocol.fields import hello_text

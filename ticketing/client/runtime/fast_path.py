@@ -11,10 +11,10 @@ import contextlib
 from collections.abc import AsyncGenerator, Callable
 from functools import partial
 
-from ticketing.client.auto_extend import AutoExtender
-from ticketing.client.futures import post, running_loop
+from ticketing.client.grants.auto_extend import AutoExtender
 from ticketing.client.net.dispatcher import DRAIN_S, Dispatcher
 from ticketing.client.net.requests import SENT, UNANSWERED, Extension, Retryable
+from ticketing.client.system.futures import post, running_loop
 from ticketing.protocol.frames import RELEASED
 from ticketing.units import SECOND
 

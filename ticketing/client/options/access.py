@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ticketing.client import arguments, tls
 from ticketing.client.errors import InvalidInputError, TicketError
+from ticketing.client.options import arguments, tls
+from ticketing.client.options.tls import TlsMode
 from ticketing.client.telemetry import ClientLogger
-from ticketing.client.tls import TlsMode
 from ticketing.inputs.values import token_spellings
 
 if TYPE_CHECKING:

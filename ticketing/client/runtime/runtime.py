@@ -23,22 +23,22 @@ from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, TypeVar
 
-from ticketing.client import process
-from ticketing.client.auto_extend import AutoExtender
-from ticketing.client.background import BackgroundLoop
-from ticketing.client.domain import DomainTracker
 from ticketing.client.errors import BrokerClosed, TicketError, TicketErrorKind
-from ticketing.client.fast_path import FastPath
-from ticketing.client.futures import post, running_loop
-from ticketing.client.lease import LeaseState
+from ticketing.client.grants.auto_extend import AutoExtender
+from ticketing.client.grants.lease import LeaseState
+from ticketing.client.grants.unconfirmed import UnconfirmedReleases
 from ticketing.client.net.direct import DirectPool
 from ticketing.client.net.dispatcher import DRAIN_S, Dispatcher
+from ticketing.client.net.domain import DomainTracker
 from ticketing.client.net.requests import UNANSWERED, Retryable
 from ticketing.client.net.retries import all_answered
-from ticketing.client.reporter import flush_reports
-from ticketing.client.settings import Settings
-from ticketing.client.threads import GlobalLock, green_library
-from ticketing.client.unconfirmed import UnconfirmedReleases
+from ticketing.client.options.settings import Settings
+from ticketing.client.runtime import process
+from ticketing.client.runtime.background import BackgroundLoop
+from ticketing.client.runtime.fast_path import FastPath
+from ticketing.client.system.futures import post, running_loop
+from ticketing.client.system.reporter import flush_reports
+from ticketing.client.system.threads import GlobalLock, green_library
 
 T = TypeVar("T")
 Work = Callable[[Dispatcher], Coroutine[Any, Any, T]]

@@ -9,12 +9,12 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from ticketing.client.futures import post
-from ticketing.client.lease import LeaseState
+from ticketing.client.grants.lease import LeaseState
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import UNANSWERED, UNCONFIRMED, Extension
 from ticketing.client.net.retries import RETRY_NS
 from ticketing.client.net.timer import DeadlineTimer
+from ticketing.client.system.futures import post
 from ticketing.protocol.frames import DENIED
 from ticketing.units import MS, NEVER_NS, RATE_PER_MILLE, SECOND
 

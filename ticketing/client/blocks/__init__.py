@@ -1,0 +1,1 @@
+"""What a `Lock` does around a block or a decorated function."""

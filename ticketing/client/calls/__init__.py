@@ -1,0 +1,1 @@
+"""The requests that one call makes, from its start to its ticket or its error."""

@@ -1,0 +1,1 @@
+"""Validated arguments, and a broker's settings."""

@@ -1,0 +1,1 @@
+"""A broker's threads and event loops in one process."""

@@ -1,0 +1,1 @@
+"""Threads, futures and interpreter details on which the rest of the client builds."""
