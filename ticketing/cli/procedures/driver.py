@@ -79,8 +79,9 @@ class Driver:
         self._leader_seen_s = time.monotonic()
         self._spent_before = 0
         self._shown: set[str] = set()
-        self._local: list[Path] | None = None
-        """The new nodes that ran on this machine when the wait began."""
+        self._local: list[Path] = []
+        """The directories of the new nodes that run on this machine."""
+        self._explained = False
 
     def run(self) -> Done:
         """Take steps until the goal is reached. Raise `CommandFailed` with a hint if it cannot be."""
@@ -293,6 +294,8 @@ class Driver:
                 failure.hint += f"; {wanted.way_out(change)}"
                 raise
             hosts.start(cluster, path, target, here=self._here)
+            if self._here or node_pid(path) is not None:
+                self._local.append(path)
         for status in facts.statuses if change.form else ():
             if not status.membership.node_list.nodes:
                 say(f"restart {status.place}: its older version reads the node list only at its start")
@@ -332,14 +335,11 @@ class Driver:
         run, change = self._run, step.change
         if change is not None:
             run.change = change
-            if self._local is None:
-                self._local = [path for path in change.directories.values() if node_pid(path) is not None]
-                if change.add and not (self._local or self._goal.undo):
-                    say(
-                        f"waiting for {change.subject}; after Ctrl-C, resume with `{change.command}`;"
-                        f" {wanted.way_out(change)}"
-                    )
-            for path in () if self._goal.undo else self._local:
+            if change.add and not (self._explained or self._local or self._goal.undo):
+                resume = f"after Ctrl-C, resume with `{change.command}`"
+                say(f"waiting for {change.subject}; {resume}; {wanted.way_out(change)}")
+            self._explained = True
+            for path in self._local:
                 if path.exists() and node_pid(path) is None:
                     hint = f"fix the cause and run this again with --start; {wanted.way_out(change)}"
                     raise CommandFailed(f"the new process exited:\n{last_lines(path / LOG)}", hint=hint)
