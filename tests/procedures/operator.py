@@ -1,7 +1,7 @@
 """An operator who knows which hosts are dead, and otherwise only does what the commands print.
 
-The manual adds two things. A node that does not answer is started, or else replaced. A lost cluster directory is
-rebuilt from the hosts.
+The manual adds three things. A node that does not answer is started, or else replaced. A lost cluster directory is
+rebuilt from the hosts. A restored backup is brought up to date with `config push`.
 """
 
 import re
@@ -37,6 +37,8 @@ class Operator:
         self._read, self._heard_ns = 0, 0
         self._rebuild = "config rebuild" + " --ssh-user root" * ssh
         self._tried = set()
+        self.restored = False
+        """Whether a backup of the cluster directory is still to be pushed. That comes last, to keep the case hard."""
         site.on_pause = self._watch
 
     def spare_host(self):
@@ -108,7 +110,8 @@ class Operator:
         code, text = self.run("status --check")
         unfinished = " ".join(str(finding) for finding in unfinished_operations(self.site.root))
         if code == 0 and not unfinished and "outdated node list" not in text:
-            return False
+            self.todo, self.restored = ["config push"] * self.restored, False
+            return bool(self.todo)
         self.transcript += [f"doctor: {unfinished}"] * bool(unfinished)
         resume = [
             f"{words} --yes"

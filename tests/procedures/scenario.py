@@ -173,6 +173,7 @@ class Scenario:
             shutil.rmtree(site.root)
             if event == "old-directory":
                 shutil.copytree(self._backup, site.root)
+                operator.restored = True
             else:
                 operator.rebuild((self._backup / "ca/ca.key").read_bytes())
 
@@ -288,7 +289,7 @@ class Scenario:
                 )
             hosts.append((name, running, host.disk.get(NODES), "record.json" in host.disk))
         files = [(path, _content(path)) for top in (site.root, site.remote) for path in _files(top)]
-        plans = (*operator.todo, *(action.args for action in operator.after_interrupt))
+        plans = (operator.restored, *operator.todo, *(action.args for action in operator.after_interrupt))
         return hash(
             (self.name, *hosts, *sorted(files), *sorted(site.dead), plans, frozenset(self._cancelled))
         )

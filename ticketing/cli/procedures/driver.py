@@ -166,7 +166,7 @@ class Driver:
     def _check(self, change: Change, files: Files) -> None:
         """Find what would stop a new change, while nothing has been changed yet."""
         cluster = self._cluster
-        if change.is_same(files.changes.get(change.key)):
+        if change.prepared or change.is_same(files.changes.get(change.key)):
             return
         source = directory.template(cluster, change.key)
         if not change.key:

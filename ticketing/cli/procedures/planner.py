@@ -201,7 +201,7 @@ def _begin(goal: Goal, facts: Facts, run: Run) -> Step:
         problem = f"{goal.key} is not being replaced" if goal.key else "no resize is unfinished"
         return CommandFailed(problem, hint="to reverse a finished change, replace the node or resize again")
     if run.first_nodes and not run.closed and wanted.has_happened(goal, facts, run.first_nodes):
-        return _report(goal, facts)
+        return _caught_up(goal, facts, run)
     forms = _must_form(goal, None, facts, run)
     change = wanted.new_change(goal, facts, form=forms)
     if change is None:
@@ -211,6 +211,18 @@ def _begin(goal: Goal, facts: Facts, run: Run) -> Step:
     if not forms and (step := _need_leader(goal, facts, run)):
         return step
     return _approval(change, facts, run) or Prepare(change)
+
+
+def _caught_up(goal: Goal, facts: Facts, run: Run) -> Step:
+    """Report a change that another copy of the directory has made. After `--form`, its node may not vote yet."""
+    spec = facts.nodes.find(goal.key)
+    if spec is None:
+        return _report(goal, facts)
+    if _must_form(goal, None, facts, run):
+        home = {goal.key: facts.files.root / goal.key}
+        change = Change(goal.key, spec.generation, (spec,), (), home, prepared=True, form=True, recorded=True)
+        return _end(goal, change, facts, run, committed=True)
+    return _need_leader(goal, facts, run) or _report(goal, facts)
 
 
 def _supersede(goal: Goal, change: Change, facts: Facts, run: Run) -> Step:
