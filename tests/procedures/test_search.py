@@ -25,12 +25,13 @@ SCHEDULES = {
     "the directory is lost after the commit": ("grow", [("a stores its list", "lost-directory")]),
     "admin.toml has the old address of the leader": (
         "move",
-        [("push to c", "power-cut"), ("POST /v1/form", "old-directory")],
+        [("a learns a list", "power-cut-after-b"), ("POST /v1/form", "old-directory")],
     ),
     "a rebuild is interrupted": (
         "replace",
         [(PUSHED, "lost-directory"), ("write ticketing-cluster/client.toml", "other-host")],
     ),
+    "a recovery is repeated from a backup": ("form", [(2, "other-host"), (29, "old-directory")]),
     "an outdated directory is restored": ("replace", [("push to c", "old-directory")]),
 }
 

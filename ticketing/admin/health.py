@@ -11,7 +11,7 @@ import msgspec
 
 from ticketing.admin.client import Reply, diagnose_replies, statuses_of
 from ticketing.admin.diagnosis import ClusterState, Diagnosis, serving_leader
-from ticketing.admin.models import NAMED_CREDENTIALS, ClockStatus, NodeStatus, RetiredHost
+from ticketing.admin.models import NAMED_CREDENTIALS, ClockStatus, NodeList, NodeStatus, RetiredHost
 from ticketing.admin.power_cut import SET_AUTO_RECOVER, will_auto_recover
 from ticketing.client.net.domain import AHEAD_MAX_S
 
@@ -113,6 +113,7 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
         *_size_findings(leader, statuses, len(replies)),
         *_outdated_token_findings(statuses),
         *_node_list_findings(statuses),
+        *_moved_findings(replies),
         *_recovery_findings(statuses),
         *_credential_findings(statuses),
         *_named_token_findings(statuses),
@@ -318,6 +319,21 @@ def _recovery_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
             yield Finding(
                 "auto_recover_blocked", f"auto_recover cannot work on {status.place}: {reason}", "notice"
             )
+
+
+def _moved_findings(replies: Sequence[Reply]) -> Iterator[Finding]:
+    """Explain a node that does not answer because admin.toml has missed a replacement or a resize."""
+    lists = (status.membership.node_list for status in statuses_of(replies))
+    newest = max(lists, key=lambda nodes: nodes.generation, default=NodeList())
+    listed = {node.place: node.admin for node in newest.nodes}
+    for reply in replies if newest.generation else ():
+        if reply.status is None and listed.get(reply.name) != reply.address:
+            where = f"is at {listed[reply.name]}" if reply.name in listed else "was removed"
+            message = (
+                f"according to the other nodes, {reply.name} {where}, so admin.toml may be out of date;"
+                " `ticketing config push` updates the cluster directory"
+            )
+            yield Finding("admin_file_outdated", message, "notice")
 
 
 def _credential_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:

@@ -220,7 +220,9 @@ _CLIENT_HINT = (
     "pass --config or --addr (or set TICKETING_CONFIG or TICKETING_ADDRS),"
     " or create a cluster with `ticketing init` or `ticketing dev`"
 )
-_ADMIN_HINT = "pass the cluster's admin.toml with --admin-config"
+_ADMIN_HINT = (
+    "pass the cluster's admin.toml with --admin-config; if it is lost, run `ticketing config rebuild`"
+)
 
 
 def _addresses(
