@@ -4,7 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 
-.PHONY: demo test test-slow test-deploy test-deploy-short test-bounds build-rust test-rust build-typescript test-typescript build-go test-go lint-go-benchmark check format docs site screenshots sim bench bench-peers compiled test-compiled mutants chaos clean
+.PHONY: demo test test-slow test-deploy test-deploy-short test-bounds build-rust test-rust build-typescript test-typescript build-go test-go lint-go-benchmark build-jvm test-jvm lint-jvm-benchmark check format docs site screenshots sim bench bench-peers compiled test-compiled mutants chaos clean
 
 demo: $(STAMP)
 	$(BIN)/ticketing demo
@@ -95,6 +95,24 @@ endif
 lint-go-benchmark: $(STATICCHECK)
 	$(call lint-go,benchmarks/native/go)
 
+MAVEN := mvn --batch-mode --quiet --file
+
+# Compiles the library and its conformance driver. Needs Java 17 or later, and Maven.
+build-jvm:
+	$(MAVEN) clients/jvm --projects driver --also-make -Dmaven.test.skip package
+
+# CONFORMANCE=no leaves the scenarios, fencing, Spring and the guide to `make test-slow`.
+test-jvm: $(STAMP)
+	$(BIN)/python -m tests.go.with_node $(MAVEN) clients/jvm spotless:check package pmd:check
+ifneq ($(CONFORMANCE),no)
+	$(BIN)/pytest -q tests/jvm tests/conformance -k jvm
+endif
+
+# Not part of test-jvm, because it downloads Redisson.
+lint-jvm-benchmark:
+	$(MAVEN) clients/jvm --projects client --also-make -Dmaven.test.skip install
+	$(MAVEN) benchmarks/native/jvm spotless:check compile pmd:check
+
 check: $(STAMP)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
@@ -150,7 +168,7 @@ COPIED := ticketing saro_ticketing pytest_ticketing tests tools benchmarks docs 
 compiled: $(STAMP)
 	rm -rf $(addprefix $(COMPILED)/,$(COPIED))
 	mkdir -p $(COMPILED)
-	tar -c --exclude=__pycache__ --exclude=node_modules --exclude=clients/rust/target --exclude=go/build $(COPIED) | tar -x -C $(COMPILED)
+	tar -c --exclude=__pycache__ --exclude=node_modules --exclude=clients/rust/target --exclude=go/build --exclude='jvm/*/target' $(COPIED) | tar -x -C $(COMPILED)
 	cd $(COMPILED) && TICKETING_COMPILE=1 ../$(BIN)/python setup.py --quiet build_ext --inplace
 
 # The tests of what is compiled, and the simulator's runs compared byte for byte with those of the sources.
@@ -179,4 +197,4 @@ $(STAMP): pyproject.toml
 	touch $(STAMP)
 
 clean:
-	rm -rf $(VENV) $(COMPILED) $(SITE) build/site clients/rust/target clients/go/build $(addprefix $(TYPESCRIPT)/,node_modules dist build) .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) $(COMPILED) $(SITE) build/site clients/rust/target clients/go/build clients/jvm/target clients/jvm/*/target $(addprefix $(TYPESCRIPT)/,node_modules dist build) .mypy_cache .ruff_cache .pytest_cache .hypothesis

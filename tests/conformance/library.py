@@ -63,7 +63,19 @@ def go_library() -> Library:
     return Library("go", (), "the Go driver is not built: make build-go")
 
 
-LIBRARIES = (python_library(), rust_library(), typescript_library(), go_library())
+JAVA_OPTIONS = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData")
+"""These make a JVM start with less CPU, which matters when twenty start at once."""
+
+
+def jvm_library() -> Library:
+    target = PROJECT / "clients" / "jvm" / "driver" / "target"
+    if (java := shutil.which("java")) and (target / "dependency").is_dir():
+        path = os.pathsep.join((str(target / "classes"), str(target / "dependency" / "*")))
+        return Library("jvm", (java, *JAVA_OPTIONS, "-cp", path, "ticketing.driver.Driver"), blocking=True)
+    return Library("jvm", (), "the JVM driver is not built: make build-jvm")
+
+
+LIBRARIES = (python_library(), rust_library(), typescript_library(), go_library(), jvm_library())
 
 
 class CallError(Exception):

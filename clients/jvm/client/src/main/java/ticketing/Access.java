@@ -1,0 +1,124 @@
+package ticketing;
+
+import java.io.IOException;
+import java.io.InputStream;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.security.GeneralSecurityException;
+import java.util.Arrays;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Set;
+import java.util.function.Consumer;
+import java.util.function.Supplier;
+import java.util.stream.Stream;
+import javax.net.ssl.SSLContext;
+import org.jspecify.annotations.Nullable;
+import ticketing.TicketException.Kind;
+
+/** Keeps the last usable addresses, client token and TLS context. */
+final class Access {
+  private static final int FILE_BYTES_MAX = 1 << 20;
+
+  record Settings(List<String> addresses, String token, Tls tls) {}
+
+  record Target(
+      List<String> addresses, List<String> tokens, Tls tls, @Nullable SSLContext context) {}
+
+  private final Supplier<Settings> source;
+  private @Nullable Target target;
+  private byte[] pem = {};
+  private String problem = "";
+
+  Access(Supplier<Settings> source) {
+    this.source = source;
+  }
+
+  /**
+   * Reads the settings again. Only the first call throws; later ones warn and keep what they had.
+   */
+  synchronized Target refresh(Consumer<String> warn) {
+    try {
+      target = load();
+      problem = "";
+    } catch (TicketException e) {
+      if (target == null) {
+        throw e;
+      }
+      if (!problem.equals(e.getMessage())) {
+        problem = e.getMessage();
+        warn.accept("the broker keeps its previous settings: " + problem);
+      }
+    }
+    return target;
+  }
+
+  private Target load() {
+    Settings settings = source.get();
+    List<String> addresses = parseAddresses(settings.addresses);
+    Tls tls = settings.tls;
+    if (target != null && tls.isWeakerThan(target.tls)) {
+      throw new InvalidInputException(
+          "tls", tls, "as strong as before; restart the program to weaken it");
+    }
+    // A deployed token may really end in a space, so the exact spelling is the second choice.
+    List<String> tokens = Stream.of(trim(settings.token), settings.token).distinct().toList();
+    try {
+      byte[] latest = tls.file == null ? new byte[0] : read(tls.file);
+      boolean same =
+          target != null
+              && tls.toString().equals(target.tls.toString())
+              && Arrays.equals(latest, pem);
+      SSLContext context = same ? target.context : tls.newContext(latest);
+      pem = latest;
+      return new Target(addresses, tokens, tls, context);
+    } catch (IOException | GeneralSecurityException e) {
+      throw new TicketException(
+          Kind.IO,
+          "cannot use the CA file "
+              + tls
+              + " ("
+              + e
+              + "); tls must be off, system-roots, insecure-skip-verify or the path of the cluster's ca.pem",
+          e);
+    }
+  }
+
+  static List<String> parseAddresses(List<String> lists) {
+    String range =
+        "host, host:port, [ipv6]:port or tcp://host:port, with at most 120 bytes and a port from 1 to 65535";
+    Set<String> addresses = new LinkedHashSet<>();
+    for (String text : String.join(",", lists).split("(?U)[,\\s\\x{FEFF}]+")) {
+      if (text.isEmpty()) {
+        continue;
+      }
+      String address = text.replaceFirst("(?i)^tcp://(.*?)/?$", "$1");
+      if (!address.contains(":") || address.endsWith("]")) {
+        address += ":5225";
+      }
+      if (!Wire.isAddress(address)) {
+        // What precedes an @ may be a password.
+        throw new InvalidInputException("addrs", text.replaceFirst(".*@", "...@"), range);
+      }
+      addresses.add(address);
+    }
+    if (addresses.isEmpty()) {
+      throw new InvalidInputException("addrs", lists, "at least one " + range);
+    }
+    return List.copyOf(addresses);
+  }
+
+  static String trim(String text) {
+    return text.replaceAll("(?U)^[\\s\\x{FEFF}]+|[\\s\\x{FEFF}]+$", "");
+  }
+
+  static byte[] read(Path file) throws IOException {
+    try (InputStream input = Files.newInputStream(file)) {
+      byte[] bytes = input.readNBytes(FILE_BYTES_MAX + 1);
+      if (bytes.length > FILE_BYTES_MAX) {
+        throw new IOException(file + " is larger than 1 MiB");
+      }
+      return bytes;
+    }
+  }
+}

@@ -1,0 +1,385 @@
+package ticketing;
+
+import java.net.ProtocolException;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.List;
+import java.util.OptionalInt;
+import java.util.concurrent.CompletableFuture;
+import java.util.stream.Stream;
+import org.jspecify.annotations.Nullable;
+import ticketing.TicketException.Kind;
+
+/** One call for a lock. At most one of its requests can be granted at any time. */
+final class Acquire extends Request {
+  private static final int WAIT_MAX_S = 255;
+  private static final long REPLY_GRACE = 5 * Time.SECOND;
+  private static final long ROUND_TRIP = 250 * Time.MS;
+  private static final int HOLDS_MAX = 32;
+
+  final CompletableFuture<Lease> result = new CompletableFuture<>();
+  private final LockRequest request;
+  private final long began;
+  private final long wait;
+  private final long deadline;
+  private final boolean explain;
+
+  /**
+   * The caller's unconfirmed releases of these keys, which must not be the reason for a refusal.
+   */
+  private final List<Control> earlier = new ArrayList<>();
+
+  private @Nullable Session session;
+
+  /** The cancel that must be confirmed before the next request. */
+  private @Nullable Control cancel;
+
+  private long owner;
+  private long sentAt;
+  private long replyDue;
+  private long retryAt;
+  private boolean partial;
+  private boolean redirected;
+  private boolean timedOut;
+
+  Acquire(Engine engine, LockRequest request, long began, boolean explain) {
+    super(engine);
+    this.request = request;
+    this.began = began;
+    this.explain = explain;
+    wait = request.maxWait == null ? Time.NEVER : Time.nanos(request.maxWait);
+    deadline = wait == 0 ? Time.NEVER : began + wait;
+  }
+
+  void start() {
+    for (String key : request.keys) {
+      Control release = engine.unconfirmed.get(key);
+      if (release != null) {
+        earlier.add(release);
+      }
+    }
+    engine.submit(this);
+  }
+
+  @Override
+  void dispatch() {
+    if (refused()) {
+      return;
+    }
+    earlier.removeIf(release -> release.done);
+    boolean blocked = cancel != null || !earlier.isEmpty() || timers.now < retryAt;
+    Session target =
+        blocked || owner != 0 && timers.now >= deadline ? null : engine.pool.route(!redirected);
+    if (target != null) {
+      send(target);
+    } else if (wait == 0 && !blocked && !engine.pool.searching()) {
+      fail(notConnected());
+    } else {
+      engine.unsent.add(this);
+      timers.set(this, timers.now < retryAt ? Math.min(retryAt, deadline) : deadline);
+    }
+  }
+
+  private void send(Session target) {
+    long now = timers.now;
+    long seconds = wait == 0 ? 0 : Math.max(1, Time.secondsRoundedUp(deadline - now));
+    partial = seconds > WAIT_MAX_S;
+    int wireWait = (int) Math.min(seconds, WAIT_MAX_S);
+    session = target;
+    owner = engine.newId();
+    sentAt = now;
+    replyDue = now + wireWait * Time.SECOND + REPLY_GRACE;
+    List<Long> holds =
+        request.outer.isEmpty()
+            ? List.of()
+            : outer().map(lease -> lease.token).sorted().limit(HOLDS_MAX).toList();
+    target.acquires.put(owner, this);
+    engine.unsent.remove(this);
+    engine.shell.write(
+        target,
+        Wire.acquire(
+            wireWait,
+            request.leaseSeconds,
+            owner,
+            request.limit,
+            began / 1000,
+            now / 1000,
+            Wire.acquireText(request, holds)));
+    // The server counts whole seconds, so the client ends any other wait itself.
+    timers.set(
+        this,
+        wait % Time.SECOND == 0
+            ? replyDue
+            : Math.min(replyDue, Math.max(deadline, now + ROUND_TRIP)));
+  }
+
+  private Stream<Lease> outer() {
+    return request.outer.stream()
+        .filter(lease -> lease.engine == engine && lease.remaining(timers.now) > 0);
+  }
+
+  @Override
+  void onTimer() {
+    if (session != null && timers.now >= replyDue) {
+      engine.close(session, "an acquire got no reply");
+    } else if (session != null) {
+      timeOut();
+    } else if (timers.now < deadline) {
+      dispatch();
+    } else if (cancel != null) {
+      fail(indeterminate("the cluster has not confirmed its cancel"));
+    } else {
+      fail(
+          timeout(
+              engine.pool.leaderSession() == null
+                  ? engine.pool.trouble()
+                  : "the wait ended before a leader accepted the request; wait longer"));
+    }
+  }
+
+  void replied(Session from, Reply reply) throws ProtocolException {
+    boolean grant = reply.token() != 0;
+    boolean permit = request.limit != 0 && request.limit != Wire.SHARED;
+    if (!reply.text().equals(request.key())
+        || grant
+            && (permit != (reply.opcode() == 'P')
+                || permit && reply.detail() >= request.limit
+                || reply.waitedMs() * Time.MS > 1.003 * (timers.now - sentAt) + 2 * Time.MS)) {
+      throw new ProtocolException("a reply does not fit its acquire");
+    }
+    from.acquires.remove(owner);
+    session = null;
+    switch (reply.opcode()) {
+      case 'G', 'P' -> granted(from, reply, permit);
+      case 'T' -> {
+        if (partial) {
+          dispatch();
+        } else {
+          timeOut();
+        }
+      }
+      case 'V' -> redirect();
+      case 'B' -> fail(TicketException.busy(name()));
+      case 'D' -> fail(TicketException.denied(name()));
+      case 'U' ->
+          fail(
+              new TicketException(
+                  Kind.UNSUPPORTED,
+                  "a node is too old to lock '"
+                      + name()
+                      + "' in this way; upgrade every node to 0.2.0 or later"));
+      default -> {
+        String use =
+            reply.opcode() == 'K'
+                ? "with another limit"
+                : reply.detail() == 0 ? "as a lock" : "with limit " + reply.detail();
+        fail(
+            new TicketException(
+                Kind.CONFLICT,
+                "cannot lock '"
+                    + name()
+                    + "': it is in use "
+                    + use
+                    + "; use the same limit everywhere, or another name"));
+      }
+    }
+  }
+
+  private void granted(Session from, Reply reply, boolean permit) {
+    if (!engine.pool.accept(from, from.domain)) {
+      fail(indeterminate("a node of another domain granted it"));
+      return;
+    }
+    long end = Lease.grantEnd(sentAt, timers.now, reply.waitedMs() * Time.MS, request.leaseSeconds);
+    Lease lease =
+        new Lease(
+            engine,
+            request,
+            reply.token(),
+            permit ? OptionalInt.of((int) reply.detail()) : OptionalInt.empty(),
+            end);
+    if (end - timers.now <= request.budget) {
+      fail(
+          new TicketException(
+              Kind.INSUFFICIENT_LEASE,
+              "the grant of '"
+                  + name()
+                  + "' arrived with too little of its lease left, and was released; use a longer lease"));
+    } else {
+      end();
+      lease.start();
+      if (result.complete(lease)) {
+        engine.shell.event(Event.Type.ACQUIRED, request.key(), timers.now - began);
+        return;
+      }
+    }
+    lease.release(false);
+  }
+
+  private void redirect() {
+    if (wait == 0 && redirected) {
+      fail(notConnected());
+      return;
+    }
+    redirected = true;
+    retryAt = timers.now + backOff();
+    dispatch();
+  }
+
+  /** Moves a waiter away from a former leader. A try-lock stays, because its reply is imminent. */
+  void leaderChanged() {
+    if (wait != 0) {
+      unanswered("the leader changed");
+    }
+  }
+
+  /** Gives up the open request. A waiter asks again when the request is cancelled. */
+  void unanswered(String reason) {
+    boolean sameDomain = engine.pool.domain == null || engine.pool.domain.equals(session.domain);
+    detach();
+    if (sameDomain) {
+      cancel = new Control(engine, 'C', owner, request.key(), 0, this::cancelled);
+      if (wait != 0) {
+        cancel.retryUntil(deadline);
+      }
+      engine.submit(cancel);
+    }
+    if (wait == 0 || timers.now >= deadline) {
+      fail(indeterminate(reason));
+    } else if (!done) {
+      dispatch();
+    }
+  }
+
+  private void cancelled(Control control) {
+    cancel = null;
+    if (done) {
+      return;
+    }
+    TicketException error = control.error;
+    if (error == null) {
+      dispatch();
+    } else {
+      fail(
+          error.kind() == Kind.IO
+              ? indeterminate("the cluster has not confirmed its cancel")
+              : error);
+    }
+  }
+
+  private void detach() {
+    session.acquires.remove(owner);
+    session.abandon(owner, request.key(), timers.now);
+    session = null;
+  }
+
+  /** Takes the request out of the leader's queue. */
+  private void withdraw() {
+    if (session != null) {
+      Session sentOn = session;
+      detach();
+      Control control = new Control(engine, 'C', owner, request.key(), 0, ignored -> {});
+      control.origin = sentOn;
+      engine.submit(control);
+    } else if (cancel != null) {
+      cancel.retryUntil(0);
+    }
+  }
+
+  /** Ends the call after its caller has cancelled it. */
+  void abandon() {
+    withdraw();
+    end();
+  }
+
+  @Override
+  void fail(TicketException error) {
+    boolean sent = session != null;
+    abandon();
+    engine.shell.event(Event.Type.FAILED, request.key(), timers.now - began);
+    result.completeExceptionally(
+        timedOut && error.kind() != Kind.TIMEOUT
+            ? timeout("wait longer")
+            : sent ? indeterminate(error.getMessage()) : error);
+  }
+
+  private void timeOut() {
+    withdraw();
+    timers.clear(this);
+    timedOut = true;
+    if (outer().anyMatch(lease -> !Collections.disjoint(lease.request.keys, request.keys))) {
+      fail(timeout("the caller already holds it; release it first"));
+    } else if (explain) {
+      explain(0, timers.now + 100 * Time.MS);
+    } else {
+      fail(timeout("it is taken; wait longer"));
+    }
+  }
+
+  /** Inspects one key after another until one shows who is in the way. */
+  private void explain(int index, long until) {
+    Inspection inspection = new Inspection(engine, request.keys.get(index), Wire.AT_ONCE, 0, until);
+    inspection.result.whenComplete(
+        (state, error) -> {
+          if (done) {
+            return;
+          }
+          String obstacle = state == null ? null : obstacle(state);
+          if (obstacle == null && state != null && index + 1 < request.keys.size()) {
+            explain(index + 1, until);
+          } else {
+            fail(
+                timeout(
+                    (obstacle == null ? "it was taken" : obstacle) + "; wait longer or try again"));
+          }
+        });
+    engine.submit(inspection);
+  }
+
+  private @Nullable String obstacle(KeyState state) {
+    if (state.holders().isEmpty()) {
+      return state.blockedBy() == null
+          ? null
+          : "'"
+              + state.key()
+              + "' is reserved for an earlier waiter, which waits for '"
+              + state.blockedBy()
+              + "'";
+    }
+    KeyState.Holder holder = state.holders().get(0);
+    String held =
+        "'"
+            + state.key()
+            + "' has been held by '"
+            + holder.name()
+            + "' for "
+            + holder.held().toMillis()
+            + " ms";
+    return request.limit == Wire.SHARED && holder.shared()
+        ? held + ", and new readers queue behind a waiting writer"
+        : held;
+  }
+
+  private String name() {
+    return String.join(" ", request.keys);
+  }
+
+  private TicketException timeout(String reason) {
+    return new TicketException(Kind.TIMEOUT, "timed out waiting for '" + name() + "': " + reason);
+  }
+
+  private TicketException notConnected() {
+    return new TicketException(
+        Kind.NOT_CONNECTED, "cannot try '" + name() + "': " + engine.pool.trouble());
+  }
+
+  private TicketException indeterminate(String reason) {
+    return new TicketException(
+        Kind.INDETERMINATE,
+        "the request for '"
+            + name()
+            + "' got no reply ("
+            + reason
+            + "); you hold nothing, and can ask again");
+  }
+}

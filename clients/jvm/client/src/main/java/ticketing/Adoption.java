@@ -1,0 +1,77 @@
+package ticketing;
+
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+
+/**
+ * Inspects a grant and then extends it, because only the extension bounds the lease on this clock.
+ */
+final class Adoption {
+  final CompletableFuture<Lease> result = new CompletableFuture<>();
+  private final Engine engine;
+  private final String key;
+  private final long token;
+  private final Inspection inspection;
+
+  Adoption(Engine engine, String key, long token, long deadline) {
+    this.engine = engine;
+    this.key = key;
+    this.token = token;
+    inspection = new Inspection(engine, key, Wire.AT_ONCE, token, deadline);
+  }
+
+  void start() {
+    inspection
+        .result
+        .thenAccept(this::extend)
+        .exceptionally(
+            error -> {
+              result.completeExceptionally(error);
+              return null;
+            });
+    engine.submit(inspection);
+  }
+
+  private void extend(KeyState state) {
+    KeyState.Holder holder =
+        state.holders().stream()
+            .filter(each -> each.token() == token)
+            .findAny()
+            .orElseThrow(() -> TicketException.lost(key));
+    LockRequest request =
+        (holder.shared()
+                ? LockRequest.reader(key)
+                : LockRequest.allOf(holder.keys().isEmpty() ? List.of(key) : holder.keys()))
+            .withLease(holder.lease());
+    engine.submit(
+        new Control(
+            engine,
+            'X',
+            token,
+            key,
+            request.leaseSeconds,
+            reply -> {
+              if (!reply.held
+                  || reply.provenEnd <= engine.timers.now
+                  || engine.pool.domain == null) {
+                result.completeExceptionally(
+                    reply.error == null ? TicketException.lost(key) : reply.error);
+              } else if (!result.isDone()) {
+                Lease lease = new Lease(engine, request, token, holder.slot(), reply.provenEnd);
+                lease.start();
+                result.complete(lease);
+              }
+            }));
+  }
+
+  /** Leaves the grant to its previous holder, who may still use it. */
+  void abandon() {
+    inspection.abandon();
+    result.cancel(false);
+    result.thenAccept(
+        lease -> {
+          engine.timers.clear(lease);
+          engine.leases.remove(lease);
+        });
+  }
+}

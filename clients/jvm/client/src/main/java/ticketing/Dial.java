@@ -1,0 +1,218 @@
+package ticketing;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.IOException;
+import java.io.InterruptedIOException;
+import java.net.InetAddress;
+import java.net.InetSocketAddress;
+import java.net.ProtocolException;
+import java.net.SocketTimeoutException;
+import java.net.StandardSocketOptions;
+import java.nio.ByteBuffer;
+import java.nio.channels.SelectionKey;
+import java.nio.channels.Selector;
+import java.nio.channels.SocketChannel;
+import java.security.cert.CertificateException;
+import java.time.Duration;
+import java.time.Instant;
+import java.util.ArrayList;
+import java.util.Iterator;
+import java.util.List;
+import javax.net.ssl.SSLEngine;
+import javax.net.ssl.SSLException;
+import javax.net.ssl.SSLParameters;
+import org.jspecify.annotations.Nullable;
+import ticketing.TicketException.Kind;
+
+/** Connects and authenticates, on a thread of its own, so that TLS never delays the I/O thread. */
+final class Dial {
+  private static final long STEP = 3 * Time.SECOND;
+  private static final long NEXT_ADDRESS = 250 * Time.MS;
+  private static final Duration FUTURE_MAX = Duration.ofDays(60);
+
+  record Opened(Link link, Banner banner, @Nullable String leader) {}
+
+  private final String address;
+  private final Access.Target target;
+  private final Selector selector;
+
+  private Dial(String address, Access.Target target, Selector selector) {
+    this.address = address;
+    this.target = target;
+    this.selector = selector;
+  }
+
+  /** Returns an authenticated connection. A permanent failure is a {@link TicketException}. */
+  static Opened open(String address, List<InetAddress> hosts, Access.Target target)
+      throws IOException {
+    for (String token : target.tokens()) {
+      try (Selector selector = Selector.open()) {
+        Opened opened = new Dial(address, target, selector).attempt(hosts, token);
+        if (opened != null) {
+          return opened;
+        }
+      } catch (ProtocolException e) {
+        throw new TicketException(
+            Kind.PROTOCOL,
+            "cannot use "
+                + address
+                + ": "
+                + e.getMessage()
+                + "; check that this is a node's client port",
+            e);
+      } catch (SSLException e) {
+        if (e.getCause() instanceof CertificateException) {
+          throw new TicketException(
+              Kind.IO,
+              "the certificate of "
+                  + address
+                  + " is not trusted ("
+                  + e.getMessage()
+                  + "); check the CA file and the address",
+              e);
+        }
+        throw e;
+      }
+    }
+    throw new TicketException(
+        Kind.AUTH, address + " rejects the client token; use the one in the cluster's client.toml");
+  }
+
+  /** Returns null if the node rejects the token. */
+  private @Nullable Opened attempt(List<InetAddress> hosts, String token) throws IOException {
+    Opened opened = null;
+    List<SocketChannel> channels = new ArrayList<>();
+    try {
+      // A new JVM is slow to set up TLS, which must not use up the node's time for the handshake.
+      SSLEngine tls = newTls();
+      opened = handshake(new Link(connect(hosts, channels), tls), token);
+      return opened;
+    } finally {
+      for (SocketChannel channel : channels) {
+        if (opened == null || channel != opened.link.channel) {
+          Link.closeQuietly(channel);
+        }
+      }
+    }
+  }
+
+  private SocketChannel connect(List<InetAddress> hosts, List<SocketChannel> channels)
+      throws IOException {
+    long deadline = Time.now() + STEP;
+    Iterator<InetAddress> untried = hosts.iterator();
+    IOException failure = new SocketTimeoutException("no connection within 3 s");
+    while (untried.hasNext()
+        || channels.stream().anyMatch(SocketChannel::isOpen) && Time.now() < deadline) {
+      try {
+        if (untried.hasNext()) {
+          SocketChannel channel = SocketChannel.open();
+          channels.add(channel);
+          channel.configureBlocking(false);
+          channel.setOption(StandardSocketOptions.TCP_NODELAY, true);
+          channel.register(selector, SelectionKey.OP_CONNECT);
+          if (channel.connect(new InetSocketAddress(untried.next(), Wire.port(address)))) {
+            return channel;
+          }
+        }
+        select(untried.hasNext() ? Time.now() + NEXT_ADDRESS : deadline);
+        for (SocketChannel channel : channels) {
+          if (channel.isOpen() && channel.finishConnect()) {
+            return channel;
+          }
+        }
+      } catch (java.net.SocketException e) {
+        failure = e;
+        if (channels.isEmpty()) {
+          break;
+        }
+      }
+    }
+    throw failure;
+  }
+
+  private @Nullable SSLEngine newTls() throws SSLException {
+    if (target.context() == null) {
+      return null;
+    }
+    SSLEngine tls = target.context().createSSLEngine(Wire.host(address), Wire.port(address));
+    tls.setUseClientMode(true);
+    if (target.tls().verifies()) {
+      SSLParameters parameters = tls.getSSLParameters();
+      parameters.setEndpointIdentificationAlgorithm("HTTPS");
+      tls.setSSLParameters(parameters);
+    }
+    tls.beginHandshake();
+    return tls;
+  }
+
+  private @Nullable Opened handshake(Link link, String token) throws IOException {
+    selector.keys().stream()
+        .filter(key -> key.channel() != link.channel)
+        .forEach(SelectionKey::cancel);
+    link.flush();
+    long deadline = Time.now() + STEP;
+    while (link.handshaking()) {
+      exchange(link, deadline, "TLS handshake");
+    }
+    String first = line(link, "banner");
+    if (first.matches("E[a-z_]+")) {
+      throw new IOException("the node sent " + first.substring(1));
+    }
+    Banner banner = Banner.parse(first);
+    if (!banner.current()) {
+      throw new TicketException(
+          Kind.UNSUPPORTED,
+          address + " is too old for this library; upgrade the nodes to 0.2.0 or later");
+    }
+    if (banner.domain() != null
+        && banner.domain().epochSecond() > Instant.now().plus(FUTURE_MAX).getEpochSecond()) {
+      throw new TicketException(
+          Kind.PROTOCOL,
+          "the domain of "
+              + address
+              + " is dated more than 60 days ahead; check the clocks of both machines");
+    }
+    link.queue((Wire.response(token, banner.nonce()) + "\n").getBytes(UTF_8));
+    String last = line(link, "reply to the client token");
+    if ("Eauth_failed".equals(last)) {
+      return null;
+    }
+    if (!last.isEmpty() && !(last.startsWith("L") && Wire.isAddress(last.substring(1)))) {
+      throw new IOException("the node sent " + last);
+    }
+    return new Opened(link, banner, last.isEmpty() ? null : last.substring(1));
+  }
+
+  private String line(Link link, String expected) throws IOException {
+    long deadline = Time.now() + STEP;
+    ByteBuffer input = link.input;
+    while (true) {
+      int end = Reply.lineEnd(input, input.position(), 255);
+      if (end >= 0) {
+        String line = Reply.text(input.slice(input.position(), end - input.position()));
+        input.position(end + 1);
+        return line;
+      }
+      exchange(link, deadline, expected);
+    }
+  }
+
+  private void exchange(Link link, long deadline, String expected) throws IOException {
+    link.channel.register(
+        selector, SelectionKey.OP_READ | (link.flush() ? 0 : SelectionKey.OP_WRITE));
+    if (!select(deadline) && Time.now() >= deadline) {
+      throw new SocketTimeoutException(
+          "no " + expected + " within 3 s; check that both sides agree on TLS");
+    }
+    link.fill();
+  }
+
+  private boolean select(long until) throws IOException {
+    int ready = selector.select(key -> {}, Math.max(1, (until - Time.now()) / Time.MS + 1));
+    if (Thread.currentThread().isInterrupted()) {
+      throw new InterruptedIOException("the broker is closing");
+    }
+    return ready > 0;
+  }
+}

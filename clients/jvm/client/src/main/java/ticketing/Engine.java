@@ -1,0 +1,283 @@
+package ticketing;
+
+import java.lang.System.Logger.Level;
+import java.net.ProtocolException;
+import java.nio.ByteBuffer;
+import java.util.HashMap;
+import java.util.HashSet;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Random;
+import java.util.Set;
+import org.jspecify.annotations.Nullable;
+
+/** The broker's state, which only the I/O thread touches. It has no sockets and reads no clock. */
+final class Engine {
+  /** The longest time between two calls of {@link #tick}. */
+  static final long TICK = 100 * Time.MS;
+
+  final Shell shell;
+  final Random random;
+  final Timers timers = new Timers();
+  final Pool pool;
+  final Set<Request> unsent = new LinkedHashSet<>();
+  final Set<Control> controls = new LinkedHashSet<>();
+  final Set<Lease> leases = new HashSet<>();
+
+  /** The latest unconfirmed release of each key, until it is answered. */
+  final Map<String, Control> unconfirmed = new HashMap<>();
+
+  boolean closing;
+
+  private final Set<Request> calls = new LinkedHashSet<>();
+  private final String name;
+  private final ByteBuffer entropy = ByteBuffer.allocate(4096).position(4096);
+  private boolean routesChanged = true;
+
+  Engine(Shell shell, String name, Random random, long now) {
+    this.shell = shell;
+    this.name = name;
+    this.random = random;
+    timers.now = now;
+    pool = new Pool(this);
+  }
+
+  /** Sets the time. A long gap means that the process was frozen. */
+  void advance(long now) {
+    boolean frozen = now - timers.now >= Session.DOUBT;
+    timers.now = now;
+    if (frozen) {
+      pool.sessions.forEach(session -> session.staleness = 2);
+      pool.beginSearch();
+      routesChanged();
+    }
+  }
+
+  long newId() {
+    if (!entropy.hasRemaining()) {
+      random.nextBytes(entropy.clear().array());
+    }
+    return entropy.getLong() | Long.MIN_VALUE;
+  }
+
+  void submit(Request request) {
+    if (request instanceof Control control) {
+      controls.add(control);
+    } else {
+      calls.add(request);
+    }
+    request.dispatch();
+  }
+
+  void forget(Request request) {
+    unsent.remove(request);
+    calls.remove(request);
+    controls.remove(request);
+  }
+
+  void releaseUnconfirmed(long token, List<String> keys) {
+    Control control =
+        new Control(
+            this,
+            'R',
+            token,
+            keys.get(0),
+            0,
+            reply -> {
+              keys.forEach(key -> unconfirmed.remove(key, reply));
+              routesChanged |= !unsent.isEmpty();
+              if (reply.error != null) {
+                shell.log(Level.WARNING, reply.error.getMessage());
+              }
+            });
+    keys.forEach(key -> unconfirmed.put(key, control));
+    submit(control);
+  }
+
+  void routesChanged() {
+    routesChanged = true;
+  }
+
+  /** Takes over a connection whose handshake is complete. */
+  void opened(Session session, @Nullable String leader) {
+    pool.opened(session);
+    shell.write(session, Wire.hello(name));
+    shell.write(session, Wire.clockSample(timers.now / 1000));
+    shell.event(Event.Type.CONNECTED, session.slot.address, 0);
+    if (leader != null && session.domain != null) {
+      pool.hinted(session, leader);
+    }
+  }
+
+  /** Consumes the complete frames of a buffer to which bytes were just added. */
+  void received(Session session, ByteBuffer input) {
+    boolean doubted = session.inDoubt(timers.now);
+    session.heardAt = timers.now;
+    if (session.staleness == 1) {
+      session.staleness = 0;
+    }
+    try {
+      for (Reply reply = Reply.decode(input);
+          reply != null && !session.closed;
+          reply = Reply.decode(input)) {
+        handle(session, reply);
+      }
+    } catch (ProtocolException e) {
+      close(session, e.getMessage());
+    }
+    routesChanged |= doubted;
+  }
+
+  private void handle(Session session, Reply reply) throws ProtocolException {
+    switch (reply.opcode()) {
+      case '\n' -> {
+        if (timers.now - session.overdueAt >= Session.DOUBT) {
+          session.overdueAt = Time.NEVER;
+        }
+        shell.write(session, Wire.clockSample(timers.now / 1000));
+      }
+      case 'L' -> pool.hinted(session, reply.text());
+      case 'M' -> {
+        pool.hinted(session, reply.text());
+        close(session, "the leader is " + reply.text());
+      }
+      case 'E' -> close(session, "the node sent " + reply.text());
+      default -> {
+        session.overdueAt = Time.NEVER;
+        match(session, reply);
+      }
+    }
+  }
+
+  private void match(Session session, Reply reply) throws ProtocolException {
+    if (reply.opcode() == 'V') {
+      pool.notLeading(session);
+    }
+    if ("RXN".indexOf(reply.opcode()) < 0) {
+      Acquire acquire = session.acquires.get(reply.id());
+      if (acquire != null) {
+        acquire.replied(session, reply);
+        return;
+      }
+      Inspection inspection = session.inspections.get(reply.id());
+      if (inspection != null) {
+        inspection.replied(session, reply);
+        return;
+      }
+      Session.Abandoned abandoned = session.abandoned.remove(reply.id());
+      if (abandoned != null && (reply.opcode() == 'S' || abandoned.key().equals(reply.text()))) {
+        if (reply.token() != 0) {
+          releaseUnconfirmed(reply.token(), List.of(reply.text()));
+        }
+        return;
+      }
+    }
+    if (!Control.replied(session, reply)) {
+      throw new ProtocolException("a " + reply.opcode() + " reply matches no request");
+    }
+  }
+
+  /** Puts all sessions with a node in doubt, because an attempt on one of them is overdue. */
+  void overdue(Session late) {
+    for (Session session : pool.sessions) {
+      if (!late.closed
+          && session.node.equals(late.node)
+          && session.overdueAt == Time.NEVER
+          && (session == late || !late.replaced)) {
+        session.overdueAt = timers.now;
+        routesChanged();
+      }
+    }
+  }
+
+  /** Closes a session. The reason is null if that is routine. */
+  void close(Session session, @Nullable String reason) {
+    if (session.closed) {
+      return;
+    }
+    session.closed = true;
+    pool.closed(session);
+    shell.close(session);
+    routesChanged();
+    shell.event(Event.Type.DISCONNECTED, session.slot.address, 0);
+    if (reason != null) {
+      shell.log(
+          Level.WARNING,
+          "the session with " + session.slot.address + " ended: " + reason + "; reconnecting");
+    }
+    List.copyOf(session.acquires.values())
+        .forEach(acquire -> acquire.unanswered(reason == null ? "its session ended" : reason));
+    List.copyOf(session.inspections.values()).forEach(Inspection::dispatch);
+  }
+
+  void domainChanged() {
+    List.copyOf(leases)
+        .forEach(lease -> lease.lose(true, "the cluster has restarted as a new domain"));
+    pool.leader = null;
+    for (Session session : List.copyOf(pool.sessions)) {
+      if (!Objects.equals(session.domain, pool.domain)) {
+        close(session, "a newer domain has replaced its own");
+      }
+    }
+    List.copyOf(controls).forEach(Control::finish);
+  }
+
+  /** Runs the timers. The shell calls it only right after reading every socket. */
+  void tick() {
+    pool.sessions.forEach(session -> session.staleness = Math.min(session.staleness, 1));
+    timers.fire();
+    pool.expire();
+    routesChanged = true;
+  }
+
+  /** Moves requests to the sessions that should now carry them, and starts dials. */
+  void settle() {
+    while (routesChanged) {
+      routesChanged = false;
+      // Releases go first, so that no acquire waits for a key that this broker has given up.
+      for (Control control : List.copyOf(controls)) {
+        if (!control.done) {
+          control.dispatch();
+        }
+      }
+      Session leader = pool.leaderSession();
+      for (Session session : List.copyOf(pool.sessions)) {
+        boolean deposed = pool.leader != null && !pool.leads(session);
+        if (deposed) {
+          List.copyOf(session.acquires.values()).forEach(Acquire::leaderChanged);
+        }
+        if (leader != null && (deposed || session.inDoubt(timers.now))) {
+          List.copyOf(session.inspections.values()).forEach(Inspection::dispatch);
+        }
+      }
+      for (Request request : List.copyOf(unsent)) {
+        if (unsent.contains(request)) {
+          request.dispatch();
+        }
+      }
+      pool.dial();
+    }
+  }
+
+  /** Fails the open calls. Their cancels, and the open releases, continue. */
+  void beginClose() {
+    closing = true;
+    for (Request call : List.copyOf(calls)) {
+      if (!call.done) {
+        call.fail(TicketException.closed());
+      }
+    }
+    controls.stream()
+        .filter(control -> control.opcode == 'X')
+        .toList()
+        .forEach(control -> control.fail(TicketException.closed()));
+  }
+
+  void finishClose() {
+    beginClose();
+    List.copyOf(controls).forEach(control -> control.fail(TicketException.closed()));
+    List.copyOf(pool.sessions).forEach(session -> close(session, null));
+  }
+}

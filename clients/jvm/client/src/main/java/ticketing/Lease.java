@@ -1,0 +1,250 @@
+package ticketing;
+
+import java.lang.System.Logger.Level;
+import java.util.Objects;
+import java.util.OptionalInt;
+import java.util.concurrent.CompletableFuture;
+import org.jspecify.annotations.Nullable;
+import ticketing.TicketException.Kind;
+
+/**
+ * A grant, from its arrival to its release or loss. Any thread may call the synchronized methods.
+ * Once one of them has seen the lease end, no late extension revives it.
+ */
+final class Lease extends Timers.Task {
+  private static final long RETRY = 250 * Time.MS;
+
+  private enum State {
+    HELD,
+    RELEASING,
+    RELEASED,
+    LOST
+  }
+
+  final Engine engine;
+  final LockRequest request;
+  final long token;
+  final OptionalInt slot;
+  final Banner.Domain domain;
+
+  /** Completes on the I/O thread: with true after a loss, and with false after a release. */
+  final CompletableFuture<Boolean> lost = new CompletableFuture<>();
+
+  private final Timers timers;
+  private final long grantedAt;
+  private State state = State.HELD;
+  private long end;
+  private boolean autoExtend;
+  private boolean extending;
+  private long retryAt;
+
+  /** Whether the cluster is known to have forgotten the grant. */
+  private boolean gone;
+
+  private @Nullable CompletableFuture<Boolean> release;
+
+  Lease(Engine engine, LockRequest request, long token, OptionalInt slot, long end) {
+    this.engine = engine;
+    this.request = request;
+    this.token = token;
+    this.slot = slot;
+    this.end = end;
+    domain = Objects.requireNonNull(engine.pool.domain);
+    timers = engine.timers;
+    grantedAt = timers.now;
+    autoExtend = request.autoExtend;
+  }
+
+  /** Allows for a server whose clock runs faster than this one. */
+  static long discounted(long nanos) {
+    return nanos / 1000 * 998;
+  }
+
+  static long grantEnd(long sentAt, long readAt, long waited, int leaseSeconds) {
+    long lease = leaseSeconds * Time.SECOND;
+    return Math.min(sentAt + discounted(waited + lease), readAt + discounted(lease));
+  }
+
+  synchronized boolean isLost(long now) {
+    if (state == State.HELD && now >= end) {
+      state = State.LOST;
+    }
+    return state == State.LOST;
+  }
+
+  synchronized long remaining(long now) {
+    return isLost(now) || state == State.RELEASED ? 0 : Math.max(0, end - now);
+  }
+
+  /** Ends the lease for its holder, and returns whether it had lasted until now. */
+  synchronized boolean giveUp(long now, boolean confirm) {
+    if (isLost(now)) {
+      return false;
+    }
+    if (state != State.RELEASED) {
+      state = confirm ? State.RELEASING : State.RELEASED;
+    }
+    return true;
+  }
+
+  /** Takes back a release that failed. */
+  private synchronized void keep() {
+    if (state == State.RELEASING) {
+      state = State.HELD;
+    }
+  }
+
+  private synchronized boolean is(State expected) {
+    return state == expected;
+  }
+
+  private synchronized void become(State next) {
+    state = next;
+  }
+
+  private synchronized boolean prolong(long provenEnd) {
+    if (isLost(timers.now)) {
+      return false;
+    }
+    end = Math.max(end, provenEnd);
+    return true;
+  }
+
+  void start() {
+    engine.leases.add(this);
+    onTimer();
+  }
+
+  @Override
+  void onTimer() {
+    if (isLost(timers.now)) {
+      lose(false, "its lease ran out before it was extended or released");
+    } else if (is(State.HELD)) {
+      long extendAt =
+          autoExtend && !extending && !engine.closing
+              ? Math.max(retryAt, end - request.leaseSeconds * Time.SECOND * 2 / 3)
+              : Time.NEVER;
+      timers.set(this, extendAt <= timers.now ? end : Math.min(end, extendAt));
+      if (extendAt <= timers.now) {
+        extendAutomatically();
+      }
+    }
+  }
+
+  private void extendAutomatically() {
+    extending = true;
+    extend(request.leaseSeconds)
+        .whenComplete(
+            (held, error) -> {
+              extending = false;
+              retryAt = timers.now + (error == null ? 0 : RETRY);
+              if (error instanceof TicketException failure && failure.kind() == Kind.DENIED) {
+                autoExtend = false;
+                engine.shell.log(Level.WARNING, failure.getMessage());
+              }
+              onTimer();
+            });
+  }
+
+  CompletableFuture<Boolean> extend(int seconds) {
+    CompletableFuture<Boolean> result = new CompletableFuture<>();
+    if (isLost(timers.now)) {
+      result.complete(false);
+    } else if (!is(State.HELD)) {
+      result.completeExceptionally(
+          new InvalidInputException("ticket", request.key(), "held, but it was released"));
+    } else {
+      Control control =
+          new Control(
+              engine,
+              'X',
+              token,
+              request.key(),
+              seconds,
+              reply -> {
+                if (reply.error != null && !isLost(timers.now)) {
+                  result.completeExceptionally(reply.error);
+                  return;
+                }
+                if (reply.error == null && !reply.held && is(State.HELD)) {
+                  lose(true, "the cluster says that it is not held");
+                }
+                boolean held = reply.held && prolong(reply.provenEnd);
+                if (held) {
+                  engine.shell.event(Event.Type.EXTENDED, request.key(), 0);
+                }
+                result.complete(held);
+              });
+      control.attemptTime =
+          Math.max(250 * Time.MS, Math.min(Control.ATTEMPT, remaining(timers.now) / 3));
+      engine.submit(control);
+    }
+    return result;
+  }
+
+  /**
+   * Releases the grant once, however often it is called. The result says whether it was still held.
+   */
+  CompletableFuture<Boolean> release(boolean confirm) {
+    if (release != null) {
+      return release;
+    }
+    CompletableFuture<Boolean> result = new CompletableFuture<>();
+    release = result;
+    autoExtend = false;
+    timers.clear(this);
+    boolean held = giveUp(timers.now, confirm);
+    if (held && confirm) {
+      engine.submit(
+          new Control(engine, 'R', token, request.key(), 0, reply -> confirmed(reply, result)));
+      return result;
+    }
+    if (held) {
+      released();
+    } else {
+      lose(false, "its lease ran out before the release");
+    }
+    if (!gone) {
+      engine.releaseUnconfirmed(token, request.keys);
+    }
+    result.complete(held);
+    return result;
+  }
+
+  private void confirmed(Control reply, CompletableFuture<Boolean> result) {
+    if (reply.error != null) {
+      release = null;
+      keep();
+      onTimer();
+      result.completeExceptionally(reply.error);
+    } else if (!gone && (reply.held || reply.ambiguous)) {
+      released();
+      result.complete(true);
+    } else {
+      lose(true, "the cluster says that it was not held");
+      result.complete(false);
+    }
+  }
+
+  private void released() {
+    become(State.RELEASED);
+    if (engine.leases.remove(this)) {
+      engine.shell.event(Event.Type.RELEASED, request.key(), timers.now - grantedAt);
+    }
+    lost.complete(false);
+  }
+
+  void lose(boolean forgotten, String reason) {
+    gone |= forgotten || !domain.equals(engine.pool.domain);
+    if (is(State.RELEASED)) {
+      return;
+    }
+    become(State.LOST);
+    timers.clear(this);
+    lost.complete(true);
+    if (engine.leases.remove(this)) {
+      engine.shell.log(Level.WARNING, "lost the lock '" + request.key() + "': " + reason);
+      engine.shell.event(Event.Type.LOST, request.key(), timers.now - grantedAt);
+    }
+  }
+}

@@ -1,0 +1,177 @@
+package ticketing;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.time.Duration;
+import java.util.Arrays;
+import java.util.Collection;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.function.Consumer;
+import java.util.stream.Stream;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * What to lock, and how. A request is immutable, so threads can share and reuse it. Every method
+ * throws {@link InvalidInputException} for a value that is out of range.
+ */
+public final class LockRequest {
+  final List<String> keys;
+  final int limit;
+  @Nullable Duration maxWait;
+  int leaseSeconds = 30;
+  long budget;
+  String note = "";
+  boolean otherLimits;
+  boolean autoExtend = true;
+  boolean confirmRelease = true;
+  boolean interruptOnLoss;
+  List<Lease> outer = List.of();
+
+  private LockRequest(List<String> keys, int limit) {
+    keys.forEach(LockRequest::checkKey);
+    this.keys = keys;
+    this.limit = limit;
+  }
+
+  /** Asks for an exclusive lock. A key has 1 to 128 bytes of UTF-8 without space, CR or LF. */
+  public static LockRequest of(String key) {
+    return new LockRequest(List.of(key), 0);
+  }
+
+  /** Asks for 1 to 16 keys, which are granted and released together. */
+  public static LockRequest allOf(Collection<String> keys) {
+    List<String> distinct = List.copyOf(new LinkedHashSet<>(keys));
+    if (distinct.isEmpty() || distinct.size() > 16) {
+      throw new InvalidInputException("keys", distinct.size() + " keys", "1 to 16 distinct keys");
+    }
+    return new LockRequest(distinct, 0);
+  }
+
+  /** Asks for a lock that is shared with other readers. */
+  public static LockRequest reader(String key) {
+    return new LockRequest(List.of(key), Wire.SHARED);
+  }
+
+  /** Asks for one permit of a semaphore that admits 1 to 10,000 holders. */
+  public static LockRequest permit(String name, int limit) {
+    if (limit < 1 || limit > 10_000) {
+      throw new InvalidInputException("limit", limit, "from 1 to 10000");
+    }
+    return new LockRequest(List.of(name), limit);
+  }
+
+  /**
+   * Limits the wait. Zero tries once. By default {@code lock} has no limit, and {@code tryLock}
+   * tries once.
+   */
+  public LockRequest withWait(Duration wait) {
+    if (wait.isNegative()) {
+      throw new InvalidInputException("wait", wait, "0 or more");
+    }
+    return with(copy -> copy.maxWait = wait);
+  }
+
+  /** Sets the lease, which is rounded up to 1 to 250 whole seconds. The default is 30 s. */
+  public LockRequest withLease(Duration lease) {
+    return with(copy -> copy.leaseSeconds = leaseSeconds(lease));
+  }
+
+  /** Refuses a grant that arrives with less of its lease left than this. */
+  public LockRequest withMinWorkBudget(Duration minimum) {
+    return with(copy -> copy.budget = Time.nanos(minimum));
+  }
+
+  /** Attaches up to 256 bytes of text to the grant, for those who inspect the key. */
+  public LockRequest withNote(String text) {
+    if (text.getBytes(UTF_8).length > 256
+        || text.codePoints().anyMatch(c -> Character.isISOControl(c) || Wire.isSurrogate(c))) {
+      throw new InvalidInputException(
+          "note", text, "at most 256 bytes of UTF-8 without control characters");
+    }
+    return with(copy -> copy.note = text);
+  }
+
+  /** Sets whether a permit queues, instead of failing, while its semaphore has another limit. */
+  public LockRequest withOtherLimits(boolean allow) {
+    if (allow && (limit == 0 || limit == Wire.SHARED)) {
+      throw new InvalidInputException("allow_other_limits", true, "false, except for a permit");
+    }
+    return with(copy -> copy.otherLimits = allow);
+  }
+
+  /** Sets whether the broker extends the lease until the release. The default is true. */
+  public LockRequest withAutoExtend(boolean extend) {
+    return with(copy -> copy.autoExtend = extend);
+  }
+
+  /** Sets whether {@link Ticket#close} waits for the cluster's reply. The default is true. */
+  public LockRequest withConfirmedRelease(boolean confirm) {
+    return with(copy -> copy.confirmRelease = confirm);
+  }
+
+  /** Sets whether a lost lease interrupts the thread that took the lock with a blocking call. */
+  public LockRequest withInterruptOnLoss(boolean interrupt) {
+    return with(copy -> copy.interruptOnLoss = interrupt);
+  }
+
+  /**
+   * Names tickets that the caller holds while it waits, so that it can pass waiters that wait for
+   * them. Blocking calls name their thread's tickets without this.
+   */
+  public LockRequest inside(Ticket... tickets) {
+    return insideLeases(Arrays.stream(tickets).map(ticket -> ticket.lease).toList());
+  }
+
+  LockRequest insideLeases(List<Lease> leases) {
+    return leases.isEmpty()
+        ? this
+        : with(
+            copy ->
+                copy.outer = Stream.concat(outer.stream(), leases.stream()).distinct().toList());
+  }
+
+  String key() {
+    return keys.get(0);
+  }
+
+  /** Checks what depends on two settings, which may be given in either order. */
+  void checkBudget() {
+    if (budget < 0 || budget > leaseSeconds * Time.SECOND) {
+      throw new InvalidInputException(
+          "min_work_budget",
+          Duration.ofNanos(budget),
+          "from 0 to the lease of " + leaseSeconds + " s");
+    }
+  }
+
+  static void checkKey(String key) {
+    if (!Wire.isKey(key)) {
+      throw new InvalidInputException(
+          "key", key, "1 to 128 bytes of UTF-8 without space, CR or LF");
+    }
+  }
+
+  static int leaseSeconds(Duration lease) {
+    long nanos = Time.nanos(lease);
+    if (nanos <= 0 || nanos > 250 * Time.SECOND) {
+      throw new InvalidInputException("lease", lease, "from 1 to 250 s, after rounding up");
+    }
+    return (int) Time.secondsRoundedUp(nanos);
+  }
+
+  private LockRequest with(Consumer<LockRequest> change) {
+    LockRequest copy = new LockRequest(keys, limit);
+    copy.maxWait = maxWait;
+    copy.leaseSeconds = leaseSeconds;
+    copy.budget = budget;
+    copy.note = note;
+    copy.otherLimits = otherLimits;
+    copy.autoExtend = autoExtend;
+    copy.confirmRelease = confirmRelease;
+    copy.interruptOnLoss = interruptOnLoss;
+    copy.outer = outer;
+    change.accept(copy);
+    return copy;
+  }
+}

@@ -1,0 +1,368 @@
+package ticketing;
+
+import java.lang.System.Logger.Level;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.stream.Collectors;
+import org.jspecify.annotations.Nullable;
+import ticketing.TicketException.Kind;
+
+/** Decides which addresses to dial, which node leads, and which session carries a request. */
+final class Pool {
+  private static final long SEARCH = 3 * Time.SECOND;
+  private static final long SILENCE = 10 * Time.SECOND;
+  private static final long DEPOSED = 2 * Time.SECOND;
+  private static final int LEARNED_MAX = 8;
+  private static final int FAST_REDIALS = 20;
+
+  /** The place for one connection. */
+  static final class Slot {
+    final String address;
+    final boolean learned;
+    @Nullable Session session;
+    @Nullable TicketException failure;
+    boolean dialling;
+    boolean lookingUp;
+
+    /** Whether a dial has ended since the search for the leader began. */
+    boolean tried;
+
+    int failures;
+    long dialAt;
+
+    Slot(String address, boolean learned) {
+      this.address = address;
+      this.learned = learned;
+    }
+  }
+
+  final List<Session> sessions = new ArrayList<>();
+  @Nullable String leader;
+  Banner.@Nullable Domain domain;
+
+  private final Engine engine;
+  private final Timers timers;
+  private final List<Slot> slots = new ArrayList<>();
+  private List<String> addresses = List.of();
+  private boolean verified;
+  private boolean hadLeader;
+  private long searchEnd;
+  private long leaderlessAt;
+  private long redialAt;
+  private int redials;
+  private int turn;
+
+  Pool(Engine engine) {
+    this.engine = engine;
+    timers = engine.timers;
+    leaderlessAt = timers.now;
+    beginSearch();
+  }
+
+  void configure(List<String> configured, boolean verifiedTls) {
+    verified = verifiedTls;
+    if (configured.equals(addresses)) {
+      return;
+    }
+    addresses = configured;
+    slots.stream()
+        .filter(slot -> slot.learned == configured.contains(slot.address))
+        .toList()
+        .forEach(this::remove);
+    for (String address : configured) {
+      while (slots.stream().filter(slot -> slot.address.equals(address)).count()
+          < (configured.size() == 1 ? 2 : 1)) {
+        slots.add(new Slot(address, false));
+      }
+    }
+    engine.routesChanged();
+  }
+
+  /** Returns a session with the leader that is not in doubt. */
+  @Nullable Session leaderSession() {
+    Session found = null;
+    for (Session session : sessions) {
+      if (leads(session) && !session.inDoubt(timers.now) && (found == null || found.replaced)) {
+        found = session;
+      }
+    }
+    return found;
+  }
+
+  boolean leads(Session session) {
+    return session.node.equals(leader) && follows(session);
+  }
+
+  /**
+   * Returns the session for a request. While no leader is known, nodes take turns: at once for an
+   * eager request, and otherwise only when a hint is overdue.
+   */
+  @Nullable Session route(boolean eager) {
+    if (leader != null || !eager && timers.now - leaderlessAt < SEARCH) {
+      return leaderSession();
+    }
+    List<Session> usable =
+        sessions.stream()
+            .filter(each -> each.hint == null && follows(each) && !each.inDoubt(timers.now))
+            .toList();
+    return usable.isEmpty() ? null : usable.get(Math.floorMod(turn++, usable.size()));
+  }
+
+  private boolean follows(Session session) {
+    return session.domain != null && (domain == null || domain.equals(session.domain));
+  }
+
+  /** Handles a hint: {@code L}, {@code M} or the handshake's last line. */
+  void hinted(Session session, String address) {
+    session.hint = address;
+    if (session.domain == null) {
+      engine.close(session, "the node has joined a cluster");
+    } else if (accept(session, session.domain)) {
+      setLeader(address);
+      if (sessions.stream().noneMatch(this::leads)
+          && slots.stream().noneMatch(slot -> slot.address.equals(address))
+          && (verified || Wire.isLoopback(session.slot.address) && Wire.isLoopback(address))) {
+        List<Slot> learned = slots.stream().filter(slot -> slot.learned).toList();
+        if (learned.size() >= LEARNED_MAX) {
+          remove(learned.get(0));
+        }
+        slots.add(new Slot(address, true));
+      }
+    }
+  }
+
+  /** Follows the session's domain if the rules allow it, and returns whether it is followed. */
+  boolean accept(Session session, Banner.Domain offered) {
+    if (domain == null || domain.equals(offered)) {
+      domain = offered;
+      return true;
+    }
+    // Behind a tunnel, a hinted loopback port may belong to another cluster.
+    if (offered.firstToken() == domain.firstToken() || session.slot.learned && !verified) {
+      String reason = session.slot.address + " belongs to another cluster; check the addresses";
+      session.slot.failure = new TicketException(Kind.PROTOCOL, reason);
+      engine.close(session, reason);
+    } else if (offered.supersedes(domain)) {
+      domain = offered;
+      engine.domainChanged();
+      return true;
+    }
+    return false;
+  }
+
+  /** Handles {@code V}. */
+  void notLeading(Session session) {
+    if (session.node.equals(session.hint)) {
+      session.hint = null;
+    }
+    if (leads(session)) {
+      setLeader(
+          sessions.stream()
+              .filter(
+                  each ->
+                      follows(each)
+                          && !each.inDoubt(timers.now)
+                          && each.node.equals(each.hint)
+                          && !leads(each))
+              .map(each -> each.node)
+              .findAny()
+              .orElse(null));
+    }
+  }
+
+  private void setLeader(@Nullable String address) {
+    if (!Objects.equals(leader, address)) {
+      leader = address;
+      leaderlessAt = timers.now;
+      slots.stream().filter(slot -> slot.address.equals(address)).forEach(slot -> slot.dialAt = 0);
+      engine.routesChanged();
+    }
+  }
+
+  void beginSearch() {
+    searchEnd = timers.now + SEARCH;
+    slots.forEach(slot -> slot.tried = false);
+  }
+
+  /**
+   * Returns whether a call that does not queue should still wait for a connection to the leader.
+   */
+  boolean searching() {
+    noteLeader();
+    return hadLeader
+        || slots.stream().anyMatch(slot -> slot.lookingUp && !slot.tried)
+        || timers.now < searchEnd
+            && (leader != null || slots.stream().anyMatch(slot -> !slot.tried));
+  }
+
+  private void noteLeader() {
+    boolean has = leaderSession() != null;
+    if (hadLeader != has) {
+      hadLeader = has;
+      engine.routesChanged();
+      if (has) {
+        redials = 0;
+      } else {
+        beginSearch();
+      }
+    }
+  }
+
+  /** Returns why the cluster refuses this broker, if it does. */
+  @Nullable TicketException refusal() {
+    if (!sessions.isEmpty()) {
+      return null;
+    }
+    Map<String, TicketException> failures = new HashMap<>();
+    for (Slot slot : slots) {
+      if (!slot.learned && slot.failure != null) {
+        failures.merge(
+            slot.address, slot.failure, (a, b) -> a.kind() == Kind.NOT_CONNECTED ? b : a);
+      }
+    }
+    List<TicketException> permanent =
+        failures.values().stream().filter(each -> each.kind() != Kind.NOT_CONNECTED).toList();
+    List<TicketException> auth =
+        permanent.stream().filter(each -> each.kind() == Kind.AUTH).toList();
+    int count = addresses.size();
+    if (2 * permanent.size() > count || 2 * auth.size() == count && failures.size() == count) {
+      return (auth.isEmpty() ? permanent : auth).get(0);
+    }
+    return null;
+  }
+
+  /** Says why there is no session with the leader. */
+  String trouble() {
+    String known =
+        leader == null ? "no node names a leader" : "the leader " + leader + " is not connected";
+    return known
+        + slots.stream()
+            .filter(slot -> slot.failure != null)
+            .map(slot -> "; " + slot.failure.getMessage())
+            .distinct()
+            .collect(Collectors.joining())
+        + "; check the cluster with `ticketing status`";
+  }
+
+  void lookedUp(Slot slot) {
+    slot.lookingUp = false;
+    if (!slot.tried) {
+      searchEnd = timers.now + SEARCH;
+    }
+  }
+
+  /** Records a failed dial. Every kind but {@code NOT_CONNECTED} is a permanent failure. */
+  void dialFailed(Slot slot, TicketException failure) {
+    if (slot.failure == null || slot.failure.kind() != failure.kind()) {
+      engine.shell.log(Level.WARNING, failure.getMessage());
+    }
+    endDial(slot, failure);
+    backOff(slot);
+    if (slot.learned && slot.session == null && !slot.address.equals(leader)) {
+      remove(slot);
+    }
+  }
+
+  void opened(Session session) {
+    Slot slot = session.slot;
+    endDial(slot, null);
+    if (slot.session != null) {
+      slot.session.replaced = true;
+    }
+    slot.session = session;
+    session.replaced = !slots.contains(slot);
+    sessions.add(session);
+  }
+
+  void closed(Session session) {
+    sessions.remove(session);
+    Slot slot = session.slot;
+    if (slot.session == session) {
+      slot.session = null;
+      if (timers.now - session.openedAt >= Time.SECOND) {
+        slot.failures = 0;
+        slot.dialAt = 0;
+      } else {
+        backOff(slot);
+      }
+    }
+  }
+
+  private void endDial(Slot slot, @Nullable TicketException failure) {
+    slot.dialling = false;
+    slot.lookingUp = false;
+    slot.tried = true;
+    slot.failure = failure;
+    engine.routesChanged();
+  }
+
+  private void backOff(Slot slot) {
+    long delay = 100 * Time.MS << Math.min(slot.failures++, 5);
+    slot.dialAt = timers.now + (long) (delay * (0.75 + engine.random.nextDouble() / 4));
+  }
+
+  private void remove(Slot slot) {
+    slots.remove(slot);
+    if (slot.session != null) {
+      slot.session.replaced = true;
+    }
+  }
+
+  /** Closes the sessions whose time is up. The shell has just read their sockets. */
+  void expire() {
+    long now = timers.now;
+    for (Session session : List.copyOf(sessions)) {
+      boolean deposed = leader != null && !leads(session) && !session.acquires.isEmpty();
+      session.deposedAt = deposed ? Math.min(session.deposedAt, now) : Time.NEVER;
+      if (now - session.heardAt >= SILENCE) {
+        engine.close(session, "nothing arrived for 10 s");
+      } else if (now - session.deposedAt >= DEPOSED) {
+        engine.close(session, "a former leader did not answer");
+      } else if (session.replaced && !session.needed(now)) {
+        engine.close(session, null);
+      }
+    }
+  }
+
+  /** Starts the dials that are due. */
+  void dial() {
+    noteLeader();
+    seekBehindAddress();
+    for (Slot slot : slots) {
+      if (!slot.dialling
+          && timers.now >= slot.dialAt
+          && (slot.session == null || slot.session.inDoubt(timers.now))) {
+        slot.dialling = true;
+        slot.lookingUp = true;
+        engine.shell.dial(slot);
+      }
+    }
+  }
+
+  /**
+   * An address that is not its node's own may be a load balancer, so another dial may reach the
+   * leader.
+   */
+  private void seekBehindAddress() {
+    if (timers.now < redialAt
+        || sessions.stream().anyMatch(this::leads)
+        || (leader == null ? addresses.size() > 1 : addresses.contains(leader))) {
+      return;
+    }
+    for (int at = sessions.size() - 1; at >= 0; at--) {
+      Session session = sessions.get(at);
+      if (!session.replaced
+          && !session.node.equals(session.slot.address)
+          && !session.needed(timers.now)) {
+        engine.close(session, null);
+        session.slot.failures = 0;
+        session.slot.dialAt = 0;
+        redialAt = timers.now + (++redials < FAST_REDIALS ? 20 : 550) * Time.MS;
+        return;
+      }
+    }
+  }
+}

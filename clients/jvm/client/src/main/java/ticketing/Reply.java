@@ -1,0 +1,134 @@
+package ticketing;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.net.ProtocolException;
+import java.nio.ByteBuffer;
+import java.nio.charset.CharacterCodingException;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.List;
+import java.util.OptionalInt;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * A frame from a server. Fields that its opcode lacks are zero.
+ *
+ * @param id the echoed owner, token or inspection id
+ * @param token the fencing token of a grant
+ * @param detail the slot of {@code P}, or the limit of {@code J}
+ * @param text the key, address or reason, or the state of {@code S}
+ */
+record Reply(char opcode, long id, long token, long detail, long waitedMs, String text) {
+  static final int MAX_BYTES = 32 * 1024 + 10;
+  private static final int HOLDER_FIELDS = 9;
+
+  /** Consumes and returns the next frame, or returns null if it is incomplete. */
+  static @Nullable Reply decode(ByteBuffer input) throws ProtocolException {
+    if (!input.hasRemaining()) {
+      return null;
+    }
+    char opcode = (char) (input.get(input.position()) & 0xff);
+    if (opcode == '\n') {
+      input.get();
+      return new Reply(opcode, 0, 0, 0, 0, "");
+    }
+    int header =
+        switch (opcode) {
+          case 'L', 'M', 'E' -> 0;
+          case 'T', 'B', 'V', 'K', 'U', 'R', 'X', 'N', 'D', 'S' -> 8;
+          case 'J' -> 10;
+          case 'G' -> 20;
+          case 'P' -> 24;
+          default -> throw new ProtocolException("a reply has the unknown opcode " + (int) opcode);
+        };
+    int start = input.position() + 1 + header;
+    int end = lineEnd(input, start, opcode == 'S' ? 32 * 1024 : 128);
+    if (end < 0) {
+      return null;
+    }
+    String text = text(input.slice(start, end - start));
+    input.get();
+    boolean grant = opcode == 'G' || opcode == 'P';
+    long token = grant ? input.getLong() : 0;
+    long id = header > 0 ? input.getLong() : 0;
+    long detail =
+        switch (opcode) {
+          case 'P' -> Integer.toUnsignedLong(input.getInt());
+          case 'J' -> input.getChar();
+          default -> 0;
+        };
+    long waited = grant ? Integer.toUnsignedLong(input.getInt()) : 0;
+    input.position(end + 1);
+    boolean valid =
+        switch (opcode) {
+          case 'L', 'M' -> Wire.isAddress(text);
+          case 'E', 'S' -> !text.isEmpty();
+          default -> Wire.isKey(text) && (!grant || Wire.isToken(token));
+        };
+    if (!valid) {
+      throw new ProtocolException("a " + opcode + " reply has an invalid field");
+    }
+    return new Reply(opcode, id, token, detail, waited, text);
+  }
+
+  /** Returns the index of the next newline, or -1 if it has not arrived. */
+  static int lineEnd(ByteBuffer input, int start, int maxBytes) throws ProtocolException {
+    for (int at = start; at < input.limit(); at++) {
+      if (input.get(at) == '\n') {
+        return at;
+      }
+      if (at - start >= maxBytes) {
+        throw new ProtocolException("a line is longer than " + maxBytes + " bytes");
+      }
+    }
+    return -1;
+  }
+
+  static String text(ByteBuffer bytes) throws ProtocolException {
+    try {
+      return UTF_8.newDecoder().decode(bytes).toString();
+    } catch (CharacterCodingException e) {
+      throw new ProtocolException("a line is not UTF-8");
+    }
+  }
+
+  /** Parses the text of {@code S}. */
+  KeyState state() throws ProtocolException {
+    String[] fields = text.split("\r", -1);
+    if (fields.length < 5 || (fields.length - 5) % HOLDER_FIELDS != 0) {
+      throw new ProtocolException("a key's state has " + fields.length + " fields");
+    }
+    try {
+      List<KeyState.Holder> holders = new ArrayList<>();
+      for (int at = 5; at < fields.length; at += HOLDER_FIELDS) {
+        holders.add(holder(Arrays.copyOfRange(fields, at, at + HOLDER_FIELDS)));
+      }
+      return new KeyState(
+          fields[0],
+          Long.parseUnsignedLong(fields[1]),
+          Integer.parseUnsignedInt(fields[2]),
+          Integer.parseUnsignedInt(fields[3]),
+          fields[4].isEmpty() ? null : fields[4],
+          List.copyOf(holders));
+    } catch (NumberFormatException e) {
+      throw new ProtocolException("a key's state has an invalid number");
+    }
+  }
+
+  private static KeyState.Holder holder(String[] fields) {
+    int limit = Integer.parseUnsignedInt(fields[4]);
+    boolean permit = limit != 0 && limit != Wire.SHARED;
+    return new KeyState.Holder(
+        Long.parseUnsignedLong(fields[0]),
+        Duration.ofMillis(Long.parseUnsignedLong(fields[1])),
+        Duration.ofMillis(Long.parseUnsignedLong(fields[2])),
+        Duration.ofSeconds(Integer.parseUnsignedInt(fields[3])),
+        limit == Wire.SHARED,
+        permit ? OptionalInt.of(Integer.parseUnsignedInt(fields[5])) : OptionalInt.empty(),
+        fields[6],
+        fields[7],
+        fields[8].isEmpty() ? List.of() : List.of(fields[8].split(" ")));
+  }
+}

@@ -1,0 +1,79 @@
+package ticketing;
+
+import java.util.HashMap;
+import java.util.Iterator;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import org.jspecify.annotations.Nullable;
+
+/** An authenticated connection, and the table of its unanswered requests. */
+final class Session {
+  static final long DOUBT = 4 * Time.SECOND;
+  private static final int ABANDONED_MAX = 65_536;
+  private static final long ABANDONED_FOR = 270 * Time.SECOND;
+
+  /** An acquire or inspection whose caller has moved on. Its reply may still come. */
+  record Abandoned(String key, long at) {}
+
+  /** One transmission of a release, extension or cancel. */
+  record Attempt(Control control, long at, boolean first) {}
+
+  final Pool.Slot slot;
+  final String node;
+  final Banner.@Nullable Domain domain;
+  final long openedAt;
+  final Map<Long, Acquire> acquires = new LinkedHashMap<>();
+  final Map<Long, Inspection> inspections = new LinkedHashMap<>();
+  final Map<Long, Abandoned> abandoned = new LinkedHashMap<>();
+
+  /** By token or owner, oldest first. */
+  final Map<Long, List<Attempt>> attempts = new HashMap<>();
+
+  /** The leader that this node last named. */
+  @Nullable String hint;
+
+  long heardAt;
+  long overdueAt = Time.NEVER;
+
+  /** When another node was named leader. */
+  long deposedAt = Time.NEVER;
+
+  /**
+   * After a freeze, what the socket holds may be old: 2 until it is read, then 1 until more
+   * arrives.
+   */
+  int staleness;
+
+  boolean replaced;
+  boolean closed;
+
+  Session(Pool.Slot slot, Banner banner, long now) {
+    this.slot = slot;
+    node = banner.node();
+    domain = banner.domain();
+    openedAt = now;
+    heardAt = now;
+  }
+
+  boolean inDoubt(long now) {
+    return now - heardAt >= DOUBT || staleness > 0 || overdueAt != Time.NEVER;
+  }
+
+  /** Returns whether closing would cost a queue position, or a reply that may only be slow. */
+  boolean needed(long now) {
+    return !acquires.isEmpty()
+        || attempts.values().stream()
+            .flatMap(List::stream)
+            .anyMatch(each -> !each.control.done && now - each.at < Control.DEADLINE);
+  }
+
+  void abandon(long id, String key, long now) {
+    abandoned.put(id, new Abandoned(key, now));
+    // A cancel's reply can stand for its request's, so some entries never get their own.
+    Iterator<Abandoned> oldest = abandoned.values().iterator();
+    while (now - oldest.next().at > ABANDONED_FOR || abandoned.size() > ABANDONED_MAX) {
+      oldest.remove();
+    }
+  }
+}

@@ -1,0 +1,35 @@
+package ticketing;
+
+/**
+ * A later holder has already written under this key. Roll back the transaction, and do not repeat
+ * it with this ticket.
+ */
+public final class StaleTokenException extends RuntimeException {
+  private static final long serialVersionUID = 1;
+
+  private final String key;
+  private final long mark;
+
+  StaleTokenException(String key, long token, long mark) {
+    super(
+        "token "
+            + token
+            + " for '"
+            + key
+            + "' is stale: token "
+            + mark
+            + " has already written; roll back");
+    this.key = key;
+    this.mark = mark;
+  }
+
+  /** Returns the mark's key. */
+  public String key() {
+    return key;
+  }
+
+  /** Returns the highest token that has written. */
+  public long mark() {
+    return mark;
+  }
+}

@@ -1,0 +1,5 @@
+/** A client for the ticketing lock service. Start at {@link ticketing.TicketBroker}. */
+@NullMarked
+package ticketing;
+
+import org.jspecify.annotations.NullMarked;

@@ -1,0 +1,198 @@
+package ticketing;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.lang.System.Logger.Level;
+import java.nio.ByteBuffer;
+import java.time.Duration;
+import java.util.ArrayDeque;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.OptionalInt;
+import java.util.Queue;
+import java.util.Random;
+import java.util.Set;
+import java.util.stream.Collectors;
+import java.util.stream.Stream;
+import org.junit.jupiter.api.Test;
+
+/** Drives the engine with a simulated clock and a model of one leader. */
+class EngineTest {
+  private static final Banner BANNER =
+      new Banner(true, new Banner.Domain("1.a", 1, false), "a:1", "");
+
+  private record Frame(Session session, ByteBuffer bytes) {}
+
+  private static final class World implements Shell {
+    final Random random;
+    final Engine engine;
+    final List<Pool.Slot> dials = new ArrayList<>();
+    final Queue<Frame> requests = new ArrayDeque<>();
+    final Queue<Frame> replies = new ArrayDeque<>();
+    final Map<Long, Long> tokenOfOwner = new HashMap<>();
+    final Set<Long> cancelled = new HashSet<>();
+    final Set<Long> firsts = new HashSet<>();
+    String lastText = "";
+    long tokens;
+
+    World(int seed) {
+      random = new Random(seed);
+      engine = new Engine(this, "test", random, Time.SECOND);
+      engine.pool.configure(List.of("a:1"), false);
+    }
+
+    @Override
+    public void dial(Pool.Slot slot) {
+      dials.add(slot);
+    }
+
+    @Override
+    public void write(Session session, byte[] frame) {
+      requests.add(new Frame(session, ByteBuffer.wrap(frame)));
+    }
+
+    @Override
+    public void close(Session session) {
+      replies.removeIf(frame -> frame.session == session);
+    }
+
+    @Override
+    public void log(Level level, String message) {}
+
+    @Override
+    public void event(Event.Type type, String subject, long nanos) {}
+
+    Acquire acquire(LockRequest request) {
+      Acquire acquire = new Acquire(engine, request, engine.timers.now, false);
+      acquire.start();
+      return acquire;
+    }
+
+    void step() {
+      engine.advance(engine.timers.now + Time.MS);
+      dials.forEach(slot -> engine.opened(new Session(slot, BANNER, engine.timers.now), "a:1"));
+      dials.clear();
+      for (int count = random.nextInt(4); count > 0 && !requests.isEmpty(); count--) {
+        serve(requests.remove());
+      }
+      for (int count = random.nextInt(4); count > 0 && !replies.isEmpty(); count--) {
+        Frame reply = replies.remove();
+        if (!reply.session.closed) {
+          engine.received(reply.session, reply.bytes);
+        }
+      }
+      engine.tick();
+      engine.settle();
+    }
+
+    void run(int steps) {
+      for (int step = 0; step < steps; step++) {
+        step();
+      }
+    }
+
+    /** Requests of a closed session still arrive, as they can on a network. */
+    private void serve(Frame frame) {
+      ByteBuffer bytes = frame.bytes;
+      char opcode = (char) bytes.get(0);
+      if (opcode == 'W' && bytes.getLong(5) != 0) {
+        long owner = bytes.getLong(5);
+        firsts.add(bytes.getLong(15));
+        lastText = new String(bytes.array(), 31, bytes.limit() - 32, UTF_8);
+        if (cancelled.contains(owner)) {
+          reply(frame, 'T', owner);
+        } else {
+          tokenOfOwner.put(owner, ++tokens);
+          replies.add(
+              new Frame(
+                  frame.session,
+                  ByteBuffer.allocate(23)
+                      .put((byte) 'G')
+                      .putLong(tokens)
+                      .putLong(owner)
+                      .putInt(0)
+                      .put((byte) 'k')
+                      .put((byte) '\n')
+                      .flip()));
+        }
+      } else if (opcode == 'C') {
+        cancelled.add(bytes.getLong(1));
+        reply(frame, tokenOfOwner.remove(bytes.getLong(1)) == null ? 'N' : 'R', bytes.getLong(1));
+      } else if (opcode == 'R') {
+        reply(frame, tokenOfOwner.values().remove(bytes.getLong(1)) ? 'R' : 'N', bytes.getLong(1));
+      }
+    }
+
+    private void reply(Frame request, char opcode, long id) {
+      replies.add(new Frame(request.session, ByteBuffer.wrap(Wire.numbered(opcode, id, "k"))));
+    }
+  }
+
+  @Test
+  void lostSessionsAndCancelsLeaveHeldExactlyWhatCallersHold() {
+    for (int seed = 0; seed < 200; seed++) {
+      World world = new World(seed);
+      List<Acquire> calls = new ArrayList<>();
+      Set<Long> starts = new HashSet<>();
+      for (int step = 0; step < 200; step++) {
+        world.step();
+        int dice = world.random.nextInt(100);
+        if (dice < 25) {
+          starts.add(world.engine.timers.now / 1000);
+          calls.add(
+              world.acquire(LockRequest.of("k").withWait(Duration.ofSeconds(dice < 5 ? 0 : 60))));
+        } else if (dice < 35 && !calls.isEmpty()) {
+          Acquire call = calls.remove(calls.size() - 1);
+          call.abandon();
+          call.result.thenAccept(lease -> lease.release(dice < 30));
+        } else if (dice < 37 && !world.engine.pool.sessions.isEmpty()) {
+          world.engine.close(world.engine.pool.sessions.get(0), "cut");
+        }
+      }
+      world.run(1500);
+      assertTrue(calls.stream().allMatch(call -> call.result.isDone()), "seed " + seed);
+      Set<Long> held =
+          calls.stream()
+              .filter(call -> !call.result.isCompletedExceptionally())
+              .map(call -> call.result.join().token)
+              .collect(Collectors.toSet());
+      assertEquals(held, Set.copyOf(world.tokenOfOwner.values()), "seed " + seed);
+      assertTrue(
+          starts.containsAll(world.firsts), "a repeat changed its start time with seed " + seed);
+    }
+  }
+
+  @Test
+  void aCallerNamesItsOldest32Grants() {
+    World world = new World(1);
+    List<Lease> held = new ArrayList<>();
+    for (int count = 0; count < 40; count++) {
+      Acquire call = world.acquire(LockRequest.of("k"));
+      world.run(30);
+      held.add(0, call.result.getNow(null));
+    }
+    world.acquire(LockRequest.of("k").insideLeases(held));
+    world.run(30);
+    assertEquals(
+        "k\r"
+            + Stream.iterate(1, n -> n + 1)
+                .limit(32)
+                .map(n -> "h" + n)
+                .collect(Collectors.joining(" ")),
+        world.lastText);
+  }
+
+  @Test
+  void marksAreOrderedByTheirBytes() {
+    String emoji = Character.toString(0x1F600);
+    String ligature = Character.toString(0xFB01);
+    assertEquals(
+        List.of("a", ligature, emoji),
+        Fencing.markKeys(List.of(emoji, ligature, "a"), OptionalInt.empty()));
+  }
+}

@@ -1,0 +1,158 @@
+"""The guide's examples, fencing beside a Python holder, and two Spring Boot processes.
+
+They share one file, so that one test process builds the Maven project.
+"""
+
+import asyncio
+import contextlib
+import os
+import re
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+import pytest
+
+from tests.conformance.clusters import STARTUP_S
+from tests.e2e.cluster import Cluster
+from tests.e2e.waiting import until
+from tests.go.test_fencing import marks, python_ticket, until_one_transaction_waits, write
+from tests.jvm.conftest import blocks
+from ticketing.fencing import StaleTokenError, advance_marks, marks_schema
+
+pytestmark = pytest.mark.slow
+
+SEATS = 1000
+TICK_S = 4
+
+
+def configured(node):
+    return os.environ | {"TICKETING_CONFIG": str(node.config)}
+
+
+@contextlib.contextmanager
+def running(command, env=None):
+    with subprocess.Popen(
+        command, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def test_the_first_program_takes_a_lock(project, node):
+    command = ["sh", "-ec", blocks("sh")[2]]
+    output = subprocess.check_output(command, cwd=project, env=configured(node), text=True, timeout=120)
+    assert re.fullmatch(re.sub(r"\d+", r"\\d+", blocks("text")[0]), output)
+
+
+def test_the_other_examples_work(java, node, db, jdbc_url):
+    db.execute("CREATE TABLE seats AS SELECT 17 AS id, '' AS owner")
+    command = [*java, "shop.Examples", jdbc_url]
+    assert subprocess.check_output(command, env=configured(node), text=True, timeout=120) == blocks("text")[1]
+    assert db.execute("SELECT owner, key FROM seats, ticketing_marks").fetchall() == [("alice", "seat/17")]
+
+
+@pytest.fixture
+def holder(java, node, jdbc_url):
+    """A function that gives the Java holder a command and returns its answer."""
+    with running([*java, "shop.Holder", jdbc_url], configured(node)) as process:
+
+        def ask(command):
+            print(command, file=process.stdin, flush=True)
+            return process.stdout.readline().strip()
+
+        yield ask
+
+
+def test_a_stale_java_set_changes_no_mark(holder, node, db):
+    assert holder("schema shop.marks") == marks_schema("postgresql", "shop.marks")
+    holder("lock set/b set/a")
+    node.expire("set/b")
+    successor = python_ticket(node, "set/b")
+    write(db.info.dsn, successor)
+    assert holder("begin") == f"stale set/b {successor.token}"
+    assert marks(db) == {"set/b": successor.token}
+
+
+def test_a_stale_python_permit_is_rejected_and_a_java_permit_writes_twice(holder, node, db):
+    stale = node.broker().semaphore("pool", 1).acquire_sync()
+    stale.release_sync()
+    token = holder("permit pool")
+    assert [holder(each) for each in ("begin", "commit", "begin", "commit")] == [token] * 4
+    with pytest.raises(StaleTokenError):
+        write(db.info.dsn, stale)
+    assert marks(db) == {"pool 0": int(token)}
+
+
+def test_a_java_reader_blocks_a_python_writer_and_is_stale_afterwards(holder, node, db):
+    first, token = python_ticket(node, "page", shared=True), holder("read page")
+    # The first reader inserts the row and rolls back, so only the advisory lock protects the second.
+    with psycopg.connect(db.info.dsn) as connection:
+        advance_marks(connection, first)
+        assert holder("begin") == token
+        connection.rollback()
+    for each in (first.token, int(token)):
+        assert node.broker().release_sync("page", each)
+    writer = python_ticket(node, "page")
+    with ThreadPoolExecutor(1) as threads:
+        writing = threads.submit(write, db.info.dsn, writer)
+        try:
+            until_one_transaction_waits(db)
+        finally:
+            assert holder("commit") == token
+        writing.result()
+    assert holder("begin") == f"stale page {writer.token}"
+
+
+def test_the_idle_timeout_ends_a_frozen_java_transaction(holder, node, db):
+    token = holder("lock idle")
+    assert holder("begin-idle") == token
+    node.expire("idle")
+    write(f"{db.info.dsn} options='-c lock_timeout=60s'", python_ticket(node, "idle"))
+    assert holder("commit") == "error"
+
+
+async def test_two_spring_processes_sell_each_seat_once_and_share_a_job(java, db, jdbc_url, tmp_path):
+    db.execute("CREATE TABLE sales (seat int, buyer text); CREATE TABLE ticks (at timestamptz)")
+
+    def count(table):
+        return db.execute(f"SELECT count(*) FROM {table}").fetchone()[0]
+
+    def sell(first, last):
+        for shop in shops:
+            print(first, last, file=shop.stdin, flush=True)
+
+    async def answers():
+        return [(await asyncio.to_thread(shop.stdout.readline)).strip() for shop in shops]
+
+    with contextlib.ExitStack() as stack:
+        cluster = Cluster(tmp_path / "cluster", 3, ("--tls",))
+        stack.callback(cluster.end)
+        cluster.start()
+        await cluster.wait_healthy(STARTUP_S)
+        options = (
+            f"--ticketing.config={cluster.folder}",
+            f"--spring.datasource.url={jdbc_url}",
+            "--spring.datasource.hikari.maximum-pool-size=3",
+            "--spring.main.banner-mode=off",
+            "--logging.threshold.console=OFF",
+            f"--logging.file.name={tmp_path}/shop.log",
+        )
+        shops = [stack.enter_context(running([*java, "shop.Shop", *options])) for _ in range(2)]
+        assert await answers() == ["UP", "UP"], (tmp_path / "shop.log").read_text()
+        leader = await cluster.leader()
+        sell(0, SEATS // 2)
+        await until(lambda: count("sales") >= 50, "the sale has begun", STARTUP_S)
+        leader.kill()
+        sell(SEATS // 2, SEATS)
+        assert await answers() + await answers() == ["done"] * 4
+        before, began = count("ticks"), time.time()
+        await until(lambda: count("ticks") >= before + 3, "three more ticks", STARTUP_S)
+    assert db.execute("SELECT count(*), count(DISTINCT seat) FROM sales").fetchone() == (SEATS, SEATS)
+    # Only the ticks after the sale count, because an election can delay one into the next period.
+    times = db.execute("SELECT extract(epoch FROM at) FROM ticks").fetchall()
+    ticks = [at // TICK_S for (at,) in times if at > began]
+    assert len(ticks) == len(set(ticks))
