@@ -73,6 +73,16 @@ def build_go() -> Program:
     return Program([str(folder / "build" / "worker")], ", ".join(versions))
 
 
+def build_jvm() -> Program:
+    folder, maven = FOLDER / "jvm", ["mvn", "--batch-mode", "--quiet", "-Dmaven.test.skip"]
+    library = ["--projects", "client", "--also-make", "install"]
+    subprocess.run([*maven, *library], cwd=PROJECT / "clients" / "jvm", check=True)
+    subprocess.run([*maven, "compile", "dependency:copy-dependencies"], cwd=folder, check=True)
+    (redisson,) = re.findall(r"redisson</artifactId>\s*<version>(.+)<", (folder / "pom.xml").read_text())
+    command = ["java", "-cp", f"{folder}/target/classes:{folder}/target/dependency/*", "benchmark.Worker"]
+    return Program(command, f"Java {first_line('java', '--version').split()[1]}, Redisson {redisson}")
+
+
 REFERENCE = Language(
     "raw",
     lambda: Program(python_module("benchmarks.native.raw_worker")),
@@ -95,6 +105,15 @@ LANGUAGES = (
             Row("ticketing", "Go library", ThreeNodes.name),
             Row("redsync", "redsync", Redis.name),
             Row("etcd", "etcd's mutex", Etcd.name),
+        ),
+    ),
+    Language(
+        "jvm",
+        build_jvm,
+        (
+            Row("ticketing", "JVM library", ThreeNodes.name),
+            Row("redisson", "Redisson's lock", Redis.name),
+            Row("redisson-fair", "Redisson's fair lock", Redis.name),
         ),
     ),
 )
