@@ -21,7 +21,7 @@ def test_rates_are_compared_within_a_round():
         for client, rate in zip(("raw client", "library"), rates, strict=True):
             labels = {"workload": "w", "system": "cluster", "client": client, "round": number}
             results.add("runs", "speed", labels | {"rate": rate, "p99_us": 2000, "client_cpu_us": 7})
-    assert page.speed(results).endswith("library | 190 | 50 to 900 | 0.90 | 2 | 7 |")
+    assert page.speed(results).endswith("library | 190 | 50 to 900 | 0.90 (0.50 to 0.95) | 2 | 7 |")
 
 
 def test_the_page_shows_the_stored_results():
