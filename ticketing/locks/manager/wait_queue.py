@@ -78,10 +78,14 @@ class WaitQueues:
         """Queue a waiter as if it had arrived `age_ns` earlier. With None, or with a rank, it keeps its position."""
         if age_ns is None or waiter.rank:
             waiter.ensure_rank()
-        elif state.first or state.grantee or state.try_waiter or age_ns or waiter.group or not waiter.wait:
+        elif age_ns:
             self.assign_rank(waiter, age_ns)
-        elif waiter.read_ns > self._newest_ns:
-            self._newest_ns = waiter.read_ns
+        else:
+            if waiter.read_ns > self._newest_ns:
+                self._newest_ns = waiter.read_ns
+            if state.first or state.grantee or state.try_waiter or waiter.group or not waiter.wait:
+                self._serial += 1  # Hot path: `assign_rank`, without the call.
+                waiter.rank = (self._newest_ns << SERIAL_BITS) + self._serial
         waiter.state = state
         if waiter.wait or waiter.group:
             self._link_key(state, waiter)
