@@ -128,7 +128,7 @@ def test_cluster_recovers_from_a_power_cut_with_a_late_network(operator):
         times = [
             when for _, when, fields in journal(host, unit, "-p err") if fields["event"] == "cannot start"
         ]
-        assert times[FAILED_STARTS - 1] - times[FAILED_STARTS - 2] >= FAILED_STARTS, "no back-off"
+        assert times[5] - times[4] >= 2 + 5, "the fifth failure must add 5 s to RestartSec"
     for host in NODES.values():
         operator.machines[host].plug_in()
     assert operator.healthy()["domain"] != before["domain"]
