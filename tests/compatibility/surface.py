@@ -1,6 +1,6 @@
 """Lists the public surface of the installed program, one item per line.
 
-`released.txt` is this list for commit 6077f92, which includes all of 9c2d369's. To record a new release, check it out
+`released.txt` is this list for commit 5b25216, which includes the earlier releases'. To record a new one, check it out
 and run `python -m tests.compatibility.surface > tests/compatibility/released.txt`. The diff must only add lines.
 """
 
