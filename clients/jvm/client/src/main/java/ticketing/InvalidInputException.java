@@ -1,6 +1,5 @@
 package ticketing;
 
-
 /** An argument or a setting is out of range. Nothing was sent. */
 public final class InvalidInputException extends TicketException {
   private static final long serialVersionUID = 1;

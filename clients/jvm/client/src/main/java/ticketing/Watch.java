@@ -6,7 +6,8 @@ import java.util.function.Function;
 /** Follows the holders of a key. It holds no resources between calls. Make one call at a time. */
 public final class Watch {
   private final Function<Long, Call<KeyState>> poll;
-  private volatile long version = Wire.AT_ONCE;
+  private long version = Wire.AT_ONCE;
+  private CompletableFuture<KeyState> last = new CompletableFuture<>();
 
   Watch(Function<Long, Call<KeyState>> poll) {
     this.poll = poll;
@@ -17,16 +18,26 @@ public final class Watch {
    * waits through leader changes, and may skip states that pass between two calls.
    */
   public KeyState next() throws InterruptedException {
-    return seen(poll.apply(version).await());
+    KeyState state = poll.apply(seenVersion()).await();
+    remember(CompletableFuture.completedFuture(state));
+    return state;
   }
 
   /** Like {@link #next}, without blocking. */
-  public CompletableFuture<KeyState> nextAsync() {
-    return poll.apply(version).future(this::seen);
+  public synchronized CompletableFuture<KeyState> nextAsync() {
+    remember(poll.apply(seenVersion()).future(Function.identity()));
+    return last;
   }
 
-  private KeyState seen(KeyState state) {
-    version = state.version();
-    return state;
+  private synchronized void remember(CompletableFuture<KeyState> result) {
+    last = result;
+  }
+
+  /** A state counts as seen only if it reached the caller, so a cancelled call hides no change. */
+  private synchronized long seenVersion() {
+    if (last.isDone() && !last.isCompletedExceptionally()) {
+      version = last.join().version();
+    }
+    return version;
   }
 }
