@@ -1,5 +1,6 @@
-"""A log handler or an event callback that blocks delays no extension and no release."""
+"""A log handler or an event callback that blocks delays no extension and no release. Calls wait for their events."""
 
+import asyncio
 import contextvars
 import logging
 import subprocess
@@ -9,7 +10,7 @@ import time
 
 import pytest
 
-from ticketing import LockTimeout, TicketBroker
+from ticketing import IndeterminateCancelledError, LockTimeout, TicketBroker
 from ticketing.client.system import reporter
 from ticketing.protocol import frames
 
@@ -75,6 +76,96 @@ def test_events_arrive_in_order_in_the_callers_context_and_before_close_returns(
         pass
     assert [kind for kind, _ in seen if not kind.startswith("session")] == ["asked", "acquired", "ended"]
     assert ("acquired", 7) in seen
+
+
+class SlowList(list):
+    """An `on_event` callback that loses every race with its caller."""
+
+    def __call__(self, event):
+        time.sleep(0.002)
+        if not event.kind.startswith("session"):
+            self.append(event.kind)
+
+    def take(self):
+        kinds, self[:] = list(self), []
+        return kinds
+
+
+@pytest.fixture
+def patient(monkeypatch):
+    monkeypatch.setattr(reporter, "CATCH_UP_S", 30)
+
+
+def test_blocking_call_returns_after_its_events(threaded, patient):
+    with TicketBroker([threaded.address], on_event=(seen := SlowList())) as broker:
+        for _ in range(30):  # enough for a direct connection
+            with broker.lock("key"):
+                assert seen.take() == ["asked", "acquired"]
+            assert seen.take() == ["ended"]
+        ticket = broker.acquire_sync("key", 5, 30, 0)
+        assert seen.take() == ["asked", "acquired"]
+        ticket.extend_sync()
+        assert seen.take() == ["extended"]
+        ticket.detach()
+        assert seen.take() == ["ended"]
+        threaded.server.answer = lambda request: request.timeout()
+        with pytest.raises(LockTimeout):
+            broker.acquire_sync("key", 0, 30, 0)
+        assert seen.take() == ["asked", "failed"]
+
+
+async def test_coroutine_returns_after_its_events(threaded, patient):
+    async with TicketBroker([threaded.address], on_event=(seen := SlowList())) as broker:
+        async with broker.lock("key") as ticket:
+            assert seen.take() == ["asked", "acquired"]
+            await ticket.extend()
+            assert seen.take() == ["extended"]
+        assert seen.take() == ["ended"]
+        async with await broker.acquire("key", 5, 30, 0):
+            assert seen.take() == ["asked", "acquired"]
+        assert seen.take() == ["ended"]
+        threaded.server.answer = lambda request: request.timeout()
+        with pytest.raises(LockTimeout):
+            await broker.acquire("key", 0, 30, 0)
+        assert seen.take() == ["asked", "failed"]
+
+
+def test_calls_wait_once_per_stall_and_again_after_it(threaded, stall, monkeypatch):
+    with TicketBroker([threaded.address], on_event=stall.emit) as broker:
+        ticket = broker.lock("key").acquire_sync()
+        monkeypatch.setattr(reporter, "CATCH_UP_S", 3600)  # another wait would last until the stall fails
+        ticket.release_sync()
+        assert len(stall.seen) <= 1
+        stall.resume.set()
+        reporter.events.flush(time.monotonic() + 30)
+        with broker.lock("key"):
+            assert stall.seen[-1].kind == "acquired"
+
+
+async def test_cancel_while_waiting_for_the_callback_releases_the_grant(threaded, stall, patient):
+    def on_event(event):
+        if event.kind == "acquired":
+            stall.emit(event)
+
+    async with TicketBroker([threaded.address], on_event=on_event) as broker:
+        task = asyncio.create_task(broker.acquire("key", 5, 30, 0))
+        await asyncio.to_thread(threaded.wait_until, lambda: stall.seen)
+        task.cancel()
+        with pytest.raises(IndeterminateCancelledError):
+            await task
+        await asyncio.to_thread(threaded.wait_until, lambda: threaded.locks.holder(b"key") is None)
+
+
+def test_callback_that_uses_the_broker_does_not_wait_for_itself(threaded, patient):
+    def on_event(event):
+        if event.kind == "ended":
+            ready.append(broker.wait_ready_sync(30))
+
+    ready = []
+    with TicketBroker([threaded.address], on_event=on_event) as broker:
+        broker.lock("key").acquire_sync().release_sync()
+        assert ready == [True]
+        assert not reporter.events._overdue
 
 
 EXITS = """

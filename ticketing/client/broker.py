@@ -340,7 +340,7 @@ class TicketBroker:
         extend_ns = 0 if auto_extend is False else _extend_ns(auto_extend)
         loop = asyncio.get_running_loop()
         runtime = self._get_runtime(loop)
-        if dispatcher := runtime.dispatcher_on(loop):
+        if self._settings.events is None and (dispatcher := runtime.dispatcher_on(loop)):
             new_ticket = partial(Ticket, self, runtime, extend_ns)
             try:  # `_acquire`, without the cost of another coroutine
                 sent = Acquire(*request, dispatcher.clock())

@@ -1,24 +1,28 @@
 """Events for application metrics: waits, holds, extensions and sessions.
 
-The callback runs on a reporter thread, in the order of the events, so it cannot delay the client. Its exceptions are
-logged and otherwise ignored.
+The callback runs on a reporter thread, in the order of the events, so it cannot delay an extension or a release. A call
+waits briefly for its events before it returns, because programs look at them next. The callback's exceptions are logged
+and otherwise ignored.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import sys
 from _thread import RLock
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from enum import StrEnum
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
-from ticketing.client.errors import TicketError
+from ticketing.client.errors import IndeterminateCancelledError, TicketError, TicketErrorKind
 from ticketing.client.system import reporter
 from ticketing.client.system.threads import after_fork
+
+T = TypeVar("T")
 
 _HAS_GIL: bool = getattr(sys, "_is_gil_enabled", lambda: True)()
 _uncounted: deque[tuple[Counters, Event]] = deque()
@@ -95,6 +99,61 @@ class EventEmitter:
             self._callback(event)
         else:
             reporter.events.submit(partial(self._deliver, event))
+
+    def delivered_sync(self) -> None:
+        """Wait briefly until the callback has received the events so far."""
+        if type(self._callback) is not Counters:
+            reporter.events.catch_up_sync()
+
+    async def delivered(self) -> None:
+        """Like `delivered_sync`, without blocking the loop."""
+        if type(self._callback) is not Counters:
+            await reporter.events.catch_up()
+
+    def after_sync(self, call: Callable[[], T], discard: Callable[[T], None] | None) -> T:
+        """Run a call and wait for its events. `discard` receives the result if that wait is interrupted."""
+        try:
+            result = call()
+        except TicketError:
+            self.delivered_sync()
+            raise
+        try:
+            self.delivered_sync()
+        except BaseException:
+            if discard is not None:
+                discard(result)
+            raise
+        return result
+
+    async def after(self, call: Awaitable[T], discard: Callable[[T], None] | None) -> T:
+        """Like `after_sync`. Only acquires pass `discard`, and cancelling their wait is indeterminate."""
+        try:
+            result = await call
+        except asyncio.CancelledError:
+            with contextlib.suppress(
+                asyncio.CancelledError
+            ):  # anyio cancels every await in a cancelled scope
+                await self.delivered()
+            raise
+        except TicketError:
+            await self._delivered_or_cancelled(acquiring=discard is not None)
+            raise
+        try:
+            await self._delivered_or_cancelled(acquiring=discard is not None)
+        except BaseException:
+            if discard is not None:
+                discard(result)
+            raise
+        return result
+
+    async def _delivered_or_cancelled(self, *, acquiring: bool) -> None:
+        try:
+            await self.delivered()
+        except asyncio.CancelledError as error:
+            if not acquiring:
+                raise
+            text = "the acquire was cancelled after it may have been sent; any grant is released in the background"
+            raise IndeterminateCancelledError(TicketErrorKind.INDETERMINATE, text) from error
 
     def _deliver(self, event: Event) -> None:
         if dropped := reporter.events.take_dropped():

@@ -187,6 +187,8 @@ class Ticket:
         except BaseException:
             self._leave_unattended(request)
             raise
+        if (events := self._runtime.settings.events) is not None:
+            await events.delivered()
         return self._release_result(request, loop)
 
     def release_sync(self) -> bool:
@@ -202,6 +204,8 @@ class Ticket:
             if (unfinished := self._lease.release) is not None:
                 self._leave_unattended(unfinished)
             raise
+        if (events := self._runtime.settings.events) is not None:
+            events.delivered_sync()
         return self._release_result(request, None)
 
     def detach(self) -> None:
@@ -214,6 +218,8 @@ class Ticket:
         self._lease.detached = True
         self._let_go()
         self._lease.report_end("detached")
+        if (events := self._runtime.settings.events) is not None:
+            events.delivered_sync()
 
     def _let_go(self) -> None:
         """Stop extending the grant, counting it as the caller's, and releasing it on garbage collection."""

@@ -188,7 +188,7 @@ class LockCall:
         runtime, loop = self._runtime, self._loop
         try:
             while True:
-                dispatcher = runtime.dispatcher_on(loop)
+                dispatcher = runtime.dispatcher_on(loop) if runtime.settings.events is None else None
                 result = await (
                     self._attempt(dispatcher) if dispatcher else runtime.call(self._attempt, _discard)
                 )
@@ -220,16 +220,20 @@ class LockCall:
         dispatcher = self._runtime.shared
         request = self._sent = self._next_request(dispatcher.clock())
         assert request is not None
-        if dispatcher.settings.events is not None:
-            dispatcher.settings.events.emit(EventKind.ASKED, request.key)
+        if (events := dispatcher.settings.events) is not None:
+            events.emit(EventKind.ASKED, request.key)
         if not connection.acquire(request):
             return None
         try:
             ticket = self._ticket(conclude(dispatcher, request, request.read_ns))
         except TicketError:  # the grant is unusable, and is being released
             self._sent = None
+            if events is not None:
+                events.delivered_sync()
             raise
         self._sent = None
+        if events is not None:
+            events.delivered_sync()
         return ticket
 
     def _abandon(self, connection: DirectConnection, interruption: BaseException) -> None:

@@ -94,8 +94,12 @@ class Runtime:
         return None
 
     def call(self, work: Work[T], discard: Callable[[T], None] | None = None) -> Awaitable[T]:
-        """Run `work` on a dispatcher's loop. `discard` receives a result whose caller has left."""
+        """Run `work` on a dispatcher's loop and wait for its events. `discard` gets a result whose caller has left."""
         self.check_process()
+        call, events = self._route(work, discard), self.settings.events
+        return call if events is None else events.after(call, discard)
+
+    def _route(self, work: Work[T], discard: Callable[[T], None] | None) -> Awaitable[T]:
         loop = asyncio.get_running_loop()
         if dispatcher := self.dispatcher_on(loop):
             return work(dispatcher)
@@ -109,7 +113,10 @@ class Runtime:
     def call_sync(self, work: Work[T], discard: Callable[[T], None] | None = None) -> T:
         """Like `call`, but block the calling thread or greenlet."""
         self.check_may_block()
-        return self._background.call_sync(partial(work, self.shared), discard)
+        start = partial(work, self.shared)
+        if (events := self.settings.events) is None:
+            return self._background.call_sync(start, discard)
+        return events.after_sync(partial(self._background.call_sync, start, discard), discard)
 
     def wait_sync(self, request: Retryable) -> None:
         """Block until a request has an outcome or the runtime stops. Call `check_may_block` first."""

@@ -6,19 +6,24 @@ extension, and on a caller's thread it would delay the caller's release.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import threading
 import time
 from _queue import Empty, SimpleQueue  # gevent and eventlet replace the one in `queue`
 from collections.abc import Callable
 from contextvars import Context, copy_context
+from functools import partial
 
+from ticketing.client.system.futures import complete
 from ticketing.client.system.threads import after_fork, call_application, green_library, native_lock
 
 BACKLOG_MAX = 100_000
 """Calls beyond this backlog are dropped and counted."""
 FLUSH_S = 1.0
 """How long closing a broker, or exiting, waits for the backlog."""
+CATCH_UP_S = 0.1
+"""How long a call waits for its callbacks. Well below the third of a lease after which the first extension is due."""
 _IDLE_S = 1.0
 """The thread exits after this long without work."""
 
@@ -36,6 +41,9 @@ class Reporter:
         self._running = native_lock()
         """Only the reporter's threads take it, so Ctrl-C cannot leave it held."""
         self._dropped = 0
+        self._thread_id = 0
+        self._overdue: list[bool] = []
+        """The mark of the latest caller that stopped waiting. Not empty until the thread has reached it."""
 
     def submit(self, callback: Callable[[], object]) -> None:
         """Queue a callback, without waiting for it. Its exceptions are ignored."""
@@ -63,6 +71,37 @@ class Reporter:
             else:
                 self._run(0)
 
+    def catch_up_sync(self) -> None:
+        """Wait up to `CATCH_UP_S` for the queued callbacks, unless an earlier wait shows that they are stalled."""
+        (done := native_lock()).acquire()
+        if (mark := self._mark(done.release)) and not done.acquire(timeout=CATCH_UP_S):
+            self._overdue = mark
+
+    async def catch_up(self) -> None:
+        """Like `catch_up_sync`, without blocking the loop."""
+        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        if mark := self._mark(partial(complete, done, None)):
+            await asyncio.wait([done], timeout=CATCH_UP_S)
+            if mark:
+                self._overdue = mark
+
+    def _mark(self, notify: Callable[[], object]) -> list[bool]:
+        """Queue `notify`, and return a list that is emptied just before it runs. Empty if waiting is pointless."""
+        if self._overdue or not (self._running.locked() or self._backlog.qsize()):
+            return []
+        if self._thread_id == threading.get_ident():  # a callback that uses the broker would wait for itself
+            return []
+        mark = [True]
+
+        def reached() -> None:
+            mark.clear()
+            notify()
+
+        self._backlog.put((Context(), reached))
+        if not self._running.locked():
+            self._start()
+        return mark
+
     def _start(self) -> bool:
         """Return False at the limit of threads, or while the interpreter exits."""
         try:
@@ -77,6 +116,7 @@ class Reporter:
         # Look again after letting go: a submitter may just have seen this thread running.
         while not self._backlog.empty() and self._running.acquire(blocking=False):
             try:
+                self._thread_id = threading.get_ident()
                 with contextlib.suppress(Empty):
                     while True:
                         context, callback = self._backlog.get(timeout=idle_s)
@@ -84,6 +124,7 @@ class Reporter:
                             context.run(callback)
                         del context, callback  # they may refer to a ticket
             finally:
+                self._thread_id = 0
                 self._running.release()
 
 
