@@ -135,7 +135,7 @@ class Lock:
             raise
         finally:
             statement.watch = None
-        if block.lease.lost_while_held or not block.lease.released:
+        if block.lease.lost_while_held or not block.lease.release_started:
             block.report_loss(error)
 
     async def _aexit(
@@ -163,7 +163,7 @@ class Lock:
             raise
         finally:
             statement.watch = None
-        if block.lease.lost_while_held or not block.lease.released:
+        if block.lease.lost_while_held or not block.lease.release_started:
             block.report_loss(error)
 
     @guarded_exit(_exit)

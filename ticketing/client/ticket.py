@@ -177,8 +177,8 @@ class Ticket:
                 broker is closed. Kind `denied` or `auth` if the client token may not use the key or was removed.
 
         """
-        if self._lease.released is not None:
-            return self._lease.released
+        if (released := self._lease.released) is not None:
+            return released
         self._runtime.check_process()
         loop = asyncio.get_running_loop()
         request = self._start_release(loop)
@@ -189,12 +189,14 @@ class Ticket:
             raise
         if (events := self._runtime.settings.events) is not None:
             await events.delivered()
-        return self._release_result(request, loop)
+        if (released := self._lease.released) is None:
+            raise self._release_error(request, loop)
+        return released
 
     def release_sync(self) -> bool:
         """Blocking form of `release`."""
-        if self._lease.released is not None:
-            return self._lease.released
+        if (released := self._lease.released) is not None:
+            return released
         self._runtime.check_may_block()
         try:
             request = self._start_release(None, blocking=True)
@@ -206,7 +208,9 @@ class Ticket:
             raise
         if (events := self._runtime.settings.events) is not None:
             events.delivered_sync()
-        return self._release_result(request, None)
+        if (released := self._lease.released) is None:
+            raise self._release_error(request, None)
+        return released
 
     def detach(self) -> None:
         """Let the lock outlive this object: stop extending it, and do not release it on garbage collection.
@@ -262,7 +266,7 @@ class Ticket:
                 return current
             lease.release, lease.release_started = request, True
             self._let_go()
-            if blocking and (connection := runtime.direct.borrow(None, lease.domain)):
+            if blocking and (connection := runtime.direct.borrow(None, lease.domain, now)):
                 (connection.release if confirm else connection.release_unconfirmed)(request)
                 return request
             if retries.add(request, now) if local and not defer else retries.add_threadsafe(request):
@@ -301,10 +305,8 @@ class Ticket:
         if request.outcome in UNCONFIRMED:
             self._runtime.shared.retries.mark_unsettled(request.expired_by_ns)
 
-    def _release_result(self, request: Retryable, loop: asyncio.AbstractEventLoop | None) -> bool:
-        if self._lease.released is None:
-            raise (self._runtime.dispatcher_on(loop) or self._runtime.shared).retries.failure(request)
-        return self._lease.released
+    def _release_error(self, request: Retryable, loop: asyncio.AbstractEventLoop | None) -> TicketError:
+        return (self._runtime.dispatcher_on(loop) or self._runtime.shared).retries.failure(request)
 
     async def extend(self, lease: Seconds | None = None) -> bool:
         """Restart the lease. This never shortens it and never revives a lost ticket.

@@ -76,6 +76,8 @@ def conservative_end_ns(sent_ns: int, read_ns: int, lease_s: int, waited_ms: int
     """
     lease_ns = lease_s * SECOND
     by_request = sent_ns + (lease_ns + waited_ms * MS) * RATE_PER_MILLE // 1000
+    if not waited_ms and sent_ns <= read_ns:
+        return by_request
     by_response = read_ns + lease_ns * RATE_PER_MILLE // 1000
     return min(by_request, by_response)
 

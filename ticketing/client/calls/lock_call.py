@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import lru_cache
 
 from ticketing.client.blocks.decorator import Keys
 from ticketing.client.calls.acquire import acquire, conclude, describe_keys, give_up
@@ -71,6 +72,15 @@ class LockOptions:
     note: str = ""
 
 
+def _raw_keys(keys: Keys) -> tuple[bytes, ...]:
+    if callable(keys):
+        keys = arguments.key_set(keys)  # refuses it: only a decorator has arguments to compute keys from
+    return (arguments.key_bytes(keys[0]),) if len(keys) == 1 else tuple(map(arguments.key_bytes, keys))
+
+
+_cached_raw_keys = lru_cache(maxsize=1024)(_raw_keys)
+
+
 class LockCall:
     """Acquires the keys for the thread or task that creates it."""
 
@@ -96,9 +106,10 @@ class LockCall:
         options: LockOptions,
     ) -> None:
         """`loop` is None for a blocking call."""
-        if callable(keys):
-            keys = arguments.key_set(keys)  # refuses it: only a decorator has arguments to compute keys from
-        raw = (arguments.key_bytes(keys[0]),) if len(keys) == 1 else tuple(map(arguments.key_bytes, keys))
+        try:
+            raw = _cached_raw_keys(keys)
+        except TypeError:  # a key is unhashable
+            raw = _raw_keys(keys)
         self.reentered: Ticket | None = None
         """The caller's own ticket, if a re-entrant lock reuses it. The call must then not run."""
         self._broker = get_runtime  # references the broker, which must outlive the ticket
@@ -110,8 +121,8 @@ class LockCall:
         self._nested = ""
         self._sent: Acquire | None = None
         """A request on the direct connection for which the loop has no coroutine yet."""
-        self._loop = loop
-        self._holdings = callers_holdings(loop or running_loop())
+        loop = self._loop = loop or running_loop()
+        self._holdings = callers_holdings(loop)
         if self._holdings or options.other_limits or options.note:
             # The leader lets this request pass a waiter that is waiting for one of the caller's grants.
             self._claim.options = Options(
@@ -202,10 +213,12 @@ class LockCall:
     def run_sync(self) -> Ticket:
         """Blocking form of `run`."""
         runtime = self._runtime
-        runtime.check_may_block()
-        connection = runtime.direct.borrow(self._claim)
+        if self._loop is not None:
+            runtime.check_may_block()
+        now = runtime.settings.clock()
+        connection = runtime.direct.borrow(self._claim, None, now)
         try:
-            if connection is not None and (ticket := self._attempt_directly(connection)):
+            if connection is not None and (ticket := self._attempt_directly(connection, now)):
                 return ticket._start_extending(None, ticket._lease.granted_ns)
             while isinstance(result := runtime.call_sync(self._attempt_and_offer, _discard), TicketError):
                 self._report_retry(result)
@@ -215,10 +228,10 @@ class LockCall:
             raise
         return result._start_extending(None, result._lease.granted_ns)
 
-    def _attempt_directly(self, connection: DirectConnection) -> Ticket | None:
+    def _attempt_directly(self, connection: DirectConnection, now: int) -> Ticket | None:
         """Send the first request from this thread. Return None if the call must continue on the loop."""
         dispatcher = self._runtime.shared
-        request = self._sent = self._next_request(dispatcher.clock())
+        request = self._sent = self._next_request(now)
         assert request is not None
         if (events := dispatcher.settings.events) is not None:
             events.emit(EventKind.ASKED, request.key)
@@ -255,11 +268,13 @@ class LockCall:
     def _next_request(self, now: int) -> Acquire | None:
         """Build a request for the rest of the wait, or for as much as the wire allows. None if it is over."""
         options = self._options
-        self._deadline_ns = self._deadline_ns or now + options.wait_ns
-        left_ns = self._deadline_ns - now
-        if left_ns <= 0 and options.wait_ns:
+        wait_ns = options.wait_ns
+        if not self._deadline_ns:
+            self._deadline_ns = now + wait_ns
+        elif wait_ns and (wait_ns := self._deadline_ns - now) <= 0:
             return None
-        wait_ns = min(left_ns, _WAIT_MAX_NS) if options.wait_ns else 0
+        if wait_ns > _WAIT_MAX_NS:
+            wait_ns = _WAIT_MAX_NS
         return Acquire(self._claim.keys[0], wait_ns, options.lease_s, options.budget_ns, now, self._claim)
 
     def _ticket(self, lease: LeaseState) -> Ticket:

@@ -47,9 +47,9 @@ class AutoExtender:
         self.leases[lease] = None
         # At or before `_next_check_ns`, which costs more than the rest of a short block's extension.
         twelfth_ns = lease.lease_s * (SECOND // 12)
-        wake_ns = min(now + twelfth_ns, lease.end_ns - 8 * twelfth_ns)
-        if wake_ns < self._timer.at_ns:
-            post(self._dispatcher.loop, self._timer.wake_by, wake_ns)
+        pause_ends_ns, due_ns = now + twelfth_ns, lease.end_ns - 8 * twelfth_ns
+        if pause_ends_ns < self._timer.at_ns or due_ns < self._timer.at_ns:
+            post(self._dispatcher.loop, self._timer.wake_by, min(pause_ends_ns, due_ns))
 
     def discard(self, lease: LeaseState) -> None:
         """Stop extending a lease, and withdraw an unanswered extension."""

@@ -68,7 +68,8 @@ def callers_holdings(loop: asyncio.AbstractEventLoop | None) -> Holdings:
     # A thread starts again when it holds nothing, because copies of its context may serve unrelated callers.
     if found or (found is not None and task is not None):
         return found
-    by_caller = {other: held for other, held in by_caller.items() if held}
+    alone = found is not None and len(by_caller) == 1
+    by_caller = {} if alone else {other: held for other, held in by_caller.items() if held}
     found = by_caller[caller] = {}
     _holdings.set(by_caller)
     return found

@@ -18,19 +18,30 @@ from __future__ import annotations
 import contextlib
 import os
 import select
+from collections.abc import Iterator
+from struct import Struct
 
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import FINISHED, SENT, UNANSWERED, Acquire, Claim, Retryable
 from ticketing.client.net.retries import RETRY_NS
-from ticketing.client.net.session import GRANTS, Session
+from ticketing.client.net.session import Session
 from ticketing.client.net.socket_transport import SocketTransport
 from ticketing.client.net.timer import DeadlineTimer
 from ticketing.client.system.futures import post
 from ticketing.client.system.threads import green_library
 from ticketing.client.telemetry import EventKind
 from ticketing.protocol.decoder import ReplyDecoder
-from ticketing.protocol.fields import OWNER_BYTES, split_address
-from ticketing.protocol.frames import RELEASED, encode_release
+from ticketing.protocol.fields import OWNER_BYTES, TOKEN_LIMIT, split_address
+from ticketing.protocol.frames import (
+    GRANTED,
+    GRANTED_HEADER,
+    GRANTED_WAITED,
+    GRANTED_WAITED_HEADER,
+    PERMIT,
+    PERMIT_HEADER,
+    RELEASED,
+    encode_release,
+)
 from ticketing.units import MS, NEVER_NS, SECOND
 
 PATIENCE_MS = 25
@@ -46,6 +57,13 @@ CROWD = 5
 """With this many releases open on the loop, callers skip direct connections: its batched writes are faster."""
 CROWD_SKIPS = 256
 """How many further requests then use the loop, so that callers do not switch back and forth."""
+_GRANT_HEADERS = {GRANTED: GRANTED_HEADER, GRANTED_WAITED: GRANTED_WAITED_HEADER, PERMIT: PERMIT_HEADER}
+_OWNERS_PER_CALL = 64
+
+
+def _random_owners() -> Iterator[tuple[int]]:
+    """Return a supply of owner IDs from one system call. A forked child never uses its parent's connections."""
+    return Struct(">Q").iter_unpack(os.urandom(OWNER_BYTES * _OWNERS_PER_CALL))
 
 
 def _overdue_ns(release: Retryable) -> int:
@@ -66,7 +84,7 @@ class DirectConnection:
         self._unconfirmed: dict[bytes, Retryable] = {}
         """Sent releases that no borrower waits for, by frame."""
         self._collector = DeadlineTimer(dispatcher.loop, dispatcher.clock, self._collect)
-        self._decoder = ReplyDecoder()
+        self._owners = _random_owners()
         self._uses = self._uses_seen = self._uses_reviewed = self._ticks = self._quiet_ticks = 0
         self._borrowed_ns = 0
         self._doubted = False
@@ -80,11 +98,11 @@ class DirectConnection:
 
     # --- On the caller's thread
 
-    def check_out(self, claim: Claim | None) -> bool:
+    def check_out(self, claim: Claim | None, now: int) -> bool:
         """Return whether the connection suits its new borrower. If not, the loop takes it back."""
         dispatcher = self._dispatcher
         self._uses += 1
-        now = self._borrowed_ns = dispatcher.clock()
+        self._borrowed_ns = now
         data = self._receive(0) if self._unconfirmed else b""
         # Read first: an acquire would be indeterminate on a connection that has already closed.
         if (
@@ -102,18 +120,20 @@ class DirectConnection:
 
     def acquire(self, request: Acquire) -> bool:
         """Send a request. Return True if it is granted, or False if the loop has taken it over."""
-        session, decoder = self.session, self._decoder
-        frame = session.encode_acquire(request, int.from_bytes(os.urandom(OWNER_BYTES)), request.started_ns)
+        session = self.session
+        while (random := next(self._owners, None)) is None:
+            self._owners = _random_owners()
+        frame = session.encode_acquire(request, random[0], request.started_ns)
         self._in_flight.append(request)
         data = self._receive(PATIENCE_MS) if self.transport.send(frame) else b""
-        replies = decoder.feed(data)
-        if len(replies) == 1 and not decoder.pending and decoder.problem is None:
-            opcode, _, owner, _, key = reply = replies[0]
+        # Only exactly one grant for this request is read here, so the loop's decoder sees all other input.
+        if data and (header := _GRANT_HEADERS.get(data[0])) and data[header.size :] == request.key + b"\n":
+            fields = header.unpack_from(data)
+            opcode, token, owner, waited = (*fields, 0) if header is GRANTED_HEADER else fields
             if (
-                opcode in GRANTS
-                and owner == request.owner
-                and key == request.key
-                and session.read_grant(request, reply, self._dispatcher.clock()) is None
+                owner == request.owner
+                and 0 < token < TOKEN_LIMIT
+                and session.read_grant(request, opcode, token, waited, self._dispatcher.clock()) is None
                 and self._pop_request()
             ):
                 request.outcome, request.state = opcode, FINISHED
@@ -155,8 +175,9 @@ class DirectConnection:
 
     def _confirm(self, data: bytes) -> bytes:
         """Complete the unconfirmed releases that `data` reports as released, and return the rest of it."""
-        frames = [data]  # "released" echoes the request
-        if data not in self._unconfirmed:
+        # "Released" echoes the request, and usually comes first.
+        frames = list(filter(data.startswith, self._unconfirmed.copy()))
+        if not frames or len(self._unconfirmed) > 1:
             replies = ReplyDecoder().feed(data)
             frames = [encode_release(reply[1], reply[4]) for reply in replies if reply[0] == RELEASED]
         for frame in frames:
@@ -224,7 +245,7 @@ class DirectConnection:
 
     def _take_back(self, data: bytes) -> None:
         """Continue where the borrower stopped. `data` is what it has read."""
-        self._lent, self._decoder = False, ReplyDecoder()
+        self._lent = False
         self.transport.resume_reading()
         if self.session.open:
             self._dispatcher.other_sessions.append(self.session)
@@ -331,8 +352,11 @@ class DirectPool:
         self._dispatcher = dispatcher
         self._calls = self._count_until_ns = self._next_dial_ns = self._failures = self._skips = 0
 
-    def borrow(self, claim: Claim | None, domain: str | None = None) -> DirectConnection | None:
-        """On any thread: reserve a free connection for one acquire of `claim`, or else for a release in `domain`."""
+    def borrow(self, claim: Claim | None, domain: str | None = None, now: int = 0) -> DirectConnection | None:
+        """On any thread: reserve a free connection for one acquire of `claim`, or else for a release in `domain`.
+
+        `now` is an optional recent clock reading.
+        """
         dispatcher = self._dispatcher
         # An acquire must not overtake a background release or cancel of its key.
         if dispatcher.retries.open or self._skips > 0:
@@ -345,7 +369,7 @@ class DirectPool:
             connection = self._free.pop()
         except IndexError:
             return None
-        return connection if connection.check_out(claim) else None
+        return connection if connection.check_out(claim, now or dispatcher.clock()) else None
 
     def offer(self) -> None:
         """On the loop, after it has served a blocking call: let the next call do without it."""

@@ -489,7 +489,7 @@ class Session(asyncio.BufferedProtocol):
     # --- Responses
 
     def _on_grant(self, reply: tuple[int, int, int, int, bytes], now: int) -> None:
-        opcode, token, owner, _, key = reply
+        opcode, token, owner, waited_ms, key = reply
         request = self._acquires.get(owner)
         if request is None or request.key != key:
             if not self._in_flight.take_ignored((owner, key)):
@@ -498,7 +498,7 @@ class Session(asyncio.BufferedProtocol):
             # The cancel was already answered. Release this late grant too.
             request = Acquire(key, 0, LEASE_MAX, 0, now)
             request.token, request.domain, request.state = token, self.domain, ABANDONED
-        elif problem := self.read_grant(request, reply, now):
+        elif problem := self.read_grant(request, opcode, token, waited_ms, now):
             self.close(PROTOCOL, f"malformed response: {problem}")
             return
         else:
@@ -511,13 +511,14 @@ class Session(asyncio.BufferedProtocol):
         else:
             request.settle(opcode)
 
-    def read_grant(self, request: Acquire, reply: tuple[int, int, int, int, bytes], now: int) -> str | None:
+    def read_grant(self, request: Acquire, opcode: int, token: int, waited_ms: int, now: int) -> str | None:
         """Copy a grant into its request, or return why it is malformed. Any thread may call this."""
-        opcode, token, _, waited_ms, _ = reply
         slot, limit = None, request.claim.limit if request.claim else 0
         if opcode == PERMIT:
             slot, waited_ms = frames.split_permit(waited_ms)
-        if (opcode != GRANTED) is not self.extended or (
+        if (opcode != GRANTED) is not self.extended:
+            return f"a grant of the wrong type, '{chr(opcode)}'"
+        if waited_ms and (  # The wait cannot exceed the time that has passed here.
             waited_ms * MS * 1000 > (now - request.sent_ns) * 1003 + 2000 * MS
         ):
             return f"a grant that waited {waited_ms} ms"

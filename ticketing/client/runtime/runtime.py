@@ -86,11 +86,10 @@ class Runtime:
     def dispatcher_on(self, loop: asyncio.AbstractEventLoop | None) -> Dispatcher | None:
         """Return the dispatcher that code on `loop` can use without switching threads, if there is one."""
         fast = self.fast_path
-        if fast is None or fast.loop is not loop or fast.dispatcher.retries.stopped:
+        if fast is None or fast.loop is not loop or (dispatcher := fast.dispatcher).retries.stopped:
             return None
-        pool = fast.dispatcher.pool
-        if pool.leader_session is not None or pool.is_ready or not self.shared.pool.is_ready:
-            return fast.dispatcher
+        if dispatcher.pool.leader_session or dispatcher.pool.is_ready or not self.shared.pool.is_ready:
+            return dispatcher
         return None
 
     def call(self, work: Work[T], discard: Callable[[T], None] | None = None) -> Awaitable[T]:
