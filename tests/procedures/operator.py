@@ -184,6 +184,7 @@ class Operator:
             ),
             (r"unusable, cancel with `ticketing resize --undo`", new_host_is_dead, ["resize --undo"]),
             (r"(?P<node>\S+) does not respond; start it, or cancel with `ticketing (.*?)`", is_gone, [r"\2"]),
+            (r"does not start, run `ticketing (.*?)` and begin again", always, [r"\1", *again]),
             (r"`ticketing form --first` ends the wait", always, ["form --first --yes", *again]),
             (r"in 30 seconds|in a few seconds", lambda _: self._wait_once(), again),
             (r"run `ticketing form`", lambda _: not self._silent(), ["form --yes", *again]),

@@ -32,6 +32,7 @@ SCHEDULES = {
         [(PUSHED, "lost-directory"), ("write ticketing-cluster/client.toml", "other-host")],
     ),
     "a recovery is repeated from a backup": ("form", [(2, "other-host"), (29, "old-directory")]),
+    "only the leader knows the replacement": ("in-place", [("push to b", "old-directory")]),
     "an outdated directory is restored": ("replace", [("push to c", "old-directory")]),
 }
 

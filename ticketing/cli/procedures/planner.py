@@ -369,6 +369,11 @@ def _wait(change: Change, facts: Facts, run: Run) -> Wait:
             lines[
                 f"{name} does not respond; start it, or cancel with `{change.command} --undo` and replace it"
             ] = None
+    if change.foreign and change.add:
+        advice = (
+            f"if the new host has no files or does not start, run `{change.command} --undo` and begin again"
+        )
+        lines[f"waiting for a change that another copy of the cluster directory began; {advice}"] = None
     return Wait(change, lines, progressing=run.announced and _is_shown(change, facts))
 
 
