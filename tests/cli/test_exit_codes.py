@@ -162,6 +162,8 @@ class _Broker:
 
     lock_all = lock
 
+    def _follow(self, _config): ...
+
     def connection_errors(self):
         return {}
 

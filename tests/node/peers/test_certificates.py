@@ -9,6 +9,7 @@ import pytest
 
 from tests.node.fake_shell import Cluster, FakeLink, Machine, formed
 from ticketing.node.membership.messages import DialMe, JoinResponse, Verdict, encode
+from ticketing.node.membership.node_lists import HAND_OVER_NS
 from ticketing.node.membership.replacement import Replacement
 from ticketing.node.peers.framing import PeerKind, encode_frame
 from ticketing.node.settings import NodeSpec, OperatorCommand
@@ -276,7 +277,7 @@ def test_retired_host_exits_although_its_certificate_is_no_longer_known(certify:
     cluster.world.until(lambda: cluster.leader.up.addresses.addresses_of(name) == ["elsewhere:6225"])
     cluster.world.run(SECOND)
     old.start()
-    cluster.world.until(lambda: old.node is None, SECOND)
+    cluster.world.until(lambda: old.node is None, HAND_OVER_NS + SECOND)
     assert old.stopped[0] == 12
 
 
