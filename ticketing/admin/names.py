@@ -11,6 +11,7 @@ import contextlib
 import socket
 import ssl
 import time
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -41,8 +42,10 @@ async def prepare(host: str) -> None:
 
 
 def connect(host: str, port: int, timeout_s: float) -> socket.socket:
-    """Like `socket.create_connection`, but with `resolve`. It must not be called on an event loop."""
-    *others, last = [address[0] for _, address in asyncio.run(resolve(host))]
+    """Like `socket.create_connection`, but with `resolve`."""
+    # Another thread, because this one may run an event loop, as in an application's async test.
+    with ThreadPoolExecutor(1) as thread:
+        *others, last = [address[0] for _, address in thread.submit(asyncio.run, resolve(host)).result()]
     for ip in others:
         with contextlib.suppress(OSError):
             return socket.create_connection((ip, port), timeout_s)
