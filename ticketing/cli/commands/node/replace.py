@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from ticketing.admin.client import fetch_statuses, require_any
 from ticketing.cli.arguments import wants_json
 from ticketing.cli.completers import complete_node
 from ticketing.cli.errors import ExitCode, usage_error
@@ -71,7 +72,11 @@ def replace(
         raise usage_error("--node is empty", hint="name a node, such as 2 or node-2")
     hosts, directory = () if host is None else (host,), folder and folder.resolve()
     goal = Goal(name, hosts, directory, reason=reason, undo=undo, form=form, wait=wait)
-    done = Driver(access, ClusterDirectory(root), goal, here=start, yes=yes, as_json=as_json).run()
+    cluster = ClusterDirectory(root)
+    if not undo and not cluster.all_nodes():
+        # Released versions report an unreachable cluster or a wrong token before the missing directories.
+        require_any(fetch_statuses(access))
+    done = Driver(access, cluster, goal, here=start, yes=yes, as_json=as_json).run()
     result: dict[str, object] = {"place": name, "state": done.state}
     if done.state == "undone":
         text = f"the replacement of {name} is cancelled"
