@@ -276,7 +276,9 @@ class Driver:
 
     async def _tasks(self, call: Call) -> dict[str, Any]:
         tasks = [task for task in asyncio.all_tasks() if task.get_name() != SERVING]
-        return {"tasks": len(tasks) + threading.active_count()}
+        # The log's thread belongs to no broker, and exits when it has nothing to write.
+        threads = [thread for thread in threading.enumerate() if thread.name != "ticketing-log"]
+        return {"tasks": len(tasks) + len(threads)}
 
     async def end(self) -> None:
         """Close all brokers."""

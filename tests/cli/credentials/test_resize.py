@@ -169,5 +169,6 @@ def test_resize_resumes_after_an_interruption(hosts, kill_after):
 
 def test_deployment_files_start_the_nodes_of_an_unfinished_resize(hosts):
     hosts.run(f"{GROW} --no-wait")
-    services = yaml.safe_load(Path(hosts.run("deploy compose")["files"][0]).read_text())["services"]
-    assert [load_node(Path(services[name]["volumes"][0]["source"])).name for name in FIVE] == FIVE
+    compose = Path(hosts.run("deploy compose")["files"][0])
+    services = yaml.safe_load(compose.read_text())["services"]
+    assert [load_node(compose.parent / services[name]["volumes"][0]["source"]).name for name in FIVE] == FIVE
