@@ -164,7 +164,7 @@ bench-peers: compiled
 
 # Builds a copy of the tree with mypyc (docs/performance.md). Needs a C compiler.
 COMPILED := .compiled
-COPIED := ticketing saro_ticketing pytest_ticketing tests tools benchmarks docs examples clients pyproject.toml setup.py README.md Makefile
+COPIED := ticketing saro_ticketing pytest_ticketing tests tools benchmarks docs examples clients pyproject.toml setup.py README.md LICENSE Makefile
 compiled: $(STAMP)
 	rm -rf $(addprefix $(COMPILED)/,$(COPIED))
 	mkdir -p $(COMPILED)
