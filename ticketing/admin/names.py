@@ -11,9 +11,10 @@ import contextlib
 import socket
 import ssl
 import time
+from collections.abc import Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from ticketing.inputs.addresses import is_name
 
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
     from aiohttp.abc import ResolveResult
 
     from ticketing.client.net.resolver import Resolver, SocketAddress
+
+T = TypeVar("T")
 
 
 def _resolver(host: str) -> Resolver:
@@ -41,11 +44,21 @@ async def prepare(host: str) -> None:
         await resolve(host)
 
 
+def run_blocking(lookups: Coroutine[Any, Any, T]) -> T:
+    """Like `asyncio.run`, but this thread may already run an event loop, as in an application's async test."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        pass
+    else:
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(asyncio.run, lookups).result()
+    return asyncio.run(lookups)  # On this thread, Ctrl-C ends the wait at once.
+
+
 def connect(host: str, port: int, timeout_s: float) -> socket.socket:
     """Like `socket.create_connection`, but with `resolve`."""
-    # Another thread, because this one may run an event loop, as in an application's async test.
-    with ThreadPoolExecutor(1) as thread:
-        *others, last = [address[0] for _, address in thread.submit(asyncio.run, resolve(host)).result()]
+    *others, last = [address[0] for _, address in run_blocking(resolve(host))]
     for ip in others:
         with contextlib.suppress(OSError):
             return socket.create_connection((ip, port), timeout_s)

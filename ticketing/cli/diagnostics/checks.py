@@ -14,7 +14,7 @@ from ticketing.admin.client import Reply, statuses_of
 from ticketing.admin.errors import DNS_HINT
 from ticketing.admin.health import CERTIFICATE_WARNING_DAYS, DAY_MS, clock_report, cluster_health
 from ticketing.admin.models import NodeStatus
-from ticketing.admin.names import connect, resolve
+from ticketing.admin.names import connect, resolve, run_blocking
 from ticketing.cli.diagnostics.port_probe import connection_error, probe
 from ticketing.client.errors import TicketError
 from ticketing.client.net.resolver import ResolveError
@@ -107,7 +107,7 @@ def names(addresses: Iterable[str]) -> list[Finding]:
         hosts = dict.fromkeys(parse_address(address).host for address in addresses)
         return await asyncio.gather(*map(_name, filter(is_name, hosts)))
 
-    return asyncio.run(check_all())
+    return run_blocking(check_all())
 
 
 async def _name(host: str) -> Finding:
