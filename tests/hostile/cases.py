@@ -48,10 +48,11 @@ class Target:
                 print(f"{self.flavour}: redialling, attempt {attempt + 1}")
             connection = await self.client(window=window)
             try:
-                nonce = nonce_of(await connection.line())
-                await connection.send(digest(self.node.client_token, nonce))
-                if (await connection.line())[:1] in (b"L", b"\n"):
-                    return connection
+                # With TLS, the node can also give up on a slow client before it has sent its banner.
+                if banner := await connection.line():
+                    await connection.send(digest(self.node.client_token, nonce_of(banner)))
+                    if (await connection.line())[:1] in (b"L", b"\n"):
+                        return connection
             except BaseException:
                 connection.close()
                 raise
