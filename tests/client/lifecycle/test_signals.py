@@ -9,7 +9,9 @@ import asyncio
 import gc
 import itertools
 import signal
+import socket
 import sys
+import threading
 import warnings
 
 import pytest
@@ -17,6 +19,7 @@ import pytest
 from tests.client.lifecycle.test_direct import lent
 from ticketing import AccessDenied, Counters, TicketBroker
 from ticketing.client.net import direct
+from ticketing.client.net.socket_transport import _close_with
 from ticketing.client.system.futures import post
 
 
@@ -256,3 +259,14 @@ def test_failed_release_is_not_mistaken_for_an_interrupted_exit(threaded):
         with pytest.raises(AccessDenied), ticket:
             pass
     assert len(threaded.server.log) == 2
+
+
+def test_a_collected_transport_closes_its_socket_without_running_python_code():
+    """A signal handler could run inside such code, and Python would discard its exception."""
+    owner, calls = threading.Event(), []
+    with socket.socket() as sock:
+        _close_with(owner, sock)
+        sys.setprofile(lambda frame, event, _: calls.append(frame) if event == "call" else None)
+        del owner
+        sys.setprofile(None)
+        assert (sock.fileno(), calls) == (-1, [])

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import _socket
 import asyncio
 import contextlib
 import select
 import socket
 import ssl
 import weakref
+from functools import partial
 from typing import Any
 
 from ticketing.client.net.resolver import SocketAddress
@@ -18,6 +20,22 @@ from ticketing.client.system.threads import disconnect_descriptor
 _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError)
 _READ_BYTES = 400
 """Holds any one response, and is small enough for Python's fast allocator."""
+
+_owners: dict[int, weakref.ref[object]] = {}
+"""Keeps the callbacks of `_close_with` alive."""
+
+
+def _close_with(owner: object, sock: socket.socket) -> None:
+    """Close the socket when its owner is collected.
+
+    That can happen on the application's thread, where Python discards an exception that a signal handler raises inside
+    a finalizer. Unlike `weakref.finalize`, this callback therefore runs no Python code.
+    """
+    for key, reference in list(_owners.items()):
+        if reference() is None:
+            _owners.pop(key, None)
+    reference = weakref.ref(owner, partial(next, map(_socket.socket.close, [sock])))
+    _owners[id(reference)] = reference
 
 
 class SocketTransport(asyncio.Transport):
@@ -57,8 +75,7 @@ class SocketTransport(asyncio.Transport):
     def _use(self, sock: socket.socket) -> None:
         self._socket = sock
         # Closing while another thread polls the descriptor would let an unrelated socket take its number.
-        self._close_socket = weakref.finalize(self, sock.close)
-        self._close_socket.atexit = False
+        _close_with(self, sock)
 
     def send(self, frame: bytes | bytearray | memoryview[Any]) -> bool:
         """Send now, and return whether that worked. While reading is paused, any one thread may call this."""
@@ -90,7 +107,7 @@ class SocketTransport(asyncio.Transport):
         """Take the socket back from a thread that has stopped using it."""
         self._reading = True
         if self._closing:
-            self._close_socket()
+            self._socket.close()
         else:
             self._loop.add_reader(self._socket, self._read)
             self._loop.call_soon(self._read)  # TLS may have buffered input
@@ -106,11 +123,11 @@ class SocketTransport(asyncio.Transport):
         self._loop.remove_reader(self._descriptor)
         self._shut_down()
         if self._reading:
-            self._close_socket()
+            self._socket.close()
 
     def drop_socket(self) -> None:
         """Give up a forked child's reference to the socket."""
-        if self._close_socket.alive:
+        if self._socket.fileno() != -1:
             disconnect_descriptor(self._descriptor)
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
