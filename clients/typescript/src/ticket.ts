@@ -323,7 +323,7 @@ export class Ticket {
   }
 
   readonly #domainChanged = (): void =>
-    this.#lose("the cluster was formed anew and has forgotten its locks", true);
+    this.#lose("the cluster started a new domain, which holds none of the earlier locks", true);
 
   #lose(cause: string, gone: boolean): void {
     this.#gone ||= gone;
