@@ -8,7 +8,7 @@ from tests.cli.processes import TIMEOUT_S
 from tests.gateway.support import Api, add_token, gateway_process
 from ticketing.cli.local.cluster import DevCluster
 from ticketing.gateway.service import serve
-from ticketing.gateway.settings import GatewaySettings, Limits
+from ticketing.gateway.settings import GatewayLimits, GatewaySettings
 
 
 @pytest.fixture(scope="package")
@@ -50,7 +50,9 @@ async def start(events):
         if addrs is not None:
             addresses = addrs
         limits.setdefault("check_s", TIMEOUT_S)
-        settings = GatewaySettings("127.0.0.1:0", addresses, tls, identity, Limits(**limits), allow_future)
+        settings = GatewaySettings(
+            "127.0.0.1:0", addresses, tls, identity, GatewayLimits(**limits), allow_future
+        )
         url = await stack.enter_async_context(
             serve(settings, lambda _, event, **fields: events.append(event))
         )

@@ -6,7 +6,7 @@ import pytest
 
 from ticketing.gateway.brokers import Brokers
 from ticketing.gateway.problems import Problem, ProblemError
-from ticketing.gateway.settings import GatewaySettings, Limits
+from ticketing.gateway.settings import GatewayLimits, GatewaySettings
 
 
 class Broker:
@@ -27,7 +27,7 @@ class Cluster:
         self.send_rejections = asyncio.Event()
 
     def cache(self, **limits):
-        settings = GatewaySettings("", (), limits=Limits(check_s=600, rejected_s=600, **limits))
+        settings = GatewaySettings("", (), limits=GatewayLimits(check_s=600, rejected_s=600, **limits))
         self.brokers = Brokers(settings, lambda *_, **fields: None)
         return self.brokers
 
@@ -84,7 +84,7 @@ async def test_checks_stay_limited_when_callers_leave(scripted):
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0):
                 await cache.get(f"wrong{n}", str(n))
-    assert len(scripted.handshakes) == Limits().checks
+    assert len(scripted.handshakes) == GatewayLimits().checks
 
 
 async def test_only_an_idle_broker_is_evicted(scripted):

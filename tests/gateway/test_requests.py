@@ -11,7 +11,7 @@ from tests.gateway.support import certificates, eventually
 from ticketing import TicketErrorKind
 from ticketing.gateway.openapi import document
 from ticketing.gateway.operations import PROBLEMS
-from ticketing.gateway.settings import Limits
+from ticketing.gateway.settings import GatewayLimits
 from ticketing.protocol.handshake import Banner, build_banner
 
 JSON = {"Content-Type": "application/json"}
@@ -36,8 +36,8 @@ def test_every_client_error_has_a_problem():
 
 
 def test_default_limits_fit_the_documented_open_file_limit():
-    assert Limits().within(13_000, 5) == Limits()
-    assert 400 < Limits().within(1024, 5).connections < 800
+    assert GatewayLimits().within(13_000, 5) == GatewayLimits()
+    assert 400 < GatewayLimits().within(1024, 5).connections < 800
 
 
 @pytest.mark.parametrize(

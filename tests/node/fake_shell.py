@@ -15,7 +15,7 @@ import msgspec
 
 from tests.node.inspected import InspectedNode
 from ticketing.node.session import ClientSession
-from ticketing.node.settings import NODES, Limits, NodeList, NodeSettings, NodeSpec
+from ticketing.node.settings import NODES, NodeLimits, NodeList, NodeSettings, NodeSpec
 from ticketing.node.shell import Link
 from ticketing.node.state_files import LeaseBound
 from ticketing.protocol import frames
@@ -445,7 +445,7 @@ class Cluster:
         *,
         permit: str = "permit",
         raft: RaftSettings | None = None,
-        limits: Limits | None = None,
+        limits: NodeLimits | None = None,
         client_tokens: tuple[str, ...] = (),
         snapshot_bytes_per_s: int = 64 << 20,
     ) -> None:
@@ -467,7 +467,7 @@ class Cluster:
                     permit=permit,
                     permit_made_ms=(self.world.now_ns + START_WALL_NS) // MS,
                     raft=raft or RaftSettings(),
-                    limits=limits or Limits(),
+                    limits=limits or NodeLimits(),
                     snapshot_bytes_per_s=snapshot_bytes_per_s,
                     version="1",
                 ),

@@ -8,7 +8,7 @@ from tests.node.fake_shell import OWNER, Client, Cluster, Machine, formed
 from ticketing.locks.table.table import LockTable
 from ticketing.node.leader.state import AMPLE_BYTES
 from ticketing.node.peers.framing import PeerKind, encode_frame
-from ticketing.node.settings import Limits
+from ticketing.node.settings import NodeLimits
 from ticketing.node.state.members import MembersChange
 from ticketing.protocol import frames
 from ticketing.raft import messages
@@ -153,7 +153,7 @@ def test_gate_is_rechecked_after_confirmation() -> None:
 
 
 def test_unconfirmed_leader_does_not_redirect_to_itself() -> None:
-    cluster = formed(limits=Limits(held_back=1))
+    cluster = formed(limits=NodeLimits(held_back=1))
     leader = cluster.leader
     client = cluster.connect(leader)
     leader.pause()

@@ -7,7 +7,7 @@ import pytest
 from tests.node.fake_shell import LATENCY_NS, OWNER, Client, Cluster, formed
 from ticketing.native import is_compiled
 from ticketing.node.clients.requests import State
-from ticketing.node.settings import Limits
+from ticketing.node.settings import NodeLimits
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
 
@@ -88,7 +88,7 @@ def test_authentication_timeout_is_reported() -> None:
 
 
 def test_session_limit_applies_until_a_session_closes() -> None:
-    cluster = formed(limits=Limits(sessions=2))
+    cluster = formed(limits=NodeLimits(sessions=2))
     first, _second = cluster.connect(cluster.leader), cluster.connect(cluster.leader)
     third = cluster.leader.connect()
     cluster.world.run(50 * MS)
@@ -358,7 +358,7 @@ def test_leftover_input_applies_only_releases_and_cancels(ending: str) -> None:
 
 
 def test_new_leader_defers_leftover_input() -> None:
-    cluster = formed(limits=Limits(held_back=2))
+    cluster = formed(limits=NodeLimits(held_back=2))
     leader, target = cluster.leader, cluster.followers[0]
     asking, client = cluster.connect(leader), cluster.connect(target)
     tokens = [
@@ -396,7 +396,7 @@ def test_follower_discards_leftover_input() -> None:
 
 
 def test_requests_over_the_deferral_limit_are_rejected() -> None:
-    cluster = formed(limits=Limits(held_back=3))
+    cluster = formed(limits=NodeLimits(held_back=3))
     leader = cluster.leader
     target = cluster.followers[0]
     client = cluster.connect(target)

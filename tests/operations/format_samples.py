@@ -105,7 +105,7 @@ MESSAGES: dict[str, dict[str, Any]] = {
             "node-2", 44, "new:5225", "new:6225", "new:7225", "command-1", "somebody", "a reason"
         ),
         "join answer": membership_messages.JoinResponse(
-            44, membership_messages.Verdict.NOT_LEADING, "node-1 leads", "node-1"
+            44, membership_messages.JoinVerdict.NOT_LEADING, "node-1 leads", "node-1"
         ),
         "join taken": membership_messages.JoinAccepted(44, "node-2", 4, DOMAIN, FIRST_TOKEN, 500_000_000),
         "join applied": membership_messages.JoinApplied(4, 120),

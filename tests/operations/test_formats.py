@@ -199,7 +199,7 @@ def test_messages_for_format_1_match_its_golden_file(kind: str, name: str) -> No
 
 def test_join_response_omits_new_fields_for_format_1() -> None:
     answer = membership_messages.JoinResponse(
-        44, membership_messages.Verdict.NOT_LEADING, "node-1 leads", "node-1", "h1:6225"
+        44, membership_messages.JoinVerdict.NOT_LEADING, "node-1 leads", "node-1", "h1:6225"
     )
     assert membership_messages.encode(answer, 1).hex() == golden(1)["messages"]["membership"]["join answer"]
     assert membership_messages.decode_membership(membership_messages.encode(answer)) == answer

@@ -36,7 +36,7 @@ from tests.sim.world import MS, WALL_START_NS, Clock, S, Violation, World
 from ticketing.node.peers import links as peers
 from ticketing.node.settings import (
     NODES,
-    Limits,
+    NodeLimits,
     NodeList,
     NodeSettings,
     NodeSpec,
@@ -239,10 +239,12 @@ class Scenario:
             message_bytes_max=512,
         )
 
-    def _limits(self) -> Limits:
+    def _limits(self) -> NodeLimits:
         if not self.swarm.tiny:
-            return Limits()
-        return Limits(waiters_per_session=5, waiters_per_key=8, waiters=12, keys=4, sessions=3, held_back=5)
+            return NodeLimits()
+        return NodeLimits(
+            waiters_per_session=5, waiters_per_key=8, waiters=12, keys=4, sessions=3, held_back=5
+        )
 
     def _init_disks(self) -> None:
         permit = {"permit": "permit-1", "made_ms": WALL_START_NS // MS}

@@ -17,7 +17,7 @@ from ticketing.inputs.files import read_bytes, read_text, reason
 from ticketing.inputs.layout import NODE_FILE
 from ticketing.inputs.problems import ConfigError, Problem
 from ticketing.inputs.reader import TomlFile, read_toml
-from ticketing.node.settings import Limits, NodeSettings, NodeSpec, cluster_digest
+from ticketing.node.settings import NodeLimits, NodeSettings, NodeSpec, cluster_digest
 from ticketing.raft.types import RaftSettings
 from ticketing.server.fingerprints import signatures
 from ticketing.server.settings import ServerSettings, ShellLimits, TlsFiles
@@ -112,7 +112,7 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
         delta_ns=model.cluster.delta_ms * MS,
         stop_wait_ns=model.node.stop_wait_s * SECOND,
         raft=_raft(model),
-        limits=Limits(**{name: getattr(model.limits, name) for name in Limits.__struct_fields__}),
+        limits=NodeLimits(**{name: getattr(model.limits, name) for name in NodeLimits.__struct_fields__}),
         snapshot_bytes_per_s=raft.snapshot_bytes_per_s,
         version=__version__,
         admin_secrets=(*admin_tokens, *(secret for secret, _ in rights_by_secret(named, READ_ONLY))),

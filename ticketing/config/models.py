@@ -7,14 +7,14 @@ from typing import Annotated
 import msgspec
 
 from ticketing.inputs.layout import STATE_FOLDER
-from ticketing.node.settings import Generation, Limits
+from ticketing.node.settings import Generation, NodeLimits
 from ticketing.node.state.initial import FIRST_TOKEN_MAX
 from ticketing.raft.types import MIB, RaftSettings
 from ticketing.server.settings import ShellLimits
 from ticketing.units import MS
 
 _RAFT = RaftSettings()
-_LIMITS = Limits()
+_LIMITS = NodeLimits()
 _SHELL = ShellLimits()
 
 CLIENT, READ_ONLY = "client", "read-only"

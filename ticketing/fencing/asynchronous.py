@@ -9,7 +9,7 @@ from ticketing.fencing.drivers import is_a, libpq_in_transaction, pyformat, retu
 from ticketing.fencing.marks import (
     POSTGRESQL,
     TABLE,
-    Grant,
+    TicketLike,
     idle_statements,
     is_reader,
     mark_keys,
@@ -54,7 +54,7 @@ async def check_mark_async(
 
 
 async def advance_marks_async(
-    connection: Any, ticket: Grant, *, table: str = TABLE, idle_timeout: float | None = None
+    connection: Any, ticket: TicketLike, *, table: str = TABLE, idle_timeout: float | None = None
 ) -> None:
     """Like `advance_marks`, for any connection that `advance_mark_async` accepts."""
     await _fence(connection, mark_keys(ticket), ticket.token, table, idle_timeout, shared=is_reader(ticket))

@@ -10,7 +10,7 @@ from ticketing.fencing.marks import (
     MYSQL,
     SQLITE,
     TABLE,
-    Grant,
+    TicketLike,
     idle_statements,
     is_reader,
     mark_keys,
@@ -82,7 +82,7 @@ def check_mark(
 
 
 def advance_marks(
-    connection: object, ticket: Grant, *, table: str = TABLE, idle_timeout: float | None = None
+    connection: object, ticket: TicketLike, *, table: str = TABLE, idle_timeout: float | None = None
 ) -> None:
     """Call `advance_mark` for everything that a ticket holds: a key, each key of a set, or a permit's slot.
 

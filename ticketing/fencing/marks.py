@@ -121,7 +121,7 @@ class NoTransactionError(Exception):
     """The connection is in autocommit mode, so the mark would not protect the write that follows it."""
 
 
-class Grant(Protocol):
+class TicketLike(Protocol):
     """The attributes of a `Ticket` that fencing reads."""
 
     @property
@@ -137,13 +137,13 @@ class Grant(Protocol):
         """The fencing token."""
 
 
-def mark_keys(ticket: Grant) -> list[str]:
+def mark_keys(ticket: TicketLike) -> list[str]:
     """Return a ticket's mark keys. All writers use this order, so their row locks cannot deadlock."""
     # A lock key contains no space, so it cannot collide with a permit's mark.
     return sorted(key if ticket.slot is None else f"{key} {ticket.slot}" for key in ticket.keys)
 
 
-def is_reader(ticket: Grant) -> bool:
+def is_reader(ticket: TicketLike) -> bool:
     """Return whether a ticket is for a shared lock. An application's own ticket class may lack the attribute."""
     return getattr(ticket, "shared", False) is True
 

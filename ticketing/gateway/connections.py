@@ -15,7 +15,7 @@ from collections.abc import Callable
 from aiohttp import web
 
 from ticketing.gateway.problems import Problem, ProblemError
-from ticketing.gateway.settings import REQUEST_BYTES_MAX, Limits
+from ticketing.gateway.settings import REQUEST_BYTES_MAX, GatewayLimits
 from ticketing.server.log import Log
 from ticketing.server.net.admission import AdmissionPool, PendingConnection
 from ticketing.server.net.connection import OPEN, prepare_socket
@@ -119,7 +119,7 @@ class Connections:
         server: web.Server,
         protocol: Callable[[], web.RequestHandler],
         tls: Callable[[], ssl.SSLContext | None],
-        limits: Limits,
+        limits: GatewayLimits,
         log: Log,
     ) -> None:
         self.loop = asyncio.get_running_loop()

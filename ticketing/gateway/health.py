@@ -8,7 +8,7 @@ import time
 
 from ticketing.admin import names
 from ticketing.client import TicketError
-from ticketing.client.net.domain import DomainTracker, Verdict
+from ticketing.client.net.domain import DomainMatch, DomainTracker
 from ticketing.client.options import tls
 from ticketing.gateway.settings import GatewaySettings
 from ticketing.gateway.token_check import silent_logger, with_flag_names
@@ -76,6 +76,6 @@ class Readiness:
         if banner.leaderless:
             return f"{address}: no leader serves; run `ticketing status`"
         domains = DomainTracker(self._settings.allow_future_domain)
-        if domains.observe(banner) is Verdict.AHEAD:
+        if domains.observe(banner) is DomainMatch.AHEAD:
             return f"{address}: {with_flag_names(domains.reason)}"
         return ""

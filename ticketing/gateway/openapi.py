@@ -10,7 +10,7 @@ import msgspec
 from ticketing.gateway.models import Grant, ProblemDetails
 from ticketing.gateway.problems import HEADERS, MEDIA_TYPE
 from ticketing.gateway.routes import ROUTES, Route
-from ticketing.gateway.settings import BODY_BYTES_MAX, REQUEST_BYTES_MAX, Limits
+from ticketing.gateway.settings import BODY_BYTES_MAX, REQUEST_BYTES_MAX, GatewayLimits
 
 _DESCRIPTION = """Locks with a first-come, first-served queue, leases and fencing tokens.
 
@@ -46,7 +46,7 @@ def document() -> dict[str, Any]:
         )
     ]
     by_type = dict(zip(types, references, strict=True))
-    description = _DESCRIPTION.format(Limits(), body=BODY_BYTES_MAX, request=REQUEST_BYTES_MAX)
+    description = _DESCRIPTION.format(GatewayLimits(), body=BODY_BYTES_MAX, request=REQUEST_BYTES_MAX)
     return {
         "openapi": "3.1.0",
         "info": {"title": "ticketing lock API", "version": "1", "description": description},

@@ -11,7 +11,7 @@ REQUEST_BYTES_MAX = 32 * 1024
 """Headers and body together."""
 
 
-class Limits(NamedTuple):
+class GatewayLimits(NamedTuple):
     """Bounds on what callers can use."""
 
     waiting: int = 10_000
@@ -43,7 +43,7 @@ class Limits(NamedTuple):
         """The most open HTTP connections."""
         return self.waiting + self.spare_connections
 
-    def within(self, descriptors: int, nodes: int) -> Limits:
+    def within(self, descriptors: int, nodes: int) -> GatewayLimits:
         """Scale the limits down to fit the open-file limit, so that callers cannot starve the cluster sessions."""
         per_broker = 2 * (nodes + 1) + 3  # two pools, and the background thread's event loop
         available = descriptors - 32 - 2 * self.checks * per_broker
@@ -65,6 +65,6 @@ class GatewaySettings(NamedTuple):
     """The client library's TLS mode."""
     identity: tuple[Path, Path] | None = None
     """The certificate and key files for HTTPS."""
-    limits: Limits = Limits()
+    limits: GatewayLimits = GatewayLimits()
     allow_future_domain: bool = False
     """The client library's option of this name."""

@@ -86,7 +86,7 @@ def cluster_digest(nodes: Sequence[NodeSpec], *, delta_ms: int, first_token: int
     return hashlib.sha256(json.dumps(shared, separators=(",", ":")).encode()).hexdigest()
 
 
-class Limits(msgspec.Struct, frozen=True, kw_only=True):
+class NodeLimits(msgspec.Struct, frozen=True, kw_only=True):
     """Capacity limits. An acquire that would exceed one gets `B`."""
 
     waiters_per_session: int = 50_000
@@ -161,7 +161,7 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Δ: the largest difference between two nodes' wall clocks that still allows grants."""
     stop_wait_ns: int = 25 * SECOND
     raft: RaftSettings = RaftSettings()
-    limits: Limits = Limits()
+    limits: NodeLimits = NodeLimits()
     snapshot_bytes_per_s: int = 64 * MIB
     version: str = ""
     admin_secrets: tuple[str, ...] = ()

@@ -25,7 +25,7 @@ _IN_USE = ("*", "+")
 _AUTHENTICATION = {"NTS": "NTS", "SK": "key"}
 
 
-class Verdict(NamedTuple):
+class ClockCheck(NamedTuple):
     """Whether the clock passes the check, and a one-line explanation."""
 
     synchronised: bool
@@ -36,16 +36,16 @@ class _CheckError(Exception):
     """chrony cannot be queried, or its report fails the check."""
 
 
-def check(command: str, error_max_s: float, *, require_authenticated: bool = False) -> Verdict:
+def check(command: str, error_max_s: float, *, require_authenticated: bool = False) -> ClockCheck:
     """Run `chronyc` and evaluate its reports. Blocks for at most three timeouts."""
     try:
         accuracy = _accuracy(_report(command, "tracking"), error_max_s)
     except _CheckError as error:
-        return Verdict(False, f"chrony: {error}")
+        return ClockCheck(False, f"chrony: {error}")
     authenticated, detail = _authentication(command)
     if require_authenticated and not authenticated:
-        return Verdict(False, f"chrony: {accuracy}, {detail}, but clock.require_authenticated is set")
-    return Verdict(True, f"chrony: {accuracy}, {detail}")
+        return ClockCheck(False, f"chrony: {accuracy}, {detail}, but clock.require_authenticated is set")
+    return ClockCheck(True, f"chrony: {accuracy}, {detail}")
 
 
 def _accuracy(tracking: list[list[str]], error_max_s: float) -> str:
@@ -101,10 +101,10 @@ def _report(command: str, name: str) -> list[list[str]]:
     return [line.split(",") for line in lines]
 
 
-async def poll(run_check: Callable[[], Verdict], report: Callable[[Verdict], None]) -> None:
+async def poll(run_check: Callable[[], ClockCheck], report: Callable[[ClockCheck], None]) -> None:
     """Report a verdict every few seconds until cancelled. The check runs in its own thread."""
     loop = asyncio.get_running_loop()
-    report(Verdict(False, "chrony: no response yet"))
+    report(ClockCheck(False, "chrony: no response yet"))
     thread = ThreadPoolExecutor(1, "chrony")
     try:
         while True:

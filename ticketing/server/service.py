@@ -197,7 +197,7 @@ class Service:
     def _publish_audit(self, event: str, facts: dict[str, object]) -> None:
         self.node.events.add("audit", event=event, facts=facts)
 
-    def _clock_source(self, verdict: chrony.Verdict) -> None:
+    def _clock_source(self, verdict: chrony.ClockCheck) -> None:
         self.node.clock_source(synchronised=verdict.synchronised, detail=verdict.detail)
 
     # --- reloading credentials

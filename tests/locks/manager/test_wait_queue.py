@@ -6,7 +6,7 @@ from copy import copy
 from random import Random
 
 from tests.locks.manager.harness import OWNER, Client, S
-from ticketing.locks.manager.keystate import KeyState, Waiter
+from ticketing.locks.manager.keystate import ActiveKey, Waiter
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.protocol import frames
 from ticketing.units import NEVER_NS
@@ -17,7 +17,7 @@ def waiter(client: Client, owner: int, wait: int, read_ns: int) -> Waiter:
 
 
 def test_requeued_waiter_keeps_its_deadline_order() -> None:
-    waiters, state, client = WaitQueues(), KeyState(b"k", free=False), Client("a")
+    waiters, state, client = WaitQueues(), ActiveKey(b"k", free=False), Client("a")
     early = waiter(client, 1, 5, 0)
     late = waiter(client, 2, 5, 3 * S)
     waiters.add(state, late)
@@ -30,7 +30,7 @@ def test_requeued_waiter_keeps_its_deadline_order() -> None:
 
 
 def test_requeued_waiter_is_first() -> None:
-    waiters, state, client = WaitQueues(), KeyState(b"k", free=False), Client("a")
+    waiters, state, client = WaitQueues(), ActiveKey(b"k", free=False), Client("a")
     first, second = waiter(client, 1, 5, 0), waiter(client, 2, 5, 1 * S)
     waiters.add(state, first)
     waiters.add(state, second)
@@ -42,7 +42,7 @@ def test_requeued_waiter_is_first() -> None:
 
 
 def test_try_acquire_has_no_deadline() -> None:
-    waiters, state = WaitQueues(), KeyState(b"k", free=True)
+    waiters, state = WaitQueues(), ActiveKey(b"k", free=True)
     once = waiter(Client("a"), 1, 0, 0)
     waiters.add(state, once)
     assert waiters.next_due_ns == NEVER_NS
@@ -55,7 +55,7 @@ def test_try_acquire_has_no_deadline() -> None:
 def test_removal_in_any_order_keeps_the_indexes_consistent() -> None:
     draw = Random(7)
     waiters = WaitQueues()
-    states = [KeyState(b"k%d" % n, free=False) for n in range(3)]
+    states = [ActiveKey(b"k%d" % n, free=False) for n in range(3)]
     sessions = [Client(f"c{n}") for n in range(3)]
     present: list[Waiter] = []
     for step in range(3_000):
@@ -71,7 +71,9 @@ def test_removal_in_any_order_keeps_the_indexes_consistent() -> None:
             check(waiters, states, sessions, present)
 
 
-def check(waiters: WaitQueues, states: list[KeyState], sessions: list[Client], present: list[Waiter]) -> None:
+def check(
+    waiters: WaitQueues, states: list[ActiveKey], sessions: list[Client], present: list[Waiter]
+) -> None:
     for state in states:
         mine = [one for one in present if one.state is state]
         queue = []

@@ -6,7 +6,7 @@ from typing import Any
 
 from tests.node.fake_shell import OWNER, Cluster, Machine
 from ticketing.node.events import EVENTS_MAX, EventLog
-from ticketing.node.settings import Limits
+from ticketing.node.settings import NodeLimits
 from ticketing.protocol import frames
 from ticketing.units import SECOND
 
@@ -146,7 +146,7 @@ def test_idle_node_emits_nothing() -> None:
 
 
 def test_capacity_refusals_emit_overload() -> None:
-    cluster = Cluster(limits=Limits(waiters=1))
+    cluster = Cluster(limits=NodeLimits(waiters=1))
     cluster.start()
     cluster.settle()
     leader = cluster.leader

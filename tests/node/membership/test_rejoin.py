@@ -13,10 +13,10 @@ from ticketing.node.membership.messages import (
     JoinApplied,
     JoinRequest,
     JoinResponse,
+    JoinVerdict,
     Removed,
     StopRequest,
     StopResponse,
-    Verdict,
 )
 from ticketing.node.membership.rejoin import (
     DENIED_AGAIN_NS,
@@ -90,7 +90,7 @@ class TestRequests:
     def test_nodes_are_tried_in_rotation(self) -> None:
         rejoin = linked_to("node-1", "node-3")
         assert next_target(rejoin, 0) == "node-1"
-        rejoin.receive("node-1", JoinResponse(ME, Verdict.NOT_LEADING, "this node knows no leader"), 0)
+        rejoin.receive("node-1", JoinResponse(ME, JoinVerdict.NOT_LEADING, "this node knows no leader"), 0)
         assert next_target(rejoin, NEXT_NODE_NS - 1) is None
         assert next_target(rejoin, NEXT_NODE_NS) == "node-3"
 
@@ -109,25 +109,27 @@ class TestRequests:
     def test_hinted_leader_is_asked_every_second(self) -> None:
         rejoin = linked_to("node-1", "node-3")
         next_target(rejoin, 0)
-        rejoin.receive("node-1", JoinResponse(ME, Verdict.NOT_LEADING, "node-3 leads", "node-3"), 0)
+        rejoin.receive("node-1", JoinResponse(ME, JoinVerdict.NOT_LEADING, "node-3 leads", "node-3"), 0)
         now = NEXT_NODE_NS
         for _ in range(4):
             assert next_target(rejoin, now) == "node-3"
-            rejoin.receive("node-3", JoinResponse(ME, Verdict.WAITING, "its present voter is not gone"), now)
+            rejoin.receive(
+                "node-3", JoinResponse(ME, JoinVerdict.WAITING, "its present voter is not gone"), now
+            )
             assert next_target(rejoin, now + 1 * S - 1) is None
             now += 1 * S
 
     def test_silent_leader_is_abandoned(self) -> None:
         rejoin = linked_to("node-1", "node-3")
         next_target(rejoin, 0)
-        rejoin.receive("node-1", JoinResponse(ME, Verdict.WAITING, "this node joins next"), 0)
+        rejoin.receive("node-1", JoinResponse(ME, JoinVerdict.WAITING, "this node joins next"), 0)
         assert next_target(rejoin, 1 * S) == "node-1"
         assert next_target(rejoin, 2 * S) == "node-3"
 
     def test_unlinked_leader_is_abandoned_at_once(self) -> None:
         rejoin = linked_to("node-1", "node-3")
         next_target(rejoin, 0)
-        rejoin.receive("node-1", JoinResponse(ME, Verdict.WAITING, "this node joins next"), 0)
+        rejoin.receive("node-1", JoinResponse(ME, JoinVerdict.WAITING, "this node joins next"), 0)
         rejoin.unlinked("node-1", INCARNATIONS["node-1"], 10 * MS)
         assert next_target(rejoin, 10 * MS + NEXT_NODE_NS) == "node-3"
 
@@ -135,7 +137,8 @@ class TestRequests:
         rejoin = linked_to("node-1", "node-3")
         next_target(rejoin, 0)
         assert (
-            rejoin.receive("node-1", JoinResponse(ME, Verdict.DENIED, "no place of this cluster"), 0) is None
+            rejoin.receive("node-1", JoinResponse(ME, JoinVerdict.DENIED, "no place of this cluster"), 0)
+            is None
         )
         assert next_target(rejoin, DENIED_AGAIN_NS - 1) is None
         assert next_target(rejoin, DENIED_AGAIN_NS) == "node-1"
@@ -144,7 +147,9 @@ class TestRequests:
         rejoin = linked_to("node-1")
         rejoin.link_refused("node-3", "refuses: removed", 0)
         next_target(rejoin, 0)
-        rejoin.receive("node-1", JoinResponse(ME, Verdict.WAITING, "its present voter is not gone"), 1 * S)
+        rejoin.receive(
+            "node-1", JoinResponse(ME, JoinVerdict.WAITING, "its present voter is not gone"), 1 * S
+        )
         first, second = rejoin.views()
         assert (first.place, first.address, first.linked) == ("node-1", "h1:6225", True)
         assert first.said == "waiting: its present voter is not gone"
@@ -154,7 +159,7 @@ class TestRequests:
 class TestMovedLeader:
     """A follower gives the leader's new address, which must be dialed first."""
 
-    MOVED = JoinResponse(ME, Verdict.NOT_LEADING, "node-3 leads", "node-3", "new:6225")
+    MOVED = JoinResponse(ME, JoinVerdict.NOT_LEADING, "node-3 leads", "node-3", "new:6225")
 
     def test_hinted_address_is_dialed_and_then_asked(self) -> None:
         rejoin = linked_to("node-1")
@@ -179,12 +184,12 @@ class TestMovedLeader:
         "answer",
         [
             JoinResponse(
-                ME, Verdict.NOT_LEADING, "node-3 leads", "node-3", "h3:6225"
+                ME, JoinVerdict.NOT_LEADING, "node-3 leads", "node-3", "h3:6225"
             ),  # the configured address
-            JoinResponse(ME, Verdict.NOT_LEADING, "node-3 leads", "node-3"),  # link format 1
-            JoinResponse(ME, Verdict.NOT_LEADING, "node-2 leads", "node-2", "new:6225"),  # this node
-            JoinResponse(ME, Verdict.NOT_LEADING, "node-9 leads", "node-9", "new:6225"),  # an unknown node
-            JoinResponse(ME, Verdict.WAITING, "this node joins next", "node-3", "new:6225"),
+            JoinResponse(ME, JoinVerdict.NOT_LEADING, "node-3 leads", "node-3"),  # link format 1
+            JoinResponse(ME, JoinVerdict.NOT_LEADING, "node-2 leads", "node-2", "new:6225"),  # this node
+            JoinResponse(ME, JoinVerdict.NOT_LEADING, "node-9 leads", "node-9", "new:6225"),  # unknown node
+            JoinResponse(ME, JoinVerdict.WAITING, "this node joins next", "node-3", "new:6225"),
         ],
     )
     def test_useless_hint_is_not_dialed(self, answer: JoinResponse) -> None:
@@ -212,12 +217,12 @@ class TestAccepted:
 
     def test_response_to_an_earlier_process_is_ignored(self) -> None:
         rejoin = linked_to("node-1")
-        rejoin.receive("node-1", JoinResponse(78, Verdict.UNDONE, "undone"), 0)
+        rejoin.receive("node-1", JoinResponse(78, JoinVerdict.UNDONE, "undone"), 0)
         assert rejoin.views()[0].said == ""
 
     def test_undone_command_stops_the_process_for_good(self) -> None:
         result = linked_to("node-1").receive(
-            "node-1", JoinResponse(ME, Verdict.UNDONE, "undone by an operator"), 0
+            "node-1", JoinResponse(ME, JoinVerdict.UNDONE, "undone by an operator"), 0
         )
         assert result == Stop(12, "undone by an operator")
 
@@ -272,7 +277,7 @@ class TestMessages:
         "message",
         [
             join_request(2, 77, "cmd-1"),
-            JoinResponse(77, Verdict.WAITING, "why", "node-1", "h1:6225"),
+            JoinResponse(77, JoinVerdict.WAITING, "why", "node-1", "h1:6225"),
             JoinAccepted(77, "node-2", 4, "ab" * 8, 1 << 61, 500 * MS),
             JoinApplied(4, 100),
             Removed(2, 2000, "replaced by 4"),

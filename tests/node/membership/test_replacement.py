@@ -8,7 +8,7 @@ from tests.node.clock.machines import S
 from tests.node.membership.model import TICK, ModelCluster, join_request
 from ticketing.node.membership.actions import Done, ProposeChange, SendAccepted, Transfer
 from ticketing.node.membership.commit_history import CommitHistory
-from ticketing.node.membership.messages import JoinAccepted, JoinResponse, Verdict
+from ticketing.node.membership.messages import JoinAccepted, JoinResponse, JoinVerdict
 from ticketing.node.membership.replacement import not_leading
 from ticketing.node.state.members import MemberRecord
 from ticketing.raft.types import Member
@@ -17,7 +17,7 @@ from ticketing.units import MS
 
 def waiting(response: JoinResponse | JoinAccepted) -> str:
     assert isinstance(response, JoinResponse)
-    assert response.verdict is Verdict.WAITING
+    assert response.verdict is JoinVerdict.WAITING
     return response.text
 
 
@@ -147,12 +147,12 @@ class TestResponses:
     def test_unknown_node_is_denied(self) -> None:
         response = ModelCluster().request(join_request(9, 77))
         assert isinstance(response, JoinResponse)
-        assert response.verdict is Verdict.DENIED
+        assert response.verdict is JoinVerdict.DENIED
 
     def test_addresses_of_another_node_are_denied(self) -> None:
         response = ModelCluster().request(join_request(2, 77, host="node-3"))
         assert isinstance(response, JoinResponse)
-        assert response.verdict is Verdict.DENIED
+        assert response.verdict is JoinVerdict.DENIED
         assert "node-3" in response.text
 
     def test_second_process_for_a_node_waits(self) -> None:
@@ -171,7 +171,7 @@ class TestResponses:
     def test_follower_names_the_leader(self) -> None:
         leader = MemberRecord("node-3", 9, 9000, "new:5225", "new:6225", "new:7225")
         response = not_leading(join_request(2, 77), leader)
-        assert (response.verdict, response.incarnation) == (Verdict.NOT_LEADING, 77)
+        assert (response.verdict, response.incarnation) == (JoinVerdict.NOT_LEADING, 77)
         assert (response.leader, response.leader_peer) == ("node-3", "new:6225")
         assert not_leading(join_request(2, 77), None).leader == ""
 
@@ -532,7 +532,7 @@ class TestByAnOperator:
         model.members.apply(proposal.change)
         response = model.request(request)
         assert isinstance(response, JoinResponse)
-        assert response.verdict is Verdict.UNDONE
+        assert response.verdict is JoinVerdict.UNDONE
 
     def test_undo_while_catching_up(self) -> None:
         model = ModelCluster()
@@ -546,7 +546,7 @@ class TestByAnOperator:
         assert model.members.removed(4)
         response = model.request(join_request(2, 78, "cmd-1"))
         assert isinstance(response, JoinResponse)
-        assert response.verdict is Verdict.UNDONE
+        assert response.verdict is JoinVerdict.UNDONE
         assert "kim" in proposal.audit
 
     def test_no_undo_after_the_swap_is_proposed(self) -> None:

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from tests.node.fake_shell import Cluster, FakeLink, Machine, formed
-from ticketing.node.membership.messages import DialMe, JoinResponse, Verdict, encode
+from ticketing.node.membership.messages import DialMe, JoinResponse, JoinVerdict, encode
 from ticketing.node.membership.node_lists import HAND_OVER_NS
 from ticketing.node.membership.replacement import Replacement
 from ticketing.node.peers.framing import PeerKind, encode_frame
@@ -224,7 +224,7 @@ def test_leader_hint_expires_once_the_members_are_known(certify: Certify) -> Non
     process = other.start()
     cluster.world.until(lambda: len(process.peers.reachable()) == 2)
     peer = next(peer for peer in process.peers.reachable() if peer.place == teller.spec.name)
-    told = JoinResponse(process.incarnation, Verdict.NOT_LEADING, "", place, "passing:6225")
+    told = JoinResponse(process.incarnation, JoinVerdict.NOT_LEADING, "", place, "passing:6225")
     link = FakeLink(other, "", inbound=True, purpose="peer")
     other.call(
         lambda: process.router.peer_message(
@@ -251,7 +251,7 @@ def test_hinted_leader_must_authenticate_like_any_peer(
     process = other.start()
     cluster.world.until(lambda: len(process.peers.reachable()) == 2)
     peer = next(peer for peer in process.peers.reachable() if peer.place == teller.spec.name)
-    lie = JoinResponse(process.incarnation, Verdict.NOT_LEADING, "", leader.spec.name, "stray:6225")
+    lie = JoinResponse(process.incarnation, JoinVerdict.NOT_LEADING, "", leader.spec.name, "stray:6225")
     link = FakeLink(other, "", inbound=True, purpose="peer")
     other.call(
         lambda: process.router.peer_message(

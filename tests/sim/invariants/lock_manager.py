@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from tests.locks.inspection import budget_left
 from tests.sim.invariants.quotas import check_waiting
 from tests.sim.world import MS, S, Violation
-from ticketing.locks.manager.keystate import GRANTING, KeyState, Request, Waiter
+from ticketing.locks.manager.keystate import GRANTING, ActiveKey, Request, Waiter
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.node.leader.state import ServingLeader
 from ticketing.node.state.features import CURRENT
@@ -71,7 +71,7 @@ class ManagerChecks:
 
     def __init__(self) -> None:
         self._lead: ServingLeader | None = None
-        self._pending: dict[KeyState | ManagerSession, tuple[Work, int]] = {}
+        self._pending: dict[ActiveKey | ManagerSession, tuple[Work, int]] = {}
         """For each key or ended session: its next piece of work, and for how many iterations it has been pending."""
         self._undelivered: dict[bytes, _Undelivered] = {}
         self._able_ns: int | None = None
@@ -183,7 +183,7 @@ class ManagerChecks:
     def _check_pending(self, process: Process, lead: ServingLeader, now_ns: int) -> None:
         manager = lead.lock_manager
         former = self._pending
-        pending: dict[KeyState | ManagerSession, tuple[Work, int]] = {}
+        pending: dict[ActiveKey | ManagerSession, tuple[Work, int]] = {}
         limit = ITERATIONS if budget_left(manager)[0] >= AMPLE_BYTES else ITERATIONS_CONGESTED
         for state in manager.keys.states.values():
             work = None if state.in_flight else self._next_work(lead, state, now_ns)
@@ -206,7 +206,7 @@ class ManagerChecks:
                 pending[session] = session, iterations + 1
         self._pending = pending
 
-    def _next_work(self, lead: ServingLeader, state: KeyState, now_ns: int) -> Work | None:
+    def _next_work(self, lead: ServingLeader, state: ActiveKey, now_ns: int) -> Work | None:
         """Return the work that a key with nothing in flight could do now."""
         if state.undelivered:
             return state.undelivered

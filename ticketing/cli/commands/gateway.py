@@ -11,12 +11,12 @@ from ticketing.cli.arguments import client_access, wants_json, whole_number
 from ticketing.cli.errors import CommandFailed, ExitCode, usage_error, warn
 from ticketing.cli.options import Addr, AllowFutureDomain, Config, Output, Tls, example, new_app
 from ticketing.cli.output import write_json, write_line
-from ticketing.gateway.settings import GatewaySettings, Limits
+from ticketing.gateway.settings import GatewayLimits, GatewaySettings
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.protocol.fields import split_address
 
 app = new_app()
-_DEFAULTS = Limits()
+_DEFAULTS = GatewayLimits()
 _WAITING_MAX = 50_000
 """A node's default limit for one session, which all callers with one client token share."""
 
@@ -63,7 +63,7 @@ def gateway(
     if (cert is None) != (key is None):
         raise usage_error("--cert and --key must be given together")
     identity = None if cert is None or key is None else (Path(cert), Path(key))
-    limits = Limits(
+    limits = GatewayLimits(
         waiting=whole_number(max_waiting, "--max-waiting", 1, _WAITING_MAX),
         tokens=whole_number(max_tokens, "--max-tokens", 1, 1_000),
     )

@@ -30,7 +30,7 @@ from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import JOURNAL_FILE
 from ticketing.inputs.problems import ConfigError
 from ticketing.inputs.values import parse_token, token_spellings
-from ticketing.node.settings import Limits
+from ticketing.node.settings import NodeLimits
 from ticketing.server.fingerprints import loaded_secrets
 from ticketing.units import MS
 
@@ -283,7 +283,9 @@ def _node_status(name: str, status: NodeStatus) -> Iterator[Finding]:
         yield _expiry(name, process.certificate_ends_ms)
     if (limit := process.client_connections_max) is not None:
         hint = (
-            "raise the open-file limit (LimitNOFILE, ulimit -n) to 65536" if limit < Limits().sessions else ""
+            "raise the open-file limit (LimitNOFILE, ulimit -n) to 65536"
+            if limit < NodeLimits().sessions
+            else ""
         )
         yield Finding(
             "limits", name, WARN if hint else OK, f"descriptors for {limit} client connections", hint

@@ -19,7 +19,7 @@ AHEAD_MAX_S = 60 * 86_400
 """Refuse a first token dated further ahead than this."""
 
 
-class Verdict(Enum):
+class DomainMatch(Enum):
     """How a serving node's domain relates to the current one."""
 
     CURRENT = "current"
@@ -52,24 +52,24 @@ class DomainTracker:
         """Return whether this domain has been replaced."""
         return domain != self.current and domain is not None and self.current is not None
 
-    def observe(self, banner: Banner) -> Verdict:
+    def observe(self, banner: Banner) -> DomainMatch:
         """Classify a serving node's domain, and switch to it if it is newer.
 
         Legacy servers report no domain. They count as current until some node reports one.
         """
         with _switching.held:
             verdict = self._observe(banner)
-        if verdict is Verdict.NEWER:
+        if verdict is DomainMatch.NEWER:
             for listener in list(self.listeners):
                 listener()
         return verdict
 
-    def _observe(self, banner: Banner) -> Verdict:
+    def _observe(self, banner: Banner) -> DomainMatch:
         domain = banner.domain
         if domain is None:
-            return Verdict.CURRENT if self.current is None else Verdict.OLDER
+            return DomainMatch.CURRENT if self.current is None else DomainMatch.OLDER
         if domain == self.current:
-            return Verdict.CURRENT
+            return DomainMatch.CURRENT
         first_token = banner.first_token
         assert first_token is not None, banner
         # The upper bits of a first token are Unix seconds.
@@ -78,16 +78,16 @@ class DomainTracker:
                 f"the domain {domain} is dated more than 60 days ahead of this machine; check this machine's "
                 "clock, and if it is right, set `allow_future_domain` to accept the cluster"
             )
-            return Verdict.AHEAD
+            return DomainMatch.AHEAD
         if self.current is None:
-            verdict = Verdict.CURRENT
+            verdict = DomainMatch.CURRENT
         elif first_token == self._first_token:
             self.reason = f"the domain {domain} has the same first token as {self.current}"
-            return Verdict.REFUSED
+            return DomainMatch.REFUSED
         elif (not banner.standalone, first_token) < (not self._standalone, self._first_token):
-            return Verdict.OLDER
+            return DomainMatch.OLDER
         else:
-            verdict = Verdict.NEWER
+            verdict = DomainMatch.NEWER
         self.current = domain
         self._first_token = first_token
         self._standalone = banner.standalone

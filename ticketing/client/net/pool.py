@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ticketing.client.net.connection import Connection
-from ticketing.client.net.domain import DomainTracker, Verdict
+from ticketing.client.net.domain import DomainMatch, DomainTracker
 from ticketing.client.net.reasons import CloseReason, DomainAhead
 from ticketing.client.net.redial import Redialer
 from ticketing.client.net.search import LeaderSearch
@@ -240,17 +240,17 @@ class ConnectionPool:
             return False
         before = self._domains.current
         verdict = self._domains.observe(session.banner)
-        if verdict is Verdict.AHEAD:
+        if verdict is DomainMatch.AHEAD:
             session.close_for(DomainAhead(PROTOCOL, self._domains.reason))
-        elif verdict is Verdict.REFUSED:
+        elif verdict is DomainMatch.REFUSED:
             session.close(PROTOCOL, self._domains.reason)
-        elif verdict is Verdict.NEWER:
+        elif verdict is DomainMatch.NEWER:
             self._settings.logger.warning(
                 "domain %s replaced %s, whose locks are lost", session.domain, before
             )
             self.leader = None
             self.close_outdated()
-        return verdict in (Verdict.CURRENT, Verdict.NEWER)
+        return verdict in (DomainMatch.CURRENT, DomainMatch.NEWER)
 
     def close_outdated(self) -> None:
         """Close the sessions of replaced domains."""

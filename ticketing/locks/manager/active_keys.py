@@ -4,38 +4,38 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
-from ticketing.locks.manager.keystate import KeyState
+from ticketing.locks.manager.keystate import ActiveKey
 from ticketing.locks.manager.session import ManagerSession
 
 
 class ActiveKeys:
-    """Creates, indexes and drops `KeyState` records. Other parts only read the public attributes."""
+    """Creates, indexes and drops `ActiveKey` records. Other parts only read the public attributes."""
 
     def __init__(self) -> None:
-        self.states: dict[bytes, KeyState] = {}
+        self.states: dict[bytes, ActiveKey] = {}
         self.free_count = 0
         """The number of states with `free` set."""
-        self.deferred_ends: dict[KeyState, None] = OrderedDict()
+        self.deferred_ends: dict[ActiveKey, None] = OrderedDict()
         """Keys whose release, revocation or extension waits for budget, oldest first."""
-        self.deferred_grants: dict[KeyState, None] = OrderedDict()
+        self.deferred_grants: dict[ActiveKey, None] = OrderedDict()
         """Free keys whose grant waits for budget or for the clock gate, oldest first."""
-        self._watchers: dict[ManagerSession, dict[KeyState, None]] = {}
+        self._watchers: dict[ManagerSession, dict[ActiveKey, None]] = {}
 
-    def activate(self, key: bytes, free: bool = False) -> KeyState:
+    def activate(self, key: bytes, free: bool = False) -> ActiveKey:
         """Return the key's state, creating it if necessary."""
         state = self.states.get(key)
         if state is None:
-            state = self.states[key] = KeyState(key, free)
+            state = self.states[key] = ActiveKey(key, free)
             if free:
                 self.free_count += 1
         return state
 
-    def set_free(self, state: KeyState, free: bool) -> None:
+    def set_free(self, state: ActiveKey, free: bool) -> None:
         """Record whether the key has no holder."""
         self.free_count += free - state.free
         state.free = free
 
-    def drop_if_idle(self, state: KeyState) -> bool:
+    def drop_if_idle(self, state: ActiveKey) -> bool:
         """Forget a key that has nothing pending, and return whether it was dropped."""
         if state.in_flight or state.first or state.try_waiter or state.backlog or state.undelivered:
             return False
@@ -47,7 +47,7 @@ class ActiveKeys:
             self.watch(state, None)
         return True
 
-    def defer(self, state: KeyState, queue: dict[KeyState, None] | None) -> None:
+    def defer(self, state: ActiveKey, queue: dict[ActiveKey, None] | None) -> None:
         """Move a key to `deferred_ends`, `deferred_grants` or neither. A key already there keeps its position."""
         if state.deferred_in is not queue:
             if state.deferred_in is not None:
@@ -56,7 +56,7 @@ class ActiveKeys:
                 queue[state] = None
             state.deferred_in = queue
 
-    def watch(self, state: KeyState, session: ManagerSession | None) -> None:
+    def watch(self, state: ActiveKey, session: ManagerSession | None) -> None:
         """Have `pop_watchers(session)` return this key. A key watches at most one session."""
         previous, state.watched = state.watched, session
         if previous is not None and previous is not session:
@@ -66,7 +66,7 @@ class ActiveKeys:
         if session is not None:
             self._watchers.setdefault(session, {})[state] = None
 
-    def pop_watchers(self, session: ManagerSession) -> dict[KeyState, None]:
+    def pop_watchers(self, session: ManagerSession) -> dict[ActiveKey, None]:
         """Return the keys that watch `session`, and end their watch."""
         states = self._watchers.pop(session, {})
         for state in states:

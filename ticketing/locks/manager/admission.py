@@ -9,7 +9,7 @@ from ticketing.locks.manager.cancellations import Cancellations
 from ticketing.locks.manager.fronts import QueueFronts
 from ticketing.locks.manager.groups import GroupGrants
 from ticketing.locks.manager.key_commands import KeyCommands
-from ticketing.locks.manager.keystate import FREEING, RESERVED, Group, KeyState, Waiter
+from ticketing.locks.manager.keystate import FREEING, RESERVED, ActiveKey, Group, Waiter
 from ticketing.locks.manager.pauses import Pauses
 from ticketing.locks.manager.postponed import Postponed
 from ticketing.locks.manager.proposals import ProposalBuffer
@@ -146,7 +146,7 @@ class Admission:
         return self._resends is not None and held is not None and _same_owner(held, waiter)
 
     def _admit_contended(
-        self, waiter: Waiter, state: KeyState, held: LockRecord | None, now_ns: int, age_ns: int
+        self, waiter: Waiter, state: ActiveKey, held: LockRecord | None, now_ns: int, age_ns: int
     ) -> None:
         grantee = state.grantee
         if grantee is not None and grantee.owner_id == waiter.owner_id:
@@ -176,7 +176,7 @@ class Admission:
         if not self._keys.drop_if_idle(state) and state.deferred_in is None:
             self._scheduler.settle(state, now_ns)
 
-    def _try_acquire(self, waiter: Waiter, state: KeyState, held: LockRecord | None) -> None:
+    def _try_acquire(self, waiter: Waiter, state: ActiveKey, held: LockRecord | None) -> None:
         """Keep a try-acquire only if the key is free or being freed, and no live request is ahead of it."""
         scheduler, fronts = self._scheduler, self._fronts
         available = state.in_flight == FREEING if state.in_flight else held is None
@@ -225,7 +225,7 @@ class Admission:
         elif waiter.state is not None and self._waiters.over_quota(waiter.session, 0):
             self._replies.over_quota(waiter, self._waiters.remove(waiter).key, "busy_max_waiting")
 
-    def _queue(self, waiter: Waiter, state: KeyState, age_ns: int = 0) -> None:
+    def _queue(self, waiter: Waiter, state: ActiveKey, age_ns: int = 0) -> None:
         if reason := self._limit_reached(waiter, state.waiting, 1):
             self._replies.busy(waiter, state.key, reason)
         elif waiter.session.rights.max_waiting is not None and self._waiters.over_quota(waiter.session, 1):

@@ -6,7 +6,7 @@ from collections import deque
 
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.barriers import BarrierQueue
-from ticketing.locks.manager.keystate import CANCEL, KeyState, Request
+from ticketing.locks.manager.keystate import CANCEL, ActiveKey, Request
 from ticketing.locks.manager.replies import Replies
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.index import HeldKeys
@@ -14,7 +14,7 @@ from ticketing.locks.table.record import LockRecord
 
 
 class Backlogs:
-    """Fills each `KeyState.backlog`, and answers the requests that name no holder."""
+    """Fills each `ActiveKey.backlog`, and answers the requests that name no holder."""
 
     def __init__(
         self, held: HeldKeys, keys: ActiveKeys, waiters: WaitQueues, barriers: BarrierQueue, replies: Replies
@@ -25,7 +25,7 @@ class Backlogs:
         self._barriers = barriers
         self._replies = replies
 
-    def enqueue(self, request: Request) -> KeyState:
+    def enqueue(self, request: Request) -> ActiveKey:
         """Append a request to the backlog of its record's key, and return the state for the caller to settle."""
         held = self.target(request) if self._held.groups else None
         state = self._keys.activate(request.key if held is None else held.key)

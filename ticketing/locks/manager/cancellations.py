@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 
 from ticketing.locks.manager.fronts import QueueFronts
-from ticketing.locks.manager.keystate import KeyState, Request
+from ticketing.locks.manager.keystate import ActiveKey, Request
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.cancelled_owners import CancelledOwners
@@ -36,7 +36,7 @@ class Cancellations:
         """Start on the cancel command that the table has just applied."""
         self.unfinished.append(self._proposals.pop_applied_cancels())
 
-    def advance(self, touched: dict[KeyState, None]) -> list[Request]:
+    def advance(self, touched: dict[ActiveKey, None]) -> list[Request]:
         """Reply `T` to cancelled waiters and add their keys to `touched`.
 
         Returns:

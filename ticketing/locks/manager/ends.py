@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ticketing.locks.counts import add_count
-from ticketing.locks.manager.keystate import FOLLOWED, FREEING, NOTHING, REVOKE, KeyState
+from ticketing.locks.manager.keystate import FOLLOWED, FREEING, NOTHING, REVOKE, ActiveKey
 from ticketing.locks.manager.quotas import HeldQuotas
 from ticketing.locks.table.record import GroupRecord, LockRecord
 
@@ -20,12 +20,12 @@ class Ends:
         """For each set or permit whose end is in flight, by the record's key: the names whose queues it affects."""
         self.leaving: dict[bytes, int] = {}
         """By name: the number of sets, permits and readers that are certain to end without a hand-over."""
-        self.followed: dict[bytes, KeyState] = {}
+        self.followed: dict[bytes, ActiveKey] = {}
         """By key: the state of an end in flight, after the key's own state has moved on to the next grant."""
         self._quotas = quotas
         self._certain: set[bytes] = set()
 
-    def group_proposed(self, state: KeyState, held: GroupRecord) -> None:
+    def group_proposed(self, state: ActiveKey, held: GroupRecord) -> None:
         """Record the command that was just proposed to end a set or permit."""
         self.names[held.key] = held.keys
         if _frees(state):
@@ -42,7 +42,7 @@ class Ends:
                 add_count(self.leaving, name, -1)
         return names
 
-    def is_freeing(self, state: KeyState, held: LockRecord | None) -> bool:
+    def is_freeing(self, state: ActiveKey, held: LockRecord | None) -> bool:
         """Return whether a key's exclusive holder is certain to end, and nothing else is in flight for the key."""
         if held is None:
             return False
@@ -50,14 +50,14 @@ class Ends:
             return _frees(state)
         return not state.in_flight and state.key in self.leaving
 
-    def make_way(self, state: KeyState) -> None:
+    def make_way(self, state: ActiveKey) -> None:
         """Move a key's end in flight to a state of its own, because a grant of the key has been proposed behind it."""
-        end = self.followed[state.key] = KeyState(state.key, free=False)
+        end = self.followed[state.key] = ActiveKey(state.key, free=False)
         end.in_flight, end.request, end.batch = FOLLOWED, state.request, state.batch
         state.in_flight, state.request = NOTHING, None
         if state in self._quotas.charges:
             self._quotas.charges[end] = self._quotas.charges.pop(state)
 
 
-def _frees(state: KeyState) -> bool:
+def _frees(state: ActiveKey) -> bool:
     return state.in_flight == FREEING and (state.request is None or state.request.kind != REVOKE)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ticketing.locks.manager.keystate import KeyState, Waiter
+from ticketing.locks.manager.keystate import ActiveKey, Waiter
 from ticketing.locks.manager.pauses import Pauses
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.quotas import HeldQuotas
@@ -44,7 +44,7 @@ class QueueFronts:
         """Renew the allowance for skipping dead waiters."""
         self._skips_left = SKIPS_PER_SLICE
 
-    def head(self, state: KeyState, now_ns: int, ending: LockRecord | None = None) -> Waiter | None:
+    def head(self, state: ActiveKey, now_ns: int, ending: LockRecord | None = None) -> Waiter | None:
         """Return the first live waiter of the queue; or None, or UNDECIDED.
 
         Waiters that are disconnected, timed out or over quota are removed on the way, and cancelled ones are skipped.
@@ -70,7 +70,7 @@ class QueueFronts:
             waiter = behind
         return None
 
-    def first(self, state: KeyState, now_ns: int, ending: LockRecord | None = None) -> Waiter | None:
+    def first(self, state: ActiveKey, now_ns: int, ending: LockRecord | None = None) -> Waiter | None:
         """Like `head`, but a try-acquire goes first. It found the queue empty, so only a returning waiter is older."""
         waiter = self.live_try_waiter(state)
         if waiter is None or waiter.owner_id in self._cancelling:
@@ -82,7 +82,7 @@ class QueueFronts:
                 return older
         return waiter
 
-    def live_try_waiter(self, state: KeyState) -> Waiter | None:
+    def live_try_waiter(self, state: ActiveKey) -> Waiter | None:
         """Return the key's try-acquire, first removing it if its session has ended or it is over quota."""
         if state.try_waiter is not None and state.try_waiter.session.ended:
             self._waiters.remove(state.try_waiter)
@@ -109,7 +109,7 @@ class QueueFronts:
         """Remove a waiter and reply `B`."""
         self._replies.busy(waiter, self._waiters.remove(waiter).key, reason)
 
-    def wait_over(self, waiter: Waiter, now_ns: int) -> KeyState:
+    def wait_over(self, waiter: Waiter, now_ns: int) -> ActiveKey:
         """Time a waiter out. After the longest wait it may ask again, so keys at whose front it stood pause for it."""
         if waiter.op == frames.W and waiter.wait == WAIT_MAX and not waiter.session.ended:
             for each in waiter.entries:
@@ -117,7 +117,7 @@ class QueueFronts:
                     self._pauses.pause_for_renewal(each.state.key, now_ns)
         return self.time_out(waiter, "timeout")
 
-    def time_out(self, waiter: Waiter, reason: str) -> KeyState:
+    def time_out(self, waiter: Waiter, reason: str) -> ActiveKey:
         """Remove a waiter, reply `T`, and return its key's state."""
         state = self._waiters.remove(waiter)
         self._replies.timeout(waiter, state.key, reason)

@@ -10,11 +10,11 @@ from ticketing.locks.commands import ANY_LIMIT_LEVEL, GRANT_LEVEL, Grant, GrantA
 from ticketing.locks.counts import add_count
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.ends import Ends
-from ticketing.locks.manager.keystate import FREEING, NOTHING, RESERVED, Group, KeyState, Waiter
+from ticketing.locks.manager.keystate import FREEING, NOTHING, RESERVED, ActiveKey, Group, Waiter
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.quotas import HeldQuotas
 from ticketing.locks.table.index import HeldKeys
-from ticketing.locks.table.semaphore import Limits
+from ticketing.locks.table.semaphore import PermitLimits
 from ticketing.locks.token_names import holder_label
 from ticketing.protocol.fields import SHARED
 
@@ -33,12 +33,12 @@ class GroupGrants:
     ) -> None:
         self.level = 0
         """The feature level that every member has. A request that needs a higher one receives `U`."""
-        self.in_flight: deque[KeyState] = deque()
+        self.in_flight: deque[ActiveKey] = deque()
         """The grantee and batch of each `Grant`, in log order. These states belong to no key."""
         self.grantees: dict[int, int] = {}
         """The number of sets and permits in flight by owner id. The scheduler adds its hand-overs of permits."""
         self.permits_in_flight = 0
-        self.pending: dict[bytes, Limits] = {}
+        self.pending: dict[bytes, PermitLimits] = {}
         """By name: the limits of its permits or readers in flight."""
         self._any_limit_in_flight = 0
         self._held = held
@@ -70,7 +70,7 @@ class GroupGrants:
         used = self._held.count + self._held.aliases + self._keys.free_count + self.permits_in_flight
         return self._key_limit - used
 
-    def occupancy(self, state: KeyState) -> tuple[int, int]:
+    def occupancy(self, state: ActiveKey) -> tuple[int, int]:
         """Return the number of a key's holders and the smallest of their limits, once all in flight is applied.
 
         At the key limit, an ending grant counts until it has left the table.
@@ -143,7 +143,7 @@ class GroupGrants:
         command = kind(group.keys, group.limit, waiter.owner, waiter.lease, proposals.wall_ms, label)
         if not proposals.add(command, size_of(command), reserve=False):
             return False
-        grant = KeyState(group.keys[0], free=False)
+        grant = ActiveKey(group.keys[0], free=False)
         grant.grantee, grant.batch = waiter, proposals.batch
         self.in_flight.append(grant)
         add_count(self.grantees, waiter.owner_id, 1)
@@ -155,14 +155,14 @@ class GroupGrants:
             self._quotas.charge(grant, waiter, None)
         return True
 
-    def claim(self, state: KeyState) -> None:
+    def claim(self, state: ActiveKey) -> None:
         """Prepare a key for the exclusive grant that was just proposed, possibly behind the end of its holder."""
         if state.in_flight == FREEING:
             self._ends.make_way(state)
         if not state.free:
             self._keys.set_free(state, True)  # The key limit must count it between the end and the grant.
 
-    def applied(self, command: Grant) -> KeyState:
+    def applied(self, command: Grant) -> ActiveKey:
         """End the reservation of the oldest grant in flight, and return its entry in `in_flight`."""
         self._reserve(command, -1)
         grant = self.in_flight.popleft()
@@ -177,7 +177,7 @@ class GroupGrants:
         for key in command.keys:
             if command.limit:
                 self.permits_in_flight += change
-                limits = self.pending.pop(key, None) or Limits()
+                limits = self.pending.pop(key, None) or PermitLimits()
                 limits.add(command.limit, change)
                 if limits.holders:
                     self.pending[key] = limits

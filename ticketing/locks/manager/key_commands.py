@@ -22,8 +22,8 @@ from ticketing.locks.manager.keystate import (
     GRANTING,
     NOTHING,
     REVOKE,
+    ActiveKey,
     Group,
-    KeyState,
     Request,
     Waiter,
 )
@@ -79,7 +79,7 @@ class KeyCommands:
 
     # --- proposing; each method returns False if the command has to wait
 
-    def propose_grant(self, state: KeyState, waiter: Waiter) -> bool:
+    def propose_grant(self, state: ActiveKey, waiter: Waiter) -> bool:
         """Propose to grant a key that is free, or will be. The clock gate must be open."""
         wall_ms = self._proposals.wall_ms
         name, token_name = waiter.session.name, waiter.session.rights.name
@@ -105,7 +105,7 @@ class KeyCommands:
 
     def propose_end(
         self,
-        state: KeyState,
+        state: ActiveKey,
         held: LockRecord,
         waiter: Waiter | None,
         request: Request | None,
@@ -140,12 +140,12 @@ class KeyCommands:
         )
         return True
 
-    def propose_void_revocation(self, state: KeyState, request: Request) -> bool:
+    def propose_void_revocation(self, state: ActiveKey, request: Request) -> bool:
         """Log a revocation that does not match the holder, so that every node remembers its id."""
         change = ChangeOwner(state.key, request.ident)
         return self._propose(state, replace(request.command, change=change), None, request)
 
-    def propose_extension(self, state: KeyState, held: LockRecord, request: Request) -> bool:
+    def propose_extension(self, state: ActiveKey, held: LockRecord, request: Request) -> bool:
         """Merge the backlog's extensions, up to the first request that may end `held`, into one command.
 
         This is safe because each of them arrived before the command. `request` stays first in the backlog.
@@ -167,7 +167,7 @@ class KeyCommands:
 
     def _propose(
         self,
-        state: KeyState,
+        state: ActiveKey,
         command: LockCommand,
         waiter: Waiter | None,
         request: Request | None,
@@ -191,7 +191,7 @@ class KeyCommands:
             self._keys.defer(state, None)
         return True
 
-    def take_over(self, state: KeyState, waiter: Waiter) -> None:
+    def take_over(self, state: ActiveKey, waiter: Waiter) -> None:
         """Redirect a grant in flight, whose session has ended, to a request with the same owner and lease."""
         self._stats.counters["taken_over"] += 1
         former = state.grantee
@@ -199,7 +199,7 @@ class KeyCommands:
         self._set_grantee(state, waiter)
         waiter.rank = former.ensure_rank()  # A failed revocation puts the grantee back in the queue.
 
-    def _set_grantee(self, state: KeyState, waiter: Waiter) -> None:
+    def _set_grantee(self, state: ActiveKey, waiter: Waiter) -> None:
         if waiter.state is not None:
             self._waiters.remove(waiter)
         state.grantee = waiter
@@ -208,7 +208,7 @@ class KeyCommands:
 
     # --- results
 
-    def applied(self, state: KeyState, command: ChangeOwner | Extend, outcome: int) -> bool:
+    def applied(self, state: ActiveKey, command: ChangeOwner | Extend, outcome: int) -> bool:
         """Reply to the requests behind the key's command in flight. Return whether the caller must settle the key."""
         assert state.in_flight, state.key
         assert state.batch.taken_ns >= 0, "applied before it was proposed"
@@ -254,7 +254,7 @@ class KeyCommands:
             return bool(state.backlog or state.undelivered or state.try_waiter or state.free)
         return not followed and not self._keys.drop_if_idle(state)
 
-    def group_applied(self, command: Grant, token: int) -> KeyState:
+    def group_applied(self, command: Grant, token: int) -> ActiveKey:
         """Reply to the grantee of a key set or permit, and return the state of the new record's key."""
         grant = self._groups.applied(command)
         held = self._held.find(grant.key, token)
@@ -266,7 +266,7 @@ class KeyCommands:
         state.undelivered = grant.undelivered
         return state
 
-    def _deliver(self, state: KeyState, waiter: Waiter, token: int, reason: str) -> bool:
+    def _deliver(self, state: ActiveKey, waiter: Waiter, token: int, reason: str) -> bool:
         """Reply to a grantee, and return whether its grant still holds."""
         held = self._held.get(state.key)
         key = state.key if waiter.group is None else waiter.group.keys[0]

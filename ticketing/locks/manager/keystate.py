@@ -14,7 +14,7 @@ from ticketing.units import NEVER_NS, SECOND
 SERIAL_BITS: Final = 48
 """A rank is an arrival time followed by a serial number of this width."""
 
-# Values of `KeyState.in_flight`.
+# Values of `ActiveKey.in_flight`.
 NOTHING: Final = 0
 FREEING: Final = 1
 GRANTING: Final = 2
@@ -105,7 +105,7 @@ class Waiter:
         self.note = ""
         self.holds: tuple[int, ...] | None = None
         """The fencing tokens that the caller keeps while it waits, or None if the frame had no options."""
-        self.state: KeyState | None = None
+        self.state: ActiveKey | None = None
         """The key it is waiting for; None while it is not waiting."""
 
     @property
@@ -164,7 +164,7 @@ class Request:
         """EXTEND: other extensions that the same command answers."""
 
 
-class KeyState:
+class ActiveKey:
     """An active key: one with waiters, unanswered requests or a command in flight.
 
     Invariants: it tracks at most one command in flight, and `grantee` is set exactly while that command is a grant.
@@ -209,5 +209,5 @@ class KeyState:
         """When this session ends, a waiter with the same owner may take over its grant."""
         self.free = free
         """The key had no holder when last settled. The key limit counts such keys on top of the table."""
-        self.deferred_in: dict[KeyState, None] | None = None
+        self.deferred_in: dict[ActiveKey, None] | None = None
         """The queue of `ActiveKeys` in which the key is deferred."""

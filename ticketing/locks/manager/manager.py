@@ -28,8 +28,8 @@ from ticketing.locks.manager.keystate import (
     RELEASE,
     RESEND,
     REVOKE,
+    ActiveKey,
     Group,
-    KeyState,
     Request,
     Waiter,
 )
@@ -292,7 +292,7 @@ class LockManager:
             return
         if self._inspections.watched:
             self._wake_watches(commands, outcomes)
-        touched: dict[KeyState, None] = {}
+        touched: dict[ActiveKey, None] = {}
         ends = self._ends
         for position, command in enumerate(commands):
             outcome = outcomes[position]
@@ -335,10 +335,10 @@ class LockManager:
             for key in keys:
                 self._inspections.changed(key)
 
-    def _touch(self, keys: tuple[bytes, ...], touched: dict[KeyState, None]) -> None:
+    def _touch(self, keys: tuple[bytes, ...], touched: dict[ActiveKey, None]) -> None:
         touched.update((self.keys.states[key], None) for key in keys if key in self.keys.states)
 
-    def _advance_cancels(self, touched: dict[KeyState, None]) -> None:
+    def _advance_cancels(self, touched: dict[ActiveKey, None]) -> None:
         while requests := self._cancellations.advance(touched):
             for request in requests:
                 # The owner may hold the key, now or once the command in flight is applied.
@@ -347,7 +347,7 @@ class LockManager:
                 else:
                     self._replies.result(request, succeeded=request.dequeued)
 
-    def _settle_touched(self, touched: dict[KeyState, None], now_ns: int) -> None:
+    def _settle_touched(self, touched: dict[ActiveKey, None], now_ns: int) -> None:
         for state in touched:
             if self.keys.states.get(state.key) is state:
                 self._scheduler.settle(state, now_ns)
@@ -426,9 +426,9 @@ class LockManager:
         self._ended_sessions.append(session)
         self._drop_disconnected()
 
-    def _mark_undelivered(self, grants: list[tuple[int, bytes]]) -> dict[KeyState, None]:
+    def _mark_undelivered(self, grants: list[tuple[int, bytes]]) -> dict[ActiveKey, None]:
         """Mark grants for release, and return the keys to settle."""
-        touched: dict[KeyState, None] = {}
+        touched: dict[ActiveKey, None] = {}
         for token, key in grants:
             held = self._table.held.find(key, token)
             state = self.keys.activate(key if held is None else held.key)
@@ -500,7 +500,7 @@ class LockManager:
         self._cancellations.begin_slice()
         self._drop_disconnected()
         self._answer_passed(now_ns)
-        touched: dict[KeyState, None] = {}
+        touched: dict[ActiveKey, None] = {}
         self._advance_cancels(touched)
         self._settle_touched(touched, now_ns)
         for waiter in self._waiters.overdue(now_ns, TIMEOUTS_PER_SLICE):

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Final
 
-from ticketing.locks.manager.keystate import KeyState, Waiter
+from ticketing.locks.manager.keystate import ActiveKey, Waiter
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import LockTable
@@ -58,7 +58,7 @@ class Passing:
         self._steps_left -= 10  # settling a key costs about this many steps
         return self.rechecks.popitem(last=False)[0]
 
-    def candidates(self, first: Waiter, state: KeyState, now_ns: int) -> list[Waiter]:
+    def candidates(self, first: Waiter, state: ActiveKey, now_ns: int) -> list[Waiter]:
         """Return the nested requests on this key that its blocked first waiter waits for, in queue order."""
         if state not in self._waiters.nested_on:
             return []
@@ -66,7 +66,7 @@ class Passing:
         found = [one for one in awaited if one.holds and any(entry.state is state for entry in one.entries)]
         return sorted(found, key=lambda waiter: waiter.rank)
 
-    def may_pass(self, waiter: Waiter, first: Waiter, state: KeyState, now_ns: int) -> bool:
+    def may_pass(self, waiter: Waiter, first: Waiter, state: ActiveKey, now_ns: int) -> bool:
         """Return whether a waiter may be granted this key ahead of `first`."""
         request = waiter.entries[0]
         return bool(request.holds) and request in self._awaited(first, state, now_ns)
@@ -78,7 +78,7 @@ class Passing:
         if rounds > passed.get(first, (0, 0))[0]:
             passed[first] = rounds, self._table.next_token
 
-    def _awaited(self, first: Waiter, state: KeyState, now_ns: int) -> dict[Waiter, None]:
+    def _awaited(self, first: Waiter, state: ActiveKey, now_ns: int) -> dict[Waiter, None]:
         """Return the requests that may pass `first` because it waits for them."""
         # A semaphore's waiter needs only one of the holders to finish, so it is never passed.
         if first.limit or not first.entries or first is state.try_waiter:
@@ -98,7 +98,7 @@ class Passing:
     def _search(self, start: Waiter) -> dict[Waiter, None]:
         """Return the waiting requests that `start` waits for, directly or through others."""
         found, order = {start: None}, [start]
-        followed: set[KeyState] = set()
+        followed: set[ActiveKey] = set()
         for waiter in order:
             for entry in waiter.entries:
                 state = entry.state

@@ -9,7 +9,7 @@ from typing import Final
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.awaited import CALLS_MAX
 from ticketing.locks.manager.groups import GroupGrants
-from ticketing.locks.manager.keystate import KeyState
+from ticketing.locks.manager.keystate import ActiveKey
 from ticketing.locks.manager.wait_queue import WaitQueues, queue_from
 from ticketing.locks.table.record import GroupRecord, LockRecord
 from ticketing.units import MS, SECOND
@@ -103,10 +103,10 @@ class Pauses:
         if self._backoff.get(key, 0) <= now_ns:
             self.keys.setdefault(key, now_ns + PAUSE_NS)
 
-    def end_due(self, now_ns: int, limit: int) -> dict[KeyState, None]:
+    def end_due(self, now_ns: int, limit: int) -> dict[ActiveKey, None]:
         """End up to `limit` pauses that are over, and return the keys to settle."""
         _pop_due(self._backoff, now_ns, limit)
-        resumed: dict[KeyState, None] = {}
+        resumed: dict[ActiveKey, None] = {}
         for key, until_ns in _pop_due(self.keys, now_ns, limit):
             self._missing.pop(key, None)
             if state := self._states.get(key):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ticketing.locks.counts import add_count
-from ticketing.locks.manager.keystate import KeyState, Waiter
+from ticketing.locks.manager.keystate import ActiveKey, Waiter
 from ticketing.locks.table.index import HeldKeys
 from ticketing.locks.table.record import LockRecord, stored_keys
 
@@ -12,7 +12,7 @@ class HeldQuotas:
     """Tracks how many keys each token name will hold once the commands in flight are applied."""
 
     def __init__(self, held: HeldKeys) -> None:
-        self.charges: dict[KeyState, dict[str, int]] = {}
+        self.charges: dict[ActiveKey, dict[str, int]] = {}
         """How each command in flight changes the counts. Commands that change none have no entry."""
         self._held = held.by_token_name
         self._in_flight: dict[str, int] = {}
@@ -26,7 +26,7 @@ class HeldQuotas:
         return count + _changes(waiter, ending).get(rights.name, 0) <= rights.max_held
 
     def charge(
-        self, state: KeyState, waiter: Waiter | None, ending: LockRecord | None, *, may_fail: bool = False
+        self, state: ActiveKey, waiter: Waiter | None, ending: LockRecord | None, *, may_fail: bool = False
     ) -> None:
         """Count a command that was just proposed. One that may fail frees no quota yet."""
         for name, change in _changes(waiter, ending).items():
@@ -34,7 +34,7 @@ class HeldQuotas:
                 self.charges.setdefault(state, {})[name] = change
                 add_count(self._in_flight, name, change)
 
-    def applied(self, state: KeyState) -> None:
+    def applied(self, state: ActiveKey) -> None:
         """Stop counting a command, because the table now shows its effect."""
         for name, change in self.charges.pop(state, {}).items():
             add_count(self._in_flight, name, -change)

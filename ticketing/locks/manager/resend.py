@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.barriers import BarrierQueue
-from ticketing.locks.manager.keystate import RESEND, KeyState, Request, Waiter
+from ticketing.locks.manager.keystate import RESEND, ActiveKey, Request, Waiter
 from ticketing.locks.manager.session import NO_SESSION, ManagerSession
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.record import LockRecord
@@ -43,7 +43,7 @@ class Resends:
         """Return the session that last received the grant. For an earlier term's grant it counts as ended."""
         return self._sessions.get(token, NO_SESSION)
 
-    def begin(self, waiter: Waiter, held: LockRecord, state: KeyState | None) -> None:
+    def begin(self, waiter: Waiter, held: LockRecord, state: ActiveKey | None) -> None:
         """Treat `waiter` as a resend, which receives the holder's fencing token after a barrier."""
         assert waiter.owner == held.owner
         if state is not None and state.undelivered == held.token:
@@ -54,7 +54,7 @@ class Resends:
         self._pending.setdefault(held.key, {})[request] = None
         self._barriers.add(request)
 
-    def collect(self, state: KeyState, held: LockRecord, now_ns: int) -> None:
+    def collect(self, state: ActiveKey, held: LockRecord, now_ns: int) -> None:
         """Turn queued requests of the holder's owner into resends, once the grant's session has ended."""
         session = self.session_of(held.token)
         while (
@@ -65,7 +65,7 @@ class Resends:
                 return
             self.begin(waiter, held, self._waiters.remove(waiter))
 
-    def reclaim(self, state: KeyState, held: LockRecord, now_ns: int) -> bool:
+    def reclaim(self, state: ActiveKey, held: LockRecord, now_ns: int) -> bool:
         """Keep an undelivered grant if its owner has asked again, and return whether it has."""
         if self._waiters.find(state, owner_id_of(held.owner, held.token_name), now_ns) is None:
             return False

@@ -6,7 +6,7 @@ from typing import Final
 
 from ticketing.locks.manager.fronts import UNDECIDED, QueueFronts
 from ticketing.locks.manager.groups import GroupGrants
-from ticketing.locks.manager.keystate import KeyState, Waiter
+from ticketing.locks.manager.keystate import ActiveKey, Waiter
 from ticketing.locks.manager.passing import Passing
 from ticketing.locks.manager.pauses import Pauses
 from ticketing.locks.table.record import LockRecord
@@ -55,7 +55,7 @@ class GrantRule:
             self._passing.count_round(first)
         return GRANT
 
-    def choose(self, state: KeyState, now_ns: int) -> Waiter | None:
+    def choose(self, state: ActiveKey, now_ns: int) -> Waiter | None:
         """Return the waiter of this key that the rule grants now; or None, or UNDECIDED."""
         holders, smallest = self._groups.occupancy(state)
         first = self._fronts.first(state, now_ns) if holders < smallest else None

@@ -9,7 +9,7 @@ from ticketing.locks.manager.ends import Ends
 from ticketing.locks.manager.fronts import UNDECIDED, QueueFronts
 from ticketing.locks.manager.groups import GroupGrants
 from ticketing.locks.manager.key_commands import KeyCommands
-from ticketing.locks.manager.keystate import EXTEND, FREEING, NOTHING, REVOKE, KeyState, Request, Waiter
+from ticketing.locks.manager.keystate import EXTEND, FREEING, NOTHING, REVOKE, ActiveKey, Request, Waiter
 from ticketing.locks.manager.pauses import Pauses
 from ticketing.locks.manager.resend import Resends
 from ticketing.locks.manager.rule import GRANT, GrantRule
@@ -55,7 +55,7 @@ class KeyScheduler:
         """Renew the allowance for granting several requests on one key."""
         self._batched_left = BATCHED_PER_SLICE
 
-    def settle(self, state: KeyState, now_ns: int) -> None:
+    def settle(self, state: ActiveKey, now_ns: int) -> None:
         """Decide what a key does next.
 
         The order is: release an undelivered grant, serve the backlog in arrival order, then grant the key to
@@ -66,7 +66,7 @@ class KeyScheduler:
         if state.in_flight == FREEING:
             self._grant_behind(state, now_ns)
 
-    def _grant_behind(self, state: KeyState, now_ns: int) -> None:
+    def _grant_behind(self, state: ActiveKey, now_ns: int) -> None:
         """Grant what an end in flight makes room for, on each name that it frees."""
         for name in self._ends.names.get(state.key) or (state.key,):
             queue = self._keys.states.get(name)
@@ -75,7 +75,7 @@ class KeyScheduler:
             elif queue is not None:
                 self.settle(queue, now_ns)
 
-    def _settle_idle(self, state: KeyState, now_ns: int) -> None:
+    def _settle_idle(self, state: ActiveKey, now_ns: int) -> None:
         keys, resends = self._keys, self._resends
         held = self._held.get(state.key)
         while not state.in_flight:
@@ -106,7 +106,7 @@ class KeyScheduler:
         if not state.in_flight:
             keys.drop_if_idle(state)
 
-    def _release_undelivered(self, state: KeyState, held: LockRecord | None, now_ns: int) -> bool:
+    def _release_undelivered(self, state: ActiveKey, held: LockRecord | None, now_ns: int) -> bool:
         if (
             held is not None
             and held.token == state.undelivered
@@ -122,7 +122,7 @@ class KeyScheduler:
         state.undelivered = 0
         return True
 
-    def _serve(self, state: KeyState, request: Request, held: LockRecord | None, now_ns: int) -> bool:
+    def _serve(self, state: ActiveKey, request: Request, held: LockRecord | None, now_ns: int) -> bool:
         """Answer or propose the first request of the backlog. Return False if it must be deferred."""
         if request.kind == EXTEND and request.session.ended:
             # The client is gone, so a longer lease would only block others.
@@ -137,7 +137,7 @@ class KeyScheduler:
         self._backlogs.answer_unmatched(request)
         return True
 
-    def _grant_next(self, state: KeyState, now_ns: int) -> None:
+    def _grant_next(self, state: ActiveKey, now_ns: int) -> None:
         """Grant what the rule allows on a key that is or will be free. Consecutive readers share one entry."""
         while state.first is not None or state.try_waiter is not None:
             if not self.gate_open:
@@ -163,7 +163,7 @@ class KeyScheduler:
 
     def propose_end(
         self,
-        state: KeyState,
+        state: ActiveKey,
         held: LockRecord,
         request: Request | None,
         now_ns: int,

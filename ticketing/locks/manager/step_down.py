@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
-from ticketing.locks.manager.keystate import REVOKE, KeyState, Request
+from ticketing.locks.manager.keystate import REVOKE, ActiveKey, Request
 from ticketing.locks.manager.replies import Replies
 from ticketing.locks.manager.wait_queue import WaitQueues
 
@@ -17,7 +17,7 @@ class StepDown:
     """Replies `V` to acquires that were never proposed, and lists the sessions with any other open request."""
 
     def __init__(
-        self, states: Iterator[KeyState], waiters: WaitQueues, replies: Replies, others: list[Request]
+        self, states: Iterator[ActiveKey], waiters: WaitQueues, replies: Replies, others: list[Request]
     ) -> None:
         self.stranded = dict.fromkeys(request.session for request in others)
         self.more = True
@@ -35,7 +35,7 @@ class StepDown:
             self._replies.not_leading(waiter, self._waiters.remove(waiter).key)
         self.more = not limit or self._waiters.count > 0
 
-    def _abandon(self, state: KeyState) -> None:
+    def _abandon(self, state: ActiveKey) -> None:
         state.deferred_in = None  # breaks a reference cycle
         if state.grantee is not None:
             if state.batch.taken_ns < 0:

@@ -6,7 +6,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from ticketing.locks.manager.active_keys import ActiveKeys
-from ticketing.locks.manager.keystate import KeyState, Waiter
+from ticketing.locks.manager.keystate import ActiveKey, Waiter
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.index import HeldKeys
@@ -54,7 +54,7 @@ class QueueView(NamedTuple):
 
 
 def queue_page(
-    waiters: WaitQueues, state: KeyState | None, after: tuple[int, int] | None, limit: int
+    waiters: WaitQueues, state: ActiveKey | None, after: tuple[int, int] | None, limit: int
 ) -> QueuePage:
     """Return up to `limit` waiters from the front, or from behind the waiter `after` = (arrival time, owner).
 
@@ -96,13 +96,13 @@ def queue_page(
     return QueuePage(tuple(queue), waiter is not None)
 
 
-def longest_candidates(waiters: WaitQueues, limit: int) -> list[KeyState]:
+def longest_candidates(waiters: WaitQueues, limit: int) -> list[ActiveKey]:
     """Return the keys among which the `limit` longest queues are.
 
     Keys are bucketed by the bit length of their queue length. Only the first EXAMINED_MAX keys of a bucket are
     examined, so the result is approximate if more keys than that have similar queues.
     """
-    found: list[KeyState] = []
+    found: list[ActiveKey] = []
     for states in reversed(waiters.by_length):
         if len(found) < limit:
             found += islice(states, EXAMINED_MAX)

@@ -15,7 +15,7 @@ from itertools import islice
 from operator import attrgetter
 
 from ticketing.locks.counts import add_count
-from ticketing.locks.manager.keystate import SERIAL_BITS, Group, KeyState, Waiter
+from ticketing.locks.manager.keystate import SERIAL_BITS, ActiveKey, Group, Waiter
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.protocol.fields import HOLDS_MAX, WAIT_MAX
 from ticketing.units import NEVER_NS
@@ -44,19 +44,19 @@ class WaitQueues:
         """Usually one waiter per owner id. Several are kept in a dict, in arrival order."""
         self.by_token_name: dict[str, int] = {}
         """The number of waiting requests of each named client token."""
-        self.by_length: list[dict[KeyState, None]] = [{} for _ in range(24)]
+        self.by_length: list[dict[ActiveKey, None]] = [{} for _ in range(24)]
         """Keys by the bit length of their queue length, for listing the longest queues."""
-        self.try_keys: OrderedDict[KeyState, None] = OrderedDict()
+        self.try_keys: OrderedDict[ActiveKey, None] = OrderedDict()
         """The keys that have a `try_waiter`."""
-        self.unblocked: OrderedDict[KeyState, None] = OrderedDict()
+        self.unblocked: OrderedDict[ActiveKey, None] = OrderedDict()
         """Keys for the manager to settle in its next slice, such as those that a waiting set or permit has left."""
-        self.new_queues: dict[KeyState, None] = {}
+        self.new_queues: dict[ActiveKey, None] = {}
         """The keys that have gained a first waiter. `AwaitedKeys` empties this."""
         self.by_held_token: dict[int, dict[Waiter, None]] = {}
         """Nested requests by each fencing token that their caller holds."""
         self.holding_more: dict[Waiter, None] = {}
         """Nested requests that name as many grants as fit, so that their caller may hold others too."""
-        self.nested_on: dict[KeyState, int] = {}
+        self.nested_on: dict[ActiveKey, int] = {}
         """The number of nested requests in each queue that has any."""
         self.passed: dict[Waiter, tuple[int, int]] = {}
         """For `Passing`: how many rounds a request has been passed for, and the first fencing token of the last."""
@@ -64,7 +64,7 @@ class WaitQueues:
         """The `passed` entries of calls that may ask again, by first key and `first_us`."""
         # A searchable copy of the front of each queue that has needed an insertion before its end. Waiters that
         # were appended since are not copied, so a busy key returns to constant-time hand-overs.
-        self._sorted: dict[KeyState, list[Waiter]] = {}
+        self._sorted: dict[ActiveKey, list[Waiter]] = {}
         self._serial = 0
         self._newest_ns = -NEVER_NS
         self._sessions: dict[ManagerSession, dict[Waiter, None]] = {}
@@ -74,7 +74,7 @@ class WaitQueues:
 
     # --- adding and removing
 
-    def add(self, state: KeyState, waiter: Waiter, age_ns: int | None = 0) -> None:
+    def add(self, state: ActiveKey, waiter: Waiter, age_ns: int | None = 0) -> None:
         """Queue a waiter as if it had arrived `age_ns` earlier. With None, or with a rank, it keeps its position."""
         if age_ns is None or waiter.rank:
             waiter.ensure_rank()
@@ -123,7 +123,7 @@ class WaitQueues:
         arrival_ns = waiter.read_ns - age_ns if age_ns else self._newest_ns
         waiter.rank = (arrival_ns << SERIAL_BITS) + self._serial
 
-    def add_group(self, states: list[KeyState], waiter: Waiter, group: Group, age_ns: int) -> None:
+    def add_group(self, states: list[ActiveKey], waiter: Waiter, group: Group, age_ns: int) -> None:
         """Queue a request on all of its keys with one rank, so that any two requests are ordered alike everywhere."""
         waiter.group, group.waiters = group, [waiter]
         self.add(states[0], waiter, age_ns)
@@ -151,7 +151,7 @@ class WaitQueues:
         self.copies -= len(waiters) - 1
         return waiters[0]
 
-    def remove(self, waiter: Waiter) -> KeyState:
+    def remove(self, waiter: Waiter) -> ActiveKey:
         """Remove a waiter from all indexes, and return the state of its first key."""
         if waiter.group is not None:
             waiter = self._unlink_copies(waiter.group)
@@ -185,7 +185,7 @@ class WaitQueues:
             add_count(self.by_token_name, name, -1)
         return state
 
-    def _forget_holds(self, state: KeyState, waiter: Waiter, holds: tuple[int, ...]) -> None:
+    def _forget_holds(self, state: ActiveKey, waiter: Waiter, holds: tuple[int, ...]) -> None:
         add_count(self.nested_on, state, -1)
         self.holding_more.pop(waiter, None)
         for token in set(holds):
@@ -193,7 +193,7 @@ class WaitQueues:
             if not self.by_held_token[token]:
                 del self.by_held_token[token]
 
-    def _link_key(self, state: KeyState, waiter: Waiter) -> None:
+    def _link_key(self, state: ActiveKey, waiter: Waiter) -> None:
         ahead, behind = state.last, None
         if ahead is not None and (ahead.rank or ahead.ensure_rank()) > waiter.rank:
             # Walking the list instead would be quadratic when a long queue returns after a leader change.
@@ -219,7 +219,7 @@ class WaitQueues:
             if count == 1:
                 self.new_queues[state] = None
 
-    def _unlink_key(self, state: KeyState, waiter: Waiter) -> None:
+    def _unlink_key(self, state: ActiveKey, waiter: Waiter) -> None:
         ahead, behind = waiter.ahead, waiter.behind
         if ahead is None:
             state.first = behind
@@ -322,7 +322,7 @@ class WaitQueues:
         others = self.by_owner.get(owner_id)
         return next(reversed(others)) if isinstance(others, dict) else others
 
-    def find(self, state: KeyState, owner_id: int, now_ns: int, lease: int = 0) -> Waiter | None:
+    def find(self, state: ActiveKey, owner_id: int, now_ns: int, lease: int = 0) -> Waiter | None:
         """Return the owner's first live single-key waiter. A nonzero `lease` must match exactly."""
         for waiter in self.of_owner(owner_id, OWNER_SEARCH_MAX):
             live = not waiter.session.ended and waiter.due_ns > now_ns
@@ -330,7 +330,7 @@ class WaitQueues:
                 return waiter
         return None
 
-    def next_try_key(self) -> KeyState:
+    def next_try_key(self) -> ActiveKey:
         """Return one of `try_keys`, in round-robin order."""
         state = next(iter(self.try_keys))
         self.try_keys.move_to_end(state)

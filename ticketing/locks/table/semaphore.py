@@ -9,7 +9,7 @@ from ticketing.locks.table.record import GroupRecord
 from ticketing.protocol.fields import SHARED
 
 
-class Limits:
+class PermitLimits:
     """The limits that a name's holders asked for."""
 
     def __init__(self) -> None:
@@ -32,7 +32,7 @@ class Semaphore:
     """Indexes permits by fencing token and owner. Everything here can be rebuilt from the records."""
 
     def __init__(self) -> None:
-        self.limits = Limits()
+        self.limits = PermitLimits()
         self.permits: dict[int, GroupRecord] = {}
         """In fencing-token order."""
         self.by_owner: dict[int, GroupRecord] = {}

@@ -68,7 +68,7 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True, tag=1):
         )
 
 
-class Verdict(StrEnum):
+class JoinVerdict(StrEnum):
     """Why a join request was not accepted."""
 
     WAITING = "waiting"
@@ -86,7 +86,7 @@ class JoinResponse(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
     incarnation: U64
     """The requesting process."""
-    verdict: Verdict
+    verdict: JoinVerdict
     text: LongText
     leader: str = ""
     """The leader's node name, or ""."""
@@ -98,7 +98,7 @@ class _JoinResponse1(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """`JoinResponse` in link format 1."""
 
     incarnation: U64
-    verdict: Verdict
+    verdict: JoinVerdict
     text: LongText
     leader: str
 

@@ -14,7 +14,7 @@ from ticketing.node.membership.messages import (
     JoinApplied,
     JoinRequest,
     JoinResponse,
-    Verdict,
+    JoinVerdict,
 )
 from ticketing.node.settings import NodeSettings, NodeSpec, OperatorCommand
 from ticketing.node.state.members import Members
@@ -184,14 +184,14 @@ class Rejoin:
             return self._accepted(contact, message)
         contact.said = f"{message.verdict}: {message.text}"
         match message.verdict:
-            case Verdict.UNDONE:
+            case JoinVerdict.UNDONE:
                 return Stop(REMOVED, message.text)
-            case Verdict.WAITING:
+            case JoinVerdict.WAITING:
                 self._leader = name
-            case Verdict.DENIED:
+            case JoinVerdict.DENIED:
                 self._leader = name
                 self._next_ns = now_ns + DENIED_AGAIN_NS
-            case Verdict.NOT_LEADING:
+            case JoinVerdict.NOT_LEADING:
                 return self._follow_hint(message, now_ns)
         return None
 

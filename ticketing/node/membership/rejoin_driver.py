@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ticketing.node.membership.address_book import AddressBook
-from ticketing.node.membership.messages import JoinAccepted, JoinResponse, Verdict, encode
+from ticketing.node.membership.messages import JoinAccepted, JoinResponse, JoinVerdict, encode
 from ticketing.node.membership.rejoin import FAILED, AppliedReport, LeaderAt, Rejoin, Stop
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.links import Peers
@@ -72,7 +72,7 @@ class RejoinDriver:
         """
         if isinstance(response, JoinAccepted):
             return response.domain_id == self._left_domain
-        return response.verdict is Verdict.DENIED
+        return response.verdict is JoinVerdict.DENIED
 
     def confirm_promotion(self, member: MemberState, now_ns: int) -> None:
         """Once this process is a voter, delete the command that prepared it and tell the leader."""

@@ -33,9 +33,15 @@ from ticketing.node.membership.messages import (
     JoinAccepted,
     JoinRequest,
     JoinResponse,
-    Verdict,
+    JoinVerdict,
 )
-from ticketing.node.membership.resize import Resize, final_voters, is_added, open_resize, replacing_learners
+from ticketing.node.membership.resize import (
+    OpenResize,
+    final_voters,
+    is_added,
+    open_resize,
+    replacing_learners,
+)
 from ticketing.node.settings import NodeList, NodeSpec
 from ticketing.node.state import features
 from ticketing.node.state.members import ListChange, MemberRecord, MembersChange
@@ -110,23 +116,25 @@ class Replacement:
             # The process left for a domain that did not form, and has forgotten its votes.
             return _response(
                 request,
-                Verdict.DENIED,
+                JoinVerdict.DENIED,
                 f"voter {record.member} has left; restart it to rejoin",
             )
         if record is not None:
             return self._accepted(record)
         if (denial := _unlisted(request, generation, view)) is not None:
-            return _response(request, Verdict.DENIED, denial)
+            return _response(request, JoinVerdict.DENIED, denial)
         # An undo gives a host its listed installation back, but leaves the command in its state directory.
         spec = NodeSpec(request.place, request.client, request.peer, request.admin, generation)
         restored = view.nodes.generation > 0 and spec in view.nodes.nodes
         if request.operator and request.command_id in members.undone and not restored:
             return _response(
-                request, Verdict.UNDONE, f"the replacement of {request.place} was undone by an operator"
+                request, JoinVerdict.UNDONE, f"the replacement of {request.place} was undone by an operator"
             )
         if request.command_id != announced and self._is_from_another_domain(request, generation, view):
             # It must exit, or it would obstruct the next bootstrap. But a new leader may yet get the announcement.
-            verdict = Verdict.UNDONE if now_ns - view.since_ns >= ANNOUNCEMENT_WAIT_NS else Verdict.DENIED
+            verdict = (
+                JoinVerdict.UNDONE if now_ns - view.since_ns >= ANNOUNCEMENT_WAIT_NS else JoinVerdict.DENIED
+            )
             text = (
                 "this replacement was prepared for an earlier domain;"
                 f" run `ticketing node replace --node {request.place}` and start it again, or cancel it with --undo"
@@ -136,13 +144,13 @@ class Replacement:
             if other.place != request.place and not {other.client, other.peer}.isdisjoint(
                 (request.client, request.peer)
             ):
-                return _response(request, Verdict.DENIED, f"its addresses are those of {other.place}")
+                return _response(request, JoinVerdict.DENIED, f"its addresses are those of {other.place}")
         pending = self._pending.get(request.place)
         if pending is not None and pending.request.incarnation != request.incarnation:
             if now_ns < pending.until_ns and not self._outranks(request, pending.request, view):
                 return _response(
                     request,
-                    Verdict.WAITING,
+                    JoinVerdict.WAITING,
                     f"two processes run as {request.place}; stop one",
                 )
             del self._pending[request.place]
@@ -150,7 +158,7 @@ class Replacement:
         if pending is None:
             pending = self._pending[request.place] = _Pending(request, generation, now_ns)
         pending.until_ns = now_ns + REQUEST_VALID_NS
-        return _response(request, Verdict.WAITING, self._waits_for(pending, view, now_ns))
+        return _response(request, JoinVerdict.WAITING, self._waits_for(pending, view, now_ns))
 
     def _is_from_another_domain(self, request: JoinRequest, generation: int, view: ClusterView) -> bool:
         """Return whether a replacement that has not joined may have been undone without this domain's knowledge."""
@@ -412,7 +420,7 @@ class Replacement:
             return peer.progress or f"it is catching up: {peer.match} of {index}"
         return "the leader has no link to it" if peer.generation is None else None
 
-    def resize_obstacle(self, resize: Resize, view: ClusterView, now_ns: int) -> str | None:
+    def resize_obstacle(self, resize: OpenResize, view: ClusterView, now_ns: int) -> str | None:
         """Return why the joint change of a resize cannot be proposed yet, or None."""
         voters = final_voters(resize, view)
         if absent := [name for name in resize.add if name not in map(view.name_of, voters)]:
@@ -631,12 +639,12 @@ def _list_after_swap(learner: MemberRecord, view: ClusterView) -> NodeList | Non
 def not_leading(request: JoinRequest, leader: MemberRecord | None) -> JoinResponse:
     """Return a non-leader's response to a join request."""
     if leader is None:
-        return JoinResponse(request.incarnation, Verdict.NOT_LEADING, "this node knows no leader")
+        return JoinResponse(request.incarnation, JoinVerdict.NOT_LEADING, "this node knows no leader")
     text = f"{leader.place} leads, at {leader.peer}"
-    return JoinResponse(request.incarnation, Verdict.NOT_LEADING, text, leader.place, leader.peer)
+    return JoinResponse(request.incarnation, JoinVerdict.NOT_LEADING, text, leader.place, leader.peer)
 
 
-def _response(request: JoinRequest, verdict: Verdict, text: str) -> JoinResponse:
+def _response(request: JoinRequest, verdict: JoinVerdict, text: str) -> JoinResponse:
     return JoinResponse(request.incarnation, verdict, text[:LONG_TEXT_MAX], "")
 
 

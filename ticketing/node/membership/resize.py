@@ -20,7 +20,7 @@ from ticketing.node.state.members import ListChange
 from ticketing.raft.types import Configuration, Member
 
 
-class Resize(NamedTuple):
+class OpenResize(NamedTuple):
     """An open resize. It either adds or removes two nodes."""
 
     target: NodeList
@@ -30,7 +30,7 @@ class Resize(NamedTuple):
     """False if the node list is ahead of the voters: a domain formed while only absent nodes knew of a resize."""
 
 
-def open_resize(view: ClusterView) -> Resize | None:
+def open_resize(view: ClusterView) -> OpenResize | None:
     """Return the resize that is not complete yet, if any."""
     plan = view.members.open_plan(view.nodes)
     target = plan or view.nodes
@@ -42,7 +42,7 @@ def open_resize(view: ClusterView) -> Resize | None:
     remove = tuple(name for name in before if name not in target.names)
     if not target.generation or bool(add) == bool(remove) or len(target.nodes) not in SIZES:
         return None
-    return Resize(target, add, remove, plan is not None)
+    return OpenResize(target, add, remove, plan is not None)
 
 
 def planned_list(view: ClusterView, add: Sequence[NodeSpec], remove: Sequence[str]) -> NodeList | str:
@@ -76,14 +76,14 @@ def start_refusal(view: ClusterView, now_ns: int) -> Refused | None:
     return None
 
 
-def final_voters(resize: Resize, view: ClusterView) -> tuple[Member, ...]:
+def final_voters(resize: OpenResize, view: ClusterView) -> tuple[Member, ...]:
     """Return the voters that stay, and the learners of the new nodes."""
     configuration = view.configuration
     kept = (voter for voter in configuration.voters if view.name_of(voter) not in resize.remove)
     return (*kept, *(learner for learner in configuration.learners if view.name_of(learner) in resize.add))
 
 
-def is_proposed(resize: Resize, view: ClusterView) -> bool:
+def is_proposed(resize: OpenResize, view: ClusterView) -> bool:
     """Return whether the joint change is in the leader's log, after which the resize cannot be undone."""
     return len(view.configuration.voters) == len(resize.target.nodes)
 
