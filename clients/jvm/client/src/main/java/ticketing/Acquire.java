@@ -63,6 +63,10 @@ final class Acquire extends Request {
 
   @Override
   void dispatch() {
+    if (result.isCancelled()) {
+      abandon();
+      return;
+    }
     if (refused()) {
       return;
     }

@@ -56,10 +56,12 @@ final class Adoption {
                   || engine.pool.domain == null) {
                 result.completeExceptionally(
                     reply.error == null ? TicketException.lost(key) : reply.error);
-              } else if (!result.isDone()) {
-                Lease lease = new Lease(engine, request, token, holder.slot(), reply.provenEnd);
+                return;
+              }
+              Lease lease = new Lease(engine, request, token, holder.slot(), reply.provenEnd);
+              // The caller's thread may cancel the result at any moment.
+              if (result.complete(lease)) {
                 lease.start();
-                result.complete(lease);
               }
             }));
   }
@@ -67,7 +69,6 @@ final class Adoption {
   /** Leaves the grant to its previous holder, who may still use it. */
   void abandon() {
     inspection.abandon();
-    result.cancel(false);
     result.thenAccept(
         lease -> {
           engine.timers.clear(lease);

@@ -267,7 +267,14 @@ public final class TicketBroker implements AutoCloseable {
     if (!loop.post(start)) {
       result.completeExceptionally(TicketException.closed());
     }
-    return new Call<>(loop.workers, result, () -> loop.post(abandon));
+    return new Call<>(
+        loop.workers,
+        result,
+        () -> {
+          // The I/O thread may find a leader before it reads the command, and must then not send.
+          result.cancel(false);
+          loop.post(abandon);
+        });
   }
 
   /**

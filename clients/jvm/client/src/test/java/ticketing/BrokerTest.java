@@ -10,11 +10,13 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.ReadWriteLock;
 import org.junit.jupiter.api.AfterEach;
@@ -28,8 +30,9 @@ import ticketing.TicketException.Kind;
 @Timeout(120)
 @EnabledIfEnvironmentVariable(named = "TICKETING_TEST_CONFIG", matches = ".+")
 class BrokerTest {
-  private final TicketBroker broker =
-      TicketBroker.fromConfig(Path.of(System.getenv("TICKETING_TEST_CONFIG")));
+  private static final Path CONFIG = Path.of(System.getenv("TICKETING_TEST_CONFIG"));
+
+  private final TicketBroker broker = TicketBroker.fromConfig(CONFIG);
   private final ExecutorService other = Executors.newSingleThreadExecutor();
 
   @BeforeEach
@@ -100,6 +103,51 @@ class BrokerTest {
     broker.tryLock(LockRequest.reader("nested")).orElseThrow().close();
     outer.close();
     writer.get().close();
+  }
+
+  @Test
+  void aReadersTimeoutNamesTheWriterThatWaitsAhead() throws Exception {
+    Ticket reader = broker.lock(LockRequest.reader("behind"));
+    CompletableFuture<Ticket> writer = broker.lockAsync(LockRequest.of("behind"));
+    untilWaiting("behind", 1);
+    LockRequest late = LockRequest.reader("behind").withWait(Duration.ZERO);
+    // The explanation is left out if the leader needs over 100 ms for it, as on a busy machine.
+    String message = "it was taken";
+    while (message.contains("it was taken")) {
+      message =
+          assertThrows(ExecutionException.class, broker.lockAsync(late)::get)
+              .getCause()
+              .getMessage();
+    }
+    assertTrue(message.contains("new readers queue behind a waiting writer"), message);
+    reader.close();
+    writer.get().close();
+  }
+
+  @Test
+  void aBlockedEventListenerDelaysNoCallAndThenSeesEachStep() throws Exception {
+    CompletableFuture<Void> unblocked = new CompletableFuture<>();
+    BlockingQueue<Event.Type> types = new LinkedBlockingQueue<>();
+    TicketBroker.Builder builder =
+        TicketBroker.builder()
+            .config(CONFIG)
+            .onEvent(
+                event -> {
+                  unblocked.join();
+                  if ("events".equals(event.subject())) {
+                    types.add(event.type());
+                  }
+                });
+    try (TicketBroker observed = builder.build()) {
+      Ticket ticket = observed.lock(LockRequest.of("events").withLease(Duration.ofSeconds(250)));
+      assertTrue(ticket.extend());
+      assertTrue(observed.tryLock("events").isEmpty());
+      ticket.close();
+      unblocked.complete(null);
+      assertEquals(
+          List.of(Event.Type.ACQUIRED, Event.Type.EXTENDED, Event.Type.FAILED, Event.Type.RELEASED),
+          List.of(types.take(), types.take(), types.take(), types.take()));
+    }
   }
 
   @Test

@@ -168,6 +168,16 @@ class EngineTest {
   }
 
   @Test
+  void aCancelledCallIsNotSentWhileItsCommandIsStillQueued() {
+    World world = new World(1);
+    Acquire call = world.acquire(LockRequest.of("k"));
+    call.result.cancel(false);
+    world.run(30);
+    assertEquals(Set.of(), world.firsts);
+    assertTrue(call.done);
+  }
+
+  @Test
   void aCallerNamesItsOldest32Grants() {
     World world = new World(1);
     List<Lease> held = new ArrayList<>();
