@@ -115,9 +115,14 @@ public final class TicketingLockProvider implements ExtensibleLockProvider {
 
     @Override
     protected Optional<SimpleLock> doExtend(LockConfiguration next) {
-      return limit.cancel(false) && !ticket.remaining().isZero()
-          ? Optional.of(new Held(next, ticket))
-          : Optional.empty();
+      limit.cancel(false);
+      // The clock decides, because the timer may be late, or already running.
+      if (ClockProvider.now().isBefore(lockConfiguration.getLockAtMostUntil())
+          && !ticket.remaining().isZero()) {
+        return Optional.of(new Held(next, ticket));
+      }
+      ticket.releaseUnconfirmed();
+      return Optional.empty();
     }
   }
 }

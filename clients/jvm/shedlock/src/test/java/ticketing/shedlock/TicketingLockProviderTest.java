@@ -2,17 +2,21 @@ package ticketing.shedlock;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.nio.file.Path;
+import java.time.Clock;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.stream.Stream;
+import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
@@ -27,13 +31,14 @@ class TicketingLockProviderTest {
       TicketBroker.fromConfig(Path.of(System.getenv("TICKETING_TEST_CONFIG")));
   private final TicketingLockProvider provider = new TicketingLockProvider(broker);
 
-  @org.junit.jupiter.api.BeforeEach
+  @BeforeEach
   void connect() throws InterruptedException {
     assertTrue(broker.awaitReady(Duration.ofSeconds(60)));
   }
 
   @AfterEach
   void close() {
+    ClockProvider.setClock(Clock.systemUTC());
     broker.close();
   }
 
@@ -77,6 +82,34 @@ class TicketingLockProviderTest {
     SimpleLock lock = provider.lock(job("extended", 3600, 3600)).orElseThrow();
     lock.extend(Duration.ofHours(2), Duration.ZERO).orElseThrow().unlock();
     assertEquals(0, broker.inspect("shedlock/extended").holderCount());
+  }
+
+  @Test
+  void aLockCannotBeExtendedAfterLockAtMostForEvenIfTheTimerIsLate() {
+    SimpleLock lock = provider.lock(job("late", 3600, 0)).orElseThrow();
+    ClockProvider.setClock(Clock.offset(Clock.systemUTC(), Duration.ofHours(2)));
+    assertTrue(lock.extend(Duration.ofHours(1), Duration.ZERO).isEmpty());
+    ClockProvider.setClock(Clock.systemUTC());
+    provider.lock(job("late", 3600, 0)).orElseThrow().unlock();
+  }
+
+  @Test
+  void anExtensionCanAddLockAtLeastFor() {
+    SimpleLock lock = provider.lock(job("kept", 3600, 0)).orElseThrow();
+    lock.extend(Duration.ofHours(1), Duration.ofMinutes(30)).orElseThrow().unlock();
+    assertTrue(provider.lock(job("kept", 3600, 0)).isEmpty());
+  }
+
+  @Test
+  void aLockThatWasExtendedOrUnlockedCannotBeUsedAgain() {
+    SimpleLock first = provider.lock(job("used", 3600, 0)).orElseThrow();
+    SimpleLock second = first.extend(Duration.ofHours(1), Duration.ZERO).orElseThrow();
+    assertThrows(IllegalStateException.class, first::unlock);
+    second.unlock();
+    for (SimpleLock lock : List.of(first, second)) {
+      assertThrows(
+          IllegalStateException.class, () -> lock.extend(Duration.ofHours(1), Duration.ZERO));
+    }
   }
 
   @Test
