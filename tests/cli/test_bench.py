@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from tests.cli.conftest import RunCli
 from tests.cli.fake_admin import FakeAdmin
-from ticketing.cli.local.bench_load import Load, Result, histogram, percentiles, report, run_load
+from ticketing.cli.local.bench_load import Load, Samples, histogram, percentiles, report, run_load
 from ticketing.client import TicketError
 
 MS = 1_000_000
@@ -83,8 +83,8 @@ def test_each_value_falls_in_one_bucket(values: list[int]) -> None:
         assert bar["count"] == sum(low * MS <= value < bar["below_ms"] * MS for value in values)
 
 
-def fake(monkeypatch: pytest.MonkeyPatch, result: Result) -> None:
-    async def run(*_: object, **__: object) -> Result:
+def fake(monkeypatch: pytest.MonkeyPatch, result: Samples) -> None:
+    async def run(*_: object, **__: object) -> Samples:
         return result
 
     monkeypatch.setattr("ticketing.cli.commands.bench._run", run)
@@ -93,7 +93,7 @@ def fake(monkeypatch: pytest.MonkeyPatch, result: Result) -> None:
 def test_text_and_json_output(
     fake_admin: FakeAdmin, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    result = Result()
+    result = Samples()
     result.acquire_ns = array("q", [MS // 2, MS, 3 * MS])
     result.release_ns = array("q", [MS, MS, MS])
     result.took_ns = 2_000_000_000
@@ -119,7 +119,7 @@ def test_text_and_json_output(
 def test_run_without_any_lock_fails(
     fake_admin: FakeAdmin, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    result = Result()
+    result = Samples()
     result.took_ns = 1
     result.failed("busy")
     fake(monkeypatch, result)

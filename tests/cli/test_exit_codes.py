@@ -10,7 +10,7 @@ from tests.cli.fake_admin import error, lock
 from tests.cli.nodes.test_stop_and_restart import RestartingNodes, transfers_to
 from tests.cli.scenarios import Scenarios
 from ticketing.cli.errors import CommandFailed, ExitCode
-from ticketing.cli.local.bench_load import Result
+from ticketing.cli.local.bench_load import Samples
 from ticketing.client import LockTimeout, TicketError
 from ticketing.config.directory.create import plan_cluster, write_cluster
 
@@ -316,8 +316,8 @@ def _(s):
 
 
 def _measured(s, *pairs: int):
-    async def run(*_: object, **__: object) -> Result:
-        result = Result()
+    async def run(*_: object, **__: object) -> Samples:
+        result = Samples()
         result.acquire_ns = array("q", pairs)
         result.release_ns = array("q", pairs)
         result.took_ns = 1_000_000_000

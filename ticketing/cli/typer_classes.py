@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import difflib
+import functools
 import importlib
+import inspect
 import itertools
 import sys
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
+from inspect import Parameter, Signature
 from typing import Annotated, Any
 
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from ticketing.cli.completers import complete_node
+from ticketing.cli.arguments import Invocation
+from ticketing.cli.completers import choices, complete_key, complete_node
+from ticketing.cli.context import Context
 from ticketing.cli.errors import ExitCode, say, use_color
 from ticketing.cli.help import render_help
-from ticketing.cli.option_table import JSON
+from ticketing.cli.option_table import JSON, KEY, OUTPUT, Option
 from ticketing.cli.output import write_line
 
 _SUGGESTIONS = {
@@ -104,11 +109,54 @@ class Group(_Help, TyperGroup):
 
 
 class App(typer.Typer):
-    """An application whose commands are instances of `Command`."""
+    """An application whose commands are instances of `Command`, and may take a `Context`."""
 
     def command(self, name: str | None = None, **settings: Any) -> Any:
         """Return the decorator that registers a command."""
-        return super().command(name, cls=Command, **settings)
+        register = super().command(name, cls=Command, **settings)
+        return lambda function: register(_inject_context(function))
+
+
+def declare(option: Option) -> Any:
+    """Return typer's declaration of an option in `option_table`."""
+    complete = complete_key if option is KEY else choices(*option.suggestions)
+    return typer.Option(
+        *option.flags.split(), metavar=option.metavar, help=option.help, autocompletion=complete
+    )
+
+
+def _inject_context(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a command that has a `context` parameter, so that typer sees the context's options in its place.
+
+    The parameter's annotation is the class to build. `--output` always comes last.
+    """
+    own = inspect.signature(function, eval_str=True).parameters
+    if "context" not in own:
+        return function
+    kind: type[Context] = own["context"].annotation
+    _invocation, output, *shared = inspect.signature(kind, eval_str=True).parameters.values()
+    parameters = [
+        Parameter("typer_context", Parameter.KEYWORD_ONLY, annotation=typer.Context),
+        *(item for name in own for item in (shared if name == "context" else [own[name]])),
+        output.replace(annotation=Annotated[str, declare(OUTPUT)], default=OUTPUT.default),
+    ]
+
+    @functools.wraps(function)
+    def command(typer_context: typer.Context, output: str, **values: Any) -> int:
+        invocation = typer_context.obj or Invocation.split([])  # Typer's test runner passes none.
+        context = kind(invocation, output, **{item.name: values.pop(item.name) for item in shared})
+        return context.run(lambda: function(context=context, **values))
+
+    set_signature(command, parameters)
+    return command
+
+
+def set_signature(function: Callable[..., Any], parameters: list[Parameter]) -> None:
+    """Give a function keyword parameters. Typer reads a command's options from its signature."""
+    function.__annotations__ = {}
+    function.__signature__ = Signature(  # type: ignore[attr-defined]
+        [parameter.replace(kind=Parameter.KEYWORD_ONLY) for parameter in parameters]
+    )
 
 
 def lazy_group(table: Mapping[str, Mapping[str, str]]) -> type[Group]:

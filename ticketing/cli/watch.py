@@ -5,13 +5,15 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable
-from typing import TypeVar
+from typing import NoReturn, TypeVar
 
 import msgspec
 
 from ticketing.admin.errors import AdminError
+from ticketing.cli.context import Context
 from ticketing.cli.errors import CommandFailed, ExitCode, as_failure, say, usage_error, use_color
 from ticketing.cli.output import write_json, write_line
+from ticketing.cli.result import Result
 from ticketing.inputs.values import parse_duration
 from ticketing.units import MS
 
@@ -66,6 +68,38 @@ def report(
             last_error = ""
         time.sleep(interval_s)
         if not clear and not as_json:
+            write_line()
+
+
+def repeat(context: Context, fetch: Callable[[], Result], interval_s: float) -> NoReturn:
+    """Print the result of `fetch` until the command is interrupted, also through outages.
+
+    On a terminal each text report replaces the previous one.
+    """
+    clear = not context.json and use_color(sys.stdout.isatty())
+
+    def begin() -> None:
+        # This follows the fetch, which takes seconds during an outage, so the screen is never blank.
+        if clear:
+            write_line(f"{_CLEAR}every {interval_s:g} s; press Ctrl-C to stop")
+
+    last_error = ""
+    while True:
+        try:
+            result = fetch()
+        except (AdminError, CommandFailed) as error:
+            if as_failure(error).code != ExitCode.UNREACHABLE:
+                raise
+            begin()
+            if clear or str(error) != last_error:
+                say(f"error: {error}")
+            last_error = str(error)
+        else:
+            begin()
+            context.emit(result._replace(json={"time_ms": time.time_ns() // MS, **result.json}))
+            last_error = ""
+        time.sleep(interval_s)
+        if not clear and not context.json:
             write_line()
 
 

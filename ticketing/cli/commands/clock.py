@@ -4,17 +4,22 @@ from __future__ import annotations
 
 from typing import Annotated
 
+import msgspec
 import typer
 
 from ticketing.admin.client import fetch_statuses, require_any
 from ticketing.admin.health import ClockReport, clock_report
-from ticketing.cli.arguments import wants_json
 from ticketing.cli.cells import cell, measurement, text
-from ticketing.cli.errors import ExitCode, warn
-from ticketing.cli.options import AdminConfig, Config, Interval, Output, Watch, admin_access, example, new_app
-from ticketing.cli.output import write_line, write_table
-from ticketing.cli.watch import interval, report
-from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.cli.errors import ExitCode
+from ticketing.cli.options import (
+    AdminContext,
+    Interval,
+    Watch,
+    example,
+    new_app,
+)
+from ticketing.cli.result import Lines, Result, table, warning
+from ticketing.cli.watch import interval, repeat
 
 app = new_app()
 
@@ -26,33 +31,32 @@ def clock(
     ] = False,
     watch: Watch = False,
     every: Interval = "2",
-    config: Config = None,
-    admin_config: AdminConfig = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: AdminContext,
+) -> Result:
     """Compare the nodes' clocks.
 
     Shows each node's measurement of its peers, and its time source. Locks are granted only while a majority of the
     clocks is within the limit of the leader's. Exits with 7 if no leader is serving.
     """
-    as_json = wants_json(output)
-    access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
-    clocks = report(
-        lambda: clock_report(require_any(fetch_statuses(access))),
-        _show,
-        as_json=as_json,
-        watch=watch,
-        interval_s=interval(every),
-    )
-    if clocks.leader is None:
-        return ExitCode.UNREACHABLE
-    return ExitCode.UNHEALTHY if check and clocks.faults else ExitCode.DONE
+    access, interval_s = context.access, interval(every)
+
+    def fetch() -> Result:
+        clocks = clock_report(require_any(fetch_statuses(access)))
+        code = ExitCode.UNHEALTHY if check and clocks.faults else ExitCode.DONE
+        return Result(
+            msgspec.to_builtins(clocks),
+            _show(clocks),
+            ExitCode.UNREACHABLE if clocks.leader is None else code,
+        )
+
+    return repeat(context, fetch, interval_s) if watch else fetch()
 
 
-def _show(clocks: ClockReport) -> None:
+def _show(clocks: ClockReport) -> Lines:
     state = {"open": "OK (gate open)", "closed": "APART (gate closed)"}.get(clocks.gate or "", "unknown")
     limit = cell(clocks.delta_ms and clocks.delta_ms / 2, "{:g} ms")
-    write_line(f"clocks {state}  limit {limit}  leader {cell(clocks.leader)}")
+    yield (f"clocks {state}  limit {limit}  leader {cell(clocks.leader)}")
     rows = []
     for node in clocks.nodes:
         if not node.reachable:
@@ -71,14 +75,14 @@ def _show(clocks: ClockReport) -> None:
             for peer in node.peers
         ]
     if rows:
-        write_table(
+        yield from table(
             ("NODE", "PEER", "DIFFERENCE", "MEASURED", "ROUND TRIP", "DRIFT", "VERDICT", "STEPS"), rows
         )
     for node in clocks.nodes:
         if node.reachable:
-            write_line(f"{node.place} time source: {text(node.source or 'not checked')}")
+            yield (f"{node.place} time source: {text(node.source or 'not checked')}")
         if node.steps:
             last = measurement(node.last_step_ms, None)
-            write_line(f"{node.place} wall-clock steps: {node.steps}, the last by {last}")
+            yield (f"{node.place} wall-clock steps: {node.steps}, the last by {last}")
     for fault in clocks.faults:
-        warn(fault)
+        yield warning(fault)

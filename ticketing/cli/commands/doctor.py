@@ -10,13 +10,17 @@ from typing import Annotated
 import typer
 
 from ticketing.admin.client import AdminAccess, fetch_statuses
-from ticketing.cli.arguments import wants_json
 from ticketing.cli.diagnostics import checks
 from ticketing.cli.diagnostics.checks import FAIL, OK, WARN, Finding
 from ticketing.cli.diagnostics.replicas import replicas
-from ticketing.cli.errors import ExitCode, say
-from ticketing.cli.options import AdminConfig, AllowFutureDomain, Config, Output, example, new_app
-from ticketing.cli.output import write_json, write_line, write_table
+from ticketing.cli.errors import ExitCode
+from ticketing.cli.options import (
+    AdminContext,
+    AllowFutureDomain,
+    example,
+    new_app,
+)
+from ticketing.cli.result import Lines, Note, Result, table
 from ticketing.config.directory.find import node_files
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.inputs.addresses import parse_address
@@ -32,18 +36,16 @@ app = new_app()
 def doctor(
     show_all: Annotated[bool, typer.Option("--all", help="Also show checks that passed.")] = False,
     allow_future_domain: AllowFutureDomain = False,
-    config: Config = None,
-    admin_config: AdminConfig = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: AdminContext,
+) -> Result:
     """Diagnose a cluster and suggest fixes.
 
     Checks files, DNS, ports, certificates, tokens, clocks, versions and limits, and says whether the cluster would
     recover by itself from a power cut. Exits with 9 if a check fails.
     On a node's host, it uses the node.toml in the current directory if there is no client.toml.
     """
-    as_json = wants_json(output)
-    flags = ConnectionFlags(config=config, admin_config=admin_config)
+    flags = context.flags
     try:
         access = find_access(flags, os.environ, Path.cwd())
     except ConfigError:
@@ -56,12 +58,12 @@ def doctor(
     else:
         folder = None if access.file is None else access.file.absolute().parent
         found = examine(access, *_admin(flags), folder, allow_future_domain=allow_future_domain)
-    verdicts = [finding.verdict for finding in found]
-    if as_json:
-        write_json({"ok": FAIL not in verdicts, "findings": [finding._asdict() for finding in found]})
-    else:
-        _show(found, show_all=show_all)
-    return ExitCode.UNHEALTHY if FAIL in verdicts else ExitCode.DONE
+    ok = all(finding.verdict != FAIL for finding in found)
+    return Result(
+        {"ok": ok, "findings": [finding._asdict() for finding in found]},
+        _show(found, show_all=show_all),
+        ExitCode.DONE if ok else ExitCode.UNHEALTHY,
+    )
 
 
 def examine(
@@ -148,16 +150,16 @@ def _nodes(folder: Path) -> list[LoadedNode]:
     return found
 
 
-def _show(found: list[Finding], *, show_all: bool) -> None:
+def _show(found: list[Finding], *, show_all: bool) -> Lines:
     shown = [finding for finding in found if show_all or finding.verdict != OK]
     if shown:
-        write_table(
+        yield from table(
             ("", "CHECK", "SUBJECT", "FOUND"),
             [(finding.verdict, finding.check, finding.subject, finding.detail) for finding in shown],
         )
     for hint in dict.fromkeys(finding.hint for finding in shown if finding.hint):
-        say(f"hint: {hint}")
+        yield Note(f"hint: {hint}")
     if answer := next((finding for finding in found if finding.check == "recovery"), None):
-        write_line(f"After a power cut now, {answer.detail}.")
+        yield (f"After a power cut now, {answer.detail}.")
     counts = {verdict: sum(finding.verdict == verdict for finding in found) for verdict in (OK, WARN, FAIL)}
-    write_line(f"{counts[OK]} passed, {counts[WARN]} with warnings, {counts[FAIL]} failed")
+    yield (f"{counts[OK]} passed, {counts[WARN]} with warnings, {counts[FAIL]} failed")

@@ -16,15 +16,18 @@ from ticketing.admin.client import (
 )
 from ticketing.admin.diagnosis import FIRST_PRECONDITION, FORM_PRECONDITION, ClusterState, serving_leader
 from ticketing.admin.models import NodeStatus
-from ticketing.cli.arguments import wants_json
 from ticketing.cli.commands.first_token import parse_first_token
 from ticketing.cli.confirm import confirm
 from ticketing.cli.errors import CommandFailed, ExitCode
-from ticketing.cli.options import AdminConfig, Config, Output, Yes, admin_access, example, new_app
-from ticketing.cli.output import write_json, write_line
+from ticketing.cli.options import (
+    AdminContext,
+    Yes,
+    example,
+    new_app,
+)
 from ticketing.cli.procedures.form import end_quarantine, form_domain
 from ticketing.cli.procedures.observe import ask_nodes
-from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.cli.result import Result
 from ticketing.node.state.initial import QUARANTINE_S
 
 _SKIP_WAIT = f"--first skips the wait for old leases: make sure that {FIRST_PRECONDITION}."
@@ -42,19 +45,17 @@ def form(
     ] = False,
     first_token: Annotated[str, typer.Option(metavar="N", help="Start fencing tokens at N or above.")] = "0",  # noqa: S107 - a number
     yes: Yes = False,
-    config: Config = None,
-    admin_config: AdminConfig = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: AdminContext,
+) -> Result:
     """Recover a cluster that has lost its majority.
 
     This forms a new domain (one cluster lifetime) with no locks and higher fencing tokens. It also starts a new
     cluster that has no permit. All nodes must be running, and no old node process may survive elsewhere. The new
     domain serves once the old leases have expired, after at most 250 s.
     """
-    as_json = wants_json(output)
     floor = parse_first_token(first_token)
-    access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
+    access = context.access
     # A crash during a resize or replacement can leave admin.toml behind the nodes' own list.
     replies = require_any(list(ask_nodes(access)[1].replies))
     access = access._replace(nodes=tuple((reply.name, reply.address) for reply in replies))
@@ -72,12 +73,11 @@ def form(
         raise CommandFailed(f"the domain is already formed: {diagnosis.cause}", hint=diagnosis.advice)
 
     wait_s = leader.serves_in_s
-    if as_json:
-        write_json({"domain": leader.domain, "first_token": str(leader.seniority[0]), "serves_in_s": wait_s})
-    else:
-        when = f"in {math.ceil(wait_s)} s, when the old leases have expired" if wait_s else "now"
-        write_line(f"formed domain {leader.domain}; it serves {when}")
-    return ExitCode.DONE
+    when = f"in {math.ceil(wait_s)} s, when the old leases have expired" if wait_s else "now"
+    return Result(
+        {"domain": leader.domain, "first_token": str(leader.seniority[0]), "serves_in_s": wait_s},
+        f"formed domain {leader.domain}; it serves {when}",
+    )
 
 
 def _check_can_form(replies: Sequence[Reply]) -> None:

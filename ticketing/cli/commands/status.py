@@ -4,26 +4,21 @@ from __future__ import annotations
 
 from typing import Annotated
 
+import msgspec
 import typer
 
 from ticketing.admin.client import fetch_statuses, require_any
 from ticketing.admin.health import ClusterHealth, cluster_health
 from ticketing.admin.models import LockStats, parse
-from ticketing.cli.arguments import wants_json
 from ticketing.cli.cells import cell, failures_left, measurement, text
-from ticketing.cli.errors import ExitCode, say, warn
+from ticketing.cli.errors import ExitCode
 from ticketing.cli.options import (
-    AdminConfig,
+    AdminContext,
     AllowFutureDomain,
-    Config,
-    Output,
-    admin_access,
     example,
     new_app,
 )
-from ticketing.cli.output import write_line, write_table
-from ticketing.cli.watch import report
-from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.cli.result import Lines, Note, Result, table, warning
 
 app = new_app()
 
@@ -32,39 +27,32 @@ app = new_app()
 def status(
     check: Annotated[bool, typer.Option("--check", help="Exit with 9 if there is any warning.")] = False,
     allow_future_domain: AllowFutureDomain = False,
-    config: Config = None,
-    admin_config: AdminConfig = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: AdminContext,
+) -> Result:
     """Show the health of the cluster and its nodes.
 
     If the cluster grants no locks, this prints the cause and the next step. Exits with 7 if no leader is serving.
     """
-    as_json = wants_json(output)
-    access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
-    health = report(
-        lambda: cluster_health(require_any(fetch_statuses(access)), allow_future_domain=allow_future_domain),
-        _show,
-        as_json=as_json,
-    )
-    if not health.served:
-        return ExitCode.UNREACHABLE
-    return ExitCode.UNHEALTHY if check and (health.faults or health.warnings) else ExitCode.DONE
+    replies = require_any(fetch_statuses(context.access))
+    health = cluster_health(replies, allow_future_domain=allow_future_domain)
+    code = ExitCode.UNHEALTHY if check and (health.faults or health.warnings) else ExitCode.DONE
+    return Result(msgspec.to_builtins(health), _show(health), code if health.served else ExitCode.UNREACHABLE)
 
 
-def _show(health: ClusterHealth) -> None:
+def _show(health: ClusterHealth) -> Lines:
     diagnosis = health.diagnosis
     if diagnosis.advice:
-        write_line(diagnosis.summary)
+        yield (diagnosis.summary)
     if health.served:
         locks = parse(LockStats, health.locks)
-        write_line(
+        yield (
             f"domain {health.domain}  leader {health.leader}  term {health.term}  {failures_left(health.redundancy)}"
         )
-        write_line(
+        yield (
             f"locks {cell(locks.held)} held, {cell(locks.waiting)} waiting  next fencing token {cell(locks.next_token)}"
         )
-    write_table(
+    yield from table(
         ("NODE", "ROLE", "ID", "TERM", "COMMIT", "LAG", "CLOCK", "SESSIONS", "VERSION"),
         [
             (
@@ -80,8 +68,8 @@ def _show(health: ClusterHealth) -> None:
     )
     for finding in health.findings:
         if finding.level == "notice":
-            say(f"note: {finding.message}")
+            yield Note(f"note: {finding.message}")
         elif finding.message != diagnosis.summary:
-            warn(finding.message)
+            yield warning(finding.message)
     if diagnosis.advice:
-        write_line(f"next: {diagnosis.advice}")
+        yield (f"next: {diagnosis.advice}")

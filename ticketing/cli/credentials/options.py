@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import os
 import shlex
+from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import Annotated
 
 import typer
+
+from ticketing.cli.context import Context
+from ticketing.config.directory.cluster import ClusterDirectory
 
 Dir = Annotated[
     Path | None,
@@ -23,6 +29,18 @@ Finish = Annotated[
 NoPause = Annotated[
     bool, typer.Option("--yes", "-y", help="Do not pause. Applications with the old file cannot reconnect.")
 ]
+
+
+@dataclass(frozen=True)
+class DirectoryContext(Context):
+    """The context of a command that works on the files of a cluster directory."""
+
+    folder: Dir = None
+
+    @cached_property
+    def cluster(self) -> ClusterDirectory:
+        """The directory that `--dir` names, or the default one."""
+        return ClusterDirectory.find(self.folder, os.environ)
 
 
 def command_line(words: list[str], directory: Path | None) -> str:

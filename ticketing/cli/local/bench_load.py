@@ -28,7 +28,7 @@ class Load(NamedTuple):
     hold_s: float
 
 
-class Result:
+class Samples:
     """The measurements of a run."""
 
     def __init__(self) -> None:
@@ -42,9 +42,9 @@ class Result:
         self.failures[kind] += 1
 
 
-async def run_load(broker: TicketBroker, load: Load, clock_ns: Callable[[], int]) -> Result:
+async def run_load(broker: TicketBroker, load: Load, clock_ns: Callable[[], int]) -> Samples:
     """Run the workload. Every lock has been released when this returns."""
-    result = Result()
+    result = Samples()
     run_id = secrets.token_hex(4)
     started_ns = clock_ns()
     end_ns = started_ns + int(load.seconds * 1e9)
@@ -59,7 +59,7 @@ async def run_load(broker: TicketBroker, load: Load, clock_ns: Callable[[], int]
 
 
 async def _client(
-    broker: TicketBroker, key: str, load: Load, result: Result, clock_ns: Callable[[], int], end_ns: int
+    broker: TicketBroker, key: str, load: Load, result: Samples, clock_ns: Callable[[], int], end_ns: int
 ) -> None:
     while (before_ns := clock_ns()) < end_ns:
         left_s = math.ceil((end_ns - before_ns) / 1e9)
@@ -84,7 +84,7 @@ async def _client(
         result.release_ns.append(clock_ns() - released_ns)
 
 
-def report(load: Load, result: Result) -> dict[str, Any]:
+def report(load: Load, result: Samples) -> dict[str, Any]:
     """Return the output of `bench -o json`."""
     took_s = result.took_ns / 1e9
     pairs = len(result.release_ns)

@@ -4,42 +4,40 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
+
 from ticketing.admin.client import AdminAccess, Reply, fetch_statuses, require_any
 from ticketing.admin.errors import AdminError
 from ticketing.admin.health import cluster_health
 from ticketing.admin.leader import LeaderClient
 from ticketing.admin.models import Member, Members, NodeStatus, objects, parse
-from ticketing.cli.arguments import wants_json
 from ticketing.cli.cells import failures_left, seconds, text
-from ticketing.cli.errors import ExitCode, say, warn
-from ticketing.cli.options import AdminConfig, Config, Interval, Output, Watch, admin_access, example, new_app
-from ticketing.cli.output import write_line, write_table
+from ticketing.cli.errors import ExitCode, warn
+from ticketing.cli.options import (
+    AdminContext,
+    Interval,
+    Watch,
+    example,
+    new_app,
+)
 from ticketing.cli.procedures.progress import describe_change, describe_resize
-from ticketing.cli.watch import interval, report
-from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.cli.result import Lines, Note, Result, table, warning
+from ticketing.cli.watch import interval, repeat
 
 app = new_app()
 
 
 @app.command("list", epilog=example("ticketing node list --watch"))
-def list_nodes(
-    watch: Watch = False,
-    every: Interval = "2",
-    config: Config = None,
-    admin_config: AdminConfig = None,
-    output: Output = "text",
-) -> int:
+def list_nodes(watch: Watch = False, every: Interval = "2", *, context: AdminContext) -> Result:
     """List the nodes and any replacement or resize in progress.
 
     Exits with 7 if no leader is serving.
     """
-    as_json = wants_json(output)
-    access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
-    listing = report(lambda: _fetch(access), _show, as_json=as_json, watch=watch, interval_s=interval(every))
-    return ExitCode.DONE if listing["served"] else ExitCode.UNREACHABLE
+    access, interval_s = context.access, interval(every)
+    return repeat(context, lambda: _fetch(access), interval_s) if watch else _fetch(access)
 
 
-def _fetch(access: AdminAccess) -> dict[str, Any]:
+def _fetch(access: AdminAccess) -> Result:
     """Combine the leader's member list with each node's own status."""
     replies = require_any(fetch_statuses(access))
     health = cluster_health(replies)
@@ -50,7 +48,7 @@ def _fetch(access: AdminAccess) -> dict[str, Any]:
         except AdminError as error:
             warn(f"cannot get the member list from the leader: {error}")
     members = parse(Members, body)
-    return {
+    listing = {
         "served": health.served,
         "domain": health.domain,
         "leader": health.leader,
@@ -61,6 +59,8 @@ def _fetch(access: AdminAccess) -> dict[str, Any]:
         "resize": body.get("resize"),
         "diagnosis": health.diagnosis,
     }
+    code = ExitCode.DONE if health.served else ExitCode.UNREACHABLE
+    return Result(msgspec.to_builtins(listing), _show(listing), code)
 
 
 def _node(reply: Reply, members: Members) -> dict[str, Any]:
@@ -85,10 +85,10 @@ def _node(reply: Reply, members: Members) -> dict[str, Any]:
     }
 
 
-def _show(listing: dict[str, Any]) -> None:
+def _show(listing: dict[str, Any]) -> Lines:
     if listing["served"]:
-        write_line(f"domain {listing['domain']}  {failures_left(listing['redundancy'])}")
-    write_table(
+        yield (f"domain {listing['domain']}  {failures_left(listing['redundancy'])}")
+    yield from table(
         ("NODE", "ID", "ROLE", "MEMBER", "LAST SEEN", "LAG", "CLIENT", "ADMIN", "VERSION"),
         [
             (
@@ -103,11 +103,11 @@ def _show(listing: dict[str, Any]) -> None:
         ],
     )
     if listing["resize"]:
-        write_line(describe_resize(listing["resize"]))
+        yield (describe_resize(listing["resize"]))
     for change in listing["changes"]:
-        write_line(describe_change(change))
+        yield (describe_change(change))
     for node in listing["nodes"]:
         if not node["reachable"]:
-            warn(f"{node['place']} does not answer ({node['error']})")
+            yield warning(f"{node['place']} does not answer ({node['error']})")
     if not listing["served"]:
-        say(str(listing["diagnosis"]))
+        yield Note(str(listing["diagnosis"]))

@@ -19,7 +19,7 @@ from ticketing.admin.client import AdminAccess, fetch_statuses
 from ticketing.admin.health import ClusterHealth, cluster_health
 from ticketing.admin.leader import LeaderClient
 from ticketing.admin.models import CanStop, parse
-from ticketing.cli.arguments import seconds, wants_json
+from ticketing.cli.arguments import seconds
 from ticketing.cli.commands.node.stop import stop_node, wait_until_unlocked
 from ticketing.cli.commands.node.transfer_leader import require_leader, transfer
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
@@ -31,23 +31,19 @@ from ticketing.cli.local.processes import (
     start_nodes,
 )
 from ticketing.cli.options import (
-    AdminConfig,
-    Config,
+    AdminContext,
     Node,
-    Output,
     Reason,
-    admin_access_and_directory,
     example,
     find_node,
     new_app,
 )
-from ticketing.cli.output import write_json, write_line
 from ticketing.cli.polling import attempts
 from ticketing.cli.process_control import caught_signals
+from ticketing.cli.result import Result
 from ticketing.config.directory.journal import lock_directory
 from ticketing.config.load import load_node
 from ticketing.deploy.steps import in_tools_container
-from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.raft.quorum import majority
 
 MARKER = "restarting"
@@ -67,10 +63,9 @@ def restart(
     ] = False,
     wait: Annotated[str, typer.Option(metavar="DURATION", help="Time for each node to rejoin.")] = "300",
     reason: Reason = "",
-    config: Config = None,
-    admin_config: AdminConfig = None,
-    output: Output = "text",
-) -> None:
+    *,
+    context: AdminContext,
+) -> Result:
     """Restart nodes one at a time, keeping all locks.
 
     A node that runs from this cluster directory is started again in the background, and logs to node.log in its
@@ -79,8 +74,8 @@ def restart(
     Exits with 9 if the cluster is unhealthy, and with 7 if a node does not rejoin in time. If the command is
     interrupted, run it again.
     """
-    as_json, wait_s = wants_json(output), seconds(wait, "--wait", 1, 86_400)
-    access, cluster = admin_access_and_directory(ConnectionFlags(config=config, admin_config=admin_config))
+    wait_s = seconds(wait, "--wait", 1, 86_400)
+    access, cluster = context.access, context.root
     if rolling == (node is not None):
         raise usage_error("give either a node or --rolling", hint="for example: ticketing node restart 2")
     supervised = supervised or in_tools_container()
@@ -92,10 +87,7 @@ def restart(
         # Check that every local node can be started again before stopping the first.
         successors = {name: None if supervised else _successor(cluster, name) for name in names}
         done += [_restart(access, name, successor, wait_s, reason) for name, successor in successors.items()]
-    if as_json:
-        write_json({"restarted": done})
-    else:
-        write_line(f"restarted {', '.join(row['place'] for row in done)}")
+    return Result({"restarted": done}, f"restarted {', '.join(row['place'] for row in done)}")
 
 
 def _resume(access: AdminAccess, cluster: Path, wait_s: float) -> list[dict[str, Any]]:

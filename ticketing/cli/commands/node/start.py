@@ -10,15 +10,16 @@ from typing import Annotated
 
 import typer
 
-from ticketing.cli.arguments import seconds, wants_json
+from ticketing.cli.arguments import seconds
 from ticketing.cli.completers import choices
-from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
+from ticketing.cli.context import Context
+from ticketing.cli.errors import CommandFailed, say, usage_error
 from ticketing.cli.local.foreground import run_in_foreground
 from ticketing.cli.local.nodes import LocalNodes
 from ticketing.cli.local.startup import WAIT_S, Startup
-from ticketing.cli.options import Node, Output, example, new_app
-from ticketing.cli.output import write_json, write_line
+from ticketing.cli.options import Node, example, new_app
 from ticketing.cli.process_control import in_terminal_foreground
+from ticketing.cli.result import Result
 from ticketing.config.directory.find import choose_node, node_files, search_path
 from ticketing.config.load import load_node
 from ticketing.deploy.steps import in_tools_container
@@ -64,8 +65,9 @@ def start(
     ready_fd: Annotated[
         int | None, typer.Option(metavar="FD", help="Write one JSON line here once listening.", hidden=True)
     ] = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: Context,
+) -> Result | int:
     """Start one node, or all nodes on this machine.
 
     Without a node name, start the node in this directory, or the first stopped one in this cluster directory or in
@@ -78,10 +80,9 @@ def start(
     --detach logs to node.log in each node's directory. It exits with 7 if the cluster does not serve, and with 9 if a
     node does not join. The nodes keep running in both cases.
     """
-    as_json = wants_json(output)
     if everything and node is not None:
         raise usage_error("give either a node or --all")
-    if not detach and (as_json or wait is not None):
+    if not detach and (context.json or wait is not None):
         raise usage_error("--wait and JSON output need --detach", hint="for JSON logs, use --log-format json")
     if log_format not in (None, *_LOG_FORMATS):
         raise usage_error(f"--log-format must be one of {', '.join(_LOG_FORMATS)}, not {log_format!r}")
@@ -113,7 +114,7 @@ def start(
 
             return run_in_process(chosen.file, rejoin=rejoin, log_format=log_format, ready_fd=ready_fd)
         local = LocalNodes(cluster or chosen.file.parent, [load_node(chosen.file)], *options)
-    return _detach(local, wait_s, as_json=as_json) if detach else run_in_foreground(local)
+    return _detach(local, wait_s) if detach else run_in_foreground(local)
 
 
 def _locate(config: Path | None) -> tuple[Path | None, Path | None]:
@@ -152,7 +153,7 @@ def _report_stopped_siblings(
     return None
 
 
-def _detach(local: LocalNodes, wait_s: float, *, as_json: bool) -> int:
+def _detach(local: LocalNodes, wait_s: float) -> Result:
     startup = Startup(local)
     started = local.start(list(local.nodes), detach=True)
     for node in started:
@@ -160,9 +161,8 @@ def _detach(local: LocalNodes, wait_s: float, *, as_json: bool) -> int:
     if not started:
         say(f"Already running: {', '.join(local.nodes)}.")
     leader = startup.wait(started, wait_s)
-    if as_json:
-        nodes = [{"place": node.name, "pid": node.pid, "log": str(node.log)} for node in started]
-        write_json({"domain": leader.domain, "leader": leader.place, "started": nodes})
-    else:
-        write_line(f"The cluster is serving, and {leader.place} is the leader.")
-    return ExitCode.DONE
+    nodes = [{"place": node.name, "pid": node.pid, "log": str(node.log)} for node in started]
+    return Result(
+        {"domain": leader.domain, "leader": leader.place, "started": nodes},
+        f"The cluster is serving, and {leader.place} is the leader.",
+    )

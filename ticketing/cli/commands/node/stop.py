@@ -11,25 +11,20 @@ import typer
 from ticketing.admin.client import AdminAccess, Reply, call, fetch_statuses, require_any, statuses_of
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
-from ticketing.cli.arguments import wants_json
 from ticketing.cli.confirm import confirm
 from ticketing.cli.errors import CommandFailed, as_failure, usage_error, warn
 from ticketing.cli.local.processes import node_pid
 from ticketing.cli.options import (
-    AdminConfig,
-    Config,
+    AdminContext,
     Node,
-    Output,
     Reason,
     Yes,
-    admin_access_and_directory,
     example,
     find_node,
     new_app,
 )
-from ticketing.cli.output import write_json, write_line
 from ticketing.cli.polling import attempts
-from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.cli.result import Result
 
 APPROVAL_S = 45.0
 """Longer than a node's `stop_wait_s` (25 s by default), within which it decides whether it may stop."""
@@ -45,17 +40,15 @@ def stop(
     everything: Annotated[bool, typer.Option("--all", help="Stop every node. All locks are lost.")] = False,
     reason: Reason = "",
     yes: Yes = False,
-    config: Config = None,
-    admin_config: AdminConfig = None,
-    output: Output = "text",
-) -> None:
+    *,
+    context: AdminContext,
+) -> Result:
     """Stop a node, or the whole cluster.
 
     One node stops only with the leader's approval. If the cluster would lose its majority, the node keeps running and
     the exit code is 1. --all needs no approval and asks for confirmation.
     """
-    as_json = wants_json(output)
-    access, cluster = admin_access_and_directory(ConnectionFlags(config=config, admin_config=admin_config))
+    access, cluster = context.access, context.root
     if everything == (node is not None):
         raise usage_error("give either a node or --all", hint="for example: ticketing node stop 2")
     pids = {name: node_pid(cluster / name) for name, _ in access.nodes}
@@ -68,13 +61,10 @@ def stop(
     stopped = [name for name, error in results.items() if error is None]
     for name in stopped:
         wait_until_unlocked(cluster / name, pids[name])
-    if as_json:
-        write_json({"stopped": stopped})
-    else:
-        for name in stopped:
-            write_line(f"{name} has stopped")
+    failure = None
     if failures := [as_failure(error) for error in results.values() if error is not None]:
-        raise CommandFailed("; ".join(map(str, failures)), failures[0].code, hint=failures[0].hint)
+        failure = CommandFailed("; ".join(map(str, failures)), failures[0].code, hint=failures[0].hint)
+    return Result({"stopped": stopped}, [f"{name} has stopped" for name in stopped], failure=failure)
 
 
 def stop_node(access: AdminAccess, name: str, address: str, *, reason: str, supervised: bool = False) -> None:

@@ -9,22 +9,17 @@ import typer
 from ticketing.admin.client import AdminAccess, fetch_statuses, require_any
 from ticketing.admin.health import ClusterHealth, cluster_health
 from ticketing.admin.leader import LeaderClient
-from ticketing.cli.arguments import wants_json
 from ticketing.cli.completers import complete_node
 from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.options import (
-    AdminConfig,
-    Config,
-    Output,
+    AdminContext,
     Reason,
-    admin_access,
     example,
     find_node,
     new_app,
 )
-from ticketing.cli.output import write_json, write_line
 from ticketing.cli.polling import attempts
-from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.cli.result import Result
 
 TRANSFER_S = 10.0
 
@@ -40,23 +35,19 @@ def transfer_leader(
         ),
     ] = None,
     reason: Reason = "",
-    config: Config = None,
-    admin_config: AdminConfig = None,
-    output: Output = "text",
-) -> None:
+    *,
+    context: AdminContext,
+) -> Result:
     """Make another node the leader.
 
     Returns when the new leader is serving.
     """
-    as_json = wants_json(output)
-    access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
+    access = context.access
     target = None if to is None else find_node(access, to)[0]
     before = require_leader(access).leader
     after = before if target == before else transfer(access, before, target, reason)
-    if as_json:
-        write_json({"leader": after, "before": before})
-    else:
-        write_line(f"{after} is {'already' if after == before else 'now'} the leader")
+    text = f"{after} is {'already' if after == before else 'now'} the leader"
+    return Result({"leader": after, "before": before}, text)
 
 
 def require_leader(access: AdminAccess) -> ClusterHealth:

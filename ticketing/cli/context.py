@@ -1,0 +1,58 @@
+"""The context that a command receives. This module does not import typer, because the lock commands use it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from ticketing.cli.arguments import Invocation
+from ticketing.cli.errors import say, usage_error
+from ticketing.cli.output import write_json, write_line
+from ticketing.cli.result import Lines, Note, Result
+
+
+@dataclass(frozen=True)
+class Context:
+    """Gives a command the `--output` option, and prints its results in that format.
+
+    A subclass adds shared options as fields, and loads the configuration that they name when the command first uses it.
+    """
+
+    invocation: Invocation
+    output: str
+
+    @property
+    def json(self) -> bool:
+        """Whether the user asked for JSON."""
+        return self.output == "json"
+
+    def run(self, command: Callable[[], Result | int]) -> int:
+        """Run a command, print the result that it returns, and return the exit code.
+
+        A command that streams calls `emit` instead, and returns only its exit code.
+        """
+        if self.output not in ("text", "json"):
+            raise usage_error(f"--output must be text or json, not {self.output!r}")
+        result = command()
+        if isinstance(result, int):
+            return result
+        self.emit(result)
+        if result.failure is not None:
+            raise result.failure
+        return result.code
+
+    def emit(self, result: Result) -> None:
+        """Print a result now. Its `code` and `failure` have no effect here."""
+        if self.json:
+            write_json(result.json)
+        else:
+            _print(result.text)
+        _print(result.notes)
+
+
+def _print(lines: Lines) -> None:
+    for line in [lines] if isinstance(lines, str) else lines:
+        if isinstance(line, Note):
+            say(line.text, line.level)
+        else:
+            write_line(line)
