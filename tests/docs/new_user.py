@@ -10,20 +10,10 @@ import signal
 import subprocess
 import termios
 import time
-from pathlib import Path
 
 from tests.own_network import shared_network
+from tests.source_tree import PROJECT, copy_sources
 
-PROJECT = Path(__file__).parents[2]
-SOURCES = (
-    "ticketing",
-    "saro_ticketing",
-    "pytest_ticketing",
-    "pyproject.toml",
-    "setup.py",
-    "README.md",
-    "LICENSE",
-)
 ALTERNATE_SCREEN = b"\x1b[?1049h"
 TIMEOUT_S = 300
 
@@ -46,10 +36,7 @@ class NewUser:
         self.home = home
         (home / "bin").mkdir()
         (home / "bin/python3").symlink_to(python)
-        (home / "checkout").mkdir()
-        for name in SOURCES:
-            copy = shutil.copytree if (PROJECT / name).is_dir() else shutil.copy
-            copy(PROJECT / name, home / "checkout" / name)
+        copy_sources(home / "checkout")
         if ids := unprivileged():
             for path in (home, *home.rglob("*")):
                 os.lchown(path, ids["user"], ids["group"])

@@ -8,8 +8,8 @@ import tomllib
 
 import pytest
 
-from tests.docs.new_user import PROJECT, SOURCES
 from tests.own_network import shared_network
+from tests.source_tree import PROJECT, copy_sources
 from ticketing import __version__
 from ticketing.testing import TemporaryNode
 
@@ -35,13 +35,7 @@ def pip(venv, *words):
 @pytest.fixture
 def checkout(tmp_path):
     root = tmp_path / "checkout"
-    root.mkdir()
-    ignore = shutil.ignore_patterns("__pycache__", "build", "*.egg-info")
-    for name in (*SOURCES, "clients/python"):
-        if (PROJECT / name).is_dir():
-            shutil.copytree(PROJECT / name, root / name, symlinks=True, ignore=ignore)
-        else:
-            shutil.copy(PROJECT / name, root / name)
+    copy_sources(root, "clients/python")
     return root
 
 
