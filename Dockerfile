@@ -2,17 +2,20 @@
 FROM python:3.13-slim AS build
 ARG COMPILE=1
 RUN [ "$COMPILE" = 0 ] || { apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev; }
+# Only this step uses the package index, so a package without a pin fails the build.
+COPY constraints.txt /src/
+RUN python -m venv /opt/ticketing && \
+    /opt/ticketing/bin/pip wheel --no-cache-dir --no-deps --wheel-dir /opt/pinned --requirement /src/constraints.txt
+ENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/opt/pinned PIP_NO_CACHE_DIR=1
 COPY . /src
 # mypyc reads the dependencies' types, so it cannot run in an isolated build environment.
-# Run `make test-compiled` before changing its version.
-RUN if [ "$COMPILE" = 0 ]; then package=/src; else \
+RUN if [ "$COMPILE" = 0 ]; then /opt/ticketing/bin/pip install /src; else \
         python -m venv /opt/build && \
-        /opt/build/bin/pip install --no-cache-dir /src "setuptools>=77" "mypy==2.5.0" && \
+        /opt/build/bin/pip install --no-compile /opt/pinned/*.whl && \
         TICKETING_COMPILE=1 /opt/build/bin/pip wheel --no-build-isolation --no-deps --wheel-dir /opt/wheels /src && \
-        package=$(ls /opt/wheels/*.whl); \
-    fi && \
-    python -m venv /opt/ticketing && /opt/ticketing/bin/pip install --no-cache-dir "$package"
-RUN [ "$COMPILE" = 0 ] || /opt/ticketing/bin/ticketing --version | grep -F "(compiled)"
+        /opt/ticketing/bin/pip install /opt/wheels/*.whl && \
+        /opt/ticketing/bin/ticketing --version | grep -F "(compiled)"; \
+    fi
 
 FROM python:3.13-slim
 COPY --from=build /opt/ticketing /opt/ticketing

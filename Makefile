@@ -4,7 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 
-.PHONY: demo test test-slow test-deploy test-deploy-short test-bounds build-rust test-rust build-typescript test-typescript build-go test-go lint-go-benchmark build-jvm test-jvm lint-jvm-benchmark check format docs site screenshots sim bench bench-peers compiled test-compiled mutants chaos clean
+.PHONY: demo test test-slow test-deploy test-deploy-short test-bounds build-rust test-rust build-typescript test-typescript build-go test-go lint-go-benchmark build-jvm test-jvm lint-jvm-benchmark check format docs site screenshots sim bench bench-peers compiled test-compiled constraints mutants chaos clean
 
 demo: $(STAMP)
 	$(BIN)/ticketing demo
@@ -25,7 +25,7 @@ test-slow: $(STAMP)
 # Follows the operations manual under a booted systemd and Compose (docs/internals/deployment-tests.md). Needs root.
 test-deploy: $(STAMP)
 	.ci/install-packages deploy
-	$(BIN)/pytest -q tests/deploy/lab
+	$(PYTEST) --numprocesses 4 tests/deploy/lab
 
 test-deploy-short: $(STAMP)
 	.ci/install-packages deploy
@@ -177,6 +177,13 @@ test-compiled: compiled
 	cd $(COMPILED) && ../$(BIN)/python -m pytest -q tests/protocol tests/raft tests/locks tests/node tests/server tests/e2e
 	$(BIN)/python -m tests.compiled --seeds $(DIGESTS)
 
+# Pins the image's packages to their newest allowed versions (CONTRIBUTING.md).
+constraints:
+	$(PYTHON) -m venv --clear build/constraints
+	build/constraints/bin/pip install --quiet --no-compile --upgrade . setuptools mypy
+	echo '# Every Python package that the image contains or is built with. `make constraints` rewrites this file.' > constraints.txt
+	build/constraints/bin/pip freeze --all --exclude pip --exclude ticketing-server >> constraints.txt
+
 # Refreshes tests/mutants/seeds.json, which `make test-slow` replays.
 mutants: $(STAMP)
 	$(BIN)/python -m tests.chaos.mutants --check
@@ -197,4 +204,4 @@ $(STAMP): pyproject.toml
 	touch $(STAMP)
 
 clean:
-	rm -rf $(VENV) $(COMPILED) $(SITE) build/site clients/rust/target clients/go/build clients/jvm/target clients/jvm/*/target $(addprefix $(TYPESCRIPT)/,node_modules dist build) .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) $(COMPILED) $(SITE) build/site build/constraints clients/rust/target clients/go/build clients/jvm/target clients/jvm/*/target $(addprefix $(TYPESCRIPT)/,node_modules dist build) .mypy_cache .ruff_cache .pytest_cache .hypothesis

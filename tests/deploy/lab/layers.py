@@ -12,8 +12,9 @@ import sys
 import tomllib
 from pathlib import Path
 
-from tests.e2e.cluster import PROJECT
 from tests.operations.needs import missing
+from tests.own_network import shared_network
+from tests.source_tree import PROJECT, copy_sources
 
 CACHE = Path(os.environ.get("TICKETING_TESTS_CACHE", "/var/cache/ticketing-tests"))
 RELEASE, PYTHON = "bookworm", "3.11"
@@ -23,15 +24,20 @@ PACKAGES = (
 ENGINE_PACKAGES = "aardvark-dns catatonit crun iptables netavark podman"
 COMPOSE = "docker-compose=2.29.7"
 """Version 5.5.1 recreates every container at each `up` under this podman."""
-SOURCE = (
-    "ticketing",
-    "saro_ticketing",
-    "pytest_ticketing",
-    "pyproject.toml",
-    "setup.py",
-    "README.md",
-    "LICENSE",
-)
+_COMPILER = rf"""
+mkdir -p /added/srv/debs /added/etc/apt
+apt-get download libpython{PYTHON}-dev
+dpkg-deb --fsys-tarfile libpython*.deb | tar -xC /added ./usr/include
+apt-get install -y -qq --no-install-recommends --download-only gcc libc6-dev
+cd /added/srv/debs
+for deb in /var/cache/apt/archives/*.deb; do
+    name=$(dpkg-deb --field "$deb" Package).deb
+    mv "$deb" $name
+    dpkg-deb --field $name
+    printf 'Filename: %s\nSize: %s\nSHA256: %.64s\n\n' $name $(stat -c %s $name) "$(sha256sum $name)"
+done > Packages
+echo 'deb [trusted=yes] file:/srv/debs ./' > /added/etc/apt/sources.list
+"""
 
 
 def run(*words, **options):
@@ -58,7 +64,8 @@ def _cached(name, inputs, build):
         if not path.exists():
             shutil.rmtree(draft, ignore_errors=True)
             draft.mkdir()
-            build(draft)
+            with shared_network():
+                build(draft)
             draft.rename(path)
     return path
 
@@ -106,13 +113,38 @@ def wheels():
     """Lets `pip install .` work without a network."""
     project = tomllib.loads((PROJECT / "pyproject.toml").read_text())
     wanted = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
+    return _cached("wheels", (PYTHON, wanted), lambda root: _download_wheels(root, *wanted))
+
+
+def pinned_wheels():
+    """Lets the Dockerfile get its pinned packages without a network."""
+    pins = PROJECT / "constraints.txt"
+    return _cached(
+        "pinned", (PYTHON, pins.read_text()), lambda root: _download_wheels(root, "--no-deps", "-r", pins)
+    )
+
+
+def _download_wheels(root, *wanted):
+    options = ("--python-version", PYTHON, "--only-binary", ":all:", "--dest", root / "srv/wheels")
+    run(sys.executable, "-m", "pip", "download", *options, *wanted)
+    write(root, {"/etc/pip.conf": "[global]\nno-index = true\nfind-links = /srv/wheels\n"})
+
+
+def compiler():
+    """Python's headers, which the real base image has, and a local Debian repository with the C compiler."""
+    base = debian()
 
     def build(root):
-        options = ("--python-version", PYTHON, "--only-binary", ":all:", "--dest", root / "srv/wheels")
-        run(sys.executable, "-m", "pip", "download", *options, *wanted)
-        write(root, {"/etc/pip.conf": "[global]\nno-index = true\nfind-links = /srv/wheels\n"})
+        _with_apt(base, root / "scratch", _COMPILER)
+        (root / "scratch/added").rename(root / "files")
+        shutil.rmtree(root / "scratch")
 
-    return _cached("wheels", (PYTHON, wanted), build)
+    return _cached("compiler", (base.name, _COMPILER), build) / "files"
+
+
+def _with_apt(base, upper, script):
+    write(upper, {name: Path(name).read_text() for name in ("/etc/hosts", "/etc/resolv.conf")})
+    _in_overlay([base], upper, f"mkdir -p /var/cache/apt/archives/partial; apt-get update -qq; {script}")
 
 
 def engine():
@@ -133,20 +165,20 @@ def engine():
             "conda-forge",
             COMPOSE,
         )
-        write(root, {name: Path(name).read_text() for name in ("/etc/hosts", "/etc/resolv.conf")})
-        install = f"apt-get update -qq; apt-get install -y -qq --no-install-recommends {ENGINE_PACKAGES}"
-        _in_overlay([base], root, f"mkdir -p /var/cache/apt/archives/partial; {install}; apt-get clean")
+        _with_apt(
+            base, root, f"apt-get install -y -qq --no-install-recommends {ENGINE_PACKAGES}; apt-get clean"
+        )
 
     return _cached("engine", (base.name, ENGINE_PACKAGES, COMPOSE), build)
 
 
 def copy_source(target, commit=None):
     """Copy what an installation needs, from the working tree or from a commit."""
-    target.mkdir(parents=True, exist_ok=True)
-    if commit:
-        pack = f"git -c safe.directory='*' archive {commit} {' '.join(SOURCE)}"
-    else:
-        pack = f"tar -c --exclude=__pycache__ {' '.join(SOURCE)} Dockerfile .dockerignore"
+    if not commit:
+        copy_sources(target, "Dockerfile", ".dockerignore")
+        return
+    target.mkdir(parents=True)
+    pack = f"git -c safe.directory='*' archive {commit}"
     run("bash", "-c", f'set -o pipefail; {pack} | tar -xC "$0"', target, cwd=PROJECT)
 
 

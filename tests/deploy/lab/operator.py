@@ -20,6 +20,8 @@ class Operator:
     user = "root"
     ticketing = "ticketing"
     client_command = "/opt/ticketing/bin/python /srv/client.py /root/ticketing-cluster/client.toml"
+    within_s = 300
+    """The time limit of one command."""
 
     def __init__(self, machines):
         self.machines = machines
@@ -44,7 +46,9 @@ class Operator:
             self.follow("set-up", "Prepare each host", {"a.example": host})
 
     def try_shell(self, command, **options):
-        return self.machine.run(f"cd {self._directory}; {command}", user=self.user, **options)
+        return self.machine.run(
+            f"cd {self._directory}; {command}", user=self.user, within_s=self.within_s, **options
+        )
 
     def shell(self, command):
         """Run a command that must succeed, and return both of its streams. A `cd` lasts."""

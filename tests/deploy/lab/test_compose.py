@@ -1,67 +1,16 @@
-"""compose.md, with the real image and Compose. podman is the engine, on a machine of the lab."""
+"""compose.md, with Compose and the pure Python image."""
 
-import json
 import re
 
 import pytest
 
-from tests.deploy.lab import layers
-from tests.deploy.lab.machines import running_machines, wait_for
-from tests.deploy.lab.operator import OPERATOR, Operator
+from tests.deploy.lab.compose import compose_host
+from tests.deploy.lab.machines import wait_for
 
-BASE_IMAGE = "docker.io/library/python:3.13-slim"
-BASE = """FROM debian
-ENV PATH=/usr/sbin:/usr/bin
-COPY wheels /srv/wheels
-COPY pip.conf /etc/
-RUN ln -s python3 /usr/bin/python
-"""
 BROKEN = """FROM ticketing:local
 USER root
 RUN echo "def run_node(*_, **__): return 1" >> /opt/ticketing/lib/python3.11/site-packages/ticketing/server/run.py
 """
-ENGINE = {
-    # The image is not compiled, because that takes five minutes of CPU.
-    "/usr/local/bin/docker": """#!/bin/sh
-export DOCKER_HOST=unix:///run/podman/podman.sock
-case $1 in
-    compose) shift; exec /opt/compose/bin/docker-compose "$@" ;;
-    build) shift; exec sudo podman build --isolation chroot --pull=never --build-arg COMPILE=0 "$@" ;;
-    *) exec podman --url $DOCKER_HOST "$@" ;;
-esac
-""",
-    "/etc/containers/containers.conf": """[containers]
-cgroups = "disabled"
-keyring = false
-[engine]
-pull_policy = "never"
-service_timeout = 0
-[network]
-network_backend = "netavark"
-""",
-    "/etc/sudoers.d/user": "Defaults !fqdn\nuser ALL=(root) NOPASSWD: /usr/bin/podman\n",
-    "/etc/tmpfiles.d/podman.conf": "d /run/podman 755\n",
-    "/etc/systemd/system/podman.socket.d/user.conf": "[Socket]\nSocketGroup=user\n",
-}
-
-
-class ComposeOperator(Operator):
-    user = "user"
-    ticketing = "docker compose run --rm -T cli"
-    client_command = (
-        "podman run --rm --network ticketing_default -v /srv/client.py:/client.py --user root --entrypoint python"
-        " -v /home/user/ticketing-cluster:/cluster:ro ticketing:local /client.py /cluster/client.toml"
-    )
-
-    def containers(self):
-        """Return the id and the image's id of each node's container."""
-        found = json.loads(self.machine.check("podman ps --all --format json", quiet=True))
-        services = {
-            item["Labels"].get("com.docker.compose.service", ""): item for item in found if item["Labels"]
-        }
-        return {
-            name: (item["Id"], item["ImageID"]) for name, item in services.items() if name.startswith("node-")
-        }
 
 
 def assert_hints_fit(output):
@@ -71,27 +20,7 @@ def assert_hints_fit(output):
 
 @pytest.fixture(scope="module")
 def operator(installation, tmp_path_factory):
-    top, *lower = installation()
-    folder = tmp_path_factory.mktemp("machines")
-    # Overlays cannot be nested, so the engine's storage is a plain directory.
-    (folder / "storage").mkdir()
-    options = (
-        "--capability=all",
-        f"--bind={folder}/storage:/var/lib/containers",
-        f"--bind-ro={layers.debian()}:/srv/debian",
-    )
-    with running_machines(folder, [OPERATOR], [top, layers.engine(), *lower], options) as machines:
-        operator, machine = ComposeOperator(machines), machines[OPERATOR]
-        machine.write(ENGINE)
-        machine.check("useradd --create-home user; cp -r /srv/checkout ~user/ticketing; chown -R user: ~user")
-        machine.check("systemctl enable podman.socket podman-restart.service")
-        # No registry is reachable, so Debian with Python stands in for the base image.
-        machine.write({"/srv/base/Dockerfile": BASE})
-        machine.check(
-            "tar -cC /srv/debian --exclude='./dev/*' --exclude=./usr/share/{doc,locale,man} . | podman import - debian"
-        )
-        machine.check(f"cp -r /srv/wheels /etc/pip.conf /srv/base; docker build -t {BASE_IMAGE} /srv/base")
-        machine.reboot()
+    with compose_host(tmp_path_factory.mktemp("machines"), installation(), compiled=False) as operator:
         operator.follow("compose", "Start the cluster")
         yield operator
 
