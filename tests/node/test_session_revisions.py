@@ -57,7 +57,7 @@ def outcomes(machine, *tokens):
 def rejoin(cluster, machine):
     if machine.node is None:
         machine.start()
-    cluster.world.until(lambda: machine.up.status()["role"] in ("follower", "leader"))
+    cluster.world.until(lambda: machine.up.status().role in ("follower", "leader"))
     cluster.world.run(3 * SECOND)
     cluster.settle()
 
@@ -88,8 +88,8 @@ def test_node_that_was_down_refuses_old_tokens_and_gives_up_leadership(cluster):
     assert outcomes(late, "old", "new", "kept") == ["auth_failed", "not_active", "ready"]
     assert log_in(late, "team").session.rights.prefixes == (b"a/",)
     assert late.up.admin_secret_removed("admin")
-    assert late.up.status()["tokens"]["outdated"]
-    assert cluster.leader.up.status()["tokens"]["outdated_peers"] == [late.spec.name]
+    assert late.up.status().tokens.outdated
+    assert cluster.leader.up.status().tokens.outdated_peers == (late.spec.name,)
     transfer(cluster, late)
     assert cluster.leader is not late
     assert late.logged("transferring leadership") == late.logged("tokens outdated") == 1
@@ -141,8 +141,8 @@ def test_equal_revisions_or_equal_tokens_outdate_nobody(other):
     cluster = start(SECOND_FILES, SECOND_FILES, other)
     for machine in cluster.machines:
         assert outcomes(machine, machine.settings.client_tokens[0]) == ["ready"]
-        status = machine.up.status()["tokens"]
-        assert (status["outdated"], status["outdated_peers"]) == (False, [])
+        status = machine.up.status().tokens
+        assert (status.outdated, status.outdated_peers) == (False, ())
 
 
 def test_withdrawn_files_stop_counting(cluster):

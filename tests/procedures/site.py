@@ -39,6 +39,7 @@ from ticketing.node.settings import NODES
 from ticketing.node.state_files import PERMIT, REPLACE
 from ticketing.server.admin.members import MemberRoutes
 from ticketing.server.admin.messages import error_response, json_response
+from ticketing.server.admin.status_json import status_json
 from ticketing.units import MS, SECOND
 
 LIST_WRITE_NS = 30 * MS
@@ -276,7 +277,7 @@ class Site:
 async def _respond(host, method, path, body):
     node = host.up
     if path == "/v1/status":
-        return json_response(node.status() | {"process": {"loaded": host.loaded}})
+        return json_response(status_json(node.status()) | {"process": {"loaded": host.loaded}})
     if path == "/v1/reload":
         host.reload()
         return json_response({"loaded": host.loaded})

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
+from ticketing.admin.models import NodeStatus
 from ticketing.node.errors import CannotError
 from ticketing.node.events import EventLog
 from ticketing.node.session import ClientSession
@@ -143,8 +144,8 @@ class ScriptedNode:
     def admin_secret_removed(self, secret: str) -> bool:
         return False
 
-    def status(self) -> dict[str, object]:
-        return {"place": self.settings.place, "live": True, "ready": False, "term": "7"}
+    def status(self) -> NodeStatus:
+        return NodeStatus(place=self.settings.place, role="waiting")
 
 
 class ScriptedOperations:

@@ -73,9 +73,9 @@ def test_process_status_reports_the_longest_iteration(on_loop: Callable[[Any], A
             await server.node.next("flush")
             await asyncio.sleep(0)
             status = server.service._process_status()
-            assert isinstance(status["longest_turn_ms"], float)
-            assert status["longest_turn_ms"] > 0
-            assert status["longest_turn_cpu_ms"] == server.shell.iterations.longest.cpu_ns / MS > 0
+            assert isinstance(status.longest_turn_ms, float)
+            assert status.longest_turn_ms > 0
+            assert status.longest_turn_cpu_ms == server.shell.iterations.longest.cpu_ns / MS > 0
             writer.close()
 
     on_loop(scenario())

@@ -31,7 +31,23 @@ class Model(msgspec.Struct, frozen=True):
 
 
 class Addresses(Model, frozen=True):
-    """The addresses of a node."""
+    """The addresses of the responding node."""
+
+    client: str | None = None
+    peer: str | None = None
+    admin: str | None = None
+
+
+class Contact(Model, frozen=True):
+    """Where clients and operators reach a node. It is empty if the node is unknown."""
+
+    place: str = ""
+    client: str | None = None
+    admin: str | None = None
+
+
+class NamedAddresses(Model, frozen=True):
+    """The name and addresses of a node."""
 
     place: str = ""
     client: str | None = None
@@ -39,7 +55,7 @@ class Addresses(Model, frozen=True):
     admin: str | None = None
 
 
-class ListedNode(Addresses, frozen=True):
+class ListedNode(NamedAddresses, frozen=True):
     """One node of a node list."""
 
     generation: Count = 0
@@ -62,7 +78,7 @@ class RetiredHost(Model, frozen=True):
     last_attempt_ms: Number | None = None
 
 
-class Member(Addresses, frozen=True):
+class Member(NamedAddresses, frozen=True):
     """One process in the Raft configuration, as the responding node sees it."""
 
     node_id: str | None = None
@@ -113,19 +129,61 @@ class PeerClock(Model, frozen=True):
     thrown_away: Count | None = None
 
 
-class ClockStatus(Model, frozen=True):
-    """A node's clock gate and its measurements of its peers."""
+class GateStatus(Model, frozen=True):
+    """A node's clock gate, and the steps of its wall clock."""
 
     gate: str | None = None
     delta_ms: Number | None = None
     steps: Count | None = None
     last_step_ms: Number | None = None
     source: str | None = None
+
+
+class ClockStatus(GateStatus, frozen=True):
+    """A node's clock gate and its measurements of its peers."""
+
     peers: tuple[PeerClock, ...] = ()
 
     def peer(self, name: str) -> PeerClock:
         """Return the measurement of a node, or an empty one."""
         return next((peer for peer in self.peers if peer.place == name), PeerClock())
+
+
+class ClockVerdict(Model, frozen=True):
+    """One node's verdict on its own clock."""
+
+    place: str = ""
+    inside: bool | None = None
+    peers: tuple[PeerClock, ...] | None = None
+    """Only the responding node has measurements."""
+
+
+class Clocks(GateStatus, frozen=True):
+    """The response of `GET /v1/clock`."""
+
+    place: str = ""
+    wall_ms: Number | None = None
+    nodes: tuple[ClockVerdict, ...] = ()
+
+
+class JoinRequest(Model, frozen=True):
+    """A node that the responding node has asked for admission."""
+
+    place: str = ""
+    address: str = ""
+    linked: bool = False
+    said: str = ""
+    """Its last response or link error."""
+
+
+class ReplacementStatus(Model, frozen=True):
+    """A replacement that the responding leader runs or has queued."""
+
+    place: str = ""
+    node_id: str | None = None
+    stage: str = ""
+    text: str = ""
+    operator: bool = False
 
 
 class MembershipStatus(Model, frozen=True):
@@ -148,13 +206,26 @@ class MembershipStatus(Model, frozen=True):
     list_unsaved: bool = False
     """The node is still writing its list to `state/`, so a power cut could lose it."""
     retired: tuple[RetiredHost, ...] = ()
+    previous_domain: str | None = None
+    asked: tuple[JoinRequest, ...] = ()
+    replacements: tuple[ReplacementStatus, ...] = ()
 
 
 class Links(Model, frozen=True):
-    """The peers that a node cannot reach, and the link format of each one that it can."""
+    """The peers that a node cannot reach, the link format of each one that it can, and counts of link failures."""
 
     missing: tuple[str, ...] = ()
     formats: dict[str, int] = msgspec.field(default_factory=dict)
+    links_refused: Count = 0
+    frames_lost: Count = 0
+    handshakes_failed: Count = 0
+
+
+class LoopStatus(Model, frozen=True):
+    """Counts of event-loop stalls, and of peer messages from another domain."""
+
+    gaps: Count = 0
+    foreign_messages: Count = 0
 
 
 class Sessions(Model, frozen=True):
@@ -204,8 +275,13 @@ class ProcessStatus(Model, frozen=True):
     pid: Count | None = None
     client_connections: Count | None = None
     client_connections_max: Count | None = None
+    clients_at_the_door: Count | None = None
+    """Client connections that have not authenticated yet."""
+    clients_turned_away: Count | None = None
+    peer_connections: Count | None = None
     loop_busy: Number | None = None
     longest_turn_ms: Number | None = None
+    longest_turn_cpu_ms: Number | None = None
     tls: bool | None = None
     certificate_ends_ms: Number | None = None
     certificate_fault: str | None = None
@@ -223,8 +299,13 @@ class ProcessStatus(Model, frozen=True):
 
 
 class NodeStatus(Model, frozen=True):
-    """The response of `GET /v1/status`."""
+    """The response of `GET /v1/status`, from the node that builds it to the command that prints it.
 
+    A part that does not apply is an empty model, never None, so readers need no checks. `server.admin.status_json`
+    writes such a part as null or omits it, and `parse` restores it.
+    """
+
+    format: Count = 0
     place: str = ""
     version: str | None = None
     feature_level: Count = 0
@@ -235,7 +316,7 @@ class NodeStatus(Model, frozen=True):
     wall_ms: Number | None = None
     role: str | None = None
     serving: bool = False
-    leader: Addresses = Addresses()
+    leader: Contact = Contact()
     leader_serves: bool = False
     stopping: bool = False
     serves_in_s: Number = 0
@@ -249,7 +330,19 @@ class NodeStatus(Model, frozen=True):
     clock: ClockStatus = ClockStatus()
     raft: RaftStatus = RaftStatus()
     locks: LockStats = LockStats()
+    loop: LoopStatus = LoopStatus()
     process: ProcessStatus = ProcessStatus()
+    """The admin server adds this part, because the node logic knows nothing of its process."""
+
+    @property
+    def is_member(self) -> bool:
+        """Whether the node belongs to a domain. Otherwise `raft` and `locks` are empty."""
+        return self.domain is not None
+
+    @property
+    def ready(self) -> bool:
+        """Whether the node serves clients or can redirect them to a serving leader."""
+        return self.serving or self.leader_serves
 
     @property
     def seniority(self) -> tuple[int, int]:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from random import Random
-from typing import Any
 
+from ticketing.admin.models import LoopStatus, NodeStatus
 from ticketing.locks.table.table import LockTable
 from ticketing.native import mypyc_attr
 from ticketing.node.admin.activity import Activity
@@ -413,16 +413,13 @@ class Node:
         self.iteration.begin()
         self.clock.set_source_status(synchronised, detail)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         """Return the node's part of `GET /v1/status`."""
         membership = self._status.membership(
             self.bootstrap.protocol, self.rejoin.protocol, self.journal, self.node_lists, self.router.exited
         )
-        return self._status.overview() | {
-            "stopping": self.shutdown.stopping,
-            "membership": membership | {"state": self.shutdown.waiting_for or membership["state"]},
-            "loop": {"gaps": self.iteration.stalls, "foreign_messages": self.router.foreign_messages},
-        }
+        loop = LoopStatus(self.iteration.stalls, self.router.foreign_messages)
+        return self._status.status(membership, loop, self.shutdown)
 
     def reload(self, settings: NodeSettings) -> None:
         """Use new tokens, peer secrets and nodes. Only sessions whose scope shrank or was renamed are closed."""

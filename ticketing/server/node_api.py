@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
+from ticketing.admin.models import NodeStatus
 from ticketing.node.admin.commands import Commands
 from ticketing.node.admin.history import HistoryQueries
 from ticketing.node.admin.queries import Queries
@@ -88,5 +89,5 @@ class NodeApi(Protocol):
     def clock_source(self, *, synchronised: bool, detail: str) -> None:
         """Take an external time source's verdict on the wall clock."""
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> NodeStatus:
         """Return the node's part of `GET /v1/status`."""

@@ -21,7 +21,6 @@ from functools import partial
 import msgspec
 
 from ticketing.admin.diagnosis import ClusterState, diagnose
-from ticketing.admin.models import NodeStatus, parse
 from ticketing.inputs.addresses import is_loopback
 from ticketing.native import is_compiled
 from ticketing.node.membership.rejoin import START_AGAIN
@@ -145,7 +144,7 @@ async def _log_diagnosis(service: Service) -> None:
     while True:
         await asyncio.sleep(DIAGNOSE_EVERY_S)
         try:
-            diagnosis = diagnose([parse(NodeStatus, service.node.status())], local=local)
+            diagnosis = diagnose([service.node.status()], local=local)
         except Exception as error:  # A bug in a report must not cost the node its state.
             service.log("error", "internal fault", message=f"Bug: cannot diagnose the cluster: {error!r}")
             return

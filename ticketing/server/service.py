@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from ticketing.admin.models import ProcessStatus
 from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.shell import Shell
 from ticketing.protocol.fields import split_address
@@ -347,29 +348,29 @@ class Service:
         finally:
             await server.close()
 
-    def _process_status(self) -> dict[str, object]:
+    def _process_status(self) -> ProcessStatus:
         clients = self.shell.clients
         longest = self.shell.iterations.longest
-        return {
-            "pid": os.getpid(),
-            "client_connections": len(clients),
-            "client_connections_max": self._clients_max,
-            "clients_at_the_door": len(clients.admission),
-            "clients_turned_away": clients.rejected,
-            "peer_connections": len(self.shell.peers),
-            "loop_busy": round(min(self.loop_busy, 1.0), 3),
-            "longest_turn_ms": longest.elapsed_ns / MS,
-            "longest_turn_cpu_ms": longest.cpu_ns / MS,
-            "tls": self.settings.tls is not None,
-            "certificate_ends_ms": self.certificate_ends_ms,
-            "certificate_fault": self.certificate_fault,
-            "reload_fault": self.reload_fault,
-            "loaded": self.loaded(),
-            "settings": self.settings.fixed,
-            "restart_needed": self._restart_needed,
-            "moved_here": self.shell.moved_here,
-            "recovery_obstacle": self.shell.leases.recovery_obstacle,
-        }
+        return ProcessStatus(
+            pid=os.getpid(),
+            client_connections=len(clients),
+            client_connections_max=self._clients_max,
+            clients_at_the_door=len(clients.admission),
+            clients_turned_away=clients.rejected,
+            peer_connections=len(self.shell.peers),
+            loop_busy=round(min(self.loop_busy, 1.0), 3),
+            longest_turn_ms=longest.elapsed_ns / MS,
+            longest_turn_cpu_ms=longest.cpu_ns / MS,
+            tls=self.settings.tls is not None,
+            certificate_ends_ms=self.certificate_ends_ms,
+            certificate_fault=self.certificate_fault,
+            reload_fault=self.reload_fault,
+            loaded=self.loaded(),
+            settings=self.settings.fixed,
+            restart_needed=tuple(self._restart_needed),
+            moved_here=self.shell.moved_here,
+            recovery_obstacle=self.shell.leases.recovery_obstacle,
+        )
 
     def loaded(self) -> Loaded:
         """Return the fingerprints of the credentials in use."""

@@ -227,26 +227,26 @@ def test_lists_include_holder_address_and_longest_wait() -> None:
 def test_leader_reports_the_wait_histogram() -> None:
     cluster = formed()
     hold(cluster, [b"a", b"b", b"c"])
-    waits = cluster.leader.up.status()["locks"]["waits"]
-    assert len(waits["counts"]) == len(waits["bounds_ms"]) + 1
-    assert sum(waits["counts"]) == 3
+    waits = cluster.leader.up.status().locks.waits
+    assert len(waits.counts) == len(waits.bounds_ms) + 1
+    assert sum(waits.counts) == 3
 
 
 def test_leader_serves_is_false_during_an_election() -> None:
     cluster = formed()
-    assert [machine.up.status()["leader_serves"] for machine in cluster.machines] == [True] * 3
+    assert [machine.up.status().leader_serves for machine in cluster.machines] == [True] * 3
     followers = cluster.followers
     cluster.leader.kill()
     cluster.world.run(50 * MS)
-    assert [machine.up.status()["leader_serves"] for machine in followers] == [False] * 2
+    assert [machine.up.status().leader_serves for machine in followers] == [False] * 2
 
 
 def test_a_standalone_node_serves_only_once_its_domain_is_recorded() -> None:
     cluster = Cluster(1)
     cluster.start()
-    assert cluster.machines[0].up.status()["leader_serves"] is False
+    assert cluster.machines[0].up.status().leader_serves is False
     cluster.settle()
-    assert cluster.machines[0].up.status()["leader_serves"] is True
+    assert cluster.machines[0].up.status().leader_serves is True
 
 
 def test_sets_and_permits_are_listed_shown_and_revoked():
@@ -267,7 +267,8 @@ def test_sets_and_permits_are_listed_shown_and_revoked():
     assert keys_of(listed(cluster.leader, "pool")) == ["pool", "pool"]
     assert node.reports.key(b"b", None, 10)["waiters"][0]["keys"] == ["b", "c"]
     assert [permit["slot"] for permit in node.reports.key(b"pool", None, 10)["permits"]] == [0, 1]
-    assert [node.status()["locks"][name] for name in ("key_sets", "semaphores", "permits")] == [1, 1, 2]
+    locks = node.status().locks
+    assert (locks.key_sets, locks.semaphores, locks.permits) == (1, 1, 2)
 
     results = []
     for row in rows[1:3]:

@@ -19,11 +19,11 @@ def recovering(size=3):
 
 
 def domains(cluster):
-    return {machine.up.status()["domain"] for machine in cluster.machines}
+    return {machine.up.status().domain for machine in cluster.machines}
 
 
 def obstacles(cluster):
-    return " ".join(cluster.machines[0].up.status()["membership"]["waiting_for"])
+    return " ".join(cluster.machines[0].up.status().membership.waiting_for)
 
 
 @pytest.mark.parametrize("size", [3, 5])

@@ -32,14 +32,14 @@ def test_with_every_disk_failed_only_longer_leases_are_refused_until_one_works(s
     term = cluster.leader.up.raft.term
     cluster.world.run(REWRITE_NS)
     assert cluster.leader.up.raft.term == term
-    assert all("leases.json" in machine.up.status()["disk_fault"] for machine in cluster.machines)
+    assert all("leases.json" in machine.up.status().disk_fault for machine in cluster.machines)
     assert [try_acquire(cluster, lease_s, b"%d" % lease_s) for lease_s in (101, 100)] == ["B", "G"]
     cluster.request(cluster.connect(cluster.leader), frames.encode_extend(token, 100, b"seat"), b"X")
 
     repaired = [cluster.leader, *cluster.followers][-1]
     fail(repaired, fails=False)
     cluster.world.run(6 * SECOND)
-    assert (cluster.leader, repaired.up.status()["disk_fault"]) == (repaired, None)
+    assert (cluster.leader, repaired.up.status().disk_fault) == (repaired, None)
     assert try_acquire(cluster, 101, b"101") == "G"
 
 
@@ -132,7 +132,7 @@ def test_a_node_whose_disk_failed_while_it_joined_asks_again():
     cluster.world.run(15 * SECOND)
     fail(joining, fails=False)
     cluster.world.run(5 * SECOND)
-    assert (joining.stopped, joining.up.status()["role"]) == (None, "follower")
+    assert (joining.stopped, joining.up.status().role) == (None, "follower")
 
 
 def test_a_node_that_is_still_recording_its_join_takes_part_in_no_bootstrap():
@@ -147,7 +147,7 @@ def test_a_node_that_is_still_recording_its_join_takes_part_in_no_bootstrap():
         machine.start()
     first.call(lambda: first.up.form(first=True, first_token=0))
     cluster.world.run(35 * SECOND)
-    assert "check its disk" in " ".join(first.up.status()["membership"]["waiting_for"])
+    assert "check its disk" in " ".join(first.up.status().membership.waiting_for)
     fail(joining, fails=False)
     cluster.settle()
 
@@ -159,7 +159,7 @@ def test_a_learner_is_promoted_only_when_a_leader_has_stored_the_membership():
     restarted.kill()
     restarted.start()
     cluster.world.run(8 * SECOND)
-    assert restarted.up.status()["role"] == "learner"
+    assert restarted.up.status().role == "learner"
     fail(other, fails=False)
     cluster.world.run(8 * SECOND)
-    assert restarted.up.status()["role"] != "learner"
+    assert restarted.up.status().role != "learner"

@@ -36,20 +36,18 @@ def end_all(cluster, end):
 
 
 def waits_s(cluster):
-    return [machine.up.status()["serves_in_s"] for machine in cluster.machines]
+    return [machine.up.status().serves_in_s for machine in cluster.machines]
 
 
 def form(cluster):
     """Start the stopped nodes, form a new domain, and return the wait that all nodes agree on."""
-    earlier = {None, *(machine.up.status()["domain"] for machine in cluster.machines if machine.node)}
+    earlier = {None, *(machine.up.status().domain for machine in cluster.machines if machine.node)}
     for machine in cluster.machines:
         if machine.node is None:
             machine.start()
     proposer = cluster.machines[0]
     proposer.call(lambda: proposer.up.form(first=False, first_token=0))
-    cluster.world.until(
-        lambda: proposer.up.state and proposer.up.status()["domain"] not in earlier, 40 * SECOND
-    )
+    cluster.world.until(lambda: proposer.up.state and proposer.up.status().domain not in earlier, 40 * SECOND)
     cluster.world.run(50 * MS)
     waits = waits_s(cluster)
     assert max(waits) - min(waits) < 1
@@ -210,14 +208,14 @@ def test_missing_bound_costs_the_full_wait_and_form_first_ends_it(size):
     last = cluster.machines[-1]
     last.lease_bound = None
     assert form(cluster) > 249
-    domain = last.up.status()["domain"]
+    domain = last.up.status().domain
     assert last.up.form(first=False, first_token=0) is not None
     assert last.up.form(first=True, first_token=1 << 60) is not None
     assert min(waits_s(cluster)) > 249
     assert last.up.form(first=True, first_token=0) is None
     cluster.world.run(200 * MS)
     assert max(waits_s(cluster)) == 0
-    assert cluster.leader.up.status()["domain"] == domain
+    assert cluster.leader.up.status().domain == domain
 
 
 def test_node_that_missed_form_first_learns_of_it():

@@ -12,6 +12,7 @@ from ticketing.node.errors import CannotError
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.settings import NODES, NodeList, NodeSpec, OperatorCommand, cluster_digest
 from ticketing.protocol import frames
+from ticketing.server.admin.status_json import status_json
 from ticketing.units import MS, SECOND
 
 WHO = {"who": "kim", "why": "a test"}
@@ -146,7 +147,9 @@ def test_status_reports_the_attempts_of_a_replaced_host():
     replace(cluster, old, "elsewhere")
 
     def findings():
-        replies = [Reply(m.spec.name, m.spec.admin, m.up.status(), None) for m in running(cluster)]
+        replies = [
+            Reply(m.spec.name, m.spec.admin, status_json(m.up.status()), None) for m in running(cluster)
+        ]
         return {finding.code: finding for finding in cluster_health(replies).findings}
 
     assert "retired_host" not in findings()
@@ -279,7 +282,7 @@ def test_undone_installation_stays_out_of_later_domains(host):
         machine.start()
     assert status_of_exit(cluster, abandoned) == 12
     for machine in (a, c):
-        assert [row["address"] for row in machine.up.status()["membership"]["retired"]] == [f"{host}:6225"]
+        assert [row.address for row in machine.up.status().membership.retired] == [f"{host}:6225"]
     form_again(cluster, [a, old, c])
 
 
@@ -430,7 +433,7 @@ def test_resize_keeps_the_holder_and_the_queue():
     assert [waiter["owner"] for waiter in queue] == [str(OWNER + 1), str(OWNER + 2)]
     assert resize_of(cluster) is None
     cluster.world.run(2 * SECOND)
-    assert [len(machine.up.status()["clock"]["peers"]) for machine in running(cluster)] == [2, 2, 2]
+    assert [len(machine.up.status().clock.peers) for machine in running(cluster)] == [2, 2, 2]
 
 
 def test_removed_nodes_stay_out_even_when_their_names_return():

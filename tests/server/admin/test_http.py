@@ -18,6 +18,7 @@ from tests.server.admin import raw_http
 from tests.server.admin.raw_http import TOKEN
 from tests.server.certificates import Authority
 from tests.server.scripted import ScriptedServer, scripted_server
+from ticketing.admin.models import NodeStatus
 from ticketing.server.admin import app as app_module
 from ticketing.server.admin import connections as connections_module
 from ticketing.server.admin import messages
@@ -54,15 +55,15 @@ def test_health_routes_need_no_token(on_loop: Run, tmp_path: Path) -> None:
         async with admin_server(tmp_path) as server:
             assert await request(server, "GET", "/livez", token=None) == (200, {"live": True})
             assert await request(server, "GET", "/readyz", token=None) == (503, {"ready": False})
-            body: dict[str, object] = {"leader_serves": True, "serving": False}
-            server.node.status = lambda: body
+            status = NodeStatus(leader_serves=True)
+            server.node.status = lambda: status
             assert await request(server, "GET", "/readyz", token=None) == (200, {"ready": True})
             for role, stopping, code in (
                 ("learner", False, 503),
                 ("follower", False, 200),
                 ("leader", True, 503),
             ):
-                body |= {"role": role, "stopping": stopping}
+                status = NodeStatus(leader_serves=True, role=role, stopping=stopping)
                 assert (await request(server, "GET", "/readyz?voter=true", token=None))[0] == code
 
     on_loop(scenario())
@@ -74,7 +75,7 @@ def test_status_includes_the_process(on_loop: Run, tmp_path: Path) -> None:
             status, body = await request(server, "GET", "/v1/status")
             assert status == 200
             assert body["place"] == "node-1"
-            assert body["term"] == "7"
+            assert body["role"] == "waiting"
             assert body["process"]["tls"] is False
             assert body["process"]["reload_fault"] is None
 
@@ -170,7 +171,7 @@ def test_invalid_request_gets_a_json_error(
 def test_handler_bug_responds_500_and_the_node_survives(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with admin_server(tmp_path) as server:
-            server.node.status = lambda: {"not": {1, 2}, "json": object()}
+            server.node.status = lambda: NodeStatus(counters={"not JSON": object()})
             status, response = await request(server, "GET", "/v1/status")
             assert (status, response["error"]["code"]) == (500, "internal")
             assert "internal fault" in server.logged()

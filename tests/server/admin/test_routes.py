@@ -87,7 +87,7 @@ async def standalone(
         tls = None if context is None else context()
         client, _ = await Client.dial(service.spec.client, tls)
         await client.led_by(service.spec.client.encode())
-        while not service.node.status()["serving"]:  # noqa: ASYNC110
+        while not service.node.status().serving:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
         yield Standalone(service, client, output)
         client.writer.close()

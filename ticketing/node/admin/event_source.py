@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 
 from ticketing.node.admin.peer_log import PeerLog
-from ticketing.node.admin.status import StatusReporter, describe_replacement
+from ticketing.node.admin.status import StatusReporter, as_json, describe_replacement
 from ticketing.node.clients import Clients
 from ticketing.node.clock.gate import ClockGate, read_together
 from ticketing.node.events import EventLog
@@ -102,7 +102,10 @@ class EventSource:
         if leader is not None and self._changed("elected", (leader, term)):
             self.leader_changes += 1
         if self._changed("leader", (leader, term, role, serving)):
-            self._events.add("leader", leader=self._status.leader(), term=term, role=role, serving=serving)
+            contact = self._status.leader()
+            self._events.add(
+                "leader", leader=contact and as_json(contact), term=term, role=role, serving=serving
+            )
 
     def _poll_clock(self) -> None:
         step_ns = self._clock.observe(*read_together(self._shell.elapsed_ns, self._shell.wall_ns))
@@ -153,7 +156,7 @@ class EventSource:
             stage = before.get((view.place, view.incarnation))
             if stage is None or stage[0] != view.stage:
                 stage = (view.stage, self._shell.wall_ns() // MS)
-                self._events.add("member", what="change", **describe_replacement(view))
+                self._events.add("member", what="change", **as_json(describe_replacement(view)))
             self._stages[view.place, view.incarnation] = stage
 
     def _poll_totals(self, clients: Clients, stalls: int) -> None:

@@ -19,7 +19,7 @@ from ticketing.locks.table.table import LockTable
 from ticketing.node.admin.activity import keys_of
 from ticketing.node.admin.event_source import EventSource
 from ticketing.node.admin.preconditions import require_leader, require_member
-from ticketing.node.admin.status import StatusReporter, as_json, describe_nodes, describe_resize
+from ticketing.node.admin.status import Statistics, StatusReporter, as_json, describe_nodes, describe_resize
 from ticketing.node.clients import Clients
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.membership.actions import attribution
@@ -81,7 +81,7 @@ class KeyListing:
 
 @dataclass(eq=False)
 class Queries:
-    """Responds to read-only admin requests with JSON values."""
+    """Responds to read-only admin requests with JSON values, and collects the statistics for the metrics."""
 
     _local: LocalProcess
     _shell: Shell
@@ -271,33 +271,32 @@ class Queries:
         )
         return as_json(change) | {"learner": as_json(learner) if view.node_id else None}
 
-    def figures(self) -> dict[str, Any]:
-        """Return the statistics that the metrics need beyond the status. Queue values are None on a follower."""
+    def statistics(self) -> Statistics:
+        """Return what the metrics need beyond the status."""
         leader, now_ns = self._leadership.serving, self._shell.elapsed_ns()
         manager = None if leader is None else leader.lock_manager
         member, access = self._local.member, self._clients.access
-        return {
-            "waits": self._leadership.stats.waits,
-            "holds": self._leadership.stats.holds,
-            "leader_changes": self._event_source.leader_changes,
-            "gate_closings": self._event_source.gate_closings,
-            "waiting": None if manager is None else manager.waiting,
-            "keys_waited_for": None if manager is None else manager.keys_waited_for,
-            "longest_queue": None if manager is None else manager.longest_queue,
-            "longest_wait_s": None if manager is None else manager.longest_wait_ns(now_ns) / SECOND,
-            "removed_token_sessions": access.removed_sessions,
-            "by_token_name": {
-                "held": None if member is None else member.state.table.held.by_token_name,
-                "waiting": None if manager is None else manager.waiting_by_token_name,
-                "quota_refusals": self._leadership.stats.quota_refusals,
-                "sessions": access.sessions_by_name(),
-                "denied": access.denied,
-            },
-        }
+        stats = self._leadership.stats
+        return Statistics(
+            waits=stats.waits,
+            holds=stats.holds,
+            leader_changes=self._event_source.leader_changes,
+            gate_closings=self._event_source.gate_closings,
+            waiting=None if manager is None else manager.waiting,
+            keys_waited_for=None if manager is None else manager.keys_waited_for,
+            longest_queue=None if manager is None else manager.longest_queue,
+            longest_wait_s=None if manager is None else manager.longest_wait_ns(now_ns) / SECOND,
+            removed_token_sessions=access.removed_sessions,
+            held_by_token=None if member is None else member.state.table.held.by_token_name,
+            waiting_by_token=None if manager is None else manager.waiting_by_token_name,
+            quota_refusals_by_token=stats.quota_refusals,
+            sessions_by_token=access.sessions_by_name(),
+            denied_by_token=access.denied,
+        )
 
     def clock(self) -> dict[str, Any]:
         """Return this node's view of all clocks."""
-        return self._status.all_clocks()
+        return as_json(self._status.all_clocks())
 
 
 def _any_grant(table: LockTable, key: bytes) -> LockRecord | None:

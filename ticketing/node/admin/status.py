@@ -6,13 +6,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Container
-from typing import Any
+from collections.abc import Container, Mapping
+from typing import Any, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from ticketing.admin import models
-from ticketing.locks.manager.stats import BOUNDS_S
+from ticketing.locks.manager.stats import BOUNDS_S, Durations
 from ticketing.locks.table.table import LockTable
 from ticketing.node.admin.preconditions import contact
 from ticketing.node.bootstrap.journal import LeaseJournal
@@ -28,6 +29,7 @@ from ticketing.node.membership.node_lists import NodeLists
 from ticketing.node.membership.rejoin import Rejoin
 from ticketing.node.membership.replacement import ReplacementView
 from ticketing.node.membership.resize import final_voters, is_proposed, open_resize
+from ticketing.node.membership.shutdown import Shutdown
 from ticketing.node.peers.links import Peers
 from ticketing.node.settings import NodeList
 from ticketing.node.shell import Shell
@@ -41,6 +43,26 @@ from ticketing.units import MS, SECOND
 STATUS_FORMAT = 1
 HEARD_NS = 2 * SECOND
 """A voter that has been silent for longer does not count towards redundancy."""
+
+
+class Statistics(NamedTuple):
+    """What the metrics need beyond the status. Values about queues are None unless the node serves."""
+
+    waits: Durations
+    holds: Durations
+    leader_changes: int
+    gate_closings: int
+    waiting: int | None
+    keys_waited_for: int | None
+    longest_queue: int | None
+    longest_wait_s: float | None
+    removed_token_sessions: int
+    held_by_token: Mapping[str, int] | None
+    """By token name, like the following counts. None on a node that is not a member."""
+    waiting_by_token: Mapping[str, int] | None
+    quota_refusals_by_token: Mapping[str, int]
+    sessions_by_token: Mapping[str, int]
+    denied_by_token: Mapping[str, int]
 
 
 def as_json(value: object) -> dict[str, Any]:
@@ -66,60 +88,71 @@ class StatusReporter:
         self._clock = clock
         self._leadership = leadership
 
-    def overview(self) -> dict[str, Any]:
-        """Return the identity, role, connections, clock, Raft state and lock totals."""
+    def status(
+        self, membership: models.MembershipStatus, loop: models.LoopStatus, shutdown: Shutdown
+    ) -> models.NodeStatus:
+        """Return the whole status, except for the part about the process."""
         local, clients, peers, member = self._local, self._clients, self._peers, self._local.member
         settings, spec, serving = local.settings, local.spec, self._leadership.serving is not None
         lock_counters = {f"lock_{name}": count for name, count in self._leadership.stats.counters.items()}
-        status: dict[str, Any] = {
-            "format": STATUS_FORMAT,
-            "version": settings.version,
-            "feature_level": features.CURRENT,
-            "place": spec.name,
-            "standalone": settings.standalone,
-            "incarnation": str(local.incarnation),
-            "wall_ms": self._shell.wall_ns() // MS,
-            "disk_fault": self._shell.disk_fault() or None,
-            "role": self.role(),
-            "serving": serving,
-            "leader": self.leader(),
+        status = models.NodeStatus(
+            format=STATUS_FORMAT,
+            version=settings.version,
+            feature_level=features.CURRENT,
+            place=spec.name,
+            standalone=settings.standalone,
+            incarnation=str(local.incarnation),
+            wall_ms=self._shell.wall_ns() // MS,
+            disk_fault=self._shell.disk_fault() or None,
+            role=self.role(),
+            serving=serving,
+            leader=self.leader() or models.Contact(),
             # A standalone node announces itself before it serves.
-            "leader_serves": serving or (not settings.standalone and clients.leader_address is not None),
-            "addresses": {"client": spec.client, "peer": spec.peer or None, "admin": spec.admin or None},
-            "sessions": models.Sessions(
+            leader_serves=serving or (not settings.standalone and clients.leader_address is not None),
+            stopping=shutdown.stopping,
+            membership=replace(membership, state=shutdown.waiting_for or membership.state),
+            addresses=models.Addresses(spec.client, spec.peer or None, spec.admin or None),
+            sessions=models.Sessions(
                 clients.ready_count, clients.unauthenticated_count, clients.legacy_count
             ),
-            "tokens": models.TokenStatus(
+            tokens=models.TokenStatus(
                 settings.token_revision,
                 clients.tokens.overdue,
                 tuple(clients.tokens.outdated_among(peer.place for peer in peers.reachable())),
             ),
-            "links": {"missing": peers.missing(), "formats": peers.formats(), **peers.counters},
-            "counters": clients.counters | lock_counters,
-            "clock": self.clock(),
-            **dict.fromkeys(("node_id", "domain", "raft", "locks")),
-        }
-        if member is not None:
-            status["node_id"], status["domain"] = str(local.me.node_id), member.state.domain.label
-            status["raft"], status["locks"] = self.raft(member.raft), self._locks(member.state.table)
-            status["serves_in_s"] = _seconds(member.state.quarantine_left_ns(self._shell.elapsed_ns()))
-        return as_json(status)
+            links=models.Links(tuple(peers.missing()), peers.formats(), **peers.counters),
+            counters=clients.counters | lock_counters,
+            clock=self.clock(),
+            loop=loop,
+        )
+        if member is None:
+            return status
+        return replace(
+            status,
+            node_id=str(local.me.node_id),
+            domain=member.state.domain.label,
+            raft=self.raft(member.raft),
+            locks=self._locks(member.state.table),
+            serves_in_s=_seconds(member.state.quarantine_left_ns(self._shell.elapsed_ns())),
+        )
 
-    def _locks(self, table: LockTable) -> object:
+    def _locks(self, table: LockTable) -> models.LockStats:
         held = table.held
-        groups = {
-            "key_sets": held.groups - held.permits - held.readers,
-            "semaphores": len(held.semaphores) - held.shared_keys,
-            "permits": held.permits,
-            "readers": held.readers,
-        }
+        totals = models.LockStats(
+            held=len(held),
+            next_token=str(table.next_token),
+            key_sets=held.groups - held.permits - held.readers,
+            semaphores=len(held.semaphores) - held.shared_keys,
+            permits=held.permits,
+            readers=held.readers,
+        )
         if self._leadership.leader is None:
-            return {"held": len(held), "next_token": str(table.next_token)} | groups
+            return totals
         manager, waits = self._leadership.leader.lock_manager, self._leadership.stats.waits
         bounds_ms, maxima_ms = (bound_s * 1_000 for bound_s in BOUNDS_S), (ns / MS for ns in waits.maxima_ns)
         histogram = models.WaitHistogram(tuple(bounds_ms), tuple(waits.counts), tuple(maxima_ms))
-        return models.LockStats(
-            len(held), str(table.next_token), manager.waiting, manager.keys_waited_for, histogram, **groups
+        return replace(
+            totals, waiting=manager.waiting, keys_waited_for=manager.keys_waited_for, waits=histogram
         )
 
     def membership(
@@ -129,11 +162,11 @@ class StatusReporter:
         journal: LeaseJournal,
         lists: NodeLists,
         exited: Container[int],
-    ) -> dict[str, Any]:
+    ) -> models.MembershipStatus:
         """Return the progress of bootstrap, rejoin and replacements. `exited` holds incarnations."""
         local, now_ns = self._local, self._shell.elapsed_ns()
         if local.settings.standalone:
-            return {"state": "standalone", "waiting_for": [], "asked": [], "replacements": []}
+            return models.MembershipStatus(state="standalone")
         peers, coordinator = self._peers.reachable(), self._leadership.coordinator
         voters = () if local.member is None else local.member.raft.configuration.voters
         lost = [
@@ -141,7 +174,8 @@ class StatusReporter:
             for voter in voters
             if voter.incarnation in exited and not self._peers.linked(voter.incarnation)
         ]
-        status = models.MembershipStatus(
+        replacements = [] if coordinator is None else coordinator.replacements(now_ns)
+        return models.MembershipStatus(
             state=bootstrap.state_text,
             waiting_for=tuple(bootstrap.waiting_for),
             nodes=local.settings.names,
@@ -159,18 +193,15 @@ class StatusReporter:
                 models.RetiredHost(known.name, known.address, known.generation, known.total, known.last_ms)
                 for known in lists.attempts(now_ns)
             ),
+            previous_domain=local.settings.earlier_domain or None,
+            asked=() if rejoin is None else tuple(models.JoinRequest(*view) for view in rejoin.views()),
+            replacements=tuple(map(describe_replacement, replacements)),
         )
-        replacements = [] if coordinator is None else coordinator.replacements(now_ns)
-        return as_json(status) | {
-            "previous_domain": local.settings.earlier_domain or None,
-            "asked": [] if rejoin is None else [view._asdict() for view in rejoin.views()],
-            "replacements": [describe_replacement(view) for view in replacements],
-        }
 
-    def leader(self) -> dict[str, Any] | None:
+    def leader(self) -> models.Contact | None:
         """Return the leader's name and addresses, if known."""
         record = None if self._local.member is None else self._local.member.leader_record
-        return None if record is None else contact(record)
+        return None if record is None else models.Contact(**contact(record))
 
     def role(self) -> str:
         """Return leader, candidate, follower, learner, or waiting for a non-member."""
@@ -242,17 +273,24 @@ class StatusReporter:
             peers=tuple(_peer_clock(names.get(peer, "?"), view) for peer, view in views.items()),
         )
 
-    def all_clocks(self) -> dict[str, Any]:
+    def all_clocks(self) -> models.Clocks:
         """Return `clock` together with each peer's verdict on its own clock."""
-        own, name = as_json(self.clock()), self._local.spec.name
-        nodes = [{"place": name, "inside": own["gate"] == "open", "peers": own.pop("peers")}]
+        own, name = self.clock(), self._local.spec.name
         inside = {peer: view.reports_inside for peer, view in self._clock.verdicts(*self._now()).items()}
         peers = sorted(self._peers.reachable(), key=lambda peer: peer.place)
-        nodes += [
-            {"place": peer.place, "inside": inside.get(peer.facts.incarnation), "peers": None}
-            for peer in peers
-        ]
-        return own | {"place": name, "wall_ms": self._shell.wall_ns() // MS, "nodes": nodes}
+        return models.Clocks(
+            gate=own.gate,
+            delta_ms=own.delta_ms,
+            steps=own.steps,
+            last_step_ms=own.last_step_ms,
+            source=own.source,
+            place=name,
+            wall_ms=self._shell.wall_ns() // MS,
+            nodes=(
+                models.ClockVerdict(name, own.gate == "open", own.peers),
+                *(models.ClockVerdict(peer.place, inside.get(peer.facts.incarnation)) for peer in peers),
+            ),
+        )
 
     def _now(self) -> tuple[int, int]:
         return read_together(self._shell.elapsed_ns, self._shell.wall_ns)
@@ -279,16 +317,10 @@ def describe_resize(coordinator: Coordinator, now_ns: int) -> models.Resize | No
     return models.Resize(state, why, resize.target.generation, resize.add, resize.remove)
 
 
-def describe_replacement(view: ReplacementView) -> dict[str, Any]:
+def describe_replacement(view: ReplacementView) -> models.ReplacementStatus:
     """Return a replacement as the status and the event stream show it."""
     node_id = str(view.node_id) if view.node_id else None
-    return {
-        "place": view.place,
-        "node_id": node_id,
-        "stage": view.stage,
-        "text": view.text,
-        "operator": view.operator,
-    }
+    return models.ReplacementStatus(view.place, node_id, view.stage, view.text, view.operator)
 
 
 def _peer_clock(name: str, view: ClockView) -> models.PeerClock:

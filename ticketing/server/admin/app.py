@@ -7,7 +7,9 @@ import ssl
 from collections.abc import Awaitable, Callable, Mapping
 
 from aiohttp import web
+from msgspec.structs import replace
 
+from ticketing.admin.models import ProcessStatus
 from ticketing.node.errors import CannotError
 from ticketing.protocol.fields import TOKEN_LIMIT
 from ticketing.server.admin.access import authorize, caller_of
@@ -30,6 +32,7 @@ from ticketing.server.admin.messages import (
 )
 from ticketing.server.admin.metrics import MetricsPage
 from ticketing.server.admin.sessions import SessionRoutes
+from ticketing.server.admin.status_json import status_json
 from ticketing.server.admin.stream import EventStream
 from ticketing.server.exception_handler import ExceptionHandler
 from ticketing.server.log import Log
@@ -66,7 +69,7 @@ class AdminServer:
         *,
         settings: Callable[[], ServerSettings],
         loaded: Callable[[], Mapping[str, object]],
-        process_status: Callable[[], dict[str, object]],
+        process_status: Callable[[], ProcessStatus],
         reload: Callable[[], Awaitable[str | None]],
     ) -> None:
         self._node = node
@@ -153,17 +156,17 @@ class AdminServer:
 
     async def _readyz(self, request: web.Request) -> web.Response:
         status = self._node.status()
-        ready = bool(status.get("serving") or status.get("leader_serves"))
+        ready = status.ready
         if request.query.get("voter") == "true":
-            ready = ready and status.get("role") in ("leader", "follower") and not status.get("stopping")
+            ready = ready and status.role in ("leader", "follower") and not status.stopping
         return json_response({"ready": ready}, status=200 if ready else 503)
 
     async def _status(self, request: web.Request) -> web.Response:
-        status = self._node.status()
-        status["process"] = process = self._process_status()
+        status, process = self._node.status(), self._process_status()
         if self._is_read_only(request):
-            process["loaded"] = {}  # A fingerprint would allow guessing a weak full token offline.
-        return json_response(status)
+            # A fingerprint would allow guessing a weak full token offline.
+            process = replace(process, loaded={})
+        return json_response(status_json(replace(status, process=process)))
 
     async def _clock(self, request: web.Request) -> web.Response:
         read_query(request)

@@ -10,13 +10,15 @@ import asyncio
 import importlib
 import resource
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from aiohttp import web
 
+from ticketing.admin.models import ClockStatus, NodeStatus, ProcessStatus, RaftStatus
 from ticketing.locks.manager.stats import BOUNDS_S
+from ticketing.node.admin.status import Statistics
 from ticketing.server.node_api import NodeApi
 from ticketing.server.settings import ServerSettings
 from ticketing.units import SECOND
@@ -28,6 +30,7 @@ BOUND_NAMES = tuple(f"{bound:.15g}" for bound in BOUNDS_S)
 DAY_MS = 24 * 3600 * 1000
 
 Values = dict[str, Any]
+"""Values by their name in `METRICS`. A metric whose value is None is left out."""
 
 
 class MetricSpec(NamedTuple):
@@ -110,7 +113,10 @@ class MetricsPage:
     """The `/metrics` handler, which is also the Prometheus collector."""
 
     def __init__(
-        self, node: NodeApi, process_status: Callable[[], Values], settings: Callable[[], ServerSettings]
+        self,
+        node: NodeApi,
+        process_status: Callable[[], ProcessStatus],
+        settings: Callable[[], ServerSettings],
     ) -> None:
         self._settings = settings
         self._node = node
@@ -129,13 +135,12 @@ class MetricsPage:
 
     def collect(self) -> Iterator[Metric]:
         """Yield every metric that has a value, from one reading of the node."""
-        status: Values = self._node.status()
-        stats = self._node.reports.figures()
-        values = _node_values(status, stats) | _clock_values(status["clock"])
+        status, stats = self._node.status(), self._node.reports.statistics()
+        values = _node_values(status, stats) | _clock_values(status.clock)
         values |= _token_values(stats, self._settings())
-        values |= _process_values(self._process_status(), status["wall_ms"])
-        if status["raft"] is not None:
-            values |= _raft_values(status["raft"])
+        values |= _process_values(self._process_status(), status.wall_ms or 0)
+        if status.is_member:
+            values |= _raft_values(status.raft)
         for name, value in values.items():
             if value is not None and (value != {} or METRICS[name].kind == "counter"):
                 yield _family(f"ticketing_{name}", METRICS[name], value)
@@ -158,91 +163,112 @@ def _family(name: str, spec: MetricSpec, value: Any) -> Metric:
     return family
 
 
-def _node_values(status: Values, stats: Values) -> Values:
-    counters, locks = status["counters"].items(), status["locks"] or {}
+def _node_values(status: NodeStatus, stats: Statistics) -> Values:
+    counters, locks, links = status.counters.items(), status.locks, status.links
     return {
-        "node": {key: status[key] or "" for key in ("place", "version", "domain")},
-        "serving": status["serving"],
-        "ready": status["serving"] or status["leader_serves"],
-        "member": status["raft"] is not None,
-        "stopping": status["stopping"],
-        "leads": stats["leader_changes"],
-        "peer_events": {name: count for name, count in status["links"].items() if isinstance(count, int)},
-        "peer_links_missing": len(status["links"]["missing"]),
-        "clock_gate_closings": stats["gate_closings"],
+        "node": {"place": status.place, "version": status.version or "", "domain": status.domain or ""},
+        "serving": status.serving,
+        "ready": status.ready,
+        "member": status.is_member,
+        "stopping": status.stopping,
+        "leads": stats.leader_changes,
+        "peer_events": {
+            "links_refused": links.links_refused,
+            "frames_lost": links.frames_lost,
+            "handshakes_failed": links.handshakes_failed,
+        },
+        "peer_links_missing": len(links.missing),
+        "clock_gate_closings": stats.gate_closings,
         "lock_events": {name.removeprefix("lock_"): n for name, n in counters if name.startswith("lock_")},
         "client_events": {name: n for name, n in counters if not name.startswith("lock_")},
-        "wait_seconds": stats["waits"],
-        "hold_seconds": stats["holds"],
-        "locks_held": locks.get("held"),
-        "key_sets_held": locks.get("key_sets"),
-        "permits_held": locks.get("permits"),
-        "readers_held": locks.get("readers"),
-        "semaphores_in_use": locks.get("semaphores"),
-        **{name: stats[name] for name in ("waiting", "keys_waited_for", "longest_queue")},
-        "longest_wait_seconds": stats["longest_wait_s"],
-        "sessions": {state: status["sessions"][state] for state in ("open", "unauthenticated")},
-        "disk_fault": status.get("disk_fault") is not None,
-        "loop_gaps": status["loop"]["gaps"],
+        "wait_seconds": stats.waits,
+        "hold_seconds": stats.holds,
+        "locks_held": locks.held,
+        "key_sets_held": locks.key_sets,
+        "permits_held": locks.permits,
+        "readers_held": locks.readers,
+        "semaphores_in_use": locks.semaphores,
+        "waiting": stats.waiting,
+        "keys_waited_for": stats.keys_waited_for,
+        "longest_queue": stats.longest_queue,
+        "longest_wait_seconds": stats.longest_wait_s,
+        "sessions": {"open": status.sessions.open, "unauthenticated": status.sessions.unauthenticated},
+        "disk_fault": status.disk_fault is not None,
+        "loop_gaps": status.loop.gaps,
     }
 
 
-def _token_values(stats: Values, settings: ServerSettings) -> Values:
+def _token_values(stats: Statistics, settings: ServerSettings) -> Values:
     tokens = [rights for _, rights in settings.node.named_tokens]
+
+    def by_token(counts: Mapping[str, int] | None) -> dict[str, int] | None:
+        return None if counts is None else {token.name: counts.get(token.name, 0) for token in tokens}
+
     return {
-        f"token_{metric}": {token.name: counts.get(token.name, 0) for token in tokens}
-        for metric, counts in stats["by_token_name"].items()
-        if counts is not None
-    } | {
+        "token_held": by_token(stats.held_by_token),
+        "token_waiting": by_token(stats.waiting_by_token),
+        "token_quota_refusals": by_token(stats.quota_refusals_by_token),
+        "token_sessions": by_token(stats.sessions_by_token),
+        "token_denied": by_token(stats.denied_by_token),
         "token_max_held": {t.name: t.max_held for t in tokens if t.max_held is not None},
         "token_max_waiting": {t.name: t.max_waiting for t in tokens if t.max_waiting is not None},
-        "removed_token_sessions": stats["removed_token_sessions"],
+        "removed_token_sessions": stats.removed_token_sessions,
     }
 
 
-def _raft_values(raft: Values) -> Values:
-    voters = [row for row in raft["members"] if row["role"] == "voter"]
-    learners = [row for row in raft["members"] if row["role"] == "learner"]
-    copied = ("term", "commit_index", "applied_index", "last_index", "joint")
-    return {f"raft_{name}": raft[name] for name in copied} | {
-        "redundancy": raft["redundancy"],
-        "member_linked": _by_node(voters, "linked"),
-        "member_heard_seconds": _by_node(voters, "heard_ms", divisor=1000),
-        "member_lag_entries": _by_node(voters, "lag"),
-        "learner_lag_entries": _by_node(learners, "lag"),
-    }
-
-
-def _clock_values(clock: Values) -> Values:
+def _raft_values(raft: RaftStatus) -> Values:
+    learners = [member for member in raft.members if member.role == "learner"]
     return {
-        "clock_gate_open": {"open": 1, "closed": 0}.get(clock["gate"]),
-        "clock_steps": clock["steps"],
-        "clock_delta_seconds": clock["delta_ms"] / 1000,
-        "clock_difference_seconds": _by_node(clock["peers"], "difference_ms", divisor=1000),
-        "clock_error_seconds": _by_node(clock["peers"], "error_ms", divisor=1000),
-        "clock_round_trip_seconds": _by_node(clock["peers"], "round_trip_ms", divisor=1000),
+        "raft_term": raft.term,
+        "raft_commit_index": raft.commit_index,
+        "raft_applied_index": raft.applied_index,
+        "raft_last_index": raft.last_index,
+        "raft_joint": raft.joint,
+        "redundancy": raft.redundancy,
+        "member_linked": _by_node((voter.place, voter.linked) for voter in raft.voters),
+        "member_heard_seconds": _by_node((voter.place, _seconds(voter.heard_ms)) for voter in raft.voters),
+        "member_lag_entries": _by_node((voter.place, voter.lag) for voter in raft.voters),
+        "learner_lag_entries": _by_node((learner.place, learner.lag) for learner in learners),
     }
 
 
-def _process_values(process: Values, now_ms: int) -> Values:
-    expires_ms = process["certificate_ends_ms"]
-    copied = ("client_connections", "client_connections_max", "clients_turned_away")
-    return {name: process[name] for name in copied} | {
-        "loop_busy_ratio": process["loop_busy"],
+def _clock_values(clock: ClockStatus) -> Values:
+    peers = clock.peers
+    return {
+        "clock_gate_open": None if clock.gate == "unknown" else clock.gate == "open",
+        "clock_steps": clock.steps,
+        "clock_delta_seconds": _seconds(clock.delta_ms),
+        "clock_difference_seconds": _by_node((peer.place, _seconds(peer.difference_ms)) for peer in peers),
+        "clock_error_seconds": _by_node((peer.place, _seconds(peer.error_ms)) for peer in peers),
+        "clock_round_trip_seconds": _by_node((peer.place, _seconds(peer.round_trip_ms)) for peer in peers),
+    }
+
+
+def _process_values(process: ProcessStatus, now_ms: float) -> Values:
+    expires_ms = process.certificate_ends_ms
+    return {
+        "client_connections": process.client_connections,
+        "client_connections_max": process.client_connections_max,
+        "clients_turned_away": process.clients_turned_away,
+        "loop_busy_ratio": process.loop_busy,
         "loop_cpu_seconds": time.thread_time(),
         "process_cpu_seconds": time.process_time(),
-        "loop_longest_turn_seconds": process["longest_turn_ms"] / 1000,
-        "loop_longest_turn_cpu_seconds": process["longest_turn_cpu_ms"] / 1000,
+        "loop_longest_turn_seconds": _seconds(process.longest_turn_ms),
+        "loop_longest_turn_cpu_seconds": _seconds(process.longest_turn_cpu_ms),
         "resident_bytes": _resident_bytes(),
         "certificate_days_left": expires_ms and (expires_ms - now_ms) / DAY_MS,
-        "certificate_expiry_timestamp_seconds": expires_ms and expires_ms / 1000,
-        "certificate_fault": process["certificate_fault"] is not None,
-        "reload_fault": process["reload_fault"] is not None,
+        "certificate_expiry_timestamp_seconds": _seconds(expires_ms),
+        "certificate_fault": process.certificate_fault is not None,
+        "reload_fault": process.reload_fault is not None,
     }
 
 
-def _by_node(rows: list[Values], key: str, divisor: int = 1) -> dict[str, float]:
-    return {row["place"]: row[key] / divisor for row in rows if row[key] is not None}
+def _by_node(values: Iterable[tuple[str, float | None]]) -> dict[str, float]:
+    return {name: float(value) for name, value in values if value is not None}
+
+
+def _seconds(ms: float | None) -> float | None:
+    return None if ms is None else ms / 1000
 
 
 def _resident_bytes() -> int | None:
