@@ -9,13 +9,22 @@ from hypothesis import strategies as st
 
 from ticketing.cli.app import run_with_typer
 from ticketing.cli.arguments import Invocation
+from ticketing.cli.context import Context
 from ticketing.cli.option_table import LOCK_COMMANDS
 from ticketing.cli.options import lock_command
 from ticketing.cli.quick import node_to_start, run_without_typer
 
 
+def any_output_format():
+    """Skip the check of --output, which follows the parsing."""
+    return mock.patch.object(Context, "run", lambda _self, command: command())
+
+
 def parse_with_argparse(words):
-    with mock.patch(f"ticketing.cli.locking.{words[0]}.execute", return_value=0) as execute:
+    with (
+        any_output_format(),
+        mock.patch(f"ticketing.cli.locking.{words[0]}.execute", return_value=0) as execute,
+    ):
         run_without_typer(Invocation.split(words))
     return execute.call_args
 
@@ -23,7 +32,8 @@ def parse_with_argparse(words):
 def parse_with_typer(words):
     invocation, execute = Invocation.split(words), mock.Mock()
     command = typer.main.get_command(lock_command(words[0], None, execute))
-    command.main(invocation.words[1:], standalone_mode=False, obj=invocation)
+    with any_output_format():
+        command.main(invocation.words[1:], standalone_mode=False, obj=invocation)
     return execute.call_args
 
 

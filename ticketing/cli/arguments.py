@@ -53,13 +53,6 @@ def client_access(flags: ConnectionFlags) -> Access:
     return access
 
 
-def wants_json(output: str) -> bool:
-    """Check the value of `--output` and return whether it is `json`."""
-    if output not in ("text", "json"):
-        raise usage_error(f"--output must be text or json, not {output!r}")
-    return output == "json"
-
-
 def whole_number(text: str, option: str, low: int, high: int) -> int:
     """Parse an integer from `low` to `high`."""
     with contextlib.suppress(ValueError):

@@ -116,4 +116,4 @@ LOCK_COMMANDS = {
     ),
     "release": (KEY, *_CONNECTION, OUTPUT),
 }
-"""Each is implemented by `execute(options, invocation)` in the module of that name in `cli.locking`."""
+"""Each is implemented by `execute(options, context)` in the module of that name in `cli.locking`."""

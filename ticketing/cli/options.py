@@ -7,7 +7,6 @@ from argparse import Namespace
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
-from inspect import Parameter
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -15,15 +14,14 @@ import typer
 
 from ticketing.admin.client import AdminAccess
 from ticketing.cli import option_table
-from ticketing.cli.arguments import Invocation
 from ticketing.cli.completers import complete_node
 from ticketing.cli.context import Context
 from ticketing.cli.errors import usage_error, warn
-from ticketing.cli.typer_classes import App, Group, declare, set_signature
-from ticketing.inputs.client_file import AdminSettings, ConnectionFlags, find_admin
+from ticketing.cli.result import Result
+from ticketing.cli.typer_classes import App, Group, declare, keyword, set_signature
+from ticketing.inputs.client_file import ConnectionFlags, find_admin
 from ticketing.inputs.values import parse_node_name
 
-Output = Annotated[str, declare(option_table.OUTPUT)]
 Config = Annotated[str | None, declare(option_table.CONFIG)]
 Addr = Annotated[list[str] | None, declare(option_table.ADDR)]
 TokenFile = Annotated[str | None, declare(option_table.TOKEN_FILE)]
@@ -60,19 +58,16 @@ class AdminContext(Context):
     @property
     def access(self) -> AdminAccess:
         """The nodes and the credentials in `admin.toml`."""
-        return AdminAccess(self._settings.nodes, self._settings.token, self._settings.tls)
+        return self._loaded[0]
 
     @property
     def root(self) -> Path:
         """The cluster directory, which holds `admin.toml`."""
-        return self._settings.file.absolute().parent
+        return self._loaded[1]
 
     @cached_property
-    def _settings(self) -> AdminSettings:
-        found = find_admin(self.flags, os.environ, Path.cwd())
-        for problem in found.warnings:
-            warn(str(problem))
-        return found
+    def _loaded(self) -> tuple[AdminAccess, Path]:
+        return _load_admin(self.flags)
 
 
 @dataclass(frozen=True)
@@ -93,12 +88,11 @@ class ClientContext(Context):
 
 
 def admin_access(flags: ConnectionFlags) -> AdminAccess:
-    """Find and read `admin.toml`, and print any warnings about it."""
-    return admin_access_and_directory(flags)[0]
+    """Find and read `admin.toml`, and print any warnings about it. Commands use `AdminContext` instead."""
+    return _load_admin(flags)[0]
 
 
-def admin_access_and_directory(flags: ConnectionFlags) -> tuple[AdminAccess, Path]:
-    """Like `admin_access`, but also return the cluster directory, which holds `admin.toml`."""
+def _load_admin(flags: ConnectionFlags) -> tuple[AdminAccess, Path]:
     found = find_admin(flags, os.environ, Path.cwd())
     for problem in found.warnings:
         warn(str(problem))
@@ -124,30 +118,21 @@ def new_app(**settings: Any) -> typer.Typer:
 
 
 def lock_command(
-    name: str, complete: Any, execute: Callable[[Namespace, Invocation], int], **settings: Any
+    name: str, complete: Any, execute: Callable[[Namespace, Context], Result | int], **settings: Any
 ) -> typer.Typer:
     """Create the typer application of a command in `option_table.LOCK_COMMANDS`."""
 
-    def command(typer_context: typer.Context, arguments: list[str] | None, **options: object) -> int:
-        return execute(Namespace(arguments=arguments or [], **options), typer_context.obj)
+    def command(context: Context, arguments: list[str] | None, **options: object) -> Result | int:
+        return execute(Namespace(arguments=arguments or [], **options), context)
 
-    fields: dict[str, tuple[Any, object]] = {
-        "typer_context": (typer.Context, None),
-        "arguments": (
-            Annotated[
-                list[str] | None,
-                typer.Argument(metavar=option_table.ARGUMENTS[name], autocompletion=complete),
-            ],
-            None,
-        ),
-    }
+    argument = typer.Argument(metavar=option_table.ARGUMENTS[name], autocompletion=complete)
+    parameters = [keyword("arguments", Annotated[list[str] | None, argument])]
     for option in option_table.LOCK_COMMANDS[name]:
-        kind = bool if option.metavar is None else list[str] | None if option.repeated else str | None
-        fields[option.name] = (Annotated[kind, declare(option)], False if kind is bool else option.default)
-    set_signature(
-        command,
-        [Parameter(key, Parameter.KEYWORD_ONLY, annotation=a, default=d) for key, (a, d) in fields.items()],
-    )
+        if option is not option_table.OUTPUT:  # The context brings that one.
+            kind = bool if option.metavar is None else list[str] | None if option.repeated else str | None
+            default = False if kind is bool else option.default
+            parameters.append(keyword(option.name, Annotated[kind, declare(option)], default))
+    set_signature(command, [*parameters, keyword("context", Context)])
     app = new_app()
     app.command(**settings)(command)
     return app

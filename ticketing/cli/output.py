@@ -1,4 +1,4 @@
-"""Write results. No other module writes to standard output."""
+"""Write to standard output. No other module does."""
 
 from __future__ import annotations
 
@@ -6,15 +6,11 @@ import contextlib
 import errno
 import os
 import sys
-from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
 from ticketing.cli.errors import CommandFailed
 from ticketing.protocol.fields import escaped
-
-_FIRST_MARK = "\u0300"
-"""Every character below the first combining mark is one cell wide, so most tables avoid the slow import of rich."""
 
 lines_written = 0
 
@@ -42,24 +38,6 @@ def write_json(value: Any) -> None:
     import json
 
     write_line(json.dumps(value, ensure_ascii=True))
-
-
-def write_table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
-    """Write aligned columns. Lines are never wrapped, because programs read them too."""
-    table = [list(header), *(list(row) for row in rows)]
-    widths = [max(_width(row[n]) for row in table) for n in range(len(header))]
-    for row in table:
-        cells = [cell + " " * (width - _width(cell)) for cell, width in zip(row, widths, strict=True)]
-        write_line("  ".join(cells).rstrip())
-
-
-def _width(text: str) -> int:
-    """Return the width in terminal cells."""
-    if max(text, default="") < _FIRST_MARK:
-        return len(text)
-    from rich.cells import cell_len
-
-    return cell_len(text)
 
 
 def printable(text: str) -> str:

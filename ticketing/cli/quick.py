@@ -12,6 +12,7 @@ import os
 from pathlib import Path
 
 from ticketing.cli.arguments import Invocation
+from ticketing.cli.context import Context
 from ticketing.cli.errors import ExitCode, usage_error
 from ticketing.cli.option_table import ARGUMENTS, JSON, LOCK_COMMANDS
 from ticketing.cli.output import write_line
@@ -37,11 +38,11 @@ def run_without_typer(invocation: Invocation) -> int | None:
     # Before Python 3.13, argparse turns `--key=--` into an empty list.
     if any(word.startswith("-") for word in arguments) or any(word.endswith("=--") for word in words):
         return None
-    if vars(options).pop(JSON.name):
-        options.output = "json"
+    context = Context(invocation, "json" if options.json else options.output)
+    del options.json, options.output
     options.arguments = arguments
-    code: int = importlib.import_module(f"ticketing.cli.locking.{name}").execute(options, invocation)
-    return code
+    module = importlib.import_module(f"ticketing.cli.locking.{name}")
+    return context.run(lambda: module.execute(options, context))
 
 
 def node_to_start(invocation: Invocation) -> Path | None:

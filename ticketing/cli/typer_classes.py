@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import difflib
 import functools
 import importlib
@@ -10,7 +11,7 @@ import itertools
 import sys
 from collections.abc import Callable, Collection, Mapping
 from inspect import Parameter, Signature
-from typing import Annotated, Any
+from typing import Annotated, Any, get_type_hints
 
 import typer
 from typer.core import TyperCommand, TyperGroup
@@ -22,6 +23,7 @@ from ticketing.cli.errors import ExitCode, say, use_color
 from ticketing.cli.help import render_help
 from ticketing.cli.option_table import JSON, KEY, OUTPUT, Option
 from ticketing.cli.output import write_line
+from ticketing.cli.result import Result
 
 _SUGGESTIONS = {
     **{name: f"node {name}" for name in ("start", "stop", "restart", "replace")},
@@ -126,29 +128,43 @@ def declare(option: Option) -> Any:
 
 
 def _inject_context(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a command that has a `context` parameter, so that typer sees the context's options in its place.
+    """Wrap a command that has a `context` parameter or returns a `Result`, so that `Context.run` runs it.
 
-    The parameter's annotation is the class to build. `--output` always comes last.
+    The parameter's annotation is the class to build. Typer sees that class's options in the parameter's place, and
+    `--output` last.
     """
-    own = inspect.signature(function, eval_str=True).parameters
-    if "context" not in own:
+    signature = inspect.signature(function, eval_str=True)
+    own = signature.parameters
+    if "context" not in own and signature.return_annotation is not Result:
         return function
-    kind: type[Context] = own["context"].annotation
-    _invocation, output, *shared = inspect.signature(kind, eval_str=True).parameters.values()
+    kind: type[Context] = own["context"].annotation if "context" in own else Context
+    hints = get_type_hints(kind, include_extras=True)
+    shared = [
+        keyword(field.name, hints[field.name], field.default)
+        for field in dataclasses.fields(kind)
+        if field.name not in Context.__annotations__
+    ]
     parameters = [
-        Parameter("typer_context", Parameter.KEYWORD_ONLY, annotation=typer.Context),
+        keyword("typer_context", typer.Context),
         *(item for name in own for item in (shared if name == "context" else [own[name]])),
-        output.replace(annotation=Annotated[str, declare(OUTPUT)], default=OUTPUT.default),
+        keyword(OUTPUT.name, Annotated[str, declare(OUTPUT)], OUTPUT.default),
     ]
 
     @functools.wraps(function)
     def command(typer_context: typer.Context, output: str, **values: Any) -> int:
         invocation = typer_context.obj or Invocation.split([])  # Typer's test runner passes none.
         context = kind(invocation, output, **{item.name: values.pop(item.name) for item in shared})
-        return context.run(lambda: function(context=context, **values))
+        if "context" in own:
+            values["context"] = context
+        return context.run(lambda: function(**values))
 
     set_signature(command, parameters)
     return command
+
+
+def keyword(name: str, annotation: object, default: object = None) -> Parameter:
+    """Return a parameter for `set_signature`."""
+    return Parameter(name, Parameter.KEYWORD_ONLY, annotation=annotation, default=default)
 
 
 def set_signature(function: Callable[..., Any], parameters: list[Parameter]) -> None:

@@ -1,74 +1,21 @@
-"""Print a report as text or JSON, once or repeatedly (`--watch`)."""
+"""Print a command's result repeatedly, for `--watch`."""
 
 from __future__ import annotations
 
 import sys
 import time
 from collections.abc import Callable
-from typing import NoReturn, TypeVar
-
-import msgspec
+from typing import NoReturn
 
 from ticketing.admin.errors import AdminError
 from ticketing.cli.context import Context
 from ticketing.cli.errors import CommandFailed, ExitCode, as_failure, say, usage_error, use_color
-from ticketing.cli.output import write_json, write_line
+from ticketing.cli.output import write_line
 from ticketing.cli.result import Result
 from ticketing.inputs.values import parse_duration
 from ticketing.units import MS
 
 _CLEAR = "\x1b[H\x1b[2J"
-
-T = TypeVar("T")
-
-
-def report(
-    fetch: Callable[[], T],
-    show: Callable[[T], None],
-    *,
-    as_json: bool,
-    watch: bool = False,
-    interval_s: float = 0,
-) -> T:
-    """Print the result of `fetch` and return it. With `watch`, repeat until interrupted, also through outages.
-
-    On a terminal each text report replaces the previous one.
-    """
-
-    def write(result: T) -> T:
-        if as_json:
-            write_json(({"time_ms": time.time_ns() // MS} if watch else {}) | msgspec.to_builtins(result))
-        else:
-            show(result)
-        return result
-
-    if not watch:
-        return write(fetch())
-    clear = not as_json and use_color(sys.stdout.isatty())
-
-    def begin() -> None:
-        # This follows the fetch, which takes seconds during an outage, so the screen is never blank.
-        if clear:
-            write_line(f"{_CLEAR}every {interval_s:g} s; press Ctrl-C to stop")
-
-    last_error = ""
-    while True:
-        try:
-            result = fetch()
-        except (AdminError, CommandFailed) as error:
-            if as_failure(error).code != ExitCode.UNREACHABLE:
-                raise
-            begin()
-            if clear or str(error) != last_error:
-                say(f"error: {error}")
-            last_error = str(error)
-        else:
-            begin()
-            write(result)
-            last_error = ""
-        time.sleep(interval_s)
-        if not clear and not as_json:
-            write_line()
 
 
 def repeat(context: Context, fetch: Callable[[], Result], interval_s: float) -> NoReturn:

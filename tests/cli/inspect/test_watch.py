@@ -7,8 +7,11 @@ from unittest.mock import Mock
 import pytest
 
 from ticketing.admin.errors import AdminError
+from ticketing.cli.arguments import Invocation
+from ticketing.cli.context import Context
 from ticketing.cli.errors import CommandFailed, ExitCode
-from ticketing.cli.watch import interval, report
+from ticketing.cli.result import Result
+from ticketing.cli.watch import interval, repeat
 
 
 @pytest.mark.parametrize(
@@ -20,9 +23,9 @@ from ticketing.cli.watch import interval, report
     ids=["admin port", "client port"],
 )
 def test_watch_prints_json_lines_through_an_outage_and_stops_on_a_permanent_error(capsys, outage, refusal):
-    fetch = Mock(side_effect=[{"n": 1}, outage, outage, {"n": 2}, refusal])
+    fetch = Mock(side_effect=[Result({"n": 1}, "1"), outage, outage, Result({"n": 2}, "2"), refusal])
     with pytest.raises(type(refusal), match="wrong token"):
-        report(fetch, print, as_json=True, watch=True)
+        repeat(Context(Invocation.split([]), "json"), fetch, 0)
     out, err = capsys.readouterr()
     assert [set(json.loads(line)) for line in out.splitlines()] == [{"time_ms", "n"}] * 2
     assert err == "error: electing\n"
@@ -36,7 +39,11 @@ def test_only_a_terminal_is_cleared(capsys, monkeypatch, terminal, no_color, cle
     monkeypatch.setenv("NO_COLOR", no_color)
     monkeypatch.setenv("TERM", "xterm")
     with pytest.raises(KeyboardInterrupt):
-        report(Mock(side_effect=["text", KeyboardInterrupt]), print, as_json=False, watch=True)
+        repeat(
+            Context(Invocation.split([]), "text"),
+            Mock(side_effect=[Result({}, "text"), KeyboardInterrupt]),
+            0,
+        )
     out = capsys.readouterr().out
     assert ("\x1b" in out) is cleared
     assert out.rstrip().endswith("text"), "a report stays until the next one has arrived"

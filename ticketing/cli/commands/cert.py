@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import datetime
-import os
 from functools import partial
-from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
-from ticketing.cli.arguments import wants_json, whole_number
+from ticketing.cli.arguments import whole_number
 from ticketing.cli.confirm import confirm
-from ticketing.cli.credentials.options import Dir, Finish, NoPause, command_line
+from ticketing.cli.credentials.options import DirectoryContext, Finish, NoPause, command_line
 from ticketing.cli.credentials.rollout import Outcome, Policy, require_no_replacement, roll_out
 from ticketing.cli.credentials.rotation import run_rotation
-from ticketing.cli.errors import CommandFailed, ExitCode, usage_error, warn
-from ticketing.cli.options import Node, Output, Yes, example, new_app
-from ticketing.cli.output import write_json, write_line, write_table
+from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
+from ticketing.cli.options import Node, Yes, example, new_app
+from ticketing.cli.result import Result, table, warning
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.load import LoadedNode
 
@@ -34,9 +32,9 @@ def rotate(
     ca: Annotated[bool, typer.Option("--ca", help="Replace the CA too.")] = False,
     finish: Finish = False,
     yes: NoPause = False,
-    folder: Dir = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: DirectoryContext,
+) -> Result:
     """Replace all node certificates without downtime.
 
     With --ca, it pauses while you distribute ca/ca.pem. Exits with 9 if a node has not loaded a step.
@@ -44,12 +42,10 @@ def rotate(
     """
     from ticketing.cli.credentials.certificates import advance_ca_rotation, advance_renewal
 
-    as_json, cluster = wants_json(output), _open(folder)
+    cluster = _open(context)
     kind, advance = ("ca", advance_ca_rotation) if ca else ("certificate", advance_renewal)
-    command = command_line(["cert", "rotate", "--ca"], folder)
-    return run_rotation(
-        cluster, kind, partial(advance, cluster), command, finish=finish, yes=yes, as_json=as_json
-    )
+    command = command_line(["cert", "rotate", "--ca"], context.folder)
+    return run_rotation(cluster, kind, partial(advance, cluster), command, finish=finish, yes=yes)
 
 
 @app.command(epilog=example("ticketing cert show --check --days 60"))
@@ -58,64 +54,61 @@ def show(
         bool, typer.Option("--check", help="Also exit with 9 if one expires within --days.")
     ] = False,
     days: Annotated[str, typer.Option(metavar="N", help="Warn this many days before expiry.")] = "30",
-    folder: Dir = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: DirectoryContext,
+) -> Result:
     """List certificates with their names and expiry.
 
     Exits with 9 if peers or clients would reject one.
     """
     from ticketing.config.credentials.certificate_files import describe_certificates
 
-    as_json, warning_days = wants_json(output), whole_number(days, "--days", 0, 10_000)
-    rows = [row for node in _open(folder).nodes() for row in describe_certificates(node)]
-    if as_json:
-        write_json({"certificates": rows})
-    else:
-        cells = [
-            (
-                row["place"] or "CA",
-                _expiry(row),
-                str(row["days_left"]),
-                ", ".join(row["names"]) or "-",
-                row["file"],
-            )
-            for row in rows
-        ]
-        write_table(("NODE", "EXPIRES", "DAYS", "NAMES", "FILE"), cells)
-    failed = False
+    warning_days = whole_number(days, "--days", 0, 10_000)
+    rows = [row for node in _open(context).nodes() for row in describe_certificates(node)]
+    cells = [
+        (
+            row["place"] or "CA",
+            _expiry(row),
+            str(row["days_left"]),
+            ", ".join(row["names"]) or "-",
+            row["file"],
+        )
+        for row in rows
+    ]
+    failed, notes = False, []
     for row in rows:
         if row["faults"]:
             failed = True
-            warn(f"{row['file']}: {'; '.join(row['faults'])}")
+            notes.append(warning(f"{row['file']}: {'; '.join(row['faults'])}"))
         elif row["days_left"] < warning_days:
             failed |= check
             command = "ticketing cert rotate" + ("" if row["place"] else " --ca")
-            warn(f"{row['file']}: expires in {row['days_left']} days; run `{command}`")
-    return ExitCode.UNHEALTHY if failed else ExitCode.DONE
+            notes.append(warning(f"{row['file']}: expires in {row['days_left']} days; run `{command}`"))
+    text = table(("NODE", "EXPIRES", "DAYS", "NAMES", "FILE"), cells)
+    return Result({"certificates": rows}, text, ExitCode.UNHEALTHY if failed else ExitCode.DONE, notes)
 
 
 @app.command(epilog=example("ticketing cert renew --node 2"))
-def renew(node: Node = None, folder: Dir = None, output: Output = "text") -> int:
+def renew(node: Node = None, *, context: DirectoryContext) -> Result:
     """Write new node certificates and reload the nodes.
 
     Open connections continue. Remote nodes need `config push`.
     """
     from ticketing.config.credentials.certificate_files import renew_certificates, signing_ca
 
-    as_json, cluster = wants_json(output), _open(folder)
+    cluster = _open(context)
     with cluster.lock():
         nodes = cluster.nodes(node)
         cluster.commit(renew_certificates(nodes, signing_ca(cluster.root)))
-        return _reload_renewed(cluster, nodes, {}, as_json=as_json)
+        return _reload_renewed(cluster, nodes, {})
 
 
 @app.command("add-ca", epilog=example("ticketing cert add-ca", "Afterwards: ticketing cert use-ca"))
-def add_ca(folder: Dir = None, output: Output = "text") -> int:
+def add_ca(context: DirectoryContext) -> Result:
     """Trust a new CA (manual rotation, step 1)."""
     from ticketing.config.credentials import ca_files
 
-    as_json, cluster = wants_json(output), _open(folder)
+    cluster = _open(context)
     with cluster.lock():
         require_no_replacement(cluster)
         name, changes = ca_files.add_ca(cluster)
@@ -123,11 +116,11 @@ def add_ca(folder: Dir = None, output: Output = "text") -> int:
         outcome = roll_out(cluster, f"CA {name} added", Policy.RELOAD_ONLY)
     changed = [str(file) for file in ca_files.trust_files(cluster.root, cluster.nodes()) if file in changes]
     line = f"CA {name} added. Give ca/ca.pem to applications, then run `ticketing cert use-ca`."
-    return outcome.report({"authority": name, "changed": changed}, [line], as_json=as_json)
+    return outcome.result({"authority": name, "changed": changed}, [line])
 
 
 @app.command("use-ca", epilog=example("ticketing cert use-ca", "Afterwards: ticketing cert remove-ca"))
-def use_ca(folder: Dir = None, yes: Yes = False, output: Output = "text") -> int:
+def use_ca(context: DirectoryContext, yes: Yes = False) -> Result:
     """Sign with the new CA (manual rotation, step 2).
 
     Exits with 9 if a node does not trust the new CA yet.
@@ -135,18 +128,18 @@ def use_ca(folder: Dir = None, yes: Yes = False, output: Output = "text") -> int
     from ticketing.cli.credentials.certificates import require_loaded
     from ticketing.config.credentials import ca_files
 
-    as_json, cluster = wants_json(output), _open(folder)
+    cluster = _open(context)
     with cluster.lock():
         require_no_replacement(cluster)
         require_loaded(cluster, "authorities")
         name, changes = ca_files.use_ca(cluster)
         confirm("Applications without the new ca/ca.pem will be unable to connect.", yes=yes)
         cluster.commit(changes)
-        return _reload_renewed(cluster, cluster.nodes(), {"authority": name}, as_json=as_json)
+        return _reload_renewed(cluster, cluster.nodes(), {"authority": name})
 
 
 @app.command("remove-ca", epilog=example("ticketing cert remove-ca"))
-def remove_ca(folder: Dir = None, yes: Yes = False, output: Output = "text") -> int:
+def remove_ca(context: DirectoryContext, yes: Yes = False) -> Result:
     """Remove the old CA (manual rotation, step 3).
 
     Exits with 9 if a node has not loaded its new certificate, and with 10 if there is no old CA.
@@ -154,7 +147,7 @@ def remove_ca(folder: Dir = None, yes: Yes = False, output: Output = "text") -> 
     from ticketing.cli.credentials.certificates import require_loaded
     from ticketing.config.credentials import ca_files
 
-    as_json, cluster = wants_json(output), _open(folder)
+    cluster = _open(context)
     with cluster.lock():
         require_no_replacement(cluster)
         require_loaded(cluster, "certificate")
@@ -165,14 +158,14 @@ def remove_ca(folder: Dir = None, yes: Yes = False, output: Output = "text") -> 
         cluster.commit(changes)
         outcome = roll_out(cluster, "old CA removed", Policy.RELOAD_ONLY) if changes else Outcome()
     lines = [f"CA {', '.join(names)} removed from {len(changes)} files"] if changes else []
-    code = outcome.report({"authorities": names, "changed": list(map(str, changes))}, lines, as_json=as_json)
+    result = outcome.result({"authorities": names, "changed": list(map(str, changes))}, lines)
     if not changes:
-        raise CommandFailed("there is no old CA to remove", ExitCode.NOTHING_HELD)
-    return code
+        return result._replace(failure=CommandFailed("there is no old CA to remove", ExitCode.NOTHING_HELD))
+    return result
 
 
-def _open(folder: Path | None) -> ClusterDirectory:
-    cluster = ClusterDirectory.find(folder, os.environ)
+def _open(context: DirectoryContext) -> ClusterDirectory:
+    cluster = context.cluster
     for node in cluster.nodes():
         if node.settings.tls is None:
             raise usage_error(
@@ -181,9 +174,7 @@ def _open(folder: Path | None) -> ClusterDirectory:
     return cluster
 
 
-def _reload_renewed(
-    cluster: ClusterDirectory, nodes: list[LoadedNode], extra: dict[str, str], *, as_json: bool
-) -> int:
+def _reload_renewed(cluster: ClusterDirectory, nodes: list[LoadedNode], extra: dict[str, str]) -> Result:
     from ticketing.config.credentials.certificate_files import describe_certificates
 
     outcome = roll_out(cluster, "certificate renewed", Policy.RELOAD_ONLY, nodes=nodes)
@@ -191,12 +182,8 @@ def _reload_renewed(
         describe_certificates(node)[0] | {"reload": result.outcome}
         for node, result in zip(nodes, outcome.reloads, strict=True)
     ]
-    if as_json:
-        write_json({**extra, "renewed": rows})
-    else:
-        for row in rows:
-            write_line(f"{row['place']}: renewed until {_expiry(row)}")
-    return outcome.finish()
+    lines = [f"{row['place']}: renewed until {_expiry(row)}" for row in rows]
+    return Result({**extra, "renewed": rows}, lines, outcome.code, outcome.notes)
 
 
 def _expiry(row: dict[str, Any]) -> str:

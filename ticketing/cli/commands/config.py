@@ -10,24 +10,24 @@ from typing import Annotated
 
 import typer
 
-from ticketing.cli.arguments import wants_json
 from ticketing.cli.commands.init import SshUser, check_ssh_user
-from ticketing.cli.credentials.options import Dir
+from ticketing.cli.context import Context
+from ticketing.cli.credentials.options import DirectoryContext
 from ticketing.cli.credentials.reload import restart_needed
 from ticketing.cli.credentials.rollout import Policy, roll_out, size_problems
 from ticketing.cli.errors import ExitCode, say, usage_error, warn
-from ticketing.cli.options import Addr, Config, Node, Output, Tls, TokenFile, example, new_app
-from ticketing.cli.output import write_json, write_line, write_table
+from ticketing.cli.options import ClientContext, Node, example, new_app
 from ticketing.cli.procedures import adopt
 from ticketing.cli.procedures.hosts import pushable
 from ticketing.cli.remote.push import plan_push, push, require_valid_certificates, ssh_targets
+from ticketing.cli.result import Lines, Note, Result, table, warning
 from ticketing.config.check import Checked, check_path, display_value, effective_values
 from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.find import is_running
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.inputs.addresses import is_loopback, parse_address
-from ticketing.inputs.client_file import ConnectionFlags, find_access
+from ticketing.inputs.client_file import find_access
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import NODE_FILE
 from ticketing.inputs.problems import ConfigError, Problem
@@ -45,25 +45,23 @@ def check(
     file: Annotated[
         Path, typer.Argument(metavar="FILE", help="node.toml, client.toml, admin.toml, or a directory.")
     ],
-    output: Output = "text",
-) -> int:
+    *,
+    context: Context,
+) -> Result:
     """Validate configuration files.
 
     Reports every error with its file, line and key, and exits with 2 if there is one.
     """
-    as_json = wants_json(output)
     found = [_check_running_node(checked) for checked in check_path(file)]
-    bad = [problem for checked in found for problem in checked.problems]
-    if as_json:
-        write_json({"ok": not bad, "files": [_as_json(checked) for checked in found]})
+    ok = not any(checked.problems for checked in found)
+    lines: list[str | Note] = []
     for checked in found:
-        for warning in checked.warnings:
-            warn(str(warning))
-        for problem in checked.problems:
-            say(f"error: {problem}")
-        if not as_json and not checked.problems:
-            write_line(f"{checked.file}: ok")
-    return ExitCode.USAGE if bad else ExitCode.DONE
+        lines += [warning(str(problem)) for problem in checked.warnings]
+        lines += [Note(f"error: {problem}") for problem in checked.problems] or [f"{checked.file}: ok"]
+    # JSON output replaces only the lines on standard output.
+    notes = [line for line in lines if isinstance(line, Note)] if context.json else []
+    fields = {"ok": ok, "files": [_file_json(checked) for checked in found]}
+    return Result(fields, lines, ExitCode.DONE if ok else ExitCode.USAGE, notes)
 
 
 @app.command(epilog=example("ticketing config show ticketing-cluster/node-1"))
@@ -74,30 +72,22 @@ def show(
             metavar="[FILE]", help="A TOML file or its directory. Default: the connection settings."
         ),
     ] = None,
-    config: Config = None,
-    addr: Addr = None,
-    token_file: TokenFile = None,
-    tls: Tls = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: ClientContext,
+) -> Result:
     """Show effective values and their sources.
 
     Secrets are masked.
     """
-    as_json = wants_json(output)
     if file is not None:
         rows = [(value.key, value.value, value.source) for value in effective_values(file)]
     else:
-        flags = ConnectionFlags(config=config, addrs=addr or (), token_file=token_file, tls=tls)
-        access = find_access(flags, os.environ, Path.cwd())
+        access = find_access(context.flags, os.environ, Path.cwd())
         rows = [(key, display_value(key, getattr(access, key)), source) for key, source in access.sources]
-    if as_json:
-        write_json(
-            {"values": [{"key": key, "value": value, "source": source} for key, value, source in rows]}
-        )
-    else:
-        write_table(("KEY", "VALUE", "FROM"), rows)
-    return ExitCode.DONE
+    return Result(
+        {"values": [{"key": key, "value": value, "source": source} for key, value, source in rows]},
+        table(("KEY", "VALUE", "FROM"), rows),
+    )
 
 
 @app.command("push", epilog=example("ticketing config push --dry-run"))
@@ -109,16 +99,16 @@ def push_files(
     force: Annotated[
         bool, typer.Option("--force", help="Overwrite files that were not pushed from this directory.")
     ] = False,
-    folder: Dir = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: DirectoryContext,
+) -> Result:
     """Copy node files to their hosts over SSH.
 
     Uses the targets in admin.toml, checks every host before it writes to any, and never overwrites state/.
     Running nodes reload their credentials and node list, and the output names each change that needs a restart.
     Exits with 9 if a host's file was changed by someone else, or if a running node does not load the files.
     """
-    as_json, cluster = wants_json(output), ClusterDirectory.find(folder, os.environ)
+    cluster = context.cluster
     with contextlib.nullcontext() if dry_run else cluster.lock():
         if not dry_run:
             adopt.adopt_newest_list(cluster)
@@ -136,7 +126,7 @@ def push_files(
             if dry_run
             else roll_out(cluster, "configuration pushed", Policy.RELOAD_ONLY, nodes=nodes).reloads
         )
-    rows, code = [], ExitCode.DONE
+    rows, lines, code = [], [], ExitCode.DONE
     for plan, result in zip_longest(plans, reloads):
         keys = restart_needed(plan.node)
         rows.append(
@@ -160,15 +150,18 @@ def push_files(
             text += f"; {_restart_advice(plan.node.name, keys)}"
         elif keys is None and NODE_FILE in plan.changed and result and result.outcome != "unreachable":
             text += "; if you changed more than credentials, restart the node"
-        (say if as_json else write_line)(f"{plan.node.name}: {text}")
-    if as_json:
-        write_json({"dry_run": dry_run, "nodes": rows})
-    elif not rows:
-        write_line("All nodes are on this machine; there is nothing to push.")
-        for item in cluster.nodes(node):
-            if is_running(item.file) and (keys := restart_needed(item)):
-                write_line(f"{item.name}: {_restart_advice(item.name, keys)}")
-    return code
+        lines.append(f"{plan.node.name}: {text}")
+    if context.json:
+        for line in lines:
+            say(line)
+    return Result({"dry_run": dry_run, "nodes": rows}, lines or _nothing_to_push(cluster, node), code)
+
+
+def _nothing_to_push(cluster: ClusterDirectory, only: str | None) -> Lines:
+    yield "All nodes are on this machine; there is nothing to push."
+    for node in cluster.nodes(only):
+        if is_running(node.file) and (keys := restart_needed(node)):
+            yield f"{node.name}: {_restart_advice(node.name, keys)}"
 
 
 def _restart_advice(name: str, keys: list[str]) -> str:
@@ -176,21 +169,18 @@ def _restart_advice(name: str, keys: list[str]) -> str:
 
 
 @app.command(epilog=example("ticketing config rebuild --ssh-user root"))
-def rebuild(ssh_user: SshUser = "", folder: Dir = None, output: Output = "text") -> int:
+def rebuild(ssh_user: SshUser = "", *, context: DirectoryContext) -> Result:
     """Rebuild a lost cluster directory from the nodes' files.
 
     Copy each node's directory back from its host first, without state/. This writes client.toml, admin.toml and
     ca/ca.pem where they are missing, and follows the nodes' newest node list. A node whose host is lost gets a
     directory like another's, so that you can replace it.
     """
-    as_json, cluster = wants_json(output), ClusterDirectory.find(folder, os.environ)
+    cluster = context.cluster
     with cluster.lock():
         files = adopt.rebuild(cluster, check_ssh_user(ssh_user))
-    if as_json:
-        write_json({"files": [str(path) for path in files]})
-    else:
-        write_line("\n".join(f"Wrote {path}" for path in files) or "No file is missing.")
-    return ExitCode.DONE
+    lines = [f"Wrote {path}" for path in files]
+    return Result({"files": [str(path) for path in files]}, lines or "No file is missing.")
 
 
 def _nodes_to_push(cluster: ClusterDirectory, only: str | None) -> list[LoadedNode]:
@@ -230,7 +220,7 @@ def _problem_json(problem: Problem) -> dict[str, object]:
     }
 
 
-def _as_json(checked: Checked) -> dict[str, object]:
+def _file_json(checked: Checked) -> dict[str, object]:
     return {
         "file": str(checked.file),
         "kind": checked.kind,

@@ -8,10 +8,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from ticketing.cli.arguments import wants_json
-from ticketing.cli.errors import ExitCode, usage_error, warn
-from ticketing.cli.options import Output, example, new_app
-from ticketing.cli.output import write_json, write_line
+from ticketing.cli.errors import usage_error, warn
+from ticketing.cli.options import example, new_app
+from ticketing.cli.result import Result
 from ticketing.inputs.layout import CLIENT_FILE, CLUSTER_FOLDER
 
 if TYPE_CHECKING:
@@ -49,8 +48,7 @@ def systemd(
     directory: Directory = None,
     out: Out = None,
     force: Force = False,
-    output: Output = "text",
-) -> int:
+) -> Result:
     """Write a systemd unit and its install script.
 
     The script creates the service user and installs the unit. The command prints the remaining steps for each host.
@@ -74,7 +72,7 @@ def systemd(
             steps.append(f"ssh root@{host} 'sh install.sh {source.name} && rm -r {source.name}'")
     if starts:
         steps += ["ticketing config push" + (f" --dir {_quote(cluster.path)}" if directory else ""), *starts]
-    return _write(systemd_files(cluster, program), out, steps, force, output)
+    return _write(systemd_files(cluster, program), out, steps, force)
 
 
 @app.command(epilog=example("ticketing deploy compose --image ticketing:local"))
@@ -89,8 +87,7 @@ def compose(
     directory: Directory = None,
     out: Out = None,
     force: Force = False,
-    output: Output = "text",
-) -> int:
+) -> Result:
     """Write a Docker Compose project and a rollout script.
 
     Each node needs its own host name: create the cluster with --host node-1 --host node-2 --host node-3.
@@ -106,7 +103,7 @@ def compose(
             "the containers will run as root, who owns the cluster directory; chown it and repeat with --force"
         )
     status = f"docker compose -f {_quote(out / 'compose.yaml')} run --rm cli status"
-    return _write(files, out, [f"sh {_quote(out / 'rollout.sh')}", status], force, output)
+    return _write(files, out, [f"sh {_quote(out / 'rollout.sh')}", status], force)
 
 
 @app.command(epilog=example("ticketing deploy kubernetes --image registry.example/ticketing:1"))
@@ -119,8 +116,7 @@ def kubernetes(
     directory: Directory = None,
     out: Out = None,
     force: Force = False,
-    output: Output = "text",
-) -> int:
+) -> Result:
     """Write Kubernetes manifests and a rollout script.
 
     The nodes' hosts must be pod DNS names, such as node-1.ticketing.default.svc.cluster.local. They determine
@@ -131,19 +127,13 @@ def kubernetes(
     cluster, out = _read(directory, out, "kubernetes")
     files = kubernetes_files(cluster, image, volume_size(storage, out))
     _check_image(cluster, image)
-    return _write(
-        files, out, [f"kubectl apply -f {_quote(out)}", f"sh {_quote(out / 'rollout.sh')}"], force, output
-    )
+    return _write(files, out, [f"kubectl apply -f {_quote(out)}", f"sh {_quote(out / 'rollout.sh')}"], force)
 
 
 @app.command(epilog=example("ticketing deploy monitoring --job locks"))
 def monitoring(
-    job: Job = "ticketing",
-    directory: Directory = None,
-    out: Out = None,
-    force: Force = False,
-    output: Output = "text",
-) -> int:
+    job: Job = "ticketing", directory: Directory = None, out: Out = None, force: Force = False
+) -> Result:
     """Write Prometheus and Grafana configuration.
 
     The files are a scrape job, alert rules and a dashboard. The job uses the read-only token named prometheus,
@@ -152,11 +142,10 @@ def monitoring(
     from ticketing.cli.credentials.named import read_only_secret
     from ticketing.deploy.monitoring import monitoring_files
 
-    wants_json(output)  # Rejects a bad value before a token is added.
     cluster, out = _read(directory, out, "monitoring")
     steps = [f"prometheus --config.file {_quote(out / 'prometheus.yml')}"]
     files = monitoring_files(cluster, job, lambda: read_only_secret(cluster.path, "prometheus"))
-    return _write(files, out, steps, force, output)
+    return _write(files, out, steps, force)
 
 
 def _read(directory: Path | None, out: Path | None, target: str) -> tuple[DeployedCluster, Path]:
@@ -175,17 +164,14 @@ def _check_image(cluster: DeployedCluster, image: str) -> None:
         )
 
 
-def _write(files: dict[str, str], out: Path, steps: list[str], force: bool, output: str) -> int:
+def _write(files: dict[str, str], out: Path, steps: list[str], force: bool) -> Result:
     from ticketing.deploy.files import write_files
 
-    as_json = wants_json(output)
     paths = write_files(files, out, force=force)
-    if as_json:
-        write_json({"files": [str(path) for path in paths], "next": steps})
-    else:
-        for line in (*(f"Wrote {path}" for path in paths), "Next:", *(f"  {step}" for step in steps)):
-            write_line(line)
-    return ExitCode.DONE
+    return Result(
+        {"files": [str(path) for path in paths], "next": steps},
+        [*(f"Wrote {path}" for path in paths), "Next:", *(f"  {step}" for step in steps)],
+    )
 
 
 def _quote(path: Path) -> str:

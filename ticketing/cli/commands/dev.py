@@ -12,13 +12,14 @@ from typing import Annotated, Any
 
 import typer
 
-from ticketing.cli.arguments import wants_json, whole_number
+from ticketing.cli.arguments import whole_number
 from ticketing.cli.commands.top import require_terminal, run_dashboard
+from ticketing.cli.context import Context
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
 from ticketing.cli.local.cluster import HOST, DevCluster
-from ticketing.cli.options import Output, example, new_app
-from ticketing.cli.output import write_json, write_line
+from ticketing.cli.options import example, new_app
 from ticketing.cli.process_control import caught_signals, die_with_parent, own_command
+from ticketing.cli.result import Lines, Result
 from ticketing.config.topology import size_error
 from ticketing.inputs.addresses import PORT_MAX
 from ticketing.inputs.client_file import read_client_file
@@ -41,16 +42,16 @@ def dev(
         str | None,
         typer.Option(metavar="PORT", help="The gateway's port; implies --http. Default: a free port."),
     ] = None,
-    output: Output = "text",
+    *,
+    context: Context,
 ) -> int:
     """Run a temporary cluster for development.
 
     The nodes are real processes on loopback. Ctrl-C stops them and deletes their files. With JSON output, the command
     prints one line when the cluster is serving.
     """
-    as_json = wants_json(output)
     if top:
-        if as_json:
+        if context.json:
             raise usage_error("--top cannot be combined with JSON output")
         require_terminal()
     count = whole_number(nodes, "--nodes", 0, 1000)
@@ -77,10 +78,7 @@ def dev(
                 view["http"] = url
             if top:
                 return _dashboard(cluster)
-            if as_json:
-                write_json(view)
-            else:
-                _print_instructions(view)
+            context.emit(Result(view, _instructions(view)))
             _watch(cluster, stop)
         say("Stopping the cluster.")
     return ExitCode.DONE
@@ -126,18 +124,18 @@ def _watch(cluster: DevCluster, stop: Collection[int]) -> None:
             say(f"{node.name} exited with code {node.process.returncode}.")
 
 
-def _print_instructions(view: dict[str, Any]) -> None:
-    write_line("The cluster is serving:")
+def _instructions(view: dict[str, Any]) -> Lines:
+    yield ("The cluster is serving:")
     for node in view["nodes"]:
-        write_line(f"  {node['place']}  clients at {node['client']}  pid {node['pid']}")
-    write_line("Use it from another terminal:")
-    write_line(f"  export TICKETING_CONFIG={view['config']}")
-    write_line("  ticketing acquire stock/42 --wait 5 --lease 30")
+        yield (f"  {node['place']}  clients at {node['client']}  pid {node['pid']}")
+    yield ("Use it from another terminal:")
+    yield (f"  export TICKETING_CONFIG={view['config']}")
+    yield ("  ticketing acquire stock/42 --wait 5 --lease 30")
     if "http" in view:
-        write_line("Or over HTTP:")
-        write_line(f"  export GATEWAY_URL={view['http']} CLIENT_TOKEN={view['token']}")
-        write_line(
+        yield ("Or over HTTP:")
+        yield (f"  export GATEWAY_URL={view['http']} CLIENT_TOKEN={view['token']}")
+        yield (
             '  curl "$GATEWAY_URL/v1/acquire" -H "Authorization: Bearer $CLIENT_TOKEN"'
             """ --json '{"key": "stock/43"}'"""
         )
-    write_line("Press Ctrl-C to stop the cluster and delete its files.")
+    yield ("Press Ctrl-C to stop the cluster and delete its files.")

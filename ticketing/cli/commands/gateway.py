@@ -7,10 +7,11 @@ from typing import Annotated
 
 import typer
 
-from ticketing.cli.arguments import client_access, wants_json, whole_number
+from ticketing.cli.arguments import client_access, whole_number
+from ticketing.cli.context import Context
 from ticketing.cli.errors import CommandFailed, ExitCode, usage_error, warn
-from ticketing.cli.options import Addr, AllowFutureDomain, Config, Output, Tls, example, new_app
-from ticketing.cli.output import write_json, write_line
+from ticketing.cli.options import Addr, AllowFutureDomain, Config, Tls, example, new_app
+from ticketing.cli.result import Result
 from ticketing.gateway.settings import GatewayLimits, GatewaySettings
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.protocol.fields import split_address
@@ -41,7 +42,8 @@ def gateway(
     addr: Addr = None,
     tls: Tls = None,
     allow_future_domain: AllowFutureDomain = False,
-    output: Output = "text",
+    *,
+    context: Context,
 ) -> int:
     """Serve locks over HTTP.
 
@@ -55,7 +57,6 @@ def gateway(
     from ticketing.server.net.listener import ListenError
     from ticketing.server.net.tls import TlsFilesError
 
-    as_json = wants_json(output)
     try:
         split_address(listen, allow_zero_port=True)
     except ValueError as error:
@@ -73,7 +74,7 @@ def gateway(
     try:
         run_gateway(
             GatewaySettings(listen, access.addrs, access.tls, identity, limits, allow_future_domain),
-            lambda url: write_json({"url": url}) if as_json else write_line(f"Serving locks at {url}"),
+            lambda url: context.emit(Result({"url": url}, f"Serving locks at {url}")),
         )
     except ListenError as error:
         raise CommandFailed(str(error), ExitCode.USAGE if error.configuration else ExitCode.FAILURE) from None

@@ -11,12 +11,12 @@ from typing import Annotated
 import msgspec
 import typer
 
-from ticketing.cli.arguments import wants_json, whole_number
+from ticketing.cli.arguments import whole_number
 from ticketing.cli.commands.first_token import parse_first_token
 from ticketing.cli.completers import choices
-from ticketing.cli.errors import ExitCode, say, usage_error, warn
-from ticketing.cli.options import Output, example, new_app
-from ticketing.cli.output import write_json, write_line
+from ticketing.cli.errors import usage_error
+from ticketing.cli.options import example, new_app
+from ticketing.cli.result import Lines, Note, Result, warning
 from ticketing.config.directory.create import Cluster, plan_cluster, write_cluster
 from ticketing.inputs.addresses import CLIENT_PORT, PORT_MAX, is_loopback, parse_address
 from ticketing.inputs.layout import ADMIN_FILE, CA_FOLDER, CLIENT_FILE, CLUSTER_FOLDER
@@ -72,13 +72,11 @@ def init(
         typer.Option("--auth/--no-auth", help="Require a client token. --no-auth works only on loopback."),
     ] = True,
     ssh_user: SshUser = "",
-    output: Output = "text",
-) -> int:
+) -> Result:
     """Create the configuration for a new cluster.
 
     Writes addresses, secrets, certificates and one directory per node. Never overwrites existing files.
     """
-    as_json = wants_json(output)
     cluster = plan_cluster(
         nodes=whole_number(nodes, "--nodes", 0, 1000),
         hosts=host or (),
@@ -93,15 +91,18 @@ def init(
         raise usage_error("--ssh-user needs --host")
     cluster = msgspec.structs.replace(cluster, ssh_user=ssh_user, auto_recover=auto_recover)
     write_cluster(cluster, folder)
-    if as_json:
-        write_json(_summary(cluster, folder))
-    else:
-        _explain(cluster, folder)
+    notes = []
     if not cluster.tls and not _local(cluster):
-        warn("without TLS, anyone on the network can take over sessions; use this only on a trusted network")
+        notes.append(
+            warning(
+                "without TLS, anyone on the network can take over sessions; use this only on a trusted network"
+            )
+        )
     if not auth:
-        warn("clients need no token, so every user of this machine can take and release locks")
-    return ExitCode.DONE
+        notes.append(
+            warning("clients need no token, so every user of this machine can take and release locks")
+        )
+    return Result(_summary(cluster, folder), _explain(cluster, folder), notes=notes)
 
 
 def check_ssh_user(text: str) -> str:
@@ -135,24 +136,26 @@ def _summary(cluster: Cluster, folder: Path) -> dict[str, object]:
     }
 
 
-def _explain(cluster: Cluster, folder: Path) -> None:
-    write_line(f"Wrote {folder}/")
-    write_line("  client.toml   for applications and `ticketing acquire`")
-    write_line("  admin.toml    for operators only")
+def _explain(cluster: Cluster, folder: Path) -> Lines:
+    yield (f"Wrote {folder}/")
+    yield ("  client.toml   for applications and `ticketing acquire`")
+    yield ("  admin.toml    for operators only")
     if cluster.tls:
-        write_line("  ca/           the certificate authority; keep its key on this machine")
+        yield ("  ca/           the certificate authority; keep its key on this machine")
     for node in cluster.places:
-        write_line(f"  {node.name + '/':13} clients at {node.client}")
+        yield (f"  {node.name + '/':13} clients at {node.client}")
     enter = "" if folder in (Path(CLUSTER_FOLDER), Path()) else f"cd {shlex.quote(str(folder))} && "
     if cluster.ssh_user:
-        write_line(f"Next: {enter}ticketing deploy systemd")
+        yield (f"Next: {enter}ticketing deploy systemd")
     elif _local(cluster):
-        write_line(f"Next: {enter}ticketing node start --all")
+        yield (f"Next: {enter}ticketing node start --all")
     else:
-        write_line("Next: copy each node's directory to its host and run `ticketing node start` in it.")
+        yield ("Next: copy each node's directory to its host and run `ticketing node start` in it.")
     if not cluster.permit:
-        say("There is no bootstrap permit. When all nodes are running, run `ticketing form --first`.")
-        say("Omit --first if this cluster replaces one whose leases may still be running.")
+        yield Note("There is no bootstrap permit. When all nodes are running, run `ticketing form --first`.")
+        yield Note("Omit --first if this cluster replaces one whose leases may still be running.")
     elif cluster.permit and not _local(cluster):
-        say("Start the nodes within one hour, or the cluster waits 250 s before its first grant.")
-        say("If you lose all nodes within that hour, let every lease expire before you start fresh copies.")
+        yield Note("Start the nodes within one hour, or the cluster waits 250 s before its first grant.")
+        yield Note(
+            "If you lose all nodes within that hour, let every lease expire before you start fresh copies."
+        )

@@ -7,7 +7,6 @@ import contextlib
 import os
 import time
 from collections.abc import Sequence
-from functools import partial
 from itertools import compress
 from pathlib import Path
 from typing import Annotated, Any
@@ -32,25 +31,23 @@ from ticketing.admin.models import (
     objects,
     parse,
 )
-from ticketing.cli.arguments import client_access, fencing_token, parse_key, wants_json, whole_number
+from ticketing.cli.arguments import client_access, fencing_token, parse_key, whole_number
 from ticketing.cli.arguments import seconds as duration
 from ticketing.cli.cells import cell, seconds, text
 from ticketing.cli.completers import choices, complete_key, complete_key_and_token
 from ticketing.cli.confirm import confirm
-from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
+from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
 from ticketing.cli.options import (
-    AdminConfig,
-    Config,
+    AdminContext,
     Interval,
-    Output,
     Watch,
     Yes,
-    admin_access,
     example,
     new_app,
 )
-from ticketing.cli.output import printable, write_json, write_line, write_table
-from ticketing.cli.watch import interval, report
+from ticketing.cli.output import printable
+from ticketing.cli.result import Lines, Note, Result, table, warning
+from ticketing.cli.watch import interval, repeat
 from ticketing.inputs.client_file import Access, ConnectionFlags, find_admin
 from ticketing.inputs.problems import ConfigError
 from ticketing.tui.history import event_details, event_holder, merged_history
@@ -120,40 +117,36 @@ def list_locks(
     ] = str(PAGE_MAX),
     watch: Watch = False,
     every: Interval = "2",
-    config: Config = None,
-    admin_config: AdminConfig = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: AdminContext,
+) -> Result:
     """List locks with their holders, leases and queues.
 
     --sort hot lists the busiest keys of about the last minute instead, whether or not they are held now.
     """
-    as_json, order, interval_s = wants_json(output), parse_order(sort, HOT), interval(every)
+    order, interval_s = parse_order(sort, HOT), interval(every)
     _check_choice("--by", by, HOT_ORDERS)
     if by != HOT_ORDERS[0] and order != HOT:
         raise usage_error("--by needs --sort hot")
     count = whole_number(limit, "--limit", 0, LIMIT_MAX)
     if order != "key" and not 0 < count <= PAGE_MAX:
         raise usage_error(f"--limit must be from 1 to {PAGE_MAX} with --sort {sort}")
-    leader = LeaderClient(admin_access(ConnectionFlags(config=config, admin_config=admin_config)))
+    leader = LeaderClient(context.access)
 
-    def fetch() -> dict[str, Any]:
+    def fetch() -> Result:
+        if order == HOT:
+            try:
+                hot = leader.get("/v1/hot", {"order": by, "prefix": prefix, "limit": count})
+            except AdminError as error:
+                raise _explained(error, "hottest keys") from None
+            return Result(hot, _show_hot(hot))
         rows, pages = _fetch_pages(leader, "/v1/locks", "locks", count, order=order, prefix=prefix)
         # The other orders have a first page only, so they never report a next one.
-        return {
-            "locks": rows,
-            "more": pages[-1].get("next") is not None if order == "key" else len(rows) == count,
-        }
+        more = pages[-1].get("next") is not None if order == "key" else len(rows) == count
+        listing = {"locks": rows, "more": more}
+        return Result(listing, _show_list(listing, with_age=order == "age"))
 
-    def fetch_hot() -> dict[str, Any]:
-        try:
-            return leader.get("/v1/hot", {"order": by, "prefix": prefix, "limit": count})
-        except AdminError as error:
-            raise _explained(error, "hottest keys") from None
-
-    view = (fetch_hot, _show_hot) if order == HOT else (fetch, partial(_show_list, with_age=order == "age"))
-    report(*view, as_json=as_json, watch=watch, interval_s=interval_s)
-    return ExitCode.DONE
+    return repeat(context, fetch, interval_s) if watch else fetch()
 
 
 @app.command(epilog=example("ticketing locks show stock/42"))
@@ -165,42 +158,29 @@ def show(
     ] = str(PAGE_MAX),
     watch: Watch = False,
     every: Interval = "2",
-    config: Config = None,
-    admin_config: AdminConfig = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: AdminContext,
+) -> Result:
     """Show one lock or semaphore and its queue.
 
     Without an admin.toml it uses client.toml, and shows up to 64 holders and only the number of waiters.
     Exits with 10 if the key has no holder and no waiters.
     """
-    as_json, name, interval_s = wants_json(output), parse_key(key, key_option), interval(every)
+    name, interval_s = parse_key(key, key_option), interval(every)
     count = whole_number(limit, "--limit", 0, LIMIT_MAX)
-    flags = ConnectionFlags(config=config, admin_config=admin_config)
-    access = _client_only_access(flags)
-    source = LeaderClient(admin_access(flags)) if access is None else access
+    access = _client_only_access(context.flags)
+    source = LeaderClient(context.access) if access is None else access
 
-    def fetch() -> dict[str, Any]:
-        if not isinstance(source, LeaderClient):
-            return asyncio.run(_inspect(source, name, count))
-        waiters, pages = _fetch_pages(source, key_path(name), "waiters", count)
-        return {
-            "key": name,
-            "lock": pages[-1].get("lock"),
-            "permits": objects(pages[0].get("permits")),
-            "waiters": waiters,
-            "waiting": pages[-1].get("waiting") or 0,
-            "blocked_by": pages[-1].get("blocked_by"),
-        }
+    def fetch() -> Result:
+        found = (
+            asyncio.run(_inspect(source, name, count))
+            if isinstance(source, Access)
+            else _fetch_detail(source, name, count)
+        )
+        code = ExitCode.DONE if found["lock"] or found["waiting"] else ExitCode.NOTHING_HELD
+        return Result(found, _show_detail(found, lists_waiters=access is None), code)
 
-    found = report(
-        fetch,
-        partial(_show_detail, lists_waiters=access is None),
-        as_json=as_json,
-        watch=watch,
-        interval_s=interval_s,
-    )
-    return ExitCode.DONE if found["lock"] or found["waiting"] else ExitCode.NOTHING_HELD
+    return repeat(context, fetch, interval_s) if watch else fetch()
 
 
 @app.command(epilog=example("ticketing locks history stock/42"))
@@ -228,19 +208,14 @@ def history(
     ] = "0",
     watch: Watch = False,
     every: Interval = "2",
-    config: Config = None,
-    admin_config: AdminConfig = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: AdminContext,
+) -> Result:
     """List recent grants, releases, expiries and revocations.
 
     Nodes keep this history in bounded memory, so it survives a leader change but not a restart of all nodes.
     """
-    as_json, interval_s, count = (
-        wants_json(output),
-        interval(every),
-        whole_number(limit, "--limit", 1, PAGE_MAX),
-    )
+    interval_s, count = interval(every), whole_number(limit, "--limit", 1, PAGE_MAX)
     name = "" if key is None and key_option is None else parse_key(key, key_option)
     if name and prefix:
         raise usage_error("give either KEY or --prefix")
@@ -249,20 +224,18 @@ def history(
         raise usage_error("--ago needs a KEY", hint="for example: ticketing locks history stock/42 --ago 10m")
     for kind in kinds.split(",") if kinds else ():
         _check_choice("--kind", kind, HISTORY_KINDS)
-    access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
+    access = context.access
     query = {"key": name, "prefix": prefix, "kinds": kinds, "limit": count, "ago_s": ago_s or None}
     target = with_query("/v1/history", query)
 
-    def fetch() -> dict[str, Any]:
+    def fetch() -> Result:
         replies = call_all(access, target)
         if (merged := merged_history(replies, count)) is None:
             errors = (reply.error for reply in replies if reply.error)
             raise _explained(min(errors, key=lambda error: error.code == "unreachable"), "history")
-        return merged
+        return Result(merged, _show_history(merged, limit=count, with_key=not name))
 
-    view = partial(_show_history, limit=count, with_key=not name)
-    report(fetch, view, as_json=as_json, watch=watch, interval_s=interval_s)
-    return ExitCode.DONE
+    return repeat(context, fetch, interval_s) if watch else fetch()
 
 
 @app.command(epilog=example("ticketing locks revoke stock/42 1883295816089600 --reason 'host died'"))
@@ -276,22 +249,20 @@ def revoke(
     key: KeyOption = None,
     reason: Annotated[str, typer.Option(metavar="TEXT", help="Required. It goes to the audit log.")] = "",
     yes: Yes = False,
-    config: Config = None,
-    admin_config: AdminConfig = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: AdminContext,
+) -> Result:
     """Take a lock away from its holder.
 
     Any key of a key set revokes the whole set. TOKEN selects one permit or one reader.
     The holder is not notified, so only fencing stops its writes. Exits with 10 if TOKEN no longer holds the key.
     """
-    as_json = wants_json(output)
     if not words or len(words) != (2 if key is None else 1):
         raise usage_error("expected KEY and TOKEN", hint="ticketing locks revoke KEY TOKEN --reason TEXT")
     name, token = parse_key(words[0] if key is None else None, key), str(fencing_token(words[-1]))
     if not reason.strip():
         raise usage_error("--reason is missing: the audit log records why a lock was revoked")
-    leader = LeaderClient(admin_access(ConnectionFlags(config=config, admin_config=admin_config)))
+    leader = LeaderClient(context.access)
     detail = parse(LockDetail, leader.get(key_path(name), {"limit": PAGE_MAX}))
     lock = next((grant for grant in detail.grants if grant.token == token), None)
     revoked = False
@@ -311,18 +282,17 @@ def revoke(
         )
         # Null means that an earlier attempt with the same id took effect.
         revoked = response.get("revoked") is not False
-    if as_json:
-        write_json({"key": name, "token": token, "revoked": revoked})
-    elif revoked:
-        write_line("revoked")
-    if not revoked:
-        raise CommandFailed(
-            f"fencing token {token} does not hold {display_key(name)}",
-            ExitCode.NOTHING_HELD,
-            hint="`ticketing locks show KEY` prints the current one",
+    fields = {"key": name, "token": token, "revoked": revoked}
+    if revoked:
+        return Result(
+            fields, "revoked", notes=[warning("the holder was not notified; only fencing stops its writes")]
         )
-    warn("the holder was not notified; only fencing stops its writes")
-    return ExitCode.DONE
+    failure = CommandFailed(
+        f"fencing token {token} does not hold {display_key(name)}",
+        ExitCode.NOTHING_HELD,
+        hint="`ticketing locks show KEY` prints the current one",
+    )
+    return Result(fields, (), failure=failure)
 
 
 def _client_only_access(flags: ConnectionFlags) -> Access | None:
@@ -335,6 +305,18 @@ def _client_only_access(flags: ConnectionFlags) -> Access | None:
             with contextlib.suppress(ConfigError):
                 return client_access(flags)
     return None
+
+
+def _fetch_detail(leader: LeaderClient, key: str, limit: int) -> dict[str, Any]:
+    waiters, pages = _fetch_pages(leader, key_path(key), "waiters", limit)
+    return {
+        "key": key,
+        "lock": pages[-1].get("lock"),
+        "permits": objects(pages[0].get("permits")),
+        "waiters": waiters,
+        "waiting": pages[-1].get("waiting") or 0,
+        "blocked_by": pages[-1].get("blocked_by"),
+    }
 
 
 async def _inspect(access: Access, key: str, limit: int) -> dict[str, Any]:
@@ -402,23 +384,23 @@ def _explained(error: AdminError, what: str) -> Exception:
     )
 
 
-def _write_columns(header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    """Write a table without the columns that are empty in every row."""
+def _used_columns(header: Sequence[str], rows: Sequence[Sequence[str]]) -> Lines:
+    """Yield a table without the columns that are empty in every row."""
     used = [any(row[n] for row in rows) for n in range(len(header))]
-    write_table(list(compress(header, used)), [list(compress(row, used)) for row in rows])
+    yield from table(list(compress(header, used)), [list(compress(row, used)) for row in rows])
 
 
-def _show_list(listing: dict[str, Any], *, with_age: bool) -> None:
+def _show_list(listing: dict[str, Any], *, with_age: bool) -> Lines:
     if listing["locks"]:
-        _write_locks(parse(LockPage, listing).locks, with_age=with_age)
+        yield from _lock_table(parse(LockPage, listing).locks, with_age=with_age)
     else:
-        say("no locks found")
+        yield Note("no locks found")
     if listing["more"]:
-        say(_TRUNCATED)
+        yield Note(_TRUNCATED)
 
 
-def _write_locks(rows: Sequence[Lock], *, with_age: bool) -> None:
-    _write_columns(
+def _lock_table(rows: Sequence[Lock], *, with_age: bool) -> Lines:
+    yield from _used_columns(
         ("KEY", "TOKEN", "HOLDER", "AGE", "LEFT", "LEASE", "WAITERS", "TYPE", "NOTE"),
         [
             (
@@ -439,8 +421,8 @@ def _write_locks(rows: Sequence[Lock], *, with_age: bool) -> None:
     )
 
 
-def _write_permits(permits: Sequence[Lock]) -> None:
-    _write_columns(
+def _permit_table(permits: Sequence[Lock]) -> Lines:
+    yield from _used_columns(
         ("SLOT", "TOKEN", "HOLDER", "AGE", "LEFT", "OWN LIMIT", "NOTE"),
         [
             (
@@ -462,22 +444,22 @@ def _held_ms(lock: Lock) -> float | None:
     return max(0, time.time() * 1000 - lock.granted_at_ms) if lock.granted_at_ms else None
 
 
-def _show_hot(found: dict[str, Any]) -> None:
+def _show_hot(found: dict[str, Any]) -> Lines:
     hot = parse(HotKeys, found)
     rows = [
         (display_key(one.key), str(one.grants), seconds(one.wait_ms), str(one.timeouts), str(one.waiting))
         for one in hot.keys
     ]
     if rows:
-        write_table(("KEY", "GRANTS", "WAITED", "TIMEOUTS", "WAITERS"), rows)
+        yield from table(("KEY", "GRANTS", "WAITED", "TIMEOUTS", "WAITERS"), rows)
     window = f"the last {hot.window_s:.0f} s"
-    say(f"totals of {window}; a grant counts when it ends" if rows else f"no key was used in {window}")
+    yield Note(f"totals of {window}; a grant counts when it ends" if rows else f"no key was used in {window}")
 
 
-def _show_history(found: dict[str, Any], *, limit: int, with_key: bool) -> None:
+def _show_history(found: dict[str, Any], *, limit: int, with_key: bool) -> Lines:
     recorded = parse(History, found)
     if recorded.events:
-        _write_columns(
+        yield from _used_columns(
             ("TIME (UTC)", "EVENT", "KEY", "TOKEN", "HOLDER", "HELD", "DETAILS"),
             [
                 (
@@ -493,10 +475,10 @@ def _show_history(found: dict[str, Any], *, limit: int, with_key: bool) -> None:
             ],
         )
     if len(recorded.events) >= limit:
-        say("older events may exist; raise --limit, or choose a KEY, --kind or --ago")
+        yield Note("older events may exist; raise --limit, or choose a KEY, --kind or --ago")
     elif not recorded.events:
         since = _utc(recorded.since_ms or 0)
-        say(f"no events found; recording began at {since} UTC, and busy keys lose old releases first")
+        yield Note(f"no events found; recording began at {since} UTC, and busy keys lose old releases first")
 
 
 def _utc(wall_ms: float) -> str:
@@ -507,7 +489,7 @@ def _more_permits(detail: LockDetail) -> bool:
     return detail.lock is not None and (detail.lock.in_use or 0) > len(detail.permits)
 
 
-def _show_detail(found: dict[str, Any], *, lists_waiters: bool) -> None:
+def _show_detail(found: dict[str, Any], *, lists_waiters: bool) -> Lines:
     detail, key = parse(LockDetail, found), display_key(found["key"])
     lock = detail.lock
     if lock is None:
@@ -517,25 +499,25 @@ def _show_detail(found: dict[str, Any], *, lists_waiters: bool) -> None:
             if detail.blocked_by
             else "a waiting request"
         )
-        write_line(f"{key} is free" + (f", but reserved for {request}" if detail.waiting else ""))
+        yield (f"{key} is free" + (f", but reserved for {request}" if detail.waiting else ""))
     elif lock.limit or lock.shared:
         semaphore = f"a semaphore with {lock.in_use} of {lock.limit} permits in use"
         readers = f"shared by {lock.in_use} {'reader' if lock.in_use == 1 else 'readers'}"
-        write_line(f"{key} is {readers if lock.shared else semaphore}")
-        _write_permits(detail.permits)
+        yield (f"{key} is {readers if lock.shared else semaphore}")
+        yield from _permit_table(detail.permits)
         if _more_permits(detail):
-            say(f"only the first {len(detail.permits)} holders are listed")
+            yield Note(f"only the first {len(detail.permits)} holders are listed")
     else:
-        write_line(_describe(found["key"], lock))
+        yield (_describe(found["key"], lock))
         if lock.note:
-            write_line(f"note: {text(lock.note)}")
+            yield (f"note: {text(lock.note)}")
         if lock.remotes:
-            write_line(f"connected from: {', '.join(map(text, lock.remotes))}")
+            yield (f"connected from: {', '.join(map(text, lock.remotes))}")
         if lock.renewal:
-            write_line(f"extensions: {lock.renewal}")
-    write_line(f"waiters: {detail.waiting}")
+            yield (f"extensions: {lock.renewal}")
+    yield (f"waiters: {detail.waiting}")
     if detail.waiters:
-        write_table(
+        yield from table(
             (
                 "#",
                 "CLIENT",
@@ -561,7 +543,7 @@ def _show_detail(found: dict[str, Any], *, lists_waiters: bool) -> None:
             ],
         )
     if lists_waiters and detail.waiting > len(detail.waiters):
-        say(_TRUNCATED)
+        yield Note(_TRUNCATED)
 
 
 def _describe(key: str, lock: Lock) -> str:

@@ -6,27 +6,23 @@ from typing import Annotated
 
 import typer
 
-from ticketing.cli.arguments import wants_json, whole_number
+from ticketing.cli.arguments import whole_number
 from ticketing.cli.completers import choices, complete_node
-from ticketing.cli.errors import ExitCode, usage_error
+from ticketing.cli.errors import usage_error
 from ticketing.cli.local.cluster import is_free
 from ticketing.cli.options import (
-    AdminConfig,
-    Config,
-    Output,
+    AdminContext,
     Reason,
     Yes,
-    admin_access_and_directory,
     example,
     new_app,
 )
-from ticketing.cli.output import write_json, write_line
 from ticketing.cli.procedures.driver import Driver
 from ticketing.cli.procedures.model import RESIZE, Goal
 from ticketing.cli.remote.push import ssh_targets
+from ticketing.cli.result import Result
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.inputs.addresses import split_list
-from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.inputs.values import parse_node_name
 
 app = new_app()
@@ -59,33 +55,28 @@ def resize(
     wait: Annotated[bool, typer.Option("--wait/--no-wait", help="Wait until the change commits.")] = True,
     reason: Reason = "",
     yes: Yes = False,
-    config: Config = None,
-    admin_config: AdminConfig = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: AdminContext,
+) -> Result:
     """Grow to five nodes or shrink to three, keeping all locks.
 
     Every node must be running. New nodes get their files over SSH if admin.toml has SSH targets, and catch up
     before they vote. Removed nodes exit with 12. Run the command again to resume.
     """
-    as_json = wants_json(output)
     size = None if nodes is None else whole_number(nodes, "--nodes", 0, 1000)
     hosts, names = tuple(split_list(host or ())), tuple(map(parse_node_name, split_list(remove or ())))
-    access, root = admin_access_and_directory(ConnectionFlags(config=config, admin_config=admin_config))
+    access, root = context.access, context.root
     if start and ssh_targets(root):
         raise usage_error(
             "--start runs nodes on this machine, but admin.toml has SSH targets", hint="omit it"
         )
     goal = Goal(RESIZE, hosts, size=size, remove=names, reason=reason, undo=undo, wait=wait, is_free=is_free)
-    done = Driver(access, ClusterDirectory(root), goal, here=start, yes=yes, as_json=as_json).run()
-    if as_json:
-        write_json({"state": "done" if done.state == "unchanged" else done.state, "nodes": done.nodes.names})
-        return ExitCode.DONE
+    done = Driver(access, ClusterDirectory(root), goal, here=start, yes=yes, as_json=context.json).run()
     texts = {
         "announced": "the resize has begun; finish it with `ticketing resize`",
         "undone": "the resize is cancelled",
         "unchanged": f"the cluster already has {size} nodes",
         "done": f"the cluster has {len(done.nodes.nodes)} nodes",
     }
-    write_line(texts[done.state])
-    return ExitCode.DONE
+    state = "done" if done.state == "unchanged" else done.state
+    return Result({"state": state, "nodes": done.nodes.names}, texts[done.state])

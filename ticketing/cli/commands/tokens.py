@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -10,17 +9,16 @@ from typing import Annotated
 import typer
 from msgspec.structs import replace
 
-from ticketing.cli.arguments import wants_json
 from ticketing.cli.completers import choices
 from ticketing.cli.confirm import confirm
 from ticketing.cli.credentials import named, tokens
-from ticketing.cli.credentials.options import Dir, Finish, NoPause, command_line
+from ticketing.cli.credentials.options import DirectoryContext, Finish, NoPause, command_line
 from ticketing.cli.credentials.rollout import Disconnect, Outcome, Policy, require_no_replacement, roll_out
 from ticketing.cli.credentials.rotation import run_rotation
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
-from ticketing.cli.options import Output, Yes, example, new_app
-from ticketing.cli.output import write_json, write_line, write_table
+from ticketing.cli.options import Yes, example, new_app
 from ticketing.cli.remote.push import ssh_targets
+from ticketing.cli.result import Lines, Result, table
 from ticketing.config.credentials.exports import export_directory, prepare_exports
 from ticketing.config.credentials.named_files import name_of_secret, token_names
 from ticketing.config.credentials.secret_files import (
@@ -78,16 +76,16 @@ def rotate(
     name: Name = None,
     finish: Finish = False,
     yes: NoPause = False,
-    folder: Dir = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: DirectoryContext,
+) -> Result:
     """Replace a token on all nodes without downtime.
 
     Adds a new token, pauses while you distribute client.toml or admin.toml, then removes the old token.
     Before that, and when repeated during the pause, it lists the clients that are connected with the old token.
     Exits with 9 if a node has not loaded a step. Run it again to resume.
     """
-    as_json, cluster = wants_json(output), _open(kind, folder, name)
+    cluster = _open(context, kind, name)
     if name is None:
         command = ["token", "rotate", *(("--kind", kind) if kind != "client" else ())]
         advance, lists_clients = partial(tokens.advance_rotation, cluster, kind), kind == CLIENT
@@ -100,18 +98,17 @@ def rotate(
         cluster,
         kind,
         advance,
-        command_line(command, folder),
+        command_line(command, context.folder),
         finish=finish,
         yes=yes,
-        as_json=as_json,
         lists_clients=lists_clients,
     )
 
 
 @app.command("list", epilog=example("ticketing token list --dir ticketing-cluster"))
-def list_tokens(kind: Kind = "client", folder: Dir = None, output: Output = "text") -> int:
+def list_tokens(kind: Kind = "client", *, context: DirectoryContext) -> Result:
     """List tokens by fingerprint, with names and limits."""
-    as_json, cluster = wants_json(output), _open(kind, folder)
+    cluster = _open(context, kind)
     current = tokens.current_secret(cluster, kind)
     rows = [
         (node.name, fingerprint(value), value == current)
@@ -119,23 +116,12 @@ def list_tokens(kind: Kind = "client", folder: Dir = None, output: Output = "tex
         for value in secrets_of(node, kind)
     ]
     named_rows = [] if kind == "peer" else named.listing(cluster)
-    if as_json:
-        write_json(
-            {
-                "kind": kind,
-                "tokens": [{"place": node, "fingerprint": name, "used": used} for node, name, used in rows],
-                "named": named_rows,
-            }
-        )
-    else:
-        write_table(
-            ("NODE", "TOKEN", "CURRENT" if kind == "peer" else f"IN {kind}.toml"),
-            [(node, name, "yes" if used else "") for node, name, used in rows],
-        )
-        if named_rows:
-            write_line("")
-            named.write_listing(named_rows, len(cluster.nodes()))
-    return ExitCode.DONE
+    header = ("NODE", "TOKEN", "CURRENT" if kind == "peer" else f"IN {kind}.toml")
+    lines: Lines = table(header, [(node, name, "yes" if used else "") for node, name, used in rows])
+    if named_rows:
+        lines = [*lines, "", *named.listing_table(named_rows, len(cluster.nodes()))]
+    unnamed_rows = [{"place": node, "fingerprint": name, "used": used} for node, name, used in rows]
+    return Result({"kind": kind, "tokens": unnamed_rows, "named": named_rows}, lines)
 
 
 @app.command(epilog=example("ticketing token add --name billing --prefix billing/ --max-held 1000"))
@@ -155,9 +141,9 @@ def add(
     out: Annotated[
         Path | None, typer.Option("--out", metavar="FILE", help="Also write the token to this file.")
     ] = None,
-    folder: Dir = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: DirectoryContext,
+) -> Result:
     """Add a token to every node.
 
     With --name, the token can be limited. It is pushed over SSH, and its users get the directory tokens/NAME.
@@ -165,31 +151,24 @@ def add(
     Without --name, it has full rights, and client.toml (or admin.toml) switches to it if every node accepts it.
     Remote nodes then need `config push` and `token use`.
     """
-    as_json, cluster = wants_json(output), _open(kind, folder, name)
+    cluster = _open(context, kind, name)
     named_kind = READ_ONLY if read_only else CLIENT
     limits = named.parse_limits(named_kind, prefixes, max_held, max_waiting)
     if name is None:
         if limits or read_only:
             raise usage_error("a limited token needs a name", hint="add --name NAME")
-        return _add_unnamed(cluster, kind, source, out, folder, as_json=as_json)
+        return _add_unnamed(context, kind, source, out)
     if kind == "admin" and not read_only:
         raise usage_error("only read-only admin tokens have names", hint="add --read-only, or omit --name")
     wanted = NamedToken(
         name=name, kind=named_kind, secrets=(_read_token(source),) if source else (), **limits
     )
     with cluster.lock():
-        return named.publish(cluster, named.create(cluster, wanted), "added", out, as_json=as_json)
+        return named.publish(cluster, named.create(cluster, wanted), "added", out)
 
 
-def _add_unnamed(
-    cluster: ClusterDirectory,
-    kind: str,
-    source: Path | None,
-    out: Path | None,
-    folder: Path | None,
-    *,
-    as_json: bool,
-) -> int:
+def _add_unnamed(context: DirectoryContext, kind: str, source: Path | None, out: Path | None) -> Result:
+    cluster = context.cluster
     with cluster.lock():
         require_no_replacement(cluster)
         nodes, file = cluster.nodes(), user_file(cluster.root, kind)
@@ -210,7 +189,9 @@ def _add_unnamed(
             cluster.operations.rotations.pop(kind, None)  # That rotation's secret is no longer the newest.
         cluster.commit(changes)
         outcome = roll_out(cluster, f"{kind} token {name} added", Policy.RELOAD_ONLY, tokens_changed=True)
-        use_command = command_line(["token", "use", name, "--kind", kind], folder)
+        use_command = command_line(["token", "use", name, "--kind", kind], context.folder)
+        fields = {"kind": kind, "fingerprint": name, "changed": changed, "nodes": outcome.nodes}
+        lines = [f"{kind} token {name} added to the files of {', '.join(changed) or 'no further node'}"]
         switched = None
         try:
             if file and (rejections := tokens.rejections(file, kind, secret)):
@@ -221,27 +202,14 @@ def _add_unnamed(
             elif file:
                 tokens.switch_token(cluster, file, kind, secret)
                 switched = str(file)
-        except ConfigError as error:
-            raise ConfigError(error.problems, f"fix this, then run: {use_command}") from None
-        finally:
-            if as_json:
-                reloads = [result._asdict() for result in outcome.reloads]
-                write_json(
-                    {
-                        "kind": kind,
-                        "fingerprint": name,
-                        "changed": changed,
-                        "nodes": reloads,
-                        _file_key(kind): switched,
-                    }
-                )
-            else:
-                write_line(
-                    f"{kind} token {name} added to the files of {', '.join(changed) or 'no further node'}"
-                )
-                if switched:
-                    write_line(f"every node accepts it, and {switched} now uses it")
-    return outcome.finish()
+                lines.append(f"every node accepts it, and {switched} now uses it")
+        except BaseException as error:
+            # The nodes have the token already, so the operator needs its fingerprint.
+            context.emit(Result(fields | {_file_key(kind): None}, lines))
+            if isinstance(error, ConfigError):
+                raise ConfigError(error.problems, f"fix this, then run: {use_command}") from None
+            raise
+    return Result(fields | {_file_key(kind): switched}, lines, outcome.code, outcome.notes)
 
 
 @app.command(epilog=example("ticketing token update --name billing --max-held 5000"))
@@ -250,52 +218,48 @@ def update(
     prefixes: Prefixes = None,
     max_held: MaxHeld = None,
     max_waiting: MaxWaiting = None,
-    folder: Dir = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: DirectoryContext,
+) -> Result:
     """Change a named token's prefixes or quotas.
 
     Omitted limits stay, and --prefix replaces all prefixes. The change also applies to open sessions.
     """
-    as_json, cluster = wants_json(output), _open(CLIENT, folder, name)
+    cluster = _open(context, CLIENT, name)
     with cluster.lock():
         current = named.require(cluster, name)
         if not (limits := named.parse_limits(current.kind, prefixes, max_held, max_waiting)):
             raise usage_error("nothing to change", hint="pass --prefix, --max-held or --max-waiting")
-        return named.publish(cluster, replace(current, **limits), "updated", as_json=as_json)
+        return named.publish(cluster, replace(current, **limits), "updated")
 
 
 @app.command(epilog=example("ticketing token export"))
-def export(folder: Dir = None, output: Output = "text") -> int:
+def export(context: DirectoryContext) -> Result:
     """Rewrite the connection settings of named tokens.
 
     Writes tokens/NAME in the cluster directory for every name. Run this if those files are lost, or after you have
     edited an address or the CA by hand. `node replace`, `resize` and rotations rewrite them without it.
     """
-    as_json, cluster = wants_json(output), _open(CLIENT, folder).whole()
+    cluster = _open(context, CLIENT).whole()
     with cluster.lock():
         cluster.commit(prepare_exports(cluster))
         directories = {name: str(export_directory(cluster, name)) for name in token_names(cluster.nodes())}
-    if as_json:
-        write_json({"directories": directories})
-    else:
-        for line in [f"Wrote {path}" for path in directories.values()] or ["There are no named tokens."]:
-            write_line(line)
-    return ExitCode.DONE
+    lines = [f"Wrote {path}" for path in directories.values()]
+    return Result({"directories": directories}, lines or "There are no named tokens.")
 
 
 @app.command(epilog=example("ticketing token use 3fa1c2d4"))
 def use(
     name: Annotated[str, typer.Argument(metavar="TOKEN", help=_FINGERPRINT_HELP)],
     kind: Kind = "client",
-    folder: Dir = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: DirectoryContext,
+) -> Result:
     """Switch client.toml or admin.toml to a token.
 
     Exits with 9 if a node does not accept the token.
     """
-    as_json, cluster = wants_json(output), _open(kind, folder)
+    cluster = _open(context, kind)
     if kind == "peer":
         raise usage_error("only nodes use peer secrets, so there is no file to switch")
     with cluster.lock():
@@ -310,11 +274,10 @@ def use(
                 f"not every node accepts the token: {'; '.join(rejections)}", ExitCode.UNHEALTHY, hint=hint
             )
         tokens.switch_token(cluster, file, kind, secret)
-    if as_json:
-        write_json({"fingerprint": fingerprint(secret), _file_key(kind): str(file)})
-    else:
-        write_line(f"{file} now uses {fingerprint(secret)}; give it to everything that has a copy")
-    return ExitCode.DONE
+    return Result(
+        {"fingerprint": fingerprint(secret), _file_key(kind): str(file)},
+        f"{file} now uses {fingerprint(secret)}; give it to everything that has a copy",
+    )
 
 
 @app.command(epilog=example("ticketing token remove billing --disconnect"))
@@ -334,10 +297,10 @@ def remove(
         ),
     ] = False,
     kind: Kind = "client",
-    folder: Dir = None,
+    *,
+    context: DirectoryContext,
     yes: Yes = False,
-    output: Output = "text",
-) -> int:
+) -> Result:
     """Remove a token from every node.
 
     Open sessions continue unless you pass --disconnect, which covers a named token's earlier secrets too.
@@ -347,7 +310,7 @@ def remove(
     Exits with 9 if the new token is not in use yet or if pushing or disconnecting fails, and with 10 if there
     is nothing to remove.
     """
-    as_json, cluster = wants_json(output), _open(kind, folder, name)
+    cluster = _open(context, kind, name)
     selectors = (which is not None) + (name is not None) + old
     if selectors > 1 or not (selectors or disconnect):
         raise usage_error("pass one of TOKEN, --name and --old")
@@ -360,10 +323,10 @@ def remove(
             outcome = roll_out(
                 cluster, reason, Policy.BEST_EFFORT, tokens_changed=True, disconnect=Disconnect()
             )
-            return outcome.report({}, (), as_json=as_json)
+            return outcome.result({}, ())
         require_no_replacement(cluster)
         if target := (name, None) if name is not None else _find_named(cluster, kind, which):
-            return named.remove(cluster.whole(), *target, disconnect=disconnect, yes=yes, as_json=as_json)
+            return named.remove(cluster.whole(), *target, disconnect=disconnect, yes=yes)
         removed = (
             tokens.old_secrets(cluster, kind)
             if which is None
@@ -373,15 +336,15 @@ def remove(
         changed = [node.name for node in cluster.nodes() if set(removed) & set(secrets_of(node, kind))]
         fields: dict[str, object] = {"kind": kind, "fingerprints": names, "changed": changed}
         if not changed:
-            Outcome().report(fields, (), as_json=as_json)
-            raise CommandFailed("there is no old token to remove", ExitCode.NOTHING_HELD)
+            failure = CommandFailed("there is no old token to remove", ExitCode.NOTHING_HELD)
+            return Outcome().result(fields, ())._replace(failure=failure)
         _remove(cluster, kind, removed, keep_current=old, disconnect=disconnect, yes=yes)
         reason = f"{kind} token {', '.join(names)} removed"
         policy, closing = (
             (Policy.BEST_EFFORT, Disconnect(removed)) if disconnect else (Policy.RELOAD_ONLY, None)
         )
         outcome = roll_out(cluster, reason, policy, tokens_changed=True, disconnect=closing)
-    return outcome.report(fields, [f"{reason} from the files of {', '.join(changed)}"], as_json=as_json)
+    return outcome.result(fields, [f"{reason} from the files of {', '.join(changed)}"])
 
 
 def _find_named(cluster: ClusterDirectory, kind: str, which: str | None) -> tuple[str, str | None] | None:
@@ -432,13 +395,12 @@ def _remove(
     cluster.commit(remove_secrets(cluster.nodes(), kind, removed, keep))
 
 
-def _open(kind: str, folder: Path | None, name: str | None = None) -> ClusterDirectory:
+def _open(context: DirectoryContext, kind: str, name: str | None = None) -> ClusterDirectory:
     if kind not in KINDS:
         raise usage_error(f"--kind must be one of {', '.join(KINDS)}, not {kind!r}")
     if name is not None and kind == "peer":
         raise usage_error("peer secrets have no names; omit --name or --kind")
-    cluster = ClusterDirectory.find(folder, os.environ)
-    return cluster if name is None else cluster.whole()
+    return context.cluster if name is None else context.cluster.whole()
 
 
 def _file_key(kind: str) -> str:

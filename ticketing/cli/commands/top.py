@@ -13,13 +13,12 @@ import typer
 
 from ticketing.admin.client import AdminAccess
 from ticketing.admin.models import PAGE_MAX
-from ticketing.cli.arguments import wants_json, whole_number
+from ticketing.cli.arguments import whole_number
 from ticketing.cli.commands.locks import Sort, parse_order
 from ticketing.cli.errors import ExitCode, usage_error
-from ticketing.cli.options import AdminConfig, Config, Output, admin_access, example, new_app
-from ticketing.cli.output import write_json, write_line
+from ticketing.cli.options import AdminContext, example, new_app
+from ticketing.cli.result import Lines, Result
 from ticketing.cli.watch import interval
-from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.tui.query import Query
 
 app = new_app()
@@ -37,21 +36,20 @@ def top(
     prefix: Annotated[str, typer.Option(metavar="TEXT", help="Show only keys with this prefix.")] = "",
     rows: Annotated[str, typer.Option(metavar="N", help="Number of locks for --once and -o json.")] = "20",
     ascii_only: Annotated[bool, typer.Option("--ascii", help="Draw with ASCII characters only.")] = False,
-    config: Config = None,
-    admin_config: AdminConfig = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: AdminContext,
+) -> Result | int:
     """Watch nodes, locks and queues live.
 
     Press ? for help and q to quit. The dashboard is read-only without --admin. With --once or -o json it needs no
     terminal, and exits with 7 if no leader is serving.
     """
-    as_json, order, interval_s = wants_json(output), parse_order(sort), interval(every, 0.001, math.inf)
+    order, interval_s = parse_order(sort), interval(every, 0.001, math.inf)
     limit = whole_number(rows, "--rows", 1, PAGE_MAX)
-    access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
-    if once or as_json:
-        query = Query(order, prefix, limit=limit, grouped=not as_json)
-        return _print_once(access, query, as_json=as_json, ascii_only=ascii_only)
+    access = context.access
+    if once or context.json:
+        query = Query(order, prefix, limit=limit, grouped=not context.json)
+        return _one_frame(access, query, ascii_only=ascii_only)
     return run_dashboard(
         access, Query(order, prefix), admin=admin, interval_s=interval_s, ascii_only=ascii_only
     )
@@ -87,7 +85,7 @@ def require_terminal() -> None:
         )
 
 
-def _print_once(access: AdminAccess, query: Query, *, as_json: bool, ascii_only: bool) -> int:
+def _one_frame(access: AdminAccess, query: Query, *, ascii_only: bool) -> Result:
     from ticketing.tui.json_output import to_json
     from ticketing.tui.once import read_once
     from ticketing.tui.render.frame import frame
@@ -96,10 +94,11 @@ def _print_once(access: AdminAccess, query: Query, *, as_json: bool, ascii_only:
 
     state = DashboardState(query, glyphs_for(sys.stdout.encoding, os.environ, ascii_only=ascii_only))
     snapshot = asyncio.run(read_once(access, state))
-    if as_json:
-        write_json(to_json(state, snapshot))
-    else:
-        write_line("\n".join(frame(state, snapshot, max(80, shutil.get_terminal_size((120, 24)).columns))))
-    if snapshot.cluster.leader.serving:
-        return ExitCode.DONE
-    return ExitCode.REFUSED if snapshot.cluster.refused else ExitCode.UNREACHABLE
+    code = ExitCode.DONE
+    if not snapshot.cluster.leader.serving:
+        code = ExitCode.REFUSED if snapshot.cluster.refused else ExitCode.UNREACHABLE
+
+    def text() -> Lines:
+        yield "\n".join(frame(state, snapshot, max(80, shutil.get_terminal_size((120, 24)).columns)))
+
+    return Result(to_json(state, snapshot), text(), code)

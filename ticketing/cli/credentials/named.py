@@ -16,7 +16,7 @@ from ticketing.cli.credentials.rollout import Disconnect, Policy, require_no_rep
 from ticketing.cli.credentials.rotation import Progress
 from ticketing.cli.credentials.tokens import new_secret, removal_question
 from ticketing.cli.errors import CommandFailed, say, usage_error, warn
-from ticketing.cli.output import write_table
+from ticketing.cli.result import Lines, Result, table
 from ticketing.config.credentials.exports import export_directory, prepare_export, remove_export
 from ticketing.config.credentials.named_files import (
     find_named,
@@ -85,17 +85,15 @@ def store(cluster: ClusterDirectory, token: NamedToken, out: Path | None = None)
     return [node.name for node in nodes if token not in node.named_tokens]
 
 
-def publish(
-    cluster: ClusterDirectory, token: NamedToken, verb: str, out: Path | None = None, *, as_json: bool
-) -> int:
-    """Store a token that was `added` or `updated`, roll it out, and return the exit code."""
+def publish(cluster: ClusterDirectory, token: NamedToken, verb: str, out: Path | None = None) -> Result:
+    """Store a token that was `added` or `updated`, and roll it out."""
     changed, directory = store(cluster, token, out), export_directory(cluster, token.name)
     fields = _fields(cluster, token) | {"changed": changed, "directory": str(directory)}
     lines = [f"Token {token.name} {verb if changed else 'is unchanged'}: {_describe(token)}."]
     if verb == "added":
         lines.append(f"Give its users the directory {directory}")
     outcome = roll_out(cluster, f"token {token.name} {verb}", Policy.BEST_EFFORT, tokens_changed=True)
-    return outcome.report(fields, lines, as_json=as_json)
+    return outcome.result(fields, lines)
 
 
 def read_only_secret(root: Path, name: str) -> str:
@@ -118,9 +116,9 @@ def listing(cluster: ClusterDirectory) -> list[dict[str, Any]]:
     ]
 
 
-def write_listing(rows: list[dict[str, Any]], node_count: int) -> None:
-    """Print the result of `listing`."""
-    write_table(
+def listing_table(rows: list[dict[str, Any]], node_count: int) -> Lines:
+    """Format the rows of `listing`."""
+    return table(
         ("NAME", "KIND", "PREFIXES", "MAX HELD", "MAX WAITING", "TOKEN", "NODES"),
         [
             (
@@ -148,9 +146,9 @@ def select(nodes: Sequence[LoadedNode], text: str) -> list[tuple[str, str | None
 
 
 def remove(
-    cluster: ClusterDirectory, name: str, secret: str | None, *, disconnect: bool, yes: bool, as_json: bool
-) -> int:
-    """Remove a token, or one of its two secrets, and return the exit code."""
+    cluster: ClusterDirectory, name: str, secret: str | None, *, disconnect: bool, yes: bool
+) -> Result:
+    """Remove a token, or one of its two secrets."""
     nodes = cluster.nodes()
     found = {node.name: token for node in nodes for token in node.named_tokens if token.name == name}
     if not found:
@@ -171,10 +169,9 @@ def remove(
     outcome = roll_out(
         cluster, f"{subject} removed", Policy.BEST_EFFORT, tokens_changed=True, disconnect=closing
     )
-    return outcome.report(
+    return outcome.result(
         {"kind": kind, "name": name, "fingerprints": fingerprints, "changed": list(found)},
         [f"Removed {subject}."],
-        as_json=as_json,
     )
 
 

@@ -13,8 +13,8 @@ from ticketing.admin.leader import new_id
 from ticketing.admin.models import Disconnected, parse
 from ticketing.cli.credentials.reload import ReloadResult, call_node, node_status, reload_node
 from ticketing.cli.errors import CommandFailed, ExitCode, say, warn
-from ticketing.cli.output import write_json, write_line
 from ticketing.cli.remote.push import plan_push, push, ssh_targets
+from ticketing.cli.result import Note, Result, warning
 from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.journal import digest
@@ -60,37 +60,46 @@ class Outcome:
     closed: int | None = None
     """The number of closed connections, if that was requested."""
 
-    def report(self, fields: dict[str, object], lines: Sequence[str], *, as_json: bool) -> int:
-        """Print a command's result as `fields` or `lines`, add the nodes' outcomes, and return the exit code."""
+    def result(self, fields: dict[str, object], lines: Sequence[str]) -> Result:
+        """Return a command's result: its own `fields` and `lines`, and how the nodes took the change."""
         if self.closed is not None:
             fields, lines = fields | {"closed": self.closed}, (*lines, f"Connections closed: {self.closed}")
-        if as_json:
-            write_json(fields | {"nodes": [result._asdict() for result in self.reloads]})
-        else:
-            for line in lines:
-                write_line(line)
-        return self.finish()
+        return Result(fields | {"nodes": self.nodes}, lines, self.code, self.notes)
 
-    def finish(self) -> int:
-        """Warn about each node that has not taken the change, and return the exit code."""
-        for name, outcome, detail in self.reloads:
-            if outcome == "refused":
-                warn(f"{name} did not reload: {detail}")
-            elif outcome != "reloaded":
-                warn(
-                    f"{name} has not confirmed the change ({detail}); if it is remote, run `ticketing config push`"
-                )
-            elif detail:
-                warn(f"{name} {detail}")
-        for failure in self.failures:
-            warn(failure)
+    @property
+    def nodes(self) -> list[dict[str, object]]:
+        """The reloads, for JSON output."""
+        return [result._asdict() for result in self.reloads]
+
+    @property
+    def code(self) -> ExitCode:
+        """The command's exit code."""
         if self.failures:
-            retry = "config push" if self.closed is None else "token remove --disconnect"
-            say(f"hint: the local files are up to date; fix the above, then run `ticketing {retry}`")
             return ExitCode.UNHEALTHY
         return (
             ExitCode.FAILURE if any(result.outcome == "refused" for result in self.reloads) else ExitCode.DONE
         )
+
+    @property
+    def notes(self) -> list[Note]:
+        """A warning about each node that has not taken the change, and what to do about it."""
+        problems = []
+        for name, outcome, detail in self.reloads:
+            if outcome == "refused":
+                problems.append(f"{name} did not reload: {detail}")
+            elif outcome != "reloaded":
+                problems.append(
+                    f"{name} has not confirmed the change ({detail}); if it is remote, run `ticketing config push`"
+                )
+            elif detail:
+                problems.append(f"{name} {detail}")
+        notes = [warning(text) for text in (*problems, *self.failures)]
+        if self.failures:
+            retry = "config push" if self.closed is None else "token remove --disconnect"
+            notes.append(
+                Note(f"hint: the local files are up to date; fix the above, then run `ticketing {retry}`")
+            )
+        return notes
 
 
 def roll_out(

@@ -16,7 +16,7 @@ from ticketing.cli.credentials.old_clients import OldClients, find_old_clients
 from ticketing.cli.credentials.reload import node_status
 from ticketing.cli.credentials.rollout import size_problems
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
-from ticketing.cli.output import write_json, write_line
+from ticketing.cli.result import Note, Result
 from ticketing.config.directory.cluster import ClusterDirectory, rotation_command
 from ticketing.config.load import LoadedNode
 from ticketing.inputs.problems import ConfigError
@@ -38,10 +38,9 @@ def run_rotation(
     *,
     finish: bool,
     yes: bool,
-    as_json: bool,
     lists_clients: bool = False,
-) -> int:
-    """Start or resume a rotation and print the result.
+) -> Result:
+    """Start or resume a rotation.
 
     Args:
         cluster: The cluster directory. It is not locked while the operator is being asked.
@@ -50,7 +49,6 @@ def run_rotation(
         command: The command line that resumes the rotation.
         finish: The operator confirms that applications have the new file. This never starts a rotation.
         yes: Do not pause.
-        as_json: Print JSON.
         lists_clients: The credential is a client token, so nodes can tell who still uses the old one.
 
     """
@@ -79,17 +77,20 @@ def run_rotation(
         if progress.waiting_for is None or not (finish := yes or (may_ask and _ask(progress.waiting_for))):
             break
     fingerprint, file = progress or Progress()
-    if as_json:
-        state = "idle" if progress is None else "waiting" if file else "done"
-        fields = {"kind": kind, "state": state, "fingerprint": fingerprint, "file": file and str(file)}
-        write_json(fields | (old_clients.fields() if lists_clients else {}))
+    if progress is None:
+        state, text = "idle", f"No {kind} rotation is in progress."
     elif file:
-        write_line(f"Paused. Give {file} to everything that uses it, then run: {command} --finish")
+        state, text = (
+            "waiting",
+            f"Paused. Give {file} to everything that uses it, then run: {command} --finish",
+        )
     else:
-        write_line("Rotation complete." if progress else f"No {kind} rotation is in progress.")
+        state, text = "done", "Rotation complete."
+    fields = {"kind": kind, "state": state, "fingerprint": fingerprint, "file": file and str(file)}
+    notes = []
     if others := [f"`{rotation_command(other)}`" for other in cluster.operations.rotations if other != kind]:
-        say(f"Other rotations are unfinished. Resume them with {', '.join(others)}")
-    return ExitCode.DONE
+        notes.append(Note(f"Other rotations are unfinished. Resume them with {', '.join(others)}"))
+    return Result(fields | (old_clients.fields() if lists_clients else {}), text, notes=notes)
 
 
 def _require_whole_cluster(cluster: ClusterDirectory) -> None:

@@ -8,15 +8,16 @@ import math
 import signal
 from argparse import Namespace
 
-from ticketing.cli.arguments import Invocation, parse_key, seconds, wants_json, whole_number
+from ticketing.cli.arguments import parse_key, seconds, whole_number
+from ticketing.cli.context import Context
 from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
 from ticketing.cli.locking.background_stderr import background_stderr
 from ticketing.cli.locking.connection import LockRequest, find_cluster, open_broker, request_lock
 from ticketing.cli.locking.lease_watch import Job
 from ticketing.cli.locking.signal_relay import STOP_SIGNALS, SignalRelay
 from ticketing.cli.locking.supervisor import Supervisor
-from ticketing.cli.output import write_json, write_line
 from ticketing.cli.process_control import exit_by_signal
+from ticketing.cli.result import Result
 from ticketing.client import Ticket, TicketBroker
 from ticketing.inputs.client_file import Access
 from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, WAIT_MAX
@@ -24,23 +25,24 @@ from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, WAIT_MAX
 _COMMAND_HINT = "put -- between the options and the command: KEY [OPTIONS] -- CMD ARG..."
 
 
-def execute(options: Namespace, invocation: Invocation) -> int:
+def execute(options: Namespace, context: Context) -> int:
     """Run `ticketing acquire`."""
+    command = context.invocation.command
     key, *extra = options.arguments or [None]
     if extra:
-        hint = "`ticketing run` locks several keys" if invocation.command else _COMMAND_HINT
+        hint = "`ticketing run` locks several keys" if command else _COMMAND_HINT
         raise usage_error(f"unexpected extra argument {extra[0]!r}", hint=hint)
     request = parse_request(
         options, (parse_key(key, options.key),), seconds(options.wait, "--wait", 0, WAIT_MAX)
     )
     request = request._replace(reports_outage=False)  # Scripts rely on exit code 3 for every timeout.
-    if invocation.command is not None:
-        job = parse_job(options, request, invocation.command)._replace(extend=options.extend)
-        return acquire(options, request, job, debug=invocation.debug)
+    if command is not None:
+        job = parse_job(options, request, command)._replace(extend=options.extend)
+        return acquire(options, request, job, context)
     for name in ("extend", "grace", "on_lease_end", "fail_code"):
         if getattr(options, name) not in (None, False):
             raise usage_error(f"--{name.replace('_', '-')} needs a command to run", hint=_COMMAND_HINT)
-    return acquire(options, request, None, debug=invocation.debug)
+    return acquire(options, request, None, context)
 
 
 def parse_request(options: Namespace, keys: tuple[str, ...], wait_s: float) -> LockRequest:
@@ -68,17 +70,19 @@ def parse_job(options: Namespace, request: LockRequest, command: list[str] | Non
     return Job(command, request.lease_s, grace_s, request.budget_s, warn_only=options.on_lease_end == "warn")
 
 
-def acquire(options: Namespace, request: LockRequest, job: Job | None, *, debug: bool) -> int:
+def acquire(options: Namespace, request: LockRequest, job: Job | None, context: Context) -> int:
     """Acquire the lock, run the job if there is one, and return the exit code."""
-    as_json = wants_json(options.output)
     fail_code = None if options.fail_code is None else whole_number(options.fail_code, "--fail-code", 0, 255)
     access = find_cluster(options)
     connection = open_broker(
-        access, debug=debug, name=request.name, allow_future_domain=options.allow_future_domain
+        access,
+        debug=context.invocation.debug,
+        name=request.name,
+        allow_future_domain=options.allow_future_domain,
     )
     try:
         with background_stderr():
-            return asyncio.run(_acquire(connection, request, access, job, as_json=as_json))
+            return asyncio.run(_acquire(connection, request, access, job, context))
     except CommandFailed as failure:
         failure.quiet = request.quiet and failure.code == ExitCode.NOT_ACQUIRED
         if fail_code is not None and ExitCode.NOT_ACQUIRED <= failure.code <= ExitCode.REFUSED:
@@ -91,8 +95,7 @@ async def _acquire(
     request: LockRequest,
     access: Access,
     job: Job | None,
-    *,
-    as_json: bool,
+    context: Context,
 ) -> int:
     supervisor = None if job is None else Supervisor(job)
     waiting: asyncio.Task[Ticket] | None = None
@@ -127,7 +130,7 @@ async def _acquire(
             if supervisor is not None:
                 return await supervisor.run(ticket, relay)
             try:
-                _print_ticket(request.keys[0], ticket, as_json=as_json)
+                context.emit(_granted(request.keys[0], ticket))
             except BaseException:
                 await ticket.release()  # Nobody has the fencing token, so nobody else could release it.
                 raise
@@ -142,11 +145,6 @@ def _interrupted(number: int) -> CommandFailed:
     return failure
 
 
-def _print_ticket(key: str, ticket: Ticket, *, as_json: bool) -> None:
-    if as_json:
-        remaining_s = math.floor(ticket.conservative_remaining() * 1000) / 1000
-        write_json(
-            {"key": key, "token": str(ticket.token), "domain": ticket.domain, "lease_seconds": remaining_s}
-        )
-    else:
-        write_line(str(ticket.token))
+def _granted(key: str, ticket: Ticket) -> Result:
+    token, remaining_s = str(ticket.token), math.floor(ticket.conservative_remaining() * 1000) / 1000
+    return Result({"key": key, "token": token, "domain": ticket.domain, "lease_seconds": remaining_s}, token)

@@ -6,29 +6,23 @@ import asyncio
 import math
 from argparse import Namespace
 
-from ticketing.cli.arguments import Invocation, seconds, wants_json
-from ticketing.cli.errors import ExitCode
+from ticketing.cli.arguments import seconds
+from ticketing.cli.context import Context
 from ticketing.cli.locking.connection import find_cluster, open_broker, wait_for_leader
 from ticketing.cli.locking.release import not_held, parse_grant
-from ticketing.cli.output import write_json, write_line
+from ticketing.cli.result import Result
 from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN
 
 
-def execute(options: Namespace, invocation: Invocation) -> int:
+def execute(options: Namespace, context: Context) -> Result:
     """Run `ticketing extend`."""
-    as_json = wants_json(options.output)
     key, token = parse_grant(options, "extend")
     lease_s = math.ceil(seconds(options.lease, "--lease", LEASE_MIN, LEASE_MAX, above_zero=True))
-    remaining_s = asyncio.run(_extend(options, key, token, lease_s, debug=invocation.debug))
+    remaining_s = asyncio.run(_extend(options, key, token, lease_s, debug=context.invocation.debug))
     extended = remaining_s is not None
-    if as_json:
-        left_s = math.floor((remaining_s or 0) * 1000) / 1000
-        write_json({"key": key, "token": str(token), "extended": extended, "lease_seconds": left_s})
-    elif extended:
-        write_line("extended")
-    if not extended:
-        raise not_held(key, token)
-    return ExitCode.DONE
+    left_s = math.floor((remaining_s or 0) * 1000) / 1000
+    fields = {"key": key, "token": str(token), "extended": extended, "lease_seconds": left_s}
+    return Result(fields, "extended") if extended else Result(fields, (), failure=not_held(key, token))
 
 
 async def _extend(options: Namespace, key: str, token: int, lease_s: int, *, debug: bool) -> float | None:

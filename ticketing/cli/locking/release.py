@@ -5,24 +5,20 @@ from __future__ import annotations
 import asyncio
 from argparse import Namespace
 
-from ticketing.cli.arguments import Invocation, fencing_token, parse_key, wants_json
+from ticketing.cli.arguments import fencing_token, parse_key
+from ticketing.cli.context import Context
 from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
 from ticketing.cli.locking.connection import find_cluster, open_broker, wait_for_leader
-from ticketing.cli.output import printable, write_json, write_line
+from ticketing.cli.output import printable
+from ticketing.cli.result import Result
 
 
-def execute(options: Namespace, invocation: Invocation) -> int:
+def execute(options: Namespace, context: Context) -> Result:
     """Run `ticketing release`."""
-    as_json = wants_json(options.output)
     key, token = parse_grant(options, "release")
-    released = asyncio.run(_release(options, key, token, debug=invocation.debug))
-    if as_json:
-        write_json({"key": key, "token": str(token), "released": released})
-    elif released:
-        write_line("released")
-    if not released:
-        raise not_held(key, token)
-    return ExitCode.DONE
+    released = asyncio.run(_release(options, key, token, debug=context.invocation.debug))
+    fields = {"key": key, "token": str(token), "released": released}
+    return Result(fields, "released") if released else Result(fields, (), failure=not_held(key, token))
 
 
 def parse_grant(options: Namespace, command: str) -> tuple[str, int]:

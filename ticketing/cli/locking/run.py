@@ -6,7 +6,8 @@ import math
 from argparse import Namespace
 from pathlib import Path
 
-from ticketing.cli.arguments import Invocation, parse_key, seconds, whole_number
+from ticketing.cli.arguments import parse_key, seconds, whole_number
+from ticketing.cli.context import Context
 from ticketing.cli.errors import usage_error
 from ticketing.cli.locking.acquire import acquire, parse_job, parse_request
 from ticketing.protocol.fields import PERMITS_MAX, SET_KEYS_MAX, note_problem
@@ -15,7 +16,7 @@ DURATION_MAX_S = 365 * 86_400
 WAIT_S = 5
 
 
-def execute(options: Namespace, invocation: Invocation) -> int:
+def execute(options: Namespace, context: Context) -> int:
     """Run the command and return the exit code."""
     given = options.arguments if options.key is None else [options.key, *options.arguments]
     keys = tuple(dict.fromkeys(parse_key(key, None) for key in given or [None]))
@@ -23,7 +24,7 @@ def execute(options: Namespace, invocation: Invocation) -> int:
     hold_s = _duration(options.hold_at_least, "--hold-at-least", 0)
     # A second host that waited for the hold to end would run the job again.
     request = parse_request(options, keys, _duration(options.wait, "--wait", 0 if hold_s else WAIT_S))
-    job = parse_job(options, request, invocation.command)._replace(
+    job = parse_job(options, request, context.invocation.command)._replace(
         extend=not options.no_extend,
         max_time_s=_duration(options.max_time, "--max-time", 0) or math.inf,
         hold_s=hold_s,
@@ -48,7 +49,7 @@ def execute(options: Namespace, invocation: Invocation) -> int:
         shared=options.shared,
         allow_other_limits=options.allow_other_limits,
     )
-    return acquire(options, request, job, debug=invocation.debug)
+    return acquire(options, request, job, context)
 
 
 def _duration(text: str | None, option: str, default: float) -> float:

@@ -8,24 +8,19 @@ from typing import Annotated
 import typer
 
 from ticketing.admin.client import fetch_statuses, require_any
-from ticketing.cli.arguments import wants_json
 from ticketing.cli.completers import complete_node
-from ticketing.cli.errors import ExitCode, usage_error
+from ticketing.cli.errors import usage_error
 from ticketing.cli.options import (
-    AdminConfig,
-    Config,
-    Output,
+    AdminContext,
     Reason,
     Yes,
-    admin_access_and_directory,
     example,
     new_app,
 )
-from ticketing.cli.output import write_json, write_line
 from ticketing.cli.procedures.driver import Driver
 from ticketing.cli.procedures.model import Goal
+from ticketing.cli.result import Result
 from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.inputs.values import parse_node_name
 
 app = new_app()
@@ -56,18 +51,16 @@ def replace(
     ] = False,
     reason: Reason = "",
     yes: Yes = False,
-    config: Config = None,
-    admin_config: AdminConfig = None,
-    output: Output = "text",
-) -> int:
+    *,
+    context: AdminContext,
+) -> Result:
     """Replace a node or move it to another host.
 
     Prepares a node directory, pushes it if admin.toml has an SSH target, and shows the new node's progress.
     Run it again to resume, or with another --host to use that host instead. A node whose directory is intact
     needs no replacement: start it. The cluster refuses the old installation from then on.
     """
-    as_json = wants_json(output)
-    access, root = admin_access_and_directory(ConnectionFlags(config=config, admin_config=admin_config))
+    access, root = context.access, context.root
     if not (name := parse_node_name(node)):
         raise usage_error("--node is empty", hint="name a node, such as 2 or node-2")
     hosts, directory = () if host is None else (host,), folder and folder.resolve()
@@ -76,7 +69,7 @@ def replace(
     if not undo and not cluster.all_nodes():
         # Released versions report an unreachable cluster or a wrong token before the missing directories.
         require_any(fetch_statuses(access))
-    done = Driver(access, cluster, goal, here=start, yes=yes, as_json=as_json).run()
+    done = Driver(access, cluster, goal, here=start, yes=yes, as_json=context.json).run()
     result: dict[str, object] = {"place": name, "state": done.state}
     if done.state == "undone":
         text = f"the replacement of {name} is cancelled"
@@ -86,8 +79,4 @@ def replace(
     else:
         result["folder"] = done.directory and str(done.directory)
         text = f"{name} is ready to start; afterwards, run this command again without --no-wait"
-    if as_json:
-        write_json(result)
-    else:
-        write_line(text)
-    return ExitCode.DONE
+    return Result(result, text)
