@@ -41,7 +41,7 @@ async def measure(empty: Serving, loaded: Serving, share: float, rounds: int, se
             rates = [await pairs_per_s(one.addresses, one.token, *load, seconds) for one, *load in runs]
             ratios.append(rates[0] / rates[1])
             statuses = (await asyncio.to_thread(loaded.dev.statuses)).values()
-            longest_ms = max(longest_ms, *(status["process"]["longest_turn_cpu_ms"] for status in statuses))
+            longest_ms = max(longest_ms, *(status.process.longest_turn_cpu_ms or 0 for status in statuses))
         found.append(Figure(name, statistics.median(ratios), "x"))
     for one in (session, *idle):
         one.close()

@@ -53,9 +53,9 @@ def longest_until_closed(cluster: Serving) -> float:
     seen: list[float] = []
 
     def closed() -> bool:
-        process = cluster.dev.statuses()[cluster.leader.name]["process"]
-        seen.append(process["longest_turn_cpu_ms"])
-        return not process["client_connections"]
+        process = cluster.dev.statuses()[cluster.leader.name].process
+        seen.append(process.longest_turn_cpu_ms or 0)
+        return not process.client_connections
 
     cluster.dev.wait_for(closed, "the end of all sessions")
     time.sleep(0.5)  # Waiters and undelivered grants are cleaned up afterwards.

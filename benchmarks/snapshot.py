@@ -45,11 +45,9 @@ async def measure(cluster: Serving, count: int, settle_s: float) -> list[Figure]
 
     async def follower_votes() -> bool:
         statuses = await asyncio.to_thread(cluster.dev.statuses)
-        terms.update(
-            one["raft"]["term"] for one in statuses.values() if one["role"] in ("leader", "follower")
-        )
+        terms.update(one.raft.term for one in statuses.values() if one.role in ("leader", "follower"))
         status = statuses.get(follower.name)
-        return status is not None and status["role"] == "follower" and status["locks"]["held"] >= count
+        return status is not None and status.role == "follower" and (status.locks.held or 0) >= count
 
     async with TicketBroker(cluster.addresses, token=cluster.token) as broker, asyncio.TaskGroup() as tasks:
         await broker.wait_ready(WITHIN_S)

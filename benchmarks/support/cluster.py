@@ -26,7 +26,7 @@ def serving(nodes: int = 3) -> Iterator[Serving]:
     with DevCluster(nodes) as dev:
         dev.wait_for(dev.view, "the election of a leader")
         statuses = dev.statuses()
-        leader, *followers = sorted(dev.nodes, key=lambda node: not statuses[node.name]["serving"])
+        leader, *followers = sorted(dev.nodes, key=lambda node: not statuses[node.name].serving)
         yield Serving(
             dev, [node.spec.client for node in dev.nodes], dev.cluster.client_token, leader, followers
         )

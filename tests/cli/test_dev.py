@@ -8,6 +8,7 @@ import pytest
 
 from tests.cli.fake_admin import node_status
 from tests.cli.processes import TIMEOUT_S, Ticketing, alive, until
+from ticketing.admin.models import NodeStatus, parse
 from ticketing.cli.local.cluster import DevCluster, DevNode
 
 
@@ -49,7 +50,9 @@ def test_cluster_is_not_announced_before_every_node_has_an_id(monkeypatch):
     statuses = {"node-1": node_status(1), "node-2": node_status(2), "node-3": node_status(3, node_id=None)}
     monkeypatch.setattr(DevNode, "start", lambda _: None)
     monkeypatch.setattr(DevNode, "pid", None)
-    monkeypatch.setattr(DevCluster, "statuses", lambda _: statuses)
+    monkeypatch.setattr(
+        DevCluster, "statuses", lambda _: {name: parse(NodeStatus, body) for name, body in statuses.items()}
+    )
     with DevCluster(3) as cluster:
         assert cluster.view() is None
         statuses["node-3"] = node_status(3)

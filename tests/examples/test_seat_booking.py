@@ -39,7 +39,7 @@ def recorded_sales(database):
 def kill_leader(cluster):
     def serving():
         statuses = cluster.statuses()
-        return [node for node in cluster.nodes if statuses.get(node.name, {}).get("serving")]
+        return [node for node in cluster.nodes if node.name in statuses and statuses[node.name].serving]
 
     cluster.wait_for(serving, "a leader")[0].send(signal.SIGKILL)
 

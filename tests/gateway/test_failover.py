@@ -26,7 +26,7 @@ done
 
 
 def kill_leader(cluster):
-    name = until(lambda: [name for name, status in cluster.statuses().items() if status["serving"]])[0]
+    name = until(lambda: [name for name, status in cluster.statuses().items() if status.serving])[0]
     process = next(node.process for node in cluster.nodes if node.name == name)
     process.kill()
     process.wait()

@@ -46,7 +46,7 @@ async def broker_of(cluster: DevCluster, name: str) -> AsyncIterator[TicketBroke
 def leader_of(cluster: DevCluster) -> DevNode:
     def serving() -> DevNode | None:
         for place, status in cluster.statuses().items():
-            if status.get("serving"):
+            if status.serving:
                 return next(node for node in cluster.nodes if node.name == place)
         return None
 

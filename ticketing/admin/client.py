@@ -229,6 +229,11 @@ def call_all(access: AdminAccess, path: str, *, timeout_s: float = TIMEOUT_S) ->
         return [Reply(name, address, None, error) for name, address in access.nodes]
 
 
+def fetch_status(access: AdminAccess, address: str, *, timeout_s: float = TIMEOUT_S) -> NodeStatus:
+    """Request one node's status, or raise `AdminError`."""
+    return parse(NodeStatus, call(access, address, "GET", "/v1/status", timeout_s=timeout_s))
+
+
 def fetch_statuses(access: AdminAccess, *, timeout_s: float = TIMEOUT_S) -> list[Reply]:
     """Request every node's status."""
     return call_all(access, "/v1/status", timeout_s=timeout_s)

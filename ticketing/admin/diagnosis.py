@@ -14,6 +14,7 @@ from enum import StrEnum
 
 import msgspec
 
+from ticketing.admin import old_nodes
 from ticketing.admin.models import MembershipStatus, NodeStatus
 
 SILENT_MS = 2_000
@@ -86,7 +87,7 @@ def diagnose(statuses: Iterable[NodeStatus], nodes: Iterable[str] = (), *, local
         return _no_response(local)
     # `node start --all` cannot vouch for a process on another host.
     local = local and not any(status.process.moved_here for status in known)
-    names = set(nodes).union(*(status.configured for status in known))
+    names = set(nodes).union(*map(old_nodes.configured_names, known))
     running = {name for status in known for name in (status.place, *status.links.formats)}
     missing = names - running
     view = _best_view(known)
@@ -95,7 +96,7 @@ def diagnose(statuses: Iterable[NodeStatus], nodes: Iterable[str] = (), *, local
     if any(status.standalone for status in known):
         return _wait(ClusterState.ELECTING, "the node is starting")
 
-    memberships = [_membership(status) for status in known]
+    memberships = [old_nodes.membership(status) for status in known]
     member_peers = {name for membership in memberships for name in membership.peers_in_domain}
     member_peers -= {status.place for status in known}
     first_start = (
@@ -148,7 +149,7 @@ def _with_majority(view: NodeStatus, statuses: Sequence[NodeStatus]) -> Diagnosi
         return Diagnosis(ClusterState.SERVING, f"{view.place} is the leader")
     if view.serves_in_s > 0:
         advice = f"Wait, and follow the countdown with `{_STATUS}`."
-        if view.membership.has_permit is not None or view.standalone:  # Older nodes cannot end the wait.
+        if old_nodes.can_end_wait(view):
             advice += f" If you are sure that {FIRST_PRECONDITION}, `{FORM} --first` ends the wait."
         return Diagnosis(
             ClusterState.WAITING_FOR_LEASES,
@@ -283,20 +284,6 @@ def _lost_voters(view: NodeStatus, statuses: Sequence[NodeStatus]) -> set[str]:
     unlinked = {voter.place for voter in view.raft.voters if voter.linked is False}
     outside = {status.place for status in statuses if status.domain != view.domain}
     return outside | set(view.membership.lost_voters) | (unlinked & view.links.formats.keys())
-
-
-def _membership(status: NodeStatus) -> MembershipStatus:
-    """Return a node's membership. For an older node, recover the structured fields from its fixed texts."""
-    given = status.membership
-    if given.has_permit is not None:
-        return given
-    reasons = [text.partition(": ") for text in given.waiting_for]
-    return MembershipStatus(
-        has_permit=given.state.startswith("has a permit")
-        and not any("permit" in why for _, _, why in reasons),
-        forming=given.state.startswith(("forms a domain", "recorded the first state")),
-        peers_in_domain=tuple(name for name, _, why in reasons if why == "is a member of a domain"),
-    )
 
 
 def _is_majority(part: set[str], whole: set[str]) -> bool:

@@ -9,6 +9,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from ticketing.admin import old_nodes
 from ticketing.admin.client import Reply, diagnose_replies, statuses_of
 from ticketing.admin.diagnosis import ClusterState, Diagnosis, serving_leader
 from ticketing.admin.models import NAMED_CREDENTIALS, ClockStatus, NodeList, NodeStatus, RetiredHost
@@ -258,9 +259,9 @@ def _date_findings(leader: NodeStatus, *, allowed: bool) -> Iterator[Finding]:
 def _size_findings(leader: NodeStatus, statuses: Sequence[NodeStatus], listed: int) -> Iterator[Finding]:
     voters = len(leader.raft.voters)
     sizes = {"admin.toml": listed} | {
-        status.place: len(status.configured)
+        status.place: len(old_nodes.configured_names(status))
         for status in statuses
-        if status.membership.nodes or status.links.formats
+        if old_nodes.reveals_size(status)
     }
     wrong = ", ".join(f"{source} lists {size}" for source, size in sizes.items() if size != voters)
     if voters and wrong:
@@ -358,7 +359,7 @@ def _named_token_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
     entries = {
         node: {(kind, entry) for kind in NAMED_CREDENTIALS for entry in own.get(kind, ())}
         for node, own in loaded.items()
-        if own.keys() >= {*NAMED_CREDENTIALS}
+        if not old_nodes.ignored_credentials(own)
     }
     if not any(entries.values()):
         return

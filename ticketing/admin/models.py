@@ -2,6 +2,7 @@
 
 Attribute names are the JSON keys, so `place` is a node name and 64-bit numbers are decimal strings. During an upgrade
 a node may be older or newer than its caller. Every field therefore has a default, and `parse` ignores unknown fields.
+`old_nodes` has the cases in which a default is not enough.
 """
 
 from typing import Annotated, Any, TypeVar, get_args, get_origin
@@ -348,11 +349,6 @@ class NodeStatus(Model, frozen=True):
     def seniority(self) -> tuple[int, int]:
         """A sort key that puts newer domains (higher first tokens) last, and within a domain higher terms."""
         return to_int((self.domain or "").partition(".")[0]) or 0, to_int(self.raft.term) or 0
-
-    @property
-    def configured(self) -> set[str]:
-        """The node names in this node's configuration. Older nodes reveal them only through their links."""
-        return set(self.membership.nodes or (self.place, *self.links.missing, *self.links.formats))
 
 
 class Lock(Model, frozen=True):

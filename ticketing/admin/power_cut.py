@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from ticketing.admin import old_nodes
 from ticketing.admin.client import Reply, statuses_of
 from ticketing.admin.diagnosis import serving_leader
 from ticketing.admin.models import NodeStatus
@@ -69,7 +70,7 @@ def _start_obstacles(status: NodeStatus) -> Iterator[Obstacle]:
 
 def _evidence_obstacles(status: NodeStatus) -> Iterator[Obstacle]:
     name, reason = status.place, status.process.recovery_obstacle
-    if reason is None:
+    if not old_nodes.checks_state_directory(status):
         yield Obstacle(
             f"{name} runs an older version, which does not check its state directory",
             "upgrade it",
@@ -82,10 +83,11 @@ def _evidence_obstacles(status: NodeStatus) -> Iterator[Obstacle]:
 def _agreement_obstacles(statuses: Sequence[NodeStatus]) -> Iterator[Obstacle]:
     leader = serving_leader(statuses) or max(statuses, key=lambda status: status.seniority)
     members = {member.node_id for member in leader.raft.members}
+    configured = sorted(old_nodes.configured_names(leader))
     if outside := [s.place for s in statuses if s.domain != leader.domain or s.node_id not in members]:
         reason = f"the current domain does not include {', '.join(outside)}"
         yield Obstacle(reason, "follow the advice of `ticketing status`")
-    elif sorted(member.place for member in leader.raft.members) != sorted(leader.configured) or any(
+    elif sorted(member.place for member in leader.raft.members) != configured or any(
         member.role != "voter" for member in leader.raft.members
     ):
         yield Obstacle("a membership change is in progress", "let it finish; `ticketing node list` shows it")

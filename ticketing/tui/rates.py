@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 
+from ticketing.admin import old_nodes
 from ticketing.admin.models import WaitHistogram
 from ticketing.tui.model import NodeView
 from ticketing.units import SECOND
@@ -30,10 +31,10 @@ def percentile(before: WaitHistogram, after: WaitHistogram, fraction: float) -> 
     """Estimate a percentile, in milliseconds, of the waits between two readings. Return None if there were none.
 
     Buckets double in width, so interpolating up to a bucket's bound could report a wait that never happened. This
-    interpolates up to the longest wait recorded in the bucket. For older nodes it returns the bucket's lower bound.
+    interpolates up to the longest wait recorded in the bucket.
     """
     lows = (0, *after.bounds_ms)
-    highs = after.maxima_ms or lows
+    highs = old_nodes.bucket_maxima_ms(after)
     if not len(lows) == len(highs) == len(before.counts) == len(after.counts):
         return None
     counts = [max(0, new - old) for old, new in zip(before.counts, after.counts, strict=True)]

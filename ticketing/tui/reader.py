@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import time
-import unicodedata
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
+from ticketing.admin import old_nodes
 from ticketing.admin.client import AdminAccess, AdminClient, Reply, with_query
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import key_path
@@ -206,17 +206,14 @@ class Reader:
                     contains=query.contains,
                 )
             except AdminError as error:
-                if error.code != "bad_request" or not (more or query.contains):
+                if not (old_nodes.lacks_parameter(error) and (more or query.contains)):
                     raise
             else:
                 crowded_out = "grouped" in more and order != "queue" and len(page.locks) < query.limit
                 return page, ORDERED_SCAN_MAX if order != "key" and (query.filtered or crowded_out) else None
         # Still older nodes reject `contains` too, so filter their largest page here.
         page = await self._get(cluster, LockPage, "/v1/locks", **common, limit=PAGE_MAX)
-        text = unicodedata.normalize("NFC", query.contains)
-        found = tuple(lock for lock in page.locks if text in unicodedata.normalize("NFC", lock.key))
-        truncated = order == "key" and len(found) > query.limit
-        return LockPage(found, found[query.limit - 1].key if truncated else page.next), PAGE_MAX
+        return old_nodes.filter_page(page, query.contains, query.limit, by_key=order == "key"), PAGE_MAX
 
     async def _read_key(self, cluster: ClusterView, query: Query) -> KeyView | None:
         if query.key is None:
@@ -239,7 +236,7 @@ class Reader:
             )
         except AdminError as error:
             return HotList(
-                error="the leader's version lacks this view" if error.code == "not_found" else str(error)
+                error="the leader's version lacks this view" if old_nodes.lacks_route(error) else str(error)
             )
 
     async def _read_ended(self, cluster: ClusterView) -> tuple[HistoryEvent, ...]:

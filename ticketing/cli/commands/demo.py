@@ -166,7 +166,7 @@ def _leader(cluster: DevCluster, killed: DevNode | None = None) -> DevNode:
     for _ in attempts(ELECTION_S, 0.01):
         statuses = cluster.statuses()
         for node in cluster.nodes:
-            if node is not killed and statuses.get(node.name, {}).get("serving"):
+            if node is not killed and node.name in statuses and statuses[node.name].serving:
                 return node
     raise CommandFailed(f"no leader was elected within {ELECTION_S} s")
 

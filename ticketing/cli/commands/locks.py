@@ -13,6 +13,7 @@ from typing import Annotated, Any
 
 import typer
 
+from ticketing.admin import old_nodes
 from ticketing.admin.client import call_all, with_query
 from ticketing.admin.errors import AdminError
 from ticketing.admin.keys import display_key, with_token_name
@@ -376,7 +377,7 @@ def _fetch_pages(
 
 def _explained(error: AdminError, what: str) -> Exception:
     """Replace the 404 of an older node."""
-    if error.code != "not_found":
+    if not old_nodes.lacks_route(error):
         return error
     hint = "upgrade the nodes; `ticketing status` lists their versions"
     return CommandFailed(

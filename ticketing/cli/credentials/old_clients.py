@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from ticketing.admin import old_nodes
 from ticketing.admin.errors import AdminError
 from ticketing.admin.models import Count, Model, parse
 from ticketing.cli.credentials.reload import call_node
@@ -68,7 +69,7 @@ def find_old_clients(nodes: Sequence[LoadedNode], fingerprint: str) -> OldClient
         try:
             page = parse(_Page, call_node(node, "GET", f"/v1/sessions?fingerprint={fingerprint}"))
         except AdminError as error:
-            why = "its version cannot do that" if error.code == "not_found" else error
+            why = "its version cannot do that" if old_nodes.lacks_route(error) else error
             problems.append(f"{node.name} did not list the clients of the old token: {why}")
         else:
             clients.update(page.clients)

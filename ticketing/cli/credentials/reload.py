@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from typing import Any, Literal, NamedTuple
 
+from ticketing.admin import old_nodes
 from ticketing.admin.client import AdminAccess, call
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
-from ticketing.admin.models import NAMED_CREDENTIALS, NodeStatus, ProcessStatus, parse
+from ticketing.admin.models import NodeStatus, ProcessStatus, parse
 from ticketing.config.load import LoadedNode
 from ticketing.inputs.values import parse_token
 from ticketing.server.fingerprints import loaded_certificates, loaded_secrets
@@ -52,7 +53,7 @@ def reload_node(node: LoadedNode, reason: str) -> ReloadResult:
         return ReloadResult(node.name, "unknown", "this version does not report its credentials")
     local = local_fingerprints(node)
     # An older version ignores named tokens. That must not block changes to its other credentials.
-    ignored = [kind for kind in NAMED_CREDENTIALS if kind not in loaded]
+    ignored = old_nodes.ignored_credentials(loaded)
     if differing := [kind for kind in local if kind not in ignored and loaded.get(kind) != local[kind]]:
         return ReloadResult(
             node.name, "elsewhere", f"its files differ from the local ones in {', '.join(differing)}"

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import NamedTuple
 
+from ticketing.admin import old_nodes
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
 from ticketing.admin.models import Disconnected, parse
@@ -216,7 +217,7 @@ def _try_disconnect(node: LoadedNode, disconnect: Disconnect, reason: str, outco
         try:
             outcome.closed = (outcome.closed or 0) + _disconnect(node, *disconnect, reason)
         except AdminError as error:
-            why = "its version cannot do that, so restart it" if error.code == "not_found" else error
+            why = "its version cannot do that, so restart it" if old_nodes.lacks_route(error) else error
             outcome.failures.append(f"{node.name} did not close the sessions: {why}")
 
 
@@ -226,7 +227,7 @@ def _disconnect(node: LoadedNode, secrets: Sequence[str], name: str | None, reas
     try:
         response = call_node(node, "POST", "/v1/disconnect", body | ({"names": [name]} if name else {}))
     except AdminError as error:
-        if not name or error.code != "bad_request":
+        if not (name and old_nodes.lacks_parameter(error)):
             raise
         response = call_node(node, "POST", "/v1/disconnect", body)
         warn(

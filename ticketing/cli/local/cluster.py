@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from ticketing.admin.client import AdminAccess, fetch_statuses
+from ticketing.admin.models import NodeStatus
 from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.local.processes import START_S, NodeProcess, stop_nodes
 from ticketing.cli.polling import attempts
@@ -70,17 +71,17 @@ class DevCluster:
             tuple((node.name, node.spec.admin) for node in self.nodes), self.cluster.admin_token
         )
 
-    def statuses(self) -> dict[str, dict[str, Any]]:
+    def statuses(self) -> dict[str, NodeStatus]:
         """Return the status of each node that responds, by node name."""
         replies = fetch_statuses(self.access(), timeout_s=1.0)
-        return {reply.name: reply.body for reply in replies if reply.body is not None}
+        return {reply.name: reply.status for reply in replies if reply.status is not None}
 
     def view(self) -> dict[str, Any] | None:
         """Return the output of `dev -o json`, or None until every node has joined and a leader serves."""
         found = self.statuses()
-        domain = next((status["domain"] for status in found.values() if status["serving"]), None)
+        domain = next((status.domain for status in found.values() if status.serving), None)
         # A majority can elect a leader before the last node has joined and has a node id.
-        if domain is None or not all(found.get(node.name, {}).get("node_id") for node in self.nodes):
+        if domain is None or not all(node.name in found and found[node.name].node_id for node in self.nodes):
             return None
         return {
             "domain": domain,
@@ -91,7 +92,7 @@ class DevCluster:
             "nodes": [
                 {
                     "place": node.name,
-                    "node_id": found[node.name]["node_id"],
+                    "node_id": found[node.name].node_id,
                     "client": node.spec.client,
                     "peer": node.spec.peer or None,
                     "admin": node.spec.admin,

@@ -8,7 +8,16 @@ from typing import Annotated
 
 import typer
 
-from ticketing.admin.client import AdminAccess, Reply, call, fetch_statuses, require_any, statuses_of
+from ticketing.admin import old_nodes
+from ticketing.admin.client import (
+    AdminAccess,
+    Reply,
+    call,
+    fetch_status,
+    fetch_statuses,
+    require_any,
+    statuses_of,
+)
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
 from ticketing.cli.confirm import confirm
@@ -72,7 +81,7 @@ def stop_node(access: AdminAccess, name: str, address: str, *, reason: str, supe
 
     A `supervised` node exits with the code that tells its supervisor to start it again.
     """
-    incarnation = call(access, address, "GET", "/v1/status").get("incarnation")
+    incarnation = fetch_status(access, address).incarnation
     body = {"place": name, "reason": reason, "id": new_id(), **({"again": True} if supervised else {})}
     try:
         call(access, address, "POST", "/v1/leave", body, timeout_s=APPROVAL_S)
@@ -82,7 +91,7 @@ def stop_node(access: AdminAccess, name: str, address: str, *, reason: str, supe
                 f"cannot stop {name} now: {str(error).removeprefix(f'{address}: ')}",
                 hint="the node keeps running; `ticketing node can-stop` shows when it can stop",
             ) from None
-        if not supervised or error.code != "bad_request":
+        if not (supervised and old_nodes.lacks_parameter(error)):
             raise
         warn(
             f"{name} runs an older version that exits with code 0; start it yourself if its supervisor does not"
@@ -92,11 +101,11 @@ def stop_node(access: AdminAccess, name: str, address: str, *, reason: str, supe
         wait_until_gone(access, name, address, incarnation)
 
 
-def wait_until_gone(access: AdminAccess, name: str, address: str, incarnation: object) -> None:
+def wait_until_gone(access: AdminAccess, name: str, address: str, incarnation: str | None) -> None:
     """Wait until the address is unreachable, or until a supervisor has started a new process on it."""
     for _ in attempts(EXIT_S):
         try:
-            if call(access, address, "GET", "/v1/status", timeout_s=1.0).get("incarnation") != incarnation:
+            if fetch_status(access, address, timeout_s=1.0).incarnation != incarnation:
                 return
         except AdminError as error:
             if error.code == "unreachable":
@@ -142,4 +151,4 @@ def _force_stop(access: AdminAccess, node: Reply, reason: str) -> None:
     except AdminError as error:
         if error.code != "unreachable":  # The node may exit before its response is sent.
             raise
-    wait_until_gone(access, node.name, node.address, (node.body or {}).get("incarnation"))
+    wait_until_gone(access, node.name, node.address, node.status.incarnation if node.status else None)

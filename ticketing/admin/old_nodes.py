@@ -1,0 +1,131 @@
+"""The fallbacks that the commands and the dashboard use for nodes of earlier releases.
+
+`models.parse` gives every absent field its default. This module has the cases in which a default is not enough. Each
+function names the releases that need it, so it can be deleted with its callers' branches when their support ends.
+Nothing here does I/O. docs/internals/compatibility.md describes what nodes do for older peers.
+"""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from collections.abc import Container
+
+from ticketing.admin.errors import AdminError
+from ticketing.admin.models import (
+    NAMED_CREDENTIALS,
+    LockPage,
+    Member,
+    MembershipStatus,
+    NodeStatus,
+    WaitHistogram,
+)
+
+_REASONS = {
+    "already_undone": r"was undone|already (been )?(undone|cancelled)",
+    "already_replaced": r"command.*already|already.*command",
+    "nothing_to_undo": r"is not being replaced",
+    "committing": r"being committed|already changing",
+    "busy": r"one change at a time",
+}
+
+
+# The first build of 0.1.0
+
+
+def membership(status: NodeStatus) -> MembershipStatus:
+    """Return a node's membership. The first build sends only fixed texts, from which this recovers the fields."""
+    given = status.membership
+    if given.has_permit is not None:
+        return given
+    reasons = [text.partition(": ") for text in given.waiting_for]
+    return MembershipStatus(
+        has_permit=given.state.startswith("has a permit")
+        and not any("permit" in why for _, _, why in reasons),
+        forming=given.state.startswith(("forms a domain", "recorded the first state")),
+        peers_in_domain=tuple(name for name, _, why in reasons if why == "is a member of a domain"),
+    )
+
+
+def configured_names(status: NodeStatus) -> set[str]:
+    """Return the node names in a node's configuration. The first build reveals them only through its links."""
+    return set(status.membership.nodes or (status.place, *status.links.missing, *status.links.formats))
+
+
+def reveals_size(status: NodeStatus) -> bool:
+    """Return whether `configured_names` is complete enough to count. The first build needs a link for that."""
+    return bool(status.membership.nodes or status.links.formats)
+
+
+def can_end_wait(status: NodeStatus) -> bool:
+    """Return whether `form --first` ends the node's wait for old leases. The first build rejects it."""
+    return status.membership.has_permit is not None or status.standalone
+
+
+def ignored_credentials(loaded: Container[str]) -> list[str]:
+    """Return the kinds of credential that a node ignores, given those it reports. The first build has no named ones."""
+    return [kind for kind in NAMED_CREDENTIALS if kind not in loaded]
+
+
+def bucket_maxima_ms(waits: WaitHistogram) -> tuple[float, ...]:
+    """Return the longest wait in each bucket. The first build records none, so use the buckets' lower bounds."""
+    return waits.maxima_ms or (0, *waits.bounds_ms)
+
+
+def filter_page(page: LockPage, contains: str, limit: int, *, by_key: bool) -> LockPage:
+    """Apply the parameter `contains`, which the first build rejects, to an unfiltered page."""
+    text = unicodedata.normalize("NFC", contains)
+    found = tuple(lock for lock in page.locks if text in unicodedata.normalize("NFC", lock.key))
+    return LockPage(found, found[limit - 1].key if by_key and len(found) > limit else page.next)
+
+
+# Both builds of 0.1.0
+
+
+def lacks_route(error: AdminError) -> bool:
+    """Return whether a node does not know a route, such as `/v1/hot`."""
+    return error.code == "not_found"
+
+
+def has_node_list(status: NodeStatus) -> bool:
+    """Return whether a node adopts a newer node list while it runs. 0.1.0 reads its nodes only when it starts."""
+    return bool(status.membership.node_list.nodes)
+
+
+def is_replacement(
+    voter: Member, command_id: str, old_node_id: str | None, *, prepared: bool, forgotten: bool
+) -> bool:
+    """Return whether a voter is the replacement that a command began. 0.1.0 has no generations that would tell.
+
+    A restart of the old node also changes the voter. So a new voter counts only if it names the command, or if the
+    leader has `forgotten` the announcement although it was repeated. The new node deletes the command once it votes,
+    so an empty `command_id` in a `prepared` directory counts too.
+    """
+    if prepared and command_id in ("", voter.command_id):
+        return True
+    return forgotten and voter.node_id not in (None, old_node_id)
+
+
+# 0.2.0 and earlier
+
+
+def lacks_parameter(error: AdminError) -> bool:
+    """Return whether a node may have rejected a request for a newer parameter, so that one without it can succeed."""
+    return error.code == "bad_request"
+
+
+def rejects_generation(error: AdminError) -> bool:
+    """Return whether an undo failed only because it named a generation."""
+    return lacks_parameter(error) or error.reason == "old_version"
+
+
+def reason_of(error: AdminError) -> str:
+    """Return why the leader refused a membership command, or "" if that is unknown. Old leaders give only a text."""
+    if error.reason or error.code not in ("no_replace", "no_undo", "no_resize"):
+        return error.reason
+    return next((reason for reason, text in _REASONS.items() if re.search(text, str(error))), "")
+
+
+def checks_state_directory(status: NodeStatus) -> bool:
+    """Return whether a node reports what in its state directory would prevent automatic recovery."""
+    return status.process.recovery_obstacle is not None
