@@ -11,6 +11,7 @@ from concurrent.futures import FIRST_COMPLETED, wait
 from tests.mutants import seeds
 from tests.mutants.catalog import MUTANTS
 from tests.mutants.mutant import ROOT, Mutant
+from tests.mutants.profiles import PROFILES, fitting_seed
 from tests.mutants.search import first_catch, workers
 
 BATCH = 8
@@ -33,7 +34,10 @@ def refresh(wanted: list[Mutant], minutes: float, jobs: int) -> bool:
         if batches[mutant] == 1 and entry.seed is not None:
             return mutant, [entry.seed]
         entry.searched += BATCH
-        return mutant, [entry.candidate(number) for number in range(entry.searched - BATCH, entry.searched)]
+        numbers = range(entry.searched - BATCH, entry.searched)
+        if mutant.name in PROFILES:
+            return mutant, [fitting_seed(PROFILES[mutant.name], number) for number in numbers]
+        return mutant, [entry.candidate(number) for number in numbers]
 
     with workers(jobs) as pool:
         while True:

@@ -20,6 +20,16 @@ DOUBT_LASTS_NS = 4 * S
 """Long enough for a wrong recovery, which takes less than a second after the clock wait."""
 
 
+def has_restarts(seed: int) -> bool:
+    """Return whether a run ends with this phase, provided that its cluster is healthy by then."""
+    return seed % RESTART_EVERY == 1
+
+
+def has_auto_recover(seed: int) -> bool:
+    """Return whether a run sets `auto_recover`. Half of the runs with restarts do."""
+    return seed // RESTART_EVERY % 2 == 1
+
+
 def restart_cluster(scenario) -> None:
     """Restart twice. The second restart may interrupt the first quarantine."""
     world = scenario.world

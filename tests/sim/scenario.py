@@ -28,7 +28,7 @@ from tests.sim.operators import DISTURBED_MAX, Operator
 from tests.sim.process import LoopProfile, Process
 from tests.sim.progress import Progress
 from tests.sim.quorum import majority
-from tests.sim.restarts import RESTART_EVERY, restart_cluster
+from tests.sim.restarts import has_auto_recover, has_restarts, restart_cluster
 from tests.sim.shell import SLOW_NS, Disk
 from tests.sim.swarm import LONGEST_PAUSE_NS, RHO_PPB, SLEEPS_NS, Swarm
 from tests.sim.unhealed import Unhealed
@@ -121,7 +121,7 @@ class Scenario:
         self.history.serving = Serving(self.history.stale_ns)
         self.history.on_cancel_answered = lambda owner, key: self.invariants.cancel_answered(owner, key)
         self.healing = False
-        self.auto_recover = not swarm.standalone and seed // RESTART_EVERY % 2 == 1
+        self.auto_recover = not swarm.standalone and has_auto_recover(seed)
         places = [
             # A standalone node has no port for peers.
             NodeSpec(name, f"{name}:5225", "" if swarm.standalone else f"{name}:6225", f"{name}:7225")
@@ -489,7 +489,7 @@ class Scenario:
         self.invariants.final()
         self.invariants.never_proposed(self.history.requests)
         self.history.check(rates_hold=self.swarm.rates_hold)
-        if world.seed % RESTART_EVERY == 1 and self._can_restart():
+        if has_restarts(world.seed) and self._can_restart():
             restart_cluster(self)
         elif self._can_fail_over():
             change_leader_under_a_queue(self)

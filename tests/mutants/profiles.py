@@ -1,0 +1,61 @@
+"""The mixes of faults that expose the mutants which few seeds catch.
+
+Drawing a seed's mix costs far less than running it, so the search runs only the seeds that fit.
+"""
+
+from collections.abc import Callable
+from random import Random
+
+from tests.sim.restarts import has_auto_recover, has_restarts
+from tests.sim.run import VARIANT
+from tests.sim.swarm import Swarm, Theme
+from tests.sim.world import MS, World
+
+Profile = Callable[[int, Swarm], bool]
+
+
+def diverging_logs(_seed: int, swarm: Swarm) -> bool:
+    """An isolated leader keeps appending, and some of its successor's appends are lost."""
+    return bool(swarm.isolations and swarm.frames > 0.1 and swarm.clients > 1 and swarm.log_keep_bytes >= 2_000)
+
+
+def changes_under_load(_seed: int, swarm: Swarm) -> bool:
+    """A restarted node rejoins while earlier entries are still in flight."""
+    return swarm.theme is Theme.EXTENSIONS and swarm.far > MS and not swarm.cut_changes and not swarm.pauses
+
+
+def only_stops(_seed: int, swarm: Swarm) -> bool:
+    """All voters are running, so all can be asked to stop at once."""
+    return swarm.spared and not (swarm.kills or swarm.cuts or swarm.pauses)
+
+
+def restarts(seed: int, swarm: Swarm) -> bool:
+    """The run is calm enough to reach its whole-cluster restarts."""
+    calm = swarm.rates_hold and not (swarm.replaces or swarm.kills or swarm.form or swarm.tiny)
+    return has_restarts(seed) and calm and swarm.theme is Theme.ANY and not swarm.lock_clients
+
+
+def automatic_restarts(seed: int, swarm: Swarm) -> bool:
+    return has_auto_recover(seed) and restarts(seed, swarm)
+
+
+PROFILES: dict[str, Profile] = {
+    "previous-entry-not-compared": diverging_logs,
+    "commit-past-what-was-checked": diverging_logs,
+    "joint-left-before-decided": changes_under_load,
+    "all-stop-together": only_stops,
+    "oldest-exact-bound-wins": restarts,
+    "recovery-from-outdated-state": automatic_restarts,
+}
+DRAWS_MAX = 100_000
+
+
+def fitting_seed(profile: Profile, number: int) -> int:
+    """Return a short three-node run that fits the profile. Each `number` draws from a different sequence."""
+    rng = Random(number)
+    for _ in range(DRAWS_MAX):
+        seed = rng.randrange(VARIANT)
+        swarm = Swarm(World(seed))
+        if swarm.nodes == 3 and not (swarm.long or swarm.snapshot_ns) and profile(seed, swarm):
+            return seed
+    raise LookupError(f"no seed fits {profile.__name__}: update it to match tests/sim/swarm.py")
