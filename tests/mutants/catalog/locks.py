@@ -286,7 +286,7 @@ MUTANTS = (
     ),
     Mutant(
         "max-waiting-ignores-sets",
-        "ticketing/locks/manager/admission.py",
+        "ticketing/locks/manager/admission/limits.py",
         "self._waiters.over_quota(waiter.session, 0)",
         "False",
         "sets and permits queue beyond max_waiting",
@@ -318,7 +318,7 @@ MUTANTS = (
     ),
     Mutant(
         "reader-overtakes-writer",
-        "ticketing/locks/manager/admission.py",
+        "ticketing/locks/manager/admission/group.py",
         "        self._waiters.add_group(states, waiter, group, age_ns)\n",
         "        self._waiters.add_group(states, waiter, group, age_ns or (group.limit == 65_535) * 10**9)\n",
         "a new reader queues ahead of a waiting writer",

@@ -2,7 +2,7 @@
 
 `manager.LockManager` is the entry point and owns one of each part. No part refers back to it.
 
-- `admission`: proposes, queues or refuses a new acquire. `postponed` delays a refusal that a release would undo.
+- `admission/`: proposes, queues or refuses a new acquire. `postponed` delays a refusal that a release would undo.
 - `cancellations`, `expiry`, `step_down`: handle cancels, expired leases and the end of leadership.
 - `scheduler`: decides the next command for a key. `KeyScheduler.settle` is the one decision point.
 - `pauses`, `awaited`: keep queue order across leaders, by pausing keys and by listing them for the next leader.

@@ -20,6 +20,8 @@ class Cancellations:
     def __init__(self, waiters: WaitQueues, proposals: ProposalBuffer, fronts: QueueFronts) -> None:
         self.unfinished: deque[list[Request]] = deque()
         """The requests of each applied cancel command whose owners may still have waiters."""
+        self.in_flight = proposals.cancelling
+        """The owner ids whose cancel has been received and has not finished."""
         self.by_token_name: dict[str, CancelledOwners] = {}
         """This term's latest cancels. Unlike in the table's list, one token cannot evict another's."""
         self._waiters = waiters

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ticketing.locks.counts import add_count
 from ticketing.locks.manager.keystate import FOLLOWED, FREEING, NOTHING, REVOKE, ActiveKey
 from ticketing.locks.manager.quotas import HeldQuotas
-from ticketing.locks.table.record import GroupRecord, LockRecord
+from ticketing.locks.table.record import LockRecord
 
 
 class Ends:
@@ -25,7 +25,7 @@ class Ends:
         self._quotas = quotas
         self._certain: set[bytes] = set()
 
-    def group_proposed(self, state: ActiveKey, held: GroupRecord) -> None:
+    def group_proposed(self, state: ActiveKey, held: LockRecord) -> None:
         """Record the command that was just proposed to end a set or permit."""
         self.names[held.key] = held.keys
         if _frees(state):

@@ -33,7 +33,7 @@ from ticketing.locks.manager.replies import Replies
 from ticketing.locks.manager.resend import Resends
 from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.manager.wait_queue import WaitQueues
-from ticketing.locks.table.record import GroupRecord, LockRecord
+from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import NO_EFFECT, LockTable
 from ticketing.locks.token_names import SEPARATOR, holder_label
 from ticketing.units import MS
@@ -128,7 +128,7 @@ class KeyCommands:
             return False
         if token_name or SEPARATOR in held.label:
             self._quotas.charge(state, waiter, held, may_fail=command is not change)
-        if type(held) is GroupRecord:
+        if not held.plain:
             self._ends.group_proposed(state, held)
             if waiter is not None:
                 add_count(self._groups.grantees, waiter.owner_id, 1)
@@ -280,7 +280,7 @@ class KeyCommands:
         if waited_ns >= MS:
             by_key = self._stats.key_wait_ns
             by_key[key] = by_key.get(key, 0) + waited_ns
-        if type(held) is GroupRecord and held.limit and not held.shared:
+        if held.limit and not held.shared:
             self._replies.permit(waiter, held, waited_ns // MS, reason)
         else:
             self._replies.granted(waiter, key, token, waited_ns // MS, reason)

@@ -9,7 +9,13 @@ from itertools import chain
 from ticketing.locks.commands import Cancel, ChangeOwner, Grant, LockCommand, Revoke
 from ticketing.locks.manager import views
 from ticketing.locks.manager.active_keys import ActiveKeys
-from ticketing.locks.manager.admission import Admission, ManagerLimits
+from ticketing.locks.manager.admission.classify import Admission
+from ticketing.locks.manager.admission.group import GroupAdmission
+from ticketing.locks.manager.admission.limits import ManagerLimits, QueueLimits
+from ticketing.locks.manager.admission.plain import ContendedAdmission, FreeKeyAdmission
+from ticketing.locks.manager.admission.refusals import Refusals
+from ticketing.locks.manager.admission.repeats import Repeats
+from ticketing.locks.manager.admission.tries import TryAcquires
 from ticketing.locks.manager.awaited import AwaitedKeys
 from ticketing.locks.manager.backlogs import Backlogs
 from ticketing.locks.manager.barriers import BarrierQueue
@@ -46,7 +52,6 @@ from ticketing.locks.manager.session import NO_SESSION, ManagerSession
 from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.manager.step_down import LOST, StepDown
 from ticketing.locks.manager.wait_queue import WaitQueues
-from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import NO_EFFECT, LockTable
 from ticketing.locks.token_names import owner_id_of
 from ticketing.protocol import frames
@@ -95,7 +100,7 @@ class LockManager:
         self._resends = resends = Resends(keys, waiters, barriers) if legacy_resend else None
         self._quotas = quotas = HeldQuotas(table.held)
         self._ends = ends = Ends(quotas)
-        self._postponed = Postponed(table.held, waiters)
+        self._postponed = postponed = Postponed(table.held, waiters)
         self.groups = groups = GroupGrants(table.held, keys, proposals, quotas, ends, limits.keys)
         self.pauses = pauses = Pauses(keys, waiters, groups)
         self.awaited = AwaitedKeys(keys, waiters, groups, pauses.keys)
@@ -106,30 +111,25 @@ class LockManager:
         )
         self._passing = Passing(table, waiters)
         rule = GrantRule(pauses, fronts, groups, self._passing)
-        self._scheduler = KeyScheduler(
+        self._scheduler = scheduler = KeyScheduler(
             table.held, keys, fronts, rule, groups, backlogs, commands, resends, pauses, ends
         )
         self._cancellations = Cancellations(waiters, proposals, fronts)
-        self._admission = Admission(
-            table,
-            keys,
-            waiters,
-            proposals,
-            replies,
-            resends,
-            self._scheduler,
-            fronts,
-            commands,
-            groups,
-            quotas,
-            self._cancellations,
-            pauses,
-            self._postponed,
-            limits,
+        queue_limits = QueueLimits(waiters, replies, limits)
+        tries = TryAcquires(waiters, groups, fronts, scheduler, queue_limits, postponed, replies)
+        repeats = Repeats(table.held, keys, waiters, scheduler, commands, resends)
+        refusals = Refusals(quotas, repeats, postponed, replies)
+        free = FreeKeyAdmission(keys, proposals, scheduler, commands, queue_limits, replies)
+        contended = ContendedAdmission(keys, waiters, scheduler, repeats, queue_limits, tries)
+        grouped = GroupAdmission(
+            table.held, keys, waiters, groups, proposals, scheduler, queue_limits, tries, refusals
         )
-        self.expiry = LeaseExpiry(table, keys, proposals, self._scheduler)
+        self._admission = Admission(
+            table, keys, groups, pauses, self._cancellations, refusals, free, contended, grouped
+        )
+        self.expiry = LeaseExpiry(table, keys, proposals, scheduler)
         self._inspections = Inspections(table.held, keys, barriers, replies)
-        self.probes = self._admission.probes
+        self.probes = repeats.probes
         """Sessions that may be dead. The node sends each a keep-alive and clears the list."""
         self._step_down: StepDown | None = None
         self._table = table
@@ -207,7 +207,7 @@ class LockManager:
             if held is None:
                 self.barriers.add(request)
                 return
-            if type(held) is LockRecord:
+            if held.plain:
                 if state is None and now_ns >= self.pauses.guess_until_ns:  # Nobody waits or may return.
                     proposed = self._commands.propose_end(
                         self.keys.activate(key), held, None, request, now_ns

@@ -11,7 +11,7 @@ from ticketing.locks.manager.awaited import CALLS_MAX
 from ticketing.locks.manager.groups import GroupGrants
 from ticketing.locks.manager.keystate import ActiveKey
 from ticketing.locks.manager.wait_queue import WaitQueues, queue_from
-from ticketing.locks.table.record import GroupRecord, LockRecord
+from ticketing.locks.table.record import LockRecord
 from ticketing.units import MS, SECOND
 
 PAUSE_NS: Final = 250 * MS
@@ -85,7 +85,7 @@ class Pauses:
 
     def guess_from_end(self, held: LockRecord) -> None:
         """Pause the keys of a grant that ends before `guess_until_ns`, if it may have had waiters."""
-        keys, limit = (held.keys, held.limit) if isinstance(held, GroupRecord) else ((held.key,), 0)
+        keys, limit = held.keys, held.limit
         if held.token < self._inherited_below and (not limit or self._groups.is_full(keys[0], limit)):
             for key in keys:
                 self.keys.setdefault(key, self.guess_until_ns)

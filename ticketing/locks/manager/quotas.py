@@ -5,7 +5,7 @@ from __future__ import annotations
 from ticketing.locks.counts import add_count
 from ticketing.locks.manager.keystate import ActiveKey, Waiter
 from ticketing.locks.table.index import HeldKeys
-from ticketing.locks.table.record import LockRecord, stored_keys
+from ticketing.locks.table.record import LockRecord
 
 
 class HeldQuotas:
@@ -45,5 +45,5 @@ def _changes(waiter: Waiter | None, ending: LockRecord | None) -> dict[str, int]
     if waiter is not None:
         changes[waiter.session.rights.name] = len(waiter.group.keys) if waiter.group else 1
     if ending is not None:
-        add_count(changes, ending.token_name, -len(stored_keys(ending)))
+        add_count(changes, ending.token_name, -len(ending.stored_keys))
     return changes

@@ -9,7 +9,7 @@ from ticketing.locks.counts import add_count
 from ticketing.locks.manager.keystate import CANCEL, EXTEND, RELEASE, Request, Waiter
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.stats import LockStats
-from ticketing.locks.table.record import GroupRecord
+from ticketing.locks.table.record import LockRecord
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
 from ticketing.units import SECOND
@@ -32,9 +32,15 @@ class Replies:
             frame = frames.encode_granted(token, waiter.owner, key)
         else:
             frame = frames.encode_granted_waited(token, waiter.owner, waited_ms, key)
-        self.send(waiter.session, frame, reason)
+        session = waiter.session  # Hot path: `send`, without the call.
+        self._stats.counters[reason] += 1
+        if not session.ended:
+            session.out.append(frame)
+            if not session.queued:
+                session.queued = True
+                self._dirty.append(session)
 
-    def permit(self, waiter: Waiter, held: GroupRecord, waited_ms: int, reason: str) -> None:
+    def permit(self, waiter: Waiter, held: LockRecord, waited_ms: int, reason: str) -> None:
         """Reply `P`."""
         frame = frames.encode_permit(
             held.token, waiter.owner, held.slot, min(max(waited_ms, 0), WAITED_MS_MAX), held.keys[0]

@@ -14,7 +14,7 @@ from ticketing.locks.manager.pauses import Pauses
 from ticketing.locks.manager.resend import Resends
 from ticketing.locks.manager.rule import GRANT, GrantRule
 from ticketing.locks.table.index import HeldKeys
-from ticketing.locks.table.record import GroupRecord, LockRecord
+from ticketing.locks.table.record import LockRecord
 from ticketing.protocol.fields import SHARED
 
 BATCHED_PER_SLICE = 1_024
@@ -88,7 +88,7 @@ class KeyScheduler:
             else:
                 if held is None or state.key in self._ends.leaving:
                     self._grant_next(state, now_ns)
-                elif resends is not None and state.first is not None and not isinstance(held, GroupRecord):
+                elif resends is not None and state.first is not None and held.plain:
                     resends.collect(state, held, now_ns)
                 break
             if not progressed:
@@ -110,11 +110,7 @@ class KeyScheduler:
         if (
             held is not None
             and held.token == state.undelivered
-            and (
-                self._resends is None
-                or isinstance(held, GroupRecord)
-                or not self._resends.reclaim(state, held, now_ns)
-            )
+            and not (self._resends is not None and held.plain and self._resends.reclaim(state, held, now_ns))
         ):
             if not self.propose_end(state, held, None, now_ns):
                 return False
@@ -176,7 +172,7 @@ class KeyScheduler:
         if now_ns < self._pauses.guess_until_ns:
             self._pauses.guess_from_end(held)
         waiter = None
-        if type(held) is GroupRecord:
+        if not held.plain:
             # A revocation can fail, and a permit's waiter cannot be put back. A set is never handed over.
             if self.gate_open and held.limit and (request is None or request.kind != REVOKE):
                 waiter = self._next_for_permit(held, now_ns)
@@ -193,7 +189,7 @@ class KeyScheduler:
             state, held, waiter, request, now_ns, renewal
         )
 
-    def _next_for_permit(self, held: GroupRecord, now_ns: int) -> Waiter | None:
+    def _next_for_permit(self, held: LockRecord, now_ns: int) -> Waiter | None:
         queue = self._keys.states.get(held.keys[0])
         waiter = None if queue is None else self._fronts.head(queue, now_ns, held)
         if waiter is None or waiter is UNDECIDED:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ticketing.locks.table.record import GroupRecord, LockRecord
+from ticketing.locks.table.record import LockRecord
 from ticketing.native import mypyc_attr
 from ticketing.protocol.rights import FULL_RIGHTS
 
@@ -46,7 +46,7 @@ class ManagerSession:
     def may_change(self, held: LockRecord) -> bool:
         """Return whether a whole grant is in scope. A request names only one key of a set, which the node checks."""
         rights = self.rights
-        return not (rights.prefixes and isinstance(held, GroupRecord)) or all(map(rights.allows, held.keys))
+        return held.plain or not rights.prefixes or all(map(rights.allows, held.keys))
 
     def age_ns(self, first_us: int, now_us: int, read_ns: int) -> int:
         """Return how long before `read_ns` a call began, given the client's clock then and when it wrote the frame.

@@ -10,7 +10,7 @@ from ticketing.locks.manager.keystate import ActiveKey, Waiter
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.index import HeldKeys
-from ticketing.locks.table.record import GroupRecord, LockRecord
+from ticketing.locks.table.record import LockRecord
 from ticketing.locks.token_names import owner_id_of
 from ticketing.protocol.fields import HOLDERS_LISTED_MAX, SHARED
 from ticketing.protocol.inspection import HolderInfo, KeyInfo
@@ -169,11 +169,7 @@ def key_info(
 
 
 def _holder_info(held: LockRecord, session: ManagerSession, now_ns: int, wall_ms: int) -> HolderInfo:
-    limit, slot = 0, 0
-    keys: tuple[bytes, ...] = ()
-    if isinstance(held, GroupRecord):
-        limit, slot = held.limit, 0 if held.shared else held.slot
-        if len(held.keys) > 1 and session.may_change(held):
-            keys = held.keys
+    slot = 0 if held.shared else held.slot
+    keys = held.keys if len(held.keys) > 1 and session.may_change(held) else ()
     held_ms, left_ms = max(0, wall_ms - held.granted_wall_ms), max(0, held.due_ns - now_ns) // MS
-    return HolderInfo(held.token, held_ms, left_ms, held.lease, limit, slot, held.name, held.note, keys)
+    return HolderInfo(held.token, held_ms, left_ms, held.lease, held.limit, slot, held.name, held.note, keys)

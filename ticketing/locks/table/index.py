@@ -12,7 +12,7 @@ from typing import Final
 
 from ticketing.locks.commands import ANY_LIMIT_LEVEL, GRANT_LEVEL
 from ticketing.locks.counts import add_count
-from ticketing.locks.table.record import DETACHED, GroupRecord, LockRecord, sentinel, stored_keys
+from ticketing.locks.table.record import DETACHED, GroupRecord, LockRecord, sentinel
 from ticketing.locks.table.semaphore import Semaphore
 from ticketing.locks.token_names import SEPARATOR
 from ticketing.protocol.fields import SHARED
@@ -133,7 +133,7 @@ class HeldKeys:
         held.newer = end
         newest.newer = end.older = held
         if SEPARATOR in held.label:
-            add_count(self.by_token_name, held.token_name, len(stored_keys(held)))
+            add_count(self.by_token_name, held.token_name, len(held.stored_keys))
 
     def _split_up(self) -> None:
         whole, self._parts[0], self._split = self._parts[0], {}, True
@@ -154,7 +154,7 @@ class HeldKeys:
         after.older = before
         held.older = held.newer = DETACHED
         if SEPARATOR in held.label:
-            add_count(self.by_token_name, held.token_name, -len(stored_keys(held)))
+            add_count(self.by_token_name, held.token_name, -len(held.stored_keys))
 
     def add_group(self, held: GroupRecord) -> None:
         """Insert a key set, a permit or a reader."""

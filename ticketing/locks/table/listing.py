@@ -6,7 +6,7 @@ from collections.abc import Callable
 from heapq import heapify, heappop, heapreplace
 
 from ticketing.locks.table.index import HeldKeys, TokenCursor
-from ticketing.locks.table.record import LockRecord, stored_keys
+from ticketing.locks.table.record import LockRecord
 from ticketing.units import SECOND
 
 PAGE_MAX = 1_000
@@ -84,7 +84,7 @@ class KeyPage(TokenCursor):
         for _ in range(limit):
             if held is end:
                 break
-            for key in stored_keys(held):
+            for key in held.stored_keys:
                 if (
                     after_key < key < below_key
                     and key.startswith(prefix)

@@ -44,6 +44,27 @@ class LockRecord(msgspec.Struct, gc=False, eq=False):
     """The next record with the same lease length, in timestamp order."""
     due_prev: LockRecord = None  # type: ignore[assignment]
 
+    # These have no annotation, so they are class attributes: they take no memory per lock, and no call to read.
+    plain = True
+    """The grant is one exclusive key, as opposed to a key set, a permit or a shared lock."""
+    limit = 0
+    slot = 0
+
+    @property
+    def keys(self) -> tuple[bytes, ...]:
+        """The keys of the grant as its client named them."""
+        return (self.key,)
+
+    @property
+    def stored_keys(self) -> tuple[bytes, ...]:
+        """Every key under which the index finds the record."""
+        return (self.key,)
+
+    @property
+    def shared(self) -> bool:
+        """Whether the holder is a reader."""
+        return self.limit == SHARED
+
     @property
     def due_ns(self) -> int:
         """The lease's expiry by this node's elapsed clock."""
@@ -80,10 +101,12 @@ class GroupRecord(LockRecord, gc=False, eq=False):
     """The limit that the holder asked for, or 0 for a set."""
     slot: int = 0
 
+    plain = False
+
     @property
-    def shared(self) -> bool:
-        """Whether the holder is a reader."""
-        return self.limit == SHARED
+    def stored_keys(self) -> tuple[bytes, ...]:
+        """Each key of a set, or a permit's own key."""
+        return (self.key,) if self.limit else self.keys
 
 
 # msgspec's setter only maintains garbage collector tracking, which records do not have. With the standard setter,
@@ -95,11 +118,6 @@ LockRecord.__delattr__ = object.__delattr__  # type: ignore[method-assign]
 def permit_key(name: bytes, slot: int) -> bytes:
     """Return the key under which a permit is stored. No client key contains a space."""
     return b"%b %d" % (name, slot)
-
-
-def stored_keys(held: LockRecord) -> tuple[bytes, ...]:
-    """Return every key under which the index finds a record."""
-    return held.keys if isinstance(held, GroupRecord) and not held.limit else (held.key,)
 
 
 def sentinel() -> LockRecord:

@@ -1,0 +1,56 @@
+"""The limits on waiting acquires."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ticketing.locks.manager.keystate import ActiveKey, Waiter
+from ticketing.locks.manager.replies import Replies
+from ticketing.locks.manager.wait_queue import WaitQueues
+
+
+class ManagerLimits(NamedTuple):
+    """Capacity limits. An acquire that would exceed one receives `B`."""
+
+    waiters_per_session: int = 50_000
+    waiters_per_key: int = 100_000
+    waiters: int = 200_000
+    keys: int = 1_000_000
+
+
+class QueueLimits:
+    """Keeps the queues within the capacity limits and each client token's `max_waiting` quota."""
+
+    def __init__(self, waiters: WaitQueues, replies: Replies, limits: ManagerLimits) -> None:
+        self._waiters = waiters
+        self._replies = replies
+        self._limits = limits
+
+    def queue(self, waiter: Waiter, state: ActiveKey, age_ns: int = 0) -> None:
+        """Queue a request for one key, or reply `B` if it does not fit."""
+        if self.enforce_capacity(waiter, state.key, state.waiting, 1):
+            return
+        if waiter.session.rights.max_waiting is not None and self._waiters.over_quota(waiter.session, 1):
+            self._replies.over_quota(waiter, state.key, "busy_max_waiting")
+        else:
+            self._waiters.add(state, waiter, age_ns)
+
+    def enforce_capacity(self, waiter: Waiter, key: bytes, queue_length: int, positions: int) -> bool:
+        """Reply `B` if `positions` more queue positions exceed a limit. Return whether the request was refused."""
+        waiters, limits = self._waiters, self._limits
+        per_session = limits.waiters_per_session
+        if queue_length >= limits.waiters_per_key:
+            reason = "busy_key"
+        elif waiters.count + waiters.copies + positions > limits.waiters:
+            reason = "busy_waiters"
+        elif waiters.count >= per_session and waiters.count_of_session(waiter.session) >= per_session:
+            reason = "busy_session"
+        else:
+            return False
+        self._replies.busy(waiter, key, reason)
+        return True
+
+    def enforce_max_waiting(self, waiter: Waiter) -> None:
+        """Remove a queued request and reply `B` if it has taken its client token over the quota."""
+        if self._waiters.over_quota(waiter.session, 0):
+            self._replies.over_quota(waiter, self._waiters.remove(waiter).key, "busy_max_waiting")

@@ -1,0 +1,91 @@
+"""Admits an acquire of one exclusive key."""
+
+from __future__ import annotations
+
+from ticketing.locks.manager.active_keys import ActiveKeys
+from ticketing.locks.manager.admission.limits import QueueLimits
+from ticketing.locks.manager.admission.repeats import Repeats
+from ticketing.locks.manager.admission.tries import TryAcquires
+from ticketing.locks.manager.key_commands import KeyCommands
+from ticketing.locks.manager.keystate import FREEING, ActiveKey, Waiter
+from ticketing.locks.manager.proposals import ProposalBuffer
+from ticketing.locks.manager.replies import Replies
+from ticketing.locks.manager.scheduler import KeyScheduler
+from ticketing.locks.manager.wait_queue import WaitQueues
+from ticketing.locks.table.record import LockRecord
+
+
+class FreeKeyAdmission:
+    """Proposes the grant of a key that nobody holds or awaits, or defers it for budget or for the clock gate."""
+
+    def __init__(
+        self,
+        keys: ActiveKeys,
+        proposals: ProposalBuffer,
+        scheduler: KeyScheduler,
+        commands: KeyCommands,
+        limits: QueueLimits,
+        replies: Replies,
+    ) -> None:
+        self._keys = keys
+        self._proposals = proposals
+        self._scheduler = scheduler
+        self._commands = commands
+        self._limits = limits
+        self._replies = replies
+
+    def admit(self, waiter: Waiter, state: ActiveKey, age_ns: int) -> None:
+        """Handle the only request for a key that was just activated."""
+        keys, gate_open = self._keys, self._scheduler.gate_open
+        if not gate_open and not waiter.wait:
+            self._replies.busy(waiter, state.key, "busy_clock")
+        else:
+            # Hot path: with one request on a free key, `settle` would have no other choice.
+            behind_others = self._proposals.congested and keys.deferred_grants
+            if gate_open and not behind_others and self._commands.propose_grant(state, waiter):
+                return
+            self._limits.queue(waiter, state, age_ns)
+            keys.defer(state, keys.deferred_grants)
+        keys.drop_if_idle(state)
+
+
+class ContendedAdmission:
+    """Queues a request for a key that is held, awaited or paused, and leaves the grant to the scheduler."""
+
+    def __init__(
+        self,
+        keys: ActiveKeys,
+        waiters: WaitQueues,
+        scheduler: KeyScheduler,
+        repeats: Repeats,
+        limits: QueueLimits,
+        tries: TryAcquires,
+    ) -> None:
+        self._keys = keys
+        self._waiters = waiters
+        self._scheduler = scheduler
+        self._repeats = repeats
+        self._limits = limits
+        self._tries = tries
+
+    def admit(
+        self, waiter: Waiter, state: ActiveKey, held: LockRecord | None, now_ns: int, age_ns: int
+    ) -> None:
+        """Handle a request for a key whose exclusive holder, if any, is `held`."""
+        grantee, resending = state.grantee, self._repeats.resending
+        may_repeat = (
+            resending
+            or waiter.owner_id in self._waiters.by_owner
+            or (grantee is not None and grantee.owner_id == waiter.owner_id)
+        )
+        if may_repeat and self._repeats.take_over(waiter, state, held, now_ns):
+            return
+        if waiter.wait:
+            self._limits.queue(waiter, state, age_ns)
+        else:
+            self._tries.admit(waiter, state, held)
+        stays_held = held is not None and held.plain and state.first is not None and not resending
+        if state.in_flight != FREEING and (state.in_flight or stays_held):
+            return  # Hot path: one more waiter for a busy key changes no decision.
+        if not self._keys.drop_if_idle(state) and state.deferred_in is None:
+            self._scheduler.settle(state, now_ns)

@@ -1,0 +1,75 @@
+"""Handles an acquire whose owner already waits for the key, is being granted it, or holds it."""
+
+from __future__ import annotations
+
+from ticketing.locks.manager.active_keys import ActiveKeys
+from ticketing.locks.manager.key_commands import KeyCommands
+from ticketing.locks.manager.keystate import ActiveKey, Waiter
+from ticketing.locks.manager.resend import Resends
+from ticketing.locks.manager.scheduler import KeyScheduler
+from ticketing.locks.manager.session import ManagerSession
+from ticketing.locks.manager.wait_queue import WaitQueues
+from ticketing.locks.table.index import HeldKeys
+from ticketing.locks.table.record import LockRecord
+
+
+class Repeats:
+    """A repeat takes over the earlier request's grant if that session has ended. Otherwise the session is probed."""
+
+    def __init__(
+        self,
+        held: HeldKeys,
+        keys: ActiveKeys,
+        waiters: WaitQueues,
+        scheduler: KeyScheduler,
+        commands: KeyCommands,
+        resends: Resends | None,
+    ) -> None:
+        self.probes: list[ManagerSession] = []
+        self.resending = resends is not None
+        """`legacy_resend` is on, so a repeat can also take over a grant that is already held."""
+        self._held = held
+        self._keys = keys
+        self._waiters = waiters
+        self._scheduler = scheduler
+        self._commands = commands
+        self._resends = resends
+
+    def may_take_over(self, waiter: Waiter, key: bytes) -> bool:
+        """Return whether the request may take over a grant that its quota already counts."""
+        state, held = self._keys.states.get(key), self._held.get(key)
+        if state is not None and state.grantee is not None:
+            return state.grantee.owner_id == waiter.owner_id
+        return self.resending and held is not None and _same_owner(held, waiter)
+
+    def take_over(self, waiter: Waiter, state: ActiveKey, held: LockRecord | None, now_ns: int) -> bool:
+        """Give the request its owner's earlier grant. Return False if it must be admitted like any other."""
+        grantee = state.grantee
+        if grantee is not None and grantee.owner_id == waiter.owner_id:
+            if grantee.session.ended and grantee.lease == waiter.lease:
+                self._commands.take_over(state, waiter)
+                return True
+            self._probe(grantee.session, waiter)
+            self._keys.watch(state, grantee.session)
+        if self._resends is not None and held is not None and _same_owner(held, waiter):
+            holder = self._resends.session_of(held.token)
+            if holder.ended and not state.in_flight:
+                self._resends.begin(waiter, held, state)
+                self._scheduler.settle(state, now_ns)
+                return True
+            self._probe(holder, waiter)
+        if waiter.owner_id in self._waiters.by_owner:
+            newest = self._waiters.newest_of_owner(waiter.owner_id)
+            if newest is not None and newest.state is state:
+                self._probe(newest.session, waiter)
+        return False
+
+    def _probe(self, older: ManagerSession, waiter: Waiter) -> None:
+        """Request a keep-alive for a session whose owner has reappeared on another one: it may be dead."""
+        if older is not waiter.session and not older.ended and self.probes[-1:] != [older]:
+            self.probes.append(older)
+
+
+def _same_owner(held: LockRecord, waiter: Waiter) -> bool:
+    """Return whether the waiter's owner holds this single key."""
+    return held.owner == waiter.owner and held.token_name == waiter.session.rights.name and held.plain

@@ -1,0 +1,57 @@
+"""Decides acquires that do not wait, when their key is not simply free."""
+
+from __future__ import annotations
+
+from ticketing.locks.manager.admission.limits import QueueLimits
+from ticketing.locks.manager.fronts import QueueFronts
+from ticketing.locks.manager.groups import GroupGrants
+from ticketing.locks.manager.keystate import FREEING, ActiveKey, Waiter
+from ticketing.locks.manager.postponed import Postponed
+from ticketing.locks.manager.replies import Replies
+from ticketing.locks.manager.scheduler import KeyScheduler
+from ticketing.locks.manager.wait_queue import WaitQueues
+from ticketing.locks.table.record import LockRecord
+
+
+class TryAcquires:
+    """A try-acquire gets one attempt. It receives `T` if the key is taken, and `B` if the node cannot grant now."""
+
+    def __init__(
+        self,
+        waiters: WaitQueues,
+        groups: GroupGrants,
+        fronts: QueueFronts,
+        scheduler: KeyScheduler,
+        limits: QueueLimits,
+        postponed: Postponed,
+        replies: Replies,
+    ) -> None:
+        self._waiters = waiters
+        self._groups = groups
+        self._fronts = fronts
+        self._scheduler = scheduler
+        self._limits = limits
+        self._postponed = postponed
+        self._replies = replies
+
+    def admit(self, waiter: Waiter, state: ActiveKey, held: LockRecord | None) -> None:
+        """Keep a try-acquire of one key only if the key is free or being freed, and no live request is ahead of it."""
+        fronts = self._fronts
+        available = state.in_flight == FREEING if state.in_flight else held is None
+        available = available and not self._groups.is_shared(state.key)
+        if not available or fronts.live_try_waiter(state) or fronts.head(state, waiter.read_ns):
+            if not self._postponed.add(waiter, state.key):
+                self._replies.timeout(waiter, state.key, "not_free")
+        elif not state.in_flight and not self._scheduler.gate_open:
+            self._replies.busy(waiter, state.key, "busy_clock")
+        else:
+            self._limits.queue(waiter, state)
+
+    def give_up(self, waiter: Waiter, key: bytes, *, deferred: bool) -> None:
+        """Dequeue a key set, permit or reader that joined the queue to try, and was not granted."""
+        if deferred:
+            self._fronts.refuse(waiter, "busy_waiters" if self._scheduler.gate_open else "busy_clock")
+        elif self._postponed.add(waiter, key):
+            self._waiters.remove(waiter)
+        else:
+            self._fronts.time_out(waiter, "not_free")
