@@ -16,7 +16,9 @@ Profile = Callable[[int, Swarm], bool]
 
 def diverging_logs(_seed: int, swarm: Swarm) -> bool:
     """An isolated leader keeps appending, and some of its successor's appends are lost."""
-    return bool(swarm.isolations and swarm.frames > 0.1 and swarm.clients > 1 and swarm.log_keep_bytes >= 2_000)
+    return bool(
+        swarm.isolations and swarm.frames > 0.1 and swarm.clients > 1 and swarm.log_keep_bytes >= 2_000
+    )
 
 
 def changes_under_load(_seed: int, swarm: Swarm) -> bool:
