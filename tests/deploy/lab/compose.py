@@ -7,16 +7,17 @@ from tests.deploy.lab import layers
 from tests.deploy.lab.machines import running_machines
 from tests.deploy.lab.operator import OPERATOR, Operator
 
-IMPORT_BASE_IMAGE = """
+IMPORT_BASE_IMAGE = f"""
 cd /srv/base
 mkdir root
 for part in [0-9]; do
-    tar -cC $part --exclude=./{dev,usr/share/{doc,locale,man},var/lib/apt/lists}/* . | tar -xC root
+    tar -cC $part --exclude=./{{dev,usr/share/{{doc,locale,man}},var/lib/apt/lists}}/* \\
+        --exclude=./usr/{{bin,lib}}/{{python,systemd}}* . | tar -xC root
 done
-ln -s python3 root/usr/bin/python
-tar -cC root . | podman import --change ENV=PATH=/usr/sbin:/usr/bin - docker.io/library/python:3.13-slim
+tar -cC root . | podman import --change ENV=PATH=/usr/local/bin:/usr/sbin:/usr/bin - \\
+    docker.io/library/python:{layers.IMAGE_PYTHON}-slim
 """
-"""No registry is reachable, so Debian with Python stands in for the base image."""
+"""No registry is reachable, so the lab's Debian stands in for the base image, without the large parts that it lacks."""
 ENGINE = {
     "/usr/local/bin/docker": """#!/bin/sh
 export DOCKER_HOST=unix:///run/podman/podman.sock
@@ -64,7 +65,12 @@ class ComposeOperator(Operator):
 def compose_host(folder, installation, *, compiled):
     """Yield the operator of a machine that has a checkout and the base image, but no cluster yet."""
     top, *lower = installation
-    parts = [layers.debian(), layers.pinned_wheels(), *([layers.compiler()] if compiled else [])]
+    parts = [
+        layers.debian(),
+        layers.image_python(),
+        layers.pinned_wheels(),
+        *([layers.compiler()] if compiled else []),
+    ]
     # Overlays cannot be nested, so the engine's storage is a plain directory.
     (folder / "storage").mkdir()
     options = (

@@ -3,9 +3,11 @@
 Whatever does not depend on the checkout is cached. Delete the cache to get newer packages.
 """
 
+import contextlib
 import fcntl
 import hashlib
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -18,16 +20,15 @@ from tests.source_tree import PROJECT, copy_sources
 
 CACHE = Path(os.environ.get("TICKETING_TESTS_CACHE", "/var/cache/ticketing-tests"))
 RELEASE, PYTHON = "bookworm", "3.11"
+IMAGE_PYTHON = re.search(r"FROM python:([\d.]+)-slim", (PROJECT / "Dockerfile").read_text())[1]
 PACKAGES = (
     "ca-certificates,dbus,iproute2,openssh-client,openssh-server,python3-venv,sudo,systemd,systemd-sysv"
 )
 ENGINE_PACKAGES = "aardvark-dns catatonit crun iptables netavark podman"
 COMPOSE = "docker-compose=2.29.7"
 """Version 5.5.1 recreates every container at each `up` under this podman."""
-_COMPILER = rf"""
+_COMPILER = r"""
 mkdir -p /added/srv/debs /added/etc/apt
-apt-get download libpython{PYTHON}-dev
-dpkg-deb --fsys-tarfile libpython*.deb | tar -xC /added ./usr/include
 apt-get install -y -qq --no-install-recommends --download-only gcc libc6-dev
 cd /added/srv/debs
 for deb in /var/cache/apt/archives/*.deb; do
@@ -55,12 +56,19 @@ def write(root, files):
         path.chmod(0o755 if text.startswith("#!") else 0o644)
 
 
-def _cached(name, inputs, build):
-    """Return the directory that `build` fills. An interrupted build is never used."""
+@contextlib.contextmanager
+def locked():
+    """Keep the other test processes out."""
     CACHE.mkdir(parents=True, exist_ok=True)
-    path, draft = CACHE / f"{name}-{hashlib.sha256(repr(inputs).encode()).hexdigest()[:8]}", CACHE / "draft"
     with (CACHE / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def _cached(name, inputs, build):
+    """Return the directory that `build` fills. An interrupted build is never used."""
+    path, draft = CACHE / f"{name}-{hashlib.sha256(repr(inputs).encode()).hexdigest()[:8]}", CACHE / "draft"
+    with locked():
         if not path.exists():
             shutil.rmtree(draft, ignore_errors=True)
             draft.mkdir()
@@ -113,25 +121,43 @@ def wheels():
     """Lets `pip install .` work without a network."""
     project = tomllib.loads((PROJECT / "pyproject.toml").read_text())
     wanted = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
-    return _cached("wheels", (PYTHON, wanted), lambda root: _download_wheels(root, *wanted))
+    return _cached("wheels", (PYTHON, wanted), lambda root: _download_wheels(root, PYTHON, *wanted))
 
 
 def pinned_wheels():
     """Lets the Dockerfile get its pinned packages without a network."""
     pins = PROJECT / "constraints.txt"
-    return _cached(
-        "pinned", (PYTHON, pins.read_text()), lambda root: _download_wheels(root, "--no-deps", "-r", pins)
-    )
+
+    def build(root):
+        _download_wheels(root, IMAGE_PYTHON, "--no-deps", "--requirement", pins)
+
+    return _cached("pinned", (IMAGE_PYTHON, pins.read_text()), build)
 
 
-def _download_wheels(root, *wanted):
-    options = ("--python-version", PYTHON, "--only-binary", ":all:", "--dest", root / "srv/wheels")
+def image_python():
+    """The Dockerfile's version of Python, in /usr/local as in the real base image."""
+
+    def build(root):
+        _from_conda_forge(root, "/usr/local", f"python={IMAGE_PYTHON}")
+
+    return _cached("python", IMAGE_PYTHON, build)
+
+
+def _from_conda_forge(root, prefix, package):
+    if not shutil.which("micromamba"):
+        missing(f"the Compose tests need micromamba on PATH, to install {package} from conda-forge")
+    place = ("--prefix", f"{root}{prefix}", "--relocate-prefix", prefix)
+    run("micromamba", "create", "--yes", *place, "--override-channels", "--channel", "conda-forge", package)
+
+
+def _download_wheels(root, python, *wanted):
+    options = ("--python-version", python, "--only-binary", ":all:", "--dest", root / "srv/wheels")
     run(sys.executable, "-m", "pip", "download", *options, *wanted)
     write(root, {"/etc/pip.conf": "[global]\nno-index = true\nfind-links = /srv/wheels\n"})
 
 
 def compiler():
-    """Python's headers, which the real base image has, and a local Debian repository with the C compiler."""
+    """A local Debian repository, from which the Dockerfile installs the C compiler."""
     base = debian()
 
     def build(root):
@@ -152,19 +178,7 @@ def engine():
     base = debian()
 
     def build(root):
-        if not shutil.which("micromamba"):
-            missing("the Compose tests need micromamba on PATH, to install Compose from conda-forge")
-        run(
-            "micromamba",
-            "create",
-            "-y",
-            "-p",
-            root / "opt/compose",
-            "--override-channels",
-            "-c",
-            "conda-forge",
-            COMPOSE,
-        )
+        _from_conda_forge(root, "/opt/compose", COMPOSE)
         _with_apt(
             base, root, f"apt-get install -y -qq --no-install-recommends {ENGINE_PACKAGES}; apt-get clean"
         )

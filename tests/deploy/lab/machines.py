@@ -243,11 +243,19 @@ def require_kernel_support(folder):
     for program in ("debootstrap", "systemd-nspawn", "ip", "nsenter", "ssh-keygen"):
         if not shutil.which(program):
             missing(f"booting systemd needs {program}; run `.ci/install-packages deploy`")
-    root = _cgroup_root()
-    for left in root.glob(f"{_CGROUP}*"):
+    with layers.locked():
+        _remove_abandoned_cgroups()
+        _probe_kernel(folder)
+
+
+def _remove_abandoned_cgroups():
+    for left in _cgroup_root().glob(f"{_CGROUP}*"):
         if not Path("/proc", left.name.removeprefix(_CGROUP)).exists():
             _remove_cgroup(left)
-    probe = root / _CGROUP
+
+
+def _probe_kernel(folder):
+    probe = _cgroup_root() / _CGROUP
     for what, script in {
         "create namespaces": "unshare --cgroup --mount --pid --net --time --fork --mount-proc true",
         "create a bridge": "unshare --net sh -c 'ip link add type bridge && ip link add type veth'",

@@ -6,10 +6,11 @@ import pytest
 
 from tests.deploy.lab.compose import compose_host
 from tests.deploy.lab.machines import wait_for
+from tests.operations.runbook import read_page
 
 BROKEN = """FROM ticketing:local
 USER root
-RUN echo "def run_node(*_, **__): return 1" >> /opt/ticketing/lib/python3.11/site-packages/ticketing/server/run.py
+RUN echo "def run_node(*_, **__): return 1" >> $(ls /opt/ticketing/lib/*/site-packages/ticketing/server/run.py)
 """
 
 
@@ -27,14 +28,15 @@ def operator(installation, tmp_path_factory):
 
 def test_rebuilt_image_reaches_the_nodes_only_through_the_rollout(operator):
     before = operator.containers()
+    build, *rollout = (line.command for line in read_page("compose")["Upgrade"])
     with operator.client():
         operator.shell("echo 'LABEL version=2' >> ~/ticketing/Dockerfile")
-        operator.shell("docker build -t ticketing:local ~/ticketing")
+        operator.shell(build)
         habit = operator.try_shell("docker compose up -d")
         assert operator.containers() == before, "`up -d` recreated the nodes together"
         assert (habit.returncode, "no service selected" in habit.stderr) == (1, True)
 
-        operator.follow("compose", "Upgrade")
+        operator.shell("\n".join(rollout))
         after = operator.containers()
         (image,) = {image for _, image in after.values()}
         assert image != before["node-1"][1]
