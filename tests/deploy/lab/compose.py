@@ -81,7 +81,9 @@ def compose_host(folder, installation, *, compiled):
     with running_machines(folder, [OPERATOR], [top, layers.engine(), *lower], options) as machines:
         machine = machines[OPERATOR]
         machine.write({**ENGINE, "/srv/build-options": "" if compiled else "--build-arg COMPILE=0"})
-        machine.check("useradd --create-home user; cp -r /srv/checkout ~user/ticketing; chown -R user: ~user")
+        machine.check("useradd --create-home user")
+        layers.copy_source(machine.path("/home/user/ticketing"))
+        machine.check("chown -R user: ~user")
         machine.check("systemctl enable podman.socket podman-restart.service")
         machine.check(IMPORT_BASE_IMAGE)
         machine.reboot()

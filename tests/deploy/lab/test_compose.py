@@ -6,7 +6,6 @@ import pytest
 
 from tests.deploy.lab.compose import compose_host
 from tests.deploy.lab.machines import wait_for
-from tests.operations.runbook import read_page
 
 BROKEN = """FROM ticketing:local
 USER root
@@ -28,15 +27,14 @@ def operator(installation, tmp_path_factory):
 
 def test_rebuilt_image_reaches_the_nodes_only_through_the_rollout(operator):
     before = operator.containers()
-    build, *rollout = (line.command for line in read_page("compose")["Upgrade"])
     with operator.client():
-        operator.shell("echo 'LABEL version=2' >> ~/ticketing/Dockerfile")
-        operator.shell(build)
+        operator.machine.write({"/srv/changed/Dockerfile": "FROM ticketing:local\nLABEL version=2\n"})
+        operator.shell("docker build -t ticketing:local /srv/changed")
         habit = operator.try_shell("docker compose up -d")
         assert operator.containers() == before, "`up -d` recreated the nodes together"
         assert (habit.returncode, "no service selected" in habit.stderr) == (1, True)
 
-        operator.shell("\n".join(rollout))
+        operator.shell("./rollout.sh")
         after = operator.containers()
         (image,) = {image for _, image in after.values()}
         assert image != before["node-1"][1]
