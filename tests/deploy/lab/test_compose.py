@@ -76,7 +76,7 @@ def test_replacement_loses_no_lock(operator, running):
             operator.shell("docker compose stop node-2; rm -r ../../node-2/state/*")
         assert_hints_fit(operator.follow("compose", "Replace a node"))
         containers = operator.containers()
-        operator.shell("docker compose run --rm cli deploy compose; ./rollout.sh")
+        operator.shell(operator.shell("docker compose run --rm cli deploy compose").partition("Next:")[2])
         assert operator.containers() == containers
     assert int(operator.healthy()["nodes"][1]["node_id"]) > int(before["nodes"][1]["node_id"])
 

@@ -93,7 +93,10 @@ def compose(
     Each node needs its own host name: create the cluster with --host node-1 --host node-2 --host node-3.
     """
     from ticketing.deploy.compose import compose_files, last_image
+    from ticketing.deploy.steps import in_tools_container
 
+    # The user of the `cli` service is in the project's directory, and cannot use the container's paths.
+    in_project = in_tools_container() and out is None
     cluster, out = _read(directory, out, "compose")
     image = last_image(out) if image is None else image
     files = compose_files(cluster, image, out)
@@ -102,6 +105,8 @@ def compose(
         warn(
             "the containers will run as root, who owns the cluster directory; chown it and repeat with --force"
         )
+    if in_project:
+        return _write(files, out, ["./rollout.sh", "docker compose run --rm cli status"], force)
     status = f"docker compose -f {_quote(out / 'compose.yaml')} run --rm cli status"
     return _write(files, out, [f"sh {_quote(out / 'rollout.sh')}", status], force)
 
