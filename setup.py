@@ -1,13 +1,33 @@
-"""The optional compiled build: with TICKETING_COMPILE=1, mypyc compiles the modules that pyproject.toml lists."""
+"""Builds `ticketing-server`. With TICKETING_COMPILE=1, mypyc compiles the modules that pyproject.toml lists."""
 
 from __future__ import annotations
 
 import ast
 import os
+import tempfile
 import tomllib
 from pathlib import Path
 
+from setuptools import setup
+from setuptools.command.install_lib import install_lib
+
 PROJECT = Path(__file__).parent
+OWN_DIRECTORY = "ticketing_server"
+
+
+class InstallInOwnDirectory(install_lib):
+    """Puts the packages in a subdirectory of site-packages, with a .pth file that adds it to `sys.path`.
+
+    `ticketing-client` has the same packages. If both distributions owned the same files, uninstalling one would break
+    the other. The server cannot depend on the client instead, because pip would then look for that name in an index.
+    """
+
+    def install(self) -> list[str]:
+        """Copy the built packages, and return the installed files."""
+        files = self.copy_tree(self.build_dir, str(Path(self.install_dir, OWN_DIRECTORY)))
+        path_file = Path(self.install_dir, f"{OWN_DIRECTORY}.pth")
+        path_file.write_text(f"{OWN_DIRECTORY}\n", encoding="utf-8")
+        return [*files, str(path_file)]
 
 
 def compiled_modules() -> list[str]:
@@ -29,11 +49,12 @@ def _defines_structs(path: Path) -> bool:
 
 
 if __name__ == "__main__":
-    from setuptools import setup
-
+    commands = {"install_lib": InstallInOwnDirectory}
     if os.environ.get("TICKETING_COMPILE") == "1":
         from mypyc.build import mypycify
 
-        setup(ext_modules=mypycify(compiled_modules(), opt_level="2", debug_level="0"))
+        setup(cmdclass=commands, ext_modules=mypycify(compiled_modules(), opt_level="2", debug_level="0"))
     else:
-        setup()
+        # A build/ directory from before a `git pull` would add deleted modules to the wheel.
+        with tempfile.TemporaryDirectory() as build:
+            setup(cmdclass=commands, options={"build": {"build_base": build}})

@@ -53,7 +53,7 @@ def run_setup(tree, **environment):
     """Run setup.py without building. Return the words that it prints, including the names of its extensions."""
     code = (
         "import runpy, setuptools; "
-        "setuptools.setup = lambda ext_modules=(): print(*(one.name for one in ext_modules)); "
+        "setuptools.setup = lambda ext_modules=(), **_: print(*(one.name for one in ext_modules)); "
         "runpy.run_path('setup.py', run_name='__main__')"
     )
     done = subprocess.run(
