@@ -9,14 +9,22 @@ SOURCES = tuple(
     for line in (PROJECT / ".dockerignore").read_text().splitlines()
     if line.startswith("!")
 )
+_BUILD_RESULTS = shutil.ignore_patterns(
+    "__pycache__", "*.egg-info", "*.so", "*.tgz", "build", "dist", "node_modules", "target"
+)
+
+
+def copy_paths(target, *names):
+    """Copy paths of the checkout to the same places in `target`, without the results of builds. Return `target`."""
+    for name in names:
+        (target / name).parent.mkdir(parents=True, exist_ok=True)
+        if (PROJECT / name).is_dir():
+            shutil.copytree(PROJECT / name, target / name, symlinks=True, ignore=_BUILD_RESULTS)
+        else:
+            shutil.copy(PROJECT / name, target / name)
+    return target
 
 
 def copy_sources(target, *others):
-    """Copy the sources, and other paths of the checkout, into `target`."""
-    ignore = shutil.ignore_patterns("__pycache__", "build", "*.egg-info")
-    for name in (*SOURCES, *others):
-        (target / name).parent.mkdir(parents=True, exist_ok=True)
-        if (PROJECT / name).is_dir():
-            shutil.copytree(PROJECT / name, target / name, symlinks=True, ignore=ignore)
-        else:
-            shutil.copy(PROJECT / name, target / name)
+    """Copy the sources, and other paths of the checkout, into `target`. Return `target`."""
+    return copy_paths(target, *SOURCES, *others)

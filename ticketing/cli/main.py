@@ -45,8 +45,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from ticketing.cli.arguments import Invocation
         from ticketing.cli.errors import ExitCode
         from ticketing.cli.exit import run_command
-        from ticketing.cli.quick import explain_without_typer, node_to_start, run_without_typer
+        from ticketing.cli.quick import (
+            explain_without_typer,
+            node_to_start,
+            run_without_typer,
+            warn_of_hidden_server,
+        )
 
+        warn_of_hidden_server()
         invocation = Invocation.split(words)
         code = run_command(run_without_typer, invocation)
         quick = code is not None

@@ -9,11 +9,12 @@ from __future__ import annotations
 import argparse
 import importlib
 import os
+import sys
 from pathlib import Path
 
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.context import Context
-from ticketing.cli.errors import ExitCode, usage_error
+from ticketing.cli.errors import ExitCode, usage_error, warn
 from ticketing.cli.option_table import ARGUMENTS, JSON, LOCK_COMMANDS
 from ticketing.cli.output import write_line
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE
@@ -71,6 +72,23 @@ def explain_without_typer(invocation: Invocation) -> int | None:
             f"  {flags}\n      {option.help}" + (f" Default: {option.default}." if option.default else "")
         )
     return ExitCode.DONE
+
+
+def warn_of_hidden_server() -> None:
+    """Warn if `ticketing-client` of another version precedes `ticketing-server` on the import path (see setup.py)."""
+    hidden = [entry for entry in sys.path if Path(entry).name == "ticketing_server"]
+    if not hidden or Path(__file__).is_relative_to(hidden[0]):
+        return
+    from importlib.metadata import distributions
+
+    from ticketing import __version__
+
+    for server in distributions(name="ticketing-server", path=[str(Path(hidden[0]).parent)]):
+        if server.version != __version__:
+            warn(
+                f"this command runs ticketing-client {__version__}, which hides ticketing-server {server.version};"
+                " install the same version of both, or uninstall the client"
+            )
 
 
 def version_line() -> str:
