@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from ticketing import __version__
+
 PROJECT = Path(__file__).parents[2]
 SETTINGS = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 EXTRAS = SETTINGS["optional-dependencies"]
@@ -116,7 +118,7 @@ def test_the_command_without_dependencies_says_what_to_install(words: list[str])
 @pytest.mark.parametrize(
     ("words", "code", "text"),
     [
-        (["--version"], 0, "ticketing 0."),
+        (["--version"], 0, f"ticketing {__version__}\n"),
         (["run", "--help"], 0, "--hold-at-least DURATION"),
         (["run", "job", "--wiat", "5", "--", "true"], 2, "see `ticketing run --help`"),
     ],
