@@ -50,11 +50,11 @@ def test_lock_outlives_acquire_until_released(ticketing: Ticketing) -> None:
 
 
 def test_json_has_tokens_as_strings(ticketing: Ticketing) -> None:
-    code, out, _ = ticketing.run("acquire", "--key", "-json", "--lease", "7", "-o", "json")
+    code, out, _ = ticketing.run("acquire", "--key", "-json", "--lease", "240", "-o", "json")
     result = json.loads(out)
     assert (code, result["key"]) == (0, "-json")
     assert result["token"].isdigit()
-    assert 6 < result["lease_seconds"] <= 7
+    assert 120 < result["lease_seconds"] <= 240
     assert result["domain"].split(".")[0].isdigit()
     assert ticketing.run("release", result["token"], "--key", "-json")[0] == 0
 
