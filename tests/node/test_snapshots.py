@@ -321,17 +321,17 @@ def send_snapshot(to: Machine, sender: Machine, message: snapshots.Begin) -> Non
     node.iteration.begin()
     link.logic = LinkState(None, sender.world.now_ns)
     node.peers._snapshots[link] = None
-    host = node.router.snapshot_link_up
+    host = node.snapshots.link_up
 
     def up(peer: object, at: object) -> None:
         del peer, at
         for part in (message, snapshots.End()):
             sender.send(link, encode_frame(PeerKind.SNAPSHOT, snapshots.encode(part)))
 
-    node.router.snapshot_link_up = up  # type: ignore[assignment,method-assign]
+    node.snapshots.link_up = up  # type: ignore[assignment,method-assign]
     sender.end_iteration()
     sender.world.run(100 * MS)
-    node.router.snapshot_link_up = host  # type: ignore[method-assign]
+    node.snapshots.link_up = host  # type: ignore[method-assign]
 
 
 def test_unreadable_members_close_only_the_link() -> None:

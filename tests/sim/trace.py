@@ -13,7 +13,7 @@ from ticketing.node.clock import messages as clock_messages
 from ticketing.node.leader.summaries import decode_summary
 from ticketing.node.membership.messages import decode_membership, decode_stop
 from ticketing.node.peers.framing import PeerKind
-from ticketing.node.router import DOMAIN_TAG_BYTES
+from ticketing.node.router.raft_inbox import DOMAIN_TAG_BYTES
 from ticketing.node.snapshots import stream as snapshots
 from ticketing.raft import messages
 from ticketing.raft.types import Member

@@ -25,8 +25,10 @@ from ticketing.node.clients import Clients
 from ticketing.node.clock.gate import ClockGate
 from ticketing.node.events import EventLog
 from ticketing.node.iteration import Iteration
+from ticketing.node.leader.summaries import decode_summary
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.membership.address_book import AddressBook
+from ticketing.node.membership.join_requests import JoinRequests
 from ticketing.node.membership.messages import JoinAccepted
 from ticketing.node.membership.node_lists import NodeLists
 from ticketing.node.membership.rejoin import REMOVED, start_refusal
@@ -36,7 +38,13 @@ from ticketing.node.membership.shutdown import Shutdown
 from ticketing.node.membership.stop_approval import PendingStops
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.links import Peers
-from ticketing.node.router import PeerRouter
+from ticketing.node.peers.rollback_detection import RollbackDetector
+from ticketing.node.router.clock_probes import ClockProbes
+from ticketing.node.router.dispatch import PeerFrame, PeerRouter
+from ticketing.node.router.handshakes import Handshakes
+from ticketing.node.router.link_events import LinkEvents
+from ticketing.node.router.membership_inbox import MembershipInbox
+from ticketing.node.router.raft_inbox import RaftInbox
 from ticketing.node.session import ClientSession
 from ticketing.node.settings import NodeSettings
 from ticketing.node.shell import Link, Shell
@@ -111,25 +119,32 @@ class Node:
             on_recording=self._leave_for,
             on_formed=self._formed,
         )
-        self.router = PeerRouter(
+        observed = RollbackDetector()
+        self.handshakes = Handshakes(
             local,
             shell,
-            peers,
-            clock,
-            iteration,
-            leadership,
-            snapshots,
+            observed,
             self.addresses,
             self.node_lists,
             self.bootstrap,
-            self.quarantine,
-            self._disk_faults,
             self.rejoin,
             self.shutdown,
-            clients.tokens,
-            self._accepted,
         )
-        peers.attach(self.router)
+        self.raft_inbox = RaftInbox(local, peers, iteration, leadership, self.bootstrap, observed)
+        self._probes = probes = ClockProbes(local, shell, peers, clock)
+        self._link_events = LinkEvents(
+            local,
+            shell,
+            peers,
+            clients.tokens,
+            self.node_lists,
+            leadership,
+            probes,
+            self.bootstrap,
+            self.rejoin,
+        )
+        self.router = PeerRouter(shell, peers, iteration, self.raft_inbox, self._frame_handlers())
+        peers.attach(self.handshakes, self._link_events, snapshots, self.router)
         self._status = status = StatusReporter(local, shell, clients, peers, clock, leadership)
         self.event_source = EventSource(local, shell, events, peers, clock, leadership, status)
         self.reports = Queries(local, shell, clients, leadership, snapshots, status, self.event_source)
@@ -137,6 +152,26 @@ class Node:
         self.operations = Commands(
             local, shell, leadership, self.shutdown, self.checksums, self._disk_faults, iteration.begin
         )
+
+    def _frame_handlers(self) -> dict[int, Callable[[PeerFrame], None]]:
+        """Return the destination of each kind of peer frame, other than Raft's."""
+        local, leadership = self.local, self.leadership
+        joins = JoinRequests(local, self.shell, self.peers, self.addresses)
+        membership = MembershipInbox(
+            local, leadership, self.bootstrap, self.rejoin, joins, self.shutdown, self._accepted
+        )
+        return {
+            PeerKind.CLOCK: self._probes.receive,
+            PeerKind.MEMBERSHIP: membership.receive,
+            PeerKind.LEAVE: membership.receive_stop,
+            PeerKind.SNAPSHOT: lambda f: self.snapshots.receive(f.peer, f.link, f.payload, f.now_ns),
+            PeerKind.FORMING: lambda f: self.bootstrap.receive(f.peer, f.payload, f.now_ns),
+            PeerKind.RECOVERY: lambda f: self.quarantine.receive(local.member, f.peer, f.payload, f.now_ns),
+            PeerKind.DISK: lambda f: self._disk_faults.receive(f.peer.facts.incarnation, f.payload, f.now_ns),
+            PeerKind.TOKENS: lambda f: self.clients.tokens.receive(f.peer.place, f.payload),
+            PeerKind.NODES: lambda f: self.node_lists.receive(f.payload, f.now_ns),
+            PeerKind.QUEUES: lambda f: leadership.summary_received(decode_summary(f.payload), f.now_ns),
+        }
 
     # --- iterations and time
 
@@ -199,7 +234,7 @@ class Node:
     def _housekeeping(self, now_ns: int) -> None:
         local = self.local
         self.peers.tick(now_ns)
-        self.router.probe_clocks(now_ns)
+        self._probes.send_due(now_ns)
         self.clients.tick(now_ns)
         if not local.settings.standalone:
             self._maintain_membership(now_ns)
@@ -276,7 +311,7 @@ class Node:
         assert local.member is None, "member of two domains"
         raft = Raft(Member(node_id, local.incarnation), base, local.settings.raft, self._rng, now_ns)
         local.member = member = MemberState(raft, state)
-        self.router.reset()
+        self.raft_inbox.reset()
         self.clock.delta_ns = state.domain.delta_ns
         self.journal.joined(member)
         self.quarantine.update(member, now_ns)
@@ -315,7 +350,9 @@ class Node:
         self._learn_nodes(member)
         for record in member.state.take_removed():
             self.shell.log("audit", "member removed", of=record.place, node_id=record.node_id)
-            self.router.member_removed(record, now_ns)
+            self.raft_inbox.member_removed(record, now_ns)
+            if record.incarnation == self.local.incarnation:
+                self.shutdown.removed(f"another process has replaced {record.place}")
         self._members_changed(member)
 
     def _learn_nodes(self, member: MemberState) -> None:
@@ -331,7 +368,7 @@ class Node:
         self.bootstrap.nodes_changed(now_ns)
 
     def _members_changed(self, member: MemberState) -> None:
-        self.router.known_members.clear()
+        self.raft_inbox.known_members.clear()
         self.leadership.members_changed()
         self.journal.members_changed(member)
         self.addresses.set_targets()
@@ -416,9 +453,13 @@ class Node:
     def status(self) -> NodeStatus:
         """Return the node's part of `GET /v1/status`."""
         membership = self._status.membership(
-            self.bootstrap.protocol, self.rejoin.protocol, self.journal, self.node_lists, self.router.exited
+            self.bootstrap.protocol,
+            self.rejoin.protocol,
+            self.journal,
+            self.node_lists,
+            self._link_events.exited,
         )
-        loop = LoopStatus(self.iteration.stalls, self.router.foreign_messages)
+        loop = LoopStatus(self.iteration.stalls, self.raft_inbox.foreign_messages)
         return self._status.status(membership, loop, self.shutdown)
 
     def reload(self, settings: NodeSettings) -> None:

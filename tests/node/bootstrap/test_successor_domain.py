@@ -106,12 +106,12 @@ def test_only_the_recorded_domain_completes_bootstrap() -> None:
     assert second.up.raft is None
     peer = next(peer for peer in second.up.peers.reachable() if peer.place == first.spec.name)
     message = messages.encode(messages.StaleTerm(3))
-    second.call(lambda: second.up.router._raft_message(peer, b"another." + message, cluster.world.now_ns))
+    second.call(lambda: second.up.raft_inbox.receive(peer, b"another." + message, cluster.world.now_ns))
     cluster.world.run(0)
     assert second.up.raft is None
     assert first.up.state is not None
     domain = bytes.fromhex(first.up.state.domain.domain_id)
-    second.call(lambda: second.up.router._raft_message(peer, domain + message, cluster.world.now_ns))
+    second.call(lambda: second.up.raft_inbox.receive(peer, domain + message, cluster.world.now_ns))
     cluster.world.run(0)
     assert second.up.state is not None
     assert second.up.state.domain.domain_id == first.up.state.domain.domain_id

@@ -139,7 +139,7 @@ def test_voter_that_missed_a_move_can_still_elect_the_moved_node(
     asleep.cut = False
     asleep.resume()
     cluster.world.until(lambda: new.up.lead is not None and new.up.lead.serving)
-    assert asleep.up.router.addresses_of(place) == [moving.spec.peer, new.spec.peer]
+    assert asleep.up.handshakes.addresses_of(place) == [moving.spec.peer, new.spec.peer]
 
 
 def test_dial_back_address_must_match_the_certificate(certify: Certify) -> None:
@@ -232,11 +232,11 @@ def test_leader_hint_expires_once_the_members_are_known(certify: Certify) -> Non
         )
     )
     cluster.world.run(MS)
-    assert "passing:6225" in process.router.addresses_of(place)
+    assert "passing:6225" in process.handshakes.addresses_of(place)
     cluster.world.until(
         lambda: process.raft is not None and process.raft.configuration.is_voter(process.raft.me)
     )
-    assert "passing:6225" not in process.router.addresses_of(place)
+    assert "passing:6225" not in process.handshakes.addresses_of(place)
 
 
 def test_hinted_leader_must_authenticate_like_any_peer(

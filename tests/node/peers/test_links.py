@@ -116,7 +116,7 @@ def test_nodes_that_start_one_after_the_other_do_not_wait_for_a_back_off_or_the_
 def test_impossible_message_closes_only_its_link() -> None:
     cluster = formed()
     leader, follower = cluster.leader, cluster.followers[0]
-    raft, tag = leader.up.raft, bytes.fromhex(leader.up.router.facts().domain)
+    raft, tag = leader.up.raft, bytes.fromhex(leader.up.handshakes.facts().domain)
     assert raft is not None
     lies: list[messages.Message] = [
         messages.AppendReply(raft.term, 1, raft.last_index + 1, raft.last_index + 1),

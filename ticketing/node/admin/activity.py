@@ -12,7 +12,7 @@ from collections.abc import Set as AbstractSet
 from typing import NamedTuple
 
 from ticketing.locks.manager.stats import LockStats
-from ticketing.locks.table.record import GroupRecord, LockRecord
+from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import LockTable, Revocation
 from ticketing.node.events import EventLog
 from ticketing.node.shell import Shell
@@ -181,14 +181,14 @@ class Activity:
     def _file_ends(self, ended: deque[tuple[LockRecord, int, int, bool, int]], now_ns: int) -> list[bytes]:
         """Empty the table's queue, and return the key of each end."""
         # Plain releases take one pass. Anything else makes `keys` shorter, and takes the loop.
-        keys = [held.key for held, _, _, expired, _ in ended if not expired and type(held) is LockRecord]
+        keys = [held.key for held, _, _, expired, _ in ended if not expired and held.plain]
         releases: Sequence[End] = ended
         rare: list[bytes] = []
         if self._revocations or len(keys) < len(ended):
             keys = []
             releases = others = []
             for end in ended:
-                names = keys_of(end[0])
+                names = end[0].keys
                 if self._file_if_rare(end, names, now_ns):
                     rare += names
                 else:
@@ -247,8 +247,3 @@ class Activity:
             message = "A lease expired, because its holder neither released nor extended it."
             self._shell.log("info", "lease expired", message=message, **fields)
             self._events.add("lock", what="expired", **fields)
-
-
-def keys_of(held: LockRecord) -> tuple[bytes, ...]:
-    """Return the keys of a grant as its client named them."""
-    return held.keys if isinstance(held, GroupRecord) else (held.key,)

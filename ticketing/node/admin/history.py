@@ -9,9 +9,9 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from ticketing.admin import models
-from ticketing.locks.table.record import GroupRecord, LockRecord
+from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import LockTable
-from ticketing.node.admin.activity import Activity, End, RecentEnds, Revoked, keys_of
+from ticketing.node.admin.activity import Activity, End, RecentEnds, Revoked
 from ticketing.node.admin.preconditions import require_leader, require_member
 from ticketing.node.admin.status import as_json
 from ticketing.node.leader.transitions import Leadership
@@ -137,7 +137,7 @@ def _running(
         for _ in range(HELD_EXAMINED_MAX if prefix else limit):
             if held is index.tokens:
                 break
-            yield from ((name, held) for name in keys_of(held) if name.startswith(prefix))
+            yield from ((name, held) for name in held.keys if name.startswith(prefix))
             held = held.older
 
 
@@ -158,7 +158,6 @@ def _render_all(newest: list[_Item], offset_ns: int) -> Iterator[models.HistoryE
 def _render(item: _Item, time_ms: int) -> models.HistoryEvent:
     held = item.held
     cause = None if item.end is None else item.end[3]
-    group = held if isinstance(held, GroupRecord) else None
     return models.HistoryEvent(
         time_ms=time_ms,
         what=item.what,
@@ -169,9 +168,9 @@ def _render(item: _Item, time_ms: int) -> models.HistoryEvent:
         token_name=held.token_name or None,
         held_ms=None if item.end is None else max(0, time_ms - held.granted_wall_ms),
         lease_s=held.lease,
-        slot=group.slot if group is not None and group.limit and not group.shared else None,
-        shared=group is not None and group.shared,
-        set_size=len(group.keys) if group is not None and not group.limit else None,
+        slot=held.slot if held.limit and not held.shared else None,
+        shared=held.shared,
+        set_size=None if held.plain or held.limit else len(held.keys),
         who=cause.who if isinstance(cause, Revoked) else None,
         why=cause.why if isinstance(cause, Revoked) else None,
     )

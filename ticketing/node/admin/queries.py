@@ -14,9 +14,8 @@ import msgspec
 
 from ticketing.admin import models
 from ticketing.locks.table.listing import KeyPage
-from ticketing.locks.table.record import GroupRecord, LockRecord
+from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import LockTable
-from ticketing.node.admin.activity import keys_of
 from ticketing.node.admin.event_source import EventSource
 from ticketing.node.admin.preconditions import require_leader, require_member
 from ticketing.node.admin.status import Statistics, StatusReporter, as_json, describe_nodes, describe_resize
@@ -129,12 +128,15 @@ class Queries:
             rows = ((queue.key, _any_grant(table, queue.key)) for queue in manager.longest_queues(count))
         else:
             records = table.oldest(count) if order == "age" else table.least_left(count)
-            keys = self._busiest_first if grouped else keys_of
-            rows = ((key, held) for held in records for key in keys(held))
+            rows = (
+                (key, held)
+                for held in records
+                for key in (self._busiest_first(held) if grouped else held.keys)
+            )
         found: list[tuple[bytes, LockRecord | None]] = []
         groups: set[bytes] = set()
         for key, held in rows:
-            group = held.keys[0] if grouped and isinstance(held, GroupRecord) else key
+            group = held.keys[0] if grouped and held is not None else key
             if group not in groups and key.startswith(prefix) and (matches is None or matches(key)):
                 found.append((key, held))
                 if len(found) == limit:
@@ -144,7 +146,7 @@ class Queries:
         return self._lock_page(found, None)
 
     def _busiest_first(self, held: LockRecord) -> Sequence[bytes]:
-        keys, leader = keys_of(held), self._leadership.serving
+        keys, leader = held.keys, self._leadership.serving
         if leader is None or len(keys) == 1:
             return keys
         return sorted(keys, key=leader.lock_manager.waiting_for, reverse=True)
@@ -198,7 +200,7 @@ class Queries:
 
     def _lock(self, key: bytes, held: LockRecord | None, remotes: dict[str, str]) -> models.Lock:
         leader, now_ns = self._leadership.serving, self._shell.elapsed_ns()
-        permit = held if isinstance(held, GroupRecord) and held.limit else None
+        permit = held if held is not None and held.limit else None
         in_use = limit = None
         if permit is not None:
             key = permit.keys[0]
@@ -226,7 +228,7 @@ class Queries:
             waiting=waiting,
             longest_wait_ms=longest_wait_ms,
             remote=remotes.get(held.name),
-            keys=_set_keys(keys_of(held)),
+            keys=_set_keys(held.keys),
             slot=None if permit is None else permit.slot,
             limit=None if limit == SHARED else limit,
             shared=limit == SHARED,
@@ -310,7 +312,7 @@ def _once_per_group(table: LockTable, after: bytes, matches: KeyFilter) -> KeyFi
 
     def passes(key: bytes) -> bool:
         held = table.held.get(key)
-        group = held.keys[0] if isinstance(held, GroupRecord) else None
+        group = None if held is None or held.plain else held.keys[0]
         if group in groups or (matches is not None and not matches(key)):
             return False
         if group is not None:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from ticketing.node.bootstrap.journal import LeaseJournal
-from ticketing.node.bootstrap.messages import encode_bootstrap
+from ticketing.node.bootstrap.messages import decode_bootstrap, encode_bootstrap
 from ticketing.node.bootstrap.participant import Bootstrap
 from ticketing.node.bootstrap.records import DomainRecords
 from ticketing.node.bootstrap.state import takes_part
@@ -110,6 +110,11 @@ class BootstrapDriver:
         if self._local.member is None or now_ns >= self.protocol.next_deadline_ns:
             self.protocol.tick(now_ns, self._shell.wall_ns() // MS)
             self.execute()
+
+    def receive(self, peer: LinkPeer, payload: bytes, now_ns: int) -> None:
+        """Handle a FORMING frame."""
+        self.protocol.receive(peer, decode_bootstrap(payload), now_ns, self._shell.wall_ns() // MS)
+        self.execute()
 
     def raft_message_seen(self, peer: LinkPeer, domain_id: str, now_ns: int) -> None:
         """Treat a Raft message from an initial voter as proof that the recorded domain has formed."""

@@ -55,7 +55,23 @@ PEER = "peer"
 
 
 class PeerHost(LinkHost, Protocol):
-    """The node's callbacks for link events."""
+    """What the node contributes to handshakes."""
+
+    def handshake_failed(self, place: str, failure: LinkFailure, remote: str) -> None:
+        """A handshake with this remote address has failed. `place` is empty on an inbound link."""
+        ...
+
+    def is_retired(self, facts: LinkIdentity) -> bool:
+        """Return whether a process belongs to an installation that was replaced or removed."""
+        ...
+
+    def addresses_of(self, place: str) -> list[str]:
+        """Return a node's known peer addresses, excluding any that only the node itself has claimed."""
+        ...
+
+
+class LinkListener(Protocol):
+    """The node's callbacks for peer links."""
 
     def peer_up(self, peer: LinkPeer) -> None:
         """The outbound link is up, so messages can be sent to this peer."""
@@ -77,28 +93,24 @@ class PeerHost(LinkHost, Protocol):
         """The process has exited: its address refuses connections, or another process answers there."""
         ...
 
-    def peer_message(self, peer: LinkPeer, link: Link, kind: int, payload: bytes, now_ns: int) -> None:
-        """Handle a frame from an authenticated peer. `now_ns` was sampled after its bytes were read."""
-        ...
 
-    def handshake_failed(self, place: str, failure: LinkFailure, remote: str) -> None:
-        """A handshake with this remote address has failed. `place` is empty on an inbound link."""
-        ...
+class SnapshotListener(Protocol):
+    """The node's callbacks for snapshot links."""
 
-    def is_retired(self, facts: LinkIdentity) -> bool:
-        """Return whether a process belongs to an installation that was replaced or removed."""
-        ...
-
-    def addresses_of(self, place: str) -> list[str]:
-        """Return a node's known peer addresses, excluding any that only the node itself has claimed."""
-        ...
-
-    def snapshot_link_up(self, peer: LinkPeer, link: Link) -> None:
+    def link_up(self, peer: LinkPeer, link: Link) -> None:
         """An outbound snapshot link is up."""
         ...
 
-    def snapshot_link_down(self, link: Link) -> None:
+    def link_down(self, link: Link) -> None:
         """An inbound or outbound snapshot link has closed."""
+        ...
+
+
+class FrameReceiver(Protocol):
+    """The node's callback for frames on links of either purpose."""
+
+    def peer_message(self, peer: LinkPeer, link: Link, kind: int, payload: bytes, now_ns: int) -> None:
+        """Handle a frame from an authenticated peer. `now_ns` was sampled after its bytes were read."""
         ...
 
 
@@ -140,6 +152,9 @@ class Peers:
     """All peer links: one outbound link per address and purpose, and a bounded number of inbound links."""
 
     _host: PeerHost
+    _listener: LinkListener
+    _snapshot_listener: SnapshotListener
+    _receiver: FrameReceiver
 
     def __init__(self, shell: Shell, secrets: Sequence[bytes], rng: Random) -> None:
         self._shell = shell
@@ -157,9 +172,18 @@ class Peers:
         """The last time that each linked incarnation sent anything."""
         self.counters: dict[str, int] = {"links_refused": 0, "frames_lost": 0, "handshakes_failed": 0}
 
-    def attach(self, host: PeerHost) -> None:
-        """Set the receiver of link events. Call this before any other method."""
+    def attach(
+        self,
+        host: PeerHost,
+        listener: LinkListener,
+        snapshot_listener: SnapshotListener,
+        receiver: FrameReceiver,
+    ) -> None:
+        """Set the node's callbacks. Call this before any other method."""
         self._host = host
+        self._listener = listener
+        self._snapshot_listener = snapshot_listener
+        self._receiver = receiver
 
     # --- dialling
 
@@ -285,7 +309,7 @@ class Peers:
         self.heard_ns[peer.facts.incarnation] = state.heard_ns = now_ns
         for kind, payload in decoder.feed(data):
             state.has_message = True
-            self._host.peer_message(peer, link, kind, payload, now_ns)
+            self._receiver.peer_message(peer, link, kind, payload, now_ns)
             if link not in self._inbound:
                 return  # that message closed the link, so ignore the rest
         if decoder.failure:
@@ -318,7 +342,7 @@ class Peers:
                 self._count_inbound(outcome, +1)
                 self._dial_back(outcome.place, now_ns)
         elif state.target is None:
-            self._host.snapshot_link_up(outcome, link)
+            self._snapshot_listener.link_up(outcome, link)
         else:
             self._up(state.target, outcome)
         return handshake.rest
@@ -354,14 +378,14 @@ class Peers:
         if former is not None and former != incarnation:
             self._gone(former)
         self._own[incarnation] = target
-        self._host.peer_up(peer)
+        self._listener.peer_up(peer)
         if incarnation in self._inbound_counts:
-            self._host.peer_joined(peer)
+            self._listener.peer_joined(peer)
 
     def _gone(self, incarnation: int) -> None:
         """Report a process that has left its address as gone, unless it is reachable at another one."""
         if incarnation not in self._own:
-            self._host.peer_gone(incarnation)
+            self._listener.peer_gone(incarnation)
 
     def _count_inbound(self, peer: LinkPeer, change: int) -> None:
         """Adjust a peer's inbound link count by `change`."""
@@ -373,9 +397,9 @@ class Peers:
             del self._inbound_counts[incarnation]
         if incarnation in self._own and (count == 0 or (count == 1 and change > 0)):
             if count:
-                self._host.peer_joined(peer)
+                self._listener.peer_joined(peer)
             else:
-                self._host.peer_parted(peer)
+                self._listener.peer_parted(peer)
 
     def _handshake_failed(self, link: Link, state: LinkState, failure: LinkFailure, now_ns: int) -> None:
         self.counters["handshakes_failed"] += 1
@@ -430,10 +454,10 @@ class Peers:
                     self._count_inbound(state.peer, -1)
                     self._suspect(state.peer.facts.incarnation, now_ns)
                 else:
-                    self._host.snapshot_link_down(link)
+                    self._snapshot_listener.link_down(link)
             return
         if self._snapshots.pop(link, False) is None:
-            self._host.snapshot_link_down(link)
+            self._snapshot_listener.link_down(link)
             return
         target = state.target if state is not None else None
         if target is None or target.link is not link:
@@ -458,9 +482,9 @@ class Peers:
         if self._own.get(incarnation) is not target:
             return  # the peer still has an outbound link at another address
         del self._own[incarnation]
-        self._host.peer_down(peer)
+        self._listener.peer_down(peer)
         if incarnation in self._inbound_counts:
-            self._host.peer_parted(peer)
+            self._listener.peer_parted(peer)
         if target.address in self._targets:
             self._dial(target, now_ns)
 

@@ -78,6 +78,10 @@ class RollbackDetector:
             return reported_state.term < observed.term
         return observed.vote is not None and reported_state.vote != observed.vote
 
+    def clear(self) -> None:
+        """Drop every member, because this process has joined another domain."""
+        self._observed.clear()
+
     def forget(self, member: Member) -> None:
         """Drop a removed member, whose links are refused in any case."""
         self._observed.pop(member, None)

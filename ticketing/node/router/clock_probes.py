@@ -1,0 +1,62 @@
+"""Exchange the clock samples on which the clock gate rests."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from ticketing.node.clock import messages as clock_messages
+from ticketing.node.clock.gate import ClockGate, read_together
+from ticketing.node.leader.state import gate_open
+from ticketing.node.peers.framing import PeerKind
+from ticketing.node.peers.links import Peers
+from ticketing.node.router.dispatch import PeerFrame
+from ticketing.node.shell import Shell
+from ticketing.node.state.local import LocalProcess
+
+
+@dataclass(eq=False)
+class ClockProbes:
+    """Sends and answers probes. It reads both clocks just before each use, because a delay widens the error."""
+
+    _local: LocalProcess
+    _shell: Shell
+    _peers: Peers
+    _clock: ClockGate
+
+    def watch(self, incarnation: int, now_ns: int) -> None:
+        """Probe a peer now, and regularly from now on."""
+        self._clock.watch(incarnation, now_ns)
+        self.send_due(now_ns)
+
+    def forget(self, incarnation: int) -> None:
+        """Stop probing a process that has exited."""
+        self._clock.forget(incarnation)
+
+    def receive(self, frame: PeerFrame) -> None:
+        """Handle a CLOCK frame."""
+        incarnation = frame.peer.facts.incarnation
+        now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
+        message = clock_messages.decode(frame.payload)
+        if isinstance(message, clock_messages.ClockProbe):
+            reply = self._clock.answer(incarnation, message, now_ns, wall_ns, now_ns, wall_ns)
+            self._peers.send(incarnation, PeerKind.CLOCK, clock_messages.encode(reply))
+        else:
+            self._clock.reply(incarnation, message, now_ns, wall_ns)
+
+    def send_due(self, now_ns: int) -> None:
+        """Send the clock probes that are due, and forget the clocks of unreachable non-members."""
+        for incarnation in self._clock.due(now_ns):
+            if self._peers.is_up(incarnation):
+                now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
+                member = self._local.member
+                inside = None if member is None else gate_open(self._clock, member.raft, now_ns, wall_ns)
+                probe = self._clock.probe(incarnation, now_ns, wall_ns, inside)
+                self._peers.send(incarnation, PeerKind.CLOCK, clock_messages.encode(probe))
+            elif self._local.member_records and not self._is_member(incarnation):
+                self._clock.forget(incarnation)  # Nobody dials a removed node, so its exit is never seen.
+
+    def _is_member(self, incarnation: int) -> bool:
+        member = self._local.member
+        known = () if member is None else member.raft.configuration.members()
+        recorded = (record.member for record in self._local.member_records)
+        return any(each.incarnation == incarnation for each in (*known, *recorded))
