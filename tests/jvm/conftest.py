@@ -26,6 +26,14 @@ DEPENDENCIES = (
     "com.kohlschutter.junixsocket:junixsocket-common:2.10.1",
     "com.kohlschutter.junixsocket:junixsocket-native-common:2.10.1",
 )
+KOTLIN = "<groupId>org.jetbrains.kotlin</groupId><version>2.1.21</version>"
+KOTLIN_POM = f"""
+<dependency>{KOTLIN}<artifactId>kotlin-stdlib</artifactId></dependency></dependencies>
+<build>
+<sourceDirectory>src/main/kotlin</sourceDirectory>
+<plugins><plugin>{KOTLIN}<artifactId>kotlin-maven-plugin</artifactId></plugin></plugins>
+</build>
+"""
 IMPORTS = """
 java.sql.* java.time.* java.util.* java.util.concurrent.* ticketing.* ticketing.shedlock.* ticketing.spring.*
 net.javacrumbs.shedlock.core.* net.javacrumbs.shedlock.spring.annotation.*
@@ -77,6 +85,22 @@ def java(project, tmp_path_factory):
     (folder / "pom.xml").write_text(pom)
     run_maven(blocks("sh")[1], folder)
     return ["java", *JAVA_OPTIONS, "-cp", f"{folder}/target/classes:{folder}/target/dependency/*"]
+
+
+@pytest.fixture
+def kotlin(project, tmp_path):
+    """The command that runs a class of the guide's Kotlin program, or of tests/jvm/Nullness.kt."""
+    source = tmp_path / "src/main/kotlin"
+    source.mkdir(parents=True)
+    (source / "Main.kt").write_text(blocks("kotlin")[0])
+    shutil.copy(PROJECT / "tests/jvm/Nullness.kt", source)
+    pom = (project / "pom.xml").read_text().replace("</dependencies>", KOTLIN_POM)
+    (tmp_path / "pom.xml").write_text(pom)
+    # The compiler's daemon would outlive the tests.
+    run_maven(
+        "mvn --quiet -Dkotlin.compiler.daemon=false kotlin:compile dependency:copy-dependencies", tmp_path
+    )
+    return ["java", *JAVA_OPTIONS, "-cp", f"{tmp_path}/target/classes:{tmp_path}/target/dependency/*"]
 
 
 @pytest.fixture(scope="module")

@@ -10,13 +10,14 @@ import re
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import psycopg
 import pytest
 
 from tests.conformance.clusters import STARTUP_S
 from tests.e2e.cluster import Cluster
-from tests.e2e.waiting import until
+from tests.e2e.waiting import until, until_async
 from tests.go.test_fencing import marks, python_ticket, until_one_transaction_waits, write
 from tests.jvm.conftest import blocks
 from ticketing.fencing import StaleTokenError, advance_marks, marks_schema
@@ -53,6 +54,42 @@ def test_the_other_examples_work(java, node, db, jdbc_url):
     command = [*java, "shop.Examples", jdbc_url]
     assert subprocess.check_output(command, env=configured(node), text=True, timeout=120) == blocks("text")[1]
     assert db.execute("SELECT owner, key FROM seats, ticketing_marks").fetchall() == [("alice", "seat/17")]
+
+
+def test_kotlin_takes_a_lock_and_sees_non_null_types(kotlin, node):
+    output = subprocess.check_output([*kotlin, "MainKt"], env=configured(node), text=True, timeout=120)
+    assert re.fullmatch(re.sub(r"\d+", r"\\d+", blocks("text")[0]), output)
+    types = subprocess.check_output([*kotlin, "NullnessKt"], env=configured(node), text=True, timeout=120)
+    assert re.findall(r"String\S?", types) == ["String", "String?", "String!"]
+
+
+def test_waiting_pins_no_virtual_thread(java, node):
+    one_carrier = [f"-Djdk.virtualThreadScheduler.{name}=1" for name in ("parallelism", "maxPoolSize")]
+    command = [java_with_virtual_threads(), *one_carrier, *java[1:], "shop.VirtualThreads"]
+    assert subprocess.check_output(command, env=configured(node), text=True, timeout=120) == "200\n"
+
+
+def java_with_virtual_threads():
+    """The oldest such Java, because from 24 on `synchronized` no longer pins."""
+    homes = [*Path("/usr/lib/jvm").glob("*"), *filter(None, [os.environ.get("JAVA_HOME")])]
+    releases = [Path(home, "release") for home in homes if Path(home, "release").exists()]
+    found = [(int(re.search(r'JAVA_VERSION="(\d+)', each.read_text())[1]), each) for each in releases]
+    if not (recent := [each for each in found if each[0] >= 21]):
+        pytest.skip("Java 21 or later is not installed")
+    return min(recent)[1].with_name("bin") / "java"
+
+
+async def test_the_applications_ssl_context_decides_whom_to_trust(java, tmp_path):
+    with contextlib.ExitStack() as stack:
+        cluster = Cluster(tmp_path / "cluster", 1, ("--tls",))
+        stack.callback(cluster.end)
+        cluster.start()
+        await cluster.wait_healthy(STARTUP_S)
+        command = [*java, "shop.OwnContext", cluster.folder, cluster.folder / "ca" / "ca.pem"]
+        output = await asyncio.to_thread(subprocess.check_output, command, text=True, timeout=180)
+    trusted, untrusted = output.splitlines()
+    assert trusted == "locked tls"
+    assert re.match(r"IO .*certificate", untrusted)
 
 
 @pytest.fixture
@@ -121,9 +158,20 @@ async def test_two_spring_processes_sell_each_seat_once_and_share_a_job(java, db
     def count(table):
         return db.execute(f"SELECT count(*) FROM {table}").fetchone()[0]
 
-    def sell(first, last):
+    def tell(*words):
         for shop in shops:
-            print(first, last, file=shop.stdin, flush=True)
+            print(*words, file=shop.stdin, flush=True)
+
+    def ticks_since(began):
+        times = db.execute("SELECT extract(epoch FROM at) FROM ticks").fetchall()
+        return [at // TICK_S for (at,) in times if at > began]
+
+    def three_in_a_row(ticks):
+        return any({tick + 1, tick + 2} <= set(ticks) for tick in ticks)
+
+    async def both_are_down():
+        tell("health")
+        return await answers() == ["DOWN", "DOWN"]
 
     async def answers():
         return [(await asyncio.to_thread(shop.stdout.readline)).strip() for shop in shops]
@@ -142,17 +190,19 @@ async def test_two_spring_processes_sell_each_seat_once_and_share_a_job(java, db
             f"--logging.file.name={tmp_path}/shop.log",
         )
         shops = [stack.enter_context(running([*java, "shop.Shop", *options])) for _ in range(2)]
+        tell("health")
         assert await answers() == ["UP", "UP"], (tmp_path / "shop.log").read_text()
         leader = await cluster.leader()
-        sell(0, SEATS // 2)
+        tell(0, SEATS // 2)
         await until(lambda: count("sales") >= 50, "the sale has begun", STARTUP_S)
         leader.kill()
-        sell(SEATS // 2, SEATS)
+        tell(SEATS // 2, SEATS)
         assert await answers() + await answers() == ["done"] * 4
-        before, began = count("ticks"), time.time()
-        await until(lambda: count("ticks") >= before + 3, "three more ticks", STARTUP_S)
+        # Only the ticks after the sale count, because an election can delay one into the next period.
+        began = time.time()
+        await until(lambda: three_in_a_row(ticks_since(began)), "no tick is skipped", STARTUP_S)
+        ticks = ticks_since(began)
+        cluster.others(leader, await cluster.leader())[0].kill()
+        await until_async(both_are_down, "health follows the loss of the quorum", STARTUP_S)
     assert db.execute("SELECT count(*), count(DISTINCT seat) FROM sales").fetchone() == (SEATS, SEATS)
-    # Only the ticks after the sale count, because an election can delay one into the next period.
-    times = db.execute("SELECT extract(epoch FROM at) FROM ticks").fetchall()
-    ticks = [at // TICK_S for (at,) in times if at > began]
     assert len(ticks) == len(set(ticks))

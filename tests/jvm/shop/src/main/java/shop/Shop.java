@@ -18,7 +18,7 @@ import org.springframework.scheduling.annotation.Scheduled;
 import org.springframework.stereotype.Component;
 import ticketing.spring.TicketingHealthIndicator;
 
-/** Tries to sell every seat in each range that its input names, with the guide's beans. */
+/** Tries to sell every seat in each range that its input names, with the guide's beans, or reports its health. */
 @SpringBootApplication
 public class Shop {
   @Component
@@ -34,9 +34,12 @@ public class Shop {
     BufferedReader input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
     try (ConfigurableApplicationContext context = SpringApplication.run(Shop.class, arguments)) {
       context.getBean(TicketBroker.class).awaitReady(Duration.ofMinutes(1));
-      System.out.println(context.getBean(TicketingHealthIndicator.class).health().getStatus());
       BoxOffice office = context.getBean(BoxOffice.class);
       for (String line = input.readLine(); line != null; line = input.readLine()) {
+        if (line.equals("health")) {
+          System.out.println(context.getBean(TicketingHealthIndicator.class).health().getStatus());
+          continue;
+        }
         String[] range = line.split(" ");
         IntStream.range(Integer.parseInt(range[0]), Integer.parseInt(range[1])).forEach(seat -> sell(office, seat));
         System.out.println("done");
