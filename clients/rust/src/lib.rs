@@ -12,6 +12,7 @@ mod clock;
 mod config;
 mod connection;
 mod core;
+mod crypto;
 mod dial;
 mod error;
 mod exit_flush;
