@@ -4,7 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 
-.PHONY: demo test test-slow test-deploy test-deploy-short test-bounds build-rust test-rust build-typescript test-typescript build-go test-go lint-go-benchmark build-jvm test-jvm lint-jvm-benchmark check format docs site screenshots sim bench bench-peers compiled test-compiled constraints mutants chaos clean
+.PHONY: demo test test-slow test-deploy test-deploy-short test-bounds build-rust test-rust build-typescript test-typescript build-go test-go lint-go-benchmark build-jvm test-jvm lint-jvm-benchmark check format docs build-dist dist site screenshots sim bench bench-peers compiled test-compiled constraints mutants chaos clean
 
 demo: $(STAMP)
 	$(BIN)/ticketing demo
@@ -129,11 +129,24 @@ FIRST ?= 0
 sim: $(STAMP)
 	$(BIN)/python -m tests.sim --seeds $(FIRST)..$$(($(FIRST) + $(SEEDS) - 1)) --jobs 2
 
-# Regenerates the reference pages from the code.
+# Regenerates the reference pages from the code, and copies the version into the other manifests.
 docs: $(STAMP)
+	$(BIN)/python -m tools.version
 	$(BIN)/python -m tools.cli_reference
 	$(BIN)/python -m tools.config_reference
 	$(BIN)/python -m tools.metrics_reference
+
+# Builds every package into dist/, with an SBOM and checksums (docs/packages.md). Needs Cargo, npm, Maven and Syft.
+# Without Syft, micromamba fetches it.
+SYFT := $(CURDIR)/build/syft
+build-dist: export PATH := $(PATH):$(SYFT)/bin
+build-dist: $(STAMP)
+	command -v syft >/dev/null || ! command -v micromamba >/dev/null || micromamba create --quiet --yes --prefix $(SYFT) --channel conda-forge syft=1.44
+	$(BIN)/python -m tools.dist
+
+# Also installs each package outside the checkout and takes a lock with it. The tests skip a language that is not built.
+dist: build-dist build-rust build-typescript build-go build-jvm
+	TESTS_DIST=$(CURDIR)/dist $(BIN)/pytest -q -m package tests/docs tests/go tests/jvm tests/typescript
 
 # Builds the manual as a site in build/site, and fails on a broken link. Needs npm, which fetches Mermaid.
 SITE := .site
@@ -204,4 +217,4 @@ $(STAMP): pyproject.toml
 	touch $(STAMP)
 
 clean:
-	rm -rf $(VENV) $(COMPILED) $(SITE) build/site build/constraints clients/rust/target clients/go/build clients/jvm/target clients/jvm/*/target $(addprefix $(TYPESCRIPT)/,node_modules dist build) .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) $(COMPILED) $(SITE) dist build/site build/syft build/constraints clients/rust/target clients/go/build clients/jvm/target clients/jvm/*/target $(addprefix $(TYPESCRIPT)/,node_modules dist build) .mypy_cache .ruff_cache .pytest_cache .hypothesis

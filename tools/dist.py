@@ -18,12 +18,11 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from uv import find_uv_bin
-
 from tests.source_tree import PROJECT, copy_paths, copy_sources
 from ticketing import __version__
 
 SBOM = f"ticketing-{__version__}.cdx.json"
+UV = (sys.executable, "-m", "uv")
 CHECKSUMS = "SHA256SUMS"
 MAVEN_MODULES = ("client", "shedlock", "spring")
 
@@ -53,7 +52,7 @@ def run(*command: str | Path, cwd: Path, **variables: str) -> str:
 
 def build_python_distribution(project: Path, dist: Path) -> None:
     """Build a source distribution, and a wheel from that. Raise `BuildError` on a warning."""
-    command = (find_uv_bin(), "build", "--no-create-gitignore", "--python", sys.executable, "--out-dir", dist)
+    command = (*UV, "build", "--no-create-gitignore", "--python", sys.executable, "--out-dir", dist)
     # setuptools announces deprecations as Python warnings, and logs its other warnings.
     output = run(*command, cwd=project, PYTHONWARNINGS="default", PYTHONDONTWRITEBYTECODE="")
     if re.search(r"(?im)^warning\b|warning: ", output):
@@ -132,7 +131,7 @@ def write_sbom(work: Path, dist: Path) -> None:
             shutil.copy(file, copy)
     if wheels := sorted(dist.glob("*.whl")):
         target = ("--python", sys.executable, "--target", scanned / "python")
-        run(find_uv_bin(), "pip", "install", *target, *wheels, cwd=work)
+        run(*UV, "pip", "install", *target, *wheels, cwd=work)
         # These files record the path of each wheel on this machine.
         for origin in scanned.glob("python/*.dist-info/direct_url.json"):
             origin.unlink()

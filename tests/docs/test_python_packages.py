@@ -5,11 +5,11 @@ import os
 import shutil
 import subprocess
 import sys
+import sysconfig
 import zipfile
 from importlib import metadata
 
 import pytest
-from uv import find_uv_bin
 
 from tests.docs.new_user import PROJECT, code_blocks
 from tests.operations.needs import missing
@@ -37,7 +37,7 @@ def pip(venv, *words):
 
 def shell_in(folder, script):
     """Run commands with this project's uv and Python."""
-    path = os.pathsep.join([os.path.dirname(find_uv_bin()), os.environ["PATH"]])  # noqa: PTH120
+    path = os.pathsep.join([sysconfig.get_path("scripts"), os.environ["PATH"]])
     with registries():
         return run(
             "sh", "-ec", script, cwd=folder, env=os.environ | {"PATH": path, "UV_PYTHON": sys.executable}

@@ -1,8 +1,6 @@
 """The examples in docs/guides/go.md work in a new module outside the checkout."""
 
-import os
 import re
-import subprocess
 
 import psycopg
 import pytest
@@ -11,8 +9,8 @@ from tests.docs.new_user import code_blocks
 from tests.fencing.conftest import postgres  # noqa: F401 (a fixture)
 from tests.fencing.postgres import USER
 from tests.go.toolchain import PROJECT, run_with_go
+from tests.packages import dist, run_on_a_cluster
 from ticketing.fencing import create_marks
-from ticketing.testing import TemporaryNode
 
 pytestmark = pytest.mark.slow
 
@@ -66,7 +64,7 @@ var _ = connect // Its addresses are only examples, so it is compiled but not ru
 @pytest.fixture(scope="module")
 def module(tmp_path_factory):
     folder = tmp_path_factory.mktemp("shop")
-    run_with_go(["env", f"CHECKOUT={PROJECT}", "sh", "-ec", blocks("sh")[0]], folder)
+    run_with_go(["env", f"DIST={dist('go')}", "sh", "-ec", blocks("sh")[0]], folder)
     return folder
 
 
@@ -74,11 +72,10 @@ def build_and_run(module, source, *arguments):
     (module / "main.go").write_text(source)
     # With -race, the build reuses the packages that `make test-go` has compiled.
     run_with_go(["sh", "-ec", "go mod tidy; go build -race"], module)
-    with TemporaryNode() as node:
-        environment = os.environ | {"TICKETING_CONFIG": str(node.config)}
-        return subprocess.check_output([module / "shop", *arguments], env=environment, text=True, timeout=120)
+    return run_on_a_cluster(module / "shop", *arguments, cwd=module)
 
 
+@pytest.mark.package
 def test_the_first_program_takes_a_lock(module):
     assert re.fullmatch(re.sub(r"\d+", r"\\d+", blocks("text")[0]), build_and_run(module, blocks("go")[0]))
 
@@ -86,7 +83,7 @@ def test_the_first_program_takes_a_lock(module):
 def test_the_other_examples_work(module, postgres):  # noqa: F811
     pgx = re.search(r"(github.com/jackc/pgx/v5) (\S+)", (PROJECT / "tests/go/holder/go.mod").read_text())
     install = f"{blocks('sh')[1]}go get {pgx[1]}@{pgx[2]}"
-    run_with_go(["env", f"CHECKOUT={PROJECT}", "sh", "-ec", install], module)
+    run_with_go(["sh", "-ec", install], module)
     url = f"host={postgres.folder} dbname={postgres.new_database()} user={USER}"
     with psycopg.connect(url, autocommit=True) as db:
         create_marks(db)

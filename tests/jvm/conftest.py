@@ -12,12 +12,14 @@ from tests.docs.new_user import code_blocks
 from tests.fencing.conftest import postgres  # noqa: F401 (a fixture)
 from tests.fencing.postgres import USER
 from tests.own_network import shared_network
+from tests.packages import dist
+from ticketing import __version__
 from ticketing.fencing import create_marks
 from ticketing.testing import TemporaryNode
 
 DEPENDENCIES = (
-    "ticketing:ticketing-spring:0.2.0",
-    "ticketing:ticketing-shedlock:0.2.0",
+    f"ticketing:ticketing-spring:{__version__}",
+    f"ticketing:ticketing-shedlock:{__version__}",
     "org.springframework.boot:spring-boot-starter-jdbc:3.5.6",
     "org.springframework.boot:spring-boot-actuator:3.5.6",
     "net.javacrumbs.shedlock:shedlock-spring:6.10.0",
@@ -48,7 +50,7 @@ def blocks(language):
 
 
 def run_maven(script, folder):
-    environment = os.environ | {"CHECKOUT": str(PROJECT), "MAVEN_OPTS": " ".join(JAVA_OPTIONS)}
+    environment = os.environ | {"DIST": str(dist("jvm")), "MAVEN_OPTS": " ".join(JAVA_OPTIONS)}
     with shared_network():
         command = ["sh", "-ec", script]
         done = subprocess.run(
@@ -66,9 +68,7 @@ def project(tmp_path_factory):
     (folder / "src/main/java").mkdir(parents=True)
     (folder / "src/main/java/Main.java").write_text(blocks("java")[0])
     (folder / "pom.xml").write_text(blocks("xml")[0])
-    # Installing from a copy leaves alone the classes that running conformance drivers use.
-    shutil.copytree(PROJECT / "clients/jvm", folder / "checkout/clients/jvm")
-    run_maven(f"CHECKOUT=checkout\n{blocks('sh')[0]}{blocks('sh')[1]}", folder)
+    run_maven(blocks("sh")[0] + blocks("sh")[1], folder)
     return folder
 
 

@@ -20,6 +20,7 @@ from tests.e2e.cluster import Cluster
 from tests.e2e.waiting import until, until_async
 from tests.go.test_fencing import marks, python_ticket, until_one_transaction_waits, write
 from tests.jvm.conftest import blocks
+from tests.packages import run_on_a_cluster
 from ticketing.fencing import StaleTokenError, advance_marks, marks_schema
 
 pytestmark = pytest.mark.slow
@@ -43,9 +44,9 @@ def running(command, env=None):
             process.kill()
 
 
-def test_the_first_program_takes_a_lock(project, node):
-    command = ["sh", "-ec", blocks("sh")[2]]
-    output = subprocess.check_output(command, cwd=project, env=configured(node), text=True, timeout=120)
+@pytest.mark.package
+def test_the_first_program_takes_a_lock(project):
+    output = run_on_a_cluster("sh", "-ec", blocks("sh")[2], cwd=project)
     assert re.fullmatch(re.sub(r"\d+", r"\\d+", blocks("text")[0]), output)
 
 

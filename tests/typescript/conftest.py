@@ -3,8 +3,6 @@
 import json
 import os
 import shutil
-import subprocess
-from pathlib import Path
 
 import pytest
 
@@ -13,16 +11,11 @@ from tests.fencing.conftest import postgres  # noqa: F401 (a fixture)
 from tests.fencing.postgres import USER
 from tests.operations.needs import missing
 from tests.own_network import shared_network
+from tests.packages import dist, run
 from ticketing.testing import TemporaryNode
 
 LIBRARY = PROJECT / "clients/typescript"
 GUIDE = code_blocks("docs/guides/typescript.md")
-
-
-def run(*command: str | Path, cwd: Path) -> str:
-    done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False, timeout=240)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
 
 
 @pytest.fixture(scope="session")
@@ -33,24 +26,19 @@ def built():
 
 @pytest.fixture(scope="session")
 def project(built, tmp_path_factory):
-    """Follow the guide's installation in a copy of the sources, and then delete the copy."""
-    home = tmp_path_factory.mktemp("typescript")
-    ignore = shutil.ignore_patterns("node_modules", "dist", "build", "*.tgz")
-    shutil.copytree(LIBRARY, home / "ticketing/clients/typescript", ignore=ignore)
-    application = home / "application"
-    application.mkdir()
+    """Follow the guide's installation."""
+    application = tmp_path_factory.mktemp("typescript")
     (application / "package.json").write_text("{}")
-    pack, install = (script for language, script in GUIDE if language == "sh")
+    (install,) = (script for language, script in GUIDE if language == "sh")
     locked = json.loads((LIBRARY / "package-lock.json").read_text())["packages"]
     tools = [
         f"{name}@{locked[f'node_modules/{name}']['version']}" for name in ("pg", "@types/pg", "@types/node")
     ]
     with shared_network(), pytest.MonkeyPatch.context() as patch:
         patch.setenv("npm_config_prefer_offline", "true")
-        run("bash", "-ec", pack, cwd=home)
+        patch.setenv("DIST", str(dist("typescript")))
         run("bash", "-ec", install, cwd=application)
         run("npm", "install", *tools, cwd=application)
-    shutil.rmtree(home / "ticketing")
     return application
 
 

@@ -18,8 +18,8 @@ import psycopg
 import pytest
 
 from tests.docs.new_user import code_blocks
-from tests.typescript.conftest import GUIDE, LIBRARY, run
-from ticketing import __version__
+from tests.packages import run, run_on_a_cluster
+from tests.typescript.conftest import GUIDE, LIBRARY
 from ticketing.cli.local.cluster import free_ports
 from ticketing.fencing import StaleTokenError, advance_marks, create_marks
 
@@ -48,10 +48,6 @@ process.exit();
 """
 
 
-def test_the_package_has_the_projects_version():
-    assert json.loads((LIBRARY / "package.json").read_text())["version"] == __version__
-
-
 def test_the_live_tests_pass(built, node):
     assert "# fail 0" in run("node", "--test-reporter=tap", "build/test/live/broker.test.js", cwd=LIBRARY)
 
@@ -74,9 +70,11 @@ def test_an_example_prints_what_the_guide_says(examples, node, name, request):
     assert run("node", name.replace(".mts", ".mjs"), cwd=examples) == output
 
 
-def test_the_readme_example_prints_a_token(project, node):
+@pytest.mark.package
+def test_the_readme_example_prints_a_token(project):
     ((_, source),) = code_blocks("clients/typescript/README.md")
-    assert re.fullmatch(r"fencing token \d+\n", run("node", "--input-type=module", "-e", source, cwd=project))
+    output = run_on_a_cluster("node", "--input-type=module", "-e", source, cwd=project)
+    assert re.fullmatch(r"fencing token \d+\n", output)
 
 
 @contextlib.contextmanager
