@@ -30,7 +30,7 @@ if TYPE_CHECKING:
         Unsupported,
     )
 
-__version__ = "0.2.0"
+__version__ = "1.0.0"
 
 __all__ = [
     "AccessDenied",

@@ -1,0 +1,77 @@
+"""The version, checksums and SBOM of a release, and the crate in a new project."""
+
+import json
+import os
+import re
+import shutil
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from tests.conformance.library import rust_library
+from tests.docs.new_user import PROJECT, code_blocks
+from tests.packages import dist, registries, run, run_on_a_cluster
+from ticketing import __version__
+from tools import version
+from tools.dist import CHECKSUMS, SBOM
+
+
+def test_every_manifest_and_sample_has_the_version():
+    assert list(version.outdated()) == [], "run `make docs`"
+
+
+@pytest.fixture
+def release():
+    if "TESTS_DIST" not in os.environ:
+        pytest.skip("only `make dist` writes the checksums and the SBOM")
+    return Path(os.environ["TESTS_DIST"])
+
+
+@pytest.mark.slow
+@pytest.mark.package
+def test_the_checksums_cover_the_files_that_the_manual_lists(release):
+    checked = re.findall(
+        r"(?m)^(.+): OK$",
+        run("sha256sum", "--check", CHECKSUMS, cwd=release, env=os.environ | {"LC_ALL": "C"}),
+    )
+    listed = re.findall(
+        r"`(ticketing\S+\.(?:whl|gz|tgz|crate|json))`", (PROJECT / "docs/packages.md").read_text()
+    )
+    assert set(checked) == set(listed) == {file.name for file in release.iterdir()} - {CHECKSUMS}
+
+
+@pytest.mark.slow
+@pytest.mark.package
+def test_the_sbom_lists_the_packages_and_their_dependencies(release):
+    text = (release / SBOM).read_text()
+    found = {component.get("purl", "").partition("@")[0] for component in json.loads(text)["components"]}
+    wanted = """
+        pypi/ticketing-server pypi/ticketing-client pypi/aiohttp cargo/ticketing cargo/rustls npm/ticketing-client
+        npm/smol-toml golang/github.com/BurntSushi/toml maven/ticketing/ticketing-client maven/org.tomlj/tomlj
+    """
+    assert {f"pkg:{name}" for name in wanted.split()} - found == set()
+    assert [path for path in (tempfile.gettempdir(), str(PROJECT)) if f"{path}/" in text] == []
+
+
+@pytest.mark.slow
+@pytest.mark.package
+def test_the_crate_takes_a_lock(tmp_path):
+    if not rust_library().command:  # A built driver shows that Cargo is installed and new enough.
+        pytest.skip(rust_library().missing)
+    guide = dict(reversed(code_blocks("docs/guides/rust.md")))
+    (program,) = re.findall(
+        r"(?s)```rust,no_run\n(.*?)```", (PROJECT / "docs/guides/languages.md").read_text()
+    )
+    shop = tmp_path / "shop"
+    run("cargo", "new", "--vcs", "none", shop)
+    run("sh", "-ec", guide["sh"], cwd=shop, env=os.environ | {"DIST": str(dist("rust"))})
+    manifest = shop / "Cargo.toml"
+    manifest.write_text(manifest.read_text().replace("[dependencies]\n", guide["toml"]))
+    (shop / "src/main.rs").write_text(program)
+    # The same dependencies and target directory reuse what `make test-rust` has compiled.
+    shutil.copy(shop / f"ticketing-{__version__}/Cargo.lock", shop)
+    target = PROJECT / "clients/rust/target"
+    with registries():
+        run("cargo", "build", "--target-dir", target, cwd=shop)
+    assert re.fullmatch(r"fencing token \d+\n", run_on_a_cluster(target / "debug/shop", cwd=shop))

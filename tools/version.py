@@ -1,0 +1,45 @@
+"""Copy `ticketing.__version__` into the manifests and pages that cannot read it. `make docs` runs this."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from ticketing import __version__
+
+PROJECT = Path(__file__).parents[1]
+VERSION = r"\d+\.\d+\.\d+"
+_MAVEN = r"<artifactId>ticketing-\w+</artifactId>\s*<version>"
+PLACES = {
+    "clients/rust/Cargo.*": r'name = "ticketing"\nversion = "',
+    "clients/typescript/package*.json": r'"name": "ticketing-client",\s*"version": "',
+    "clients/jvm/pom.xml": _MAVEN,
+    "clients/jvm/*/pom.xml": _MAVEN,
+    "benchmarks/native/jvm/pom.xml": _MAVEN,
+    "docs/guides/java.md": _MAVEN,
+    "docs/getting-started.md": r"^node-\d .* |^ticketing ",
+    "docs/packages.md": r"`ticketing\S*-",
+    "docs/guides/rust.md": r'path = "ticketing-',
+    "docs/operations/monitoring.md": r"^node-\d .* ",
+}
+"""File patterns, each with a regular expression for the text before the version."""
+
+
+def outdated() -> dict[Path, str]:
+    """Return the new text of each file that names another version. Raise `LookupError` if a pattern finds nothing."""
+    changes = {}
+    for files, before in PLACES.items():
+        for path in sorted(PROJECT.glob(files)) or [PROJECT / files]:
+            text = path.read_text(encoding="utf-8")
+            new, count = re.subn(f"({before}){VERSION}", rf"\g<1>{__version__}", text, flags=re.MULTILINE)
+            if not count:
+                raise LookupError(f"found no version in {path}: update PLACES in tools/version.py")
+            if new != text:
+                changes[path] = new
+    return changes
+
+
+if __name__ == "__main__":
+    for path, text in outdated().items():
+        path.write_text(text, encoding="utf-8")
+        print(f"wrote version {__version__} to {path.relative_to(PROJECT)}")
