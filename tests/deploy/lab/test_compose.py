@@ -9,7 +9,7 @@ from tests.deploy.lab.machines import wait_for
 
 BROKEN = """FROM ticketing:local
 USER root
-RUN echo "def run_node(*_, **__): return 1" >> $(ls /opt/ticketing/lib/*/site-packages/ticketing/server/run.py)
+RUN echo "def run_node(*_, **__): return 1" >> $(python -c 'from ticketing.server import run; print(run.__file__)')
 """
 
 
