@@ -91,9 +91,9 @@ ifneq ($(CONFORMANCE),no)
 	$(BIN)/pytest -q tests/go tests/conformance -k 'go] or test_fencing or test_guide or together'
 endif
 
-# Not part of test-go, because compiling etcd's client takes longer than all of that.
+# Not part of test-go, because it compiles etcd's client. The race detector would only make that slower.
 lint-go-benchmark: $(STATICCHECK)
-	$(call lint-go,benchmarks/native/go)
+	cd benchmarks/native/go && go vet ./... && $(STATICCHECK) ./...
 
 MAVEN := mvn --batch-mode --quiet --file
 
@@ -104,6 +104,7 @@ build-jvm:
 # CONFORMANCE=no leaves the scenarios, fencing, Spring and the guide to `make test-slow`.
 test-jvm: $(STAMP)
 	$(BIN)/python -m tests.go.with_node $(MAVEN) clients/jvm spotless:check package pmd:check
+	$(MAVEN) tests/jvm/shop spotless:check pmd:check
 ifneq ($(CONFORMANCE),no)
 	$(BIN)/pytest -q tests/jvm tests/conformance -k jvm
 endif

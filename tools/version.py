@@ -16,6 +16,7 @@ PLACES = {
     "clients/jvm/pom.xml": _MAVEN,
     "clients/jvm/*/pom.xml": _MAVEN,
     "benchmarks/native/jvm/pom.xml": _MAVEN,
+    "tests/jvm/shop/pom.xml": _MAVEN,
     "docs/guides/java.md": _MAVEN,
     "docs/getting-started.md": r"^node-\d .* |^ticketing ",
     "docs/packages.md": r"`ticketing\S*-",

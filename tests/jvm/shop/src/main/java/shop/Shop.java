@@ -1,12 +1,10 @@
 package shop;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
 import java.time.Duration;
-import static java.nio.charset.StandardCharsets.UTF_8;
-import ticketing.TicketBroker;
-import ticketing.TicketException.Kind;
-import ticketing.TicketException;
 import java.util.stream.IntStream;
 import net.javacrumbs.shedlock.spring.annotation.SchedulerLock;
 import org.springframework.beans.factory.annotation.Autowired;
@@ -16,9 +14,15 @@ import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.scheduling.annotation.Scheduled;
 import org.springframework.stereotype.Component;
+import ticketing.TicketBroker;
+import ticketing.TicketException;
+import ticketing.TicketException.Kind;
 import ticketing.spring.TicketingHealthIndicator;
 
-/** Tries to sell every seat in each range that its input names, with the guide's beans, or reports its health. */
+/**
+ * Tries to sell every seat in each range that its input names, with the guide's beans, or reports
+ * its health.
+ */
 @SpringBootApplication
 public class Shop {
   @Component
@@ -27,7 +31,9 @@ public class Shop {
 
     @Scheduled(cron = "*/4 * * * * *")
     @SchedulerLock(name = "tick", lockAtLeastFor = "3s")
-    public void tick() { db.update("INSERT INTO ticks VALUES (clock_timestamp())"); }
+    public void tick() {
+      db.update("INSERT INTO ticks VALUES (clock_timestamp())");
+    }
   }
 
   public static void main(String[] arguments) throws Exception {
@@ -41,7 +47,8 @@ public class Shop {
           continue;
         }
         String[] range = line.split(" ");
-        IntStream.range(Integer.parseInt(range[0]), Integer.parseInt(range[1])).forEach(seat -> sell(office, seat));
+        IntStream.range(Integer.parseInt(range[0]), Integer.parseInt(range[1]))
+            .forEach(seat -> sell(office, seat));
         System.out.println("done");
       }
     }
@@ -52,7 +59,9 @@ public class Shop {
       office.sell(seat, "process " + ProcessHandle.current().pid());
     } catch (TicketException e) {
       // An election on a busy machine can outlast a release, which follows the commit.
-      if (e.kind() != Kind.IO) { throw e; }
+      if (e.kind() != Kind.IO) {
+        throw e;
+      }
     }
   }
 }
