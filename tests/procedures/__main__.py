@@ -2,6 +2,7 @@
 
 import argparse
 import functools
+import gc
 import sys
 from concurrent.futures import ProcessPoolExecutor
 
@@ -23,14 +24,17 @@ def main():
             scenario, violation = play(*parse(options.replay), directory)
         print(*scenario.operator.transcript, violation or "The property holds.", sep="\n")
         return int(violation is not None)
+    gc.set_threshold(50_000)  # Saves a tenth of the time.
     names, failed = options.procedures or list(PROCEDURES), False
     report = functools.partial(print, flush=True)
     one = functools.partial(search, limits=(options.one, options.two), seed=options.seed, report=report)
     with ProcessPoolExecutor(options.jobs) as pool:
         for name, result in zip(names, pool.map(one, names), strict=True):
+            pairs, missed = (sum(len(mix) == 2 for mix in mixes) for mixes in (result.mixes, result.missed))
             report(
                 f"{name}: {len(result.states)} states; {result.runs[1]} runs with one event and {result.runs[2]} with"
-                f" two; {result.skipped} skipped; {len(result.violations)} violations"
+                f" two; {pairs} of {pairs + missed} pairs of event kinds; {result.skipped} schedules skipped;"
+                f" {len(result.violations)} violations"
             )
             failed |= bool(result.violations)
     return int(failed)

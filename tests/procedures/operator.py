@@ -79,6 +79,7 @@ class Operator:
         for directory, host in re.findall(r"^copy (\S+) to (\S+) and run there", unread, re.MULTILINE):
             if Path(directory).exists():
                 self.site.copy(Path(directory), host)
+                self.site.point(f"copy to {host}")
                 self.site.boot(host)
         for host in re.findall(r"^start \S+ on (\S+): systemctl", unread, re.MULTILINE):
             self.site.boot(host)

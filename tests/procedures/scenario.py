@@ -20,6 +20,7 @@ from ticketing.node.settings import NODES
 from ticketing.units import SECOND
 
 EVENTS_MAX = 2
+STRAY_EXIT_S = 10
 MOVE = "node replace --node 2 --host d --yes"
 GROW = "resize --nodes 5 --host d --host e --yes"
 
@@ -41,6 +42,7 @@ PROCEDURES = {
     "form": Procedure((f"{MOVE} --form",), before="dead in a power cut"),
     "form-by-hand": Procedure((f"{MOVE} --form",), before="dead in a power cut", ssh=False),
     "grow": Procedure((GROW,)),
+    "grow-by-hand": Procedure((GROW,), ssh=False, auto_recover=True),
     "shrink": Procedure(("resize --nodes 3 --remove 1 --remove 5 --yes",), hosts="abcfg", auto_recover=True),
     "undo-replace": Procedure((f"{MOVE} --no-wait", "node replace --node 2 --undo"), auto_recover=True),
     "undo-grow": Procedure((f"{GROW} --no-wait", "resize --undo")),
@@ -78,6 +80,7 @@ class Scenario:
         """The states between the operator's commands, after the last event."""
         self._backup = directory / "backup"
         self._cancelled, self._voted, self._prepared = set(), set(), set()
+        self._processes = {}
         self._branches = len(schedule) < EVENTS_MAX
 
     def run(self, verified=frozenset()):
@@ -95,6 +98,7 @@ class Scenario:
             self.site.world.run(2 * SECOND)
             self._recover(verified)
             self._check_agreement()
+            self._check_strays()
 
     def _set_up(self):
         site, procedure = self.site, self.procedure
@@ -193,9 +197,11 @@ class Scenario:
 
     def _observe_voters(self):
         for host in self.site.running():
-            raft = host.up.raft
-            if raft and raft.committed_configuration.is_voter(raft.me):
-                self._voted.add(host.spec)
+            if raft := host.up.raft:
+                # A process can die before it hears of its own promotion.
+                self._processes[raft.me] = host.spec
+                voters = raft.committed_configuration.voters
+                self._voted.update(self._processes[voter] for voter in voters if voter in self._processes)
         if wrong := self._voted & self._cancelled:
             raise Violation(f"a cancelled installation has voted: {wrong}")
         serving = {h.up.local.domain_id for h in self.site.running() if h.up.lead and h.up.lead.serving}
@@ -265,6 +271,17 @@ class Scenario:
             if found != wanted:
                 raise Violation(f"{what}: {found} instead of {wanted}")
 
+    def _check_strays(self):
+        """A host that merely waits would take its node over at the next restart."""
+        site = self.site
+        listed = ClusterDirectory(site.root).all_nodes()[0].settings.node.node_list.nodes
+        for _ in range(STRAY_EXIT_S):
+            strays = [h.name for h in site.running() if h.spec not in listed and not h.up.local.retirement]
+            if not strays:
+                return
+            site.world.run(SECOND)
+        raise Violation(f"the cluster has not retired the node on {', '.join(strays)}")
+
     def _state(self):
         """Hash what decides the rest of the run, leaving out times, terms and random ids."""
         site, operator = self.site, self.operator
@@ -289,7 +306,12 @@ class Scenario:
                 )
             hosts.append((name, running, host.disk.get(NODES), "record.json" in host.disk))
         files = [(path, _content(path)) for top in (site.root, site.remote) for path in _files(top)]
-        plans = (operator.restored, *operator.todo, *(action.args for action in operator.after_interrupt))
+        plans = (
+            site.clock_generation,
+            operator.restored,
+            *operator.todo,
+            *(action.args for action in operator.after_interrupt),
+        )
         return hash(
             (self.name, *hosts, *sorted(files), *sorted(site.dead), plans, frozenset(self._cancelled))
         )

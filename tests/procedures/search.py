@@ -1,9 +1,11 @@
 """Try every event at every point of a procedure, and then every second event at every later point."""
 
 import contextlib
+import itertools
 import os
 import shutil
 import tempfile
+import traceback
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -18,6 +20,10 @@ class Result:
     """By the number of events."""
     skipped: int = 0
     """Schedules that were found but not run, because of the limit."""
+    mixes: set[tuple[str, ...]] = field(default_factory=set)
+    """The sequences of event kinds that were run."""
+    missed: set[tuple[str, ...]] = field(default_factory=set)
+    """Those that were possible but never run."""
     states: set[int] = field(default_factory=set)
     violations: list[str] = field(default_factory=list)
 
@@ -32,6 +38,8 @@ def play(name, schedule, directory, verified=frozenset()):
             scenario.run(verified)
     except Violation as violation:
         return scenario, str(violation)
+    except Exception:  # noqa: BLE001 - a long search reports the schedule and continues
+        return scenario, traceback.format_exc(limit=-3)
     return scenario, None
 
 
@@ -53,6 +61,19 @@ def parse(words):
     return words[0], [(int(word.partition(":")[0]), word.partition(":")[2]) for word in words[1:]]
 
 
+def kinds(schedule):
+    return tuple(event.rpartition("-")[0] if "-after-" in event else event for _, event in schedule)
+
+
+def spread(schedules, random):
+    """Shuffle schedules so that each sequence of event kinds gets a turn before any gets another."""
+    groups = {}
+    for schedule in random.sample(schedules, len(schedules)):
+        groups.setdefault(kinds(schedule), []).append(schedule)
+    turns = itertools.zip_longest(*groups.values())
+    return [schedule for turn in turns for schedule in turn if schedule is not None]
+
+
 def search(name, limits=(None, None), seed=0, report=lambda line: None):
     """Explore a procedure. `limits` bounds the runs with one and with two events; `seed` then chooses which."""
     with scratch() as directory:
@@ -60,15 +81,17 @@ def search(name, limits=(None, None), seed=0, report=lambda line: None):
 
 
 def _search(name, limits, seed, report, directory):
-    result, level, random = Result(), [[]], Random(seed)
+    result, level, random = Result(), [[]], Random(f"{name} {seed}")
     for depth, limit in enumerate((None, *limits)):
         if limit is not None and len(level) > limit:
             result.skipped += len(level) - limit
-            level = random.sample(level, limit)
+            possible, level = set(map(kinds, level)), spread(level, random)[:limit]
+            result.missed |= possible - set(map(kinds, level))
         following, tried, verified = [], set(), set()
         for schedule in level:
             scenario, violation = play(name, schedule, directory, verified)
             result.runs[depth] += 1
+            result.mixes.add(kinds(schedule))
             first = schedule[-1][0] if schedule else 0
             result.states |= {
                 *(point.state for point in scenario.points if point.events),

@@ -33,6 +33,7 @@ from ticketing.config.replacement import read_command
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import read_admin_file, read_client_file
 from ticketing.inputs.files import _check_syntax
+from ticketing.inputs.layout import OPERATIONS_FILE
 from ticketing.inputs.lines import find_lines
 from ticketing.node.errors import CannotError
 from ticketing.node.settings import NODES
@@ -42,6 +43,7 @@ from ticketing.server.admin.messages import error_response, json_response
 from ticketing.server.admin.status_json import status_json
 from ticketing.units import MS, SECOND
 
+CLOCK_STEP = 100
 LIST_WRITE_NS = 30 * MS
 """Long enough for every node to have the list in memory before the first has it on disk."""
 
@@ -142,6 +144,8 @@ class Site:
         self.interrupted = False
         """Makes the running command get Ctrl-C at its next step."""
         self.output = io.StringIO()
+        self.clock_generation = CLOCK_STEP
+        """It advances only when a generation is spent, so that runs which differ in their timing reach equal states."""
 
     def run(self, command):
         """Run a `ticketing` command and return its exit code."""
@@ -203,6 +207,7 @@ class Site:
                 "admin.leader.time": clock,
                 "cli.procedures.driver.time": clock,
                 "cli.procedures.form.time": clock,
+                "cli.procedures.observe.clock_generation": lambda: self.clock_generation,
                 "cli.remote.ssh.inspect": self._inspect,
                 "cli.remote.ssh.write": self._push,
                 "config.edit.write_atomically": self._write,
@@ -232,6 +237,8 @@ class Site:
 
     def _write(self, path, content, mode=0o600, owner=None):
         _write_quietly(path, content)
+        if path.name == OPERATIONS_FILE and json.loads(content).get("generation", 0) > self.clock_generation:
+            self.clock_generation += CLOCK_STEP
         self._step(f"write {path.parent.name}/{path.name}")
 
     def _directory(self, target):

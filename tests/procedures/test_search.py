@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.procedures import site
 from tests.procedures.scenario import PROCEDURES
 from tests.procedures.search import play, scratch, search
 from ticketing.cli.procedures import wanted
@@ -33,6 +34,11 @@ SCHEDULES = {
     ),
     "a recovery is repeated from a backup": ("form", [(2, "other-host"), (29, "old-directory")]),
     "only the leader knows the replacement": ("in-place", [("push to b", "old-directory")]),
+    "the new node dies before it hears of its promotion": ("replace", [(11, "new-host-dies")]),
+    "a backup hides the first host of a recovery": (
+        "form-by-hand",
+        [("copy to d", "new-host-dies"), ("copy to d", "old-directory"), ("copy to d", "other-host")],
+    ),
     "an outdated directory is restored": ("replace", [("push to c", "old-directory")]),
 }
 
@@ -54,6 +60,11 @@ def test_sample_of_the_search(name):
     result = search(name, limits=(6, 8))
     assert result.violations == []
     assert result.runs == [1, 6, 8]
+
+
+def test_search_finds_a_generation_that_is_used_twice(monkeypatch):
+    monkeypatch.setattr(site, "CLOCK_STEP", 0)
+    assert "has not retired the node on d" in violation_of("a backup hides the first host of a recovery")
 
 
 def test_search_finds_an_ignored_second_host(monkeypatch):

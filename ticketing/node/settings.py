@@ -17,6 +17,8 @@ from ticketing.units import MS, SECOND
 NODES = "nodes.json"
 """The file in `state/` that holds the newest `NodeList`."""
 GENERATION_MAX = 2**31 - 1
+CLOCK_GENERATION_MAX = 2_000_000_000
+"""The highest generation that a command takes from its clock. The rest of the range is left for counting."""
 SIZES = (3, 5)
 """The numbers of nodes that a cluster can have."""
 

@@ -233,7 +233,7 @@ def test_push_spares_the_host_of_a_replacement_at_the_same_address(pushed):
     del pushed.running["node-2"]
     pushed.run(f"{REPLACE} --no-wait")
     pushed.run("config push")
-    assert own_generation(pushed.remote / "b.example/node-2") == 1
+    assert own_generation(pushed.remote / "b.example/node-2") > 0
 
 
 def test_files_stay_readable_for_an_older_version(make_hosts):

@@ -291,7 +291,7 @@ def test_undo_is_refused_in_a_later_domain_once_the_replacement_votes():
     a, old, c = cluster.machines
     form_again(cluster, [a, replace(cluster, old, "elsewhere"), c])
     assert refusal_of(cluster, "undo", "b", command_id="1@earlier", generation=1) == "already_replaced"
-    assert refusal_of(cluster, "undo", "b", command_id="", generation=10**6) == "invalid"
+    assert refusal_of(cluster, "undo", "b", command_id="", generation=2**31 - 2) == "invalid"
 
 
 @pytest.mark.parametrize("name", "ab")

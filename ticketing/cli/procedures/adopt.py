@@ -22,9 +22,6 @@ from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE, OPERATIONS_FILE
 from ticketing.inputs.problems import config_error
 from ticketing.inputs.values import parse_token
 
-UNKNOWN_GENERATIONS = 100
-"""How many generations count as spent after a rebuild, because the lost directory may have prepared them."""
-
 
 def adopt_newest_list(cluster: ClusterDirectory) -> None:
     """Update the local files if a node has a newer list."""
@@ -80,9 +77,7 @@ def _restore_operations(cluster: ClusterDirectory, copies: Sequence[LoadedNode],
         ]
         digests = [digest(content) for content in (*contents, tokens_content(node.file))]
         cluster.operations.pushes[node.name] = PushHistory(digests, installed=True)
-    cluster.operations.generation = (
-        max(generation, *(node.spec.generation for node in copies)) + UNKNOWN_GENERATIONS
-    )
+    cluster.operations.generation = max(generation, *(node.spec.generation for node in copies))
 
 
 def _record(cluster: ClusterDirectory, step: Record | CommandFailed | None) -> None:

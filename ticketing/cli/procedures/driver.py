@@ -11,7 +11,7 @@ from ticketing.admin.client import AdminAccess
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import LeaderClient, new_id
 from ticketing.cli.confirm import confirm
-from ticketing.cli.credentials.reload import reload_node
+from ticketing.cli.credentials.rollout import Policy, roll_out
 from ticketing.cli.errors import CommandFailed, say, warn
 from ticketing.cli.local.owner import node_owner
 from ticketing.cli.local.processes import LOG, last_lines, node_pid
@@ -145,8 +145,8 @@ class Driver:
             case Withdraw(change, failure):
                 directory.close(cluster, change, self._spent_before, committed=False)
                 raise failure
-            case Announce(change) | Cancel(change):
-                self._request(change, cancel=isinstance(step, Cancel))
+            case Announce() | Cancel():
+                self._request(step)
             case Deliver(change):
                 self._deliver(change, facts)
             case Record(nodes, joined):
@@ -213,17 +213,19 @@ class Driver:
         run.change, run.recorded = change, None
         domain = max(facts.statuses, key=lambda status: status.seniority).domain if facts.statuses else None
         directory.prepare(self._cluster, change, files, (domain or "").partition(".")[2])
+        if change.form:
+            time.sleep(1)  # No leader knows this generation, so the next command must find a later clock.
         if not change.generation:
             warn(
                 "a node runs an older version, which cannot refuse the old host; never start that host again"
             )
 
-    def _request(self, change: Change, *, cancel: bool) -> None:
+    def _request(self, step: Announce | Cancel) -> None:
         """Send an announcement or an undo. The next observation shows its effect."""
-        run = self._run
+        run, change, cancel = self._run, step.change, isinstance(step, Cancel)
         run.change, run.requests, run.may_request, run.refusal = change, run.requests + 1, False, None
         try:
-            self._cancel(change) if cancel else self._post(change, {})
+            self._cancel(*step) if isinstance(step, Cancel) else self._post(change, {})
         except AdminError as error:
             reason = old_nodes.reason_of(error)
             if error.code in _UNDECIDED:
@@ -250,11 +252,11 @@ class Driver:
                 error.hint = "the leader's version cannot resize; upgrade every node first"
             raise
 
-    def _cancel(self, change: Change) -> None:
+    def _cancel(self, change: Change, generation: int) -> None:
         body: dict[str, object] = {"command_id": change.command_id} if change.key else {}
-        if change.generation:
+        if generation:
             try:
-                self._send("DELETE", change, body | {"generation": change.generation})
+                self._send("DELETE", change, body | {"generation": generation})
             except AdminError as error:
                 if not (change.key and old_nodes.rejects_generation(error)):
                     raise
@@ -325,7 +327,10 @@ class Driver:
 
     def _require_credentials(self, name: str) -> None:
         home = self._cluster.root / name
-        if (result := reload_node(load_node(home), "node replaced")).outcome in ("elsewhere", "refused"):
+        (result,) = roll_out(
+            self._cluster, "node replaced", Policy.RELOAD_ONLY, nodes=[load_node(home)]
+        ).reloads
+        if result.outcome in ("elsewhere", "refused"):
             hint = (
                 f"run `ticketing config push`, or copy {home} without state/ to its host; then run this again"
             )

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from ticketing.admin.client import AdminAccess
-from ticketing.cli.credentials.reload import reload_node
+from ticketing.cli.credentials.rollout import Policy, roll_out
 from ticketing.cli.errors import CommandFailed, say, warn
 from ticketing.cli.local.processes import LOG, node_pid, start_detached
 from ticketing.cli.polling import attempts
@@ -113,14 +113,14 @@ def with_current_nodes(access: AdminAccess, cluster: ClusterDirectory) -> AdminA
 
 def distribute(cluster: ClusterDirectory) -> None:
     """Push and reload each node's files. A node that misses this learns the list from its peers."""
-    targets = ssh_targets(cluster.root)
-    for node in pushable(cluster, cluster.all_nodes()):
+    targets, nodes = ssh_targets(cluster.root), pushable(cluster, cluster.all_nodes())
+    for node in nodes:
         try:
             push(cluster, plan_push(cluster, [node]))
         except (CommandFailed, ConfigError) as error:
             warn(f"{error}; update {node.name} later with `ticketing config push`")
-        if node.name in targets or node_pid(node.file.parent) is not None:
-            reload_node(node, "the node list changed")
+    updated = [node for node in nodes if node.name in targets or node_pid(node.file.parent) is not None]
+    roll_out(cluster, "the node list changed", Policy.RELOAD_ONLY, nodes=updated)
     if not targets and not is_loopback(parse_address(local_list(cluster).nodes[0].client).host):
         steps = apply_steps(cluster.root) or "copy each node's directory, without state/, to its host"
         say(f"the nodes learn the new list from each other; to update their files too, {steps}")

@@ -86,6 +86,8 @@ class Files(NamedTuple):
     changes: Mapping[str, Change]
     spent: int
     """The highest generation that was ever prepared."""
+    clock: int
+    """The generation of this second. Another copy of the directory may have prepared any up to it."""
     credentials: Mapping[str, list[str]]
     """The fingerprints that all nodes share."""
 
@@ -228,9 +230,10 @@ class Deliver(NamedTuple):
 
 
 class Cancel(NamedTuple):
-    """Ask the leader for a list that outranks the change."""
+    """Ask the leader for a list that outranks the change, whose generation is at most `generation`."""
 
     change: Change
+    generation: int
 
 
 class Record(NamedTuple):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
@@ -21,11 +22,23 @@ from ticketing.config.load import load_node
 from ticketing.config.node_list import is_adoptable, local_list, newest
 from ticketing.inputs.layout import NODE_FILE, STATE_FOLDER
 from ticketing.node.membership.node_lists import list_problem
-from ticketing.node.settings import NODES, NodeList, NodeSpec
+from ticketing.node.settings import CLOCK_GENERATION_MAX, NODES, NodeList, NodeSpec
 
 _SHARED = ("client_tokens", "peer_secrets", "admin_tokens", "authorities", *models.NAMED_CREDENTIALS)
 _HOPS_MAX = 3
 """How often an observation follows a newer list to nodes at new addresses."""
+_CLOCK_START_S = 1_735_689_600
+"""1 January 2025. Unix time itself would leave the range of generations in 2038."""
+
+
+def clock_generation() -> int:
+    """Return the generation of this second, or 0 if the clock is obviously wrong.
+
+    An outdated or rebuilt cluster directory does not know what another copy has prepared, and the nodes may not know
+    either. Only the time can then rank the later installation above the earlier one.
+    """
+    seconds = int(time.time()) - _CLOCK_START_S
+    return seconds if 0 < seconds <= CLOCK_GENERATION_MAX else 0
 
 
 def read_files(cluster: ClusterDirectory) -> Files:
@@ -45,6 +58,7 @@ def read_files(cluster: ClusterDirectory) -> Files:
         tuple(stored for state in states if (stored := _stored_list(state))),
         changes,
         spent,
+        clock_generation(),
         {kind: values for kind, values in local_fingerprints(homes[0]).items() if kind in _SHARED},
     )
 

@@ -3,6 +3,7 @@
 Invariants:
 - The newest node list is the truth. It alone says whether a change has committed, and the files follow it.
 - A generation is spent before its directory exists, and no step lowers the list's. An undo makes a newer list.
+- A replacement's generation is above the clock's, so it outranks what another copy of the directory has prepared.
 - Every refusal names a command or an action that leads on, and every wait says what it waits for.
 """
 
@@ -297,7 +298,12 @@ def _advance(goal: Goal, change: Change, facts: Facts, run: Run) -> Step:
 
 
 def _cancel(goal: Goal, change: Change, facts: Facts, run: Run) -> Step:
-    return _need_leader(goal, facts, run) or _request(Cancel(change), run) or Wait(change, _refusal_line(run))
+    generation = change.generation
+    if change.foreign and change.key and generation:
+        # Only the lowest possible generation is known, and the undo must outrank the highest.
+        generation = max(generation, facts.files.spent, facts.files.clock + 1)
+    step = _need_leader(goal, facts, run) or _request(Cancel(change, generation), run)
+    return step or Wait(change, _refusal_line(run))
 
 
 def _request(step: Announce | Cancel, run: Run) -> Step | None:
@@ -454,6 +460,8 @@ def _report(goal: Goal, facts: Facts) -> Done:
         )
     elif diagnosis.state in (*_NO_MAJORITY, ClusterState.NO_RESPONSE):
         notes.append(f"note: the cluster is not serving; {diagnosis}")
+    elif facts.silent:
+        notes.append(f"note: no response from {', '.join(facts.silent)}; run `ticketing status`")
     newest = max(
         facts.statuses, key=lambda status: (status.seniority, status.serving), default=models.NodeStatus()
     )

@@ -42,7 +42,7 @@ from ticketing.node.membership.resize import (
     open_resize,
     replacing_learners,
 )
-from ticketing.node.settings import NodeList, NodeSpec
+from ticketing.node.settings import CLOCK_GENERATION_MAX, NodeList, NodeSpec
 from ticketing.node.state import features
 from ticketing.node.state.members import ListChange, MemberRecord, MembersChange
 from ticketing.raft.membership import moving_to, swapping, with_learner, without_learner
@@ -55,7 +55,7 @@ REQUEST_VALID_NS = 3 * SECOND
 TRANSFER_AGAIN_NS = 2 * SECOND
 ANNOUNCEMENT_WAIT_NS = 5 * SECOND
 GENERATIONS_SKIPPED_MAX = 1_000
-"""How far an undo may raise the node list's generation, so that a mistake cannot use up the range."""
+"""How far an undo may go above the node list and any clock, so that a mistake cannot use up the range."""
 RESIZING = "the cluster is being resized; finish or undo that first"
 
 
@@ -619,7 +619,7 @@ def _cannot_exclude(name: str, generation: int, view: ClusterView) -> Refused | 
         )
     if generation < view.nodes.generation:
         return Refused("already_undone", f"this replacement of {name} was undone already")
-    if generation > view.nodes.generation + GENERATIONS_SKIPPED_MAX:
+    if generation > max(view.nodes.generation, CLOCK_GENERATION_MAX) + GENERATIONS_SKIPPED_MAX:
         text = f"generation {generation} is too far above the node list's, which is {view.nodes.generation}"
         return Refused("invalid", text)
     return Refused("resizing", RESIZING) if open_resize(view) else None
