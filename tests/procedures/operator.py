@@ -190,7 +190,7 @@ class Operator:
             (r"in 30 seconds|in a few seconds", lambda _: self._wait_once(), again),
             (r"run `ticketing form`", lambda _: not self._silent(), ["form --yes", *again]),
             (r"run `ticketing form`", always, ["form --yes"]),
-            (r"hint: finish (?:it|the resize) with `ticketing (.*?)`", always, [r"\1 --yes"]),
+            (r"hint: (?:finish|resume) (?:it|the resize) with `ticketing (.*?)`", always, [r"\1 --yes"]),
             (r"hint: .*cancel (?:it )?with `ticketing (.*?)`", always, [r"\1"]),
             (r"hint: to begin again, run `ticketing (.*?)`", always, []),
             (r"`ticketing config push --force`", always, ["config push --force"]),

@@ -35,6 +35,8 @@ SCHEDULES = {
     "a recovery is repeated from a backup": ("form", [(2, "other-host"), (29, "old-directory")]),
     "only the leader knows the replacement": ("in-place", [("push to b", "old-directory")]),
     "the new node dies before it hears of its promotion": ("replace", [(11, "new-host-dies")]),
+    "a new node of a resize dies while it catches up": ("grow", [(13, "new-host-dies")]),
+    "only the leader knows the resize": ("grow", [(PUSHED, "lost-directory")]),
     "a backup hides the first host of a recovery": (
         "form-by-hand",
         [("copy to d", "new-host-dies"), ("copy to d", "old-directory"), ("copy to d", "other-host")],

@@ -416,7 +416,9 @@ class Replacement:
         if peer is None or lagged is None:
             return "the leader observes it for one election timeout first"
         at_ns, index = lagged
-        if peer.match < index or peer.answered_ns <= at_ns or not peer.linked:
+        if not peer.linked:
+            return "it does not respond"
+        if peer.match < index or peer.answered_ns <= at_ns:
             return peer.progress or f"it is catching up: {peer.match} of {index}"
         return "the leader has no link to it" if peer.generation is None else None
 
