@@ -38,7 +38,7 @@ def play(name, schedule, directory, verified=frozenset()):
             scenario.run(verified)
     except Violation as violation:
         return scenario, str(violation)
-    except Exception:  # noqa: BLE001 - a long search reports the schedule and continues
+    except Exception:  # A long search reports the schedule and continues.
         return scenario, traceback.format_exc(limit=-3)
     return scenario, None
 

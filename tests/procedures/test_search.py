@@ -36,7 +36,7 @@ SCHEDULES = {
     "only the leader knows the replacement": ("in-place", [("push to b", "old-directory")]),
     "the new node dies before it hears of its promotion": ("replace", [(11, "new-host-dies")]),
     "a new node of a resize dies while it catches up": ("grow", [(13, "new-host-dies")]),
-    "only the leader knows the resize": ("grow", [(PUSHED, "lost-directory")]),
+    "only the leader knows the resize": ("grow", [(10, "lost-directory")]),
     "a backup hides the first host of a recovery": (
         "form-by-hand",
         [("copy to d", "new-host-dies"), ("copy to d", "old-directory"), ("copy to d", "other-host")],

@@ -348,8 +348,11 @@ class Driver:
                 if path.exists() and node_pid(path) is None:
                     hint = f"fix the cause and run this again with --start; {wanted.way_out(change)}"
                     raise CommandFailed(f"the new process exited:\n{last_lines(path / LOG)}", hint=hint)
+        news = False
         for line, value in step.lines.items():
-            if line not in self._shown:
+            # The last line of progress says what the command waits for, so it must stay the last on the screen.
+            if line not in self._shown or (news and value is not None):
+                news = True
                 write_json(value) if self._as_json and value is not None else say(line)
         self._shown = set(step.lines)
         run.may_request, run.requests = True, 0 if step.progressing else run.requests

@@ -28,4 +28,4 @@ def progress_lines(members: dict[str, Any], name: str) -> dict[str, object]:
     changes = [change for change in objects(members.get("changes")) if name in ("", change.get("place"))]
     lines: dict[str, object] = {describe_change(change): change for change in changes}
     resize = members.get("resize")
-    return {describe_resize(resize): resize} | lines if not name and isinstance(resize, dict) else lines
+    return lines | {describe_resize(resize): resize} if not name and isinstance(resize, dict) else lines
