@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+from ticketing.admin import old_nodes
 from ticketing.admin.client import AdminAccess
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import LeaderClient, new_id
@@ -16,7 +17,7 @@ from ticketing.cli.errors import CommandFailed, say, warn
 from ticketing.cli.local.owner import node_owner
 from ticketing.cli.local.processes import LOG, last_lines, node_pid
 from ticketing.cli.output import write_json
-from ticketing.cli.procedures import directory, hosts, old_nodes, wanted
+from ticketing.cli.procedures import directory, hosts, wanted
 from ticketing.cli.procedures.form import form_domain
 from ticketing.cli.procedures.model import (
     Action,
@@ -248,7 +249,7 @@ class Driver:
         try:
             self._send("POST", change, body | options)
         except AdminError as error:
-            if error.code == "not_found":
+            if old_nodes.lacks_route(error):
                 error.hint = "the leader's version cannot resize; upgrade every node first"
             raise
 
@@ -299,7 +300,7 @@ class Driver:
             if self._here or node_pid(path) is not None:
                 self._local.append(path)
         for status in facts.statuses if change.form else ():
-            if not status.membership.node_list.nodes:
+            if not old_nodes.has_node_list(status):
                 say(f"restart {status.place}: its older version reads the node list only at its start")
 
     def _close(self, step: Close, facts: Facts) -> None:

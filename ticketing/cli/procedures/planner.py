@@ -12,13 +12,13 @@ from __future__ import annotations
 import math
 from enum import Enum
 
-from ticketing.admin import models
+from ticketing.admin import models, old_nodes
 from ticketing.admin.client import require_any
 from ticketing.admin.diagnosis import FORM_PRECONDITION, ClusterState
 from ticketing.admin.errors import AdminError
 from ticketing.admin.health import cluster_health
 from ticketing.cli.errors import CommandFailed, ExitCode, admin_failure, usage_error
-from ticketing.cli.procedures import old_nodes, wanted
+from ticketing.cli.procedures import wanted
 from ticketing.cli.procedures.model import (
     RESIZE,
     Announce,
@@ -121,7 +121,14 @@ def outcome(change: Change, facts: Facts, run: Run) -> Outcome:
             return Outcome.ABANDONED
     elif not change.foreign and verdict != "already_undone":
         forgotten = run.announced and run.requests > 1 and not _is_shown(change, facts)
-        if verdict or old_nodes.has_joined(change, facts.voter(change.key), forgotten=forgotten):
+        joined = old_nodes.is_replacement(
+            facts.voter(change.key),
+            change.command_id,
+            change.old_node_id,
+            prepared=change.prepared,
+            forgotten=forgotten,
+        )
+        if verdict or change.recorded or joined:
             return Outcome.COMMITTED
     return Outcome.ABANDONED if verdict == "already_undone" else Outcome.OPEN
 
@@ -171,7 +178,7 @@ def _foreign_change(key: str, facts: Facts) -> Change | None:
     if any(
         change.place == key and change.operator for change in members.changes if change.state != "completing"
     ):
-        versioned = old_nodes.knows_generations(key, facts.nodes, facts.statuses)
+        versioned = wanted.knows_generations(key, facts.nodes, facts.statuses)
         return wanted.foreign(key, facts.nodes.generation + 1 if versioned else 0, (key,), ())
     return None
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from ticketing.admin.models import NodeStatus, to_int
 from ticketing.cli.errors import CommandFailed, usage_error
-from ticketing.cli.procedures import old_nodes
 from ticketing.cli.procedures.model import RESIZE, Change, Facts, Goal
 from ticketing.config.node_list import on_host, placement_problem, plan_new_nodes
 from ticketing.config.topology import size_error
 from ticketing.inputs.addresses import parse_address
 from ticketing.node.settings import NodeList, NodeSpec
+from ticketing.node.state import features
 
 
 def new_change(goal: Goal, facts: Facts, *, form: bool) -> Change | CommandFailed | None:
@@ -22,6 +23,15 @@ def foreign(key: str, generation: int, add: Sequence[str], remove: Sequence[str]
     """Return a change of which only the names are known."""
     specs = tuple(NodeSpec(name, "", "", "", generation) for name in add)
     return Change(key, generation, specs, tuple(remove), foreign=True)
+
+
+def knows_generations(name: str, nodes: NodeList, statuses: Sequence[NodeStatus]) -> bool:
+    """Return whether every node that stays when `name` is replaced can read a generation."""
+    others = [status for status in statuses if status.place != name]
+    members = [member for status in others for member in status.raft.members if member.place != name]
+    levels = [status.feature_level for status in others]
+    levels += [features.level_of(to_int(member.incarnation) or 0) for member in members]
+    return nodes.generation > 0 or min(levels, default=0) >= features.RESIZE
 
 
 def unrivalled_generation(facts: Facts) -> int:
@@ -85,7 +95,7 @@ def _replacement(goal: Goal, facts: Facts, *, form: bool) -> Change | CommandFai
         return usage_error(f"there is no node named {name}; the nodes are {', '.join(nodes.names)}")
     # The later of two generations would exclude the earlier one, so open replacements share theirs.
     others = [change.generation for change in files.changes.values() if change.key not in (name, RESIZE)]
-    if not old_nodes.knows_generations(name, nodes, facts.statuses):
+    if not knows_generations(name, nodes, facts.statuses):
         generation = 0
     elif form:
         generation = unrivalled_generation(facts)
