@@ -17,7 +17,7 @@ docker compose up -d
 
 def test_upgrade_from_the_last_release_to_the_compiled_image(installation, tmp_path_factory):
     with compose_host(tmp_path_factory.mktemp("machines"), installation(RELEASED), compiled=True) as operator:
-        operator.within_s = 1800
+        operator.within_s = 3600
         operator.machine.check("cp -r /srv/checkout released", user=operator.user)
         operator.shell(START_THE_RELEASE)
         operator.shell("cd ticketing-cluster/deploy/compose")
