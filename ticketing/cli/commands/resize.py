@@ -71,7 +71,7 @@ def resize(
             "--start runs nodes on this machine, but admin.toml has SSH targets", hint="omit it"
         )
     goal = Goal(RESIZE, hosts, size=size, remove=names, reason=reason, undo=undo, wait=wait, is_free=is_free)
-    done = Driver(access, ClusterDirectory(root), goal, here=start, yes=yes, as_json=context.json).run()
+    done = Driver(access, ClusterDirectory(root), goal, here=start, yes=yes, emit=context.emit).run()
     texts = {
         "announced": "the resize has begun; finish it with `ticketing resize`",
         "undone": "the resize is cancelled",

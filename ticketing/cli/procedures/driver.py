@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from ticketing.admin import old_nodes
@@ -16,7 +16,6 @@ from ticketing.cli.credentials.rollout import Policy, roll_out
 from ticketing.cli.errors import CommandFailed, say, warn
 from ticketing.cli.local.owner import node_owner
 from ticketing.cli.local.processes import LOG, last_lines, node_pid
-from ticketing.cli.output import write_json
 from ticketing.cli.procedures import directory, hosts, wanted
 from ticketing.cli.procedures.form import form_domain
 from ticketing.cli.procedures.model import (
@@ -42,6 +41,7 @@ from ticketing.cli.procedures.model import (
 from ticketing.cli.procedures.observe import ask_leader, ask_nodes, read_files
 from ticketing.cli.procedures.planner import next_step
 from ticketing.cli.remote import ssh
+from ticketing.cli.result import Note, Result
 from ticketing.config import replacement
 from ticketing.config.check import check_path
 from ticketing.config.directory.cluster import ClusterDirectory
@@ -71,11 +71,11 @@ class Driver:
         *,
         here: bool,
         yes: bool,
-        as_json: bool,
+        emit: Callable[[Result], None],
     ) -> None:
         self._configured = self._access = access
         self._cluster, self._goal = cluster, goal
-        self._here, self._yes, self._as_json = here, yes, as_json
+        self._here, self._yes, self._emit = here, yes, emit
         self._run = Run()
         self._leader_seen_s = time.monotonic()
         self._spent_before = 0
@@ -354,7 +354,7 @@ class Driver:
             # The last line of progress says what the command waits for, so it must stay the last on the screen.
             if line not in self._shown or (news and value is not None):
                 news = True
-                write_json(value) if self._as_json and value is not None else say(line)
+                self._emit(Result(value, [Note(line)])) if isinstance(value, dict) else say(line)
         self._shown = set(step.lines)
         run.may_request, run.requests = True, 0 if step.progressing else run.requests
         time.sleep(POLL_S)

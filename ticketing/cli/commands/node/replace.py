@@ -69,7 +69,7 @@ def replace(
     if not undo and not cluster.all_nodes():
         # Released versions report an unreachable cluster or a wrong token before the missing directories.
         require_any(fetch_statuses(access))
-    done = Driver(access, cluster, goal, here=start, yes=yes, as_json=context.json).run()
+    done = Driver(access, cluster, goal, here=start, yes=yes, emit=context.emit).run()
     result: dict[str, object] = {"place": name, "state": done.state}
     if done.state == "undone":
         text = f"the replacement of {name} is cancelled"
