@@ -8,8 +8,9 @@ from random import Random
 
 from tests.sim.restarts import has_auto_recover, has_restarts
 from tests.sim.run import VARIANT
+from tests.sim.scenario import Scenario
 from tests.sim.swarm import Swarm, Theme
-from tests.sim.world import MS, World
+from tests.sim.world import MS, S, World
 
 Profile = Callable[[int, Swarm], bool]
 
@@ -21,9 +22,14 @@ def diverging_logs(_seed: int, swarm: Swarm) -> bool:
     )
 
 
-def changes_under_load(_seed: int, swarm: Swarm) -> bool:
-    """A restarted node rejoins while earlier entries are still in flight."""
-    return swarm.theme is Theme.EXTENSIONS and swarm.far > MS and not swarm.cut_changes and not swarm.pauses
+def changes_under_load(seed: int, swarm: Swarm) -> bool:
+    """A restarted node rejoins before the healing phase, while earlier entries are still in flight."""
+    rejoins = swarm.kills >= 60 and swarm.phase_ns >= 6 * S
+    stable = not (swarm.cuts or swarm.isolations or swarm.pauses or swarm.cut_changes or swarm.tiny)
+    if not (rejoins and stable and swarm.far > MS and swarm.clients > 1):
+        return False
+    clients = Scenario(seed).behaviour
+    return clients.keys >= 50 and clients.outstanding >= 10 and clients.think_ns[1] <= 50 * MS
 
 
 def only_stops(_seed: int, swarm: Swarm) -> bool:

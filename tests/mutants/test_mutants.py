@@ -6,6 +6,7 @@ from tests.chaos.mutants import MUTANTS as CHAOS_MUTANTS
 from tests.mutants import seeds
 from tests.mutants.catalog import MUTANTS
 from tests.mutants.mutant import ROOT
+from tests.mutants.profiles import PROFILES
 from tests.mutants.search import first_catch, workers
 from tests.sim.test_sim import CAMPAIGN, QUICK
 
@@ -21,6 +22,10 @@ def worker():
 
 def test_names_are_unique():
     assert len({mutant.name for mutant in MUTANTS}) == len(MUTANTS)
+
+
+def test_each_profile_belongs_to_a_mutant():
+    assert PROFILES.keys() <= {mutant.name for mutant in MUTANTS}
 
 
 def test_the_chaos_mutants_match_the_source():

@@ -139,7 +139,7 @@ MUTANTS = (
         "        if configurations.newest_index > replica.commit_index:\n            return\n        newest",
         "        newest",
         "the final configuration follows before the joint one is committed",
-        "assertion in the product",
+        "member",
     ),
     Mutant(
         "stamp-before-grant",
