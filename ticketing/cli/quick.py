@@ -76,14 +76,14 @@ def explain_without_typer(invocation: Invocation) -> int | None:
 
 def warn_of_hidden_server() -> None:
     """Warn if `ticketing-client` of another version precedes `ticketing-server` on the import path (see setup.py)."""
-    hidden = [entry for entry in sys.path if Path(entry).name == "ticketing_server"]
-    if not hidden or Path(__file__).is_relative_to(hidden[0]):
+    site_packages = Path(__file__).parents[2]
+    if str(site_packages / "ticketing_server") not in sys.path:
         return
     from importlib.metadata import distributions
 
     from ticketing import __version__
 
-    for server in distributions(name="ticketing-server", path=[str(Path(hidden[0]).parent)]):
+    for server in distributions(name="ticketing-server", path=[str(site_packages)]):
         if server.version != __version__:
             warn(
                 f"this command runs ticketing-client {__version__}, which hides ticketing-server {server.version};"
