@@ -84,6 +84,16 @@ def installed(venv):
     }
 
 
+def compile_the_node(venv):
+    """uv installs no bytecode. On a busy machine, compiling it would use up the time that a node has to start."""
+    run(
+        venv / "bin/python",
+        "-c",
+        "import ticketing.cli.local.in_process, ticketing.server.admin, ticketing.server.run",
+        cwd=venv,
+    )
+
+
 def assert_locks(venv, node):
     options = {"cwd": venv, "env": {"TICKETING_CONFIG": str(node.config)}}
     assert run(venv / "bin/python", "-c", APPLICATION, **options) == f"{__version__}\n"
@@ -103,6 +113,7 @@ def test_the_client_wheel_takes_a_lock(venv):
 @pytest.mark.package
 def test_the_server_wheel_runs_a_cluster(venv):
     shell_in(venv, f"uv pip install --python bin/python {wheel(SERVER)}")
+    compile_the_node(venv)
     script = """
         bin/ticketing dev --json >dev.json &
         trap "kill $!; wait" EXIT
@@ -192,6 +203,7 @@ def test_a_uv_project_upgrades_and_syncs_without_either_distribution(tmp_path, n
         assert installed(shop / ".venv").keys() & {CLIENT, SERVER} == names
         assert_locks(shop / ".venv", node)
         if SERVER in names:
+            compile_the_node(shop / ".venv")
             assert "2 passed" in run(shop / ".venv/bin/pytest", cwd=shop)
 
 
