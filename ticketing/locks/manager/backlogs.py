@@ -58,4 +58,4 @@ class Backlogs:
 def names_holder(request: Request, held: LockRecord) -> bool:
     """Return whether a request names this grant, and may change it."""
     matches = request.ident == (held.owner if request.kind == CANCEL else held.token)
-    return matches and (type(held) is LockRecord or request.session.may_change(held))
+    return matches and (held.plain or request.session.may_change(held))
