@@ -6,8 +6,8 @@ MUTANTS = (
     Mutant(
         "lagging-learner-promoted",
         "ticketing/node/membership/replacement.py",
-        "peer.match < index or peer.answered_ns <= at_ns or not peer.linked",
-        "not peer.linked",
+        "peer.match < index or peer.answered_ns <= at_ns",
+        "False",
         "a learner becomes a voter before it has caught up",
         "no lagging voter",
     ),
