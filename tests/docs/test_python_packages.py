@@ -63,6 +63,9 @@ def released_checkout(folder):
         missing("this test needs git and the project's history")
     folder.mkdir()
     subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True, timeout=60)
+    # Later versions of setuptools drop the `license` table that this release has.
+    for file in (folder / "pyproject.toml", folder / "clients/python/pyproject.toml"):
+        file.write_text(file.read_text().replace('"setuptools>=69"', '"setuptools<85"'))
     return folder
 
 
