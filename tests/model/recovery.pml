@@ -192,10 +192,11 @@ end: do
                 j = MAX(s[0].list.gen, s[1].list.gen); j = MAX(j + 1, spent_gen) + 2;
                 prepare(); s[open].list.gen = j; s[open].list.third = open;
                 for (i : 2 .. SLOTS - 1) { restart(i) }; restart(0); restart(1) }
-    :: d_step { open != NONE && faults < FAULTS && !OPERATIONS_KEPT -> faults++; open = NONE; spent_gen = 0 }
+    /* The directory is lost or outdated. The next generation comes from the clock, which has passed the spent one. */
+    :: d_step { open != NONE && FAULTS -> open = NONE; spent_gen = spent_gen * CLOCK_ADVANCES }
     /* The command reports success. From now on, the installations that it has ruled out are retired. */
     :: d_step { open != NONE && QUORUM(newest) && (KEPT(0) || KEPT(1) || !LIST_STORED) &&
-                (now.third == open -> VOTER(open) : now.gen > s[open].gen) ->
+                (now.third == open -> VOTER(open) : now.gen > s[open].gen && !VOTER(open)) ->
                 retired = retired | (now.third == open -> (1 << open) - 4 : 1 << open); open = NONE }
 
     /* One tick: every lease expires, and so does every wait that has begun. */

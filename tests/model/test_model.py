@@ -32,7 +32,7 @@ SEARCHES = {
     "faults": Limits(joins=1, grants=2, faults=3),
     "three-domains": Limits(domains=3, grants=2, faults=1),
     "leases-and-replacement": Limits(joins=1, grants=1, prepares=1),
-    "generations": Limits(joins=2, prepares=2),
+    "generations": Limits(joins=2, faults=1, prepares=2),
 }
 
 ASSUMPTIONS = {
@@ -49,7 +49,7 @@ ASSUMPTIONS = {
     "MARK_CHECKED_AGAIN": ("TOKENS_FALL", Limits(grants=1)),
     "CLOCK_OR_STATE": ("TOKENS_FALL", Limits(grants=1, faults=1)),
     "GENERATION_SPENT": ("RETIRED_NODE_VOTES", Limits(joins=1, prepares=2)),
-    "OPERATIONS_KEPT": ("RETIRED_NODE_VOTES", Limits(joins=1, faults=1, prepares=2)),
+    "CLOCK_ADVANCES": ("RETIRED_NODE_VOTES", Limits(joins=1, faults=1, prepares=2)),
     "LIST_STORED": ("RETIRED_NODE_VOTES", Limits(joins=1, prepares=1)),
 }
 """Each switch, the violation that follows without it, and limits that are enough to reach that."""
