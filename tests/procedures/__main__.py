@@ -24,7 +24,7 @@ def main():
             scenario, violation = play(*parse(options.replay), directory)
         print(*scenario.operator.transcript, violation or "The property holds.", sep="\n")
         return int(violation is not None)
-    gc.set_threshold(50_000)  # Saves a tenth of the time.
+    gc.set_threshold(50_000)  # The runs make many short-lived objects.
     names, failed = options.procedures or list(PROCEDURES), False
     report = functools.partial(print, flush=True)
     one = functools.partial(search, limits=(options.one, options.two), seed=options.seed, report=report)

@@ -37,6 +37,18 @@ SCHEDULES = {
     "the new node dies before it hears of its promotion": ("replace", [(11, "new-host-dies")]),
     "a new node of a resize dies while it catches up": ("grow", [(13, "new-host-dies")]),
     "only the leader knows the resize": ("grow", [(10, "lost-directory")]),
+    "an earlier installation runs on the host of a recovery": (
+        "form-by-hand",
+        [("copy to d", "lost-directory")],
+    ),
+    "the new host dies while the domain waits for leases": (
+        "form-by-hand",
+        [(21, "ctrl-c"), (21, "new-host-dies")],
+    ),
+    "a rebuild is interrupted while it creates a node's files": (
+        "in-place",
+        [(0, "lost-directory"), (6, "undo")],
+    ),
     "a backup hides the first host of a recovery": (
         "form-by-hand",
         [("copy to d", "new-host-dies"), ("copy to d", "old-directory"), ("copy to d", "other-host")],

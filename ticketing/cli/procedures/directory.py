@@ -19,8 +19,8 @@ from ticketing.config.credentials.exports import prepare_exports
 from ticketing.config.directory.cluster import ClusterDirectory, PendingReplacement, PendingResize
 from ticketing.config.directory.journal import Changes
 from ticketing.config.load import LoadedNode, load_node
-from ticketing.config.node_list import is_adoptable, list_changes, with_node
-from ticketing.inputs.layout import NODE_FILE, STATE_FOLDER
+from ticketing.config.node_list import is_adoptable, list_changes, local_list, with_node
+from ticketing.inputs.layout import NODE_FILE, REPLACEMENTS_FOLDER, STATE_FOLDER
 from ticketing.inputs.problems import ConfigError
 from ticketing.node.settings import NodeList, OperatorCommand
 from ticketing.node.state_files import REPLACE
@@ -112,25 +112,35 @@ def _new_directories(cluster: ClusterDirectory, nodes: NodeList, replaced: Conta
     """Return the prepared directory of each listed node that is not in place. Create those that are missing."""
     root, prepared = cluster.root, replacement.unfinished_replacements(cluster)
     homes, found = {node.name: node.spec for node in cluster.all_nodes()}, {}
+    local = local_list(cluster)
     for spec in nodes.nodes:
         name, path = spec.name, prepared.get(spec.name)
         # Without generations, a new installation at the same address looks like the old one.
         if path is not None and load_node(path).spec == spec and (spec.generation or name in replaced):
             replacement.refresh_credentials(cluster, template(cluster, name), path)
             found[name] = path
+        elif name not in homes and spec in local.nodes:
+            # The name is hidden, so that an interruption leaves nothing that looks like a replacement.
+            replacement.discard(draft := root / REPLACEMENTS_FOLDER / f".{name}")
+            _recreate(cluster, local, name, draft)
+            replacement.retire(root, name)
+            draft.rename(root / name)
         elif homes.get(name) != spec:
             found[name] = path = replacement.default_folder(root, name)
             if (path / NODE_FILE).exists():
                 replacement.discard(path)  # Another installation of this node has joined instead.
-            try:
-                replacement.prepare(root, template(cluster, name), nodes, name, path)
-            except ConfigError as error:
-                hint = f"copy the directory of {name} from its host to {root / name}, without state/"
-                raise ConfigError(
-                    error.problems, f"{hint}; or {error.hint}" if error.hint else hint
-                ) from None
-            say(f"created the files of {name}, which {root} lacked, from those of another installation")
+            _recreate(cluster, nodes, name, path)
     return found
+
+
+def _recreate(cluster: ClusterDirectory, nodes: NodeList, name: str, path: Path) -> None:
+    root = cluster.root
+    try:
+        replacement.prepare(root, template(cluster, name), nodes, name, path)
+    except ConfigError as error:
+        hint = f"copy the directory of {name} from its host to {root / name}, without state/"
+        raise ConfigError(error.problems, f"{hint}; or {error.hint}" if error.hint else hint) from None
+    say(f"created the files of {name}, which {root} lacked, from those of another installation")
 
 
 def _remember_hosts(cluster: ClusterDirectory, nodes: NodeList, changes: Changes) -> None:

@@ -287,9 +287,11 @@ class Driver:
                 say(f"the files of the new {spec.name} are in {path}")
                 if node_pid(path) is None:
                     self._require_ports(spec)
-                in_the_way = self._old_node_uses(spec) or facts.runs_predecessor_of(spec)
-                if in_the_way and not apply_steps(cluster.root):  # Those steps stop it.
-                    say(f"stop the old node, which uses the same ports: ticketing node stop {spec.name}")
+            in_the_way = facts.runs_predecessor_of(spec) or (
+                not change.recorded and self._old_node_uses(spec)
+            )
+            if in_the_way and not apply_steps(cluster.root):  # Those steps stop it.
+                say(f"stop the old node, which uses the same ports: ticketing node stop {spec.name}")
             try:
                 if target:
                     hosts.deliver(cluster, path, target)

@@ -18,6 +18,8 @@ from ticketing.node.settings import NodeList, NodeSpec
 
 RESIZE = ""
 """The key of a resize among the changes. A replacement's key is its node's name."""
+EXCLUDED = "excluded"
+"""The `reason` in the reply of a process that the newest list retires."""
 
 
 class Goal(NamedTuple):
@@ -146,6 +148,8 @@ class Facts:
 
     def runs_predecessor_of(self, spec: NodeSpec) -> bool:
         """Return whether an earlier installation of a node answers at the new one's address."""
+        if any(r.name == spec.name and r.error and r.error.reason == EXCLUDED for r in self.sighting.replies):
+            return True
         listed = (
             node
             for status in self.statuses

@@ -15,7 +15,7 @@ from ticketing.admin.diagnosis import serving_leader
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import LeaderClient
 from ticketing.cli.credentials.reload import local_fingerprints
-from ticketing.cli.procedures.model import RESIZE, Change, Files, Sighting
+from ticketing.cli.procedures.model import EXCLUDED, RESIZE, Change, Files, Sighting
 from ticketing.config import replacement
 from ticketing.config.directory.cluster import ClusterDirectory, PendingReplacement
 from ticketing.config.load import load_node
@@ -129,7 +129,8 @@ def _unless_excluded(reply: Reply, nodes: NodeList) -> Reply:
     own = next((node for node in known.nodes if node.place == reply.name), None)
     if own is None or not nodes.retires(own.place, own.generation, known.generation, own.peer or ""):
         return reply
-    error = AdminError("unreachable", f"{reply.address}: a replaced or abandoned installation runs there")
+    message = f"{reply.address}: a replaced or abandoned installation runs there"
+    error = AdminError("unreachable", message, reason=EXCLUDED)
     return Reply(reply.name, reply.address, None, error)
 
 

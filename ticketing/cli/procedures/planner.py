@@ -364,10 +364,12 @@ def _need_leader(goal: Goal, facts: Facts, run: Run) -> Step | None:
     except AdminError as error:
         return admin_failure(error)
     hint = f"{diagnosis.advice or 'Run `ticketing status`.'} Then run this command again."
-    if goal.key and not goal.undo and goal.key in facts.silent:
-        hint += f" If the host of {goal.key} is gone for good, add --form to this command."
-    elif facts.silent and diagnosis.state is not ClusterState.WAITING_FOR_LEASES:
-        hint += f" But {_if_gone(facts.silent[0])}."
+    # A domain that waits for leases has a majority, so --form would do nothing.
+    gone = [] if diagnosis.state is ClusterState.WAITING_FOR_LEASES else facts.silent
+    if goal.key in gone and not goal.undo:
+        hint += f" If the host of {goal.key} is gone for good, add --form to this command." * (not goal.form)
+    elif gone:
+        hint += f" But {_if_gone(gone[0])}."
     return CommandFailed(f"no leader serves: {diagnosis.summary}", ExitCode.UNREACHABLE, hint=hint)
 
 
