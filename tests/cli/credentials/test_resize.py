@@ -172,3 +172,12 @@ def test_deployment_files_start_the_nodes_of_an_unfinished_resize(hosts):
     compose = Path(hosts.run("deploy compose")["files"][0])
     services = yaml.safe_load(compose.read_text())["services"]
     assert [load_node(compose.parent / services[name]["volumes"][0]["source"]).name for name in FIVE] == FIVE
+
+
+def test_size_is_not_reported_while_the_voters_lack_the_list(make_hosts):
+    hosts = make_hosts("ssh")
+    before = hosts.leader.nodes
+    hosts.run("resize --nodes 5 --host e.example,f.example --yes")
+    hosts.leader.set_nodes(before)  # As after a power cut in which only a new node stored the list.
+    hosts.run("resize --nodes 5", 9)
+    assert "the cluster has 3 voters" in hosts.output

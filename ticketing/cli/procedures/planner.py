@@ -208,6 +208,8 @@ def _begin(goal: Goal, facts: Facts, run: Run) -> Step:
             return step
         problem = f"{goal.key} is not being replaced" if goal.key else "no resize is unfinished"
         return CommandFailed(problem, hint="to reverse a finished change, replace the node or resize again")
+    if not goal.key and (failure := _voters_lag(facts)):
+        return failure
     if run.first_nodes and not run.closed and wanted.has_happened(goal, facts, run.first_nodes):
         return _caught_up(goal, facts, run)
     forms = _must_form(goal, None, facts, run)
@@ -219,6 +221,20 @@ def _begin(goal: Goal, facts: Facts, run: Run) -> Step:
     if not forms and (step := _need_leader(goal, facts, run)):
         return step
     return _approval(change, facts, run) or Prepare(change)
+
+
+def _voters_lag(facts: Facts) -> CommandFailed | None:
+    """Refuse to judge the cluster's size by a list that a power cut has kept from the voters."""
+    members, size = facts.members, len(facts.nodes.nodes)
+    voters = {member.place for member in members.members if member.role == "voter"}
+    if len(voters) in (0, size) or members.node_list.generation >= facts.nodes.generation:
+        return None
+    return CommandFailed(
+        f"the cluster has {len(voters)} voters, because they have not learned the list of {size} nodes",
+        ExitCode.UNHEALTHY,
+        hint="run `ticketing config push`, or copy each node's directory, without state/, to its host and restart"
+        " the nodes one at a time; then run this again",
+    )
 
 
 def _caught_up(goal: Goal, facts: Facts, run: Run) -> Step:
