@@ -27,6 +27,13 @@ case $1 in
     *) exec podman --url $DOCKER_HOST "$@" ;;
 esac
 """,
+    # netavark 1.4 gives its bridge no MAC address, so the kernel takes the lowest one among the containers. Each change
+    # cuts them off from their name server until their ARP entries expire. Later versions fix the address, as this does.
+    "/usr/local/libexec/podman/netavark": """#!/bin/sh
+PATH=$PATH:/usr/sbin:/usr/bin
+/usr/lib/podman/netavark "$@" || exit
+for bridge in $(ip -oneline link show type bridge | cut -d: -f2); do ip link set $bridge address 02:00:00:00:00:01; done
+""",
     "/etc/containers/containers.conf": """[containers]
 cgroups = "disabled"
 keyring = false
