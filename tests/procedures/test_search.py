@@ -53,6 +53,7 @@ SCHEDULES = {
         "form-by-hand",
         [("copy to d", "new-host-dies"), ("copy to d", "old-directory"), ("copy to d", "other-host")],
     ),
+    "the new node starts before a recovery makes its list": ("by-hand", [("copy to d", "power-cut")]),
     "an outdated directory is restored": ("replace", [("push to c", "old-directory")]),
 }
 

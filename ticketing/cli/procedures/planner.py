@@ -50,6 +50,10 @@ LEADERLESS_S = 10.0
 
 _NO_MAJORITY = (ClusterState.MAJORITY_LOST, ClusterState.MAJORITY_UNREACHABLE)
 _FORMED = (ClusterState.SERVING, ClusterState.WAITING_FOR_LEASES)
+_DISTRIBUTE = (
+    "run `ticketing config push`, or copy each node's directory, without state/, to its host and restart the nodes one"
+    " at a time; then run this again"
+)
 _PASSING = ("busy", "committing")
 
 
@@ -232,8 +236,7 @@ def _voters_lag(facts: Facts) -> CommandFailed | None:
     return CommandFailed(
         f"the cluster has {len(voters)} voters, because they have not learned the list of {size} nodes",
         ExitCode.UNHEALTHY,
-        hint="run `ticketing config push`, or copy each node's directory, without state/, to its host and restart"
-        " the nodes one at a time; then run this again",
+        hint=_DISTRIBUTE,
     )
 
 
@@ -468,6 +471,10 @@ def _form(goal: Goal, change: Change, facts: Facts, run: Run) -> Step | None:
         return Done("announced", facts.nodes, directory=facts.files.directory_of(change, name))
     if facts.silent:
         why = f"waiting for {', '.join(facts.silent)} to start; {_if_gone(facts.silent[0])}"
+    elif facts.reported.generation < facts.nodes.generation:
+        # The new node usually brings the list, but it may have started before the command made one.
+        problem = f"cannot form a domain: no running node has the node list that names the new {name}"
+        return CommandFailed(problem, ExitCode.UNHEALTHY, hint=_DISTRIBUTE)
     elif diagnosis.state is ClusterState.MAJORITY_LOST:
         return Form(facts.sighting.replies)
     else:
