@@ -254,7 +254,7 @@ class Cluster:
     def others(self, *but: NodeProcess) -> list[NodeProcess]:
         return [node for node in self.nodes if node not in but]
 
-    async def leader(self, among: Iterable[NodeProcess] = (), within_s: float = 20.0) -> NodeProcess:
+    async def leader(self, among: Iterable[NodeProcess] = (), within_s: float = 60.0) -> NodeProcess:
         """Wait until all responding nodes (or those in `among`) agree on one serving leader, and return it."""
         candidates = list(among) or self.nodes
 

@@ -24,8 +24,11 @@ async def until(probe: Callable[[], T | None], what: str, within_s: float = 15.0
 async def until_async(probe: Callable[[], Awaitable[T | None]], what: str, within_s: float = 15.0) -> T:
     """Like `until`, for an async probe."""
     deadline = time.monotonic() + within_s
-    while not (found := await probe()):
-        if time.monotonic() > deadline:
+    while True:
+        # Only a probe that began after the deadline can fail, because a blocked loop may have spoiled an earlier one.
+        last = time.monotonic() > deadline
+        if found := await probe():
+            return found
+        if last:
             raise AssertionError(f"not within {within_s:g} s: {what}")
         await asyncio.sleep(STEP_S)
-    return found
