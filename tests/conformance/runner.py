@@ -23,7 +23,7 @@ Outcomes = dict[str, Exception | None]
 def run_scenarios(library: Library, scenarios: Sequence[Scenario], folder: Path) -> Outcomes:
     """Run the scenarios against one library.
 
-    Real-node scenarios get their own event loop. Starting and killing processes blocks the loop, which
+    Real-node scenarios run afterwards. Starting and killing processes blocks the loop and takes the cores, which
     would make scripted servers miss their clients' deadlines.
     """
     real = [scenario for scenario in scenarios if scenario.subject == REAL]
@@ -32,9 +32,10 @@ def run_scenarios(library: Library, scenarios: Sequence[Scenario], folder: Path)
     def run(group: Sequence[Scenario]) -> Outcomes:
         return asyncio.run(_run_group(library, group, folder))
 
-    with ThreadPoolExecutor(2) as threads:
+    # A thread, because the caller may have an event loop of its own.
+    with ThreadPoolExecutor(1) as threads:
         outcomes: Outcomes = {}
-        for part in threads.map(run, (real, scripted)):
+        for part in threads.map(run, (scripted, real)):
             outcomes |= part
     return outcomes
 

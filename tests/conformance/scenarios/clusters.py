@@ -48,7 +48,7 @@ async def release_with_failover(ticket: Ticket) -> None:
 async def until_queued(cluster: Cluster, key: str, waiters: int) -> None:
     """Wait until the leader has this many waiters for the key."""
     leader = await cluster.leader()
-    deadline = now() + 15
+    deadline = now() + 60
     while len((shown := await leader.admin_request("GET", f"/v1/locks/{key}"))["waiters"]) < waiters:
         assert now() < deadline, shown
         await asyncio.sleep(0.02)
