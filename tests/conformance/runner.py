@@ -46,6 +46,8 @@ async def _run_group(library: Library, scenarios: Sequence[Scenario], folder: Pa
     clusters = Clusters(folder)
     slots = asyncio.Semaphore(CONCURRENCY)
     subjects = dict.fromkeys(scenario.subject for scenario in scenarios)
+    # Twenty drivers that start together take the cores, so no scenario's deadline may run meanwhile.
+    started = asyncio.Barrier(len(subjects) or 1)
 
     async def run_subject(subject: str) -> None:
         driver = Driver(library, folder / f"{subject}.log")
@@ -57,6 +59,7 @@ async def _run_group(library: Library, scenarios: Sequence[Scenario], folder: Pa
 
         try:
             await driver.start()
+            await started.wait()
             await asyncio.gather(*map(run, own))
         finally:
             status = await driver.end()
