@@ -86,6 +86,18 @@ async def test_insecure_mode_connects_and_warns(new_server, pem, caplog):
     assert "verification" in caplog.text
 
 
+async def test_a_closing_transport_is_not_closed_again(new_server, pem, monkeypatch):
+    """On Python 3.11.2, as in Debian 12, a second `close` makes the later `abort` print a traceback."""
+    server, again = await new_server(tls=server_context(pem)), []
+    async with TicketBroker([server.address], tls=pem) as broker:
+        assert await broker.wait_ready(30)
+        session = dispatcher_of(broker).pool.leader_session
+        session._transport.close()
+        monkeypatch.setattr(session._transport, "close", lambda: again.append(True))
+        session.close("closed", "the client closed the connection", flush=True)
+    assert not again
+
+
 async def test_tls_never_falls_back_to_plain_tcp(new_server, pem):
     server = await new_server()
     async with TicketBroker([server.address], tls=pem) as broker:

@@ -722,8 +722,9 @@ class Session(asyncio.BufferedProtocol):
         # A closed loop cannot operate its transports.
         if transport is None or self._loop.is_closed():
             return
-        if flush:
-            if expects_response and transport.can_write_eof() and not transport.is_closing():
+        # After a second `close`, Python 3.11's TLS transport raises AttributeError in `abort`.
+        if flush and not transport.is_closing():
+            if expects_response and transport.can_write_eof():
                 # Half-close. Closing with unread responses sends a reset, which discards our unread requests.
                 try:
                     transport.write_eof()
