@@ -54,6 +54,10 @@ SCHEDULES = {
         [("copy to d", "new-host-dies"), ("copy to d", "old-directory"), ("copy to d", "other-host")],
     ),
     "the new node starts before a recovery makes its list": ("by-hand", [("copy to d", "power-cut")]),
+    "the directory is lost after a running node's files were overwritten": (
+        "form-by-hand",
+        [(13, "lost-directory"), (36, "lost-directory")],
+    ),
     "an outdated directory is restored": ("replace", [("push to c", "old-directory")]),
 }
 

@@ -44,11 +44,17 @@ def rebuild(cluster: ClusterDirectory, ssh_user: str) -> list[Path]:
     facts = Facts(files, ask_nodes(AdminAccess(tuple(addresses), token, tls), files)[1])
     specs = [node.spec for node in copies]
     lacking = [spec.name for spec in facts.nodes.nodes if spec not in specs]
+    # A replacement at the same address overwrites the files on the host, so copying them again would not help.
+    overwritten = {
+        spec.name
+        for spec in facts.nodes.nodes
+        if any(copy.admin == spec.admin and copy.generation > spec.generation for copy in specs)
+    }
     running = {
         reply.name
         for reply in facts.sighting.replies
         if reply.status or (reply.error and reply.error.refused)
-    }
+    } - overwritten
     if wrong := ", ".join(
         spec.admin for spec in facts.nodes.nodes if spec.name in running.intersection(lacking)
     ):
