@@ -31,12 +31,16 @@ async def test_ca_file_is_read_again_after_each_change(new_server, tmp_path, mon
     monkeypatch.chdir(tmp_path)
     async with TicketBroker([server.address], tls=pem.name) as broker:
         monkeypatch.chdir("/")
+        ended = set()
         for change in ("rotated", "half written", "rotated"):
             await locks(broker)
+            # The spare connection must not be in a handshake, or it would survive without reading the changed file.
+            await until(lambda: len(set(server.sessions) - ended) >= 2)
             if change == "rotated":
                 context.load_cert_chain(certificate(tmp_path))
             else:
                 pem.write_text("-----BEGIN")
+            ended.update(server.sessions)
             for session in list(server.sessions):
                 session.end()
         await locks(broker)
