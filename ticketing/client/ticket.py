@@ -230,7 +230,9 @@ class Ticket:
         lease = self._lease
         self._on_drop = _DO_NOTHING
         if lease.extend_until_ns:
-            self._runtime.stop_extending(lease)
+            if fast := self._runtime.fast_path:
+                fast.extender.discard(lease)
+            self._runtime.extender.discard(lease)
         if lease.holdings is not None:
             lease.holdings.pop(lease, None)
 
@@ -343,10 +345,11 @@ class Ticket:
     def _start_extending(self, loop: asyncio.AbstractEventLoop | None, now: int) -> Ticket:
         """Start auto-extension, if the ticket has it. `loop` is the running loop, and `now` a recent clock reading."""
         self._block_loop = loop
-        lease = self._lease
+        lease, runtime = self._lease, self._runtime
         if self._extend_ns and not lease.extend_until_ns:
             lease.extend_until_ns = now + self._extend_ns
-            self._runtime.start_extending(lease, loop, now)
+            fast = runtime.fast_path
+            (fast.extender if fast and runtime.dispatcher_on(loop) else runtime.extender).add(lease, now)
         return self
 
     def _note_pool_job(self, statement: WithStatement | None) -> None:

@@ -155,7 +155,7 @@ def test_crowd_of_releases_sends_callers_to_the_loop_for_a_while(threaded, broke
     with background_blocked(broker):
         for ticket in tickets:
             ticket.close()
-        assert broker._runtime.direct.borrow(None) is None
+        assert broker._runtime.direct.borrow(None, None, 0) is None
     assert broker.settled_sync(5)
     for _ in range(3):
         pair(broker)

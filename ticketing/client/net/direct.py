@@ -98,24 +98,22 @@ class DirectConnection:
 
     # --- On the caller's thread
 
-    def check_out(self, claim: Claim | None, now: int) -> bool:
+    def check_out(self, claim: Claim | None, leader: Session, now: int) -> bool:
         """Return whether the connection suits its new borrower. If not, the loop takes it back."""
-        dispatcher = self._dispatcher
         self._uses += 1
         self._borrowed_ns = now
-        data = self._receive(0) if self._unconfirmed else b""
-        # Read first: an acquire would be indeterminate on a connection that has already closed.
+        data = self._read_confirmations() if self._unconfirmed else b""
+        session = self.session
         if (
             not (data or self._unwanted)
-            and now < self.session.health.trusted_until_ns
-            and dispatcher.pool.leader_session is self._leader
-            and (
-                claim is None
-                or ((bool(self._unconfirmed) or not self.transport.poll(0)) and self.session.supports(claim))
-            )
+            and now < session.health.trusted_until_ns
+            and leader is self._leader
+            and (session.supports_all or claim is None or session.supports(claim))
+            # Read first: an acquire would be indeterminate on a connection that has already closed.
+            and (claim is None or self._unconfirmed or not self.transport.poll(0))
         ):
             return True
-        post(dispatcher.loop, self._take_back, data)
+        post(self._dispatcher.loop, self._take_back, data)
         return False
 
     def acquire(self, request: Acquire) -> bool:
@@ -125,7 +123,9 @@ class DirectConnection:
             self._owners = _random_owners()
         frame = session.encode_acquire(request, random[0], request.started_ns)
         self._in_flight.append(request)
-        data = self._receive(PATIENCE_MS) if self.transport.send(frame) else b""
+        data = self.transport.exchange(frame, PATIENCE_MS)
+        if self._unconfirmed:
+            data = self._skip_confirmations(data, PATIENCE_MS)
         # Only exactly one grant for this request is read here, so the loop's decoder sees all other input.
         if data and (header := _GRANT_HEADERS.get(data[0])) and data[header.size :] == request.key + b"\n":
             fields = header.unpack_from(data)
@@ -137,7 +137,8 @@ class DirectConnection:
                 and self._pop_request()
             ):
                 request.outcome, request.state = opcode, FINISHED
-                self._check_in()
+                session.health.confirm(self._borrowed_ns)  # the response is more recent than that
+                self._free.append(self)
                 return True
         post(self._dispatcher.loop, self._take_back, data)
         return False
@@ -147,10 +148,13 @@ class DirectConnection:
         frame = encode_release(request.ident, request.key)
         request.attempts += 1
         self._in_flight.append(request)
-        data = self._receive(PATIENCE_MS) if self.transport.send(frame) else b""
+        data = self.transport.exchange(frame, PATIENCE_MS)
+        if self._unconfirmed:
+            data = self._skip_confirmations(data, PATIENCE_MS)
         if data == frame and self._pop_request():  # "released" echoes the request
             request.resolve(RELEASED)
-            self._check_in()
+            self.session.health.confirm(self._borrowed_ns)
+            self._free.append(self)
         elif not post(self._dispatcher.loop, self._take_back, data):
             request.resolve(UNANSWERED)
 
@@ -166,11 +170,14 @@ class DirectConnection:
         elif not post(loop, self._take_back, b""):
             request.resolve(UNANSWERED)
 
-    def _receive(self, within_ms: int) -> bytes:
-        """Return the first input other than "released" for an unconfirmed release, if any arrives in time."""
-        while (data := self.transport.receive(within_ms)) and self._unconfirmed:
-            if data := self._confirm(data):
-                break
+    def _read_confirmations(self) -> bytes:
+        """Like `_skip_confirmations`, for the input that has already arrived."""
+        return self._skip_confirmations(self.transport.exchange(b"", 0), 0)
+
+    def _skip_confirmations(self, data: bytes, within_ms: int) -> bytes:
+        """Return the first input, from `data` on, other than "released" for an unconfirmed release."""
+        while data and self._unconfirmed and not (data := self._confirm(data)):
+            data = self.transport.exchange(b"", within_ms)
         return data
 
     def _confirm(self, data: bytes) -> bytes:
@@ -186,10 +193,6 @@ class DirectConnection:
                 self._unconfirmed.pop(frame, None)
                 data = data.replace(frame, b"", 1)
         return data
-
-    def _check_in(self) -> None:
-        self.session.health.confirm(self._borrowed_ns)  # the response is more recent than that
-        self._free.append(self)
 
     def _pop_request(self) -> Acquire | Retryable | None:
         try:
@@ -270,7 +273,7 @@ class DirectConnection:
         due_ns = _overdue_ns(oldest)
         self._collector.wake_by(due_ns if now < due_ns else now + PATIENCE_MS * MS)
         if now >= due_ns and self._reserve():
-            if (data := self._receive(0)) or oldest.outcome is None:
+            if (data := self._read_confirmations()) or oldest.outcome is None:
                 self._take_back(data)
             else:
                 self._free.append(self)
@@ -352,10 +355,10 @@ class DirectPool:
         self._dispatcher = dispatcher
         self._calls = self._count_until_ns = self._next_dial_ns = self._failures = self._skips = 0
 
-    def borrow(self, claim: Claim | None, domain: str | None = None, now: int = 0) -> DirectConnection | None:
+    def borrow(self, claim: Claim | None, domain: str | None, now: int) -> DirectConnection | None:
         """On any thread: reserve a free connection for one acquire of `claim`, or else for a release in `domain`.
 
-        `now` is an optional recent clock reading.
+        `now` is a recent clock reading.
         """
         dispatcher = self._dispatcher
         # An acquire must not overtake a background release or cancel of its key.
@@ -369,7 +372,7 @@ class DirectPool:
             connection = self._free.pop()
         except IndexError:
             return None
-        return connection if connection.check_out(claim, now or dispatcher.clock()) else None
+        return connection if connection.check_out(claim, leader, now) else None
 
     def offer(self) -> None:
         """On the loop, after it has served a blocking call: let the next call do without it."""

@@ -69,7 +69,7 @@ class Dispatcher:
         if self.closing:
             request.settle(CLOSED)
         elif session is not None:
-            if request.claim and not session.supports(request.claim):
+            if not session.supports_all and request.claim and not session.supports(request.claim):
                 request.settle(UNSUPPORTED)
             else:
                 session.submit(request, now)

@@ -44,6 +44,7 @@ from ticketing.protocol.frames import (
     GRANTED_WAITED,
     LEADER,
     MOVED,
+    NO_OPTIONS,
     NOT_HELD,
     NOT_LEADING,
     PERMIT,
@@ -154,6 +155,8 @@ class Session(asyncio.BufferedProtocol):
         """The address that leader hints use for this node. It differs from `address` behind a proxy."""
         self.extended = False
         """False for a legacy (0.3.0) server, which has no cancel, extension or domain."""
+        self.supports_all = False
+        """The node understands every kind of request, so callers can skip `supports`."""
         self.domain: str | None = None
         self.role = UNKNOWN
         """Maintained by the pool."""
@@ -299,6 +302,7 @@ class Session(asyncio.BufferedProtocol):
         assert banner is not None
         self.banner = banner
         self.extended = banner.extended
+        self.supports_all = banner.scheduling and banner.readers and banner.inspection
         self.domain = banner.domain
         self.node = banner.node_address or self.address
         self.open = True
@@ -403,6 +407,11 @@ class Session(asyncio.BufferedProtocol):
         claim, first_ns = request.claim, request.first_ns
         request.first_ns = first_ns or now
         request.state = SENT
+        if claim and not first_ns and claim.options is NO_OPTIONS and self.supports_all:
+            # Almost every request of a `Lock` is this one, so it skips the general encoder.
+            now_us = now // 1000
+            header = _pack_w(W, wait, request.lease, owner, claim.limit, now_us, now_us)
+            return header + b" ".join(claim.keys) + b"\r\n"
         if not ((claim or first_ns) and self.banner.scheduling):
             opcode = Q if self.extended else frames.ACQUIRE
             return _pack_acquire(opcode, wait, request.lease, owner) + request.key + b"\n"
@@ -410,12 +419,6 @@ class Session(asyncio.BufferedProtocol):
         options = claim.options if claim and self.banner.readers else None
         # `now` may be a cached reading from before `first_ns`.
         first_us = (first_ns if 0 < first_ns < now else now) // 1000
-        if options is frames.NO_OPTIONS:
-            return (
-                _pack_w(W, wait, request.lease, owner, limit, first_us, now // 1000)
-                + b" ".join(keys)
-                + b"\r\n"
-            )
         return frames.encode_w(wait, request.lease, owner, keys, limit, first_us, now // 1000, options)
 
     def supports(self, claim: Claim) -> bool:

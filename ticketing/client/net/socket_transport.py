@@ -87,15 +87,20 @@ class SocketTransport(asyncio.Transport):
         self._shut_down()
         return False
 
-    def receive(self, within_ms: int) -> bytes:
-        """While reading is paused, on any one thread: return the first input, if any arrives in time."""
+    def exchange(self, frame: bytes, within_ms: int) -> bytes:
+        """Send `frame` unless it is empty, and return the first input, if any arrives in time.
+
+        While reading is paused, any one thread may call this.
+        """
         try:
-            return self._socket.recv(_READ_BYTES) if self.poll(within_ms) else b""
-        except _WOULD_BLOCK:
-            pass
+            if not frame or self._socket.send(frame) == len(frame):
+                try:
+                    return self._socket.recv(_READ_BYTES) if self.poll(within_ms) else b""
+                except _WOULD_BLOCK:
+                    return b""
         except OSError as error:
             raise_if_from_signal_handler(error)
-            self._shut_down()
+        self._shut_down()
         return b""
 
     def pause_reading(self) -> None:
@@ -117,7 +122,7 @@ class SocketTransport(asyncio.Transport):
         self.send(data)
 
     def abort(self) -> None:
-        """Close the connection, which also wakes a thread in `receive`."""
+        """Close the connection, which also wakes a thread in `exchange`."""
         self._closing = True
         self._loop.remove_writer(self._descriptor)
         self._loop.remove_reader(self._descriptor)

@@ -25,7 +25,6 @@ from typing import Any, TypeVar
 
 from ticketing.client.errors import BrokerClosed, TicketError, TicketErrorKind
 from ticketing.client.grants.auto_extend import AutoExtender
-from ticketing.client.grants.lease import LeaseState
 from ticketing.client.grants.unconfirmed import UnconfirmedReleases
 from ticketing.client.net.direct import DirectPool
 from ticketing.client.net.dispatcher import DRAIN_S, Dispatcher
@@ -148,17 +147,6 @@ class Runtime:
         if loop is not None and loop in (self._first_loop, self.shared.loop):
             text = "a blocking call would stall the event loop that uses this broker; use `await` or `async with`"
             raise TicketError(TicketErrorKind.INVALID_INPUT, text)
-
-    def start_extending(self, lease: LeaseState, loop: asyncio.AbstractEventLoop | None, now: int) -> None:
-        """Extend a lease automatically. `loop` is the running loop."""
-        fast = self.fast_path
-        (fast.extender if fast is not None and self.dispatcher_on(loop) else self.extender).add(lease, now)
-
-    def stop_extending(self, lease: LeaseState) -> None:
-        """Stop extending a lease."""
-        if fast := self.fast_path:
-            fast.extender.discard(lease)
-        self.extender.discard(lease)
 
     async def settled(self, timeout_s: float) -> bool:
         """Implement `TicketBroker.settled` across both dispatchers."""
