@@ -9,16 +9,16 @@ STAMP := $(VENV)/.installed
 demo: $(STAMP)
 	$(BIN)/ticketing demo
 
-# tests/conftest.py says how the processes share the work.
-PYTEST := $(BIN)/pytest -q --dist loadgroup --no-loadscope-reorder
+# tests/conftest.py says how the processes share the work. Without cached bytecode, each would compile all tests again.
+PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/pytest -q --dist loadgroup --no-loadscope-reorder
 QUICK := smoke or not (slow or process)
 
 # Needs no root, system packages or git history.
+# Tests often wait for leases and elections, so it takes three processes to keep two cores busy.
 test: $(STAMP)
-	$(PYTEST) --numprocesses 2 -m '$(QUICK)'
+	$(PYTEST) --numprocesses 3 -m '$(QUICK)'
 
 # All other tests. Those that need root or a missing program are skipped and say so; .ci/run installs the programs.
-# These tests often wait for leases and elections, so it takes three processes to keep two cores busy.
 test-slow: $(STAMP)
 	$(PYTEST) --numprocesses 3 -m 'not ($(QUICK))'
 

@@ -4,8 +4,8 @@ import pytest
 
 from tests.raft.random_run import RandomRun
 
-QUICK = range(0, 60, 20)
-SLOW = [pytest.param(first, marks=pytest.mark.slow) for first in range(60, 300, 20)]
+QUICK = [0]
+SLOW = [pytest.param(first, marks=pytest.mark.slow) for first in range(20, 300, 20)]
 
 
 @pytest.mark.parametrize("first", [*QUICK, *SLOW])

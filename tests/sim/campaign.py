@@ -31,7 +31,7 @@ class Campaign:
     def __init__(self, *, say: Callable[[str], None] = print, only_first: bool = False) -> None:
         self.count = self.violated = 0
         self.stopped = False
-        self._totals: Counter[str] = Counter()
+        self.totals: Counter[str] = Counter()
         self._say = say
         self._only_first = only_first
 
@@ -61,14 +61,14 @@ class Campaign:
 
     def add(self, result: Result) -> None:
         self.count += 1
-        self._totals.update({name: getattr(result, name) for name in SUMMED})
+        self.totals.update({name: getattr(result, name) for name in SUMMED})
         if result.failure:
             self.violated += 1
             self._say(f"seed {result.seed}: {result.failure[:SHOWN]}")
             self.stopped |= self._only_first
 
     def __str__(self) -> str:
-        total = self._totals
+        total = self.totals
         return (
             f"{self.count} seeds, {self.violated} violated; {total['events']} events;"
             f" {total['virtual_ns'] / S:.0f} virtual s in {total['cpu_s']:.0f} s of CPU time;"

@@ -9,7 +9,6 @@ import sys
 import pytest
 
 from tests.sim.campaign import Campaign
-from tests.sim.run import run_seed
 
 QUICK = range(50)
 CAMPAIGN = range(50, 500)
@@ -22,15 +21,10 @@ def test_no_seed_violates_an_invariant(seeds: range) -> None:
     campaign.run(seeds[0], seeds[-1], jobs=2)
     assert not violations, "replay with: python -m tests.sim --seed N"
     assert campaign.count == len(seeds)
-
-
-def test_seeds_exercise_elections_conflicts_changes_and_snapshots() -> None:
-    results = [run_seed(seed) for seed in range(1, 25)]
-    assert sum(result.grants for result in results) > 200
-    assert sum(result.elections for result in results) > 2 * len(results)
-    assert any(result.conflicts for result in results)
-    assert any(result.changes for result in results)
-    assert any(result.snapshots for result in results)
+    # Seeds in which nothing happens would pass too.
+    assert campaign.totals["grants"] > 8 * len(seeds)
+    assert campaign.totals["elections"] > 2 * len(seeds)
+    assert all(campaign.totals[name] for name in ("conflicts", "changes", "snapshots"))
 
 
 @pytest.mark.slow

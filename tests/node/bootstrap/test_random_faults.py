@@ -13,6 +13,7 @@ from tests.node.bootstrap.model import Cluster
 from ticketing.units import SECOND
 
 Event = Callable[[Cluster, Random], object]
+SEEDS = [*range(10), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(10, 50))]
 
 
 def deliver(cluster: Cluster, rng: Random) -> None:
@@ -116,7 +117,7 @@ def recover(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("count", [3, 5])
-@pytest.mark.parametrize("seed", range(50))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_permits_form_one_domain_at_most(count: int, seed: int) -> None:
     rng = Random(f"permit {count} {seed}")
     cluster = Cluster(count, rng)
@@ -134,7 +135,7 @@ def test_permits_form_one_domain_at_most(count: int, seed: int) -> None:
 
 
 @pytest.mark.parametrize("count", [3, 5])
-@pytest.mark.parametrize("seed", range(50))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_operator_domains_never_overlap(count: int, seed: int) -> None:
     rng = Random(f"operator {count} {seed}")
     cluster = Cluster(count, rng, permit=rng.choice(("permit", "")), age_s=rng.choice((60, 4000)))
@@ -147,6 +148,7 @@ def test_operator_domains_never_overlap(count: int, seed: int) -> None:
     assert domain in cluster.formed
 
 
+@pytest.mark.slow
 def test_seeds_cover_the_interesting_cases() -> None:
     """The seeds must produce half-formed domains, successive domains and rejoins."""
     half = chains = served = rejoins = 0

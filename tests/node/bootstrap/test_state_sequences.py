@@ -182,9 +182,8 @@ def _hosts_with_files(monkeypatch):
     monkeypatch.setattr(os, "fsync", lambda _descriptor: None)
 
 
-@pytest.mark.parametrize(
-    "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 14))]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(14))
 def test_tokens_rise_and_clients_are_served_whatever_happens_to_the_state(seed, tmp_path):
     history = History(Random(seed), tmp_path)
     for _ in range(STEPS):
