@@ -82,6 +82,9 @@ class Scenario:
         self._cancelled, self._voted, self._prepared = set(), set(), set()
         self._processes = {}
         self._branches = len(schedule) < EVENTS_MAX
+        events = " ".join(event for _, event in schedule)
+        self._may_forget_resize = "power-cut" in events and "-directory" in events
+        """A power cut ends the leader's plan, and the cluster directory has the only other record of it."""
 
     def run(self, verified=frozenset()):
         """Raise `Violation` unless the property holds. Stop early at a state in `verified`."""
@@ -274,9 +277,15 @@ class Scenario:
     def _check_strays(self):
         """A host that merely waits would take its node over at the next restart."""
         site = self.site
-        listed = ClusterDirectory(site.root).all_nodes()[0].settings.node.node_list.nodes
+        nodes = ClusterDirectory(site.root).all_nodes()[0].settings.node.node_list
+
+        def may_run(spec):
+            # The nodes of a forgotten resize wait for another one. They have no node to take over.
+            unplanned = spec.name not in nodes.names and spec.generation > nodes.generation
+            return spec in nodes.nodes or (unplanned and self._may_forget_resize)
+
         for _ in range(STRAY_EXIT_S):
-            strays = [h.name for h in site.running() if h.spec not in listed and not h.up.local.retirement]
+            strays = [h.name for h in site.running() if not (may_run(h.spec) or h.up.local.retirement)]
             if not strays:
                 return
             site.world.run(SECOND)

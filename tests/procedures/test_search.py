@@ -58,6 +58,10 @@ SCHEDULES = {
         "form-by-hand",
         [(13, "lost-directory"), (36, "lost-directory")],
     ),
+    "a power cut and a backup erase every record of a resize": (
+        "undo-grow",
+        [(18, "power-cut"), (24, "old-directory")],
+    ),
     "an outdated directory is restored": ("replace", [("push to c", "old-directory")]),
 }
 
