@@ -80,7 +80,8 @@ def build_jvm() -> Program:
     subprocess.run([*maven, "compile", "dependency:copy-dependencies"], cwd=folder, check=True)
     (redisson,) = re.findall(r"redisson</artifactId>\s*<version>(.+)<", (folder / "pom.xml").read_text())
     command = ["java", "-cp", f"{folder}/target/classes:{folder}/target/dependency/*", "benchmark.Worker"]
-    return Program(command, f"Java {first_line('java', '--version').split()[1]}, Redisson {redisson}")
+    versions = f"Java {first_line('java', '--version').split()[1]}, Redisson {redisson}"
+    return Program(command, versions, warm_up_rounds=20)
 
 
 REFERENCE = Language(
