@@ -13,6 +13,7 @@ from ticketing.locks.commands import Cancel, ChangeOwner, Extend, Revoke
 from ticketing.locks.manager import cancellations, expiry, fronts, manager
 from ticketing.locks.manager.manager import ManagerLimits
 from ticketing.locks.manager.proposals import CANCELS_PER_BATCH
+from ticketing.native import is_compiled
 from ticketing.protocol import frames
 from ticketing.server.settings import ShellLimits
 
@@ -91,7 +92,8 @@ def test_a_keys_only_waiter_takes_less_than_500_bytes_and_a_held_key_nothing() -
     finally:
         tracemalloc.stop()
     assert harness.lock_manager.waiting == len(keys)
-    assert allocated / len(keys) < 500
+    # mypyc adds a pointer to the waiter and another to its key's state.
+    assert allocated / len(keys) < 500 + 16 * is_compiled()
 
 
 # --- proposal budget
