@@ -21,8 +21,8 @@ def test_no_seed_violates_an_invariant(seeds: range) -> None:
     campaign.run(seeds[0], seeds[-1], jobs=2)
     assert not violations, "replay with: python -m tests.sim --seed N"
     assert campaign.count == len(seeds)
-    # Seeds in which nothing happens would pass too.
-    assert campaign.totals["grants"] > 8 * len(seeds)
+    # A run in which nothing happens violates no invariant, so check that these runs did real work.
+    assert campaign.totals["grants"] > 9 * len(seeds)
     assert campaign.totals["elections"] > 2 * len(seeds)
     assert all(campaign.totals[name] for name in ("conflicts", "changes", "snapshots"))
 
