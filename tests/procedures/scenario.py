@@ -280,7 +280,7 @@ class Scenario:
         nodes = ClusterDirectory(site.root).all_nodes()[0].settings.node.node_list
 
         def may_run(spec):
-            # The nodes of a forgotten resize wait for another one. They have no node to take over.
+            # The added nodes of a forgotten resize may keep waiting. Their names are unlisted, so they displace nobody.
             unplanned = spec.name not in nodes.names and spec.generation > nodes.generation
             return spec in nodes.nodes or (unplanned and self._may_forget_resize)
 

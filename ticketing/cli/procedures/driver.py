@@ -314,7 +314,8 @@ class Driver:
         if step.committed and not step.then_begin:
             say("updated all local files; if an address has changed, give client.toml to applications")
         elif not step.committed and (change.key != self._goal.key or step.then_begin):
-            address = change.key and change.add[0].client  # The leader does not report another copy's.
+            # The address is unknown if another copy of the cluster directory began the replacement.
+            address = change.key and change.add[0].client
             say(f"cancelled {change.subject}" + (f" at {address}" if address else ""))
         gone = change.remove if step.committed else [spec.name for spec in change.add if not change.key]
         if gone and (steps := apply_steps(cluster.root)):

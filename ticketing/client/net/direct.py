@@ -171,11 +171,11 @@ class DirectConnection:
             request.resolve(UNANSWERED)
 
     def _read_confirmations(self) -> bytes:
-        """Like `_skip_confirmations`, for the input that has already arrived."""
+        """Complete the unconfirmed releases whose responses have arrived, and return any other input."""
         return self._skip_confirmations(self.transport.exchange(b"", 0), 0)
 
     def _skip_confirmations(self, data: bytes, within_ms: int) -> bytes:
-        """Return the first input, from `data` on, other than "released" for an unconfirmed release."""
+        """Complete the unconfirmed releases that `data` answers, and return the rest. If it is empty, read more."""
         while data and self._unconfirmed and not (data := self._confirm(data)):
             data = self.transport.exchange(b"", within_ms)
         return data

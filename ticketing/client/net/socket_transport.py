@@ -90,7 +90,7 @@ class SocketTransport(asyncio.Transport):
     def exchange(self, frame: bytes, within_ms: int) -> bytes:
         """Send `frame` unless it is empty, and return the first input, if any arrives in time.
 
-        While reading is paused, any one thread may call this.
+        While reading is paused, any one thread may call this. It repeats `send` to save a call on every request.
         """
         try:
             if not frame or self._socket.send(frame) == len(frame):
