@@ -91,6 +91,17 @@ def test_the_addresses_reveal_the_platform(hosts, platform):
     assert Platform.of(f"{host}:7225" for host in hosts) is platform
 
 
+def test_no_advice_on_kubernetes_names_a_step_for_hosts():
+    def advice(platform):
+        texts = [
+            getattr(platform, name) for name, item in vars(Platform).items() if isinstance(item, property)
+        ]
+        return " ".join([*texts, platform.if_gone("node-2")])
+
+    for step in ("config push", "node start", "--host", "its service"):
+        assert (step in advice(Platform.HOSTS), step in advice(Platform.KUBERNETES)) == (True, False)
+
+
 def test_cause_has_the_countdown_and_the_missing_nodes():
     diagnosis = diagnosis_of([voter(1, serves_in_s=16.2)])
     assert (diagnosis.remaining_s, "17 s" in diagnosis.cause) == (16.2, True)

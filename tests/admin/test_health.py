@@ -1,5 +1,7 @@
 """Findings derived from the statuses of all nodes."""
 
+from dataclasses import replace
+
 import pytest
 
 from tests.support.statuses import outsider, replies, voter
@@ -95,3 +97,18 @@ def test_named_tokens_must_be_equal_and_supported():
     assert codes(having(LEADER), having(SECOND), older) == []
     assert codes(leader, having(SECOND, "a:1:1"), older) == ["named_tokens_unsupported"]
     assert codes(leader, having(SECOND, "a:1:2"), THIRD) == ["credentials_differ"]
+
+
+@pytest.mark.parametrize(("host", "pushes"), [("{}.example", True), ("{}.locks.default.svc", False)])
+def test_an_outdated_admin_file_gets_advice_that_works_on_the_platform(host, pushes):
+    listed = [
+        {"place": name, "admin": f"{host.format(name)}:7225"} for name in ("node-1", "node-2", "node-3")
+    ]
+    leader = LEADER | {"membership": LEADER["membership"] | {"node_list": {"generation": 2, "nodes": listed}}}
+    found = [
+        replace(reply, address=f"{host.format(reply.name)}:7225")
+        for reply in replies(leader, SECOND, THIRD, None)
+    ]
+    (notice,) = (item for item in cluster_health(found).findings if item.code == "admin_file_outdated")
+    assert "node-4 was removed" in notice.message
+    assert ("config push" in notice.message) == pushes

@@ -115,7 +115,7 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
         *_size_findings(leader, statuses, len(replies)),
         *_outdated_token_findings(statuses, platform),
         *_node_list_findings(statuses, platform),
-        *_moved_findings(replies),
+        *_moved_findings(replies, platform),
         *_recovery_findings(statuses),
         *_credential_findings(statuses, platform),
         *_named_token_findings(statuses, platform),
@@ -325,7 +325,7 @@ def _recovery_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
             )
 
 
-def _moved_findings(replies: Sequence[Reply]) -> Iterator[Finding]:
+def _moved_findings(replies: Sequence[Reply], platform: Platform) -> Iterator[Finding]:
     """Explain a node that does not answer because admin.toml has missed a replacement or a resize."""
     lists = (status.membership.node_list for status in statuses_of(replies))
     newest = max(lists, key=lambda nodes: nodes.generation, default=NodeList())
@@ -335,7 +335,7 @@ def _moved_findings(replies: Sequence[Reply]) -> Iterator[Finding]:
             where = f"is at {listed[reply.name]}" if reply.name in listed else "was removed"
             message = (
                 f"according to the other nodes, {reply.name} {where}, so admin.toml may be out of date;"
-                " `ticketing config push` updates the cluster directory"
+                f" {platform.update_admin_file}"
             )
             yield Finding("admin_file_outdated", message, "notice")
 

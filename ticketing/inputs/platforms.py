@@ -88,6 +88,24 @@ class Platform(Enum):
         return elsewhere
 
     @property
+    def update_admin_file(self) -> str:
+        """The advice for an admin.toml that has missed a replacement or a resize."""
+        if self is Platform.KUBERNETES:
+            return (
+                "a pod gets the current file within two minutes; elsewhere, use the newest cluster directory"
+            )
+        return "`ticketing config push` updates the cluster directory"
+
+    def if_gone(self, name: str) -> str:
+        """Return the advice for a node that a new domain needs, but that will never start again where it was."""
+        if self is Platform.KUBERNETES:
+            return f"if the worker or the volume of {name} is gone for good, move its pod (see {KUBERNETES_PAGE})"
+        return (
+            f"if the host of {name} is gone for good or its node exits with 12,"
+            f" run `ticketing node replace --node {name} --host HOST --form`"
+        )
+
+    @property
     def remove_installation(self) -> str:
         """The advice that gets rid of a node that was replaced or removed."""
         if self is Platform.KUBERNETES:

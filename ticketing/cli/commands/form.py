@@ -97,10 +97,8 @@ def _check_can_form(replies: Sequence[Reply], *, discard: bool) -> None:
     if silent := "; ".join(
         f"{reply.name} does not answer ({reply.error})" for reply in replies if reply.error
     ):
-        hint = (
-            f"run {platform_of(replies).start_phrase}; if a host is gone for good or its node exits with 12,"
-            f" run `ticketing node replace --node {next(r.name for r in replies if r.error)} --host HOST --form`"
-        )
+        platform, first = platform_of(replies), next(reply.name for reply in replies if reply.error)
+        hint = f"run {platform.start_phrase}; {platform.if_gone(first)}"
         raise CommandFailed(f"forming a domain needs every node: {silent}", ExitCode.UNREACHABLE, hint=hint)
     statuses = statuses_of(replies)
     if any(status.standalone for status in statuses):

@@ -17,7 +17,7 @@ from ticketing.cli.credentials.rollout import (
     Disconnect,
     Outcome,
     Policy,
-    platform_of,
+    configured_platform,
     require_no_replacement,
     roll_out,
 )
@@ -276,7 +276,7 @@ def use(
                 f"{cluster.root} has no {kind}.toml", hint="pass the cluster directory with --dir"
             )
         if rejections := tokens.rejections(file, kind, secret):
-            hint = platform_of(cluster.nodes()).update_files_or(
+            hint = configured_platform(cluster.nodes()).update_files_or(
                 "start stopped nodes, and run `ticketing config push` for remote ones"
             )
             raise CommandFailed(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ticketing.admin.errors import AdminError
 from ticketing.cli.credentials.reload import local_fingerprints, node_status
-from ticketing.cli.credentials.rollout import Policy, platform_of, require_no_replacement, roll_out
+from ticketing.cli.credentials.rollout import Policy, configured_platform, require_no_replacement, roll_out
 from ticketing.cli.credentials.rotation import Progress
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.remote.push import plan_push, push
@@ -25,7 +25,7 @@ def require_loaded(cluster: ClusterDirectory, kind: str) -> None:
         except AdminError as error:
             errors.append(f"{node.name}: {error}")
     if errors:
-        hint = platform_of(cluster.all_nodes()).update_files_or(
+        hint = configured_platform(cluster.all_nodes()).update_files_or(
             "run `ticketing config push`, or copy each node's tls/ directory to its host"
         )
         raise CommandFailed("; ".join(errors), ExitCode.UNHEALTHY, hint=hint)

@@ -15,7 +15,7 @@ from ticketing.cli.confirm import confirm
 from ticketing.cli.credentials.rollout import (
     Disconnect,
     Policy,
-    platform_of,
+    configured_platform,
     require_no_replacement,
     roll_out,
 )
@@ -108,7 +108,7 @@ def read_only_secret(root: Path, name: str) -> str:
     with cluster.lock():
         token = create(cluster, NamedToken(name=name, kind=READ_ONLY, secrets=()))
         if store(cluster, token):
-            advice = platform_of(cluster.nodes()).update_files_or("run `ticketing config push`")
+            advice = configured_platform(cluster.nodes()).update_files_or("run `ticketing config push`")
             rest = "" if cluster.publish() else f" Remote nodes need it too: {advice}."
             say(f"Added the read-only token {name}.{rest}")
         return secret_in_use(cluster, token)

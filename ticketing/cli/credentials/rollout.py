@@ -137,7 +137,7 @@ def roll_out(
         _wait_for_kubelets(cluster, nodes, reason)
     deadline_s = time.monotonic() + VERIFY_S
     while True:
-        outcome = Outcome(closed=None if disconnect is None else 0, platform=platform_of(nodes))
+        outcome = Outcome(closed=None if disconnect is None else 0, platform=configured_platform(nodes))
         for node in nodes:
             if policy is Policy.BEST_EFFORT:
                 _try_push(cluster, node, outcome)
@@ -149,8 +149,8 @@ def roll_out(
         time.sleep(POLL_S)
 
 
-def platform_of(nodes: Sequence[LoadedNode]) -> Platform:
-    """Return where these nodes run."""
+def configured_platform(nodes: Sequence[LoadedNode]) -> Platform:
+    """Return where these nodes run, according to their files."""
     return Platform.of(node.spec.client for node in nodes)
 
 

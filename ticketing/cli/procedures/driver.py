@@ -12,7 +12,7 @@ from ticketing.admin.client import AdminAccess
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import LeaderClient, new_id
 from ticketing.cli.confirm import confirm
-from ticketing.cli.credentials.rollout import Policy, platform_of, roll_out
+from ticketing.cli.credentials.rollout import Policy, configured_platform, roll_out
 from ticketing.cli.errors import CommandFailed, say, warn
 from ticketing.cli.local.owner import node_owner
 from ticketing.cli.local.processes import LOG, last_lines, node_pid
@@ -358,7 +358,7 @@ class Driver:
             self._cluster, "node replaced", Policy.RELOAD_ONLY, nodes=[load_node(home)]
         ).reloads
         if result.outcome in ("elsewhere", "refused"):
-            advice = platform_of(self._cluster.all_nodes()).update_files_or(
+            advice = configured_platform(self._cluster.all_nodes()).update_files_or(
                 f"run `ticketing config push`, or copy {home} without state/ to its host"
             )
             hint = f"{advice}; then run this again"

@@ -15,6 +15,7 @@ from ticketing.admin.models import Member, Members, NodeStatus, parse
 from ticketing.cli.errors import CommandFailed
 from ticketing.config.node_list import is_adoptable, newest
 from ticketing.inputs.addresses import Address
+from ticketing.inputs.platforms import Platform
 from ticketing.node.settings import NodeList, NodeSpec
 
 EXCLUDED = "excluded"
@@ -190,6 +191,11 @@ class Facts:
     def nodes(self) -> NodeList:
         """The true node list."""
         return self.reported if self.reported.generation > self.files.nodes.generation else self.files.nodes
+
+    @property
+    def platform(self) -> Platform:
+        """Where the nodes run."""
+        return Platform.of(spec.client for spec in self.nodes.nodes)
 
     @property
     def statuses(self) -> list[NodeStatus]:

@@ -48,7 +48,6 @@ from ticketing.cli.procedures.model import (
 )
 from ticketing.cli.procedures.progress import progress_lines
 from ticketing.config.node_list import with_node
-from ticketing.inputs.platforms import Platform
 from ticketing.node.settings import NodeList
 
 REQUESTS_MAX = 15
@@ -250,11 +249,10 @@ def _voters_lag(facts: Facts) -> CommandFailed | None:
     voters = {member.place for member in members.members if member.role == "voter"}
     if len(voters) in (0, size) or members.node_list.generation >= facts.nodes.generation:
         return None
-    platform = Platform.of(spec.client for spec in facts.nodes.nodes)
     return CommandFailed(
         f"the cluster has {len(voters)} voters, because they have not learned the list of {size} nodes",
         ExitCode.UNHEALTHY,
-        hint=f"{platform.update_files_or(_DISTRIBUTE)}; then run this again",
+        hint=f"{facts.platform.update_files_or(_DISTRIBUTE)}; then run this again",
     )
 
 
@@ -412,7 +410,7 @@ def _need_leader(goal: Goal, facts: Facts, run: Run) -> Step | None:
     if isinstance(goal, ReplaceGoal) and goal.name in gone and not goal.undo:
         hint += f" If the host of {goal.name} is gone for good, add --form to this command." * (not goal.form)
     elif gone:
-        hint += f" But {_if_gone(gone[0])}."
+        hint += f" But {facts.platform.if_gone(gone[0])}."
     return CommandFailed(f"no leader serves: {diagnosis.summary}", ExitCode.UNREACHABLE, hint=hint)
 
 
@@ -425,10 +423,6 @@ def _needed(facts: Facts) -> list[str]:
         stopped = {voter.place for status in facts.statuses for voter in status.membership.stopped_voters}
         return [name for name in facts.silent if name in stopped]
     return facts.silent
-
-
-def _if_gone(name: str) -> str:
-    return f"if the host of {name} is gone for good, run `ticketing node replace --node {name} --host HOST --form`"
 
 
 def _wait(change: Change, facts: Facts, attempt: Attempt) -> Wait:
@@ -509,11 +503,11 @@ def _form(goal: Goal, change: ReplaceChange, facts: Facts, run: Run) -> Step | N
     if not goal.wait:
         return Done("announced", facts.nodes, directory=facts.files.directory_of(change, name))
     if facts.silent:
-        why = f"waiting for {', '.join(facts.silent)} to start; {_if_gone(facts.silent[0])}"
+        why = f"waiting for {', '.join(facts.silent)} to start; {facts.platform.if_gone(facts.silent[0])}"
     elif facts.reported.generation < facts.nodes.generation:
         # The new node usually brings the list, but it may have started before the command made one.
         problem = f"cannot form a domain: no running node has the node list that names the new {name}"
-        return CommandFailed(problem, ExitCode.UNHEALTHY, hint=_DISTRIBUTE)
+        return CommandFailed(problem, ExitCode.UNHEALTHY, hint=facts.platform.update_files_or(_DISTRIBUTE))
     elif diagnosis.state is ClusterState.MAJORITY_LOST:
         return Form(facts.sighting.replies)
     else:
