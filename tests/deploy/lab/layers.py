@@ -24,14 +24,18 @@ IMAGE_PYTHON = re.search(r"FROM python:([\d.]+)-slim", (PROJECT / "Dockerfile").
 PACKAGES = (
     "ca-certificates,dbus,iproute2,openssh-client,openssh-server,python3-venv,sudo,systemd,systemd-sysv"
 )
-ENGINE_PACKAGES = "aardvark-dns catatonit crun iptables netavark podman"
-COMPOSE = "docker-compose=2.29.7"
-"""Version 5.5.1 recreates every container at each `up` under this podman."""
+COMPOSE = "docker-compose=5"
 KUBELET_PACKAGES = "catatonit containerd containernetworking-plugins runc"
 KUBERNETES = (
     *(f"kubernetes-{part}=1.34" for part in ("client", "node", "server")),
     *("kubernetes-helm=4", "coredns", "etcd"),
 )
+_DOCKER = """
+apt-get install -y -qq --no-install-recommends docker.io
+apt-get clean
+mkdir -p /usr/local/lib/docker/cli-plugins
+ln -s /opt/compose/bin/docker-compose /usr/local/lib/docker/cli-plugins
+"""
 _COMPILER = r"""
 mkdir -p /added/srv/debs /added/etc/apt
 apt-get install -y -qq --no-install-recommends --download-only gcc libc6-dev
@@ -178,17 +182,15 @@ def _with_apt(base, upper, script):
     in_overlay([base], upper, f"mkdir -p /var/cache/apt/archives/partial; apt-get update -qq; {script}")
 
 
-def engine():
-    """podman, and Compose from conda-forge, because Debian 12 has only version 1."""
+def docker():
+    """Docker from Debian, and Compose from conda-forge, because Debian 12 has only version 1."""
     base = debian()
 
     def build(root):
         _from_conda_forge(root, "/opt/compose", COMPOSE)
-        _with_apt(
-            base, root, f"apt-get install -y -qq --no-install-recommends {ENGINE_PACKAGES}; apt-get clean"
-        )
+        _with_apt(base, root, _DOCKER)
 
-    return cached("engine", (base.name, ENGINE_PACKAGES, COMPOSE), build)
+    return cached("docker", (base.name, _DOCKER, COMPOSE), build)
 
 
 def kubernetes():

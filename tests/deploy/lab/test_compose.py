@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.deploy.lab.compose import compose_host
+from tests.deploy.lab.compose import PURE_PYTHON, compose_host
 from tests.deploy.lab.machines import wait_for
 
 BROKEN = """FROM ticketing:local
@@ -21,7 +21,7 @@ def assert_hints_fit(output):
 @pytest.fixture(scope="module")
 def operator(installation, tmp_path_factory):
     with compose_host(tmp_path_factory.mktemp("machines"), installation(), compiled=False) as operator:
-        operator.follow("compose", "Start the cluster")
+        operator.follow("compose", "Start the cluster", PURE_PYTHON)
         yield operator
 
 
@@ -92,7 +92,7 @@ def test_resize_loses_no_lock(operator):
 def test_cluster_recovers_from_a_power_cut(operator):
     before, token = operator.healthy(), operator.fencing_token()
     operator.machine.power_off()
-    wait_for(lambda: operator.machine.unit("podman-restart", "ActiveState") == "active", "the engine starts")
+    wait_for(lambda: operator.machine.unit("docker", "ActiveState") == "active", "the engine starts")
     assert operator.healthy()["domain"] != before["domain"]
     assert operator.fencing_token() > token
 

@@ -4,8 +4,19 @@ import pytest
 
 from tests.deploy.lab import layers
 from tests.deploy.lab.machines import wait_for
-from tests.deploy.lab.operator import HOSTS, REFUSED, RELEASED, REMOVED, UNHEALTHY, UNREACHABLE
+from tests.deploy.lab.operator import (
+    EARLY_RELEASE,
+    HOSTS,
+    LAST_RELEASE,
+    REFUSED,
+    REMOVED,
+    UNHEALTHY,
+    UNREACHABLE,
+)
 from tests.support.runbook import read_page
+from ticketing import __version__
+
+GENERATED_UNIT = "/root/ticketing-cluster/deploy/systemd/ticketing@.service"
 
 
 @pytest.fixture
@@ -20,8 +31,9 @@ def assert_retired(host, name):
     assert host.unit(f"ticketing@{name}", "ExecMainStatus") == str(REMOVED)
 
 
-def test_upgrade_from_the_last_release(systemd_cluster):
-    with systemd_cluster(RELEASED) as operator, operator.client():
+@pytest.mark.parametrize("release", [LAST_RELEASE, EARLY_RELEASE])
+def test_upgrade_loses_no_lock(systemd_cluster, release):
+    with systemd_cluster(release) as operator, operator.client():
         before = operator.healthy()
         for machine in operator.machines.values():
             if machine.is_on:
@@ -32,10 +44,10 @@ def test_upgrade_from_the_last_release(systemd_cluster):
         for old, new in zip(before["nodes"], after["nodes"], strict=True):
             host, unit = operator.machines[HOSTS[new["place"]]], f"ticketing@{new['place']}"
             assert int(new["node_id"]) > int(old["node_id"])
-            # Only the new program sets priorities, and only the new unit has a system call filter.
-            assert host.check(f"journalctl -q -p notice..notice -t ticketing -u {unit}")
-            host.check(f"grep -P 'Seccomp:\\t2' /proc/{host.unit(unit, 'MainPID')}/status")
-            assert host.unit(unit, "StartLimitIntervalUSec") == "0"
+            assert new["version"] == __version__ != old["version"]
+            installed = host.path(host.unit(unit, "FragmentPath"))
+            assert installed.read_text() == operator.machine.path(GENERATED_UNIT).read_text()
+            assert host.unit(unit, "NeedDaemonReload") == "no"
 
 
 def test_rotations_lose_no_lock_and_revoke_the_old_credentials(operator):
