@@ -8,7 +8,7 @@ import pytest
 from tests.node.bootstrap.steps import acquire, end_all, every_size, form, kill, rejoin, stop, waits_s
 from tests.node.fake_shell import formed
 from ticketing.node.bootstrap.journal import PERIOD_NS, QUARANTINE_NS, REWRITE_NS
-from ticketing.node.bootstrap.recovery import Report, required_wait_ns
+from ticketing.node.bootstrap.recovery import REPORT_EVERY_NS, Report, required_wait_ns
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.state_files import Epoch, LeaseBound
 from ticketing.protocol import frames
@@ -54,6 +54,20 @@ def test_after_a_crash_the_wait_counts_from_the_last_start_and_not_from_form(siz
         form(cluster)
     cluster.world.until(cluster.serving)
     assert 20 * SECOND <= cluster.world.now_ns - started_ns < 20_300 * MS
+
+
+@pytest.mark.parametrize("end", [stop, kill])
+@pytest.mark.parametrize("size", [3, 5])
+def test_nodes_that_wait_for_an_old_lease_report_at_a_bounded_rate(size, end):
+    cluster = formed(size)
+    acquire(cluster, 200)
+    cluster.world.until(lambda: all(follower.up.state.table.held for follower in cluster.followers))
+    end_all(cluster, end)
+    form(cluster)
+    kinds = []
+    cluster.machines[0].drops = lambda _place, kind, _payload: kinds.append(kind)
+    cluster.world.run(2 * REPORT_EVERY_NS)
+    assert size - 1 <= kinds.count(PeerKind.RECOVERY) <= 4 * (size - 1)
 
 
 def test_a_long_lease_stops_counting_once_it_must_have_expired():

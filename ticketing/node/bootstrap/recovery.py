@@ -19,6 +19,10 @@ from ticketing.node.state_files import Duration, LeaseBound, covers_an_epoch, wi
 from ticketing.units import MS
 
 REPORT_EVERY_NS = 500 * MS
+GAIN_MIN_NS = 10 * MS
+"""The rate margin shrinks with the bound, so each new report proves a slightly shorter wait. If every such gain
+caused a write and a report, the nodes would answer each other without a pause.
+"""
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -79,7 +83,7 @@ class Quarantine:
             return
         domain_id = member.state.domain.domain_id
         wait_ns = self._proven_wait_ns(domain_id, now_ns)
-        if wait_ns < left_ns:
+        if wait_ns + GAIN_MIN_NS <= left_ns:
             self.shorten(member, wait_ns, now_ns)
         elif now_ns >= self._next_report_ns:
             self.report(domain_id, now_ns, left_ns)
