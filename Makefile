@@ -231,10 +231,12 @@ NODES ?= 5
 chaos: $(STAMP) ## Inject faults into a real cluster for MINUTES minutes
 	$(BIN)/python -m tests.chaos --seed $(SEED) --minutes $(MINUTES) --nodes $(NODES)
 
+# The pip that comes with Python 3.11 takes twice as long.
 $(STAMP): pyproject.toml
 	$(PYTHON) -c 'import sys; sys.exit(0 if sys.version_info >= (3, 11) else "ticketing needs Python 3.11 or newer: make PYTHON=python3.11 ...")'
 	$(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet --editable '.[dev]'
+	$(BIN)/python -m pip install --quiet 'pip>=25.1'
+	$(BIN)/python -m pip install -qq --editable '.[dev]'
 	touch $(STAMP)
 
 clean: ## Delete everything that make has built

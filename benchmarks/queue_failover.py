@@ -115,11 +115,7 @@ async def steady_state(before: Cluster, after: Cluster, revision: str, rounds: i
 
 
 def compare_with(revision: str, rounds: int) -> list[Figure]:
-    with (
-        tempfile.TemporaryDirectory() as source,
-        running(checkout(revision, Path(source))) as before,
-        running() as after,
-    ):
+    with running(checkout(revision)) as before, running() as after:
         return uvloop.run(steady_state(before, after, revision, rounds))
 
 

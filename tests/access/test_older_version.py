@@ -96,9 +96,9 @@ async def test_cluster_without_another_client_token(make_cluster, released, log_
     await assert_rejected(node, secrets, log_in)
 
 
-async def test_nodes_without_revisions_take_every_token_command(make_cluster, tmp_path, log_in):
+async def test_nodes_without_revisions_take_every_token_command(make_cluster, log_in):
     """6077f92 has named tokens, but neither lists sessions nor disconnects by name."""
-    cluster = make_cluster(program=checkout("6077f92", tmp_path / "named"))
+    cluster = make_cluster(program=checkout("6077f92"))
     root, (new, old, _) = cluster.folder, cluster.nodes
     new.program = PROJECT
     cluster.start()

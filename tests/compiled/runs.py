@@ -32,10 +32,10 @@ modules = runpy.run_path(str(PROJECT / "setup.py"))["compiled_modules"]
 def is_current(tree: Path) -> bool:
     """Whether `tree` was compiled from the sources as they are."""
     sources = (path.relative_to(PROJECT) for path in PROJECT.glob("ticketing/**/*.py"))
-    return all(any(tree.glob(module.removesuffix("py") + "*.so")) for module in modules()) and all(
+    return all(
         (tree / source).is_file() and (tree / source).read_bytes() == (PROJECT / source).read_bytes()
         for source in sources
-    )
+    ) and all(any(tree.glob(module.removesuffix("py") + "*.so")) for module in modules())
 
 
 class Runs:

@@ -9,7 +9,7 @@ from ticketing import TicketBroker, Unsupported
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
-async def test_older_node_rejoins_once_readers_and_mixed_limits_are_gone(make_cluster, tmp_path):
+async def test_older_node_rejoins_once_readers_and_mixed_limits_are_gone(make_cluster):
     cluster = make_cluster()
     cluster.start()
     node = cluster.others(await cluster.wait_healthy())[0]
@@ -19,7 +19,7 @@ async def test_older_node_rejoins_once_readers_and_mixed_limits_are_gone(make_cl
         noted = await broker.lock("leader", note="10.0.3.7:8080").acquire()
         node.terminate()
         assert await node.ended() == 0
-        node.program = checkout("6077f92", tmp_path / "older")
+        node.program = checkout("6077f92")
         node.start()
 
         async def readers_are_refused():

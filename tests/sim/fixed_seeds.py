@@ -2,5 +2,5 @@
 
 from __future__ import annotations
 
-QUICK = range(50)
-CAMPAIGN = range(50, 500)
+QUICK = range(20)
+CAMPAIGN = range(20, 500)

@@ -6,18 +6,22 @@ Only processes started here are signalled. The kernel kills them if the test run
 from __future__ import annotations
 
 import asyncio
+import atexit
 import contextlib
 import ctypes
+import functools
 import io
 import itertools
 import json
 import os
 import secrets
+import shutil
 import signal
 import socket
 import ssl
 import subprocess
 import sys
+import tempfile
 import tomllib
 import zipfile
 from collections.abc import Iterable, Iterator, Sequence
@@ -64,8 +68,11 @@ def environment(**more: str) -> dict[str, str]:
     return kept | {"PYTHONPATH": str(PROJECT)} | more
 
 
-def checkout(revision: str, directory: Path) -> Path:
-    """Extract the package at a git revision into `directory`, for use as a node's `program`."""
+@functools.cache
+def checkout(revision: str) -> Path:
+    """Return the package at a git revision, for use as a node's `program`. Tests share it, and so its bytecode."""
+    directory = Path(tempfile.mkdtemp(prefix=f"ticketing-{revision}-"))
+    atexit.register(shutil.rmtree, directory)
     command = ["git", "-c", "safe.directory=*", "archive", "--format=zip", revision, "ticketing"]
     with zipfile.ZipFile(io.BytesIO(subprocess.check_output(command, cwd=PROJECT, timeout=30))) as archive:
         archive.extractall(directory)

@@ -15,9 +15,9 @@ RELEASE = "9c2d369"
 
 
 @pytest.fixture
-def released(tmp_path):
+def released():
     try:
-        return checkout(RELEASE, tmp_path / "released")
+        return checkout(RELEASE)
     except (OSError, subprocess.CalledProcessError):
         missing("this test needs git and the project's history")
 
@@ -60,11 +60,11 @@ def published(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture
-def previous(tmp_path: Path, commit: str) -> Path:
+def previous(commit: str) -> Path:
     """The source of an older version."""
     if shutil.which("git") is None:
         missing("the upgrade test needs git")
     try:
-        return checkout(commit, tmp_path / "previous")
+        return checkout(commit)
     except subprocess.CalledProcessError:
         missing("the upgrade test needs the git history")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import ipaddress
 import re
 from collections.abc import Iterable
@@ -140,6 +141,7 @@ def address_key(address: Address) -> tuple[str, int]:
     return (address.host.rstrip(".") if ip is None else str(ip), address.port)
 
 
+@functools.lru_cache(maxsize=256)
 def _ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     try:
         ip = ipaddress.ip_address(host)

@@ -15,8 +15,8 @@ REPLACE = ("node", "replace", "--node", "2", "--yes")
 
 
 @pytest.fixture
-def older(cluster, tmp_path):
-    program = str(checkout("5b25216", tmp_path))
+def older(cluster):
+    program = str(checkout("5b25216"))
     cluster.ok("node", "start", "--all", "--detach", PYTHONPATH=program)
     return lambda *words: cluster.ok(*words, PYTHONPATH=program)
 

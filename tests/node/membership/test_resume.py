@@ -15,7 +15,7 @@ from ticketing.node.state import features
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
 
-WITHIN_NS = 900 * SECOND
+WITHIN_NS = 120 * SECOND
 
 
 def resuming(count=3, **options):
