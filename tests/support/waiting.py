@@ -12,22 +12,31 @@ T = TypeVar("T")
 _UNNAMED = "the condition holds"
 
 
-def _attempts(within_s: float) -> Iterator[None]:
-    """Yield before each probe. The last probe begins after the deadline, because a stall may spoil an earlier one."""
-    deadline = time.monotonic() + within_s
-    while time.monotonic() <= deadline:
-        yield
-    yield
+def _attempts(within_s: float, step_s: float) -> Iterator[Callable[[], float]]:
+    """Yield before each probe a function that returns how long to pause if the probe fails.
+
+    The last probe begins after the deadline, because a stall may spoil an earlier one.
+    """
+    began = probed = time.monotonic()
+
+    def pause_s() -> float:
+        # A costly probe or a long wait must leave most of the CPU to what the test waits for.
+        now = time.monotonic()
+        return max(step_s, min(2 * (now - probed), 2), min((now - began) / 20, 0.1))
+
+    while (probed := time.monotonic()) <= began + within_s:
+        yield pause_s
+    yield lambda: 0
 
 
 def until_sync(
     probe: Callable[[], T | None], what: str = _UNNAMED, within_s: float = 60.0, step_s: float = 0.02
 ) -> T:
     """Block until `probe` returns a true value, and return that."""
-    for _ in _attempts(within_s):
+    for pause_s in _attempts(within_s, step_s):
         if found := probe():
             return found
-        time.sleep(step_s)
+        time.sleep(pause_s())
     raise AssertionError(f"not within {within_s:g} s: {what}")
 
 
@@ -35,10 +44,10 @@ async def until_async(
     probe: Callable[[], Awaitable[T | None]], what: str, within_s: float = 15.0, step_s: float = 0.01
 ) -> T:
     """Wait until the async `probe` returns a true value, and return that."""
-    for _ in _attempts(within_s):
+    for pause_s in _attempts(within_s, step_s):
         if found := await probe():
             return found
-        await asyncio.sleep(step_s)
+        await asyncio.sleep(pause_s())
     raise AssertionError(f"not within {within_s:g} s: {what}")
 
 
@@ -58,8 +67,8 @@ async def soon(condition: Callable[[], object]) -> None:
 
 async def eventually(read: Callable[[], Awaitable[T]], expected: T) -> None:
     """Wait until `read` returns `expected`. A failure shows the last value."""
-    for _ in _attempts(60):
+    for pause_s in _attempts(60, 0.02):
         if (found := await read()) == expected:
             return
-        await asyncio.sleep(0.02)
+        await asyncio.sleep(pause_s())
     raise AssertionError(f"not within 60 s: expected {expected!r}, last read {found!r}")

@@ -41,15 +41,7 @@ exec systemd-nspawn --boot --directory=root --register=no --keep-unit --link-jou
 
 def wait_for(probe, what, within_s=120):
     """Poll slowly and for long, because most probes run a command on a machine."""
-
-    def paced():
-        started = time.monotonic()
-        if not (found := probe()):
-            # A costly probe must leave most of the CPU to what it waits for.
-            time.sleep(min(2 * (time.monotonic() - started), 2))
-        return found
-
-    return until_sync(paced, what, within_s, step_s=0.5)
+    return until_sync(probe, what, within_s, step_s=0.5)
 
 
 class Shell:
