@@ -6,6 +6,7 @@ and it dies with the test process. A killed run leaves empty cgroups and namespa
 
 import contextlib
 import os
+import re
 import shutil
 import subprocess
 import time
@@ -149,7 +150,7 @@ class Machine(Shell):
         def init():
             assert self._process.poll() is None, log.read_text()
             for file in self._cgroup.glob("*/init.scope/cgroup.procs"):
-                return min(map(int, file.read_text().split()), default=None)
+                return next(filter(_is_init, map(int, file.read_text().split())), None)
             return None
 
         self._init = wait_for(init, f"systemd starts on {self.name}")
@@ -194,6 +195,14 @@ class Machine(Shell):
     def unit(self, name, key):
         """Return a property of a systemd unit."""
         return self.check(f"systemctl show --value --property {key} {name}", quiet=True).strip()
+
+
+def _is_init(pid):
+    """Process ids wrap around, so the first process of a machine need not have the lowest one."""
+    try:
+        return bool(re.search(r"(?m)^NSpid:.*\t1$", Path(f"/proc/{pid}/status").read_text()))
+    except (FileNotFoundError, ProcessLookupError):
+        return False
 
 
 @contextlib.contextmanager
