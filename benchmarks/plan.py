@@ -28,7 +28,7 @@ REDIS = Subject(Redis.name)
 HEADLINE = (OURS, Subject(Etcd.name), Subject(Postgres.name), REDIS, Subject(RedisWithReplica.name))
 
 ONE_PROCESS = Workload("1 process", "processes", 1)
-PROCESSES = Workload("16 processes", "processes", 16, warm_up_s=1.0)
+PROCESSES = Workload("16 processes", "processes", 16, warm_up_s=2.0)
 TASKS = Workload("64 tasks", "tasks", 64)
 SALE = Workload("sale", "tasks", 64, seats=4)
 
