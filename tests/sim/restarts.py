@@ -61,7 +61,7 @@ def restart_cluster(scenario) -> None:
             _start_all(scenario)
         doubt, outdated = "", None
         if scenario.swarm.resume_ns and _has_resumed(scenario, earlier):
-            if world.chance(0.5):
+            if world.chance(0.5) or scenario.swarm.standalone:  # A standalone node refuses `form`.
                 continue
             _form_domain(scenario, earlier, by_operator=True, discard=True)
         else:
