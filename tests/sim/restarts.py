@@ -114,6 +114,7 @@ def _start_copies(scenario, paused) -> None:
     """Move each paused node's addresses to a new machine, with a copy of its directory."""
     for process in paused:
         old = scenario.machines.pop(process.machine)
+        old.retired = True  # A restart may still be scheduled.
         scenario.network.power_off(old.name)
         copy = scenario.new_machine(f"{old.name}-copy", old.spec)
         copy.clock.set_rate(0)
