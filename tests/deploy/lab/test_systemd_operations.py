@@ -48,6 +48,10 @@ def test_upgrade_loses_no_lock(systemd_cluster, release):
             installed = host.path(host.unit(unit, "FragmentPath"))
             assert installed.read_text() == operator.machine.path(GENERATED_UNIT).read_text()
             assert host.unit(unit, "NeedDaemonReload") == "no"
+            # Version 0.2.0 set no priorities, and its unit had no system call filter.
+            assert host.check(f"journalctl -q -p notice..notice -t ticketing -u {unit}")
+            host.check(f"grep -P 'Seccomp:\\t2' /proc/{host.unit(unit, 'MainPID')}/status")
+            assert host.unit(unit, "StartLimitIntervalUSec") == "0"
 
 
 def test_rotations_lose_no_lock_and_revoke_the_old_credentials(operator):
