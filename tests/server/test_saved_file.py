@@ -9,6 +9,7 @@ import pytest
 from tests.node.bootstrap.steps import acquire
 from tests.node.fake_shell import formed
 from tests.support.file_times import wait_for_a_new_file_time
+from ticketing.durable import write_atomically
 from ticketing.node.snapshots.saved_state import CannotResumeError
 from ticketing.node.state_files import LEASES, RECORD, SAVED, Epoch, LeaseBound
 from ticketing.server import seal, state_dir
@@ -121,7 +122,7 @@ def test_a_power_cut_before_the_file_is_deleted_leaves_it_void(directory, monkey
 
 
 def test_an_older_version_that_ran_in_between_voids_the_file(directory):
-    state_dir.write_atomically(directory.folder / RECORD, b'{"incarnation": "3"}')
+    write_atomically(directory.folder / RECORD, b'{"incarnation": "3"}')
     with pytest.raises(CannotResumeError, match="another process"):
         directory.load()
 

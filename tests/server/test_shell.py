@@ -132,7 +132,7 @@ def test_hung_store_is_reported_and_does_not_prevent_the_exit(
     resume = threading.Event()
     monkeypatch.setattr(disk, "CHECK_S", 0.01)
     monkeypatch.setattr("ticketing.server.shell.DISK_CLOSE_S", 0.01)
-    monkeypatch.setattr("ticketing.server.state_dir.write_atomically", lambda *_: resume.wait())
+    monkeypatch.setattr("ticketing.server.shell.write_atomically", lambda *_: resume.wait())
 
     async def scenario() -> str:
         async with scripted_server(tmp_path) as server:

@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from ticketing.durable import write_atomically
 from ticketing.node.settings import NodeSettings, NodeSpec, OperatorCommand
 from ticketing.node.state_files import REPLACE
 from ticketing.server.state_dir import (
@@ -20,7 +21,6 @@ from ticketing.server.state_dir import (
     read_state,
     remove,
     running_pid,
-    write_atomically,
 )
 
 

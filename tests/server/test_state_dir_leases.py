@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from tests.support.file_times import wait_for_a_new_file_time
+from ticketing.durable import write_atomically
 from ticketing.node.state_files import LEASES, RECORD, Epoch, LeaseBound
 from ticketing.server import seal, state_dir
 from ticketing.server.boot import boot_identity
@@ -73,7 +74,7 @@ def test_bound_without_a_record_is_not_trusted(folder):
 
 
 def test_bound_is_stale_after_an_older_version_has_joined_a_domain(folder):
-    state_dir.write_atomically(folder / RECORD, b'{"incarnation": "3"}')
+    write_atomically(folder / RECORD, b'{"incarnation": "3"}')
     assert LeaseFile(folder).read(1_000) is None
 
 

@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any
 
 from ticketing.config.ownership import permissions_for
+from ticketing.durable import write_atomically
 from ticketing.inputs.files import read_bytes, reason
 from ticketing.inputs.problems import config_error
 from ticketing.inputs.reader import read_toml
-from ticketing.server.state_dir import write_atomically
 
 
 def edited(path: Path, values: Mapping[str, object]) -> bytes:

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import msgspec
 
+from ticketing.durable import sync_folder
 from ticketing.node.settings import NodeSettings
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots import saved_state
@@ -57,7 +58,7 @@ class SavedFile:
                     file.write(part)
                 file.flush()
                 os.fsync(file.fileno())
-            state_dir.sync_folder(self._folder)
+            sync_folder(self._folder)
         except OSError:
             with contextlib.suppress(OSError):
                 self.path.unlink()  # It may have filled the disk.

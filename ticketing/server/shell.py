@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ticketing.admin.diagnosis import clock_time
 from ticketing.clock import elapsed_ns
+from ticketing.durable import write_atomically
 from ticketing.node.session import ClientSession
 from ticketing.node.shell import Link
 from ticketing.node.state_files import LEASES, LeaseBound
@@ -193,7 +194,7 @@ class AsyncioShell:
     # --- disk and process
 
     def store(self, name: str, content: bytes, done: Callable[[], None]) -> None:  # noqa: D102
-        self._write(name, partial(state_dir.write_atomically, self._folder / name, content), done)
+        self._write(name, partial(write_atomically, self._folder / name, content), done)
 
     def store_lease_bound(self, bound: LeaseBound, done: Callable[[], None], *, final: bool = False) -> None:  # noqa: D102
         now_ns, self.moved_here = self.elapsed_ns(), False

@@ -17,6 +17,7 @@ from typing import Annotated, NamedTuple, TypeVar
 import msgspec
 
 from ticketing.clock import elapsed_ns
+from ticketing.durable import sync_folder
 from ticketing.node.settings import NODES, NodeList, NodeSettings, OperatorCommand
 from ticketing.node.state_files import FLOOR, LEASES, PERMIT, RECORD, REPLACE, LeaseBound
 from ticketing.protocol.fields import TOKEN_LIMIT
@@ -163,29 +164,6 @@ def _read(path: Path, model: type[_T]) -> _T | None:
         ) from None
 
 
-def write_atomically(
-    path: Path, content: bytes, *, mode: int = 0o600, owner: tuple[int, int] | None = None
-) -> None:
-    """Replace a file durably. After a crash it has either the old or the new content.
-
-    `owner` is a (uid, gid) pair. Blocks on the disk, and raises `OSError` on failure.
-    """
-    descriptor, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
-    temporary = Path(name)
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            if owner is not None:
-                os.fchown(descriptor, *owner)
-            os.fchmod(descriptor, mode)
-            file.write(content)
-            file.flush()
-            os.fsync(descriptor)
-        temporary.replace(path)
-    finally:
-        temporary.unlink(missing_ok=True)
-    sync_folder(path.parent)
-
-
 def remove(folder: Path, name: str) -> None:
     """Durably delete a file if it exists. Blocks on the disk."""
     with contextlib.suppress(FileNotFoundError):
@@ -201,15 +179,6 @@ def space_fault(folder: Path) -> str:
     except OSError as error:
         return f"cannot create a file in {folder}: {error.strerror or error}"
     return ""
-
-
-def sync_folder(folder: Path) -> None:
-    """Make the creation and deletion of files durable. Blocks on the disk."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 class _StoredBound(msgspec.Struct):

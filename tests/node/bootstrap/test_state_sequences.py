@@ -17,6 +17,7 @@ from tests.node import fake_shell
 from tests.node.bootstrap.steps import acquire, form, kill, stop
 from tests.support.file_times import wait_for_a_new_file_time
 from ticketing.client.net.domain import AHEAD_MAX_S
+from ticketing.durable import write_atomically
 from ticketing.node.state.initial import TOKENS_PER_S, clock_token
 from ticketing.node.state_files import FLOOR, LEASES, PERMIT, RECORD
 from ticketing.server import state_dir
@@ -40,7 +41,7 @@ class Host(fake_shell.Machine):
         return state_dir.read_state(self.folder, self.elapsed_ns).applied_to(self.settings)
 
     def store(self, name, content, done):
-        self.write_later(partial(state_dir.write_atomically, self.folder / name, content), done)
+        self.write_later(partial(write_atomically, self.folder / name, content), done)
 
     def store_lease_bound(self, bound, done, *, final=False):
         self.write_later(partial(self.leases.write, bound, self.elapsed_ns(), final=final), done, wait=final)
@@ -165,7 +166,7 @@ class History:
         if self.ahead:
             first_token = self.token = max(self.token, self.right_clock_token() + self.ahead)
         floor = {"first_token": str(first_token), "formed": floor["formed"]}
-        state_dir.write_atomically(host.folder / FLOOR, json.dumps(floor).encode())
+        write_atomically(host.folder / FLOOR, json.dumps(floor).encode())
         stored = json.loads((host.folder / LEASES).read_text())["content"]
         stored["bound"]["next_token"] = self.token + 1
         stored["record"] = stored["record"].removesuffix(" from exit")

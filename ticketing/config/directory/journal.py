@@ -17,10 +17,10 @@ import msgspec
 
 from ticketing.config.edit import replace_file
 from ticketing.config.ownership import permissions_for, user_name
+from ticketing.durable import write_atomically
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import JOURNAL_FILE
 from ticketing.inputs.problems import ConfigError, Problem, config_error
-from ticketing.server.state_dir import write_atomically
 
 Changes = dict[Path, bytes | None]
 """The new content of each file. None deletes the file."""
