@@ -47,6 +47,16 @@ def test_replace_a_node_whose_directory_is_lost(cluster):
     cluster.ok("release", "key", token)
 
 
+def test_doctor_reports_a_dead_node_once_and_its_hint_repairs_the_cluster(cluster):
+    cluster.ok(*START)
+    kill([cluster.pids()[2]])
+    until_sync(lambda: cluster.run("status")[0] == 0)
+    code, out, err = cluster.run("doctor")
+    assert (code, out.endswith(", 1 failed\n"), err.count("hint:")) == (9, True, 1), out + err
+    cluster.ok(*re.search("`ticketing (.*)`", err)[1].split())
+    until_sync(lambda: cluster.run("doctor")[0] == 0)
+
+
 def test_replacing_a_running_local_node_names_both_steps(cluster):
     cluster.ok(*START)
     code, _, err = cluster.run("node", "replace", "2", "--yes", "--no-wait")

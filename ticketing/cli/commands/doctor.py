@@ -94,6 +94,7 @@ def examine(
         return found
     api = AdminAccess(admin.nodes, admin.token, admin.tls)
     replies = fetch_statuses(api)
+    found = checks.without_down_addresses(found, replies)
     found += checks.clocks(replies, time.time_ns() // MS)
     found += checks.peer_ports(replies)
     found += checks.statuses(replies, allow_future_domain=allow_future_domain)
@@ -152,6 +153,7 @@ def _nodes(folder: Path) -> list[LoadedNode]:
 
 def _show(found: list[Finding], *, show_all: bool) -> Lines:
     shown = [finding for finding in found if show_all or finding.verdict != OK]
+    shown.sort(key=lambda finding: finding.verdict != FAIL)
     if shown:
         yield from table(
             ("", "CHECK", "SUBJECT", "FOUND"),

@@ -10,11 +10,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ticketing.admin import old_nodes, power_cut
-from ticketing.admin.client import Reply, statuses_of
-from ticketing.admin.errors import DNS_HINT
+from ticketing.admin.client import Reply, platform_of, statuses_of
+from ticketing.admin.errors import DNS_HINT, AdminError
 from ticketing.admin.health import CERTIFICATE_WARNING_DAYS, DAY_MS, clock_report, cluster_health
 from ticketing.admin.models import NodeStatus
 from ticketing.admin.names import connect, resolve, run_blocking
+from ticketing.cli.diagnostics.down_nodes import down_addresses, down_nodes, remedy
 from ticketing.cli.diagnostics.port_probe import connection_error, probe
 from ticketing.client.errors import TicketError
 from ticketing.client.net.resolver import ResolveError
@@ -232,16 +233,22 @@ def exports(folder: Path, node: LoadedNode) -> Iterator[Finding]:
 
 def statuses(replies: Sequence[Reply], *, allow_future_domain: bool = False) -> Iterator[Finding]:
     """Report each node's own status, then the health and diagnosis of the cluster."""
+    health, down = cluster_health(replies, allow_future_domain=allow_future_domain), down_nodes(replies)
+    consequences = [finding for finding in health.findings if down and finding.code == "no_redundancy"]
     for reply in replies:
         if reply.status is not None:
-            yield from _node_status(reply.name, reply.status)
+            yield from _node_status(reply.name, reply.status, down)
+        elif reply.name in down:
+            detail = "; ".join([f"is down ({reply.error})", *(finding.message for finding in consequences)])
+            # Without a leader, a start may not be enough, and the diagnosis gives the advice.
+            hint = remedy(reply.name, platform_of(replies)) if health.served else ""
+            yield Finding("nodes", reply.name, FAIL, detail, hint)
         elif reply.error is not None:
-            yield Finding("nodes", reply.name, FAIL, f"does not respond ({reply.error})", reply.error.hint)
-    health = cluster_health(replies, allow_future_domain=allow_future_domain)
+            yield _no_response(reply.name, reply.error, replies)
     if health.served:
         yield Finding("nodes", "cluster", OK, f"{health.leader} leads domain {health.domain}")
     for finding in health.findings:
-        if finding.code not in _REPORTED_ELSEWHERE:
+        if finding.code not in _REPORTED_ELSEWHERE and finding not in consequences:
             hint = health.diagnosis.advice if finding.code == "not_serving" else ""
             yield Finding("nodes", "cluster", WARN if finding.warning else FAIL, finding.message, hint)
     versions = sorted({str(status.version) for status in statuses_of(replies)})
@@ -249,6 +256,28 @@ def statuses(replies: Sequence[Reply], *, allow_future_domain: bool = False) -> 
         yield Finding("versions", "nodes", WARN, f"differ: {', '.join(versions)}", "finish the upgrade")
     elif versions:
         yield Finding("versions", "nodes", OK, f"all run {versions[0]}")
+
+
+def _no_response(name: str, error: AdminError, replies: Sequence[Reply]) -> Finding:
+    hint = error.hint
+    if (
+        not hint
+        and error.code == "unreachable"
+        and any(name in s.links.formats for s in statuses_of(replies))
+    ):
+        hint = (
+            f"other nodes reach {name}, so check its address in admin.toml and the firewall of its admin port"
+        )
+    return Finding("nodes", name, FAIL, f"does not respond ({error})", hint)
+
+
+def without_down_addresses(found: Iterable[Finding], replies: Sequence[Reply]) -> list[Finding]:
+    """Omit the closed ports of nodes that are down, and their names, which resolve only while a container runs."""
+    addresses = down_addresses(replies)
+    explained = {("ports", each) for each in addresses} | {
+        ("names", each.rpartition(":")[0]) for each in addresses
+    }
+    return [each for each in found if each.verdict != FAIL or (each.check, each.subject) not in explained]
 
 
 def recovery(replies: Sequence[Reply]) -> Iterator[Finding]:
@@ -269,19 +298,23 @@ def recovery(replies: Sequence[Reply]) -> Iterator[Finding]:
         )
     else:
         verb = "would" if any(obstacle.certain for obstacle in obstacles) else "might"
-        yield Finding("recovery", "power cut", WARN, f"the cluster {verb} not recover by itself")
-        for reason, remedy, _ in obstacles:
-            yield Finding("recovery", "power cut", WARN, reason, remedy)
+        down = sorted(down_nodes(replies))
+        without = f" without {', '.join(down)}" if down else ""
+        yield Finding("recovery", "power cut", WARN, f"the cluster {verb} not recover by itself{without}")
+        for obstacle in power_cut.obstacles([reply for reply in replies if reply.name not in down]):
+            yield Finding("recovery", "power cut", WARN, obstacle.reason, obstacle.remedy)
 
 
-def _node_status(name: str, status: NodeStatus) -> Iterator[Finding]:
+def _node_status(name: str, status: NodeStatus, down: set[str]) -> Iterator[Finding]:
     process = status.process
     for check, error in (("certificates", process.certificate_fault), ("config", process.reload_fault)):
         if error:
             yield Finding(check, name, FAIL, error, "see the node's log")
     if process.certificate_ends_ms is not None and not process.certificate_fault:
         yield _expiry(name, process.certificate_ends_ms)
-    if (limit := process.client_connections_max) is not None:
+    limit = process.client_connections_max
+    # Beside a node that is down, advice on a limit that is far away would read like the remedy.
+    if limit is not None and (not down or (process.client_connections or 0) >= limit // 2):
         hint = (
             "raise the open-file limit (LimitNOFILE, ulimit -n) to 65536"
             if limit < NodeLimits().sessions
@@ -296,7 +329,7 @@ def _node_status(name: str, status: NodeStatus) -> Iterator[Finding]:
     # A node that has moved is missing at its old address but linked at its new one.
     linked = [member.place for member in status.raft.members if member.linked]
     # During a resize, a node also dials some that are not in its list.
-    configured = old_nodes.configured_names(status)
+    configured = set(old_nodes.configured_names(status)) - down
     if missing := [peer for peer in status.links.missing if peer in configured and peer not in linked]:
         hint = "if those nodes are running, check their peer ports and look for refused links in the log"
         yield Finding("ports", name, FAIL, f"has no link to {', '.join(missing)}", hint)
@@ -305,8 +338,12 @@ def _node_status(name: str, status: NodeStatus) -> Iterator[Finding]:
 def clocks(replies: Sequence[Reply], now_ms: int) -> Iterator[Finding]:
     """Check the leader's clock measurements and this machine's clock."""
     report = clock_report([reply for reply in replies if reply.status is not None])
+    unmeasurable = tuple(f"the clock of {name} " for name in down_nodes(replies))
     for message in report.faults:
-        yield Finding("clocks", "leader", FAIL, message, "run `ticketing clock` and check NTP on that host")
+        if not message.startswith(unmeasurable):
+            yield Finding(
+                "clocks", "leader", FAIL, message, "run `ticketing clock` and check NTP on that host"
+            )
     if report.gate == "open" and report.delta_ms:
         yield Finding("clocks", "leader", OK, f"a majority agrees to within {report.delta_ms / 2:g} ms")
     if readings := sorted(node.wall_ms for node in report.nodes if node.wall_ms is not None):

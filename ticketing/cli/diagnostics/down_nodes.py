@@ -1,0 +1,50 @@
+"""Tell a node that is down from one that only this machine cannot reach, so that `doctor` gives each cause once."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ticketing.admin.client import Reply, statuses_of
+from ticketing.admin.diagnosis import SILENT_MS
+from ticketing.admin.models import NodeStatus
+from ticketing.inputs.platforms import Platform
+
+
+def down_nodes(replies: Sequence[Reply]) -> set[str]:
+    """Return the nodes that neither this machine nor a responding node can reach. That takes one such witness."""
+    witnesses = statuses_of(replies)
+    return {
+        reply.name
+        for reply in replies
+        if reply.error is not None and reply.error.code == "unreachable"
+        if witnesses and all(_misses(witness, reply.name) for witness in witnesses)
+    }
+
+
+def _misses(witness: NodeStatus, name: str) -> bool:
+    member = witness.raft.member(name)
+    # The link to a host that lost power, or to a frozen process, stays open for a while.
+    return (member.heard_ms or 0) > SILENT_MS if member.linked else name in witness.links.missing
+
+
+def down_addresses(replies: Sequence[Reply]) -> set[str]:
+    """Return the client and admin addresses of the nodes that are down."""
+    down = down_nodes(replies)
+    return {reply.address for reply in replies if reply.name in down} | {
+        node.client
+        for status in statuses_of(replies)
+        for node in (*status.raft.members, *status.membership.node_list.nodes)
+        if node.place in down and node.client
+    }
+
+
+def remedy(name: str, platform: Platform) -> str:
+    """Return the advice for a node that is down while the others serve."""
+    if platform is Platform.KUBERNETES:
+        return f"find out with `kubectl get pods` why {name} does not start; {platform.if_gone(name)}"
+    if platform is Platform.LOCAL:
+        return f"start {name} with `ticketing node start --node {name} --detach`"
+    return (
+        f"start the service or container of {name}, or check its network if it runs;"
+        f" if its host is gone for good, run `ticketing node replace --node {name} --host HOST`"
+    )
