@@ -13,7 +13,7 @@ import re
 import socket
 import ssl
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -37,6 +37,14 @@ from ticketing.config.directory.create import make_cluster, write_cluster
 WORKERS = 64
 
 
+class HttpError(RuntimeError):
+    """The gateway responded with an error."""
+
+    def __init__(self, path: str, problem: dict[str, Any]) -> None:
+        super().__init__(path, problem)
+        self.code: str = problem["code"]
+
+
 class HttpClient:
     """A minimal HTTP/1.1 client. A full one would take much of the CPU that it shares with the servers."""
 
@@ -53,6 +61,10 @@ class HttpClient:
     async def __aexit__(self, *_: object) -> None:
         self._writer.transport.abort()
 
+    @property
+    def closed(self) -> bool:
+        return self._reader.at_eof() or self._writer.is_closing()
+
     def encode(self, path: str, **fields: object) -> bytes:
         body = json.dumps(fields)
         return f"POST {path} HTTP/1.1\r\n{self._headers}Content-Length: {len(body)}\r\n\r\n{body}".encode()
@@ -61,9 +73,12 @@ class HttpClient:
         self._writer.write(self.encode(path, **fields))
         head = await self._reader.readuntil(b"\r\n\r\n")
         length = re.search(rb"Content-Length: (\d+)", head)
-        if length is None or not head.startswith(b"HTTP/1.1 200"):
+        if length is None:
             raise RuntimeError(f"{path} failed: {head!r}")
-        return json.loads(await self._reader.readexactly(int(length[1])))
+        body = json.loads(await self._reader.readexactly(int(length[1])))
+        if not head.startswith(b"HTTP/1.1 200"):
+            raise HttpError(path, body)
+        return body
 
 
 async def pairs_per_second(port: int, token: str, seconds: float) -> float:
@@ -89,11 +104,12 @@ async def pairs_per_second(port: int, token: str, seconds: float) -> float:
 
 
 @contextlib.contextmanager
-def gateway(cluster: DevCluster, *options: str) -> Iterator[tuple[int, ServerProcess]]:
+def gateway(
+    addresses: Iterable[str], folder: Path, *options: str, tls: str = "off"
+) -> Iterator[tuple[int, ServerProcess]]:
     (port,) = free_ports(1)
-    addresses = ",".join(node.spec.client for node in cluster.nodes)
-    words = ["gateway", "--listen", f"{HOST}:{port}", "--addr", addresses, "--tls", "off", *options]
-    process = ServerProcess(python_module("ticketing", *words), cluster.folder / "gateway.log")
+    words = ["gateway", "--listen", f"{HOST}:{port}", "--addr", ",".join(addresses), "--tls", tls, *options]
+    process = ServerProcess(python_module("ticketing", *words), folder / "gateway.log")
     try:
         wait_until(lambda: port_answers(port), "the gateway", [process])
         yield port, process
@@ -102,7 +118,7 @@ def gateway(cluster: DevCluster, *options: str) -> Iterator[tuple[int, ServerPro
 
 
 def throughput(cluster: DevCluster, rounds: int, seconds: float) -> Figure:
-    with gateway(cluster) as (port, _):
+    with gateway((node.spec.client for node in cluster.nodes), cluster.folder) as (port, _):
         rates = [
             uvloop.run(pairs_per_second(port, cluster.cluster.client_token, seconds)) for _ in range(rounds)
         ]
@@ -126,7 +142,8 @@ def memory(cluster: DevCluster, callers: int) -> Figure:
         sock = sockets.enter_context(socket.create_connection((HOST, port), timeout=30))
         sockets.enter_context(context.wrap_socket(sock, server_hostname=HOST)).sendall(request)
 
-    with gateway(cluster, *options) as (port, process), contextlib.ExitStack() as sockets:
+    addresses = (node.spec.client for node in cluster.nodes)
+    with gateway(addresses, cluster.folder, *options) as (port, process), contextlib.ExitStack() as sockets:
         client = HttpClient(port, cluster.cluster.client_token)
         request = client.encode("/v1/acquire", key=key, wait=250, lease=250)
         with ThreadPoolExecutor(8) as threads:
@@ -139,7 +156,7 @@ def memory(cluster: DevCluster, callers: int) -> Figure:
 def figures(quick: bool) -> list[Figure]:
     with serving() as (cluster, *_):
         return [
-            throughput(cluster, *((1, 0.1) if quick else (5, 1.0))),
+            throughput(cluster, *((1, 0.1) if quick else (3, 3.0))),
             memory(cluster, 20 if quick else 2_000),
         ]
 

@@ -82,7 +82,7 @@ def measure(system: System, client: str, workload: Workload, seconds: float) -> 
             workers[-1].start()
             child_end.close()
         for pipe in pipes:
-            _receive(pipe)
+            receive(pipe)
         servers, begin = system.pids(), time.monotonic() + workload.warm_up_s
         for pipe in pipes:
             pipe.send(begin + seconds)
@@ -90,7 +90,7 @@ def measure(system: System, client: str, workload: Workload, seconds: float) -> 
         for moment in (begin, begin + seconds):
             time.sleep(max(0.0, moment - time.monotonic()))
             cpu.append((cpu_ns(servers), cpu_ns([worker.pid for worker in workers])))
-        grants = [Grant(*grant) for pipe in pipes for grant in _receive(pipe)]
+        grants = [Grant(*grant) for pipe in pipes for grant in receive(pipe)]
     finally:
         for worker, pipe in zip(workers, pipes, strict=True):
             worker.kill()
@@ -120,7 +120,7 @@ def summarize(
     return {name: round(value, 1) for name, value in stats.items()}
 
 
-def _receive(pipe: Connection) -> Any:
+def receive(pipe: Connection) -> Any:
     if not pipe.poll(RESPONSE_S):
         raise RuntimeError(f"a worker process did not respond within {RESPONSE_S:.0f} s")
     try:

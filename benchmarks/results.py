@@ -16,14 +16,16 @@ from benchmarks.figure import Figure
 from benchmarks.systems.processes import PROJECT
 
 FILE = Path("docs/performance/results.json")
-KINDS = ("runs", "conditions", "failovers", "figures", "heaps")
+KINDS = ("runs", "conditions", "failovers", "figures", "heaps", "rushes")
 
 
 class Results:
     """Flat records, each marked with the part of the report that made it."""
 
     def __init__(self, content: dict[str, Any] | None = None) -> None:
-        self.content = content or {"run": machine(), **{kind: [] for kind in KINDS}, "finished": {}}
+        self.content = content or {"run": machine(), "finished": {}}
+        for kind in KINDS:
+            self.content.setdefault(kind, [])
         self.versions: dict[str, str] = self.content["run"].setdefault("versions", {})
         """Of third-party systems."""
 

@@ -18,11 +18,11 @@ CALLERS, MEMORY_CALLERS = 64, 256
 MEMORY_READINGS = 10
 
 
-def start(row: Row, program: Program, system: System, callers: int) -> contextlib.closing[Worker]:
+def start(client: str, program: Program, system: System, callers: int) -> contextlib.closing[Worker]:
     """Start a worker on keys that no earlier one has used."""
     run = time.monotonic_ns()
     settings = {
-        "client": row.client,
+        "client": client,
         "addrs": system.addresses,
         "token": getattr(system, "token", ""),
         "ca_file": system.ca,
@@ -48,10 +48,10 @@ def speed(results: Results, languages: Sequence[Language], rounds: int, seconds:
             for row, program in list(programs.items())[:: -1 if number % 2 else 1]:
                 # Workers stay warm between rounds. etcd needs new keys, because it scans a key's deleted entries.
                 if row not in workers or row.system == Etcd.name:
-                    workers[row] = stack.enter_context(start(row, program, systems[row.system], CALLERS))
-                    workers[row].begin(
-                        seconds=seconds * (0.2 if row.system == Etcd.name else program.warm_up_rounds)
+                    workers[row] = stack.enter_context(
+                        start(row.client, program, systems[row.system], CALLERS)
                     )
+                    workers[row].begin(seconds=0.2 if row.system == Etcd.name else program.warm_up_s)
                     workers[row].result()
                 stats = workers[row].measure(seconds)
                 labels = {"workload": f"{CALLERS} callers", "system": row.system, "client": row.title}
@@ -64,7 +64,9 @@ def memory(results: Results, languages: Sequence[Language], pairs: int) -> None:
     with contextlib.ExitStack() as stack:
         node = stack.enter_context(Standalone())
         workers = {
-            each.rows[0].title: stack.enter_context(start(each.rows[0], each.build(), node, MEMORY_CALLERS))
+            each.rows[0].title: stack.enter_context(
+                start(each.rows[0].client, each.build(), node, MEMORY_CALLERS)
+            )
             for each in languages
         }
         done = dict.fromkeys(workers, 0)

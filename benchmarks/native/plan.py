@@ -34,8 +34,8 @@ class Program(NamedTuple):
 
     command: list[str]
     versions: str = ""
-    warm_up_rounds: int = 1
-    """A just-in-time compiler needs several, or its own work counts as the client's CPU time."""
+    warm_up_s: float = 0.5
+    """A just-in-time compiler needs longer, or its own work counts as the client's CPU time."""
 
 
 class Language(NamedTuple):
@@ -55,7 +55,7 @@ def build_typescript() -> Program:
         subprocess.run(["npm", "ci", "--silent", "--prefer-offline"], cwd=folder, check=True)
     rivals = json.loads((folder / "package.json").read_text())["dependencies"]
     versions = [f"Node {first_line('node', '--version').removeprefix('v')}", *map(" ".join, rivals.items())]
-    return Program(["node", "--expose-gc", str(folder / "worker.mjs")], ", ".join(versions), warm_up_rounds=3)
+    return Program(["node", "--expose-gc", str(folder / "worker.mjs")], ", ".join(versions), warm_up_s=2)
 
 
 @cache
@@ -81,7 +81,16 @@ def build_jvm() -> Program:
     (redisson,) = re.findall(r"redisson</artifactId>\s*<version>(.+)<", (folder / "pom.xml").read_text())
     command = ["java", "-cp", f"{folder}/target/classes:{folder}/target/dependency/*", "benchmark.Worker"]
     versions = f"Java {first_line('java', '--version').split()[1]}, Redisson {redisson}"
-    return Program(command, versions, warm_up_rounds=20)
+    return Program(command, versions, warm_up_s=10)
+
+
+@cache
+def build_rust() -> Program:
+    """This worker takes part only in the rush."""
+    folder = PROJECT / "clients" / "rust"
+    build = ["cargo", "build", "--quiet", "--locked", "--release", "--target-dir", "target"]
+    subprocess.run([*build, "--example", "rush_worker"], cwd=folder, check=True)
+    return Program([str(folder / "target/release/examples/rush_worker")])
 
 
 REFERENCE = Language(

@@ -26,6 +26,7 @@ class Worker:
             text=True,
             preexec_fn=die_with_parent,  # noqa: PLW1509 - no threads run here
         )
+        self.pid = self._process.pid
         try:
             if (line := self._line()) != "ready":
                 raise RuntimeError(f"the {self._name} worker printed {line!r} instead of `ready`")  # noqa: TRY301
@@ -33,8 +34,8 @@ class Worker:
             self.close()
             raise
 
-    def begin(self, **command: float) -> None:
-        """Start the callers for `seconds` or for a number of `pairs`."""
+    def begin(self, **command: object) -> None:
+        """Start the callers for `seconds`, for a number of `pairs`, or at a `rate`."""
         print(json.dumps(command), file=self._process.stdin, flush=True)
 
     def result(self) -> dict[str, float]:

@@ -15,6 +15,7 @@ from benchmarks.systems.processes import PROJECT, free_ports, python_module, wai
 from benchmarks.systems.system import LEASE_S, LockFactory, System
 from tests.compiled.runs import COMPILED
 from ticketing import TicketBroker
+from ticketing.admin.client import AdminAccess, fetch_statuses
 from ticketing.config.directory.create import make_cluster, write_cluster
 from ticketing.inputs.layout import CLUSTER_FOLDER, NODE_FILE
 from ticketing.node.settings import NodeSpec
@@ -43,6 +44,8 @@ class ThreeNodes(System):
         self.addresses, self.token = [spec.client for spec in specs], cluster.client_token
         self.ca = str(home / "ca" / "ca.pem")
         self.tls_context = ssl.create_default_context(cafile=self.ca) if self.tls else None
+        admins = tuple((spec.name, spec.admin) for spec in specs)
+        self._admin = AdminAccess(admins, cluster.admin_token, self.ca if self.tls else "off")
         for spec in specs:
             config = str(home / spec.name / NODE_FILE)
             self.run(*python_module("ticketing", "node", "start", "--config", config), sources=self.sources)
@@ -59,6 +62,11 @@ class ThreeNodes(System):
             session.close()
             named.add(leader)
         return self.addresses.index(leader) if leader and len(named) == 1 else None
+
+    def term(self) -> int:
+        """Return the highest Raft term. Each election raises it."""
+        replies = fetch_statuses(self._admin, timeout_s=10)
+        return max(int(reply.status.raft.term or 0) for reply in replies if reply.status)
 
     def _broker(self) -> TicketBroker:
         return TicketBroker(self.addresses, token=self.token, tls=self.ca if self.tls else "off")

@@ -31,6 +31,7 @@ class Postgres(System):
 
     name = "postgres"
     title = "PostgreSQL advisory locks, 1 server"
+    pool_size = 32
     stop_signal = signal.SIGQUIT  # SIGKILL would leave its shared memory behind.
 
     def start(self) -> None:

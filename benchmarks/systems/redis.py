@@ -12,6 +12,8 @@ from benchmarks.systems.processes import HOST, free_ports, port_answers, wait_un
 from benchmarks.systems.system import LEASE_S, LockFactory, System, first_line
 
 WAIT_MS = 10_000
+RUSH_POLL_S = 0.01
+"""With the default of 0.1 s, a seat would be idle for most of a rush."""
 
 
 class Redis(System):
@@ -49,6 +51,11 @@ class Redis(System):
     async def asynchronous(self, client: str) -> AsyncIterator[LockFactory]:
         async with self._asyncio.Redis(**self._options) as redis:
             yield partial(redis.lock, timeout=LEASE_S, lock_class=self.asynchronous_lock())
+
+    @contextlib.asynccontextmanager
+    async def pooled(self) -> AsyncIterator[LockFactory]:
+        async with self.asynchronous("") as lock:
+            yield partial(lock, sleep=RUSH_POLL_S)
 
     def blocking_lock(self) -> type:
         return client_library("redis.lock").Lock

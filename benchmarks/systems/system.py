@@ -31,6 +31,8 @@ class System:
     storage: ClassVar[Path] = Path("/dev/shm")
     """Where the servers keep their files."""
     stop_signal: ClassVar[int] = signal.SIGKILL
+    pool_size: ClassVar[int] = 16
+    """In a rush, how many buyers of one process may use a third-party system at once."""
     ca: str
     """The certificate file that clients trust."""
 
@@ -89,6 +91,10 @@ class System:
     def asynchronous(self, client: str) -> AbstractAsyncContextManager[LockFactory]:
         """Connect the named client, for use by tasks."""
         raise NotImplementedError
+
+    def pooled(self) -> AbstractAsyncContextManager[LockFactory]:
+        """Connect the client that suits a rush, for use by `pool_size` tasks."""
+        return self.asynchronous("")
 
     def version(self) -> str:
         """Return a third-party system's server and client versions."""

@@ -24,6 +24,13 @@ type settings struct {
 type command struct {
 	Seconds float64
 	Pairs   int64
+	// The rest describes a rush.
+	Rate   float64
+	Prefix string
+	Seats  int
+	WarmUp float64 `json:"warm_up_s"`
+	WaitMS int     `json:"wait_ms"`
+	HoldMS int     `json:"hold_ms"`
 }
 
 type result struct {
@@ -61,6 +68,10 @@ func main() {
 			return
 		}
 		check(err)
+		if c.Rate > 0 {
+			check(json.NewEncoder(os.Stdout).Encode(rush(callers[0].(*ticketingMutex), c)))
+			continue
+		}
 		r := measure(callers, c)
 		if c.Pairs > 0 {
 			var memory runtime.MemStats

@@ -2,6 +2,7 @@
 
 import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
 
 const { client, addrs, token, ca_file: caFile, keys, lease_ms: leaseMs } = JSON.parse(process.argv[2]);
 
@@ -10,7 +11,7 @@ const clients = {
   async ticketing() {
     const { TicketBroker } = await import("../../../clients/typescript/dist/index.js");
     const broker = new TicketBroker({ addrs, token, tls: { caFile } });
-    return (key) => broker.lock(key, { waitMs: Infinity, leaseMs });
+    return (key, waitMs = Infinity) => broker.lock(key, { waitMs, leaseMs });
   },
   async "redis-semaphore"() {
     const { Mutex } = await import("redis-semaphore");
@@ -47,6 +48,33 @@ async function repeatPairs(acquire, { seconds = Infinity, pairs = Infinity }) {
   };
 }
 
+/** Starts buyers on schedule, and counts their outcomes. */
+async function rush(acquire, { rate, seconds, prefix, seats, warm_up_s: warmUp, wait_ms: waitMs, hold_ms: holdMs }) {
+  const began = performance.now();
+  const elapsed = () => (performance.now() - began) / 1000;
+  const end = warmUp + seconds;
+  const counts = { sales: 0 };
+  async function buy() {
+    let outcome = "served";
+    try {
+      const lock = await acquire(prefix + Math.floor(Math.random() * seats), waitMs);
+      await sleep(holdMs);
+      await lock.release();
+      if (warmUp <= elapsed() && elapsed() < end) counts.sales++;
+    } catch (error) {
+      outcome = error.unavailable ? "unavailable" : error.kind;
+    }
+    counts[outcome] = (counts[outcome] ?? 0) + 1;
+  }
+  const buyers = [];
+  for (let now = 0; now < end; now = elapsed()) {
+    while (buyers.length < now * rate) buyers.push(buy());
+    await sleep(1);
+  }
+  await Promise.all(buyers);
+  return counts;
+}
+
 async function liveHeap() {
   // Buffers are freed after the collection that finds them dead, so a second one follows.
   gc();
@@ -61,6 +89,10 @@ await (await acquire(keys[0])).release();
 console.log("ready");
 for await (const line of createInterface({ input: process.stdin })) {
   const command = JSON.parse(line);
+  if (command.rate) {
+    console.log(JSON.stringify(await rush(acquire, command)));
+    continue;
+  }
   const result = await repeatPairs(acquire, command);
   console.log(JSON.stringify({ ...result, heap_bytes: command.pairs ? await liveHeap() : 0 }));
 }

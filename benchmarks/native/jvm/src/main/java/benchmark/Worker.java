@@ -81,7 +81,10 @@ public final class Worker {
   /** Serves the commands on standard input. */
   public static void main(String[] arguments) throws Exception {
     JsonObject settings = JsonParser.object().from(arguments[0]);
-    List<Caller> callers = strings(settings, "keys").stream().map(connect(settings)).toList();
+    boolean ours = settings.getString("client").startsWith("ticketing");
+    TicketBroker broker = ours ? broker(settings) : null;
+    Function<String, Caller> newCaller = ours ? ticketing(broker, settings) : redisson(settings);
+    List<Caller> callers = strings(settings, "keys").stream().map(newCaller).toList();
     callers.get(0).run(new Tally(System.nanoTime(), Long.MAX_VALUE, new AtomicLong(1))).get();
     System.out.println("ready");
     BufferedReader input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
@@ -89,6 +92,10 @@ public final class Worker {
     try {
       for (String line = input.readLine(); line != null; line = input.readLine()) {
         JsonObject command = JsonParser.object().from(line);
+        if (command.has("rate")) {
+          System.out.println(JsonWriter.string(new Rush(broker, command).run()));
+          continue;
+        }
         JsonObject result = measure(callers, command);
         result.put("heap_bytes", command.has("pairs") ? liveHeap() : 0);
         System.out.println(JsonWriter.string(result));
@@ -101,28 +108,30 @@ public final class Worker {
     }
   }
 
-  /** Every client extends its lease automatically. */
-  private static Function<String, Caller> connect(JsonObject settings)
+  private static TicketBroker broker(JsonObject settings) {
+    return TicketBroker.builder()
+        .addresses(strings(settings, "addrs"))
+        .token(settings.getString("token"))
+        .tls(Tls.caFile(Path.of(settings.getString("ca_file"))))
+        .build();
+  }
+
+  private static Function<String, Caller> ticketing(TicketBroker broker, JsonObject settings) {
+    Duration lease = Duration.ofMillis(settings.getLong("lease_ms"));
+    return key -> {
+      LockRequest request = LockRequest.of(key).withLease(lease);
+      return "ticketing".equals(settings.getString("client"))
+          ? onAThread(broker.asLock(request))
+          : withFutures(broker, request);
+    };
+  }
+
+  /** Like ours, this client extends its lease automatically. */
+  private static Function<String, Caller> redisson(JsonObject settings)
       throws IOException, GeneralSecurityException {
     List<String> addresses = strings(settings, "addrs");
-    Duration lease = Duration.ofMillis(settings.getLong("lease_ms"));
-    String client = settings.getString("client");
     Path ca = Path.of(settings.getString("ca_file"));
-    if (client.startsWith("ticketing")) {
-      TicketBroker broker =
-          TicketBroker.builder()
-              .addresses(addresses)
-              .token(settings.getString("token"))
-              .tls(Tls.caFile(ca))
-              .build();
-      return key -> {
-        LockRequest request = LockRequest.of(key).withLease(lease);
-        return "ticketing".equals(client)
-            ? onAThread(broker.asLock(request))
-            : withFutures(broker, request);
-      };
-    }
-    Config config = new Config().setLockWatchdogTimeout(lease.toMillis());
+    Config config = new Config().setLockWatchdogTimeout(settings.getLong("lease_ms"));
     config
         .useSingleServer()
         .setAddress("rediss://" + addresses.get(0))

@@ -1,0 +1,62 @@
+"""The open loop of `ticketing bench --rate`: callers arrive on schedule, whether or not earlier ones were served."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Coroutine
+from typing import Any, NamedTuple
+
+from ticketing.client import TicketError
+
+TICK_S = 0.001
+LATE_S = 0.05
+SKIP_S = 0.5
+"""A caller that would start later than this is skipped, so that a slow generator builds no endless backlog."""
+OPEN_MAX = 200_000
+"""Bounds the generator's memory. By default, a cluster queues no more requests than this."""
+BEHIND_SHARE = 0.05
+
+
+class Arrivals(NamedTuple):
+    """How well the generator kept its schedule."""
+
+    planned: int
+    started: int
+    late: int
+    """Of those that started."""
+
+    @property
+    def behind(self) -> bool:
+        """Whether so many callers were skipped or late that the cluster did not get the planned load."""
+        return self.planned - self.started + self.late > BEHIND_SHARE * self.planned
+
+
+async def arrive(
+    call: Callable[[], Coroutine[Any, Any, None]], rate: float, seconds: float, clock_ns: Callable[[], int]
+) -> Arrivals:
+    """Start `call` `rate` times a second for `seconds`, and wait until every call has ended."""
+    planned, began_ns = math.ceil(rate * seconds), clock_ns()
+    number = started = late = ended = 0
+
+    async def counted() -> None:
+        nonlocal ended
+        await call()
+        ended += 1
+
+    async with asyncio.TaskGroup() as calls:
+        while number < planned:
+            elapsed_s = (clock_ns() - began_ns) / 1e9
+            while number < planned and (delay_s := elapsed_s - number / rate) >= 0:
+                number += 1
+                if delay_s <= SKIP_S and started - ended < OPEN_MAX:
+                    calls.create_task(counted())
+                    started += 1
+                    late += delay_s > LATE_S
+            await asyncio.sleep(TICK_S)
+    return Arrivals(planned, started, late)
+
+
+def outcome(error: TicketError) -> str:
+    """Return the error's kind, or `unavailable` if its caller was told of an outage."""
+    return "unavailable" if error.unavailable else str(error.kind)
