@@ -72,7 +72,8 @@ class ChaosCluster:
         """Create the cluster directory and copy each node's folder to its host."""
         hosts = list(self.machines.values())[: self.nodes]
         words = [word for machine in hosts for word in ("--host", machine.address)]
-        ended = await self.run("init", "--nodes", str(self.nodes), *words, must=True)
+        # Automatic recovery would hide a majority that was lost by mistake.
+        ended = await self.run("init", "--no-auto-recover", "--nodes", str(self.nodes), *words, must=True)
         assert ended.status == 0
         for number, machine in enumerate(hosts, start=1):
             machine.receive(f"node-{number}", self.config / f"node-{number}")

@@ -1,9 +1,12 @@
 """`leases.json` is trusted only when it cannot be stale."""
 
+import itertools
 import json
 import os
 import shutil
 import sys
+import tempfile
+import time
 import zlib
 
 import msgspec
@@ -141,6 +144,63 @@ def test_a_change_of_owner_mode_or_label_keeps_the_bound(folder, change):
     assert LeaseFile(folder).examine(1_000) == (BOUND, "")
 
 
+def edit_config(folder):
+    write_atomically(folder.parent / "node.toml", b"edited")
+
+
+def chmod_folder_alone(folder):
+    """Within one tick of a change to the parent, this would look like a rename."""
+    time.sleep(0.025)
+    chmod(folder)
+    time.sleep(0.025)
+
+
+HARMLESS = {
+    "edit": edit_config,
+    "editor's swap file": lambda folder: tempfile.NamedTemporaryFile(dir=folder.parent).close(),
+    "backup": lambda folder: shutil.copytree(folder, folder.parent / "backup"),
+    "stray file": lambda folder: (folder / "notes").touch(),
+    "chown -R": lambda folder: change_metadata(folder, chown),
+    "relabel": lambda folder: change_metadata(folder, relabel),
+    "chmod": chmod_folder_alone,
+}
+
+
+@pytest.fixture
+def sealed(folder):
+    if not stored(folder)["sealed"]:
+        pytest.skip("this file system keeps no birth times")
+    return folder
+
+
+@pytest.mark.parametrize("names", list(itertools.permutations(HARMLESS, 2)), ids=", ".join)
+def test_any_two_harmless_operations_keep_the_clean_stop(sealed, names):
+    stop = LeaseFile(sealed).clean_stop()
+    for name in names:
+        wait_for_a_new_file_time(sealed)
+        HARMLESS[name](sealed)
+    assert LeaseFile(sealed).clean_stop() == stop
+    assert LeaseFile(sealed).examine(1_000) == (BOUND, "")
+
+
+@pytest.mark.parametrize("name", HARMLESS)
+def test_no_harmless_operation_hides_that_another_directory_was_used(sealed, name):
+    aside = sealed.rename(sealed.parent / "aside")
+    shutil.copytree(aside, sealed)
+    LeaseFile(sealed).write(BOUND, 1_000, final=False)
+    shutil.rmtree(sealed)
+    aside.rename(sealed)
+    HARMLESS[name](sealed)
+    assert LeaseFile(sealed).read(1_000) is None
+
+
+def test_without_a_claim_an_edit_and_a_chown_could_be_a_swap(sealed):
+    wait_for_a_new_file_time(sealed)
+    (sealed.parent / ".state.claim").unlink()
+    change_metadata(sealed, chown)
+    assert LeaseFile(sealed).read(1_000) is None
+
+
 def test_without_birth_times_only_a_running_node_survives_a_change_of_owner(folder, monkeypatch):
     monkeypatch.setattr(seal, "_statx", None)
     change_metadata(folder, chown)
@@ -169,7 +229,7 @@ def reboot(monkeypatch, host):
         ("", "", HOST_ID),
     ],
 )
-def test_only_the_same_host_proves_that_the_writer_has_exited(
+def test_only_the_same_host_or_a_clean_stop_proves_that_the_writer_has_exited(
     folder, monkeypatch, writer, reader, reason, final
 ):
     monkeypatch.setattr(state_dir, "host_identity", lambda: writer)
@@ -177,7 +237,7 @@ def test_only_the_same_host_proves_that_the_writer_has_exited(
     assert LeaseFile(folder).examine(1_000)[1] == "", "the same boot is the same host"
     reboot(monkeypatch, reader)
     bound, doubt = LeaseFile(folder).examine(1_000)
-    assert reason in doubt if reason else not doubt
+    assert reason in doubt if reason and not final else not doubt
     assert (bound is not None) == (final or not reason)
     assert LeaseFile(folder).may_run_elsewhere() == (not final and writer not in ("", reader))
 

@@ -226,7 +226,7 @@ async def wait_status(node: NodeProcess) -> dict[str, Any]:
 
 
 class Cluster:
-    """A new cluster directory and its nodes."""
+    """A new cluster directory and its nodes. A lost majority stays lost unless `options` has `--auto-recover`."""
 
     def __init__(
         self, folder: Path, nodes: int = 3, options: Sequence[str] = (), program: Path = PROJECT
@@ -244,6 +244,9 @@ class Cluster:
         self.nodes = [NodeProcess(folder / f"node-{number}") for number in range(1, nodes + 1)]
         for node in self.nodes:
             node.program = program
+            if "--auto-recover" not in options:  # Older releases have no flag that turns it off.
+                text = node.config.read_text()
+                node.config.write_text(text.replace("\nauto_recover = true", "\n# auto_recover = false"))
         self.token = self.nodes[0].client_token
 
     @property

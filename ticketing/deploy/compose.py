@@ -14,10 +14,6 @@ from ticketing.inputs.addresses import is_loopback, is_name, parse_address
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.problems import config_error
 
-_HOST_IDENTITY = """
-      # auto_recover trusts state/ only on the host that wrote it.
-      - {type: bind, source: /etc/machine-id, target: /etc/machine-id, read_only: true}"""
-
 
 def last_image(out: Path) -> str:
     """Return the image of the project in `out`, so that a replacement or a resize does not change it."""
@@ -52,8 +48,6 @@ def compose_files(cluster: DeployedCluster, image: str, out: Path) -> Files:
             name=spec.name,
             hosts=_quote(sorted(hosts)),
             directory=_source(node.file.parent, out),
-            # Only where needed, because some hosts have no such file.
-            host_identity=_HOST_IDENTITY if node.model.cluster.auto_recover else "",
             ready_url=_quote(f"{'https' if node.settings.tls else 'http'}://{spec.admin}/readyz?voter=true"),
         )
     owner = cluster.path.stat()

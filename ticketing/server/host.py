@@ -1,4 +1,16 @@
-"""Identify the host and the file system under `state/`. See docs/internals/recovery.md."""
+"""Identify the host and the file system under `state/`. See docs/internals/recovery.md.
+
+The first row that applies gives the host's identity. A container that shares the host's name counts as the host.
+
+| The node runs  | Condition                              | Identity            | Reason                               |
+| -------------- | -------------------------------------- | ------------------- | ------------------------------------ |
+| anywhere       | TICKETING_HOST_ID is set               | that value          | Kubernetes passes its node's name.   |
+| on the host    | no machine id, and named `localhost`   | none                | Many hosts look like this.           |
+| on the host    | otherwise                              | machine id and name | Clones often share a machine id.     |
+| in a container | it mounts a valid /etc/machine-id      | machine id and name | An image's own id is on every host.  |
+| in a container | its name has 12 hexadecimal digits     | that name           | It is the container's random id.     |
+| in a container | otherwise                              | none                | A pod keeps its name on a new host.  |
+"""
 
 from __future__ import annotations
 
@@ -36,20 +48,21 @@ def _built_in_identity(root: Path) -> str:
     machine_id, name, mounts = _read(root / _MACHINE_ID).strip(), socket.gethostname(), _mounts(root)
     if not re.fullmatch(r"[0-9a-f]{32}", machine_id):
         machine_id = ""
-    in_container = (
+    if not _in_container(root, mounts):
+        return f"{machine_id} {name}" if machine_id or name.partition(".")[0] != "localhost" else ""
+    if machine_id and _ROOT / _MACHINE_ID in mounts:
+        return f"{machine_id} {name}"
+    return name if re.fullmatch(r"[0-9a-f]{12}", name) else ""
+
+
+def _in_container(root: Path, mounts: dict[Path, str]) -> bool:
+    marked = (
         mounts.get(_ROOT) == "overlay"
         or any((root / marker).exists() for marker in _CONTAINER_FILES)
         or any(variable in os.environ for variable in _CONTAINER_VARIABLES)
     )
     # A virtual machine that was built from an image keeps the marker files, but the name is then the kernel's own.
-    if not in_container or _has_the_kernels_name(root):
-        # The name tells cloned virtual machines apart, which often share their machine id.
-        return f"{machine_id} {name}" if machine_id or name.partition(".")[0] != "localhost" else ""
-    # An image's machine id is the same on every host, and even the host's own is the same on its clones.
-    if machine_id and _ROOT / _MACHINE_ID in mounts:
-        return f"{machine_id} {name}"
-    # By default, Docker and Podman use the container's random id as its name, and a container never changes hosts.
-    return name if re.fullmatch(r"[0-9a-f]{12}", name) else ""
+    return marked and not _has_the_kernels_name(root)
 
 
 def _has_the_kernels_name(root: Path) -> bool:

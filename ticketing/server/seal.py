@@ -2,6 +2,9 @@
 
 Before each write of `leases.json`, the node creates the empty file `seal` again, and `leases.json` names its birth
 time. Linux lets no program set a birth time, so a copy or an older `leases.json` names another one.
+
+A directory that was moved aside and back keeps its birth times. The node therefore also writes a *claim* beside
+`state/`, which names the directory that was last used under that path.
 """
 
 from __future__ import annotations
@@ -13,9 +16,13 @@ import struct
 from pathlib import Path
 from typing import NamedTuple
 
+from ticketing.durable import write_atomically
 from ticketing.node.state_files import RECORD
+from ticketing.units import MS
 
 SEAL = "seal"
+_RENAME_NS = 10 * MS
+"""The times that one rename sets are at most one tick of the kernel's clock apart."""
 
 # See statx(2). Python has no binding for it.
 _AT_FDCWD = -100
@@ -38,20 +45,59 @@ def renew(folder: Path) -> Seal | None:
 
     Raises `OSError` if the earlier seal stays.
     """
-    (folder / SEAL).unlink(missing_ok=True)
-    with contextlib.suppress(OSError):
-        (folder / SEAL).touch(mode=0o600, exist_ok=False)
+    new = folder / f".{SEAL}.new"
+    try:
+        # A crash must not leave the directory without a seal.
+        new.unlink(missing_ok=True)
+        new.touch(mode=0o600, exist_ok=False)
+        new.replace(folder / SEAL)
+    except OSError:
+        (folder / SEAL).unlink(missing_ok=True)
+        with contextlib.suppress(OSError):  # A full disk may have a free inode now.
+            (folder / SEAL).touch(mode=0o600, exist_ok=False)
+    with contextlib.suppress(OSError):  # The parent may be read-only.
+        if (birth := _birth(folder)) and _claim(folder) != birth:
+            write_atomically(_claim_path(folder), birth.encode())
     return _current(folder)
 
 
-def is_intact(folder: Path, seal: Seal | None) -> bool:
-    """Return whether the directory has been neither copied, restored nor moved since `renew` returned `seal`."""
+def is_intact(folder: Path, seal: Seal | None, seal_changed_ns: int) -> bool:
+    """Return whether the directory has been neither copied, restored nor swapped since `renew` returned `seal`.
+
+    `seal_changed_ns` is what `changed_ns` returned then.
+    """
     now = _current(folder)
     if now is None or seal is None or now.births != seal.births:
         return False
-    # A rename sets the directory's change time, as `chown` does, but it also modifies the parent.
+    # A rename sets the directory's change time and modifies the parent.
     status = folder.stat()
-    return status.st_ctime_ns == status.st_mtime_ns or now.parent_modified_ns == seal.parent_modified_ns
+    if status.st_ctime_ns == status.st_mtime_ns or now.parent_modified_ns == seal.parent_modified_ns:
+        return True
+    # So does `chown` together with an edit of node.toml, and then the claim decides. Older versions write no claim,
+    # so an evident rename stays doubtful: it sets both times at once, and leaves the files inside alone.
+    at_once = abs(status.st_ctime_ns - now.parent_modified_ns) <= _RENAME_NS
+    return is_claimed(folder) and not (at_once and changed_ns(folder) == seal_changed_ns)
+
+
+def is_claimed(folder: Path) -> bool:
+    """Return whether the claim names this directory."""
+    return bool(claim := _claim(folder)) and claim == _birth(folder)
+
+
+def is_displaced(folder: Path) -> bool:
+    """Return whether the claim names another directory, which a node has used in this one's place."""
+    # The parent of a mount point does not travel with the volume.
+    return _claim(folder) not in ("", _birth(folder)) and not folder.is_mount()
+
+
+def _claim_path(folder: Path) -> Path:
+    return folder.parent / f".{folder.name}.claim"
+
+
+def _claim(folder: Path) -> str:
+    with contextlib.suppress(OSError), _claim_path(folder).open(errors="replace") as file:
+        return file.read(100)
+    return ""
 
 
 def changed_ns(folder: Path) -> int:

@@ -191,6 +191,8 @@ class _StoredBound(msgspec.Struct):
     sealed: seal.Seal | None = None
     seal_changed_ns: int = 0
     """The seal's change time, which tells seals apart on a file system without birth times."""
+    claimed: bool = False
+    """The parent directory named this directory as the one in use."""
 
 
 class CleanStop(NamedTuple):
@@ -252,16 +254,13 @@ class LeaseFile:
         stored = self._decode()
         if stored is None or not self._is_original(stored):
             return None, ""
-        same_host = self._same_host(stored)
-        doubt = self.recovery_obstacle if self._shared or not same_host else ""
-        if not same_host and not doubt:
+        # A clean stop proves the exit on any host, unless another host can still write to the directory.
+        if not self._same_host(stored) and (self._shared or not stored.final):
             writer = "another host" if stored.host else "a process that did not identify its host"
-            doubt = (
+            return None, self.recovery_obstacle or (
                 f"its state directory was last written by {writer}, and the old process may still be running"
             )
-        # A final bound holds wherever it is read, unless another host can still write to the directory.
-        if not same_host and (self._shared or not stored.final):
-            return None, doubt
+        doubt = self.recovery_obstacle if self._shared else ""
         if stored.record.endswith(_FROM_EXIT):
             return stored.bound.on_another_clock(), doubt
         if self._same_boot(stored) and stored.elapsed_ns <= now_ns:
@@ -296,11 +295,13 @@ class LeaseFile:
             written_for = stored.record.removesuffix(_FROM_EXIT)
             if not record or record.rpartition(":")[2] != written_for.rpartition(":")[2]:
                 return False
+            if stored.claimed and seal.is_displaced(self._folder):
+                return False
             # Without a seal, any change of metadata is doubtful. Only a write sets both times.
             untouched = record == written_for and all(
                 each.st_mtime_ns == each.st_ctime_ns for each in statuses
             )
-            if seal.is_intact(self._folder, stored.sealed):
+            if seal.is_intact(self._folder, stored.sealed, stored.seal_changed_ns):
                 return True
             return untouched and self._is_latest(stored, statuses[0].st_ctime_ns)
         except OSError:
@@ -332,7 +333,7 @@ class LeaseFile:
         record = self._record_identity()
         self._record_missing = not record
         record += "" if final else _FROM_EXIT
-        sealed = seal.renew(self._folder), seal.changed_ns(self._folder)
+        sealed = seal.renew(self._folder), seal.changed_ns(self._folder), seal.is_claimed(self._folder)
         stored = _StoredBound(bound, final, self._boot, now_ns, record, self._host, *sealed)
         content = msgspec.json.encode(stored)
         data = msgspec.json.encode(_Leases(zlib.crc32(content), msgspec.Raw(content)))

@@ -17,7 +17,7 @@ FAILED_STARTS = 6 if os.environ.get("TICKETING_TESTS_SHORT") else 21
 
 @pytest.fixture(scope="module")
 def operator(systemd_cluster):
-    with systemd_cluster(init="ticketing init --auto-recover") as operator:
+    with systemd_cluster() as operator:
         yield operator
 
 
@@ -35,6 +35,7 @@ def test_unit_is_hardened_and_never_gives_up(operator):
     assert host.check("systemd-analyze verify ticketing@node-1.service 2>&1") == ""
     host.check("systemd-analyze security --threshold=20 ticketing@node-1 | tail -1; test $PIPESTATUS = 0")
     assert host.unit("ticketing@node-1", "StartLimitIntervalUSec") == "0"
+    assert "/var/lib/ticketing/node-1/state" in host.unit("ticketing@node-1", "RequiresMountsFor").split()
 
 
 def test_reload_restart_and_reboot_lose_no_lock_and_log_no_error(operator):
@@ -107,7 +108,7 @@ def test_timer_runs_a_job_on_one_host_and_stops_it_with_one_signal(operator):
         host.check("systemctl disable --now backup.timer; systemctl is-system-running")
 
 
-def test_cluster_recovers_from_a_power_cut_with_a_late_network(operator):
+def test_default_cluster_recovers_from_a_power_cut_with_a_late_network(operator):
     before, token = operator.healthy(), operator.fencing_token()
     assert "cannot work" not in operator.shell("ticketing status")
     # Two nodes listen on their host's own address, so they cannot start without it. The third listens on all.

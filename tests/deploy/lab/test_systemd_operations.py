@@ -21,7 +21,8 @@ GENERATED_UNIT = "/root/ticketing-cluster/deploy/systemd/ticketing@.service"
 
 @pytest.fixture
 def operator(systemd_cluster):
-    with systemd_cluster() as operator:
+    """The operator performs every procedure here, including recovery."""
+    with systemd_cluster(init="ticketing init --no-auto-recover") as operator:
         yield operator
 
 

@@ -65,9 +65,10 @@ def init(
     auto_recover: Annotated[
         bool,
         typer.Option(
-            "--auto-recover", help="Recover from a power cut without `ticketing form`. The locks are lost."
+            "--auto-recover/--no-auto-recover",
+            help="Serve again without `ticketing form` once all nodes are back after a power cut or a long stop.",
         ),
-    ] = False,
+    ] = True,
     auth: Annotated[
         bool,
         typer.Option("--auth/--no-auth", help="Require a client token. --no-auth works only on loopback."),

@@ -3,5 +3,5 @@
     networks:
       default: {aliases: <<hosts>>}
     volumes:
-      - {type: bind, source: <<directory>>, target: /node}<<host_identity>>
+      - {type: bind, source: <<directory>>, target: /node}
     environment: {READY_URL: <<ready_url>>, no_proxy: "*"}
