@@ -13,6 +13,7 @@ from cryptography import x509
 from tests.deploy.generate import init, pod_hosts
 from ticketing.admin.diagnosis import ClusterState, Diagnosis
 from ticketing.admin.errors import AdminError
+from ticketing.cli.credentials.delivery import delivery_for
 from ticketing.cli.errors import CommandFailed
 from ticketing.cli.procedures import admin_pod
 from ticketing.config import replacement
@@ -37,7 +38,6 @@ class Namespace:
         monkeypatch.setattr(api, "apply", self._write)
         monkeypatch.setattr(api, "merge", self._merge)
         monkeypatch.setattr(api, "KUBELET_DELAY_S", 0)
-        monkeypatch.setattr(ClusterDirectory, "publisher", store.publish)
         monkeypatch.setattr(admin_pod, "_serve_at_once", self._skip)
         monkeypatch.setattr(admin_pod, "_until_done", lambda step: step())
 
@@ -80,6 +80,7 @@ def namespace(tmp_path, monkeypatch):
 def renew(cluster):
     with cluster.lock():
         cluster.commit(renew_certificates(cluster.nodes(), signing_ca(cluster.root)))
+        delivery_for(cluster).publish()
 
 
 def test_credentials_are_made_once_and_only_their_maker_skips_the_wait(namespace):
@@ -135,8 +136,8 @@ def test_an_outdated_pod_cannot_bring_old_credentials_back(namespace):
     renew(current)
     expected = namespace.secret("nodes")
     assert expected["node-1.pem"] == current.nodes()[0].tls.certificate.read_bytes()
-    with pytest.raises(AdminError, match="not saved"), outdated.lock():
-        pass
+    with pytest.raises(AdminError, match="not saved"):
+        renew(outdated)
     assert namespace.secret("nodes") == expected
 
 

@@ -1,13 +1,18 @@
 """Operator commands with TICKETING_KUBECTL, against a script in place of kubectl."""
 
 import json
+import sys
 
 import pytest
+import yaml
 
 from tests.deploy.generate import init, manifests, pod_hosts
 from ticketing.admin import port_forward
 from ticketing.admin.client import AdminAccess, fetch_status
 from ticketing.admin.errors import AdminError
+from ticketing.cli.credentials.delivery import delivery_for
+from ticketing.cli.main import main
+from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.edit import set_values
 from ticketing.deploy.kubernetes import kubectl as publisher
 from ticketing.inputs.platforms import Pod
@@ -47,28 +52,61 @@ def test_a_request_reports_why_kubectl_failed(kubectl):
         fetch_status(AdminAccess((), "token"), f"{HOST}:7225")
 
 
-def test_publishing_overwrites_only_what_this_directory_has_written(kubectl, tmp_path):
-    directory, live = init(tmp_path, pod_hosts()), tmp_path / "live.json"
-    calls = kubectl(
-        f"case $5 in get) cat {live} ;; apply) cat > {tmp_path}/applied; echo a configured ;; esac"
+@pytest.fixture
+def calls(kubectl, tmp_path):
+    """Install a kubectl whose Secret is `live.json`, and which applies to the file `applied`."""
+    parse = "import json, sys, yaml; print(*map(json.dumps, yaml.safe_load_all(sys.stdin)))"
+    (tmp_path / "live.json").touch()
+    return kubectl(
+        f"cd {tmp_path}; case $5 in get) cat live.json ;; apply) cat > applied ;;"
+        f" create) {sys.executable} -c '{parse}' < $7 ;; esac"
     )
-    live.touch()
-    assert not publisher.publish(directory, refresh=False)
-    installed = manifests(directory)["ticketing-nodes"]
-    assert not publisher.publish(directory, refresh=False)
 
-    live.write_text(json.dumps(installed))
+
+def test_publishing_overwrites_only_what_this_directory_has_written(kubectl, calls, tmp_path):
+    directory = init(tmp_path, pod_hosts())
+
+    def publish():
+        return delivery_for(ClusterDirectory(directory)).publish()
+
+    assert not publish()
+    installed = manifests(directory)["ticketing-nodes"]
+    assert not publish()
+
+    (tmp_path / "live.json").write_text(json.dumps(installed))
     file = directory / "deploy/kubernetes/secrets.yaml"
     before = file.read_text()
+    # A formatter changes the lines, but not the data.
+    file.write_text(yaml.safe_dump_all(reversed(list(yaml.safe_load_all(before))), indent=4))
     set_values(directory / "node-1/node.toml", {"secrets.client_tokens": ["another"]})
-    assert publisher.publish(directory, refresh=False)
+    assert publish()
     assert before != file.read_text() == (tmp_path / "applied").read_text()
 
     # The Secret now differs from both the directory and its file, as if another copy had changed it.
     with pytest.raises(AdminError, match="was not updated"):
-        publisher.publish(directory, refresh=False)
+        publish()
     verbs = [line.split()[4] for line in calls.read_text().splitlines()]
-    assert verbs == ["get", "get", "apply", "annotate", "get"]
+    assert verbs == ["get", "get", "create", "apply", "annotate", "get", "create"]
     kubectl("echo refused >&2; exit 1")
     with pytest.raises(AdminError, match="kubectl get failed: refused"):
-        publisher.publish(directory, refresh=False)
+        publish()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("command", "succeeds"),
+    [
+        ("token update --name misspelt --max-held 5", False),
+        ("token remove --old --yes", False),
+        ("cert rotate", False),
+        ("config push", False),
+        ("resize --nodes 4", False),
+        ("token export", True),
+    ],
+)
+def test_only_a_command_that_succeeds_publishes(calls, tmp_path, command, succeeds):
+    directory = init(tmp_path, pod_hosts())
+    (tmp_path / "live.json").write_text(json.dumps(manifests(directory)["ticketing-nodes"]))
+    set_values(directory / "node-1/node.toml", {"log.level": "debug"})
+    assert (main([*command.split(), "--config", str(directory)]) == 0) == succeeds
+    assert (tmp_path / "applied").exists() == succeeds

@@ -18,7 +18,6 @@ from ticketing.cli.options import example, new_app
 from ticketing.cli.output import write_line
 from ticketing.cli.quick import version_line
 from ticketing.cli.typer_classes import lazy_group
-from ticketing.deploy.steps import connect_publisher
 
 SECTIONS = {
     "Get started": {"demo": "demo", "dev": "dev", "init": "init", "completion": "completion"},
@@ -75,7 +74,6 @@ def run_with_typer(invocation: Invocation) -> int:
         with contextlib.suppress(Exception):  # An error message would garble the line being typed.
             command.main([], "ticketing", COMPLETE_VARIABLE)
         return ExitCode.FAILURE
-    connect_publisher()
     try:
         return command.main(words, "ticketing", standalone_mode=False, obj=invocation) or ExitCode.DONE
     except typer.Abort:

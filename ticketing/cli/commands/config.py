@@ -12,9 +12,10 @@ import typer
 
 from ticketing.cli.commands.init import SshUser, check_ssh_user
 from ticketing.cli.context import Context
+from ticketing.cli.credentials.delivery import delivery_for
 from ticketing.cli.credentials.options import DirectoryContext
-from ticketing.cli.credentials.reload import restart_needed
-from ticketing.cli.credentials.rollout import Policy, configured_platform, roll_out, size_problems
+from ticketing.cli.credentials.reload import restart_needed, size_problems
+from ticketing.cli.credentials.rollout import Policy, roll_out
 from ticketing.cli.errors import ExitCode, say, usage_error, warn
 from ticketing.cli.options import ClientContext, Node, example, new_app
 from ticketing.cli.procedures import adopt
@@ -179,6 +180,7 @@ def rebuild(ssh_user: SshUser = "", *, context: DirectoryContext) -> Result:
     cluster = context.cluster
     with cluster.lock():
         files = adopt.rebuild(cluster, check_ssh_user(ssh_user))
+        delivery_for(cluster).publish()
     lines = [f"Wrote {path}" for path in files]
     return Result({"files": [str(path) for path in files]}, lines or "No file is missing.")
 
@@ -186,9 +188,9 @@ def rebuild(ssh_user: SshUser = "", *, context: DirectoryContext) -> Result:
 def _nodes_to_push(cluster: ClusterDirectory, only: str | None) -> list[LoadedNode]:
     targets, selected = ssh_targets(cluster.root), cluster.nodes(only)
     nodes = [node for node in selected if node.name in targets]
-    if not nodes and configured_platform(selected) is Platform.LOCAL:
+    if not nodes and delivery_for(cluster).platform is Platform.LOCAL:
         return []
-    if not nodes and configured_platform(selected) is Platform.KUBERNETES:
+    if not nodes and delivery_for(cluster).platform is Platform.KUBERNETES:
         hint = f"change the chart's values, or repeat `ticketing deploy kubernetes`; see {KUBERNETES_PAGE}"
         raise usage_error("pods get their files from a Secret, not over SSH", hint=hint)
     if skipped := [node.name for node in selected if node.name not in targets]:

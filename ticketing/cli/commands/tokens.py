@@ -12,12 +12,12 @@ from msgspec.structs import replace
 from ticketing.cli.completers import choices
 from ticketing.cli.confirm import confirm
 from ticketing.cli.credentials import named, tokens
+from ticketing.cli.credentials.delivery import delivery_for
 from ticketing.cli.credentials.options import DirectoryContext, Finish, NoPause, command_line
 from ticketing.cli.credentials.rollout import (
     Disconnect,
     Outcome,
     Policy,
-    configured_platform,
     require_no_replacement,
     roll_out,
 )
@@ -208,6 +208,7 @@ def _add_unnamed(context: DirectoryContext, kind: str, source: Path | None, out:
                 say(f"hint: when they do, run: {use_command}")
             elif file:
                 tokens.switch_token(cluster, file, kind, secret)
+                delivery_for(cluster).publish()
                 switched = str(file)
                 lines.append(f"every node accepts it, and {switched} now uses it")
         except BaseException as error:
@@ -250,6 +251,7 @@ def export(context: DirectoryContext) -> Result:
     cluster = _open(context, CLIENT).whole()
     with cluster.lock():
         cluster.commit(prepare_exports(cluster))
+        delivery_for(cluster).publish()
         directories = {name: str(export_directory(cluster, name)) for name in token_names(cluster.nodes())}
     lines = [f"Wrote {path}" for path in directories.values()]
     return Result({"directories": directories}, lines or "There are no named tokens.")
@@ -276,13 +278,14 @@ def use(
                 f"{cluster.root} has no {kind}.toml", hint="pass the cluster directory with --dir"
             )
         if rejections := tokens.rejections(file, kind, secret):
-            hint = configured_platform(cluster.nodes()).update_files_or(
+            hint = delivery_for(cluster).advice(
                 "start stopped nodes, and run `ticketing config push` for remote ones"
             )
             raise CommandFailed(
                 f"not every node accepts the token: {'; '.join(rejections)}", ExitCode.UNHEALTHY, hint=hint
             )
         tokens.switch_token(cluster, file, kind, secret)
+        delivery_for(cluster).publish()
     return Result(
         {"fingerprint": fingerprint(secret), _file_key(kind): str(file)},
         f"{file} now uses {fingerprint(secret)}; give it to everything that has a copy",

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from ticketing.admin.errors import AdminError
+from ticketing.cli.credentials.delivery import delivery_for
 from ticketing.cli.credentials.reload import local_fingerprints, node_status
-from ticketing.cli.credentials.rollout import Policy, configured_platform, require_no_replacement, roll_out
+from ticketing.cli.credentials.rollout import Policy, require_no_replacement, roll_out
 from ticketing.cli.credentials.rotation import Progress
 from ticketing.cli.errors import CommandFailed, ExitCode, say
-from ticketing.cli.remote.push import plan_push, push
 from ticketing.config.credentials.ca_files import CA_BUNDLE, add_ca, next_ca, remove_old_cas, use_ca
 from ticketing.config.credentials.certificate_files import is_issued_by, renew_certificates, signing_ca
 from ticketing.config.credentials.exports import prepare_exports
@@ -25,7 +25,7 @@ def require_loaded(cluster: ClusterDirectory, kind: str) -> None:
         except AdminError as error:
             errors.append(f"{node.name}: {error}")
     if errors:
-        hint = configured_platform(cluster.all_nodes()).update_files_or(
+        hint = delivery_for(cluster).advice(
             "run `ticketing config push`, or copy each node's tls/ directory to its host"
         )
         raise CommandFailed("; ".join(errors), ExitCode.UNHEALTHY, hint=hint)
@@ -35,8 +35,7 @@ def advance_renewal(cluster: ClusterDirectory, _confirmed: bool) -> Progress:
     """Give every node a new key and certificate. This also works after the old ones have expired."""
     if "certificate" not in cluster.operations.rotations:
         changes = renew_certificates(cluster.nodes(), signing_ca(cluster.root))
-        # Checks the hosts, and records their files as ours before the local ones change.
-        push(cluster, [plan for plan in plan_push(cluster, cluster.nodes()) if not plan.changed])
+        delivery_for(cluster).remember(cluster.nodes())
         cluster.operations.rotations["certificate"] = Rotation()
         cluster.commit(changes)
     roll_out(cluster, "Installing new certificates", Policy.EVERY_NODE)

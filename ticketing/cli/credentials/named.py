@@ -12,10 +12,10 @@ from msgspec.structs import asdict, replace
 
 from ticketing.cli.arguments import whole_number
 from ticketing.cli.confirm import confirm
+from ticketing.cli.credentials.delivery import delivery_for
 from ticketing.cli.credentials.rollout import (
     Disconnect,
     Policy,
-    configured_platform,
     require_no_replacement,
     roll_out,
 )
@@ -107,9 +107,11 @@ def read_only_secret(root: Path, name: str) -> str:
     cluster = ClusterDirectory(root)
     with cluster.lock():
         token = create(cluster, NamedToken(name=name, kind=READ_ONLY, secrets=()))
-        if store(cluster, token):
-            advice = configured_platform(cluster.nodes()).update_files_or("run `ticketing config push`")
-            rest = "" if cluster.publish() else f" Remote nodes need it too: {advice}."
+        added, delivery = store(cluster, token), delivery_for(cluster)
+        published = delivery.publish()
+        if added:
+            advice = delivery.advice("run `ticketing config push`")
+            rest = "" if published else f" Remote nodes need it too: {advice}."
             say(f"Added the read-only token {name}.{rest}")
         return secret_in_use(cluster, token)
 

@@ -5,6 +5,7 @@ A node reloads the files on its own host, so only the fingerprints that it repor
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Literal, NamedTuple
 
 from ticketing.admin import old_nodes
@@ -13,6 +14,7 @@ from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
 from ticketing.admin.models import NodeStatus, ProcessStatus, parse
 from ticketing.config.load import LoadedNode
+from ticketing.inputs.problems import Problem
 from ticketing.inputs.values import parse_token
 from ticketing.server.fingerprints import loaded_certificates, loaded_secrets
 from ticketing.server.settings import changed_keys
@@ -68,6 +70,20 @@ def restart_needed(node: LoadedNode) -> list[str] | None:
     except AdminError:
         return None
     return changed_keys(running, node.settings.fixed) if running else None
+
+
+def size_problems(nodes: Sequence[LoadedNode]) -> list[Problem]:
+    """Report each file that lists other nodes than its running node has as voters."""
+    problems = []
+    for node in nodes:
+        try:
+            voters = {member.place for member in node_status(node).raft.voters}
+        except AdminError:
+            continue
+        if voters and len(voters) != (listed := len(node.settings.node.places)):
+            message = f"lists {listed} nodes, but the running cluster has {len(voters)} voters"
+            problems.append(Problem(node.file, "cluster.nodes", f"{message}; see docs/operations/resize.md"))
+    return problems
 
 
 def call_node(node: LoadedNode, method: str, path: str, body: object = None) -> dict[str, Any]:

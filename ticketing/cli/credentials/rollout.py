@@ -12,18 +12,16 @@ from ticketing.admin import old_nodes
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
 from ticketing.admin.models import Disconnected, parse
-from ticketing.cli.credentials.reload import ReloadResult, call_node, node_status, reload_node
+from ticketing.cli.credentials.delivery import Delivery, delivery_for
+from ticketing.cli.credentials.reload import ReloadResult, call_node, reload_node
 from ticketing.cli.errors import CommandFailed, ExitCode, say, warn
-from ticketing.cli.remote.push import plan_push, push, ssh_targets
 from ticketing.cli.result import Note, Result, warning
 from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.directory.journal import digest
 from ticketing.config.load import LoadedNode
 from ticketing.config.replacement import unfinished_changes
-from ticketing.inputs.layout import NODE_FILE
 from ticketing.inputs.platforms import Platform
-from ticketing.inputs.problems import ConfigError, Problem
+from ticketing.inputs.problems import ConfigError
 from ticketing.inputs.values import parse_token
 from ticketing.server.fingerprints import fingerprint
 
@@ -130,28 +128,24 @@ def roll_out(
     if tokens_changed:
         _record_revision(cluster)
     nodes = cluster.nodes() if nodes is None else nodes
+    delivery, platform = delivery_for(cluster), Platform.of(node.spec.client for node in nodes)
     if policy is Policy.EVERY_NODE:
         say(reason)
-        push(cluster, plan_push(cluster, nodes))
-    if cluster.publish():
-        _wait_for_kubelets(cluster, nodes, reason)
+        delivery.push(nodes)
+    if delivery.publish():
+        _wait_for_kubelets(delivery, nodes, reason)
     deadline_s = time.monotonic() + VERIFY_S
     while True:
-        outcome = Outcome(closed=None if disconnect is None else 0, platform=configured_platform(nodes))
+        outcome = Outcome(closed=None if disconnect is None else 0, platform=platform)
         for node in nodes:
             if policy is Policy.BEST_EFFORT:
-                _try_push(cluster, node, outcome)
+                _try_push(delivery, node, outcome)
             outcome.reloads.append(reload_node(node, reason))
             if disconnect is not None:
                 _try_disconnect(node, disconnect, reason, outcome)
         if policy is not Policy.EVERY_NODE or _verified(outcome, deadline_s):
             return outcome
         time.sleep(POLL_S)
-
-
-def configured_platform(nodes: Sequence[LoadedNode]) -> Platform:
-    """Return where these nodes run, according to their files."""
-    return Platform.of(node.spec.client for node in nodes)
 
 
 def require_no_replacement(cluster: ClusterDirectory) -> None:
@@ -164,20 +158,6 @@ def require_no_replacement(cluster: ClusterDirectory) -> None:
         )
 
 
-def size_problems(nodes: Sequence[LoadedNode]) -> list[Problem]:
-    """Report each file that lists other nodes than its running node has as voters."""
-    problems = []
-    for node in nodes:
-        try:
-            voters = {member.place for member in node_status(node).raft.voters}
-        except AdminError:
-            continue
-        if voters and len(voters) != (listed := len(node.settings.node.places)):
-            message = f"lists {listed} nodes, but the running cluster has {len(voters)} voters"
-            problems.append(Problem(node.file, "cluster.nodes", f"{message}; see docs/operations/resize.md"))
-    return problems
-
-
 def _record_revision(cluster: ClusterDirectory) -> None:
     """Raise the token revision if the tokens have changed. A failure must not delay a revocation."""
     try:
@@ -186,7 +166,7 @@ def _record_revision(cluster: ClusterDirectory) -> None:
         warn(f"cannot record the token revision, so a stopped node will not notice this change: {error}")
 
 
-def _wait_for_kubelets(cluster: ClusterDirectory, nodes: Sequence[LoadedNode], reason: str) -> None:
+def _wait_for_kubelets(delivery: Delivery, nodes: Sequence[LoadedNode], reason: str) -> None:
     """Wait until no running node finds other files than the local ones, or until `KUBELET_S` has passed."""
     deadline_s, refresh_s = time.monotonic() + KUBELET_S, time.monotonic() + REFRESH_S
     for node in nodes:
@@ -194,7 +174,7 @@ def _wait_for_kubelets(cluster: ClusterDirectory, nodes: Sequence[LoadedNode], r
             time.sleep(2 * POLL_S)
             # A busy kubelet can handle the first prompt before it has seen the new Secret.
             if time.monotonic() >= refresh_s:
-                cluster.publish(refresh=True)
+                delivery.publish(refresh=True)
                 refresh_s = time.monotonic() + REFRESH_S
 
 
@@ -216,23 +196,11 @@ def _verified(outcome: Outcome, deadline_s: float) -> bool:
     return not failed
 
 
-def _try_push(cluster: ClusterDirectory, node: LoadedNode, outcome: Outcome) -> None:
+def _try_push(delivery: Delivery, node: LoadedNode, outcome: Outcome) -> None:
     try:
-        _push_installed(cluster, node)
+        delivery.update(node)
     except (CommandFailed, ConfigError) as error:
         outcome.failures.append(f"{node.name} did not get the files: {error}")
-
-
-def _push_installed(cluster: ClusterDirectory, node: LoadedNode) -> None:
-    if node.name not in ssh_targets(cluster.root):
-        return
-    if problems := size_problems([node]):
-        raise ConfigError(problems)
-    (plan,) = plan_push(cluster, [node])
-    # Installing a node is left to `config push`, which checks every host before it sends a bootstrap permit.
-    if plan.remote.digests[NODE_FILE] != digest(None):
-        files = {name: content for name, content in plan.files.items() if name in plan.remote.digests}
-        push(cluster, [plan._replace(files=files)])
 
 
 def _try_disconnect(node: LoadedNode, disconnect: Disconnect, reason: str, outcome: Outcome) -> None:

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ticketing.admin.errors import AdminError
+from ticketing.cli.credentials.delivery import delivery_for
 from ticketing.cli.credentials.old_clients import OldClients, find_old_clients
-from ticketing.cli.credentials.reload import node_status
-from ticketing.cli.credentials.rollout import size_problems
+from ticketing.cli.credentials.reload import node_status, size_problems
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
 from ticketing.cli.result import Note, Result
 from ticketing.config.directory.cluster import ClusterDirectory, rotation_command
@@ -66,6 +66,7 @@ def run_rotation(
         with cluster.lock():
             rotation = cluster.operations.rotations.get(kind)
             if finish and rotation is None:
+                delivery_for(cluster).publish()  # An earlier attempt may have failed only at this step.
                 progress = None
                 break
             _require_whole_cluster(cluster)
@@ -74,6 +75,7 @@ def run_rotation(
             # A confirmation does not carry over to a rotation that another command started during the pause.
             same = progress is None or (rotation is not None and rotation.new == progress.fingerprint)
             progress = advance(finish and same)
+            delivery_for(cluster).publish()
         if progress.waiting_for is None or not (finish := yes or (may_ask and _ask(progress.waiting_for))):
             break
     fingerprint, file = progress or Progress()

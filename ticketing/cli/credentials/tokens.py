@@ -8,8 +8,9 @@ from pathlib import Path
 
 from ticketing.admin.client import AdminAccess, fetch_statuses
 from ticketing.admin.errors import AdminError
+from ticketing.cli.credentials.delivery import delivery_for
 from ticketing.cli.credentials.reload import node_status
-from ticketing.cli.credentials.rollout import Policy, configured_platform, require_no_replacement, roll_out
+from ticketing.cli.credentials.rollout import Policy, require_no_replacement, roll_out
 from ticketing.cli.credentials.rotation import Progress
 from ticketing.cli.diagnostics.port_probe import probe
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
@@ -105,7 +106,7 @@ def require_peer_secret_loaded(cluster: ClusterDirectory, secret: str) -> None:
             continue  # A stopped node must not block a revocation.
         if loaded and fingerprint(secret) not in loaded:
             message = f"{node.name} has not loaded the peer secret {fingerprint(secret)}"
-            hint = configured_platform(nodes).update_files_or("run `ticketing config push` first")
+            hint = delivery_for(cluster).advice("run `ticketing config push` first")
             raise CommandFailed(message, ExitCode.UNHEALTHY, hint=hint)
 
 

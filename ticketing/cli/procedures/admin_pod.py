@@ -22,6 +22,7 @@ from ticketing.admin.diagnosis import ClusterState
 from ticketing.admin.errors import AdminError
 from ticketing.certificates import NodeCertificate
 from ticketing.cli.credentials import named
+from ticketing.cli.credentials.delivery import delivery_for
 from ticketing.cli.errors import CommandFailed, report_error, say, warn
 from ticketing.cli.options import admin_access
 from ticketing.cli.procedures.driver import Driver
@@ -163,6 +164,7 @@ def _apply_settings(release: Release, root: Path) -> None:
         files += [folder / NODE_FILE for folder in unfinished_replacements(cluster).values()]
         changes: Changes = {file: edited(file, edits) for file in files}
         cluster.commit(changes | {root / store.APPLIED: msgspec.json.encode(release.settings)})
+        delivery_for(cluster).publish()
 
 
 def _by_key(settings: Settings) -> dict[str, object]:
@@ -235,3 +237,4 @@ def _add_scrape_token(root: Path) -> None:
             wanted = NamedToken(name=store.SCRAPE_TOKEN, kind=READ_ONLY, secrets=())
             named.store(cluster, named.create(cluster, wanted))
             record_revision(cluster)
+        delivery_for(cluster).publish()

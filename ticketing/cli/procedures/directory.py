@@ -9,11 +9,11 @@ from pathlib import Path
 
 from ticketing.admin.client import operator
 from ticketing.admin.leader import new_id
+from ticketing.cli.credentials.delivery import delivery_for
 from ticketing.cli.errors import CommandFailed, say
 from ticketing.cli.local.processes import node_pid
 from ticketing.cli.procedures.hosts import wait_for_exit
 from ticketing.cli.procedures.model import Change, Files, ReplaceChange
-from ticketing.cli.remote.push import plan_push, push
 from ticketing.config import replacement
 from ticketing.config.credentials.exports import prepare_exports
 from ticketing.config.directory.cluster import ClusterDirectory, PendingReplacement, PendingResize
@@ -148,4 +148,4 @@ def _remember_hosts(cluster: ClusterDirectory, nodes: NodeList, changes: Changes
     for node in cluster.all_nodes():
         if node.file in changes and node.spec in nodes.nodes and node.name not in cluster.operations.pushes:
             with contextlib.suppress(CommandFailed, ConfigError):  # The next push reports a host that fails.
-                push(cluster, [plan for plan in plan_push(cluster, [node]) if not plan.changed])
+                delivery_for(cluster).remember([node])

@@ -12,7 +12,8 @@ from ticketing.admin.client import AdminAccess
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import LeaderClient, new_id
 from ticketing.cli.confirm import confirm
-from ticketing.cli.credentials.rollout import Policy, configured_platform, roll_out
+from ticketing.cli.credentials.delivery import delivery_for
+from ticketing.cli.credentials.rollout import Policy, roll_out
 from ticketing.cli.errors import CommandFailed, say, warn
 from ticketing.cli.local.owner import node_owner
 from ticketing.cli.local.processes import LOG, last_lines, node_pid
@@ -55,7 +56,6 @@ from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.journal import DirectoryBusy
 from ticketing.config.load import load_node
 from ticketing.config.topology import node_addresses
-from ticketing.deploy.steps import apply_steps
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.node.settings import NodeSpec
@@ -69,7 +69,10 @@ _VERDICTS = tuple(verdict.value for verdict in Verdict)
 
 
 class Driver:
-    """Runs one `node replace` or `resize`. `here` starts new nodes on this machine, and `yes` skips questions."""
+    """Runs one `node replace` or `resize`. `here` starts new nodes on this machine, and `yes` skips questions.
+
+    `while_waiting` is called several times a second during a wait, without the lock of the cluster directory.
+    """
 
     def __init__(
         self,
@@ -80,9 +83,13 @@ class Driver:
         here: bool,
         yes: bool,
         emit: Callable[[Result], None],
+        while_waiting: Callable[[], None] = lambda: None,
     ) -> None:
         self._configured = self._access = access
         self._cluster, self._goal = cluster, goal
+        self._delivery = delivery_for(cluster)
+        self._published = False
+        self._while_waiting = while_waiting
         self._here, self._yes, self._emit = here, yes, emit
         self._run = Run()
         self._leader_seen_s = time.monotonic()
@@ -105,6 +112,9 @@ class Driver:
                     # A dead host delays every observation, so skip it after a step that the nodes cannot notice.
                     local = isinstance(step, Prepare | Record | Close)
                     facts = Facts(files, facts.sighting) if local else self._observe(files)
+                # A refusal sends nothing, unless the Secrets must lose a change that has ended.
+                if not isinstance(step, CommandFailed) or self._run.closed:
+                    self._published = self._delivery.publish()
             # Wait without the lock, so that another terminal can cancel the change.
             while isinstance(step, Wait):
                 self._wait(step)
@@ -154,6 +164,8 @@ class Driver:
                 self._prepare(change, facts)
             case Withdraw(change, failure):
                 directory.close(cluster, change, self._spent_before, committed=False)
+                if self._published:
+                    self._delivery.publish()
                 raise failure
             case Announce() | Cancel():
                 self._request(step)
@@ -308,7 +320,7 @@ class Driver:
             in_the_way = facts.runs_predecessor_of(spec) or (
                 not change.recorded and self._old_node_uses(spec)
             )
-            if in_the_way and not apply_steps(cluster.root):  # Those steps stop it.
+            if in_the_way and not self._delivery.apply_steps:  # Those steps stop it.
                 say(f"stop the old node, which uses the same ports: ticketing node stop {spec.name}")
             try:
                 if target:
@@ -340,7 +352,7 @@ class Driver:
         gone: Sequence[str] = ()
         if isinstance(change, ResizeChange):
             gone = change.remove if step.committed else [spec.name for spec in change.add]
-        if gone and (steps := apply_steps(cluster.root)):
+        if gone and (steps := self._delivery.apply_steps):
             say(f"to stop {' and '.join(gone)} for good, {steps}")
         elif gone and not is_loopback(parse_address(facts.nodes.nodes[0].client).host):
             say(
@@ -358,7 +370,7 @@ class Driver:
             self._cluster, "node replaced", Policy.RELOAD_ONLY, nodes=[load_node(home)]
         ).reloads
         if result.outcome in ("elsewhere", "refused"):
-            advice = configured_platform(self._cluster.all_nodes()).update_files_or(
+            advice = self._delivery.advice(
                 f"run `ticketing config push`, or copy {home} without state/ to its host"
             )
             hint = f"{advice}; then run this again"
@@ -384,4 +396,5 @@ class Driver:
                 self._emit(Result(value, [Note(line)])) if isinstance(value, dict) else say(line)
         self._shown = set(step.lines)
         attempt.may_request, attempt.requests = True, 0 if step.progressing else attempt.requests
+        self._while_waiting()
         time.sleep(POLL_S)

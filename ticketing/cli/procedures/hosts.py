@@ -7,18 +7,18 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from ticketing.admin.client import AdminAccess
+from ticketing.cli.credentials.delivery import delivery_for
 from ticketing.cli.credentials.rollout import Policy, roll_out
 from ticketing.cli.errors import CommandFailed, say, warn
 from ticketing.cli.local.processes import LOG, node_pid, start_detached
 from ticketing.cli.polling import attempts
 from ticketing.cli.remote import ssh
-from ticketing.cli.remote.push import plan_host, plan_push, push, ssh_target, ssh_targets
+from ticketing.cli.remote.push import plan_host, push, ssh_target, ssh_targets
 from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.config.node_list import admin_entry, local_list
 from ticketing.config.replacement import unfinished_replacements
 from ticketing.config.topology import node_addresses
-from ticketing.deploy.steps import apply_steps
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.inputs.files import read_bytes
@@ -81,17 +81,17 @@ def start(cluster: ClusterDirectory, directory: Path, target: ssh.Target | None,
     """Start a new node on this machine, or tell the operator how to start it."""
     if node_pid(directory) is not None:
         return
-    spec = load_node(directory).spec
+    spec, delivery = load_node(directory).spec, delivery_for(cluster)
     host = parse_address(spec.client).host
     if here:
         say(f"started {spec.name} as process {start_detached(directory)}; its log is {directory / LOG}")
     elif target:
         say(f"start {spec.name} on {host}: systemctl enable --now ticketing@{spec.name}")
     elif (pod := pod_at(host)) and spec.name in local_list(cluster).names:
-        first = "" if cluster.publish() else "apply the output of `ticketing deploy kubernetes`, and then "
+        first = "" if delivery.publish() else "apply the output of `ticketing deploy kubernetes`, and then "
         delete = f"kubectl --namespace {pod.namespace} delete pod {pod.name}"
         say(f"unless the new {spec.name} has started, {first}run `{delete}`")
-    elif steps := apply_steps(cluster.root):
+    elif steps := delivery.apply_steps:
         say(f"to start {spec.name}, {steps}")
     elif is_loopback(host):
         say(
@@ -119,16 +119,17 @@ def with_current_nodes(access: AdminAccess, cluster: ClusterDirectory) -> AdminA
 def distribute(cluster: ClusterDirectory) -> None:
     """Push and reload each node's files. A node that misses this learns the list from its peers."""
     targets, nodes = ssh_targets(cluster.root), pushable(cluster, cluster.all_nodes())
+    delivery = delivery_for(cluster)
     for node in nodes:
         try:
-            push(cluster, plan_push(cluster, [node]))
+            delivery.push([node])
         except (CommandFailed, ConfigError) as error:
             warn(f"{error}; update {node.name} later with `ticketing config push`")
     updated = [node for node in nodes if node.name in targets or node_pid(node.file.parent) is not None]
     roll_out(cluster, "the node list changed", Policy.RELOAD_ONLY, nodes=updated)
     remote = not is_loopback(parse_address(local_list(cluster).nodes[0].client).host)
-    if remote and not targets and not cluster.publish():
-        steps = apply_steps(cluster.root) or "copy each node's directory, without state/, to its host"
+    if remote and not targets and not delivery.publish():
+        steps = delivery.apply_steps or "copy each node's directory, without state/, to its host"
         say(f"the nodes learn the new list from each other; to update their files too, {steps}")
 
 

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import ClassVar
 
 import msgspec
 
@@ -99,9 +98,6 @@ class Operations(msgspec.Struct):
 class ClusterDirectory:
     """A cluster directory, or one node directory in it. Nodes are read from disk on every call."""
 
-    publisher: ClassVar[Callable[[Path, bool], bool] | None] = None
-    """Implements `publish` for a directory. It is set only on Kubernetes."""
-
     def __init__(self, path: Path) -> None:
         self.path = path.absolute()
         parent = self.path.parent
@@ -152,18 +148,7 @@ class ClusterDirectory:
         """Exclude other commands. Anything that was read before taking the lock may be stale."""
         with lock_directory(self.root):
             self.operations = self._read_operations()
-            try:
-                yield
-            finally:
-                self.publish()
-
-    def publish(self, *, refresh: bool = False) -> bool:
-        """Send the files to Kubernetes, and return whether the nodes get them that way. The caller holds the lock.
-
-        `refresh` prompts the kubelets to update the pods' files even if the Secrets have not changed.
-        """
-        publisher = ClusterDirectory.publisher
-        return publisher is not None and publisher(self.root, refresh)
+            yield
 
     def commit(self, changes: Changes | None = None) -> None:
         """Write `changes` and `operations` as one unit."""

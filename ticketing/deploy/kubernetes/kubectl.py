@@ -11,42 +11,53 @@ from ticketing.admin.errors import AdminError
 from ticketing.admin.port_forward import kubectl
 from ticketing.deploy.cluster import read_cluster
 from ticketing.deploy.files import write_files
+from ticketing.deploy.kubernetes import SECRETS_FILE
 from ticketing.deploy.kubernetes.api import KUBELET_DELAY_S, REFRESH_ANNOTATION
 from ticketing.deploy.kubernetes.manifests import first_pod, secrets_manifest
-from ticketing.inputs.files import read_text
+from ticketing.deploy.kubernetes.secrets import encoded, mounted_secrets
 
 _TIMEOUT_S = 60
 
 
 def publish(root: Path, refresh: bool) -> bool:
-    """Apply the directory's Secrets. Return False if they are not installed, or `secrets.yaml` is elsewhere.
+    """Apply the directory's Secrets. Return False if they are not installed.
 
     This overwrites only what this directory has written, so that an outdated copy cannot revive old credentials.
     """
-    file = root / "deploy/kubernetes/secrets.yaml"
-    if not file.is_file():
-        return False
-    cluster = read_cluster(root)
-    pod, wanted, written = first_pod(cluster), secrets_manifest(cluster), read_text(file)
+    file, cluster = root / SECRETS_FILE, read_cluster(root)
+    pod, wanted = first_pod(cluster), encoded(mounted_secrets(cluster)["nodes"])
     name = f"{pod.service}-nodes"
     if not (found := _run(pod.namespace, "get", "secret", name, "--ignore-not-found", "--output", "json")):
         return False
-    lines = {f"  {key}: {text}" for key, text in json.loads(found).get("data", {}).items()}
-    if not any(lines <= set(text.splitlines()) for text in (wanted, written)):
+    installed = json.loads(found).get("data", {}).items()
+    if not (installed <= wanted.items() or installed <= _data_in(file, pod.namespace, name).items()):
         raise AdminError(
             "kubernetes",
             f"the Secret {name} was not updated, because it has content that did not come from {file}",
             "check kubectl's context, and use the newest copy of the cluster directory; if this is it, run"
             " `ticketing deploy kubernetes` and `kubectl apply`, and then this command again",
         )
-    changed = " configured" in _run(pod.namespace, "apply", "--filename", "-", text=wanted)
+    manifest = secrets_manifest(cluster)
+    _run(pod.namespace, "apply", "--filename", "-", text=manifest)
     # The file stays current, so that a later `kubectl apply` cannot bring old credentials back.
-    write_files({file.name: wanted}, file.parent, force=True)
-    if changed or refresh:
+    write_files({file.name: manifest}, file.parent, force=True)
+    if installed != wanted.items() or refresh:
         time.sleep(KUBELET_DELAY_S)
         stamp = f"{REFRESH_ANNOTATION}={time.time_ns()}"
         _run(pod.namespace, "annotate", "pods", "--selector", "app=ticketing", "--overwrite", stamp)
     return True
+
+
+def _data_in(file: Path, namespace: str, name: str) -> dict[str, str]:
+    """Return the data of one Secret in a manifest. kubectl parses the YAML, and prints a series of JSON objects."""
+    options = ("--dry-run=client", "--validate=false", "--output", "json")
+    text = _run(namespace, "create", "--filename", str(file), *options)
+    while text := text.lstrip():
+        item, end = json.JSONDecoder().raw_decode(text)
+        if item["metadata"].get("name") == name:
+            return dict(item.get("data", {}))
+        text = text[end:]
+    return {}
 
 
 def _run(namespace: str, *words: str, text: str = "") -> str:

@@ -1,0 +1,121 @@
+"""How the files of a cluster directory reach its nodes: in place, over SSH, with kubectl, or through the chart.
+
+Nothing is sent unless a command asks for it. A command that changes files ends with `roll_out` or `publish`, so one
+that fails before that sends nothing.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+
+from ticketing.admin.port_forward import KUBECTL
+from ticketing.cli.credentials.reload import size_problems
+from ticketing.cli.remote.push import plan_push, push, ssh_targets
+from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.directory.journal import digest
+from ticketing.config.load import LoadedNode
+from ticketing.deploy.kubernetes import CHART_VALUES, SECRETS_FILE
+from ticketing.inputs.layout import NODE_FILE
+from ticketing.inputs.platforms import Platform
+from ticketing.inputs.problems import ConfigError
+
+_APPLY_STEPS = {
+    "compose": "run `ticketing deploy compose --force`, then deploy/compose/rollout.sh in the cluster directory",
+    "kubernetes": "run `ticketing deploy kubernetes --image IMAGE --force` and `kubectl apply`",
+}
+
+
+class Delivery:
+    """Delivers one directory's files. Callers hold its lock. A method that a platform does not need does nothing."""
+
+    def __init__(self, cluster: ClusterDirectory) -> None:
+        self._cluster = cluster
+
+    def push(self, nodes: Sequence[LoadedNode]) -> None:
+        """Check the hosts of all these nodes, and then copy their files."""
+
+    def update(self, node: LoadedNode) -> None:
+        """Copy a node's files, if its host already has an installation."""
+
+    def remember(self, nodes: Sequence[LoadedNode]) -> None:
+        """Record the hosts' files as ours while they equal the local ones, so that a push may overwrite them."""
+
+    def publish(self, *, refresh: bool = False) -> bool:  # noqa: ARG002
+        """Update the Kubernetes Secrets, and return whether the nodes get their files that way.
+
+        `refresh` prompts the kubelets to update the pods' files even if the Secrets have not changed.
+        """
+        return False
+
+    @property
+    def platform(self) -> Platform:
+        """Where the nodes run, according to their files."""
+        return Platform.of(node.spec.client for node in self._cluster.nodes())
+
+    def advice(self, on_hosts: str) -> str:
+        """Return what to do about a node that lacks the current files. Outside Kubernetes, that is `on_hosts`."""
+        return self.platform.update_files_or(on_hosts)
+
+    @property
+    def apply_steps(self) -> str | None:
+        """How to start the cluster's containers with the current files, or None if it has no container files."""
+        folder = self._cluster.root / "deploy"
+        return next((text for name, text in _APPLY_STEPS.items() if os.access(folder / name, os.F_OK)), None)
+
+
+class HostDelivery(Delivery):
+    """Uses SSH for each node that has a target in `admin.toml`. The others read the directory, or a copy of it."""
+
+    def push(self, nodes: Sequence[LoadedNode]) -> None:
+        """Include the bootstrap permit in a first installation."""
+        push(self._cluster, plan_push(self._cluster, nodes))
+
+    def update(self, node: LoadedNode) -> None:
+        """Leave installing to `push`, which checks every host before it sends a bootstrap permit."""
+        if node.name not in ssh_targets(self._cluster.root):
+            return
+        if problems := size_problems([node]):
+            raise ConfigError(problems)
+        (plan,) = plan_push(self._cluster, [node])
+        if plan.remote.digests[NODE_FILE] != digest(None):
+            files = {name: content for name, content in plan.files.items() if name in plan.remote.digests}
+            push(self._cluster, [plan._replace(files=files)])
+
+    def remember(self, nodes: Sequence[LoadedNode]) -> None:
+        """Check the hosts, and write only to the local push history."""
+        push(self._cluster, [plan for plan in plan_push(self._cluster, nodes) if not plan.changed])
+
+
+class KubectlDelivery(Delivery):
+    """For the manifests of `deploy kubernetes`."""
+
+    def publish(self, *, refresh: bool = False) -> bool:
+        """Rewrite `secrets.yaml`, and apply it with the operator's kubectl."""
+        from ticketing.deploy.kubernetes import kubectl
+
+        return kubectl.publish(self._cluster.root, refresh)
+
+
+class ChartDelivery(Delivery):
+    """For commands in the Helm chart's admin pod."""
+
+    def publish(self, *, refresh: bool = False) -> bool:
+        """Store the directory in its Secret, and derive the other Secrets from it."""
+        from ticketing.deploy.kubernetes import store
+
+        return store.publish(self._cluster.root, refresh)
+
+    @property
+    def apply_steps(self) -> str:
+        """The chart starts and stops the pods."""
+        return "make sure that the chart's `nodes` value has the new size"
+
+
+def delivery_for(cluster: ClusterDirectory) -> Delivery:
+    """Choose the delivery from the environment and the directory."""
+    if CHART_VALUES in os.environ:
+        return ChartDelivery(cluster)
+    if os.environ.get(KUBECTL) and (cluster.root / SECRETS_FILE).is_file():
+        return KubectlDelivery(cluster)
+    return HostDelivery(cluster)
