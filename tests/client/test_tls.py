@@ -1,6 +1,7 @@
 """The four TLS modes."""
 
 import asyncio
+import itertools
 import logging
 from pathlib import Path
 
@@ -24,6 +25,24 @@ def pem(tmp_path):
 async def acquires(broker):
     async with await broker.acquire("key", 5, 30, 0):
         pass
+
+
+@pytest.mark.parametrize("secure", [True, False])
+async def test_closing_at_any_step_of_a_dial_closes_the_socket(new_server, new_broker, clock, pem, secure):
+    server = await new_server(tls=server_context(pem) if secure else None)
+    for iterations in itertools.count(1):
+        broker = new_broker(server, tls=str(pem) if secure else "off")
+        ready = asyncio.ensure_future(broker.wait_ready(5))
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        connected = dispatcher_of(broker).pool.is_ready
+        closing = dispatcher_of(broker).stop()
+        await clock.advance(0.5)  # asyncio gives up a TLS shutdown after a second
+        assert all(future.done() for future in closing), iterations
+        await broker.aclose()
+        await asyncio.gather(ready, return_exceptions=True)
+        if connected:
+            break
 
 
 async def test_only_the_given_ca_is_trusted(new_server, pem):

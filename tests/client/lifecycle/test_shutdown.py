@@ -410,9 +410,10 @@ async def test_close_waits_at_most_five_seconds(new_server, new_broker, clock):
     closing = asyncio.ensure_future(broker.aclose())
     await clock.advance(4.5, server)
     assert not closing.done()
+    assert dispatcher_of(broker).pool.sessions
     await clock.advance(1, server)
-    assert release.done()
-    await closing  # the background thread finishes in real time
+    assert not dispatcher_of(broker).pool.sessions
+    await closing  # the background thread fails the release, and it runs in real time
     with pytest.raises(TicketError) as caught:
         await release
     assert caught.value.kind == "io"

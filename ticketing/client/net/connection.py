@@ -165,11 +165,14 @@ class Connection:
     def stop(self) -> list[asyncio.Future[Session] | asyncio.Future[None]]:
         """Close the session and stop reconnecting. The returned futures complete when the socket is closed."""
         self._stopped = True
+        dialling = isinstance(self._pending, asyncio.Task) and not self._pending.done()
         if self._pending is not None:
             self._pending.cancel()
         sessions = [session for session in (*self._older, self.session) if session is not None]
         for session in sessions:
-            session.close("closed", "the client closed the connection", flush=True)
+            # A cancelled dial closes its transport and socket itself, so a graceful close could never finish.
+            flush = not (dialling and session is self.session)
+            session.close("closed", "the client closed the connection", flush=flush)
         closing = (self._pending, *(session.disconnected for session in sessions))
         return [future for future in closing if isinstance(future, asyncio.Future)]
 
