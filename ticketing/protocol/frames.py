@@ -8,10 +8,11 @@ a second frame. A number that overflows its field raises `struct.error`.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache
 from struct import Struct
 from typing import Final, NamedTuple
 
-from ticketing.protocol.fields import HOLDS_MAX, note_problem
+from ticketing.protocol.fields import HOLDS_MAX, WAIT_MAX, note_problem
 
 # Client to server.
 ACQUIRE: Final = 0x41
@@ -111,6 +112,8 @@ class Options(NamedTuple):
     """The fencing tokens of up to HOLDS_MAX grants that the caller keeps while it waits."""
     note: str = ""
     """Text for the grant, valid by `fields.note_problem`. It needs a `+i` server."""
+    wait_ms: int = 0
+    """The exact wait, which the frame's own field rounds up to seconds. It needs a `+m` server."""
 
 
 NO_OPTIONS = Options()
@@ -149,6 +152,8 @@ def encode_w(
     if options is not None:
         words = [b"o"] if options.other_limits else []
         words += [b"h%d" % token for token in options.holds]
+        if options.wait_ms:
+            words.append(b"w%d" % options.wait_ms)
         if options.note:
             assert "\n" not in options.note
             words.append(b"n" + options.note.encode())
@@ -170,24 +175,31 @@ def options_of(tail: bytes) -> Options | None:
 
     """
     start = tail.find(b"\r", W_OPTIONS.size)
-    if start < 0:
-        return None
-    if start == len(tail) - 1:
-        return NO_OPTIONS  # Every plain `lock()` sends this.
-    other_limits = False
+    return None if start < 0 else _cached_options(tail[start + 1 :])
+
+
+def _parse_options(text: bytes) -> Options:
+    other_limits, wait_ms = False, 0
     holds: list[int] = []
-    words, _, note_bytes = (b" " + tail[start + 1 :]).partition(b" n")
+    words, _, note_bytes = (b" " + text).partition(b" n")
     note = note_bytes.decode()
     if note and (problem := note_problem(note)):
         raise ValueError(f"unsupported option: {problem}")
     for word in words.split():
+        number = int(word[1:]) if word[1:].isdigit() and len(word) <= 20 else -1
         if word == b"o":
             other_limits = True
-        elif word[:1] == b"h" and word[1:].isdigit() and len(word) <= 20 and len(holds) < HOLDS_MAX:
-            holds.append(int(word[1:]))
+        elif word[:1] == b"h" and number >= 0 and len(holds) < HOLDS_MAX:
+            holds.append(number)
+        elif word[:1] == b"w" and 0 < number <= WAIT_MAX * 1000:
+            wait_ms = number
         else:
             raise ValueError(f"unsupported option {word[:24]!r}")
-    return Options(other_limits, tuple(holds), note)
+    return Options(other_limits, tuple(holds), note, wait_ms)
+
+
+_cached_options: Final = lru_cache(maxsize=512)(_parse_options)
+"""Most requests state only their wait, and a program uses few different ones."""
 
 
 def reply_key(op: int, key: bytes) -> bytes:

@@ -93,6 +93,8 @@ class Banner(NamedTuple):
     """`+o`: an outage. This member has known no serving leader for longer than an election takes."""
     inspection: bool = False
     """`+i`: the server supports `I`, `S` and notes."""
+    exact_waits: bool = False
+    """`+m`: a `W` may state its wait in milliseconds."""
 
 
 def parse_domain(text: str) -> tuple[int, int] | None:
@@ -123,6 +125,8 @@ def build_banner(banner: Banner) -> bytes:
         parts.append("+r")
     if banner.inspection:
         parts.append("+i")
+    if banner.exact_waits:
+        parts.append("+m")
     if banner.standalone:
         parts.append("+s")
     if banner.leaderless:
@@ -166,7 +170,7 @@ def parse_banner(line: bytes) -> Banner:
         name, _, content = field.partition("=")
         if name in known:
             raise BannerError(f"the server's banner states '{name}' twice")
-        if name in ("x", "w", "r", "i", "s", "o", "d", "n"):
+        if name in ("x", "w", "r", "i", "m", "s", "o", "d", "n"):
             known[name] = content
     domain = known.get("d")
     first_token = None
@@ -183,6 +187,7 @@ def parse_banner(line: bytes) -> Banner:
         "readers": "r" in known,
         "leaderless": "o" in known,
         "inspection": "i" in known,
+        "exact_waits": "m" in known,
     }
     return Banner(nonce, "x" in known, "s" in known, first_token, domain, address, version, **flags)
 

@@ -131,11 +131,12 @@ class Harness:
         other_limits: bool = False,
         holds: Sequence[int] | None = None,
         note: str = "",
+        wait_ms: int = 0,
     ) -> None:
         """Send `W` for space-separated keys. It was written `delay_ms` ago, `age_ms` after its call began."""
         now_us = (self.now + 1_000 * S) // 1000 - delay_ms * 1000
-        plain = holds is None and not (other_limits or note)
-        options = None if plain else frames.Options(other_limits, tuple(holds or ()), note)
+        plain = holds is None and not (other_limits or note or wait_ms)
+        options = None if plain else frames.Options(other_limits, tuple(holds or ()), note, wait_ms)
         frame = frames.encode_w(0, 0, 0, keys.split(), limit, now_us - age_ms * 1000, now_us, options)
         tail = frame[frames.ACQUIRE_HEADER.size : -1]
         self.lock_manager.acquire(client, frames.W, wait, lease, OWNER + owner, tail, self.now)

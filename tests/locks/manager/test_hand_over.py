@@ -4,7 +4,7 @@ from itertools import product
 
 import pytest
 
-from tests.locks.manager.harness import Harness, clients
+from tests.locks.manager.harness import OWNER, Harness, clients
 from tests.locks.manager.steps import replies, take
 from ticketing.locks.commands import ChangeOwner, Revoke
 from ticketing.locks.manager.manager import ManagerLimits
@@ -134,3 +134,15 @@ def test_postponed_acquire_can_still_be_refused(harness, event, reply):
     if event == "step-down":
         harness.lock_manager.step_down(harness.now)
     assert reply in (replies(harness, client) if event == "waiter" else harness.take_replies(client))
+
+
+@pytest.mark.parametrize("same_session", [True, False])
+@pytest.mark.parametrize("cancelled", [False, True])
+def test_postponed_acquire_is_not_overtaken(harness, client, same_session, cancelled):
+    harness.release(client, hold(harness, client, "wider permit"))
+    ask(harness, client, "permit", 2)
+    ask(harness, client if same_session else clients("b")[0], "permit", 3, other_limits=True)
+    if cancelled:
+        harness.cancel(client, 2)
+    harness.drain()
+    assert [held.owner - OWNER for held in harness.table.held.values()] == [3 if cancelled else 2]

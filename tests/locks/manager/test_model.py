@@ -316,7 +316,7 @@ def assert_empty(harness: Harness) -> None:
     assert not waiters._sessions
     assert not waiters.try_keys
     assert not any(waiters.by_length)
-    assert not any((*waiters._due_first, *waiters._due_last))
+    assert not any((*waiters.deadlines._first.values(), *waiters.deadlines._last.values()))
     assert not manager.proposals.cancelling
     assert not manager.keys._watchers
     assert not manager.expiry.in_flight

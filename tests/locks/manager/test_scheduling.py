@@ -109,7 +109,7 @@ def test_callers_that_give_up_after_the_longest_wait_do_not_keep_a_key_paused(cl
     harness.wait(255 - gap_s)
     assert replies(harness, client) == ["T1"]
     if returns:
-        harness.want(client, 3, wait=1, age_ms=255_000)
+        harness.want(client, 3, wait=1, wait_ms=500, age_ms=255_000)
     for seconds in (0.3, gap_s):
         harness.wait(seconds)
         harness.run()

@@ -13,7 +13,7 @@ from ticketing.units import NEVER_NS
 
 
 def waiter(client: Client, owner: int, wait: int, read_ns: int) -> Waiter:
-    return Waiter(client, frames.Q, wait, 10, OWNER + owner, read_ns)
+    return Waiter(client, frames.Q, wait * 1000, 10, OWNER + owner, read_ns)
 
 
 def test_requeued_waiter_keeps_its_deadline_order() -> None:
@@ -22,11 +22,11 @@ def test_requeued_waiter_keeps_its_deadline_order() -> None:
     late = waiter(client, 2, 5, 3 * S)
     waiters.add(state, late)
     waiters.add(state, early)
-    assert waiters.next_due_ns == 5 * S
-    assert waiters.overdue(5 * S, 10) == [early]
+    assert waiters.deadlines.next_due_ns == 5 * S
+    assert waiters.deadlines.overdue(5 * S, 10) == [early]
     waiters.remove(early)
-    assert waiters.next_due_ns == 8 * S
-    assert waiters.overdue(8 * S, 10) == [late]
+    assert waiters.deadlines.next_due_ns == 8 * S
+    assert waiters.deadlines.overdue(8 * S, 10) == [late]
 
 
 def test_requeued_waiter_is_first() -> None:
@@ -38,15 +38,15 @@ def test_requeued_waiter_is_first() -> None:
     waiters.add(state, first, age_ns=None)
     assert state.first is first
     assert first.behind is second
-    assert waiters.overdue(9 * S, 10) == [first, second]
+    assert waiters.deadlines.overdue(9 * S, 10) == [first, second]
 
 
 def test_try_acquire_has_no_deadline() -> None:
     waiters, state = WaitQueues(), ActiveKey(b"k", free=True)
     once = waiter(Client("a"), 1, 0, 0)
     waiters.add(state, once)
-    assert waiters.next_due_ns == NEVER_NS
-    assert waiters.overdue(1 << 61, 10) == []
+    assert waiters.deadlines.next_due_ns == NEVER_NS
+    assert waiters.deadlines.overdue(1 << 61, 10) == []
     assert waiters.count == 1
     waiters.remove(once)
     assert (waiters.count, state.try_waiter) == (0, None)
@@ -66,7 +66,7 @@ def test_removal_in_any_order_keeps_the_indexes_consistent() -> None:
             waiters.add(draw.choice(states), one)
             present.append(one)
         assert waiters.count == len(present)
-        assert waiters.next_due_ns <= min((one.due_ns for one in present), default=NEVER_NS)
+        assert waiters.deadlines.next_due_ns <= min((one.due_ns for one in present), default=NEVER_NS)
         if step % 50 == 0:
             check(waiters, states, sessions, present)
 
@@ -91,8 +91,8 @@ def check(
     assert sorted(waiters.some(10_000), key=id) == sorted(present, key=id)
     for owner in range(1, 41):
         assert waiters.of_owner(OWNER + owner, 100) == [one for one in present if one.owner == OWNER + owner]
-    due = copy(waiters).overdue(1 << 61, 10_000)
+    due = copy(waiters.deadlines).overdue(1 << 61, 10_000)
     assert sorted(due, key=id) == sorted(present, key=id)
     for wait in (1, 2, 255):
-        times = [one.due_ns for one in due if one.wait == wait]
+        times = [one.due_ns for one in due if one.wait_ms == wait * 1000]
         assert times == sorted(times)

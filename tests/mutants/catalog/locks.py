@@ -94,8 +94,8 @@ MUTANTS = (
     Mutant(
         "wait-too-short",
         "ticketing/locks/manager/keystate.py",
-        "read_ns + self.wait * SECOND",
-        "read_ns + (self.wait - 1) * SECOND",
+        "read_ns + self.wait_ms * MS",
+        "read_ns + (self.wait_ms - 1000) * MS",
         "a wait ends a second early",
         "T too early",
     ),

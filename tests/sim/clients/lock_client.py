@@ -134,10 +134,10 @@ class LockClient:
             attempt.owner, attempt.sent_ns = self.world.rng.getrandbits(63) | TOP_BIT, now_ns
             call.session, call.owner, call.attempts = session.number, attempt.owner, call.attempts + 1
             times = attempt.first_us, now_ns // 1000
-            # Released clients send no options.
-            options = (
-                frames.Options(call.other_limits, call.holds) if call.other_limits or call.holds else None
-            )
+            # Older clients send no exact wait, and the oldest no options. The owner is random, so it decides.
+            wait_ms = call.wait * 1000 - attempt.owner % 1000 if call.wait and attempt.owner % 3 else 0
+            options = frames.Options(call.other_limits, call.holds, "", wait_ms)
+            options = options if any(options) else None
             out.append(
                 frames.encode_w(call.wait, call.lease, attempt.owner, call.keys, call.limit, *times, options)
             )

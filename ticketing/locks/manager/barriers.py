@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 
 from ticketing.locks.manager.keystate import Request
+from ticketing.units import NEVER_NS
 
 
 class BarrierQueue:
@@ -19,6 +20,8 @@ class BarrierQueue:
         """Some request needs a new barrier."""
         self.ready = False
         """`pop` has a request to return."""
+        self.confirmed_ns = -NEVER_NS
+        """When a barrier last passed or an entry of this term was applied. The manager sets it."""
         self._unassigned: list[Request] = []
         self._assigned: deque[tuple[int, Request]] = deque()
         self._passed = 0

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ticketing.locks.manager.keystate import ActiveKey, Waiter
+from ticketing.locks.manager.barriers import BarrierQueue
+from ticketing.locks.manager.keystate import TIMEOUT, ActiveKey, Request, Waiter
 from ticketing.locks.manager.pauses import Pauses
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.quotas import HeldQuotas
@@ -14,7 +15,10 @@ from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.record import LockRecord
 from ticketing.protocol import frames
 from ticketing.protocol.fields import WAIT_MAX
+from ticketing.units import MS
 
+CONFIRMED_NS: Final = 50 * MS
+"""A majority's answer vouches for the timeouts of this long, so that a rush needs no barriers."""
 SKIPS_PER_SLICE = 1_000
 """How many waiters (disconnected, timed out, cancelled or over quota) one slice passes over, across all queues."""
 
@@ -32,12 +36,14 @@ class QueueFronts:
         proposals: ProposalBuffer,
         quotas: HeldQuotas,
         replies: Replies,
+        barriers: BarrierQueue,
     ) -> None:
         self._pauses = pauses
         self._waiters = waiters
         self._cancelling = proposals.cancelling
         self._quotas = quotas
         self._replies = replies
+        self._barriers = barriers
         self._skips_left = SKIPS_PER_SLICE
 
     def begin_slice(self) -> None:
@@ -111,11 +117,18 @@ class QueueFronts:
 
     def wait_over(self, waiter: Waiter, now_ns: int) -> ActiveKey:
         """Time a waiter out. After the longest wait it may ask again, so keys at whose front it stood pause for it."""
-        if waiter.op == frames.W and waiter.wait == WAIT_MAX and not waiter.session.ended:
+        if waiter.op == frames.W and waiter.wait_ms > (WAIT_MAX - 1) * 1000 and not waiter.session.ended:
             for each in waiter.entries:
                 if each.ahead is None and each.state is not None:
                     self._pauses.pause_for_renewal(each.state.key, now_ns)
-        return self.time_out(waiter, "timeout")
+        if waiter.holds is None or now_ns - self._barriers.confirmed_ns <= CONFIRMED_NS:
+            return self.time_out(waiter, "timeout")
+        # A client that sends options may make no leader check of its own, so `T` must not hide an outage.
+        state = self._waiters.remove(waiter)
+        request = Request(TIMEOUT, waiter.session, waiter.owner, state.key)
+        request.waiter = waiter
+        self._barriers.add(request)
+        return state
 
     def time_out(self, waiter: Waiter, reason: str) -> ActiveKey:
         """Remove a waiter, reply `T`, and return its key's state."""

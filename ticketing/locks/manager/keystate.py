@@ -9,7 +9,7 @@ from typing import Final
 from ticketing.locks.commands import Revoke
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.token_names import owner_id_of
-from ticketing.units import NEVER_NS, SECOND
+from ticketing.units import MS, NEVER_NS
 
 SERIAL_BITS: Final = 48
 """A rank is an arrival time followed by a serial number of this width."""
@@ -29,6 +29,7 @@ CANCEL: Final = 3
 REVOKE: Final = 4
 RESEND: Final = 5
 INSPECT: Final = 6
+TIMEOUT: Final = 7
 
 
 class Batch:
@@ -55,7 +56,7 @@ class Group:
 class Waiter:
     """An acquire request, from arrival to reply.
 
-    Only `WaitQueues` changes the links. An uncontended acquire is proposed at once and is never linked.
+    Only `WaitQueues` and `Deadlines` change the links. An uncontended acquire is proposed at once and is never linked.
     """
 
     __slots__ = (
@@ -75,7 +76,7 @@ class Waiter:
         "read_ns",
         "session",
         "state",
-        "wait",
+        "wait_ms",
     )
 
     ahead: Waiter | None
@@ -84,13 +85,13 @@ class Waiter:
     due_behind: Waiter | None
 
     def __init__(
-        self, session: ManagerSession, op: int, wait: int, lease: int, owner: int, read_ns: int
+        self, session: ManagerSession, op: int, wait_ms: int, lease: int, owner: int, read_ns: int
     ) -> None:
         self.session = session
         self.op = op
         """`frames.ACQUIRE`, `Q` or `W`, which selects the reply frames."""
-        self.wait = wait
-        """Seconds. 0 is a try-acquire, which never joins the key's queue and has no deadline."""
+        self.wait_ms = wait_ms
+        """0 is a try-acquire, which never joins the key's queue and has no deadline."""
         self.lease = lease
         self.owner = owner
         self.owner_id = owner_id_of(owner, session.rights.name) if session.rights.name else owner
@@ -111,7 +112,7 @@ class Waiter:
     @property
     def due_ns(self) -> int:
         """When the wait ends. Storing it would take 64 bytes per waiter."""
-        return self.read_ns + self.wait * SECOND if self.wait else NEVER_NS
+        return self.read_ns + self.wait_ms * MS if self.wait_ms else NEVER_NS
 
     @property
     def limit(self) -> int:
@@ -130,7 +131,7 @@ class Waiter:
 
 
 class Request:
-    """A release, extension, cancel, revocation, inspection or resent acquire (see `resend`) that awaits its reply."""
+    """A release, extension, cancel, revocation, inspection, or resent or timed-out acquire that awaits its reply."""
 
     __slots__ = (
         "command",
@@ -149,7 +150,7 @@ class Request:
     command: Revoke  # REVOKE only
     done: Callable[[int], None]  # REVOKE only
     owner_id: int  # CANCEL only
-    waiter: Waiter  # RESEND only
+    waiter: Waiter  # RESEND and TIMEOUT only
 
     def __init__(self, kind: int, session: ManagerSession, ident: int, key: bytes, lease: int = 0) -> None:
         self.kind = kind

@@ -12,6 +12,7 @@ from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.admission.classify import Admission
 from ticketing.locks.manager.admission.group import GroupAdmission
 from ticketing.locks.manager.admission.limits import ManagerLimits, QueueLimits
+from ticketing.locks.manager.admission.overload import Overload
 from ticketing.locks.manager.admission.plain import ContendedAdmission, FreeKeyAdmission
 from ticketing.locks.manager.admission.refusals import Refusals
 from ticketing.locks.manager.admission.repeats import Repeats
@@ -34,6 +35,7 @@ from ticketing.locks.manager.keystate import (
     RELEASE,
     RESEND,
     REVOKE,
+    TIMEOUT,
     ActiveKey,
     Group,
     Request,
@@ -67,6 +69,8 @@ KEYS_PER_SLICE = 256
 UNBLOCKED_PER_SLICE = 1_000
 BARRIER_REPLIES_PER_SLICE = 6_000  # one iteration cannot read more requests, so no backlog builds up
 
+_WAITS_MS = [wait * 1000 for wait in range(WAIT_MAX + 1)]  # Sharing the integers saves 32 bytes per waiter.
+
 
 class LockManager:
     """Serves lock requests for one leader term. All times are nanoseconds of the node's elapsed clock.
@@ -95,6 +99,7 @@ class LockManager:
         self.keys = keys = ActiveKeys()
         self.proposals = proposals = ProposalBuffer()
         self.barriers = barriers = BarrierQueue()
+        self.overload = Overload()
         self._waiters = waiters = WaitQueues()
         self._replies = replies = Replies(stats, dirty)
         self._resends = resends = Resends(keys, waiters, barriers) if legacy_resend else None
@@ -104,7 +109,7 @@ class LockManager:
         self.groups = groups = GroupGrants(table.held, keys, proposals, quotas, ends, limits.keys)
         self.pauses = pauses = Pauses(keys, waiters, groups)
         self.awaited = AwaitedKeys(keys, waiters, groups, pauses.keys)
-        self._fronts = fronts = QueueFronts(pauses, waiters, proposals, quotas, replies)
+        self._fronts = fronts = QueueFronts(pauses, waiters, proposals, quotas, replies, barriers)
         self._backlogs = backlogs = Backlogs(table.held, keys, waiters, barriers, replies)
         self._commands = commands = KeyCommands(
             table, keys, waiters, proposals, backlogs, replies, resends, groups, quotas, ends, stats
@@ -125,7 +130,7 @@ class LockManager:
             table.held, keys, waiters, groups, proposals, scheduler, queue_limits, tries, refusals
         )
         self._admission = Admission(
-            table, keys, groups, pauses, self._cancellations, refusals, free, contended, grouped
+            table, keys, groups, pauses, self._cancellations, postponed, refusals, free, contended, grouped
         )
         self.expiry = LeaseExpiry(table, keys, proposals, scheduler)
         self._inspections = Inspections(table.held, keys, barriers, replies)
@@ -172,8 +177,9 @@ class LockManager:
     ) -> None:
         """Handle a decoded `A`, `Q` or `W`. `read_ns` must be sampled after the request's bytes were read."""
         assert self._first_token
-        waiter = Waiter(session, op, wait, lease, owner, read_ns)
+        waiter = Waiter(session, op, _WAITS_MS[wait] if wait <= WAIT_MAX else 0, lease, owner, read_ns)
         age_ns, valid = 0, True
+        self.overload.acquires += 1
         if op == frames.W:
             keys, limit, first_us, now_us = frames.split_w(key)
             try:
@@ -184,11 +190,16 @@ class LockManager:
             key, waiter.first_us = keys[0], first_us
             if options is not None:
                 waiter.holds, waiter.note = options.holds, options.note
+                valid, waiter.wait_ms = options.wait_ms <= waiter.wait_ms, options.wait_ms or waiter.wait_ms
             if first_us < now_us and wait:
                 age_ns = session.age_ns(first_us, now_us, read_ns)
+            elif self.overload.behind_since_ns and self.overload.is_late(waiter, now_us):
+                self._replies.busy(waiter, key, "busy_overload")
+                return
             if limit or len(keys) > 1:
                 other_limits = options is not None and options.other_limits
-                waiter.group, valid = Group(tuple(keys), limit, other_limits), is_valid_group(keys, limit)
+                waiter.group = Group(tuple(keys), limit, other_limits)
+                valid = valid and is_valid_group(keys, limit)
         # Owner 0 is out of range because it means "no new owner" in a command.
         if wait > WAIT_MAX or not LEASE_MIN <= lease <= LEASE_MAX or not owner or not valid:
             self._replies.busy(waiter, key, "busy_range")
@@ -237,7 +248,7 @@ class LockManager:
         assert self._first_token
         request = Request(CANCEL, session, owner, key)
         request.owner_id = owner_id_of(owner, session.rights.name)
-        if (postponed := self._postponed.acquires.pop(request.owner_id, None)) is not None:
+        if (postponed := self._postponed.cancel(request.owner_id)) is not None:
             self._replies.timeout(postponed.waiter, postponed.key, "cancelled_waiting")
         waiter = self._waiters.by_owner.get(request.owner_id)
         if isinstance(waiter, Waiter) and self._is_only_queued(waiter, request):
@@ -294,6 +305,7 @@ class LockManager:
         if not mine:
             assert not self.keys.states, "an entry of an earlier term follows the first entry of this term"
             return
+        self.barriers.confirmed_ns = now_ns
         if self._inspections.watched:
             self._wake_watches(commands, outcomes)
         touched: dict[ActiveKey, None] = {}
@@ -359,6 +371,7 @@ class LockManager:
     def barrier_passed(self, barrier_id: int, now_ns: int) -> None:
         """Answer the requests behind a barrier. Every entry committed before it began must already be applied."""
         self.barriers.passed(barrier_id)
+        self.barriers.confirmed_ns = now_ns
         self._answer_passed(now_ns)
 
     def _answer_passed(self, now_ns: int) -> None:
@@ -369,6 +382,8 @@ class LockManager:
             request = self.barriers.pop()
             if isinstance(request, Inspection):
                 self._inspections.confirmed(request)
+            elif request.kind == TIMEOUT:
+                self._replies.timeout(request.waiter, request.key, "timeout")
             elif request.kind == RESEND:
                 self._answer_resend(request, now_ns)
             elif self._backlogs.target(request):
@@ -457,7 +472,7 @@ class LockManager:
         if self._step_down is not None:
             return 0 if self._step_down.more else NEVER_NS
         keys, proposals, expiry = self.keys, self.proposals, self.expiry
-        due_ns = self._waiters.next_due_ns if self._waiters.count else NEVER_NS
+        due_ns = self._waiters.deadlines.next_due_ns if self._waiters.count else NEVER_NS
         ends_deferred = keys.deferred_ends or proposals.deferred_cancels or expiry.deferred
         if (
             due_ns <= self._now_ns
@@ -507,7 +522,7 @@ class LockManager:
         touched: dict[ActiveKey, None] = {}
         self._advance_cancels(touched)
         self._settle_touched(touched, now_ns)
-        for waiter in self._waiters.overdue(now_ns, TIMEOUTS_PER_SLICE):
+        for waiter in self._waiters.deadlines.overdue(now_ns, TIMEOUTS_PER_SLICE):
             self.keys.drop_if_idle(self._fronts.wait_over(waiter, now_ns))
         self._settle_touched(self.pauses.end_due(now_ns, KEYS_PER_SLICE), now_ns)
         self._settle_unblocked(now_ns)
@@ -553,8 +568,12 @@ class LockManager:
         """Stop serving and handle the first `limit` open requests. Call `run_due` while `more` is true."""
         self._now_ns = now_ns
         applied_cancels = [request for group in self._cancellations.unfinished for request in group]
-        unanswered = [request for request in self.barriers.unanswered() if request.kind != INSPECT]
-        others = self.proposals.abandon() + applied_cancels + unanswered
+        others = self.proposals.abandon() + applied_cancels
+        for request in self.barriers.unanswered():
+            if request.kind == TIMEOUT:
+                self._replies.not_leading(request.waiter, request.key)
+            elif request.kind != INSPECT:
+                others.append(request)
         self._inspections.step_down()
         for waiter, key, _, _ in self._postponed.acquires.values():
             self._replies.not_leading(waiter, key)

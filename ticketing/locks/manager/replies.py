@@ -12,7 +12,7 @@ from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.table.record import LockRecord
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
-from ticketing.units import SECOND
+from ticketing.units import MS
 
 WAITED_MS_MAX: Final = 0xFFFF_FFFF
 
@@ -63,7 +63,7 @@ class Replies:
     def timeout(self, waiter: Waiter, key: bytes, reason: str) -> None:
         """Reply `T`."""
         if reason in ("timeout", "not_free"):
-            add_count(self._stats.key_wait_ns, key, waiter.wait * SECOND)
+            add_count(self._stats.key_wait_ns, key, waiter.wait_ms * MS)
             add_count(self._stats.key_timeouts, key, 1)
         self.send(waiter.session, frames.encode_timeout(waiter.owner, key), reason)
 

@@ -34,6 +34,7 @@ COUNTERS = (
     "busy_key",
     "busy_waiters",
     "busy_keys",
+    "busy_overload",
     "busy_max_held",
     "busy_max_waiting",
     "dropped",  # the session ended while the request waited

@@ -69,7 +69,7 @@ def queue_page(
         last = next((waiters.by_owner[each] for each in owner_ids if each in waiters.by_owner), None)
         if isinstance(last, Waiter) and last.group is not None:
             last = next((copy for copy in last.group.waiters if copy.state is state), None)
-        if isinstance(last, Waiter) and last.state is state and last.wait and last.read_ns == read_ns:
+        if isinstance(last, Waiter) and last.state is state and last.wait_ms and last.read_ns == read_ns:
             waiter = last.behind
         else:
             while waiter is not None and waiter.read_ns < read_ns:

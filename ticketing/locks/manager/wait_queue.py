@@ -2,9 +2,6 @@
 
 The indexes by key and deadline are intrusive linked lists, so a waiter leaves from any position in constant time.
 Removal clears its links, which lets reference counting free it without the cycle collector.
-
-Waits are whole seconds up to 255 and requests arrive in time order, so one list per wait is already sorted by
-deadline. That avoids a heap and the stale entries that removed waiters would leave in it.
 """
 
 from __future__ import annotations
@@ -15,9 +12,10 @@ from itertools import islice
 from operator import attrgetter
 
 from ticketing.locks.counts import add_count
+from ticketing.locks.manager.deadlines import Deadlines
 from ticketing.locks.manager.keystate import SERIAL_BITS, ActiveKey, Group, Waiter
 from ticketing.locks.manager.session import ManagerSession
-from ticketing.protocol.fields import HOLDS_MAX, WAIT_MAX
+from ticketing.protocol.fields import HOLDS_MAX
 from ticketing.units import NEVER_NS
 
 OWNER_SEARCH_MAX = 64
@@ -36,12 +34,11 @@ class WaitQueues:
 
     def __init__(self) -> None:
         self.count = 0
-        self.next_due_ns = NEVER_NS
-        """No wait ends before this time. It can lag, because finding the next deadline would slow each hand-over."""
+        self.deadlines = Deadlines()
         self.copies = 0
         """The queue positions of key sets beyond their first. They count towards the limit on all waiters."""
         self.by_owner: dict[int, Waiter | dict[Waiter, None]] = {}
-        """Usually one waiter per owner id. Several are kept in a dict, in arrival order."""
+        """In arrival order, and usually one waiter per owner id. Several are kept in a dict, in arrival order."""
         self.by_token_name: dict[str, int] = {}
         """The number of waiting requests of each named client token."""
         self.by_length: list[dict[ActiveKey, None]] = [{} for _ in range(24)]
@@ -68,9 +65,6 @@ class WaitQueues:
         self._serial = 0
         self._newest_ns = -NEVER_NS
         self._sessions: dict[ManagerSession, dict[Waiter, None]] = {}
-        # One deadline list per wait. The list for wait 0 is never scanned.
-        self._due_first: list[Waiter | None] = [None] * (WAIT_MAX + 1)
-        self._due_last: list[Waiter | None] = [None] * (WAIT_MAX + 1)
 
     # --- adding and removing
 
@@ -83,17 +77,18 @@ class WaitQueues:
         else:
             if waiter.read_ns > self._newest_ns:
                 self._newest_ns = waiter.read_ns
-            if state.first or state.grantee or state.try_waiter or waiter.group or not waiter.wait:
+            if state.first or state.grantee or state.try_waiter or waiter.group or not waiter.wait_ms:
                 self._serial += 1  # Hot path: `assign_rank`, without the call.
                 waiter.rank = (self._newest_ns << SERIAL_BITS) + self._serial
         waiter.state = state
-        if waiter.wait or waiter.group:
+        if waiter.wait_ms or waiter.group:
             self._link_key(state, waiter)
         else:
             assert state.try_waiter is None, state
             state.try_waiter = waiter
             self.try_keys[state] = None
-        self._link_due(waiter)
+        if waiter.wait_ms:
+            self.deadlines.add(waiter)
         if waiter.session in self._sessions:
             self._sessions[waiter.session][waiter] = None
         else:
@@ -128,7 +123,9 @@ class WaitQueues:
         waiter.group, group.waiters = group, [waiter]
         self.add(states[0], waiter, age_ns)
         for state in states[1:]:
-            copy = Waiter(waiter.session, waiter.op, waiter.wait, waiter.lease, waiter.owner, waiter.read_ns)
+            copy = Waiter(
+                waiter.session, waiter.op, waiter.wait_ms, waiter.lease, waiter.owner, waiter.read_ns
+            )
             copy.state, copy.group, copy.rank, copy.first_us = state, group, waiter.rank, waiter.first_us
             group.waiters.append(copy)
             self._link_key(state, copy)
@@ -158,7 +155,7 @@ class WaitQueues:
         state = waiter.state
         assert state is not None, "the waiter is not queued"
         waiter.state = None
-        if waiter.wait or waiter.group:
+        if waiter.wait_ms or waiter.group:
             self._unlink_key(state, waiter)
         else:
             state.try_waiter = None
@@ -171,7 +168,8 @@ class WaitQueues:
             self._carried[state.key, waiter.first_us] = self.passed.pop(waiter)
             if len(self._carried) > CARRIED_MAX:
                 self._carried.popitem(last=False)
-        self._unlink_due(waiter)
+        if waiter.wait_ms:
+            self.deadlines.remove(waiter)
         own = self._sessions[waiter.session]
         del own[waiter]
         if not own:
@@ -242,55 +240,12 @@ class WaitQueues:
             if count > 1:
                 self.by_length[count.bit_length() - 1][state] = None
 
-    def _link_due(self, waiter: Waiter) -> None:
-        wait = waiter.wait
-        ahead = self._due_last[wait]
-        while ahead is not None and ahead.read_ns > waiter.read_ns:
-            # Only a waiter that returns to the queue can be out of order.
-            ahead = ahead.due_ahead
-        behind = self._due_first[wait] if ahead is None else ahead.due_behind
-        waiter.due_ahead, waiter.due_behind = ahead, behind
-        if ahead is None:
-            self._due_first[wait] = waiter
-            if waiter.due_ns < self.next_due_ns:
-                self.next_due_ns = waiter.due_ns
-        else:
-            ahead.due_behind = waiter
-        if behind is None:
-            self._due_last[wait] = waiter
-        else:
-            behind.due_ahead = waiter
-
-    def _unlink_due(self, waiter: Waiter) -> None:
-        ahead, behind = waiter.due_ahead, waiter.due_behind
-        if ahead is None:
-            self._due_first[waiter.wait] = behind
-        else:
-            ahead.due_behind = behind
-        if behind is None:
-            self._due_last[waiter.wait] = ahead
-        else:
-            behind.due_ahead = ahead
-        waiter.due_ahead = waiter.due_behind = None
-
     # --- lookups; each returned list is a copy, so the caller may remove its waiters
 
     def oldest_read_ns(self, now_ns: int) -> int:
         """Return the arrival time of the oldest waiter, but no later than `now_ns`."""
-        return min([now_ns, *(first.read_ns for first in self._due_first[1:] if first)])
-
-    def overdue(self, now_ns: int, limit: int) -> list[Waiter]:
-        """Return up to `limit` waiters whose wait has run out. The caller must remove them."""
-        found: list[Waiter] = []
-        if now_ns >= self.next_due_ns:
-            self.next_due_ns = NEVER_NS
-            for waiter in self._due_first[1:]:
-                while waiter is not None and waiter.due_ns <= now_ns and len(found) < limit:
-                    found.append(waiter)
-                    waiter = waiter.due_behind
-                if waiter is not None:
-                    self.next_due_ns = min(self.next_due_ns, waiter.due_ns)
-        return found
+        oldest = self.of_owner(next(iter(self.by_owner), 0), 1)
+        return min(now_ns, oldest[0].read_ns) if oldest else now_ns
 
     def over_quota(self, session: ManagerSession, further: int) -> bool:
         """Return whether the session's token would exceed `max_waiting` with `further` more waiters."""

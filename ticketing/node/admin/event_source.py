@@ -36,6 +36,7 @@ _COUNTERS = {
         "busy_max_waiting",
         "busy_key",
         "busy_waiters",
+        "busy_overload",
         "busy_keys",
         "too_many_sessions",
         "held_back_full",

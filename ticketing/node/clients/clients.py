@@ -128,6 +128,7 @@ class Clients:
                 scheduling=True,
                 readers=True,
                 inspection=True,
+                exact_waits=True,
                 standalone=self._settings.standalone,
                 domain=self._domain,
                 node_address=self._address,

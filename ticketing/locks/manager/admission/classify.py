@@ -10,6 +10,7 @@ from ticketing.locks.manager.cancellations import Cancellations
 from ticketing.locks.manager.groups import GroupGrants
 from ticketing.locks.manager.keystate import RESERVED, Group, Waiter
 from ticketing.locks.manager.pauses import Pauses
+from ticketing.locks.manager.postponed import Postponed
 from ticketing.locks.table.table import LockTable
 
 
@@ -23,6 +24,7 @@ class Admission:
         groups: GroupGrants,
         pauses: Pauses,
         cancellations: Cancellations,
+        postponed: Postponed,
         refusals: Refusals,
         free: FreeKeyAdmission,
         contended: ContendedAdmission,
@@ -35,6 +37,7 @@ class Admission:
         self._pauses = pauses
         self._cancelling = cancellations.in_flight
         self._cancelled_by_token = cancellations.by_token_name
+        self._reserved = postponed.reserved
         self._refusals = refusals
         self._free = free
         self._contended = contended
@@ -51,12 +54,14 @@ class Admission:
         ):
             self._refusals.cancelled(waiter, key)
             return
+        if self._reserved and self._refusals.keep_order(waiter, key, age_ns):
+            return
         if rights.max_held is not None and self._refusals.enforce_max_held(waiter, key, age_ns):
             return
         if age_ns:
             names = waiter.group.keys if waiter.group else (key,)
             self._pauses.returned(names, waiter.first_us, now_ns - age_ns, now_ns)
-        if waiter.holds and not (waiter.wait or waiter.group) and self._may_pass(key):
+        if waiter.holds and not (waiter.wait_ms or waiter.group) and self._may_pass(key):
             # Unlike a plain try-acquire, a set of one key joins the queue to try.
             waiter.group = Group((key,), 0)
         if waiter.group is not None:

@@ -66,7 +66,7 @@ class GroupAdmission:
             self._scheduler.settle(states[0], now_ns)
         if waiter.state is None:
             return
-        if not waiter.wait:
+        if not waiter.wait_ms:
             self._tries.give_up(waiter, key, deferred=states[0].deferred_in is keys.deferred_grants)
         elif waiter.session.rights.max_waiting is not None:
             self._limits.enforce_max_waiting(waiter)

@@ -37,7 +37,7 @@ class FreeKeyAdmission:
     def admit(self, waiter: Waiter, state: ActiveKey, age_ns: int) -> None:
         """Handle the only request for a key that was just activated."""
         keys, gate_open = self._keys, self._scheduler.gate_open
-        if not gate_open and not waiter.wait:
+        if not gate_open and not waiter.wait_ms:
             self._replies.busy(waiter, state.key, "busy_clock")
         else:
             # Hot path: with one request on a free key, `settle` would have no other choice.
@@ -80,7 +80,7 @@ class ContendedAdmission:
         )
         if may_repeat and self._repeats.take_over(waiter, state, held, now_ns):
             return
-        if waiter.wait:
+        if waiter.wait_ms:
             self._limits.queue(waiter, state, age_ns)
         else:
             self._tries.admit(waiter, state, held)

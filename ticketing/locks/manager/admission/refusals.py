@@ -31,6 +31,14 @@ class Refusals:
         if not self._postponed.add(waiter, key, age_ns):
             self._replies.conflict(waiter, key, limit)
 
+    def keep_order(self, waiter: Waiter, key: bytes, age_ns: int) -> bool:
+        """Refuse or postpone a request that would overtake a postponed one, and return whether it would."""
+        if not self._postponed.would_overtake(waiter, key, age_ns):
+            return False
+        if not self._postponed.add_behind(waiter, key, age_ns):
+            self._replies.busy(waiter, key, "busy_waiters")
+        return True
+
     def over_key_limit(self, waiter: Waiter, key: bytes, age_ns: int) -> None:
         """Refuse or postpone a request that needs one key too many."""
         if not self._postponed.add(waiter, key, age_ns, any_key=True):
