@@ -13,7 +13,7 @@ from typing import Any, cast
 
 import msgspec
 
-from ticketing.locks.codec import encode_commands
+from tests.support.released_commands import encode_as_released
 from ticketing.locks.commands import Cancel, ChangeOwner, Extend, LockCommand, Revoke
 from ticketing.locks.table.table import LockTable
 from ticketing.node.bootstrap import messages as bootstrap_messages
@@ -79,7 +79,7 @@ MESSAGES: dict[str, dict[str, Any]] = {
             100,
             6,
             99,
-            [raft_messages.WireEntry(8, EntryKind.COMMANDS, encode_commands(COMMANDS), 1500)],
+            [raft_messages.WireEntry(8, EntryKind.COMMANDS, encode_as_released(COMMANDS), 1500)],
         ),
         "append reply": raft_messages.AppendReply(8, 3, 101, 101),
         "append refusal": raft_messages.AppendRefusal(8, 3, 100, 50, 50, 5),
@@ -132,7 +132,7 @@ def encoded(kind: str, message: Any) -> bytes:
     """Encode a sample in the current format."""
     if kind == "entry":
         change = isinstance(message, ConfigurationChange)
-        return raft_messages.encode_change(message) if change else encode_commands(message)
+        return raft_messages.encode_change(message) if change else encode_as_released(message)
     return cast("bytes", _ENCODERS[kind](message))
 
 

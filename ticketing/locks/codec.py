@@ -15,7 +15,7 @@ _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(list[LockCommand])
 
 # Encoded sizes without keys, texts and owners: array header and tag 2, `bin8` header 2, integer at most 9, lease 3,
-# text header 5.
+# text header 5. A label's header takes at most 3, which leaves room for an empty `by`.
 CHANGE_FIXED = 2 + 2 + 9 + 9 + 3 + 9 + 5 + 9
 _EXTEND_FIXED = 2 + 2 + 9 + 3
 _CANCEL_FIXED = 2 + 5
@@ -50,7 +50,7 @@ def decode_commands(data: memoryview | bytes) -> list[LockCommand]:
 def size_of(command: LockCommand) -> int:
     """Return a cheap upper bound on the encoded size of `command`, for the proposal budget."""
     if type(command) is ChangeOwner:
-        return CHANGE_FIXED + len(command.key) + len(command.name.encode())
+        return CHANGE_FIXED + len(command.key) + len(command.name.encode()) + 5 * len(command.by)
     if type(command) is Extend:
         return _EXTEND_FIXED + len(command.key)
     if isinstance(command, Cancel):

@@ -35,6 +35,8 @@ class ChangeOwner(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False)
     name: str = ""
     """The new holder's `holder_label`."""
     renewal: int = ANY_RENEWAL
+    by: str = ""
+    """The `holder_label` of a client that releases another's grant, for the history. Nodes up to 1.1 ignore it."""
 
 
 class Extend(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):

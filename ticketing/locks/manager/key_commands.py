@@ -31,11 +31,12 @@ from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.quotas import HeldQuotas
 from ticketing.locks.manager.replies import Replies
 from ticketing.locks.manager.resend import Resends
+from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import NO_EFFECT, LockTable
-from ticketing.locks.token_names import SEPARATOR, holder_label
+from ticketing.locks.token_names import NOTE_SEPARATOR, SEPARATOR, holder_label
 from ticketing.units import MS
 
 
@@ -124,6 +125,12 @@ class KeyCommands:
         command: LockCommand = change
         if request is not None and request.kind == REVOKE:
             command = replace(request.command, change=change)
+        elif request is not None:
+            session = request.session
+            # Hot path: a label without a note or a token name is just the client's name.
+            if (session.name != held.label or session.rights.name) and not _is_holder(session, held):
+                client = f"{session.name or 'an unnamed client'} at {session.source}"
+                command = change = replace(change, by=holder_label(client, session.rights.name))
         if not self._propose(state, command, waiter, request):
             return False
         if token_name or SEPARATOR in held.label:
@@ -173,7 +180,7 @@ class KeyCommands:
         request: Request | None,
         reserve: bool = True,
     ) -> bool:
-        if type(command) is ChangeOwner:
+        if type(command) is ChangeOwner and not command.by:
             size = CHANGE_FIXED + len(command.key) + len(command.name.encode())  # `size_of`, without the call
         else:
             size = size_of(command)
@@ -287,6 +294,12 @@ class KeyCommands:
         if waiter.session.ended:
             state.undelivered = token
         return True
+
+
+def _is_holder(session: ManagerSession, held: LockRecord) -> bool:
+    """Compare names, because a holder may have reconnected since its grant."""
+    client, _, token_name = held.label.partition(SEPARATOR)
+    return token_name == session.rights.name and client.partition(NOTE_SEPARATOR)[0] == session.name
 
 
 def _may_end(request: Request, held: LockRecord) -> bool:
