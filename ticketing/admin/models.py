@@ -16,6 +16,9 @@ Number = Count | Annotated[float, msgspec.Meta(ge=-1e18, le=1e18)]
 PAGE_MAX = 1_000
 """The largest `limit` that a list route accepts."""
 
+CLIENTS_MAX = 50_000
+"""The largest `limit` of `/v1/clients`, which has no pages."""
+
 LOCK_ORDERS = {"queue": "queue", "age": "age", "lease": "lease_left", "key": "key"}
 """The `order` parameter of `/v1/locks` for each value of `--sort`."""
 
@@ -450,6 +453,29 @@ class LockPage(Model, frozen=True):
 
     locks: tuple[Lock, ...] = ()
     next: str | None = None
+    stale: bool = False
+    """The responding node is not the serving leader."""
+    more: bool | None = None
+    """Whether further locks may match. None if the node examined only the head of the order."""
+
+
+class Client(Model, frozen=True):
+    """The sessions, grants and waiting requests that share a client name and a token name."""
+
+    name: str = ""
+    token_name: str | None = None
+    remotes: tuple[str, ...] = ()
+    sessions: Count = 0
+    """0 for a client that has disconnected and still holds locks."""
+    locks: Count = 0
+    waiting: Count = 0
+
+
+class ClientList(Model, frozen=True):
+    """The response of `GET /v1/clients`."""
+
+    clients: tuple[Client, ...] = ()
+    more: bool = False
 
 
 class LockDetail(Model, frozen=True):
@@ -490,12 +516,26 @@ class HistoryEvent(Model, frozen=True):
     why: str | None = None
 
 
+class HistoryGap(Model, frozen=True):
+    """A period from which events may be missing."""
+
+    from_ms: Number = 0
+    to_ms: Number = 0
+    why: str = ""
+    """`sampled` or `not_recorded`."""
+
+
 class History(Model, frozen=True):
     """The response of `GET /v1/history`, newest event first."""
 
     events: tuple[HistoryEvent, ...] = ()
     since_ms: Number | None = None
-    """When the responding node began recording."""
+    """When the responding node's history begins."""
+    gaps: tuple[HistoryGap, ...] = ()
+    stale: bool = False
+    """The responding node is not the serving leader, so it may lack the newest events."""
+    fault: str | None = None
+    """Why the node cannot write its history now."""
 
 
 class HotKey(Model, frozen=True):
@@ -592,6 +632,19 @@ class StreamEvent(Model, frozen=True):
     text: str = ""
     event: str = ""
     facts: dict[str, Any] = msgspec.field(default_factory=dict)
+    number: Count = 0
+    leader: Contact = Contact()
+    term: str | None = None
+    gate: str = ""
+    node_id: str | None = None
+    redundancy: Count | None = None
+    counts: dict[str, Count] = msgspec.field(default_factory=dict)
+    key: str = ""
+    token: str | None = None
+    name: str | None = None
+    token_name: str | None = None
+    who: str = ""
+    why: str = ""
 
 
 class ErrorBody(Model, frozen=True):
@@ -637,6 +690,11 @@ def _parse_field(annotation: Any, value: object) -> object:
 def objects(value: object) -> list[dict[str, Any]]:
     """Return the objects in a JSON array, or an empty list if `value` is not an array."""
     return [item for item in value if isinstance(item, dict)] if isinstance(value, list) else []
+
+
+def is_named(name: str | None, holder: str) -> bool:
+    """Return whether a client's name has `holder` as whole words, so that `web-1` does not select `web-10`."""
+    return not holder or f" {holder} " in f" {name or ''} "
 
 
 def to_int(text: str | None) -> int | None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 from ticketing.cli.output import printable
 
 
@@ -23,6 +25,11 @@ def seconds(milliseconds: object) -> str:
     if value >= 3600:
         return f"{value / 3600:.1f} h"
     return f"{value:.1f} s" if value < 100 else f"{value:.0f} s"
+
+
+def utc(wall_ms: float) -> str:
+    """Format a Unix time in milliseconds."""
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(wall_ms / 1000))
 
 
 def measurement(value: float | None, error: float | None, unit: str = "ms") -> str:

@@ -6,17 +6,14 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from ticketing.admin.events import describe_local
+from ticketing.admin.history import event_details, event_holder
 from ticketing.admin.models import HistoryEvent, Lock, NodeStatus, StreamEvent
-from ticketing.tui.history import event_details, event_holder
 from ticketing.tui.model import ClusterView, KeyView, NodeView, holder_name
 from ticketing.tui.text import Tone
 
 EVENTS_MAX = 200
 EVENT_CHARS_MAX = 200
-
-_AUDIT_FIRST = ("key", "token", "place", "of", "why", "reason", "who")
-_AUDIT_HIDDEN = ("command", "id", "owner", "incarnation", "domain", "message")
-"""Identifiers that would crowd the line. The node's own log has them."""
 
 
 class Event(NamedTuple):
@@ -65,31 +62,9 @@ class EventLog:
 
     def add_streamed(self, event: StreamEvent, node: str) -> None:
         """Log an event from the stream of `node`, unless the next refresh shows it anyway."""
-        match event.kind, event.what:
-            case "gate", "step":
-                text = f"{node}: the wall clock jumped by {event.step_ms:+.0f} ms"
-            case "overload", "loop":
-                text = f"{node}: the event loop stalled"
-            case "member", "change":
-                text = f"replacing {event.place}: {event.stage.replace('_', ' ')}, {event.text}".removesuffix(
-                    ", "
-                )
-            case "audit", _:
-                fields = (dict.fromkeys(_AUDIT_FIRST) | event.facts).items()
-                shown = [
-                    f"{name} {value}"
-                    for name, value in fields
-                    if name not in _AUDIT_HIDDEN and value not in (None, "")
-                ]
-                text = (
-                    f"{node}: {event.facts.get('message') or event.event} ({', '.join(shown)})".removesuffix(
-                        " ()"
-                    )
-                )
-            case _:
-                return
-        tone = Tone.NAME if event.kind == "audit" else Tone.WARN
-        self.events.append(Event(event.time_ms, text[:EVENT_CHARS_MAX], tone))
+        if text := describe_local(event, node):
+            tone = Tone.NAME if event.kind == "audit" else Tone.WARN
+            self.events.append(Event(event.time_ms, text[:EVENT_CHARS_MAX], tone))
 
 
 def history_line(event: HistoryEvent, subject: str = "") -> Event:

@@ -15,6 +15,7 @@ from typing import Any
 from ticketing.admin import old_nodes
 from ticketing.admin.client import AdminAccess, AdminClient, Reply, with_query
 from ticketing.admin.errors import AdminError
+from ticketing.admin.history import merged_history
 from ticketing.admin.leader import key_path
 from ticketing.admin.models import (
     PAGE_MAX,
@@ -30,7 +31,6 @@ from ticketing.admin.models import (
     parse,
 )
 from ticketing.server.settings import REFUSAL_DELAY_S
-from ticketing.tui.history import merged_history
 from ticketing.tui.model import ClusterView, HotList, KeyView, LockList, NodeView, Snapshot
 from ticketing.tui.query import Query
 from ticketing.units import MS, SECOND

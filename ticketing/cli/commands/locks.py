@@ -16,6 +16,7 @@ import typer
 from ticketing.admin import old_nodes
 from ticketing.admin.client import call_all, with_query
 from ticketing.admin.errors import AdminError
+from ticketing.admin.history import event_details, event_holder, merged_history
 from ticketing.admin.keys import display_key, with_token_name
 from ticketing.admin.leader import LeaderClient, key_path
 from ticketing.admin.models import (
@@ -51,7 +52,6 @@ from ticketing.cli.result import Lines, Note, Result, table, warning
 from ticketing.cli.watch import interval, repeat
 from ticketing.inputs.client_file import Access, ConnectionFlags, find_admin
 from ticketing.inputs.problems import ConfigError
-from ticketing.tui.history import event_details, event_holder, merged_history
 
 HOT = "hot"
 LIMIT_MAX = 100_000_000

@@ -23,6 +23,7 @@ from ticketing.server.admin.messages import (
     ApiError,
     bad_request,
     json_response,
+    parse_flag,
     parse_number,
     read_body,
     read_query,
@@ -67,7 +68,7 @@ class LockRoutes:
         limit = _limit(query)
         prefix, after = _utf8("prefix", query["prefix"]), _utf8("after", query["after"])
         order, matches = query["order"], _substring_filter(query["contains"])
-        holders, grouped = _flag(query, "holders"), _flag(query, "grouped")
+        holders, grouped = parse_flag(query, "holders"), parse_flag(query, "grouped")
         if matches is not None and holders:
             matches = self._node.reports.or_holder(matches)
         if order and order != "key":
@@ -161,12 +162,6 @@ def _substring_filter(text: str) -> Callable[[bytes], object] | None:
     if given == composed == decomposed:
         return lambda key: given in key
     return lambda key: given in key or composed in key or decomposed in key
-
-
-def _flag(query: dict[str, str], name: str) -> bool:
-    if query[name] not in ("", "true", "false"):
-        raise bad_request(f"{name} must be true or false")
-    return query[name] == "true"
 
 
 def _limit(query: dict[str, str]) -> int:

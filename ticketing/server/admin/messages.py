@@ -100,6 +100,13 @@ def parse_number(name: str, value: str | int, below: int, minimum: int = 0) -> i
     return int(text)
 
 
+def parse_flag(query: dict[str, str], name: str, *, default: bool = False) -> bool:
+    """Return a parameter that is `true`, `false` or absent."""
+    if query[name] not in ("", "true", "false"):
+        raise bad_request(f"{name} must be true or false")
+    return query[name] == "true" if query[name] else default
+
+
 def check_text(name: str, text: str, chars_max: int) -> None:
     """Reject text that is too long or unprintable, because it goes into logs and replicated state."""
     if len(text) > chars_max or not text.isprintable():

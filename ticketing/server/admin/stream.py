@@ -10,10 +10,12 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from ticketing.node.events import KINDS
+from ticketing.node.events import EVENTS_MAX, KINDS
 from ticketing.server.admin.messages import (
     ApiError,
     bad_request,
+    json_response,
+    parse_flag,
     parse_number,
     read_query,
 )
@@ -53,15 +55,18 @@ class EventStream:
             changed.set()
 
     async def _follow(self, request: web.Request) -> web.StreamResponse:
-        query = read_query(request, "kinds", "after")
+        query = read_query(request, "kinds", "after", "follow")
         kinds = frozenset(kind for kind in query["kinds"].split(",") if kind)
         if kinds - set(KINDS):
             raise bad_request(f"kinds must be among {', '.join(KINDS)}")
         events = self._node.events
         after = parse_number("after", query["after"], _NUMBER_LIMIT) if query["after"] else events.newest
+        read_only = self._is_read_only(request)
+        if not parse_flag(query, "follow", default=True):
+            stored = events.read(after if query["after"] else 0, EVENTS_MAX).events
+            return json_response({"events": _visible(stored, kinds, read_only=read_only)})
         if len(self._readers) >= READERS_MAX:
             raise ApiError(503, "too_many_readers", f"the limit of {READERS_MAX} readers is reached")
-        read_only = self._is_read_only(request)
         if read_only and sum(self._readers.values()) >= READ_ONLY_READERS_MAX:
             message = f"the limit of {READ_ONLY_READERS_MAX} read-only readers is reached"
             raise ApiError(503, "too_many_readers", message, "close another reader, such as `ticketing top`")
@@ -101,12 +106,15 @@ class EventStream:
         if lost != 0:
             batch.append({"kind": "gap", "lost": lost})
             after = 0 if lost is None else after + lost
-        batch += [event for event in found if not kinds or event["kind"] in kinds]
-        if self._readers[changed]:
-            batch = list(map(_without_fingerprints, batch))
+        batch += _visible(found, kinds, read_only=self._readers[changed])
         if batch:
             await lines.write(b"".join(msgspec.json.encode(event) + b"\n" for event in batch))
         return int(found[-1]["number"]) if found else after
+
+
+def _visible(events: list[dict[str, Any]], kinds: frozenset[str], *, read_only: bool) -> list[dict[str, Any]]:
+    wanted = [event for event in events if not kinds or event["kind"] in kinds]
+    return list(map(_without_fingerprints, wanted)) if read_only else wanted
 
 
 def _without_fingerprints(event: dict[str, Any]) -> dict[str, Any]:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ticketing.tui.history import merged_history
+from ticketing.admin.history import merged_history
 
 
 class Reply:
