@@ -5,6 +5,7 @@ from __future__ import annotations
 import ssl
 from logging import Logger
 from pathlib import Path
+from typing import cast
 
 from ticketing.client.errors import TicketError, TicketErrorKind
 from ticketing.client.options.arguments import invalid
@@ -73,7 +74,16 @@ def context(mode: TlsMode, logger: Logger | ClientLogger) -> ssl.SSLContext | No
             modes = f"the modes are {OFF}, {SYSTEM_ROOTS}, {INSECURE} and the path of a CA file"
             raise TicketError(TicketErrorKind.IO, f"{hint} ({error}); {modes}") from error
     tls.minimum_version = ssl.TLSVersion.TLSv1_2
-    return tls
+    return tls if mode in (SYSTEM_ROOTS, INSECURE) else _without_system_roots(tls)
+
+
+def _without_system_roots(tls: ssl.SSLContext) -> ssl.SSLContext:
+    """After `truststore.inject_into_ssl()`, every context is a wrapper that adds the system's roots to a handshake.
+
+    Return the standard context inside it. One cannot be built directly, because the injection breaks its setters.
+    """
+    injected = any("truststore" in kind.__module__ for kind in type(tls).__mro__)
+    return cast("ssl.SSLContext", vars(tls)["_ctx"]) if injected else tls
 
 
 def absolute(mode: TlsMode) -> TlsMode:

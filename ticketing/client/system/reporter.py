@@ -48,7 +48,7 @@ class Reporter:
     def submit(self, callback: Callable[[], object]) -> None:
         """Queue a callback, without waiting for it. Its exceptions are ignored."""
         if green_library():  # the callback may use green locks, which belong to the main thread
-            call_application(callback)
+            call_application(partial(copy_context().run, callback))
         elif self._backlog.qsize() >= BACKLOG_MAX:
             self._dropped += 1
         else:
