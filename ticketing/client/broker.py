@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import math
 import os
@@ -331,7 +330,8 @@ class TicketBroker:
 
         Args:
             key: The key that all candidates use.
-            work: A coroutine function that takes the ticket. It runs in the calling task.
+            work: A coroutine function that takes the ticket. It runs in the calling task. Cancelling it does not
+                stop a thread that it awaits, so it must wait for such a thread before it ends.
             lease: Seconds that the key stays locked if this process dies, 1 to 250.
             note: Up to 256 bytes of text that `inspect` and `watch` show, such as this process's address.
 
@@ -339,13 +339,15 @@ class TicketBroker:
             The result of work that ended with its lease intact. The error of such work is raised.
 
         Raises:
-            BrokerClosed: The broker drains or was closed. The work was cancelled first.
+            BrokerClosed: The broker drains or was closed. The work was cancelled first. If it then failed, its
+                error is the `__cause__`.
             TicketError: An error that waiting does not cure, such as `AuthError`, or a failed release.
 
         """
         arguments.check_callback("work", work, required=True)
         lock = self.lock(key, wait=None, lease=lease, note=note)
-        return await election.lead(lock.acquire, work, self._settings.logger)
+        raw, runtime = arguments.key_bytes(key), self._get_runtime(asyncio.get_running_loop())
+        return await election.lead(runtime, raw, lock.acquire, work)
 
     def lead_sync(
         self, key: str, work: Callable[[Ticket, threading.Event], T], *, lease: Seconds = 30, note: str = ""
@@ -356,7 +358,8 @@ class TicketBroker:
             problem = "a coroutine function would run after the key is released; use `await broker.lead(...)`"
             raise arguments.invalid("work", work, "a blocking function", problem)
         lock = self.lock(key, wait=None, lease=lease, note=note)
-        return election.lead_sync(lock.acquire_sync, work, self._settings.logger)
+        raw, runtime = arguments.key_bytes(key), self._get_runtime(None)
+        return election.lead_sync(runtime, raw, lock.acquire_sync, work)
 
     async def acquire(
         self,
@@ -570,6 +573,8 @@ class TicketBroker:
         """Refuse new locks, wait up to `timeout` seconds for the open tickets to be released, and then close.
 
         Waiting acquires fail, and the work of `lead` is told to stop. Open tickets are still extended meanwhile.
+        A close or another drain waits for this one. Called from the work of `lead`, or from a signal handler that has
+        paused that work, it returns False at once, and `lead` waits for the drain instead.
 
         Returns:
             True if no ticket is held any more. Otherwise the remaining keys stay held until their leases expire.
@@ -577,14 +582,8 @@ class TicketBroker:
         """
         timeout_s = arguments.nanoseconds("timeout", timeout) / SECOND
         self._closed = True
-        if (runtime := self._own_runtime()) is None:
-            return True
-        runtime.start_draining()
-        try:
-            await runtime.drained(timeout_s)
-            return runtime.holds_nothing()
-        finally:
-            await runtime.aclose()
+        runtime = self._own_runtime()
+        return runtime is None or await runtime.drain(timeout_s)
 
     def drain_sync(self, timeout: Seconds) -> bool:
         """Blocking form of `drain`."""
@@ -592,20 +591,15 @@ class TicketBroker:
         if runtime := self._own_runtime():
             runtime.check_may_block()
         self._closed = True
-        if (runtime := self._own_runtime()) is None:
-            return True
-        runtime.start_draining()
-        try:
-            with contextlib.suppress(BrokerClosed):
-                runtime.call_sync(lambda _: runtime.drained(timeout_s))
-            return runtime.holds_nothing()
-        finally:
-            runtime.close()
+        runtime = self._own_runtime()
+        return runtime is None or runtime.drain_sync(timeout_s)
 
     async def aclose(self) -> None:
         """Refuse new acquires, wait up to 5 s for releases in progress, and stop the connections and the thread.
 
         Tickets that are still held are neither released nor extended; see `drain`. Closing again does nothing.
+        It first waits for a running drain. Called from the work of `lead`, or from a signal handler that has paused
+        that work, it returns at once, and `lead` closes the broker after it has released its key.
         """
         self._closed = True
         if runtime := self._own_runtime():

@@ -170,3 +170,8 @@ class IndeterminateCancelledError(TicketError, asyncio.CancelledError):
 
     It is both a `TicketError` of kind `indeterminate` and a `CancelledError`, so the task counts as cancelled.
     """
+
+
+def caused_by_closing(error: BaseException | None) -> bool:
+    """Return whether a call failed only because its broker drained or closed."""
+    return isinstance(error, BrokerClosed) or (isinstance(error, Indeterminate) and not error.unavailable)

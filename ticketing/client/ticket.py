@@ -109,8 +109,8 @@ class Ticket:
             lease.ticket = weakref.ref(self)
             holdings[lease] = runtime
         if not lease.detached:
-            lease.open_leases = runtime.open_leases
-            runtime.open_leases[lease] = None
+            lease.open_leases = runtime.work.leases
+            runtime.work.leases[lease] = None
 
     def __repr__(self) -> str:
         if self._lease.released is None:
@@ -226,7 +226,7 @@ class Ticket:
         """
         self._runtime.check_process()
         self._lease.detached = True
-        self._runtime.open_leases.pop(self._lease, None)
+        self._runtime.work.leases.pop(self._lease, None)
         self._let_go()
         self._lease.report_end("detached")
         if (events := self._runtime.settings.events) is not None:

@@ -16,6 +16,7 @@ from types import FrameType, MethodType
 from typing import Any
 
 from ticketing.client.options import arguments
+from ticketing.client.system.cancellation import Canceller, keep_count_right
 from ticketing.client.ticket import Ticket
 
 _ADVICE = "enter the lock in the task that does the work, or into an AsyncExitStack that this task uses in `async with`"
@@ -31,16 +32,14 @@ class LossWatcher:
 
     def __init__(self, entry: FrameType) -> None:
         """`entry` is the frame of the lock's entry method. Raise `InvalidInputError` if no task would be cancelled."""
-        task = asyncio.current_task()
-        assert task is not None
-        self._task: asyncio.Task[Any] = task
-        self._earlier_cancels = task.cancelling()
-        self._fired = False
+        self._canceller = Canceller.of_current_task()
         self._watcher: asyncio.Task[None] | None = None
-        root = getattr(task.get_coro(), "cr_frame", None)
+        root = getattr(self._canceller.task.get_coro(), "cr_frame", None)
         self._stacks = list(_entered_stacks(entry, root))
         only_enters = root is entry or (root is not None and root is entry.f_back and self._stacks)
-        if only_enters and self._task_inside_stack() is None:
+        if only_enters and (owner := self._task_inside_stack()):
+            keep_count_right(owner)
+        elif only_enters:
             problem = (
                 f"this task ends as soon as it has entered the lock, so nothing could be cancelled; {_ADVICE}"
             )
@@ -53,10 +52,9 @@ class LossWatcher:
     async def _watch(self, ticket: Ticket) -> None:
         if not (await ticket.lost and ticket.lost_while_held):
             return
-        if self._task.done() and (task := self._task_inside_stack()):
-            self._task, self._earlier_cancels = task, 0
-        self._fired = self._task.cancel()
-        if not self._fired:
+        if self._canceller.task.done() and (task := self._task_inside_stack()):
+            self._canceller = Canceller(task, 0)
+        if not self._canceller.cancel():
             ticket._runtime.settings.logger.error(
                 "the lease of %r is lost, but cancel_on_loss cancels nothing, because the task that entered the "
                 "lock has finished; %s",
@@ -68,8 +66,7 @@ class LossWatcher:
         """Stop watching. Return whether this watcher, and nobody else, cancelled the task."""
         if self._watcher is not None and not self._watcher.get_loop().is_closed():
             self._watcher.cancel()
-        fired, self._fired = self._fired, False
-        return fired and self._task.uncancel() <= self._earlier_cancels
+        return self._canceller.withdraw()
 
     def _task_inside_stack(self) -> asyncio.Task[Any] | None:
         for task in asyncio.all_tasks() if self._stacks else ():

@@ -194,10 +194,10 @@ class LeaseState:
         self._release_failed = outcome in UNCONFIRMED
         self._release_unanswered |= outcome == UNANSWERED
         self.release = None
-        if self.open_leases is not None:
-            self.open_leases.pop(self, None)
         if self._settings.events is not None:
             self.report_end(_EVENT_DETAILS[outcome])
+        if self.open_leases is not None:
+            self.open_leases.pop(self, None)  # after the event, which the end of a drain flushes
         if self._listeners:
             self.notify()
 

@@ -7,6 +7,7 @@ import contextlib
 import threading
 from typing import Protocol
 
+from ticketing.client.errors import caused_by_closing
 from ticketing.client.system.reporter import flush_reports
 from ticketing.client.system.threads import after_fork
 
@@ -47,7 +48,22 @@ def _after_fork() -> None:
         runtime.disown()
 
 
+def _end_daemon_threads_quietly() -> None:
+    """Hide the errors with which closing a broker at exit ends the daemon threads that use it.
+
+    Python aborts if it freezes a daemon thread in the middle of printing a traceback.
+    """
+    report = threading.excepthook
+
+    def report_other_errors(failure: threading.ExceptHookArgs) -> None:
+        if not (failure.thread and failure.thread.daemon and caused_by_closing(failure.exc_value)):
+            report(failure)
+
+    threading.excepthook = report_other_errors
+
+
 def _after_main_thread() -> None:
+    _end_daemon_threads_quietly()
     for runtime in list(running):
         if not runtime.inherited:
             runtime.prepare_for_exit()

@@ -11,6 +11,7 @@ Invariants, each tested in tests/client/lifecycle or tests/frameworks:
    or closes.
 5. A forked child sends nothing on the parent's sockets or about the parent's tickets. It starts its own runtime.
 6. A lease lost inside a block is reported on exit: `Ticket` logs a warning, and `Lock` also raises `LeaseLost`.
+7. No close cuts a running drain short, and a leader that closes its own broker still releases its key.
 """
 
 from __future__ import annotations
@@ -25,7 +26,6 @@ from typing import Any, TypeVar
 
 from ticketing.client.errors import BrokerClosed, TicketError, TicketErrorKind
 from ticketing.client.grants.auto_extend import AutoExtender
-from ticketing.client.grants.lease import LeaseState
 from ticketing.client.grants.unconfirmed import UnconfirmedReleases
 from ticketing.client.net.direct import DirectPool
 from ticketing.client.net.dispatcher import DRAIN_S, Dispatcher
@@ -36,6 +36,7 @@ from ticketing.client.options.settings import Settings
 from ticketing.client.runtime import process
 from ticketing.client.runtime.background import BackgroundLoop
 from ticketing.client.runtime.fast_path import FastPath
+from ticketing.client.runtime.open_work import OpenWork
 from ticketing.client.system.futures import post, running_loop
 from ticketing.client.system.reporter import flush_reports
 from ticketing.client.system.threads import GlobalLock, green_library
@@ -47,7 +48,8 @@ FAST_PATH_CALLS = 100
 """A later loop gets a vacant fast path after this many calls, so per-request loops open no connections."""
 STEP_DOWN_S = 0.5
 """How long closing waits for the work of an election to stop and release, which spares its successor a lease."""
-_DRAIN_POLL_S = 0.02
+POLL_S = 0.02
+"""A shutdown polls for the end of the open work, which keeps it off the path of every release."""
 
 _attaching = GlobalLock()
 
@@ -64,10 +66,9 @@ class Runtime:
         self.closing = False
         self.refusing = False
         """The broker drains or closes, so it grants nothing more."""
-        self.open_leases: dict[LeaseState, None] = {}
-        """The grants of this process's tickets, until they are detached or their release has an outcome."""
-        self.terms: set[LeaseState] = set()
-        """Those of them whose work an election is running."""
+        self._disconnecting = False
+        """The shutdown has stopped waiting for open work."""
+        self.work = OpenWork()
         self.fast_path: FastPath | None = None
         self.pid = os.getpid()
         self._background = BackgroundLoop()
@@ -188,45 +189,39 @@ class Runtime:
 
     # --- Shutdown
 
-    def close_soon(self) -> None:
-        """Start shutting down without waiting. Safe in a finalizer."""
-        self.closing = self.refusing = True
-        self._stop_elections()
-        post(self.shared.loop, self._start_shutdown)
+    async def drain(self, timeout_s: float) -> bool:
+        """Implement `TicketBroker.drain`."""
+        deadline = self._start_drain(timeout_s)
+        if self.work.leave_close_to_election():
+            self.close_soon()
+            return False
+        try:
+            return await self._wait_for_drains()
+        finally:
+            if self._end_drain(deadline):
+                await self.aclose()
 
-    def _stop_elections(self) -> None:
-        for lease in self.terms.copy():
-            lease.notify()
-
-    def start_draining(self) -> None:
-        """Refuse new acquires, end the waiting ones, and tell the work of every election to stop."""
-        self.refusing = True
-        for dispatcher in self.dispatchers():
-            dispatcher.closing = True  # at once, because its loop may be busy
-            post(dispatcher.loop, dispatcher.refuse_acquires)
-        post(self.shared.loop, self._close_direct_connections)
-        self._stop_elections()
-
-    def _close_direct_connections(self) -> None:
-        for connection in self.direct.connections:
-            connection.close("the client closed the connection")
-
-    def holds_nothing(self) -> bool:
-        """Return whether every ticket is released, lost or detached."""
-        return all(lease.is_lost() for lease in self.open_leases.copy())
-
-    async def drained(self, timeout_s: float) -> None:
-        """Wait until the process holds nothing, or for this long. Polling keeps this off the path of every release."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await asyncio.sleep(_DRAIN_POLL_S)  # another thread may be making a ticket of its grant
-                while not (self.holds_nothing() or self.closing):  # noqa: ASYNC110
-                    await asyncio.sleep(_DRAIN_POLL_S)
+    def drain_sync(self, timeout_s: float) -> bool:
+        """Blocking form of `drain`."""
+        deadline = self._start_drain(timeout_s)
+        if self._leave_close_to_election_sync():
+            self.close_soon()
+            return False
+        try:
+            return self._background.call_sync(self._wait_for_drains)
+        except BrokerClosed:
+            return self.work.holds_nothing()
+        finally:
+            if self._end_drain(deadline):
+                self.close()
 
     async def aclose(self) -> None:
         """Shut down and wait. If the caller is cancelled, the shutdown continues in the background."""
+        if self.work.leave_close_to_election():
+            self._refuse_new_work()
+            return
         fast = self.fast_path
-        if fast is not None and fast.loop is running_loop():
+        if fast is not None and fast.loop is running_loop() and not self._is_draining():
             fast.start_closing()
         self.close_soon()
         with contextlib.suppress(BrokerClosed):
@@ -235,6 +230,8 @@ class Runtime:
 
     def close(self) -> None:
         """Shut down and block until that is done."""
+        if self._leave_close_to_election_sync():
+            return
         fast = self.fast_path
         if fast is not None:
             fast.close_unless_running_elsewhere()
@@ -242,6 +239,59 @@ class Runtime:
         with contextlib.suppress(BrokerClosed):
             self._background.call_sync(self._wait_closed)
         self._background.join()
+
+    def close_soon(self) -> None:
+        """Start shutting down without waiting. Safe in a finalizer."""
+        self.closing = self.refusing = True
+        self._stop_elections()
+        post(self.shared.loop, self._start_shutdown)
+
+    def _leave_close_to_election_sync(self) -> bool:
+        if not self.work.callers_candidates():
+            return False
+        self._refuse_new_work()
+        # A signal handler may have paused a standby whose grant is just arriving.
+        with contextlib.suppress(BrokerClosed):
+            self._background.call_sync(partial(asyncio.sleep, POLL_S))
+        return self.work.leave_close_to_election()
+
+    def _start_drain(self, timeout_s: float) -> float:
+        """Return the drain's deadline. It is recorded first, because the end of an election often leads to a close."""
+        self.work.drain_deadlines.append(deadline := self.shared.loop.time() + timeout_s)
+        self._refuse_new_work()
+        return deadline
+
+    def _end_drain(self, deadline: float) -> bool:
+        """Return whether the caller must close the broker. An interrupted drain leaves that to another that runs."""
+        self.work.drain_deadlines.remove(deadline)
+        return not self._is_draining()
+
+    def _is_draining(self) -> bool:
+        return not self._disconnecting and self.work.is_draining(self.shared.loop.time())
+
+    async def _wait_for_drains(self) -> bool:
+        """Wait until the open work has ended or no drain has time left. Return whether the process holds nothing."""
+        await asyncio.sleep(POLL_S)  # another thread may be making a ticket of its grant
+        while self._is_draining():  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
+        return self.work.holds_nothing()
+
+    def _refuse_new_work(self) -> None:
+        """Refuse new acquires, end the waiting ones, and tell the work of every election to stop."""
+        self.refusing = True
+        for dispatcher in self.dispatchers():
+            dispatcher.closing = True  # at once, because its loop may be busy
+            post(dispatcher.loop, dispatcher.refuse_acquires)
+        post(self.shared.loop, self._close_direct_connections)
+        self._stop_elections()
+
+    def _stop_elections(self) -> None:
+        for lease in self.work.terms():
+            lease.notify()
+
+    def _close_direct_connections(self) -> None:
+        for connection in self.direct.connections:
+            connection.close("the client closed the connection")
 
     def _start_shutdown(self) -> asyncio.Task[None]:
         if self._shutdown is None:
@@ -253,13 +303,15 @@ class Runtime:
 
     async def _shut_down(self) -> None:
         shared = self.shared
-        deadline = shared.loop.time() + DRAIN_S
         try:
             shared.refuse_acquires()
             self._close_direct_connections()
-            stepped_down_by = shared.loop.time() + STEP_DOWN_S
-            while self.terms and shared.loop.time() < stepped_down_by:  # noqa: ASYNC110
-                await asyncio.sleep(_DRAIN_POLL_S)
+            if self.work.drain_deadlines:
+                await self._wait_for_drains()
+            deadline, stepped_down_by = shared.loop.time() + DRAIN_S, shared.loop.time() + STEP_DOWN_S
+            while self.work.has_leader() and shared.loop.time() < stepped_down_by:  # noqa: ASYNC110
+                await asyncio.sleep(POLL_S)
+            self._disconnecting = True
             with _attaching.held:
                 fast = self.fast_path
             if fast is not None:
@@ -279,9 +331,9 @@ class Runtime:
     def prepare_for_exit(self) -> None:
         """Deliver queued releases when the main thread exits. Other threads keep using the broker."""
         with contextlib.suppress(BrokerClosed):
-            self._background.call_sync(self._wait_closed if self.closing else self._drain)
+            self._background.call_sync(self._wait_closed if self.closing else self._deliver_releases)
 
-    async def _drain(self) -> None:
+    async def _deliver_releases(self) -> None:
         if self.fast_path is not None and not self.fast_path.loop.is_running():
             self.fast_path.take_over_requests(final=True)
         deadline = self.shared.loop.time() + DRAIN_S

@@ -1,0 +1,71 @@
+"""What a shutdown waits for: the open tickets, the elections and the running drains."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from dataclasses import dataclass
+
+from ticketing.client.grants.lease import LeaseState
+from ticketing.client.system.futures import running_loop
+
+
+@dataclass(eq=False)
+class Candidate:
+    """One call of `lead` or `lead_sync`."""
+
+    key: bytes
+    caller: object
+    """The task that runs `lead`, or the ID of the thread that runs `lead_sync`."""
+    term: LeaseState | None = None
+    """The grant, from the start of the work to the end of its release."""
+    must_close: bool = False
+    """The caller asked to close the broker in the middle of a term, so the election does that when it ends."""
+
+
+class OpenWork:
+    """Any thread or signal handler may change these collections, so readers iterate over copies."""
+
+    def __init__(self) -> None:
+        self.leases: dict[LeaseState, None] = {}
+        """The grants of this process's tickets, until they are detached or their release has an outcome."""
+        self.candidates: set[Candidate] = set()
+        self.drain_deadlines: list[float] = []
+        """One for each running drain, on the background loop's clock."""
+
+    def holds_nothing(self) -> bool:
+        """Return whether every ticket is released, lost or detached."""
+        return all(lease.is_lost() for lease in self.leases.copy())
+
+    def terms(self) -> list[LeaseState]:
+        """Return the grants whose work an election is running."""
+        return [term for candidate in self.candidates.copy() if (term := candidate.term)]
+
+    def is_leading(self, candidate: Candidate) -> bool:
+        """Return whether a candidate is in a term, or has a grant whose term has not begun yet."""
+        return candidate.term is not None or any(lease.key == candidate.key for lease in self.leases.copy())
+
+    def has_leader(self) -> bool:
+        """Return whether any election still has to step down."""
+        return any(map(self.is_leading, self.candidates.copy()))
+
+    def is_draining(self, now: float) -> bool:
+        """Return whether a drain has time left and something to wait for, such as a deposed leader's last steps."""
+        has_time = now < max(self.drain_deadlines.copy(), default=now)
+        return has_time and (self.has_leader() or not self.holds_nothing())
+
+    def callers_candidates(self) -> list[Candidate]:
+        """Return the elections that the calling thread or task is inside."""
+        callers = (threading.get_ident(), asyncio.current_task() if running_loop() else None)
+        return [candidate for candidate in self.candidates.copy() if candidate.caller in callers]
+
+    def leave_close_to_election(self) -> bool:
+        """If the caller is an elected leader, make its election close the broker, and return True.
+
+        Such a caller is the work itself, or a signal handler that has paused it. It cannot wait for the work to end.
+        """
+        for candidate in self.callers_candidates():
+            if self.is_leading(candidate):
+                candidate.must_close = True
+                return True
+        return False
