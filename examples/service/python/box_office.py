@@ -1,0 +1,108 @@
+"""A box office. Every replica sells seats, and the elected one keeps the sales report. See ../README.md."""
+
+import asyncio
+import os
+import signal
+import sys
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from aiohttp import web
+
+from ticketing import BrokerClosed, InvalidInputError, LockTimeout, Ticket, TicketBroker, TicketError
+
+PORT = int(os.environ.get("PORT", "8080"))
+LEASE_SECONDS = int(os.environ.get("LEASE_SECONDS", "30"))
+PAYMENT_MS = int(os.environ.get("PAYMENT_MS", "200"))
+REPORT_FILE = Path(os.environ.get("REPORT_FILE", "report.txt"))
+
+
+async def sell(broker: TicketBroker, request: web.Request) -> web.Response:
+    """Sell one seat under its lock."""
+    seat = request.match_info["seat"]
+    try:
+        async with broker.lock(f"seat/{seat}", wait=10, lease=LEASE_SECONDS) as ticket:
+            print(f"selling seat {seat} with token {ticket.token}", flush=True)
+            await asyncio.sleep(PAYMENT_MS / 1000)  # stands for the payment
+            print(f"sold seat {seat}", flush=True)
+    except InvalidInputError as error:
+        return web.Response(status=400, text=f"{error}\n")
+    except TicketError as error:
+        if isinstance(error, LockTimeout) and not error.unavailable:
+            return web.Response(status=423, text="someone else is buying this seat\n")
+        return web.Response(status=503, text="try again later\n")
+    return web.Response(text=f"{ticket.token}\n")
+
+
+def save_report(token: int) -> None:
+    """Store the report. A real store would refuse a fencing token below the highest that it has seen."""
+    time.sleep(1)  # stands for an upload
+    with REPORT_FILE.open("a") as report:
+        report.write(f"report by token {token}\n")
+
+
+async def finish_in_thread(function: Callable[[], None]) -> None:
+    """Run blocking code on a thread, and delay any cancellation until it has ended."""
+    thread = asyncio.get_running_loop().run_in_executor(None, function)
+    cancellation = None
+    while not thread.done():
+        try:
+            await asyncio.wait([thread])
+        except asyncio.CancelledError as error:
+            cancellation = error
+    thread.result()
+    if cancellation is not None:
+        raise cancellation
+
+
+async def keep_report(ticket: Ticket) -> None:
+    """Lead until `lead` cancels this work, and then save the report."""
+    print(f"leading with token {ticket.token}", flush=True)
+    try:
+        await asyncio.Event().wait()  # stands for the leader's duties
+    finally:
+        await finish_in_thread(partial(save_report, ticket.token))
+        print("stopped leading", flush=True)
+
+
+async def campaign(broker: TicketBroker) -> None:
+    """Stand for election until the broker drains."""
+    try:
+        await broker.lead("report", keep_report, lease=LEASE_SECONDS)
+    except BrokerClosed as closed:
+        if closed.__cause__ is not None:  # the work failed while it stopped
+            raise
+
+
+async def main() -> None:
+    """Serve until a signal arrives or the election fails."""
+    async with TicketBroker.from_config() as broker:
+        app = web.Application()
+        app.router.add_post("/seats/{seat}", partial(sell, broker))
+        server = web.AppRunner(app, shutdown_timeout=20)
+        await server.setup()
+        await web.TCPSite(server, "127.0.0.1", PORT).start()
+
+        stop = asyncio.Event()
+        for number in (signal.SIGTERM, signal.SIGINT):
+            asyncio.get_running_loop().add_signal_handler(number, stop.set)
+        election = asyncio.create_task(campaign(broker))
+        election.add_done_callback(lambda _: stop.set())
+        print(f"listening on 127.0.0.1:{server.addresses[0][1]}", flush=True)
+        await stop.wait()
+
+        # Both start at once: the server waits for its requests, and the drain ends those that wait for a lock.
+        drained, _ = await asyncio.gather(broker.drain(20), server.cleanup())
+        if not drained:
+            print("work is still running, so its keys stay locked until their leases expire", file=sys.stderr)
+        await election
+    print("stopped", flush=True)
+
+
+if __name__ == "__main__":
+    try:
+        asyncio.run(main())
+    except (TicketError, OSError) as failure:
+        sys.exit(f"the box office failed: {failure}")
