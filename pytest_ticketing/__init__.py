@@ -6,6 +6,8 @@ test uses a fixture: the import takes time, and the project may have its own pac
 
 from __future__ import annotations
 
+import contextlib
+import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
@@ -14,6 +16,17 @@ import pytest
 if TYPE_CHECKING:
     from ticketing.client import TicketBroker
     from ticketing.testing import TemporaryNode
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Warn of a double installation. A Python warning would fail the projects that treat warnings as errors."""
+    if "ticketing.client.broker" not in sys.modules:
+        return
+    with contextlib.suppress(ImportError):  # The package is the project's own, or an older release.
+        from ticketing.inputs.distributions import double_installation_warning
+
+        if warning := double_installation_warning():
+            terminalreporter.write_line(f"warning: {warning}", yellow=True)
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from pathlib import Path
 from setuptools import find_namespace_packages, setup
 from setuptools.command.sdist import sdist
 
-PACKAGES = ("ticketing", "saro_ticketing")
+PACKAGES = ("ticketing", "saro_ticketing", "pytest_ticketing")
 SOURCES = Path("." if Path("PKG-INFO").exists() else "../..")
 
 
@@ -37,7 +37,7 @@ if not (SOURCES / "ticketing/__init__.py").exists():
 with tempfile.TemporaryDirectory() as build:
     setup(
         version=runpy.run_path(str(SOURCES / "ticketing/__init__.py"))["__version__"],
-        # Every module ships, because Python uses this copy when `ticketing-server` is installed too.
+        # Every module ships, because the `server` extra adds only dependencies.
         packages=[
             *PACKAGES,
             *(f"ticketing.{name}" for name in find_namespace_packages(SOURCES / "ticketing")),

@@ -94,6 +94,12 @@ def test_every_import_is_a_declared_dependency() -> None:
     assert modules(EXTRAS["test"]) >= DRIVERS
 
 
+def test_the_client_with_its_server_extra_equals_the_server() -> None:
+    client = tomllib.loads((PROJECT / "clients/python/pyproject.toml").read_text(encoding="utf-8"))["project"]
+    assert client["optional-dependencies"]["server"] == SETTINGS["dependencies"]
+    assert (client["scripts"], client["entry-points"]) == (SETTINGS["scripts"], SETTINGS["entry-points"])
+
+
 def test_client_alias_and_fencing_load_without_dependencies() -> None:
     done = run("""
 import sqlite3, ticketing, ticketing.client, saro_ticketing
@@ -112,7 +118,7 @@ def test_the_command_without_dependencies_says_what_to_install(words: list[str])
     done = run(f"import sys; from ticketing.cli.main import main; sys.exit(main({words!r}))")
     assert (done.returncode, done.stdout) == (2, "")
     assert done.stderr.count("\n") == 1
-    assert "pip install ." in done.stderr
+    assert "pip install './clients/python[server]'" in done.stderr
 
 
 @pytest.mark.parametrize(

@@ -22,6 +22,7 @@ from tools.dist import BuildError, build_python_distribution
 pytestmark = pytest.mark.slow
 
 CLIENT, SERVER = "ticketing-client", "ticketing-server"
+BOTH_INSTALLED = "change the line `ticketing-server` to `ticketing-client[server]`"
 APPLICATION = """
 import sys, saro_ticketing, ticketing, ticketing.fencing, ticketing.testing
 assert ticketing.__file__.startswith(sys.prefix), ticketing.__file__
@@ -54,18 +55,14 @@ def new_checkout(folder):
     return copy_sources(folder, "clients/python")
 
 
-def released_checkout(folder):
-    """Version 0.2.0, whose two distributions own the same files."""
-    command = ["git", "-c", "safe.directory=*", "archive", "5b25216"]
+def released_checkout(folder, commit):
+    command = ["git", "-c", "safe.directory=*", "archive", commit]
     try:
         archive = subprocess.check_output(command, cwd=PROJECT, timeout=60)
     except (OSError, subprocess.CalledProcessError):
         missing("this test needs git and the project's history")
     folder.mkdir()
     subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True, timeout=60)
-    # Later versions of setuptools drop the `license` table that this release has.
-    for file in (folder / "pyproject.toml", folder / "clients/python/pyproject.toml"):
-        file.write_text(file.read_text().replace('"setuptools>=69"', '"setuptools<85"'))
     return folder
 
 
@@ -130,12 +127,12 @@ def test_the_server_wheel_runs_a_cluster(venv):
 
 @pytest.mark.package
 @pytest.mark.parametrize("name", [CLIENT, SERVER])
-def test_a_wheel_has_every_source_file_and_requires_none_of_our_names(name, tmp_path):
+def test_a_wheel_has_exactly_the_source_files_and_requires_none_of_our_names(name, tmp_path):
     """The wheels are built from the source distributions, so this covers those too."""
-    sources = copy_paths(tmp_path, "ticketing", "saro_ticketing")
+    sources = copy_paths(tmp_path, "ticketing", "saro_ticketing", "pytest_ticketing")
     wanted = {path.relative_to(sources).as_posix() for path in sources.rglob("*") if path.is_file()}
     with zipfile.ZipFile(wheel(name)) as archive:
-        assert wanted <= {file.removeprefix("ticketing_server/") for file in archive.namelist()}
+        assert wanted == {file for file in archive.namelist() if ".dist-info/" not in file}
     (found,) = metadata.distributions(path=[str(wheel(name))])
     assert [line for line in found.requires or () if "ticketing" in line and "extra ==" not in line] == []
 
@@ -161,38 +158,6 @@ def test_a_requirements_file_installs_only_the_client(tmp_path, venv, node, requ
     assert_locks(venv, node)
 
 
-@pytest.mark.parametrize("removed", [CLIENT, SERVER])
-def test_pip_uninstalls_one_distribution_and_leaves_the_other(venv, node, removed):
-    pip(venv, "install", "--no-compile", "--no-index", "--no-deps", wheel(CLIENT), wheel(SERVER))
-    client, server = ({str(file) for file in installed(venv)[name].files} for name in (CLIENT, SERVER))
-    assert client & server == {"../../../bin/ticketing"}
-    assert_locks(venv, node)
-    pip(venv, "uninstall", "--yes", removed)
-    assert_locks(venv, node)
-
-
-def test_the_server_works_where_pth_files_are_not_read(tmp_path):
-    target = tmp_path / "target"
-    shell_in(tmp_path, f"uv pip install --no-deps --target {target} {wheel(SERVER)}")
-    # Without `site`, this environment's own ticketing stays hidden, but its dependencies do not.
-    path = os.pathsep.join([str(target), sysconfig.get_path("purelib")])
-    variables = {"PYTHONPATH": path, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-
-    def python(*words):
-        return run(sys.executable, "-S", *words, cwd=tmp_path, env=variables)
-
-    assert python("-m", "ticketing", "--version") == f"ticketing {__version__}\n"
-    (tmp_path / "test_app.py").write_text(
-        "import importlib.resources, saro_ticketing, ticketing\n"
-        "def test_lock(ticketing_broker):\n"
-        f"    assert ticketing.__file__.startswith({str(target)!r})\n"
-        "    assert importlib.resources.files('ticketing').joinpath('py.typed').is_file()\n"
-        "    assert isinstance(ticketing_broker, saro_ticketing.TicketBroker)\n"
-        "    with ticketing_broker.lock('seat', wait=30): pass\n"
-    )
-    assert "1 passed" in python("-m", "pytest", "-p", "pytest_ticketing", "test_app.py")
-
-
 def test_mypy_sees_the_types_of_the_server(venv):
     shell_in(venv, f"uv pip install --python bin/python --no-deps {wheel(SERVER)}")
     program = (
@@ -202,59 +167,75 @@ def test_mypy_sees_the_types_of_the_server(venv):
     assert 'Revealed type is "tuple[str, int]"' in output.replace("builtins.", "")
 
 
-def test_pip_upgrades_both_distributions_of_0_2_0(tmp_path, venv, node):
-    old = released_checkout(tmp_path / "old")
-    for project in (old, old / "clients/python"):
-        shell_in(venv, f"uv pip install --python bin/python --link-mode copy --no-deps {project}")
-    # Uninstalling the old server deletes the files of a new client that pip has installed before it.
-    for name in (CLIENT, SERVER):
-        pip(venv, "install", "--no-compile", "--no-index", "--no-deps", wheel(name))
-    assert_locks(venv, node)
-    pip(venv, "install", "--no-compile", "--no-index", "--force-reinstall", wheel(CLIENT))
-    pip(venv, "uninstall", "--yes", SERVER)
-    assert_locks(venv, node)
+@pytest.fixture(scope="module", params=["2abb2ef", "0817268"], ids=["1.0.0", "1.1.0"])
+def old_wheels(request, tmp_path_factory):
+    old = released_checkout(tmp_path_factory.mktemp("old") / "ticketing", request.param)
+    shell_in(old, "uv build --wheel --out-dir dist . && uv build --wheel --out-dir dist clients/python")
+    return " ".join(map(str, old.glob("dist/*.whl")))
 
 
-def test_a_uv_project_upgrades_and_syncs_without_either_distribution(tmp_path, node):
-    guide = code_blocks("docs/guides/testing.md")
-    checkout, shop = released_checkout(tmp_path / "ticketing"), tmp_path / "shop"
+def warning(venv):
+    return subprocess.run(
+        [venv / "bin/ticketing", "--version"], capture_output=True, text=True, timeout=60
+    ).stderr
+
+
+@pytest.mark.parametrize(
+    ("installer", "first", "second"),
+    [("pip", CLIENT, SERVER), ("pip", SERVER, CLIENT), ("uv", CLIENT, SERVER)],
+)
+def test_an_upgrade_of_both_distributions_leaves_every_file(old_wheels, venv, node, installer, first, second):
+    uv = "uv pip install --python bin/python --link-mode copy --no-deps --reinstall"
+    shell_in(venv, f"{uv} {old_wheels}")
+    if installer == "pip":
+        pip(
+            venv,
+            "install",
+            "--no-compile",
+            "--no-index",
+            "--no-deps",
+            "--force-reinstall",
+            wheel(first),
+            wheel(second),
+        )
+    else:
+        shell_in(venv, f"{uv} {wheel(first)} {wheel(second)}")
+    assert [
+        file for each in installed(venv).values() for file in each.files if not file.locate().exists()
+    ] == []
+    assert not list(venv.glob("lib/*/site-packages/*ticketing*.p[yt]*"))
+    assert_locks(venv, node)
+    assert BOTH_INSTALLED in warning(venv)
+
+
+def test_a_uv_project_with_both_distributions_follows_the_warning(tmp_path, node):
+    guide, shop = code_blocks("docs/guides/testing.md"), tmp_path / "shop"
+    new_checkout(tmp_path / "ticketing")
     shop.mkdir()
     (shop / "pyproject.toml").write_text(
         '[project]\nname = "shop"\nversion = "1"\nrequires-python = ">=3.11"\n'
     )
     (shop / "test_shop.py").write_text(next(text for kind, text in guide if kind == "python"))
+    venv = shop / ".venv"
+
+    def pytest_warns():
+        compile_the_node(venv)
+        output = run(venv / "bin/pytest", "-W", "error", cwd=shop)
+        assert "3 passed" in output
+        return BOTH_INSTALLED in output
+
+    shell_in(shop, "uv add ../ticketing/clients/python; uv add --dev ../ticketing pytest")
+    assert pytest_warns()
+    shell_in(shop, next(text for _, text in code_blocks("docs/packages.md") if "uv remove" in text))
+    assert not pytest_warns()
+    # The guide's commands for a new project ask for the same packages.
+    locked = (shop / "uv.lock").read_text()
     shell_in(shop, next(text for kind, text in guide if kind == "sh"))
-    shutil.rmtree(checkout)
-    new_checkout(checkout)
+    assert (shop / "uv.lock").read_text() == locked
 
-    for options, names in (
-        ("", {CLIENT, SERVER}),
-        ("--no-dev", {CLIENT}),
-        ("", {CLIENT, SERVER}),
-        ("--only-dev", {SERVER}),
-    ):
-        shell_in(shop, f"uv sync {options}")
-        assert installed(shop / ".venv").keys() & {CLIENT, SERVER} == names
-        assert_locks(shop / ".venv", node)
-        if SERVER in names:
-            compile_the_node(shop / ".venv")
-            assert "3 passed" in run(shop / ".venv/bin/pytest", cwd=shop)
-
-
-def test_the_command_warns_when_a_client_of_another_version_hides_the_server(venv):
-    shell_in(
-        venv, f"uv pip install --python bin/python --link-mode copy --no-deps {wheel(CLIENT)} {wheel(SERVER)}"
-    )
-
-    def warning():
-        return subprocess.run(
-            [venv / "bin/ticketing", "--version"], capture_output=True, text=True, timeout=60
-        ).stderr
-
-    assert warning() == ""
-    (source,) = venv.glob("lib/*/site-packages/ticketing/__init__.py")
-    source.write_text(source.read_text().replace(f'"{__version__}"', '"0.99"'))
-    assert f"runs ticketing-client 0.99, which hides ticketing-server {__version__}" in warning()
+    shell_in(shop, "uv sync --no-dev")
+    assert (list(installed(venv)), warning(venv)) == ([CLIENT], "")
+    assert_locks(venv, node)
 
 
 @pytest.mark.parametrize(

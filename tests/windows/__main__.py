@@ -47,10 +47,8 @@ def check(work, wine, distribution):
     (wheel,) = dist("python").glob(f"ticketing_{distribution}-*.whl")
     install(work / distribution, "pytest")
     install(work / distribution, "--no-deps", wheel)
-    # Only the server registers the plugin.
-    plugin = ["-p", "ticketing.testing.plugin"] if distribution == "client" else []
     variables = {"PYTHONPATH": distribution, "TICKETING_TEST_CONFIG": "cluster\\client.toml"}
-    command = [wine, CACHE / "python.exe", "-m", "pytest", "-q", *plugin, "test_checks.py", "test_guide.py"]
+    command = [wine, CACHE / "python.exe", "-m", "pytest", "-q", "test_checks.py", "test_guide.py"]
     # The interpreter cannot use a Unix file as a standard stream, so all three are pipes.
     streams = {"input": b"", "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     done = subprocess.run(command, cwd=work, env=os.environ | variables, timeout=300, **streams)

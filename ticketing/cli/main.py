@@ -27,7 +27,7 @@ _DEPENDENCIES = (
     "typer",
     "uvloop",
 )
-"""The packages that the `ticketing-client` distribution lacks."""
+"""The packages that the `ticketing-client` distribution has only with its `server` extra."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -50,10 +50,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
             explain_without_typer,
             node_to_start,
             run_without_typer,
-            warn_of_hidden_server,
+            warn_of_double_installation,
         )
 
-        warn_of_hidden_server()
         invocation = Invocation.split(words)
         code = run_command(run_without_typer, invocation)
         quick = code is not None
@@ -62,6 +61,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
             code = run_command(lambda _: run_in_process(file), invocation)
         if code is None:
+            warn_of_double_installation(invocation)  # not for the lock commands, whose output cron would mail
             try:
                 from ticketing.cli.app import run_with_typer
             except ModuleNotFoundError:
@@ -90,7 +90,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         sys.stderr.write(
             f"ticketing: this command needs {missing}, which is not installed. "
             "The client install has only acquire, extend, release and run. "
-            "For all commands, run `pip install .` in the checkout.\n"
+            "For all commands, install ticketing-client with its `server` extra: "
+            "in the checkout, run `pip install './clients/python[server]'`.\n"
         )
         return NOT_INSTALLED
     return code

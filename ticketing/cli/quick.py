@@ -74,21 +74,12 @@ def explain_without_typer(invocation: Invocation) -> int | None:
     return ExitCode.DONE
 
 
-def warn_of_hidden_server() -> None:
-    """Warn if `ticketing-client` of another version precedes `ticketing-server` on the import path (see setup.py)."""
-    site_packages = Path(__file__).parents[2]
-    if not (site_packages / "ticketing_server").is_dir():
-        return
-    from importlib.metadata import distributions
+def warn_of_double_installation(invocation: Invocation) -> None:
+    """Tell the user of both distributions what to change. Shell completion passes no words, and stays silent."""
+    from ticketing.inputs.distributions import double_installation_warning
 
-    from ticketing import __version__
-
-    for server in distributions(name="ticketing-server", path=[str(site_packages)]):
-        if server.version != __version__:
-            warn(
-                f"this command runs ticketing-client {__version__}, which hides ticketing-server {server.version};"
-                " install the same version of both, or uninstall the client"
-            )
+    if invocation.words and (warning := double_installation_warning()):
+        warn(warning)
 
 
 def version_line() -> str:

@@ -131,7 +131,8 @@ class TemporaryNode:
             from ticketing.cli.local.cluster import DevCluster
         except ModuleNotFoundError as error:
             raise RuntimeError(
-                f"cannot start a test node: {error.name} is not installed; install ticketing-server, or {_USE_VARIABLE}"
+                f"cannot start a test node: {error.name} is not installed;"
+                f" install ticketing-client with its `server` extra, or {_USE_VARIABLE}"
             ) from error
 
         def launch() -> None:
