@@ -196,6 +196,19 @@ def test_the_longest_wait_is_that_of_the_oldest_request_still_waiting() -> None:
     assert harness.lock_manager.longest_wait_ns(harness.now) == 1 * S
 
 
+def test_a_standby_neither_counts_as_a_limited_wait_nor_hides_one() -> None:
+    harness = Harness()
+    a, b, c = clients("abc")
+    harness.hold(a, 1)
+    harness.acquire(b, 2, wait=255)
+    harness.wait(2)
+    assert harness.lock_manager.longest_wait_ns(harness.now, limited=True) == 0
+    harness.acquire(c, 3, wait=254)
+    harness.wait(1)
+    assert harness.lock_manager.longest_wait_ns(harness.now, limited=True) == 1 * S
+    assert harness.lock_manager.longest_wait_ns(harness.now) == 3 * S
+
+
 def test_reused_owners_have_their_older_sessions_probed_once_in_a_row() -> None:
     harness = Harness()
     a, b, c = clients("abc")

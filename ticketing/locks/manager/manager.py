@@ -604,9 +604,12 @@ class LockManager:
         """The number of keys with a queue."""
         return sum(len(keys) for keys in self._waiters.by_length)
 
-    def longest_wait_ns(self, now_ns: int) -> int:
-        """Return how long the oldest waiter has waited, or 0 if there is none."""
-        return now_ns - self._waiters.oldest_read_ns(now_ns)
+    def longest_wait_ns(self, now_ns: int, *, limited: bool = False) -> int:
+        """Return how long the oldest waiter has waited, or 0 if there is none.
+
+        `limited` skips those that asked for the longest possible wait, as the standbys of an election do.
+        """
+        return now_ns - self._waiters.oldest_read_ns(now_ns, _WAITS_MS[WAIT_MAX - 1 if limited else WAIT_MAX])
 
     def waiting_for(self, key: bytes) -> int:
         """Return the length of a key's queue."""

@@ -18,6 +18,9 @@ from ticketing.locks.manager.session import ManagerSession
 from ticketing.protocol.fields import HOLDS_MAX
 from ticketing.units import NEVER_NS
 
+_SCAN_MAX = 10_000
+"""A metrics scrape looks at no more waiters than this, so that it cannot stall the leader."""
+
 OWNER_SEARCH_MAX = 64
 """Bounds the work of `find`. An owner identifies one request, so only a faulty client has more than two waiting."""
 CARRIED_MAX = 4_096
@@ -242,10 +245,13 @@ class WaitQueues:
 
     # --- lookups; each returned list is a copy, so the caller may remove its waiters
 
-    def oldest_read_ns(self, now_ns: int) -> int:
-        """Return the arrival time of the oldest waiter, but no later than `now_ns`."""
-        oldest = self.of_owner(next(iter(self.by_owner), 0), 1)
-        return min(now_ns, oldest[0].read_ns) if oldest else now_ns
+    def oldest_read_ns(self, now_ns: int, wait_max_ms: int) -> int:
+        """Return the arrival time of the oldest waiter that asked to wait at most so long, or else `now_ns`."""
+        for owner_id in islice(self.by_owner, _SCAN_MAX):
+            waiter = self.of_owner(owner_id, 1)[0]
+            if waiter.wait_ms <= wait_max_ms:
+                return min(now_ns, waiter.read_ns)
+        return now_ns
 
     def over_quota(self, session: ManagerSession, further: int) -> bool:
         """Return whether the session's token would exceed `max_waiting` with `further` more waiters."""
