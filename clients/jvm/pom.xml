@@ -10,6 +10,7 @@
     <module>client</module>
     <module>driver</module>
     <module>junit</module>
+    <module>shedlock-default</module>
     <module>shedlock</module>
     <module>spring</module>
     <module>opentelemetry</module>

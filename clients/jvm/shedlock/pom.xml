@@ -16,9 +16,10 @@
       <version>${project.version}</version>
     </dependency>
     <dependency>
-      <groupId>net.javacrumbs.shedlock</groupId>
-      <artifactId>shedlock-core</artifactId>
-      <version>6.10.0</version>
+      <groupId>${project.groupId}</groupId>
+      <artifactId>ticketing-shedlock-default</artifactId>
+      <version>${project.version}</version>
+      <type>pom</type>
     </dependency>
     <dependency>
       <groupId>org.jspecify</groupId>

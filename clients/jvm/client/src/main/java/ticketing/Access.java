@@ -21,15 +21,21 @@ final class Access {
   record Settings(List<String> addresses, String token, Tls tls) {}
 
   record Target(
-      List<String> addresses, List<String> tokens, Tls tls, @Nullable SSLContext context) {}
+      List<String> addresses,
+      List<String> tokens,
+      Tls tls,
+      @Nullable SSLContext context,
+      boolean allowFutureDomain) {}
 
   private final Supplier<Settings> source;
+  private final boolean allowFutureDomain;
   private @Nullable Target target;
   private byte[] pem = {};
   private String problem = "";
 
-  Access(Supplier<Settings> source) {
+  Access(Supplier<Settings> source, boolean allowFutureDomain) {
     this.source = source;
+    this.allowFutureDomain = allowFutureDomain;
   }
 
   /**
@@ -69,7 +75,7 @@ final class Access {
               && Arrays.equals(latest, pem);
       SSLContext context = same ? target.context : tls.newContext(latest);
       pem = latest;
-      return new Target(addresses, tokens, tls, context);
+      return new Target(addresses, tokens, tls, context, allowFutureDomain);
     } catch (IOException | GeneralSecurityException e) {
       throw new TicketException(
           Kind.IO,

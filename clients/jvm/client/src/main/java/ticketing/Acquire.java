@@ -19,6 +19,10 @@ final class Acquire extends Request {
   private static final int HOLDS_MAX = 32;
 
   final CompletableFuture<Lease> result = new CompletableFuture<>();
+
+  /** Whether the call continues a lock that is held, so that a drain lets it through. */
+  boolean replacesLease;
+
   private final LockRequest request;
   private final Origin origin;
   private final long began;
@@ -76,11 +80,11 @@ final class Acquire extends Request {
 
   @Override
   void dispatch() {
-    if (result.isCancelled()) {
+    if (result.isDone()) {
       abandon();
       return;
     }
-    if (engine.draining) {
+    if (engine.draining && !replacesLease) {
       fail(TicketException.closed());
       return;
     }
@@ -379,6 +383,12 @@ final class Acquire extends Request {
       report(Event.Type.FAILED, Observation.CANCELLED);
     }
     stop();
+  }
+
+  /** Like {@link #abandon}, and releases a grant that the caller will never see. */
+  void undo() {
+    abandon();
+    result.thenAccept(lease -> lease.release(false));
   }
 
   private void stop() {

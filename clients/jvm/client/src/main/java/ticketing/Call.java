@@ -26,6 +26,13 @@ record Call<T>(Executor callbacks, CompletableFuture<T> result, Runnable start, 
     start.run();
   }
 
+  /** Ends the call with this error, unless it has a result already. */
+  void fail(TicketException error) {
+    if (result.completeExceptionally(error)) {
+      abandon.run();
+    }
+  }
+
   T await() throws InterruptedException {
     try {
       return result.get();

@@ -166,12 +166,14 @@ final class Dial {
           address + " is too old for this library; upgrade the nodes to 0.2.0 or later");
     }
     if (banner.domain() != null
+        && !target.allowFutureDomain()
         && banner.domain().epochSecond() > Instant.now().plus(FUTURE_MAX).getEpochSecond()) {
       throw new TicketException(
           Kind.PROTOCOL,
           "the domain of "
               + address
-              + " is dated more than 60 days ahead; check the clocks of both machines");
+              + " is dated more than 60 days ahead; check the clocks of both machines, and if they are right,"
+              + " build the broker with allowFutureDomain(true)");
     }
     link.queue((Wire.response(token, banner.nonce()) + "\n").getBytes(UTF_8));
     String last = line(link, "reply to the client token");

@@ -129,6 +129,13 @@ final class Engine {
     return calls.isEmpty() && controls.isEmpty() && leases.isEmpty();
   }
 
+  /** Returns whether a drain must wait for a lease other than these. */
+  boolean holdsAnyBut(List<Lease> ignored) {
+    return leases.stream().anyMatch(lease -> lease.isOpen() && !ignored.contains(lease))
+        || calls.stream()
+            .anyMatch(call -> call instanceof Acquire acquire && acquire.replacesLease);
+  }
+
   void routesChanged() {
     routesChanged = true;
   }
@@ -313,7 +320,7 @@ final class Engine {
   void beginDrain() {
     draining = true;
     for (Request call : List.copyOf(calls)) {
-      if (call instanceof Acquire && !call.done) {
+      if (call instanceof Acquire acquire && !acquire.replacesLease && !call.done) {
         call.fail(TicketException.closed());
       }
     }

@@ -18,6 +18,7 @@ import java.util.Queue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.LockSupport;
+import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
 import ticketing.TicketException.Kind;
@@ -26,11 +27,14 @@ import ticketing.TicketException.Kind;
 final class EventLoop implements Shell {
   private static final long DRAIN = 5 * Time.SECOND;
 
+  private record Waiter(BooleanSupplier condition, long deadline, CompletableFuture<Boolean> met) {}
+
   final Workers workers = new Workers();
   final Reports reports = new Reports(workers);
+  final Elections elections = new Elections();
   final Engine engine;
 
-  /** Completes when the I/O thread has finished its work, with true if no ticket is open. */
+  /** Completes when the I/O thread has finished its work, with true if all work had ended. */
   final CompletableFuture<Boolean> stopped = new CompletableFuture<>();
 
   private final Access access;
@@ -38,7 +42,7 @@ final class EventLoop implements Shell {
   private final Selector selector;
   private final Map<Session, Link> links = new LinkedHashMap<>();
   private final Thread exitHook = Workers.daemon("exit", this::awaitReleases);
-  private final List<CompletableFuture<Void>> drainWaiters = new ArrayList<>();
+  private final List<Waiter> waiters = new ArrayList<>();
   private final List<Session> readable = new ArrayList<>();
 
   /** The calls that have started, without those that had ended at the last tick. */
@@ -49,8 +53,10 @@ final class EventLoop implements Shell {
   private Queue<Runnable> taken = new ArrayDeque<>();
   private boolean accepting = true;
   private boolean sleeping;
+  private boolean drained;
   private WeakReference<Object> owner = new WeakReference<>(this);
   private long closeAt = Time.NEVER;
+  private long resignAt = Time.NEVER;
   private long stopAt = Time.NEVER;
   private long tickAt;
 
@@ -113,11 +119,23 @@ final class EventLoop implements Shell {
     return call;
   }
 
-  /** Refuses new locks, and closes when no ticket is open, or at the deadline. */
+  /** Makes the I/O thread check its conditions now, and not at its next tick. */
+  void wake() {
+    post(() -> {});
+  }
+
+  /** Returns whether a condition, which the I/O thread checks, is met before the deadline. */
+  CompletableFuture<Boolean> when(BooleanSupplier condition, long deadline) {
+    Waiter waiter = new Waiter(condition, deadline, new CompletableFuture<>());
+    return post(() -> waiters.add(waiter)) ? waiter.met : stopped;
+  }
+
+  /** Refuses new locks, and closes when all work has ended, or at the deadline. */
   void stop(long deadline) {
     post(
         () -> {
           closeAt = Math.min(closeAt, deadline);
+          resignAt = Math.min(resignAt, engine.timers.now + Elections.RESIGN);
           engine.beginDrain();
           closeIfDue();
         });
@@ -220,12 +238,13 @@ final class EventLoop implements Shell {
         started.forEach(call -> call.result().completeExceptionally(TicketException.closed()));
         List.copyOf(links.keySet()).forEach(this::close);
         Link.closeQuietly(selector);
-        drainWaiters.forEach(waiter -> waiter.complete(null));
+        waiters.forEach(waiter -> waiter.met.complete(false));
         changeHooks(() -> Runtime.getRuntime().removeShutdownHook(exitHook));
         reports.shutdown();
         workers.shutdown();
       } finally {
-        stopped.complete(engine.leases.isEmpty());
+        stopped.complete(drained || isDrained());
+        elections.stop();
       }
     }
   }
@@ -254,10 +273,11 @@ final class EventLoop implements Shell {
     engine.settle();
     List.copyOf(links.keySet()).forEach(this::flush);
     engine.settle();
-    if (engine.controls.isEmpty()) {
-      drainWaiters.forEach(waiter -> waiter.complete(null));
-      drainWaiters.clear();
-    }
+    waiters.removeIf(
+        waiter -> {
+          boolean met = waiter.condition.getAsBoolean();
+          return (met || began >= waiter.deadline) && waiter.met.complete(met);
+        });
   }
 
   private void select() throws IOException {
@@ -266,7 +286,7 @@ final class EventLoop implements Shell {
       idle = commands.isEmpty() && taken.isEmpty();
       sleeping = idle;
     }
-    long sleep = Math.min(Math.min(tickAt, closeAt), engine.timers.next()) - Time.now();
+    long sleep = Math.min(Math.min(tickAt, closeTime()), engine.timers.next()) - Time.now();
     Consumer<SelectionKey> ready = key -> readable.add((Session) key.attachment());
     readable.clear();
     if (idle) {
@@ -276,15 +296,25 @@ final class EventLoop implements Shell {
     }
   }
 
-  private void closeIfDue() {
-    if (engine.draining
-        && stopAt == Time.NEVER
-        && (engine.leases.isEmpty() || engine.timers.now >= closeAt)) {
-      stopAt = engine.timers.now + DRAIN;
-      engine.beginClose();
-    }
+  /** A leader counts also after a lost lease, because an exit would cut its clean-up short. */
+  private boolean isDrained() {
+    return elections.count() == 0 && !engine.holdsAnyBut(List.of());
+  }
+
+  private long closeTime() {
     if (engine.closing) {
-      closeAt = Time.NEVER;
+      return Time.NEVER;
+    }
+    return elections.count() == 0 ? closeAt : Math.max(closeAt, resignAt);
+  }
+
+  private void closeIfDue() {
+    if (engine.draining && stopAt == Time.NEVER) {
+      drained = isDrained();
+      if (drained || engine.timers.now >= closeTime()) {
+        stopAt = engine.timers.now + DRAIN;
+        engine.beginClose();
+      }
     }
   }
 
@@ -383,10 +413,10 @@ final class EventLoop implements Shell {
 
   /** Runs when the JVM exits. It leaves the broker open, because other hooks may still use it. */
   private void awaitReleases() {
-    CompletableFuture<Void> drained = new CompletableFuture<>();
-    if (post(() -> drainWaiters.add(drained))) {
-      drained.completeOnTimeout(null, DRAIN, TimeUnit.NANOSECONDS).join();
-    }
+    when(engine.controls::isEmpty, Time.NEVER)
+        .copy()
+        .completeOnTimeout(false, DRAIN, TimeUnit.NANOSECONDS)
+        .join();
   }
 
   private static void changeHooks(Runnable change) {

@@ -104,9 +104,14 @@ final class Lease extends Timers.Task {
     return true;
   }
 
-  /** Takes back a release that failed, and that may or may not have reached the cluster. */
-  synchronized void keep(boolean sent) {
-    uncertain |= sent;
+  /** Returns whether work may still run under the lease, or its first release is under way. */
+  synchronized boolean isOpen() {
+    return !uncertain;
+  }
+
+  /** Notes a failed release, which can be repeated. Only a denied one leaves the lease held. */
+  synchronized void releaseFailed(boolean denied) {
+    uncertain |= !denied;
     if (state == State.RELEASING) {
       state = uncertain ? State.UNCERTAIN : State.HELD;
     }
@@ -176,7 +181,9 @@ final class Lease extends Timers.Task {
     if (is(State.RELEASED)) {
       released();
     } else {
-      keep(is(State.RELEASING));
+      if (is(State.RELEASING)) {
+        releaseFailed(false);
+      }
       onTimer();
     }
   }
@@ -188,7 +195,7 @@ final class Lease extends Timers.Task {
           Level.WARNING,
           "the lease on '"
               + request.key()
-              + "' will expire, because its thread has ended or its ticket was dropped; release every lock, and keep a reference to its ticket until then");
+              + "' will expire, because its ticket was dropped, or its view's thread has ended; release every lock, and keep a reference to its ticket until then");
       return;
     }
     extending = true;
@@ -272,7 +279,7 @@ final class Lease extends Timers.Task {
   private void confirmed(Control reply, CompletableFuture<Boolean> result) {
     if (reply.error != null) {
       release = null;
-      keep(reply.sent && reply.error.kind() != Kind.DENIED);
+      releaseFailed(reply.error.kind() == Kind.DENIED);
       onTimer();
       result.completeExceptionally(reply.error);
     } else if (!gone && (reply.held || reply.ambiguous)) {

@@ -14,21 +14,11 @@ import org.jspecify.annotations.Nullable;
  * A held lock, key set, shared lock or permit. Any thread may use it. Close it to release it. Unit
  * tests can substitute a {@link StubTicket}.
  *
- * <p>The broker stops extending a ticket that nobody can release any more. That is one that has
- * been garbage-collected, unless {@link #whenLost} was called or a thread that took it with a
- * blocking call still runs.
+ * <p>The broker stops extending the ticket of an asynchronous call once it has been
+ * garbage-collected, unless {@link #whenLost} was called. A blocking call's ticket needs no
+ * reference.
  */
 public class Ticket implements AutoCloseable {
-  /** Who can release a ticket. */
-  enum Owner {
-    /** Whoever has a reference to it. */
-    REFERENCE,
-    /** The same, but the calling thread may also drop it to hold the lock for good. */
-    THREAD,
-    /** Only the calling thread, by unlocking. */
-    VIEW
-  }
-
   final LockRequest request;
 
   /** Null in a stub, like the loop. */
@@ -37,18 +27,15 @@ public class Ticket implements AutoCloseable {
   private final EventLoop loop;
   private final long token;
   private final OptionalInt slot;
-  private final Owner owner;
   private final @Nullable Interrupter interrupter;
 
-  Ticket(EventLoop loop, Lease lease, Owner owner) {
+  Ticket(EventLoop loop, Lease lease) {
     this.loop = loop;
     this.lease = lease;
-    this.owner = owner;
     request = lease.request;
     token = lease.token;
     slot = lease.slot;
     interrupter = request.interruptOnLoss ? interruptOnLoss(loop, lease) : null;
-    lease.wanted = wanted(this, owner);
   }
 
   Ticket(LockRequest request, long token, OptionalInt slot) {
@@ -59,18 +46,6 @@ public class Ticket implements AutoCloseable {
     lease = null;
     loop = null;
     interrupter = null;
-    owner = Owner.REFERENCE;
-  }
-
-  private static BooleanSupplier wanted(Ticket ticket, Owner owner) {
-    Thread thread = Thread.currentThread();
-    if (owner == Owner.VIEW) {
-      return thread::isAlive;
-    }
-    WeakReference<Ticket> reference = new WeakReference<>(ticket);
-    return owner == Owner.THREAD
-        ? () -> thread.isAlive() || !reference.refersTo(null)
-        : () -> !reference.refersTo(null);
   }
 
   /** An interrupt closes the thread's channel, which can block, so the I/O thread sends none. */
@@ -175,7 +150,8 @@ public class Ticket implements AutoCloseable {
    * so that an interrupted thread still releases its locks.
    *
    * @return false if the lease was lost
-   * @throws TicketException if the cluster does not confirm it within 5 s; the call can be repeated
+   * @throws TicketException if the cluster does not confirm it within 5 s. The ticket is then no
+   *     longer held or extended, and the call can be repeated.
    */
   public boolean release() {
     return releasing(request.confirmRelease).awaitUninterruptibly();
@@ -231,6 +207,30 @@ public class Ticket implements AutoCloseable {
     }
   }
 
+  /**
+   * Like {@link #abandon()}, but first exchanges a longer lease for one of this length, which has a
+   * new fencing token. This also works during a drain. The ShedLock provider uses it at shutdown.
+   *
+   * @param atMost up to 250 s, rounded up to whole seconds
+   * @return false, with the ticket still held, if another caller waits for the key and would get it
+   * @throws TicketException if the cluster does not answer, or this is not an exclusive lock on one
+   *     key
+   */
+  public boolean abandon(Duration atMost) throws InterruptedException {
+    int seconds = LockRequest.leaseSeconds(atMost);
+    if (request.limit != 0 || request.keys.size() > 1) {
+      throw new InvalidInputException("ticket", this, "an exclusive lock on one key");
+    }
+    boolean isStub = loop == null;
+    if (!isStub
+        && remaining().toNanos() > seconds * Time.SECOND
+        && !Exchange.shorten(loop, this, atMost)) {
+      return false;
+    }
+    abandon();
+    return true;
+  }
+
   @Override
   public String toString() {
     return "Ticket" + keys() + " with token " + token();
@@ -242,9 +242,13 @@ public class Ticket implements AutoCloseable {
 
   /** Notes that a callback stands for the holder, who may keep no reference to the ticket. */
   void keepExtending() {
-    if (owner != Owner.VIEW) {
-      lease.wanted = () -> true;
-    }
+    lease.wanted = () -> true;
+  }
+
+  /** Lets the lease expire once this ticket has been collected and the condition is false. */
+  void extendWhileReferencedOr(BooleanSupplier condition) {
+    WeakReference<Ticket> reference = new WeakReference<>(this);
+    lease.wanted = () -> !reference.refersTo(null) || condition.getAsBoolean();
   }
 
   Call<Boolean> extension(int seconds) {
@@ -270,7 +274,7 @@ public class Ticket implements AutoCloseable {
     } else if (!held || lease.lost.isDone()) {
       result.complete(!isLost());
     } else {
-      lease.keep(false);
+      lease.releaseFailed(false);
       result.completeExceptionally(TicketException.closed());
     }
     return call;

@@ -14,6 +14,7 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.ReadWriteLock;
 import java.util.function.Consumer;
@@ -31,20 +32,17 @@ import org.jspecify.annotations.Nullable;
 public final class TicketBroker implements AutoCloseable {
   private static final long INSPECT = 5 * Time.SECOND;
 
-  /** The time that an interrupted leader gets to release, so that its successor need not wait. */
-  private static final long RESIGN = 500 * Time.MS;
-
   private final ThreadLocks threadLocks = new ThreadLocks();
   private final ThreadLeases threadLeases = new ThreadLeases();
-  private final Elections elections = new Elections();
   private final EventLoop loop;
   private final Engine engine;
-  private volatile boolean closed;
+
+  /** When open tickets stop delaying the close. The first drain or close sets it, to 0 or more. */
+  private final AtomicLong closeAt = new AtomicLong(-1);
 
   private TicketBroker(EventLoop loop) {
     this.loop = loop;
     engine = loop.engine;
-    loop.stopped.thenRun(elections::stop);
   }
 
   /** Connects to the cluster in {@code client.toml}, which is found as the command finds it. */
@@ -148,10 +146,28 @@ public final class TicketBroker implements AutoCloseable {
    *
    * @throws InterruptedException if the thread is interrupted for another reason
    * @throws TicketException of kind {@code CLOSED} if the broker closes or drains, which interrupts
-   *     the task; or of a kind that waiting cannot cure, such as {@code AUTH}
+   *     the task. If the task then fails, its exception is the cause; a plain stop has no cause.
+   *     Other kinds are those that waiting cannot cure, such as {@code AUTH}.
    */
   public void lead(LockRequest request, LeaderTask task) throws InterruptedException {
-    elections.lead(this, request, task);
+    try {
+      loop.elections.run(
+          new Election(this, loop.reports, loop.elections.stopRequest, request, task));
+    } finally {
+      loop.wake();
+    }
+  }
+
+  /**
+   * Ends every call of {@link #lead}, now and later, as {@link #drain} does, but still grants other
+   * locks. A container calls this before it stops the executors and resources that leaders use.
+   *
+   * @return false if a task on another thread was still running when the time was up
+   */
+  public boolean stopElections(Duration timeout) throws InterruptedException {
+    long deadline = deadline(timeout);
+    loop.elections.stop();
+    return loop.elections.awaitOthers(deadline);
   }
 
   /** The work of an elected leader. */
@@ -189,7 +205,7 @@ public final class TicketBroker implements AutoCloseable {
    * @throws TicketException of kind {@code LEASE_LOST} if the token no longer holds the key
    */
   public Ticket adopt(String key, long token) throws InterruptedException {
-    return new Ticket(loop, adoption(key, token).await(), Ticket.Owner.THREAD);
+    return new Ticket(loop, adoption(key, token).await());
   }
 
   /** Like {@link #adopt}, without blocking. */
@@ -218,55 +234,81 @@ public final class TicketBroker implements AutoCloseable {
 
   /** Returns whether the broker refuses new locks, because it is closed or draining. */
   public boolean isClosed() {
-    return closed || loop.stopped.isDone();
+    return closeAt.get() >= 0 || loop.stopped.isDone();
   }
 
   /**
    * Closes the broker once its tickets are released. New acquires fail with the kind {@code
    * CLOSED}, waiting ones end, and the tasks of {@link #lead} are interrupted. Open tickets are
-   * extended until the time is up, and are then left as by {@link #close}.
+   * extended until the time is up, and are then left as by {@link #close}. If a drain is already
+   * running, this call waits for it, and the first timeout applies.
    *
-   * @return false if a ticket was still open when the time was up
+   * <p>In a task of {@link #lead}, the call waits for all other work, and the broker closes when
+   * the task has ended.
+   *
+   * @return false if a ticket was still held, or a task still running, when the time was up
    * @throws InterruptedException if the thread is interrupted, which closes the broker at once
    */
   public boolean drain(Duration timeout) throws InterruptedException {
-    if (timeout.isNegative()) {
-      throw new InvalidInputException("timeout", timeout, "0 or more");
+    beginClose(deadline(timeout));
+    if (loop.elections.countOnCurrentThread() == 0) {
+      try {
+        Call.of(loop.stopped).await();
+      } catch (InterruptedException e) {
+        loop.stop(0);
+        awaitClose();
+        throw e;
+      }
     }
-    stop(Time.now() + Time.nanos(timeout));
-    try {
-      return Call.of(loop.stopped).await();
-    } finally {
-      close();
-    }
+    return awaitClose();
   }
 
   /**
    * Fails the open calls, interrupts the tasks of {@link #lead}, waits up to 5 s for open releases,
    * and ends the broker's threads. Tickets that are still held are not released, because their work
-   * may still run; their leases expire. To let that work finish, {@link #drain} first.
+   * may still run; their leases expire. To let that work finish, {@link #drain} first. If a drain
+   * is running, this call waits for it instead.
    */
   @Override
   public void close() {
-    stop(0);
-    loop.stopped.join();
-    try {
-      loop.workers.join();
-    } catch (InterruptedException e) {
-      Thread.currentThread().interrupt();
-    }
+    beginClose(0);
+    awaitClose();
   }
 
-  private void stop(long deadline) {
-    closed = true;
-    loop.stop(elections.stop() ? Math.max(deadline, Time.now() + RESIGN) : deadline);
+  private static long deadline(Duration timeout) {
+    if (timeout.isNegative()) {
+      throw new InvalidInputException("timeout", timeout, "0 or more");
+    }
+    return Time.now() + Time.nanos(timeout);
+  }
+
+  private void beginClose(long deadline) {
+    closeAt.compareAndSet(-1, deadline);
+    loop.elections.stop();
+    loop.stop(closeAt.get());
+  }
+
+  /** Returns whether all work had ended. */
+  private boolean awaitClose() {
+    int ownElections = loop.elections.countOnCurrentThread();
+    if (ownElections > 0) {
+      // The broker stays open for this task's release, so the task would wait for itself.
+      List<Lease> own = threadLeases.ofCurrentThread();
+      return loop.when(
+              () -> loop.elections.count() <= ownElections && !engine.holdsAnyBut(own),
+              closeAt.get())
+          .join();
+    }
+    boolean drained = loop.stopped.join();
+    loop.workers.join();
+    return drained;
   }
 
   private Ticket take(LockRequest request, boolean explain) throws InterruptedException {
     if (Thread.interrupted()) {
       throw new InterruptedException();
     }
-    return own(acquireForThread(request, explain).await(), Ticket.Owner.THREAD);
+    return own(acquireForThread(request, explain).await());
   }
 
   Call<Lease> acquireForThread(LockRequest request, boolean explain) {
@@ -274,26 +316,23 @@ public final class TicketBroker implements AutoCloseable {
   }
 
   /** Makes the current thread the holder. */
-  Ticket own(Lease lease, Ticket.Owner owner) {
+  Ticket own(Lease lease) {
     threadLeases.add(lease);
-    return new Ticket(loop, lease, owner);
+    return new Ticket(loop, lease);
   }
 
   private Ticket ticket(Lease lease) {
-    return new Ticket(loop, lease, Ticket.Owner.REFERENCE);
+    Ticket ticket = new Ticket(loop, lease);
+    // A cancelled pipeline can drop the ticket before the application sees it.
+    ticket.extendWhileReferencedOr(() -> false);
+    return ticket;
   }
 
   private Call<Lease> acquire(LockRequest request, boolean explain) {
     request.checkBudget();
     Origin origin = new Origin(request.keys, loop.reports.contexts());
     Acquire acquire = new Acquire(engine, request, origin, Time.now(), explain);
-    return call(
-        acquire.result,
-        acquire::start,
-        () -> {
-          acquire.abandon();
-          acquire.result.thenAccept(lease -> lease.release(false));
-        });
+    return call(acquire.result, acquire::start, acquire::undo);
   }
 
   private Call<KeyState> inspection(String key) {
@@ -332,6 +371,7 @@ public final class TicketBroker implements AutoCloseable {
     private @Nullable Tls tls;
     private @Nullable Consumer<Event> listener;
     private String name = "";
+    private boolean futureDomain;
     private Map<String, String> environment = System.getenv();
 
     private Builder() {}
@@ -369,6 +409,15 @@ public final class TicketBroker implements AutoCloseable {
       return this;
     }
 
+    /**
+     * Accepts a cluster whose fencing tokens are dated more than 60 days ahead of this machine's
+     * clock. The default is false, because such tokens usually come from a wrong clock.
+     */
+    public Builder allowFutureDomain(boolean allow) {
+      futureDomain = allow;
+      return this;
+    }
+
     /** Names this program for operators. The broker appends the host name and the process id. */
     public Builder name(String program) {
       name = program;
@@ -398,7 +447,8 @@ public final class TicketBroker implements AutoCloseable {
           new Access.Settings(addresses == null ? List.of() : addresses, "", Tls.OFF);
       Supplier<Access.Settings> source =
           addresses == null ? new ConfigFile(config, environment) : () -> explicit;
-      EventLoop loop = new EventLoop(new Access(override(source, token, tls)), clientName());
+      EventLoop loop =
+          new EventLoop(new Access(override(source, token, tls), futureDomain), clientName());
       TicketBroker broker = new TicketBroker(loop);
       if (listener != null) {
         broker.addObserver(observer(listener));

@@ -1,5 +1,6 @@
 package ticketing;
 
+import java.lang.ref.WeakReference;
 import java.time.Duration;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
@@ -11,7 +12,8 @@ import java.util.concurrent.locks.ReadWriteLock;
  * A re-entrant {@link Lock} that its thread owns. Its methods throw {@link TicketException} if the
  * cluster refuses them or does not answer, so {@code tryLock} returns false only if the key is
  * taken. After a lost lease, re-entering and the last {@link #unlock} throw the kind {@code
- * LEASE_LOST}. If the thread ends without unlocking, the broker lets the lease expire.
+ * LEASE_LOST}. If the thread ends without unlocking, the lock stays held while the application
+ * keeps a reference to this view or to its ticket. After that the broker lets the lease expire.
  */
 public final class TicketLock implements Lock {
   record Pair(Lock readLock, Lock writeLock) implements ReadWriteLock {}
@@ -147,6 +149,10 @@ public final class TicketLock implements Lock {
   }
 
   private void enter(Lease lease) {
-    locks.enter(name, new ThreadLocks.Hold(broker.own(lease, Ticket.Owner.VIEW), name));
+    Ticket ticket = broker.own(lease);
+    Thread thread = Thread.currentThread();
+    WeakReference<TicketLock> view = new WeakReference<>(this);
+    ticket.extendWhileReferencedOr(() -> thread.isAlive() || !view.refersTo(null));
+    locks.enter(name, new ThreadLocks.Hold(ticket, name));
   }
 }

@@ -8,9 +8,11 @@ import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
+import org.jspecify.annotations.Nullable;
 
 /** The threads beside the I/O thread. All are daemons, start on demand, and end when idle. */
 final class Workers {
+  private static final String PREFIX = "ticketing-";
   private static final int REPORTS_MAX = 4096;
   private static final long IDLE_S = 10;
 
@@ -67,9 +69,14 @@ final class Workers {
 
   /** The thread inherits no thread-locals, which would keep one caller's context for all others. */
   static Thread daemon(String role, Runnable task) {
-    Thread thread = new Thread(null, task, "ticketing-" + role, 0, false);
+    Thread thread = new Thread(null, task, PREFIX + role, 0, false);
     thread.setDaemon(true);
     return thread;
+  }
+
+  /** Returns whether the thread belongs to any broker. */
+  static boolean owns(Thread thread) {
+    return thread.getName().startsWith(PREFIX);
   }
 
   private ThreadPoolExecutor growing(String role) {
@@ -88,20 +95,30 @@ final class Workers {
     application.setKeepAliveTime(1, TimeUnit.NANOSECONDS);
   }
 
-  /** Waits for the threads to end, but not for one that a callback or a name server holds up. */
-  void join() throws InterruptedException {
+  /**
+   * Waits for the threads to end, but not for one that a callback or a name server holds up. An
+   * interrupted caller waits too, because the last events would otherwise be lost at exit.
+   */
+  void join() {
     long deadline = Time.now() + 2 * Time.SECOND;
-    while (Time.now() < deadline) {
-      // A thread may start another while this one waits.
-      Thread next =
-          threads.stream()
-              .filter(each -> each.isAlive() && each != Thread.currentThread())
-              .findAny()
-              .orElse(null);
-      if (next == null) {
-        return;
+    boolean interrupted = false;
+    // A thread may start another while this one waits.
+    for (Thread next = another(); next != null && Time.now() < deadline; next = another()) {
+      try {
+        TimeUnit.NANOSECONDS.timedJoin(next, deadline - Time.now());
+      } catch (InterruptedException e) {
+        interrupted = true;
       }
-      TimeUnit.NANOSECONDS.timedJoin(next, deadline - Time.now());
     }
+    if (interrupted) {
+      Thread.currentThread().interrupt();
+    }
+  }
+
+  private @Nullable Thread another() {
+    return threads.stream()
+        .filter(each -> each.isAlive() && each != Thread.currentThread())
+        .findAny()
+        .orElse(null);
   }
 }

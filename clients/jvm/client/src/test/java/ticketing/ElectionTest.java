@@ -16,6 +16,8 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import ticketing.TicketException.Kind;
 
 /** How {@code lead} uses interrupts. The conformance scenarios cover the rest. */
@@ -53,6 +55,50 @@ class ElectionTest extends OnANode {
                   Thread.currentThread().interrupt();
                   Thread.sleep(60_000);
                 }));
+  }
+
+  @ParameterizedTest
+  @CsvSource({"true, true", "true, false", "false, true", "false, false"})
+  void theCallersInterruptEndsAnElectionAlsoBesideALoss(boolean lossFirst, boolean swallowed) {
+    Thread leader = Thread.currentThread();
+    List<Ticket> terms = new ArrayList<>();
+    TicketBroker.LeaderTask task =
+        ticket -> {
+          terms.add(ticket);
+          assertEquals(1, terms.size());
+          revoke(ticket);
+          Runnable loss = ticket::extendAsync;
+          Runnable stop = leader::interrupt;
+          for (Runnable cause : lossFirst ? List.of(loss, stop) : List.of(stop, loss)) {
+            other.execute(cause);
+            assertThrows(InterruptedException.class, () -> Thread.sleep(60_000));
+          }
+          if (!swallowed) {
+            throw new InterruptedException();
+          }
+        };
+    assertThrows(InterruptedException.class, () -> broker.lead(LockRequest.of("both"), task));
+  }
+
+  @Test
+  void aTaskThatRestoresItsInterruptOrLosesASecondLockQueuesAgain() throws Exception {
+    List<Ticket> terms = new ArrayList<>();
+    broker.lead(
+        LockRequest.of("restored"),
+        ticket -> {
+          terms.add(ticket);
+          if (terms.size() == 1) {
+            Ticket inner = broker.lock(LockRequest.of("restored/inner").withInterruptOnLoss(true));
+            for (Ticket each : List.of(inner, ticket)) {
+              revoke(each);
+              each.extendAsync();
+              assertThrows(InterruptedException.class, () -> Thread.sleep(60_000));
+            }
+            Thread.currentThread().interrupt();
+            throw new InterruptedException();
+          }
+        });
+    assertEquals(2, terms.size());
   }
 
   @Test

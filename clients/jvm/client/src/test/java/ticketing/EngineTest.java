@@ -2,6 +2,7 @@ package ticketing;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.lang.System.Logger.Level;
@@ -194,6 +195,23 @@ class EngineTest {
     var repeated = lease.release(true);
     world.run(1000);
     assertTrue(repeated.getNow(false));
+  }
+
+  @Test
+  void aReleaseThatCouldNotBeSentLeavesNothingToDrain() {
+    World world = new World(1);
+    Acquire call = world.acquire(LockRequest.of("k"));
+    world.run(30);
+    List.copyOf(world.engine.pool.sessions).forEach(session -> world.engine.close(session, "cut"));
+    var release = call.result.join().release(true);
+    while (!release.isDone()) {
+      assertTrue(world.engine.holdsAnyBut(List.of()));
+      world.dials.clear();
+      world.step();
+    }
+    assertTrue(release.isCompletedExceptionally());
+    assertEquals(0, call.result.join().remaining(world.engine.timers.now));
+    assertFalse(world.engine.holdsAnyBut(List.of()));
   }
 
   @Test

@@ -5,18 +5,22 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.github.wasabithumb.jtoml.JToml;
+import java.lang.ref.Reference;
 import java.lang.ref.WeakReference;
 import java.net.URL;
 import java.net.URLClassLoader;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.FutureTask;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 
-/** A finished call leaves nothing behind, and a grant that nobody can release is not extended. */
+/**
+ * A finished call leaves nothing behind, and a grant that was dropped by accident is not extended.
+ */
 class MemoryTest extends OnANode {
   /** A web application, which keeps its broker in a static field and runs on a pooled thread. */
   public static final class Application implements Callable<Object> {
@@ -76,24 +80,29 @@ class MemoryTest extends OnANode {
   }
 
   @Test
-  void onlyGrantsThatSomebodyCanReleaseAreExtended() throws Exception {
+  void onlyADroppedFutureAndADeadThreadsDroppedViewExpire() throws Exception {
     broker.lock(brief("kept/thread"));
     broker.lockAsync(brief("kept/listener")).thenAccept(Ticket::whenLost).get();
     broker.lockAsync(brief("dropped/future")).get();
-    FutureTask<Ticket> task =
+    TicketLock view = broker.asLock(brief("kept/view"));
+    FutureTask<Ticket> startUp =
         new FutureTask<>(
             () -> {
-              broker.asLock(brief("dropped/view")).lock();
-              broker.lock(brief("dropped/thread").withInterruptOnLoss(true));
-              return broker.lock(brief("kept/reference"));
+              view.lock();
+              broker.lock(brief("kept/plain"));
+              broker.asLock(brief("kept/ticket")).lock();
+              broker.asLock(brief("dropped/view").withInterruptOnLoss(true)).lock();
+              return broker.asLock("kept/ticket").ticket();
             });
-    new Thread(task).start();
-    Ticket kept = task.get();
-    untilCollecting(
-        () -> isFree("dropped/future") && isFree("dropped/view") && isFree("dropped/thread"));
+    new Thread(startUp).start();
+    Ticket kept = startUp.get();
+    untilCollecting(() -> isFree("dropped/future") && isFree("dropped/view"));
     Thread.sleep(1000);
-    assertFalse(isFree("kept/thread") || isFree("kept/listener"));
+    for (String name : List.of("thread", "listener", "view", "plain")) {
+      assertFalse(isFree("kept/" + name), name);
+    }
     assertTrue(kept.release());
+    Reference.reachabilityFence(view);
   }
 
   @Test

@@ -48,7 +48,7 @@ class SettingsTest {
               : file.getValue().toString().getBytes(UTF_8));
     }
     String name = vector.getString("name");
-    Access access = new Access(new ConfigFile(folder, Map.of()));
+    Access access = new Access(new ConfigFile(folder, Map.of()), false);
     if (vector.has("error")) {
       String message =
           assertThrows(InvalidInputException.class, () -> access.refresh(Assertions::fail), name)

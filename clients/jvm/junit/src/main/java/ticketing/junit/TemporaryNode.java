@@ -74,7 +74,13 @@ public final class TemporaryNode implements AutoCloseable {
   public TicketBroker broker() {
     TicketBroker broker;
     try {
-      broker = TicketBroker.builder().environment(Map.of()).config(config).build();
+      // A test may have set this JVM's date far behind the node's.
+      broker =
+          TicketBroker.builder()
+              .environment(Map.of())
+              .allowFutureDomain(true)
+              .config(config)
+              .build();
     } catch (TicketException e) {
       throw unreachable(e.getMessage(), e);
     }

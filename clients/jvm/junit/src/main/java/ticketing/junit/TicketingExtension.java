@@ -27,6 +27,12 @@ final class TicketingExtension implements ParameterResolver, BeforeEachCallback 
     }
   }
 
+  /** By default JUnit gives a constructor the class's context, which all its tests share. */
+  @Override
+  public ExtensionContextScope getTestInstantiationExtensionContextScope(ExtensionContext root) {
+    return ExtensionContextScope.TEST_METHOD;
+  }
+
   @Override
   public boolean supportsParameter(ParameterContext parameter, ExtensionContext context) {
     Class<?> type = parameter.getParameter().getType();

@@ -14,6 +14,7 @@ import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.MethodOrderer;
 import org.junit.jupiter.api.Nested;
 import org.junit.jupiter.api.Order;
+import org.junit.jupiter.api.RepeatedTest;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInstance;
 import org.junit.jupiter.api.TestMethodOrder;
@@ -114,6 +115,21 @@ class TemporaryNodeTest {
         assertFails("did not start it", external::start);
       }
       assertTrue(broker.tryLock("c").orElseThrow().release());
+    }
+  }
+
+  @Nested
+  class InTheConstructor {
+    private final TicketBroker broker;
+
+    InTheConstructor(TicketBroker broker) {
+      this.broker = broker;
+    }
+
+    @RepeatedTest(2)
+    void eachTestHasOneNodeOfItsOwn(TicketBroker other) throws Exception {
+      assertTrue(broker.tryLock("never-released").isPresent());
+      assertTrue(other.tryLock("never-released").isEmpty());
     }
   }
 }

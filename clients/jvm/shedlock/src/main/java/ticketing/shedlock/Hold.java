@@ -8,7 +8,7 @@ import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ExecutionException;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledExecutorService;
 import net.javacrumbs.shedlock.core.ClockProvider;
@@ -19,7 +19,6 @@ import ticketing.LockRequest;
 import ticketing.Ticket;
 import ticketing.TicketBroker;
 import ticketing.TicketException;
-import ticketing.TicketException.Kind;
 
 /**
  * Keeps a job's ticket until a deadline, and then releases it.
@@ -33,7 +32,9 @@ import ticketing.TicketException.Kind;
 final class Hold {
   private static final System.Logger LOG = System.getLogger("ticketing");
   private static final long SECOND = SECONDS.toNanos(1);
-  private static final long LEASE_MAX = 250 * SECOND;
+
+  /** How often a finished job's hold looks whether the broker is draining. */
+  private static final long DRAIN_CHECK = MILLISECONDS.toNanos(200);
 
   /** The broker retries an extension for this long, so one is under way throughout an outage. */
   private static final long PERIOD = 5 * SECOND;
@@ -48,29 +49,36 @@ final class Hold {
 
   private final TicketBroker broker;
   private final ScheduledExecutorService timer;
+  private final Duration maxLease;
+  private final boolean interruptOnLoss;
   private @Nullable Future<?> next;
   private @Nullable Thread job = Thread.currentThread();
-  private long deadline = System.nanoTime() + LEASE_MAX;
+  private long deadline;
   private Duration lease;
   private boolean interrupted;
   private boolean releasing;
+  private boolean leaving;
 
   /** Takes the current thread for the job's. */
   Hold(
       TicketBroker broker,
       Ticket ticket,
       Duration lease,
+      Duration maxLease,
       ScheduledExecutorService timer,
       boolean interruptOnLoss) {
     this.broker = broker;
     this.ticket = ticket;
     this.lease = lease;
+    this.maxLease = maxLease;
     this.timer = timer;
+    this.interruptOnLoss = interruptOnLoss;
+    deadline = System.nanoTime() + maxLease.toNanos();
     ticket
         .whenLost()
         .thenAccept(
             lost -> {
-              if (lost && interruptOnLoss) {
+              if (lost) {
                 interrupt();
               }
               end();
@@ -85,9 +93,10 @@ final class Hold {
     return NANOSECONDS.convert(Duration.between(ClockProvider.now(), time));
   }
 
-  /** Rounds up to whole seconds, within the cluster's limits. */
-  static Duration leaseFor(long nanos) {
-    return Duration.ofSeconds((Math.max(1, Math.min(LEASE_MAX, nanos)) + SECOND - 1) / SECOND);
+  /** Rounds up to whole seconds, after applying the cap. */
+  static Duration leaseFor(long nanos, Duration maxLease) {
+    return Duration.ofSeconds(
+        (Math.max(1, Math.min(maxLease.toNanos(), nanos)) + SECOND - 1) / SECOND);
   }
 
   synchronized boolean runsOn(Thread thread) {
@@ -104,15 +113,48 @@ final class Hold {
     schedule();
   }
 
-  /** Sets any deadline, and returns false if the ticket is no longer held. */
-  synchronized boolean extendUntil(Instant time) {
-    if (releasing || !ticket.isHeld()) {
-      return false;
+  /**
+   * Sets any deadline once the cluster has confirmed the lock, and returns false if the ticket is
+   * no longer held. It waits outside the monitor, which the shared timer needs.
+   *
+   * @throws TicketException if the cluster does not answer. The old deadline then still applies.
+   */
+  boolean extendUntil(Instant time) {
+    long left = nanosUntil(time);
+    boolean confirmed;
+    try {
+      confirmed = ticket.isHeld() && confirm(left, leaseToReach(left)).join();
+    } catch (CompletionException e) {
+      if (ticket.isHeld()) {
+        throw (TicketException) e.getCause();
+      }
+      confirmed = false;
     }
-    deadline = System.nanoTime() + nanosUntil(time);
-    lease = leaseFor(Math.max(lease.toNanos(), left()));
-    onTimer();
-    return true;
+    synchronized (this) {
+      if (!confirmed || releasing) {
+        // KeepAliveLockProvider extends on its own thread, and does not tell the job of a failure.
+        interrupt();
+        return false;
+      }
+      lease = leaseToReach(left);
+      keepUntil(time);
+      return true;
+    }
+  }
+
+  private synchronized Duration leaseToReach(long left) {
+    return leaseFor(Math.max(lease.toNanos(), left), maxLease);
+  }
+
+  /** Asks the cluster whether the lock is held, and extends a lease that would end too soon. */
+  private CompletableFuture<Boolean> confirm(long left, Duration length) {
+    return endsWithin(left)
+        ? ticket.extendAsync(length)
+        : broker.inspectAsync(ticket.key()).thenCompose(this::checkForLoss);
+  }
+
+  private boolean endsWithin(long nanos) {
+    return ticket.remaining().toNanos() - MARGIN / 2 < nanos;
   }
 
   /** Ends the job. Its thread may belong to a pool, so it keeps no interrupt from this hold. */
@@ -140,36 +182,57 @@ final class Hold {
 
   /** Leaves the key held by a lease that ends at the deadline without the help of this process. */
   void leaveToExpire() throws InterruptedException {
-    if (!ticket.isHeld() || left() <= 0) {
-      return;
+    synchronized (this) {
+      if (leaving || !ticket.isHeld() || left() <= 0) {
+        return;
+      }
+      leaving = true;
     }
-    if (ticket.remaining().toNanos() - SECOND <= left()) {
-      end();
-      ticket.abandon();
-    } else if (broker.inspect(ticket.key()).waiting() == 0) {
-      exchangeForShorterLease();
+    try {
+      if (ticket.remaining().toNanos() - SECOND <= left()) {
+        ticket.abandon();
+      } else {
+        ticket.abandon(leaseFor(left(), maxLease));
+      }
+    } finally {
+      synchronized (this) {
+        leaving = false;
+      }
     }
   }
 
-  /** A lease cannot be shortened, but a release passes the key straight to the first waiter. */
-  private void exchangeForShorterLease() throws InterruptedException {
-    CompletableFuture<Ticket> shorter =
-        broker.lockAsync(
-            request(ticket.key(), leaseFor(left())).withWait(Duration.ofNanos(PERIOD)));
-    try {
-      while (!shorter.isDone() && broker.inspect(ticket.key()).waiting() == 0) {
-        Thread.sleep(10);
-      }
-      if (!shorter.isDone()) {
-        ticket.release();
-      }
-      shorter.get().abandon();
-      end();
-    } catch (ExecutionException e) {
-      throw new TicketException(Kind.IO, e.getCause().getMessage(), e);
-    } finally {
-      shorter.cancel(false);
+  /** Keeps a finished job from delaying a drain. Nobody closes a provider that is wrapped. */
+  void leaveAtDrain() {
+    if (ended.isDone()) {
+      return;
     }
+    if (broker.isClosed()) {
+      daemon(this::leaveOrAbandon).start();
+    } else {
+      timer.schedule(this::leaveAtDrain, DRAIN_CHECK, NANOSECONDS);
+    }
+  }
+
+  private void leaveOrAbandon() {
+    try {
+      leaveToExpire();
+    } catch (InterruptedException | TicketException e) {
+      warnOfLongLease(e);
+      ticket.abandon();
+    }
+  }
+
+  static void warnOfLongLease(Exception reason) {
+    LOG.log(
+        Level.WARNING,
+        "cannot shorten the lease of a finished job, so its lock may outlast lockAtLeastFor: "
+            + reason.getMessage());
+  }
+
+  static Thread daemon(Runnable task) {
+    Thread thread = new Thread(null, task, "ticketing-shedlock", 0, false);
+    thread.setDaemon(true);
+    return thread;
   }
 
   private synchronized long left() {
@@ -186,10 +249,8 @@ final class Hold {
     if (releasing) {
       // An unanswered release is repeated, or the lease would block ticks long after the outage.
       ticket.releaseAsync();
-    } else if (ticket.remaining().toNanos() - MARGIN / 2 < left) {
-      ticket.extendAsync(lease);
-    } else if (job != null) {
-      broker.inspectAsync(ticket.key()).thenAccept(this::checkForLoss);
+    } else if (job != null || endsWithin(left)) {
+      confirm(left, lease);
     }
     schedule();
     if (overran) {
@@ -199,10 +260,10 @@ final class Hold {
   }
 
   /** Without extensions, the broker would not notice that an operator has released the key. */
-  private void checkForLoss(KeyState state) {
-    if (state.holders().stream().noneMatch(holder -> holder.token() == ticket.token())) {
-      ticket.extendAsync();
-    }
+  private CompletableFuture<Boolean> checkForLoss(KeyState state) {
+    return state.holders().stream().anyMatch(holder -> holder.token() == ticket.token())
+        ? CompletableFuture.completedFuture(true)
+        : ticket.extendAsync();
   }
 
   private void warnOfOverrun() {
@@ -222,14 +283,15 @@ final class Hold {
       long left = left();
       // The broker counts on 99.8 % of a lease, to allow for clocks that run at different rates.
       long lastExtension = lease.toNanos() / 1000 * 998 - MARGIN;
-      long delay = Math.min(left, Math.floorMod(left - lastExtension, PERIOD));
+      long period = Math.min(PERIOD, maxLease.toNanos() / 3);
+      long delay = Math.min(left, Math.floorMod(left - lastExtension, period));
       next = timer.schedule(this::onTimer, releasing ? SECOND : delay, NANOSECONDS);
     }
   }
 
   /** A job that outlives {@code lockAtMostFor} is left to finish, as with every other provider. */
   private synchronized void interrupt() {
-    if (job != null && left() > 0) {
+    if (interruptOnLoss && !interrupted && job != null && left() > 0) {
       interrupted = true;
       job.interrupt();
     }

@@ -1,6 +1,5 @@
 package ticketing.shedlock;
 
-import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
@@ -15,6 +14,7 @@ import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import net.javacrumbs.shedlock.support.LockException;
 import org.jspecify.annotations.NullMarked;
+import ticketing.InvalidInputException;
 import ticketing.Keys;
 import ticketing.LockRequest;
 import ticketing.Ticket;
@@ -22,13 +22,13 @@ import ticketing.TicketBroker;
 import ticketing.TicketException;
 
 /**
- * A ShedLock provider. A lock's lease is {@code lockAtMostFor}, or 250 s if that is less, and is
- * renewed until it reaches the end of {@code lockAtMostFor}. If the lease is lost, the provider
- * interrupts the thread that took the lock.
+ * A ShedLock provider. A lock's lease is {@code lockAtMostFor}, or the {@linkplain #withMaxLease
+ * cap} if that is less, and is renewed until it reaches the end of {@code lockAtMostFor}. If the
+ * lease is lost, the provider interrupts the thread that took the lock.
  */
 @NullMarked
 public final class TicketingLockProvider implements ExtensibleLockProvider, AutoCloseable {
-  private static final System.Logger LOG = System.getLogger("ticketing");
+  private static final Duration LEASE_MAX = Duration.ofSeconds(250);
   private static final Duration ELECTION = Duration.ofSeconds(3);
   private static final Duration RETRY_FOR = Duration.ofSeconds(10);
   private static final long RETRY_PAUSE_MS = 100;
@@ -36,15 +36,10 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
   private final TicketBroker broker;
   private final String prefix;
   private final boolean interruptOnLoss;
+  private final Duration maxLease;
   private final Set<Hold> holds = ConcurrentHashMap.newKeySet();
   private final ScheduledThreadPoolExecutor timer =
-      new ScheduledThreadPoolExecutor(
-          1,
-          task -> {
-            Thread thread = new Thread(null, task, "ticketing-shedlock", 0, false);
-            thread.setDaemon(true);
-            return thread;
-          });
+      new ScheduledThreadPoolExecutor(1, Hold::daemon);
   private volatile boolean closed;
 
   /** Uses keys that begin with {@code shedlock/}. */
@@ -57,13 +52,15 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
    * {@link Keys#of} maps a name that is still not a valid key.
    */
   public TicketingLockProvider(TicketBroker broker, String prefix) {
-    this(broker, prefix, true);
+    this(broker, prefix, true, LEASE_MAX);
   }
 
-  private TicketingLockProvider(TicketBroker broker, String prefix, boolean interruptOnLoss) {
+  private TicketingLockProvider(
+      TicketBroker broker, String prefix, boolean interruptOnLoss, Duration maxLease) {
     this.broker = broker;
     this.prefix = prefix;
     this.interruptOnLoss = interruptOnLoss;
+    this.maxLease = maxLease;
     timer.setRemoveOnCancelPolicy(true);
     timer.setKeepAliveTime(1, TimeUnit.SECONDS);
     timer.allowCoreThreadTimeOut(true);
@@ -74,7 +71,22 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
    * that calls {@link #lock} hands the job to another thread and goes on to other work.
    */
   public TicketingLockProvider withInterruptOnLoss(boolean interrupt) {
-    return new TicketingLockProvider(broker, prefix, interrupt);
+    return new TicketingLockProvider(broker, prefix, interrupt, maxLease);
+  }
+
+  /**
+   * Returns a new provider with this cap on its leases, which is 250 s by default. A job survives
+   * an outage of almost one lease. However, a cluster whose nodes have all crashed grants nothing
+   * to anyone until the longest recent lease has passed.
+   *
+   * @param cap from 1 to 250 s, rounded up to whole seconds
+   * @throws InvalidInputException if the cap is out of range
+   */
+  public TicketingLockProvider withMaxLease(Duration cap) {
+    if (cap.getSeconds() < 1 || cap.compareTo(LEASE_MAX) > 0) {
+      throw new InvalidInputException("max_lease", cap, "from 1 to 250 s");
+    }
+    return new TicketingLockProvider(broker, prefix, interruptOnLoss, cap);
   }
 
   /**
@@ -87,10 +99,10 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
   @Override
   public Optional<SimpleLock> lock(LockConfiguration job) {
     long began = System.nanoTime();
-    Duration lease = Hold.leaseFor(Hold.nanosUntil(job.getLockAtMostUntil()));
+    Duration lease = Hold.leaseFor(Hold.nanosUntil(job.getLockAtMostUntil()), maxLease);
     try {
       return acquire(job, lease, began)
-          .map(ticket -> new Hold(broker, ticket, lease, timer, interruptOnLoss))
+          .map(ticket -> new Hold(broker, ticket, lease, maxLease, timer, interruptOnLoss))
           .map(hold -> start(job, hold, since(began)));
     } catch (InterruptedException e) {
       Thread.currentThread().interrupt();
@@ -125,7 +137,8 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
   /**
    * Prepares for the broker to close. A lock that only waits for {@code lockAtLeastFor} is left to
    * expire at that time, so it neither delays a drain nor blocks later ticks. Running jobs keep
-   * their locks. Spring calls this for a bean; elsewhere, call it before you close the broker.
+   * their locks. A drain of the broker has the same effect, so call this only before you close the
+   * broker without one.
    */
   @Override
   public void close() {
@@ -141,10 +154,7 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
     } catch (InterruptedException e) {
       Thread.currentThread().interrupt();
     } catch (TicketException e) {
-      LOG.log(
-          Level.WARNING,
-          "cannot shorten the lease of a finished job, so its lock may outlast lockAtLeastFor: "
-              + e.getMessage());
+      Hold.warnOfLongLease(e);
     }
   }
 
@@ -224,6 +234,7 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
         if (closed) {
           leaveToExpire(List.of(hold));
         }
+        hold.leaveAtDrain();
       } else {
         hold.release();
       }
@@ -233,13 +244,26 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
     protected Optional<SimpleLock> doExtend(LockConfiguration next) {
       // The clock decides, because the timer may be late.
       if (ClockProvider.now().isBefore(lockConfiguration.getLockAtMostUntil())
-          && hold.extendUntil(next.getLockAtMostUntil())) {
+          && extendHold(next)) {
         return Optional.of(new JobLock(next, hold));
       }
       // ShedLock cannot unlock this lock any more.
       hold.finish();
       hold.release();
       return Optional.empty();
+    }
+
+    private boolean extendHold(LockConfiguration next) {
+      try {
+        return hold.extendUntil(next.getLockAtMostUntil());
+      } catch (TicketException e) {
+        throw new LockException(
+            "cannot extend the lock '"
+                + next.getName()
+                + "', so its previous limits still apply: "
+                + e.getMessage(),
+            e);
+      }
     }
   }
 }

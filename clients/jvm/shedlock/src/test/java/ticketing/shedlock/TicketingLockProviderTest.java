@@ -20,6 +20,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
+import ticketing.InvalidInputException;
 import ticketing.LockRequest;
 import ticketing.Ticket;
 import ticketing.TicketBroker;
@@ -130,9 +131,7 @@ class TicketingLockProviderTest {
     SimpleLock lock = provider.lock(job("minutes", 120, 0)).orElseThrow();
     assertTrue(leaseLeftS("minutes") > 70 && leaseLeftS("minutes") <= 120);
     lock.extend(Duration.ofHours(1), Duration.ZERO).orElseThrow();
-    while (leaseLeftS("minutes") < 200) {
-      Thread.sleep(20);
-    }
+    assertTrue(leaseLeftS("minutes") > 200);
   }
 
   @Test
@@ -253,5 +252,56 @@ class TicketingLockProviderTest {
     assertTrue(leaseLeftS("minute") > 20 && leaseLeftS("minute") <= 60);
     assertTrue(leaseLeftS("running") > 20 && leaseLeftS("running") <= 60);
     assertTrue(leaseLeftS("half-hour") > 200);
+  }
+
+  @Test
+  void aDrainDoesTheSameForAProviderThatNobodyCloses(TicketBroker leaving) throws Exception {
+    TicketingLockProvider wrapped = new TicketingLockProvider(leaving);
+    wrapped.lock(job("before", 3600, 60)).orElseThrow().unlock();
+    SimpleLock running = wrapped.lock(job("during", 3600, 60)).orElseThrow();
+    var drain = Relay.inBackground(() -> leaving.drain(Duration.ofSeconds(30)));
+    while (!leaving.isClosed()) {
+      Thread.sleep(10);
+    }
+    running.unlock();
+    assertTrue(drain.get());
+    assertTrue(leaseLeftS("before") > 20 && leaseLeftS("before") <= 60);
+    assertTrue(leaseLeftS("during") > 20 && leaseLeftS("during") <= 60);
+  }
+
+  /** The first extension needs a longer lease, and the second does not. */
+  @ParameterizedTest
+  @ValueSource(ints = {3600, 60})
+  void anExtensionNeedsTheClustersConsent(int seconds) throws Exception {
+    Duration atMost = Duration.ofSeconds(seconds);
+    SimpleLock revoked =
+        provider.withInterruptOnLoss(false).lock(job("revoked" + seconds, 200, 0)).orElseThrow();
+    node.expire("shedlock/revoked" + seconds);
+    assertTrue(revoked.extend(atMost, Duration.ZERO).isEmpty());
+    try (Relay path = new Relay(node)) {
+      TicketingLockProvider cutOff = new TicketingLockProvider(path.broker);
+      SimpleLock lock = cutOff.lock(job("cut" + seconds, 200, 0)).orElseThrow();
+      path.cut = true;
+      assertThrows(LockException.class, () -> lock.extend(atMost, Duration.ZERO));
+      assertTrue(cutOff.ticket("cut" + seconds).isHeld());
+      path.cut = false;
+      lock.unlock();
+      awaitFree("cut" + seconds);
+    }
+  }
+
+  @Test
+  void aCappedLeaseIsRenewedAndNeverGrows() throws InterruptedException {
+    Duration cap = Duration.ofSeconds(4);
+    TicketingLockProvider capped = provider.withMaxLease(cap).withInterruptOnLoss(false);
+    SimpleLock first = capped.lock(job("capped", 600, 0)).orElseThrow();
+    SimpleLock lock = first.extend(Duration.ofHours(1), Duration.ZERO).orElseThrow();
+    Thread.sleep(6000);
+    assertEquals(cap, broker.inspect("shedlock/capped").holders().get(0).lease());
+    lock.unlock();
+    for (int seconds : new int[] {0, 251}) {
+      assertThrows(
+          InvalidInputException.class, () -> provider.withMaxLease(Duration.ofSeconds(seconds)));
+    }
   }
 }

@@ -11,6 +11,7 @@ import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnProperty;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
+import org.springframework.context.ApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.core.env.Environment;
@@ -28,8 +29,8 @@ import ticketing.Tls;
 @EnableConfigurationProperties(TicketingProperties.class)
 public class TicketingAutoConfiguration {
   @Bean
-  static BrokerShutdown ticketingShutdown() {
-    return new BrokerShutdown();
+  static BrokerShutdown ticketingShutdown(ApplicationContext context) {
+    return new BrokerShutdown(context);
   }
 
   @Bean

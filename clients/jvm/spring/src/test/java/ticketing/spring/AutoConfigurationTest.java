@@ -2,6 +2,7 @@ package ticketing.spring;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -27,8 +28,10 @@ import org.springframework.context.annotation.Bean;
 import org.springframework.core.NestedExceptionUtils;
 import org.springframework.core.env.SystemEnvironmentPropertySource;
 import org.springframework.scheduling.concurrent.ThreadPoolTaskExecutor;
+import ticketing.LockRequest;
 import ticketing.Ticket;
 import ticketing.TicketBroker;
+import ticketing.TicketException;
 import ticketing.junit.TemporaryNode;
 import ticketing.junit.TicketingTest;
 
@@ -143,6 +146,35 @@ class AutoConfigurationTest {
     assertFalse(closing.isDone());
     assertTrue(ticket.release());
     closing.join();
+  }
+
+  @Test
+  void aLeaderStopsFirstAndCanStillUseBeansAndLocks() throws Exception {
+    var context = start(Application.class);
+    TicketBroker broker = context.getBean(TicketBroker.class);
+    ThreadPoolTaskExecutor executor = context.getBean(ThreadPoolTaskExecutor.class);
+    CompletableFuture<Ticket> term = new CompletableFuture<>();
+    TicketBroker.LeaderTask task =
+        ticket -> {
+          term.complete(ticket);
+          assertThrows(InterruptedException.class, () -> Thread.sleep(100_000));
+          broker.lock("last-report").close();
+          assertFalse(executor.getThreadPoolExecutor().isShutdown());
+        };
+    Future<TicketException> election =
+        executor.submit(
+            () ->
+                assertThrows(
+                    TicketException.class, () -> broker.lead(LockRequest.of("leader"), task)));
+    Ticket ticket = term.get();
+    try (var child = new AnnotationConfigApplicationContext()) {
+      child.setParent(context);
+      child.refresh();
+    }
+    assertTrue(ticket.isHeld());
+    context.close();
+    assertEquals(TicketException.Kind.CLOSED, election.get().kind());
+    assertNull(election.get().getCause());
   }
 
   @Test

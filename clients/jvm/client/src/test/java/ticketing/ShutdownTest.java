@@ -1,0 +1,169 @@
+package ticketing;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assertions.fail;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+
+/** Combinations of {@code drain}, {@code close}, {@code lead}, hooks and lost leases. */
+class ShutdownTest extends OnANode {
+  private static final Duration LONG = Duration.ofSeconds(200);
+
+  private final TicketBroker leaving = TicketBroker.fromConfig(CONFIG);
+
+  @AfterEach
+  void closeLeaving() {
+    leaving.close();
+  }
+
+  private static <T> Future<T> inBackground(Callable<T> work) {
+    FutureTask<T> task = new FutureTask<>(work);
+    new Thread(task).start();
+    return task;
+  }
+
+  private Future<Boolean> startDrain() throws Exception {
+    Future<Boolean> drain = inBackground(() -> leaving.drain(LONG));
+    until(leaving::isClosed);
+    return drain;
+  }
+
+  /** Returns the error with which the election ends, which must be {@code CLOSED}. */
+  private Future<TicketException> lead(LockRequest request, TicketBroker.LeaderTask task) {
+    return inBackground(
+        () -> {
+          TicketException error =
+              assertThrows(TicketException.class, () -> leaving.lead(request, task));
+          assertEquals(TicketException.Kind.CLOSED, error.kind());
+          return error;
+        });
+  }
+
+  private static void assertWaits(Future<?> call) {
+    assertThrows(TimeoutException.class, () -> call.get(200, TimeUnit.MILLISECONDS));
+  }
+
+  @Test
+  void aCloseAndAShorterDrainWaitForARunningDrain() throws Exception {
+    Ticket ticket = leaving.lock("shutdown/work");
+    Future<Boolean> drain = startDrain();
+    Future<?> close = other.submit(leaving::close);
+    Future<Boolean> shorter = inBackground(() -> leaving.drain(Duration.ZERO));
+    assertWaits(close);
+    assertTrue(ticket.extend() && ticket.release());
+    assertTrue(drain.get() && shorter.get());
+    close.get();
+  }
+
+  @Test
+  void anInterruptedDrainClosesAtOnce() throws Exception {
+    Ticket ticket = leaving.lock("shutdown/interrupted");
+    Thread.currentThread().interrupt();
+    assertThrows(InterruptedException.class, () -> leaving.drain(LONG));
+    assertEquals(TicketException.Kind.CLOSED, kindOf(ticket::close));
+    assertFalse(ticket.isHeld());
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void aDrainWaitsForTheLeadersCleanUpAndReportsItsFailure(boolean lost) throws Exception {
+    CompletableFuture<Ticket> term = new CompletableFuture<>();
+    CountDownLatch saved = new CountDownLatch(1);
+    RuntimeException failure = new IllegalStateException("the disk is full");
+    Future<TicketException> election =
+        lead(
+            LockRequest.of("shutdown/clean-up"),
+            ticket -> {
+              term.complete(ticket);
+              assertThrows(InterruptedException.class, () -> Thread.sleep(60_000));
+              saved.await();
+              throw failure;
+            });
+    Ticket ticket = term.get();
+    if (lost) {
+      lose(ticket);
+    }
+    Future<Boolean> drain = startDrain();
+    assertWaits(drain);
+    saved.countDown();
+    assertEquals(failure, election.get().getCause());
+    assertTrue(drain.get() && isFree(ticket.key()));
+  }
+
+  @Test
+  void aLeaderThatDrainsWaitsForOthersButNotForItself() throws Exception {
+    Ticket work = leaving.lock("shutdown/other");
+    Future<TicketException> election =
+        lead(
+            LockRequest.of("shutdown/self"),
+            ticket -> {
+              assertTrue(leaving.drain(LONG));
+              leaving.close();
+              assertTrue(ticket.extend());
+            });
+    until(leaving::isClosed);
+    assertWaits(election);
+    work.close();
+    assertNull(election.get().getCause());
+    assertTrue(isFree("shutdown/self"));
+  }
+
+  @Test
+  void stoppedElectionsEndWithoutACauseAndOtherLocksGoOn() throws Exception {
+    LockRequest request = LockRequest.of("shutdown/standby");
+    Future<TicketException> leader = lead(request, ticket -> Thread.sleep(60_000));
+    until(() -> !isFree(request.key()));
+    Future<TicketException> standby = lead(request.withWait(LONG), ticket -> fail("it led"));
+    untilWaiting(request.key(), 1);
+    assertTrue(leaving.stopElections(LONG));
+    for (var election : List.of(leader, standby, lead(request, ticket -> fail("it led")))) {
+      assertNull(election.get().getCause());
+    }
+    leaving.lock(request).close();
+  }
+
+  @Test
+  void aHookCanCloseDuringADrainAndStillSeesTheLastRelease() throws Exception {
+    CountDownLatch releases = new CountDownLatch(2);
+    leaving.addObserver(
+        observation -> {
+          if (observation.event().type() == Event.Type.RELEASED) {
+            releases.countDown();
+            leaving.close();
+          }
+        });
+    Ticket first = leaving.lock("shutdown/first");
+    Ticket last = leaving.lock("shutdown/last");
+    Future<Boolean> drain = startDrain();
+    first.close();
+    assertWaits(drain);
+    last.close();
+    assertTrue(drain.get());
+    assertEquals(0, releases.getCount());
+  }
+
+  @Test
+  void aLeaseIsNotExchangedWhileAnotherCallerWaits() throws Exception {
+    Ticket ticket = leaving.lock("shutdown/wanted");
+    CompletableFuture<Ticket> next = broker.lockAsync(LockRequest.of(ticket.key()));
+    untilWaiting(ticket.key(), 1);
+    assertFalse(ticket.abandon(Duration.ofSeconds(1)));
+    assertTrue(ticket.isHeld() && ticket.release() && next.get().release());
+  }
+}
