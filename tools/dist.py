@@ -24,7 +24,7 @@ from ticketing import __version__
 SBOM = f"ticketing-{__version__}.cdx.json"
 UV = (sys.executable, "-m", "uv")
 CHECKSUMS = "SHA256SUMS"
-MAVEN_MODULES = ("client", "junit", "shedlock", "spring")
+MAVEN_MODULES = ("client", "junit", "opentelemetry", "shedlock", "shedlock-default", "spring")
 
 
 class BuildError(Exception):
@@ -96,7 +96,7 @@ def jvm(work: Path, dist: Path) -> None:
         folder = work / f"repository/ticketing-{module}/{__version__}"
         folder.mkdir(parents=True)
         shutil.copy(parent / ("" if module == "parent" else module) / "pom.xml", folder / f"{name}.pom")
-        if module != "parent":
+        if (parent / module / "src").is_dir():
             shutil.copy(parent / module / f"target/{name}.jar", folder)
             for classifier in ("sources", "javadoc"):
                 # Moved, so that the SBOM does not list them as packages.
