@@ -16,6 +16,7 @@ PLACES = {
     "clients/jvm/pom.xml": _MAVEN,
     "clients/jvm/*/pom.xml": _MAVEN,
     "benchmarks/native/jvm/pom.xml": _MAVEN,
+    "examples/service/java/*.xml": _MAVEN,
     "tests/jvm/shop/pom.xml": _MAVEN,
     "ticketing/deploy/chart/Chart.yaml": r"^(?:version|appVersion): ",
     "docs/guides/java.md": _MAVEN,
