@@ -11,12 +11,12 @@ use crate::clock::{MILLISECOND, Nanos, SECOND, less_drift};
 use crate::core::UNSENT_MAX;
 use crate::core::lease::LeaseState;
 use crate::core::requests::{Claim, Grant, Outcome};
-use crate::core::types::{CloseKind, CloseReason, RequestId};
+use crate::core::types::RequestId;
 use crate::error::{TicketError, outage};
 use crate::events::Call;
-use crate::inspect::explain;
+use crate::explain::explain;
 use crate::protocol::fields::{SHARED, escaped};
-use crate::shared::{Handle, ensure_granting};
+use crate::shared::{Handle, ensure_granting, refused};
 use crate::ticket::Ticket;
 
 const RETRY_MIN: Nanos = 10 * MILLISECOND;
@@ -202,8 +202,14 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, problems: String, open: bool) 
         },
         Outcome::Busy => TicketError::Busy {
             detail: format!(
-                "the server refused to queue '{key}': the client token is at its quota, the server is at a limit, \
-                 or the nodes' clocks disagree or their disks have failed; retry later"
+                "the server refused to queue '{key}': the client token is at its quota, the server is overloaded or \
+                 at a limit, or the nodes' clocks disagree or their disks have failed; retry later"
+            ),
+        },
+        Outcome::Overloaded => TicketError::Busy {
+            detail: format!(
+                "cannot acquire '{key}' in time: the cluster is overloaded, because requests arrive faster than \
+                 its leader reads them; retry later"
             ),
         },
         Outcome::NoSession | Outcome::NotLeading => TicketError::NotConnected {
@@ -248,20 +254,6 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, problems: String, open: bool) 
                 "the acquire of '{key}' got no reply and may have been granted; treat the lock as not held and retry"
             );
             TicketError::Indeterminate { detail: if open { outage(&detail) } else { detail } }
-        }
-    }
-}
-
-/// The error for a client that cannot open a session at any address.
-pub(crate) fn refused(end: &CloseReason) -> TicketError {
-    let detail = format!("cannot open a session at any address: {}", end.detail);
-    let hinted = format!("{detail}; check the addresses and TLS settings");
-    match end.kind {
-        CloseKind::Auth => TicketError::Auth { detail: end.detail.clone() },
-        CloseKind::Domain => TicketError::Protocol { detail },
-        CloseKind::Protocol => TicketError::Protocol { detail: hinted },
-        CloseKind::Tls | CloseKind::Io | CloseKind::Closed | CloseKind::Redial => {
-            TicketError::Io { detail: hinted }
         }
     }
 }

@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use crate::access::Access;
-use crate::acquire::{AcquireArgs, acquire, refused};
+use crate::acquire::{AcquireArgs, acquire};
 use crate::clock::{Clock, MILLISECOND, NEVER, Nanos, nanos, timeout};
 use crate::config::{Connection, Source};
 use crate::core::requests::Claim;
@@ -23,7 +23,7 @@ use crate::inspect::{self, KeyWatch};
 use crate::lock::Lock;
 use crate::protocol::fields::hello_text;
 use crate::protocol::key_state::KeyState;
-use crate::shared::{Handle, Shared, TaskGuard};
+use crate::shared::{Handle, Shared, TaskGuard, refused};
 use crate::ticket::Ticket;
 use crate::tls::{Tls, TlsMode};
 use crate::{arguments, connection, timer};

@@ -13,7 +13,7 @@ const UNAVAILABLE: &str = "the cluster is unavailable: ";
 pub enum TicketErrorKind {
     /// Not acquired: the wait ran out, or it was 0 and the key was not free.
     Timeout,
-    /// Not acquired: a quota or limit was reached, or the cluster's clocks disagree.
+    /// Not acquired: a quota or limit was reached, the cluster is overloaded, or its clocks disagree.
     Busy,
     /// The request got no reply. A grant may exist until it is cancelled or its lease expires.
     Indeterminate,
@@ -82,8 +82,8 @@ pub enum TicketError {
         /// A one-line description.
         detail: String,
     },
-    /// Not acquired: the client token is at its quota, the server reached a limit, its clocks disagree, or this
-    /// broker has 100,000 unsent acquires. The broker does not retry.
+    /// Not acquired: the client token is at its quota, the server is overloaded or at a limit, its clocks
+    /// disagree, or this broker has 100,000 unsent acquires. The broker does not retry.
     #[error("{detail}")]
     Busy {
         /// A one-line description.

@@ -1,4 +1,4 @@
-//! Asks the leader who holds a key: for `inspect`, `watch` and `adopt`, and to explain a timeout.
+//! Asks the leader who holds a key, for `inspect`, `watch` and `adopt`.
 
 use std::fmt;
 use std::pin::pin;
@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::acquire::refused;
 use crate::arguments;
 use crate::clock::{MILLISECOND, NEVER, Nanos, SECOND, timeout};
 use crate::core::RETRY_TIMEOUT;
@@ -20,11 +19,9 @@ use crate::holdings::Site;
 use crate::protocol::fields::{PERMITS_MAX, SHARED, WATCH_MAX, escaped};
 use crate::protocol::frames::AT_ONCE;
 use crate::protocol::key_state::KeyState;
-use crate::shared::{Handle, ensure_granting, ensure_open};
+use crate::shared::{Handle, ensure_granting, ensure_open, refused};
 use crate::ticket::Ticket;
 
-/// The longest that a timeout waits for the name of the holder.
-const EXPLAIN: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: Nanos = 20 * MILLISECOND;
 const BUSY_PAUSE: Nanos = SECOND;
 
@@ -148,11 +145,9 @@ async fn ask_leader(
             changed.await;
             continue;
         };
-        if open.answer.get().is_none() {
-            tokio::select! {
-                () = open.answered.notified() => {}
-                () = changed => {}
-            }
+        tokio::select! {
+            () = open.wait() => {}
+            () = changed => {}
         }
         match open.answer.get() {
             None => {}
@@ -193,47 +188,4 @@ pub(crate) async fn adopt(handle: &Arc<Handle>, key: Key, token: u64, site: Site
     let mut ticket = ticket.take_over().await?.ok_or_else(lost)?;
     ticket.add_to_holdings(claim, site);
     Ok(ticket)
-}
-
-/// Adds the holder or the blocking key to a timeout, if the leader names it at once.
-pub(crate) async fn explain(handle: &Handle, keys: &str, mut error: TicketError) -> TicketError {
-    if error.is_unavailable() {
-        return error;
-    }
-    let TicketError::Timeout { detail } = &mut error else { return error };
-    let send = |key: &str| handle.with(|core| core.inspect(&key.into(), AT_ONCE, 0, handle.now()));
-    let inspections: Vec<_> = keys.split(' ').filter_map(send).collect();
-    let all_answered = async {
-        for inspection in inspections.iter().filter(|one| one.answer.get().is_none()) {
-            inspection.answered.notified().await;
-        }
-    };
-    timeout(EXPLAIN, all_answered).await;
-    let states = inspections.iter().filter_map(|one| match one.answer.get() {
-        Some(Answer::State(state)) if !state.holders.is_empty() || state.blocked_by.is_some() => Some(state),
-        _ => None,
-    });
-    if let Some(state) = states.min_by_key(|state| state.holders.is_empty()) {
-        let subject = if state.key == keys { "it".to_owned() } else { quoted(&state.key) };
-        *detail += &format!("; {subject} is {}", describe(state));
-    }
-    error
-}
-
-fn describe(state: &KeyState) -> String {
-    let Some(holder) = state.holders.first() else {
-        return format!(
-            "reserved by a request that waits for {}",
-            quoted(state.blocked_by.as_deref().unwrap_or(""))
-        );
-    };
-    let name = if holder.name.is_empty() { "another client".to_owned() } else { escaped(holder.name.as_bytes()) };
-    let note = if holder.note.is_empty() { String::new() } else { format!(", note {}", quoted(&holder.note)) };
-    let others =
-        if state.holder_count > 1 { format!(" and {} more", state.holder_count - 1) } else { String::new() };
-    format!("held by {name} (token {}{note}){others}", holder.token)
-}
-
-fn quoted(text: &str) -> String {
-    format!("'{}'", escaped(text.as_bytes()))
 }

@@ -19,6 +19,7 @@ mod election;
 mod error;
 mod events;
 mod exit_flush;
+mod explain;
 mod holdings;
 mod inspect;
 mod lock;

@@ -19,8 +19,8 @@ use crate::core::requests::{Claim, Outcome, Retry};
 use crate::core::types::{DomainName, Response};
 use crate::error::TicketError;
 use crate::events::Call;
+use crate::explain::explain;
 use crate::holdings::Site;
-use crate::inspect::explain;
 use crate::protocol::fields::WAIT_MAX;
 use crate::shared::{Handle, ensure_granting};
 use crate::ticket::Ticket;
@@ -77,7 +77,8 @@ impl Lock {
     /// Sets how long to wait. The default is 30 s. Zero makes one attempt, and `Duration::MAX` has no limit.
     ///
     /// When the wait is over, the call takes one more round trip to tell a held key from an outage, and 0.5 s if the
-    /// leader is silent.
+    /// leader is silent. A call also gets up to 0.5 s more while the broker is still connecting, so that even the
+    /// shortest wait gets a free key.
     pub fn wait(self, wait: Duration) -> Self {
         Self { wait, ..self }
     }

@@ -15,7 +15,7 @@ use crate::arguments;
 use crate::backlog::Backlog;
 use crate::clock::{Clock, Nanos, timeout};
 use crate::core::requests::Operation;
-use crate::core::types::SessionId;
+use crate::core::types::{CloseKind, CloseReason, SessionId};
 use crate::core::{Core, Deferred, Settings, Task};
 use crate::error::TicketError;
 use crate::events::{Call, Event, EventKind, Events, Hooks};
@@ -249,6 +249,20 @@ pub(crate) fn ensure_granting(core: &Core) -> Result<(), TicketError> {
         return Err(TicketError::Closed { detail: "the broker is draining, and takes no new locks".to_owned() });
     }
     ensure_open(core)
+}
+
+/// The error for a client that cannot open a session at any address.
+pub(crate) fn refused(end: &CloseReason) -> TicketError {
+    let detail = format!("cannot open a session at any address: {}", end.detail);
+    let hinted = format!("{detail}; check the addresses and TLS settings");
+    match end.kind {
+        CloseKind::Auth => TicketError::Auth { detail: end.detail.clone() },
+        CloseKind::Domain => TicketError::Protocol { detail },
+        CloseKind::Protocol => TicketError::Protocol { detail: hinted },
+        CloseKind::Tls | CloseKind::Io | CloseKind::Closed | CloseKind::Redial => {
+            TicketError::Io { detail: hinted }
+        }
+    }
 }
 
 struct Watch<'a> {

@@ -34,15 +34,23 @@ impl Acquires {
         self.unsent
     }
 
-    /// Adds and routes a request. Returns `None` if too many are unsent.
+    /// Adds a request, and routes or refuses it. Returns `None` if too many are unsent.
     pub(super) fn submit(&mut self, env: &mut Env, request: Acquire) -> Option<RequestId> {
         if self.unsent >= UNSENT_MAX {
             return None;
         }
         self.next_id += 1;
+        let wait = request.wait_end.saturating_sub(request.claim.since);
+        let leader = env.pool.leader_session().and_then(|id| env.pool.sessions.get(&id));
+        let refuse = !request.leader_only
+            && leader.is_some_and(|one| one.window.is_too_slow_for(wait) && one.is_serving(env.now));
         self.requests.insert(self.next_id, request);
         self.unsent += 1;
-        self.route(env, self.next_id);
+        if refuse {
+            self.complete(env.effects, self.next_id, Outcome::Overloaded);
+        } else {
+            self.route(env, self.next_id);
+        }
         Some(self.next_id)
     }
 
@@ -58,9 +66,10 @@ impl Acquires {
             .leader
             .choose(request.leader_only || request.wait_end == 0 || request.claim.needs_scheduling());
         request.state = State::Queued(session);
+        request.delayed |= request.held_back;
         if let Some(session) = session {
             env.pool.enqueue(session, Item::Acquire(id));
-            env.effects.wake_by(request.deadline());
+            env.effects.wake_by(request.deadline(env.pool.is_searching()));
         } else if env.pool.closing || !env.pool.is_running() {
             self.complete(env.effects, id, Outcome::Closed);
         } else if let Some(reason) = env.pool.refusal() {
@@ -70,7 +79,7 @@ impl Acquires {
         } else {
             request.delayed = true;
             self.waiting.insert(id);
-            env.effects.wake_by(request.deadline());
+            env.effects.wake_by(request.deadline(env.pool.is_searching()));
         }
     }
 
@@ -136,22 +145,47 @@ impl Acquires {
         Some(request)
     }
 
-    /// Encodes a queued request with its remaining wait, rounded up.
+    /// Encodes a queued request, unless it is new and must wait for the session's window.
+    pub(super) fn write_or_hold_back(
+        &mut self,
+        env: &mut Env,
+        session_id: SessionId,
+        id: RequestId,
+        out: &mut Vec<u8>,
+    ) {
+        let (Some(request), Some(session)) = (self.requests.get_mut(&id), env.pool.sessions.get_mut(&session_id))
+        else {
+            return;
+        };
+        if request.leader_only || session.in_doubt || !session.window.is_blocked() {
+            return self.write(env, session_id, id, out);
+        }
+        request.held_back = true;
+        env.effects.wake_by(request.deadline(false));
+        let backlog = &mut session.window.backlog;
+        backlog.push_back((id, env.now));
+        if backlog.len() > 2 * self.unsent {
+            backlog
+                .retain(|(id, _)| self.requests.get(id).is_some_and(|one| matches!(one.state, State::Queued(_))));
+        }
+    }
+
+    /// Encodes a queued request with its remaining wait.
     pub(super) fn write(&mut self, env: &mut Env, session_id: SessionId, id: RequestId, out: &mut Vec<u8>) {
         let Some(request) = self.requests.get_mut(&id) else { return };
         if !matches!(request.state, State::Queued(Some(session)) if session == session_id) {
             return;
         }
         let Some(session) = env.pool.sessions.get_mut(&session_id) else { return };
-        // If only this process was slow, the leader still gets its say. The leader check follows at once.
-        let prompt = !request.delayed && !request.leader_only && session.inspection();
+        // The leader decides even a call whose wait is over, so that the shortest wait gets a free key.
+        let first = !request.leader_only && session.inspection();
         let wait = match request.wait_end {
             0 => 0,
-            end if end > env.now => u16::try_from((end - env.now).div_ceil(SECOND)).unwrap_or(u16::MAX),
-            end if prompt && env.now < end + CHECK_TIMEOUT => 1,
-            _ => return self.complete(env.effects, id, Outcome::WaitExpired),
+            end if end > env.now => end - env.now,
+            end if first && env.now < end + CHECK_TIMEOUT => 1,
+            _ => return self.give_up(env, id),
         };
-        debug_assert!(u64::from(wait) <= WAIT_MAX, "a wait of {wait} s");
+        debug_assert!(wait <= WAIT_MAX * SECOND, "a wait of {wait} ns");
         if session.in_doubt {
             return self.route(env, id);
         }
@@ -174,11 +208,26 @@ impl Acquires {
 
     /// Fails the requests whose wait ended before they were sent.
     pub(super) fn expire(&mut self, env: &mut Env) {
-        let expired = self.requests.iter().filter(|(_, request)| env.now >= request.deadline());
+        let searching = env.pool.is_searching();
+        let expired = self.requests.iter().filter(|(_, request)| env.now >= request.deadline(searching));
         for id in expired.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.complete(env.effects, id, Outcome::WaitExpired);
+            self.give_up(env, id);
         }
-        env.effects.schedule_scan(self.requests.values().map(Acquire::deadline), env.now);
+        env.effects.schedule_scan(self.requests.values().map(|request| request.deadline(searching)), env.now);
+    }
+
+    /// Fails an unsent request, as an outage unless the leader serves others.
+    fn give_up(&mut self, env: &mut Env, id: RequestId) {
+        let outcome = match self.requests[&id] {
+            Acquire { state: State::Queued(Some(session)), .. }
+                if env.pool.sessions.get(&session).is_some_and(|one| one.is_serving(env.now)) =>
+            {
+                Outcome::Overloaded
+            }
+            Acquire { wait_end: 0, .. } => Outcome::NoSession,
+            _ => Outcome::WaitExpired,
+        };
+        self.complete(env.effects, id, outcome);
     }
 }
 

@@ -1,9 +1,8 @@
 //! One session's leader checks, which tell a held key or a limit from an outage.
 //!
 //! A check is an `I` on the session that carried an acquire. A node answers it only while it can prove that it leads.
+//! All checks of a session share one `I`, which is also the probe of its window.
 //! See `docs/internals/specification.md#the-holders-contract`.
-
-use std::collections::HashMap;
 
 use super::types::{Key, RequestId};
 use crate::clock::{MILLISECOND, NEVER, Nanos};
@@ -24,49 +23,57 @@ pub(crate) enum Finding {
     Leads,
     NotLeading,
     Silent,
+    /// No reply came in time, but the leader has just answered other requests.
+    Behind,
 }
 
 #[derive(Debug)]
 pub(crate) struct Check {
     pub(super) request: RequestId,
     pub(super) reason: Reason,
-    pub(super) key: Key,
     /// False if no `I` is sent, because the leader's `T` is due and says as much.
     pub(super) asked: bool,
     pub(super) reply_by: Nanos,
 }
 
 impl Check {
-    pub(super) fn new(request: RequestId, reason: Reason, key: Key, asked: bool, now: Nanos) -> Self {
-        Self { request, reason, key, asked, reply_by: now + CHECK_TIMEOUT }
+    pub(super) fn new(request: RequestId, reason: Reason, asked: bool, now: Nanos) -> Self {
+        Self { request, reason, asked, reply_by: now + CHECK_TIMEOUT }
     }
 }
 
-/// The open checks, by the id of their `I`.
+/// An unanswered `I`.
+pub(super) struct Probe {
+    pub(super) id: u64,
+    pub(super) key: Key,
+    pub(super) sent: Nanos,
+    /// How many new acquires were written before it.
+    pub(super) written: u64,
+}
+
 #[derive(Default)]
-pub(super) struct Checks(HashMap<u64, Check>);
+pub(super) struct Checks {
+    open: Vec<Check>,
+    pub(super) probe: Option<Probe>,
+}
 
 impl Checks {
-    pub(super) fn add(&mut self, id: u64, check: Check) {
-        self.0.insert(id, check);
+    pub(super) fn add(&mut self, check: Check) {
+        self.open.push(check);
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.open.is_empty()
     }
 
-    /// Removes the check that a reply belongs to.
-    pub(super) fn take(&mut self, id: u64, key: &[u8]) -> Option<Check> {
-        self.0.get(&id).filter(|check| check.key.as_bytes() == key)?;
-        self.0.remove(&id)
-    }
-
-    pub(super) fn take_overdue(&mut self, now: Nanos) -> Vec<(u64, Check)> {
-        let ids: Vec<u64> = self.0.iter().filter(|(_, check)| now >= check.reply_by).map(|(id, _)| *id).collect();
-        ids.into_iter().filter_map(|id| self.0.remove_entry(&id)).collect()
+    /// Removes and returns the matching checks.
+    pub(super) fn take(&mut self, matches: impl Fn(&Check) -> bool) -> Vec<Check> {
+        let (taken, open) = std::mem::take(&mut self.open).into_iter().partition(matches);
+        self.open = open;
+        taken
     }
 
     pub(super) fn next_deadline(&self) -> Nanos {
-        self.0.values().map(|check| check.reply_by).min().unwrap_or(NEVER)
+        self.open.iter().map(|check| check.reply_by).min().unwrap_or(NEVER)
     }
 }

@@ -34,9 +34,13 @@ impl Dispatcher {
         let mut frames = 0;
         while frames < BATCH {
             let Some(session) = env.pool.sessions.get_mut(&id).filter(|session| session.open) else { return };
+            session.write_probe(out, env.now);
             let before = out.len();
             match session.queue.pop_front() {
-                None => return,
+                None => match session.window.admit(env.now) {
+                    Some(request) => self.acquires.write(env, id, request, out),
+                    None => return,
+                },
                 Some(Item::Inspect(frame)) => out.extend(frame),
                 Some(Item::Cancel(owner, key)) => session.write_cancel(out, owner, key, env.now),
                 Some(Item::Retry(retry_id)) => {
@@ -44,7 +48,7 @@ impl Dispatcher {
                         session.write_retry(out, retry_id, retry, env.now);
                     }
                 }
-                Some(Item::Acquire(request)) => self.acquires.write(env, id, request, out),
+                Some(Item::Acquire(request)) => self.acquires.write_or_hold_back(env, id, request, out),
             }
             // Dropped requests do not count: after an empty batch the task would not poll again.
             frames += usize::from(out.len() > before);
@@ -55,7 +59,7 @@ impl Dispatcher {
         match event {
             ReplyEvent::Acquire(request, outcome) => self.acquires.complete(env.effects, request, outcome),
             ReplyEvent::Checked(request, reason, finding) => self.on_checked(env, request, reason, finding),
-            ReplyEvent::Inspected(signal) => env.effects.push(Deferred::Notify(signal)),
+            ReplyEvent::Inspected(signal) => env.effects.notify_all(signal),
             ReplyEvent::Orphaned(token, key, lease) => {
                 let domain = env.pool.sessions.get(&id).and_then(|session| session.domain.clone());
                 self.compensate(env, token, key, domain, lease, None);
@@ -76,9 +80,10 @@ impl Dispatcher {
         let Some(request) = self.acquires.requests.get(&id) else { return };
         let State::Sent(session, owner) = request.state else { return };
         let outcome = match (reason, finding) {
-            (Reason::Busy, Finding::Leads) => Outcome::Busy,
+            (Reason::Busy, Finding::Leads | Finding::Behind) => Outcome::Busy,
             (Reason::Busy, _) => Outcome::BusyInOutage,
             (Reason::WaitOver, Finding::Leads) => Outcome::Timeout,
+            (Reason::WaitOver, Finding::Behind) => Outcome::Overloaded,
             (Reason::WaitOver, Finding::Silent) if !request.claim.resumable => Outcome::Lost,
             (Reason::WaitOver, _) => Outcome::WaitExpired,
         };
@@ -97,6 +102,11 @@ impl Dispatcher {
         }
         if env.pool.is_ready() {
             self.leave_deposed_leaders(env);
+        }
+        let leader = env.pool.leader_session();
+        let others = env.pool.sessions.iter_mut().filter(|(id, one)| Some(**id) != leader || one.in_doubt);
+        for request in others.flat_map(|(_, one)| one.window.take_backlog()).collect::<Vec<_>>() {
+            self.acquires.route(env, request);
         }
         if env.pool.leader.has_route() {
             self.acquires.route_waiting(env);
@@ -151,7 +161,8 @@ impl Dispatcher {
                 self.acquires.complete(env.effects, lost.request, Outcome::Lost);
             }
         }
-        for item in session.queue.into_iter().chain(unanswered.into_iter().map(Item::Retry)) {
+        let backlog = session.window.take_backlog().into_iter().map(Item::Acquire);
+        for item in backlog.chain(session.queue).chain(unanswered.into_iter().map(Item::Retry)) {
             match item {
                 Item::Acquire(request) => self.acquires.route(env, request),
                 Item::Retry(retry) => self.retries.attempt_failed(env, retry, id),
@@ -247,13 +258,13 @@ impl Dispatcher {
             let Some(request) = self.acquires.requests.get_mut(&id) else { continue };
             let (key, lease) = (request.claim.key.clone(), request.lease);
             match request.state {
-                State::Queued(_) => {}
                 State::Sent(session, owner) => self.cancel_sent(env, session, owner, key),
-                State::Answered(ref mut outcome) => {
-                    if let Outcome::Granted(grant) = std::mem::replace(outcome, Outcome::Lost) {
-                        self.compensate(env, grant.token, key, grant.domain, lease, None);
-                    }
+                State::Answered(Outcome::Granted(ref grant)) => {
+                    let (token, domain) = (grant.token, grant.domain.clone());
+                    request.state = State::Answered(Outcome::Lost);
+                    self.compensate(env, token, key, domain, lease, None);
                 }
+                State::Queued(_) | State::Answered(_) => {}
             }
         }
         self.acquires.fail_all(env.effects);

@@ -27,7 +27,17 @@ pub(crate) enum Answer {
 #[derive(Default)]
 pub(crate) struct Inspection {
     pub(crate) answer: OnceLock<Answer>,
-    pub(crate) answered: Arc<Notify>,
+    answered: Arc<Notify>,
+}
+
+impl Inspection {
+    /// Waits for the answer. Several callers may wait for one.
+    pub(crate) async fn wait(&self) {
+        let answered = self.answered.notified();
+        if self.answer.get().is_none() {
+            answered.await;
+        }
+    }
 }
 
 #[derive(Default)]
@@ -48,7 +58,7 @@ impl Inspections {
         self.0.contains_key(&id)
     }
 
-    /// Stores an answer and returns the signal for its caller, or `None` if it matches no request.
+    /// Stores an answer and returns the signal for its callers, or `None` if it matches no request.
     pub(super) fn answer(&mut self, id: u64, key: &[u8], answer: Answer) -> Option<Arc<Notify>> {
         let (_, inspection) = self.0.remove(&id).filter(|(asked, _)| asked.as_bytes() == key)?;
         inspection.answer.set(answer).ok();

@@ -10,6 +10,7 @@ mod domain;
 mod effects;
 mod endpoint;
 mod env;
+mod explanations;
 pub(crate) mod inspections;
 mod leader;
 pub(crate) mod lease;
@@ -20,6 +21,7 @@ pub(crate) mod requests;
 mod retries;
 pub(crate) mod session;
 pub(crate) mod types;
+mod window;
 
 #[cfg(test)]
 mod tests;
@@ -162,6 +164,7 @@ impl Core {
         let request = Acquire {
             claim,
             delayed: false,
+            held_back: false,
             wait_end,
             lease,
             leader_only,
@@ -198,6 +201,16 @@ impl Core {
             self.step(now, |_, env| env.pool.enqueue(leader, Item::Inspect(frame)));
         }
         Some(inspection)
+    }
+
+    /// Returns a new or a recent inspection of `key`, for the message of a timeout.
+    pub(crate) fn explain(&mut self, key: &str, now: Nanos) -> Option<Arc<Inspection>> {
+        let leader = self.pool.leader_session()?;
+        if self.pool.sessions.get_mut(&leader)?.explanations.may_ask(key, now) {
+            let inspection = self.inspect(&key.into(), frames::AT_ONCE, 0, now)?;
+            self.pool.sessions.get_mut(&leader)?.explanations.asked(key.into(), inspection);
+        }
+        self.pool.sessions.get(&leader)?.explanations.latest(key)
     }
 
     /// Releases a grant that no caller holds. `keys` are separated by spaces.

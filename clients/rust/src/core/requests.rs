@@ -113,6 +113,8 @@ pub(crate) enum Outcome {
     Busy,
     /// `B` from a node that then failed a leader check.
     BusyInOutage,
+    /// The leader serves, but is too far behind to decide this request in time.
+    Overloaded,
     /// `V`: the node proposed nothing, so the caller may retry under a new owner.
     NotLeading,
     /// The request may have been sent, and got no reply.
@@ -141,7 +143,7 @@ pub(crate) enum Outcome {
 /// The progress of an acquire. A `Queued` request is provably unsent.
 #[derive(Debug)]
 pub(crate) enum State {
-    /// Waiting in a session's write queue, or (`None`) for a session.
+    /// Waiting in a session's write queue or backlog, or (`None`) for a session.
     Queued(Option<SessionId>),
     /// On this session, under this owner.
     Sent(SessionId, u64),
@@ -156,6 +158,8 @@ pub(crate) struct Acquire {
     pub(crate) claim: Claim,
     /// The request had to wait for a session.
     pub(crate) delayed: bool,
+    /// The request had to wait for a session's window.
+    pub(crate) held_back: bool,
     /// 0 for a try-acquire.
     pub(crate) wait_end: Nanos,
     /// Seconds.
@@ -167,12 +171,15 @@ pub(crate) struct Acquire {
 }
 
 impl Acquire {
-    /// When to give up a request that is still unsent. The pool's search deadline limits a try-acquire instead.
-    pub(crate) fn deadline(&self) -> Nanos {
+    /// When to give up a request that is still unsent. `searching` says that the pool expects to find the leader.
+    pub(crate) fn deadline(&self, searching: bool) -> Nanos {
         match self.state {
-            State::Queued(None) if self.wait_end != 0 => self.wait_end,
-            // A session writes at once, unless its socket is full.
-            State::Queued(Some(_)) if self.wait_end != 0 => self.wait_end + CHECK_TIMEOUT,
+            State::Queued(_) if self.wait_end == 0 && self.held_back => self.claim.since + RETRY_TIMEOUT,
+            // The end of the pool's search limits any other try-acquire.
+            State::Queued(_) if self.wait_end == 0 => NEVER,
+            State::Queued(None) if !searching || self.leader_only => self.wait_end,
+            // A short wait must not report an outage only because a handshake or a write took longer.
+            State::Queued(_) => self.wait_end + CHECK_TIMEOUT,
             _ => NEVER,
         }
     }

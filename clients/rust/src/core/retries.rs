@@ -16,7 +16,8 @@ use super::session::{Item, Session};
 use super::types::{Response, RetryId, SessionId};
 use crate::clock::{MILLISECOND, Nanos, SECOND};
 
-/// Limit on a broker's open retryable requests.
+/// Limit on a broker's open retryable requests. Cancels do not count against a release or an extension, because a
+/// leader's crash in a rush causes one for each waiter.
 pub(super) const RETRIES_MAX: usize = 65_536;
 /// A deadline that is noticed this late shows that the process was frozen.
 const FROZEN: Nanos = 500 * MILLISECOND;
@@ -27,6 +28,8 @@ pub(crate) struct Retries {
     open: HashMap<RetryId, Retry>,
     /// The open requests that have no session.
     waiting: BTreeSet<RetryId>,
+    /// How many of the open requests are cancels.
+    cancels: usize,
     uncertain_until: Nanos,
     watches: HashMap<u64, Watch>,
     next_id: u64,
@@ -50,7 +53,9 @@ impl Retries {
 
     /// Adds a request and sends it on `retry.session`, or else to the leader. Returns `None` if the table is full.
     pub(super) fn submit(&mut self, env: &mut Env, retry: Retry) -> Option<RetryId> {
-        if !env.pool.is_running() || self.open.len() >= RETRIES_MAX {
+        let cancel = retry.operation == Operation::Cancel;
+        let counted = if cancel { self.open.len() } else { self.open.len() - self.cancels };
+        if !env.pool.is_running() || counted >= RETRIES_MAX {
             self.mark_uncertain(retry.expires_by);
             return None;
         }
@@ -58,6 +63,7 @@ impl Retries {
         let (id, session) = (self.next_id, retry.session);
         env.effects.wake_by(retry.deadline);
         self.open.insert(id, retry);
+        self.cancels += usize::from(cancel);
         match session {
             Some(session) => env.pool.enqueue(session, Item::Retry(id)),
             None => self.route(env, id),
@@ -108,7 +114,10 @@ impl Retries {
     }
 
     pub(super) fn route_waiting(&mut self, env: &mut Env) {
-        for id in std::mem::take(&mut self.waiting) {
+        // Holders go first.
+        let mut waiting = Vec::from_iter(std::mem::take(&mut self.waiting));
+        waiting.sort_by_cached_key(|id| self.open[id].operation == Operation::Cancel);
+        for id in waiting {
             self.route(env, id);
         }
     }
@@ -133,6 +142,7 @@ impl Retries {
     pub(super) fn complete(&mut self, env: &mut Env, id: RetryId, response: Response) {
         let Some(retry) = self.open.remove(&id) else { return };
         self.waiting.remove(&id);
+        self.cancels -= usize::from(retry.operation == Operation::Cancel);
         if response.is_unconfirmed() {
             self.mark_uncertain(retry.expires_by);
         }

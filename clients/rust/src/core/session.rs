@@ -9,12 +9,14 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-use super::checks::{Check, Checks, Finding, Reason};
+use super::checks::{CHECK_TIMEOUT, Check, Checks, Finding, Probe, Reason};
 use super::effects::SCAN;
+use super::explanations::Explanations;
 use super::inspections::{Answer, Inspections};
 use super::pending::{Matched, Pending};
 use super::requests::{Acquire, CANCEL_TIMEOUT, Claim, Grant, Operation, Outcome, Retry, expires_by};
 use super::types::{CloseKind, CloseReason, ConnectionId, DomainName, Key, RequestId, Response, RetryId};
+use super::window::Window;
 use crate::clock::{MILLISECOND, NEVER, Nanos, SECOND};
 use crate::protocol::decoder::{Reply, ReplyDecoder};
 use crate::protocol::fields::{LEASE_MAX, OWNER_TOP_BIT, escaped};
@@ -89,7 +91,7 @@ pub(crate) enum ReplyEvent {
     Orphaned(u64, Key, u16),
     Answered(Vec<RetryId>, Response),
     Checked(RequestId, Reason, Finding),
-    /// An inspection has its answer, and this signal wakes its caller.
+    /// An inspection has its answer, and this signal wakes its callers.
     Inspected(Arc<Notify>),
     Extended {
         candidates: Vec<RetryId>,
@@ -113,8 +115,12 @@ struct Sent {
     try_acquire: bool,
     /// When to start a leader check.
     check_at: Nanos,
-    /// When the leader's `T` is due.
+    /// When the leader's `T` is due at the latest.
     wait_end: Nanos,
+    /// The wait was sent in milliseconds.
+    precise: bool,
+    /// How many new acquires a reply proves to be read.
+    written: u64,
 }
 
 impl Sent {
@@ -152,6 +158,10 @@ pub(crate) struct Session {
     pub(crate) opened: Option<Nanos>,
     pub(crate) queue: VecDeque<Item>,
     pub(crate) inspections: Inspections,
+    pub(super) explanations: Explanations,
+    pub(super) window: Window,
+    /// When a reply last proved that this node serves as the leader.
+    proven: Option<Nanos>,
     /// The pool's latest verdict: the connection may be dead.
     pub(crate) in_doubt: bool,
     /// Set once a replacement was dialled: until then the session waits for overdue replies.
@@ -168,6 +178,8 @@ pub(crate) struct Session {
     events: VecDeque<Event>,
     acquires: HashMap<u64, Sent>,
     checks: Checks,
+    /// Counts down, because the ids of inspections count up.
+    probe_id: u64,
     pending: Pending,
     last_received: Nanos,
     handshake_deadline: Nanos,
@@ -202,6 +214,9 @@ impl Session {
             opened: None,
             queue: VecDeque::new(),
             inspections: Inspections::default(),
+            explanations: Explanations::default(),
+            window: Window::default(),
+            proven: None,
             in_doubt: false,
             close_by: None,
             unanswered_attempt: None,
@@ -213,6 +228,7 @@ impl Session {
             events: VecDeque::new(),
             acquires: HashMap::new(),
             checks: Checks::default(),
+            probe_id: u64::MAX,
             pending: Pending::default(),
             last_received: now,
             handshake_deadline: now + HANDSHAKE_TIMEOUT,
@@ -241,6 +257,16 @@ impl Session {
     /// Whether the node supports `I` and notes.
     pub(crate) fn inspection(&self) -> bool {
         self.readers() && self.banner.as_ref().is_some_and(|banner| banner.inspection)
+    }
+
+    /// Whether the node ends waits to the millisecond. Only such a session has a window.
+    fn milliseconds(&self) -> bool {
+        self.inspection() && self.banner.as_ref().is_some_and(|banner| banner.milliseconds)
+    }
+
+    /// Whether the node has just served a request, so that a late one shows overload and not an outage.
+    pub(super) fn is_serving(&self, now: Nanos) -> bool {
+        self.milliseconds() && self.proven.is_some_and(|proven| now <= proven + CHECK_TIMEOUT)
     }
 
     pub(crate) fn supports(&self, claim: &Claim) -> bool {
@@ -358,7 +384,10 @@ impl Session {
 
     fn read(&mut self, reply: Reply<'_>, now: Nanos) {
         self.unanswered_attempt.take_if(|_| !matches!(reply, Reply::Leader(_)));
-        if self.answers_check(&reply) {
+        if self.proves_leadership(&reply) {
+            self.proven = Some(now);
+        }
+        if self.answers_probe(&reply) {
             return;
         }
         match reply {
@@ -405,8 +434,20 @@ impl Session {
         }
     }
 
-    /// Finishes the leader check that this reply belongs to, if there is one.
-    fn answers_check(&mut self, reply: &Reply<'_>) -> bool {
+    /// Whether only a leader with a majority sends this reply.
+    fn proves_leadership(&self, reply: &Reply<'_>) -> bool {
+        match *reply {
+            Reply::Granted { .. } | Reply::State { .. } => true,
+            Reply::Echoed { opcode, number, .. } => opcode != DENIED && number & OWNER_TOP_BIT == 0,
+            Reply::Refused { opcode: TIMEOUT, owner, .. } => {
+                self.acquires.get(&owner).is_some_and(|sent| sent.precise)
+            }
+            _ => false,
+        }
+    }
+
+    /// If this is the reply to the probe, opens the window and finishes the leader checks.
+    fn answers_probe(&mut self, reply: &Reply<'_>) -> bool {
         let (id, key, finding) = match *reply {
             Reply::State { id, text } => {
                 (id, text.split(|byte| *byte == b'\r').next().unwrap_or_default(), Finding::Leads)
@@ -416,23 +457,39 @@ impl Session {
             Reply::Refused { opcode: NOT_LEADING, owner, key } => (owner, key, Finding::NotLeading),
             _ => return false,
         };
-        let Some(check) = self.checks.take(id, key) else { return false };
-        self.reply(ReplyEvent::Checked(check.request, check.reason, finding));
+        let Some(probe) = self.checks.probe.take_if(|probe| probe.id == id && probe.key.as_bytes() == key) else {
+            return false;
+        };
+        self.window.answered(probe.written);
+        for check in self.checks.take(|check| check.asked) {
+            self.reply(ReplyEvent::Checked(check.request, check.reason, finding));
+        }
         if finding == Finding::NotLeading {
             self.status(StatusEvent::NotLeader);
         }
         true
     }
 
-    /// Starts the leader check for the acquire of `owner`.
-    fn start_check(&mut self, owner: u64, check: Check) {
-        // Owners are random, so this id is as unique as they are.
-        let id = owner ^ 1;
-        if check.asked {
-            frames::encode_inspect(&mut self.out, id, AT_ONCE, 0, check.key.as_bytes());
+    fn start_check(&mut self, check: Check, key: Key, now: Nanos) {
+        if check.asked && self.checks.probe.as_ref().is_none_or(|probe| now >= probe.sent + CHECK_TIMEOUT) {
+            self.start_probe(key, now);
         }
         self.wake_by(check.reply_by);
-        self.checks.add(id, check);
+        self.checks.add(check);
+    }
+
+    fn start_probe(&mut self, key: Key, now: Nanos) {
+        self.probe_id -= 1;
+        frames::encode_inspect(&mut self.out, self.probe_id, AT_ONCE, 0, key.as_bytes());
+        let probe = Probe { id: self.probe_id, key, sent: now, written: self.window.written };
+        if let Some(overdue) = self.checks.probe.replace(probe) {
+            self.pending.abandon((overdue.id, overdue.key));
+        }
+    }
+
+    /// Removes an acquire that the node has answered.
+    fn take_answered(&mut self, owner: u64) -> Option<Sent> {
+        self.acquires.remove(&owner).inspect(|sent| self.window.answered(sent.written))
     }
 
     fn granted(
@@ -464,7 +521,7 @@ impl Session {
                 format!("malformed reply: a grant reports an impossible wait of {} ms", waited_ms.unwrap_or(0));
             return self.fail(CloseKind::Protocol, detail);
         }
-        let Some(sent) = self.acquires.remove(&owner) else { return };
+        let Some(sent) = self.take_answered(owner) else { return };
         self.reply(match sent.request {
             None => ReplyEvent::Orphaned(token, sent.key, sent.lease),
             Some(request) => ReplyEvent::Acquire(
@@ -507,10 +564,10 @@ impl Session {
         if opcode == NOT_LEADING && !self.extended {
             return self.unknown(opcode, key);
         }
-        let Some(sent) = self.acquires.remove(&owner) else { return };
+        let Some(sent) = self.take_answered(owner) else { return };
         if let Some(request) = sent.request {
             if opcode == BUSY && sent.try_acquire && self.inspection() {
-                return self.start_check(owner, Check::new(request, Reason::Busy, sent.key, true, now));
+                return self.start_check(Check::new(request, Reason::Busy, true, now), sent.key, now);
             }
             let outcome = match opcode {
                 TIMEOUT => Outcome::Timeout,
@@ -544,7 +601,7 @@ impl Session {
             }
         }
         if number & OWNER_TOP_BIT != 0 {
-            if let Some(sent) = self.acquires.remove(&number) {
+            if let Some(sent) = self.take_answered(number) {
                 // The server sends no separate reply for an acquire that its cancel dequeued.
                 self.pending.abandon((number, sent.key));
             }
@@ -571,22 +628,33 @@ impl Session {
         }
     }
 
-    /// Encodes an acquire. From `now` onward it may have been sent.
+    /// Appends a probe to `out`, if the window needs one.
+    pub(super) fn write_probe(&mut self, out: &mut Vec<u8>, now: Nanos) {
+        if let Some(key) = self.window.key_to_probe().filter(|_| self.checks.probe.is_none()) {
+            self.start_probe(key, now);
+            out.append(&mut self.out);
+        }
+    }
+
+    /// Encodes an acquire, with its wait rounded up. From `now` onward it may have been sent.
     pub(crate) fn write_acquire(
         &mut self,
         out: &mut Vec<u8>,
         id: RequestId,
         request: &Acquire,
         owner: u64,
-        wait: u16,
+        left: Nanos,
         now: Nanos,
     ) {
         let &Acquire { ref claim, lease, .. } = request;
         let passes = self.readers() && !claim.holds.is_empty();
-        if self.scheduling() && (claim.resumable || request.leader_only || passes) {
-            let text = self
-                .readers()
-                .then(|| frames::with_options(&claim.keys, claim.other_limits, &claim.holds, &claim.note));
+        let scheduled = self.scheduling() && (claim.resumable || request.leader_only || passes);
+        let wait = u16::try_from(left.div_ceil(SECOND)).unwrap_or(u16::MAX);
+        let wait_ms = (scheduled && left > 0 && self.milliseconds()).then(|| left.div_ceil(MILLISECOND));
+        if scheduled {
+            let text = self.readers().then(|| {
+                frames::with_options(&claim.keys, wait_ms, claim.other_limits, &claim.holds, &claim.note)
+            });
             // Equal times mean "new request", which the leader appends without estimating this clock's offset.
             let first = if request.leader_only || request.delayed { claim.since } else { now };
             frames::encode_w(
@@ -602,6 +670,9 @@ impl Session {
             let opcode = if self.extended { frames::Q } else { frames::ACQUIRE };
             frames::encode_acquire(out, opcode, wait, lease, owner, claim.key.as_bytes());
         }
+        if self.milliseconds() && !request.leader_only {
+            self.window.wrote(&claim.key);
+        }
         let wait_end = now + u64::from(wait) * SECOND;
         let sent = Sent {
             request: Some(id),
@@ -615,6 +686,8 @@ impl Session {
             try_acquire: wait == 0,
             check_at: if wait > 0 && self.inspection() { claim.deadline } else { NEVER },
             wait_end,
+            precise: wait_ms.is_some(),
+            written: self.window.written,
         };
         self.wake_by(sent.reply_by.min(sent.check_at));
         self.acquires.insert(owner, sent);
@@ -652,12 +725,16 @@ impl Session {
 
     /// Whether the server still owes a reply, even to an abandoned request.
     pub(crate) fn expects_reply(&self) -> bool {
-        !self.acquires.is_empty() || self.pending.expects_reply()
+        !self.acquires.is_empty() || self.checks.probe.is_some() || self.pending.expects_reply()
     }
 
     /// Whether closing the session would affect no request.
     pub(crate) fn is_idle(&self) -> bool {
-        self.queue.is_empty() && self.acquires.is_empty() && self.checks.is_empty() && self.pending.is_idle()
+        self.queue.is_empty()
+            && self.window.backlog.is_empty()
+            && self.acquires.is_empty()
+            && self.checks.is_empty()
+            && self.pending.is_idle()
     }
 
     #[cfg(test)]
@@ -677,8 +754,7 @@ impl Session {
 
     /// Empties a closed session's leader checks, and returns the requests that wait for nothing else.
     pub(crate) fn drain_checks(&mut self) -> Vec<RequestId> {
-        let checks = self.checks.take_overdue(NEVER).into_iter();
-        checks.filter(|(_, check)| check.reason == Reason::Busy).map(|(_, check)| check.request).collect()
+        self.checks.take(|check| check.reason == Reason::Busy).iter().map(|check| check.request).collect()
     }
 
     /// Detaches the resumable acquires from a deposed leader, so that they can queue at the new one.
@@ -762,24 +838,23 @@ impl Session {
 
     /// Fails the overdue leader checks, and starts those of the acquires whose wait is over.
     fn run_checks(&mut self, now: Nanos) {
-        for (id, check) in self.checks.take_overdue(now) {
-            self.reply(ReplyEvent::Checked(check.request, check.reason, Finding::Silent));
-            if check.asked {
-                self.pending.abandon((id, check.key));
-            }
+        let finding = if self.is_serving(now) { Finding::Behind } else { Finding::Silent };
+        for check in self.checks.take(|check| now >= check.reply_by) {
+            self.reply(ReplyEvent::Checked(check.request, check.reason, finding));
         }
         let mut next = self.checks.next_deadline();
         let mut due = Vec::new();
-        for (&owner, sent) in &mut self.acquires {
+        for sent in self.acquires.values_mut() {
             let Some(request) = sent.request else { continue };
             if now < sent.check_at {
                 next = next.min(sent.check_at);
                 continue;
             }
-            let asked = sent.wait_end > std::mem::replace(&mut sent.check_at, NEVER) + TIMEOUT_DUE;
-            due.push((owner, Check::new(request, Reason::WaitOver, sent.key.clone(), asked, now)));
+            let deadline = std::mem::replace(&mut sent.check_at, NEVER);
+            let asked = !sent.precise && sent.wait_end > deadline + TIMEOUT_DUE;
+            due.push((Check::new(request, Reason::WaitOver, asked, now), sent.key.clone()));
         }
-        due.into_iter().for_each(|(owner, check)| self.start_check(owner, check));
+        due.into_iter().for_each(|(check, key)| self.start_check(check, key, now));
         self.wake_by(next.max(now + SCAN * self.acquires.len() as Nanos));
     }
 }

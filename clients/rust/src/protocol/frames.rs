@@ -95,10 +95,17 @@ pub(crate) fn encode_w(
 }
 
 /// The text of a `W` with options, only for a `+r` server. `holds` are the fencing tokens that the caller keeps.
-pub(crate) fn with_options(keys: &str, other_limits: bool, holds: &[u64], note: &str) -> String {
+/// `wait_ms` needs `+m`.
+pub(crate) fn with_options(
+    keys: &str,
+    wait_ms: Option<u64>,
+    other_limits: bool,
+    holds: &[u64],
+    note: &str,
+) -> String {
     let note = (!note.is_empty()).then(|| format!("n{note}"));
-    let words =
-        other_limits.then(|| "o".to_owned()).into_iter().chain(holds.iter().map(|token| format!("h{token}")));
+    let flags = [wait_ms.map(|wait| format!("w{wait}")), other_limits.then(|| "o".to_owned())];
+    let words = flags.into_iter().flatten().chain(holds.iter().map(|token| format!("h{token}")));
     format!("{keys}\r{}", words.chain(note).collect::<Vec<_>>().join(" "))
 }
 

@@ -202,6 +202,7 @@ fn scheduling_frames_match_the_vectors() {
             let holds: Vec<u64> = holds.iter().map(|token| token.as_str().unwrap().parse().unwrap()).collect();
             keys = frames::with_options(
                 &keys,
+                case["wait_ms"].as_u64(),
                 case["other_limits"] == true,
                 &holds,
                 case["note"].as_str().unwrap_or_default(),

@@ -27,6 +27,8 @@ pub(crate) struct Banner {
     pub(crate) readers: bool,
     /// `+i`: the server supports `I` and notes.
     pub(crate) inspection: bool,
+    /// `+m`: `W` can give its wait in milliseconds, and the leader then sends `T` only while it has a majority.
+    pub(crate) milliseconds: bool,
     /// `+s`
     pub(crate) standalone: bool,
     /// `<first token>.<16 lower-case hex digits>`; `None` without membership.
@@ -80,6 +82,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
         scheduling: false,
         readers: false,
         inspection: false,
+        milliseconds: false,
         standalone: false,
         domain: None,
         first_token: 0,
@@ -96,6 +99,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
             "w" => banner.scheduling = true,
             "r" => banner.readers = true,
             "i" => banner.inspection = true,
+            "m" => banner.milliseconds = true,
             "s" => banner.standalone = true,
             "d" => {
                 let (first_token, _) = parse_domain(content)

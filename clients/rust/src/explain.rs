@@ -1,0 +1,56 @@
+//! Names the holder of a key in the message of a timeout.
+
+use std::time::Duration;
+
+use crate::clock::timeout;
+use crate::core::inspections::Answer;
+use crate::error::TicketError;
+use crate::protocol::fields::escaped;
+use crate::protocol::key_state::KeyState;
+use crate::shared::Handle;
+
+/// The longest that a timeout waits for the name of the holder.
+const EXPLAIN: Duration = Duration::from_millis(100);
+
+/// Adds the holder or the blocking key to a timeout, if the leader names it at once.
+pub(crate) async fn explain(handle: &Handle, keys: &str, mut error: TicketError) -> TicketError {
+    if error.is_unavailable() {
+        return error;
+    }
+    let TicketError::Timeout { detail } = &mut error else { return error };
+    let send = |key: &str| handle.with(|core| core.explain(key, handle.now()));
+    let inspections: Vec<_> = keys.split(' ').filter_map(send).collect();
+    let all_answered = async {
+        for inspection in &inspections {
+            inspection.wait().await;
+        }
+    };
+    timeout(EXPLAIN, all_answered).await;
+    let states = inspections.iter().filter_map(|one| match one.answer.get() {
+        Some(Answer::State(state)) if !state.holders.is_empty() || state.blocked_by.is_some() => Some(state),
+        _ => None,
+    });
+    if let Some(state) = states.min_by_key(|state| state.holders.is_empty()) {
+        let subject = if state.key == keys { "it".to_owned() } else { quoted(&state.key) };
+        *detail += &format!("; {subject} is {}", describe(state));
+    }
+    error
+}
+
+fn describe(state: &KeyState) -> String {
+    let Some(holder) = state.holders.first() else {
+        return format!(
+            "reserved by a request that waits for {}",
+            quoted(state.blocked_by.as_deref().unwrap_or(""))
+        );
+    };
+    let name = if holder.name.is_empty() { "another client".to_owned() } else { escaped(holder.name.as_bytes()) };
+    let note = if holder.note.is_empty() { String::new() } else { format!(", note {}", quoted(&holder.note)) };
+    let others =
+        if state.holder_count > 1 { format!(" and {} more", state.holder_count - 1) } else { String::new() };
+    format!("held by {name} (token {}{note}){others}", holder.token)
+}
+
+fn quoted(text: &str) -> String {
+    format!("'{}'", escaped(text.as_bytes()))
+}
