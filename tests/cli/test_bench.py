@@ -1,6 +1,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import itertools
 import json
 from array import array
 from typing import Any
@@ -12,7 +14,9 @@ from hypothesis import strategies as st
 from tests.support.cli_in_process import RunCli
 from tests.support.fake_admin import FakeAdmin
 from ticketing.cli.local.bench_load import Load, Samples, histogram, percentiles, report, run_load
+from ticketing.cli.local.bench_rush import Arrivals, Rush, arrive, run_rush
 from ticketing.client import TicketError
+from ticketing.testing import TemporaryNode
 
 MS = 1_000_000
 
@@ -84,8 +88,8 @@ def test_each_value_falls_in_one_bucket(values: list[int]) -> None:
 
 
 def fake(monkeypatch: pytest.MonkeyPatch, result: Samples) -> None:
-    async def run(*_: object, **__: object) -> Samples:
-        return result
+    async def run(_: object, load: Load, **__: object) -> dict[str, Any]:
+        return report(load, result)
 
     monkeypatch.setattr("ticketing.cli.commands.bench._run", run)
 
@@ -135,6 +139,65 @@ def test_unreachable_cluster_exits_7(
     assert run_cli("bench")[0] == 7
 
 
-@pytest.mark.parametrize("words", [["--clients", "0"], ["--keys", "x"], ["--time", "301"], ["--hold", "-1"]])
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["--clients", "0"],
+        ["--keys", "x"],
+        ["--time", "301"],
+        ["--hold", "-1"],
+        ["--rate", "0"],
+        ["--wait", "1"],
+        ["--rate", "5", "--clients", "5"],
+        ["--rate", "5", "--wait", "1h"],
+    ],
+)
 def test_invalid_options_exit_2(fake_admin: FakeAdmin, run_cli: RunCli, words: list[str]) -> None:
     assert run_cli("bench", *words)[0] == 2
+
+
+async def test_callers_arrive_although_none_has_been_served() -> None:
+    everybody = asyncio.Barrier(20)
+    arrivals = await arrive(everybody.wait, 100, 0.2, itertools.count(0, 10 * MS).__next__)
+    assert (arrivals, arrivals.behind) == (Arrivals(planned=20, started=20, late=0), False)
+
+
+def test_a_rush_reports_each_outcome_and_a_generator_that_fell_behind(
+    fake_admin: FakeAdmin, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = Clock()
+    errors = [TicketError(kind, "") for kind in ("timeout", "busy", "denied")]
+    errors.append(TicketError("timeout", "", unavailable=True))
+
+    class Stalling:
+        def lock(self, *_: object, **__: object) -> Any:
+            clock.now_ns = 1_010 * MS
+            if errors:
+                raise errors.pop()
+            return contextlib.nullcontext()
+
+    async def run(_: object, rush: Rush, **__: object) -> dict[str, Any]:
+        return await run_rush(Stalling(), rush, clock)  # type: ignore[arg-type]
+
+    monkeypatch.setattr("ticketing.cli.commands.bench._run", run)
+    code, out, err = run_cli("bench", "--rate", "10", "--time", "1")
+    assert code == 0
+    assert out.splitlines()[:6] == [
+        "5 callers arrived, and 1 per second were served",
+        "  served                    1   20.0%",
+        "  timed out                 1   20.0%",
+        "  refused as busy           1   20.0%",
+        "  told of an outage         1   20.0%",
+        "  failed: denied            1   20.0%",
+    ]
+    assert "fell behind: of 10 callers, it skipped 5 and started 4 over 50 ms late" in err
+
+
+@pytest.mark.process
+def test_a_rush_on_a_real_node_accounts_for_every_caller(run_cli: RunCli) -> None:
+    rush = ["--rate", "100", "--wait", "0", "--keys", "1", "--hold", "1", "--time", "0.3"]
+    with TemporaryNode() as node:
+        code, out, _ = run_cli("bench", *rush, "--config", str(node.config), "--json")
+    stats = json.loads(out)
+    assert (code, stats["arrivals"]["planned"], set(stats["failures"])) == (0, 30, {"timeout"})
+    assert stats["pairs"] + stats["failures"]["timeout"] == stats["arrivals"]["started"]

@@ -1,16 +1,19 @@
-"""The example service sells no seat twice, through a leader crash and an expired lease."""
+"""The example service sells no seat twice, through a rush, a leader crash and an expired lease."""
 
 import asyncio
+import random
 import signal
 import sqlite3
 import subprocess
 import sys
+import time
 from contextlib import closing, contextmanager
 
 import aiohttp
 import pytest
 
 from examples import seat_booking
+from ticketing.cli.local.bench_rush import arrive
 from ticketing.cli.local.cluster import DevCluster
 from ticketing.fencing import StaleTokenError
 from ticketing.testing import TemporaryNode
@@ -77,6 +80,33 @@ async def test_no_seat_is_sold_twice_when_the_leader_is_killed(tmp_path, monkeyp
     for seat, customer, status, body in replies:
         owner = sales[seat][1]
         assert (status, body["owners"]) == (200 if customer == owner else 409, {str(seat): owner})
+
+
+async def test_no_seat_is_sold_twice_in_a_rush(tmp_path, monkeypatch):
+    """Up to 2,000 customers arrive within a second, and each wants two adjacent seats of 40."""
+    database, choices = tmp_path / "seats.db", random.Random(1)
+    confirmed, statuses = [], set()
+
+    async def buy():
+        seat, customer = choices.randrange(39), f"customer-{choices.getrandbits(64)}"
+        async with http.put(
+            f"{choices.choice([first, second])}/seats/{seat},{seat + 1}/{customer}"
+        ) as response:
+            await response.read()
+            statuses.add(response.status)
+            if response.status == 200:
+                confirmed.extend([(seat, customer), (seat + 1, customer)])
+
+    with TemporaryNode() as node:
+        monkeypatch.setenv("TICKETING_CONFIG", str(node.config))
+        with service(database) as first, service(database) as second:
+            async with aiohttp.ClientSession() as http:
+                await arrive(buy, 2_000, 1, time.monotonic_ns)
+
+    sales = recorded_sales(database)
+    assert {200, 423} <= statuses <= {200, 409, 423}
+    assert len(dict(sales)) == len(sales)
+    assert sorted(confirmed) == sales
 
 
 async def test_a_held_seat_blocks_no_other_seat(tmp_path, monkeypatch):

@@ -9,8 +9,9 @@ from typing import Annotated, Any
 import typer
 
 from ticketing.cli.arguments import client_access, seconds, whole_number
-from ticketing.cli.errors import CommandFailed, say
-from ticketing.cli.local.bench_load import Load, Samples, report, run_load
+from ticketing.cli.errors import CommandFailed, say, usage_error
+from ticketing.cli.local.bench_load import Load, report, run_load
+from ticketing.cli.local.bench_rush import LATE_S, Rush, run_rush
 from ticketing.cli.locking.connection import open_broker, wait_for_leader
 from ticketing.cli.options import (
     AllowFutureDomain,
@@ -18,12 +19,14 @@ from ticketing.cli.options import (
     example,
     new_app,
 )
-from ticketing.cli.result import Lines, Result
+from ticketing.cli.result import Lines, Note, Result, warning
 from ticketing.inputs.client_file import Access, read_client_file
-from ticketing.protocol.fields import LEASE_MAX
+from ticketing.protocol.fields import LEASE_MAX, WAIT_MAX
 
 CLIENTS_MAX = 100_000
+RATE_MAX = 100_000
 _BAR = 40
+_OUTCOMES = {"timeout": "timed out", "busy": "refused as busy", "unavailable": "told of an outage"}
 
 app = new_app()
 
@@ -31,13 +34,21 @@ app = new_app()
 @app.command(epilog=example("ticketing bench --dev --clients 100 --keys 10 --time 5"))
 def bench(
     dev: Annotated[bool, typer.Option("--dev", help="Use a temporary three-node cluster.")] = False,
-    clients: Annotated[str, typer.Option(metavar="N", help="The number of concurrent clients.")] = "50",
+    clients: Annotated[
+        str | None, typer.Option(metavar="N", help="The number of concurrent clients. Default: 50.")
+    ] = None,
     keys: Annotated[
         str | None,
-        typer.Option(metavar="N", help="The number of keys. Default: one per client."),
+        typer.Option(metavar="N", help="The number of keys. Default: one per client or caller."),
     ] = None,
     time_s: Annotated[str, typer.Option("--time", metavar="DURATION", help="Run time, 1 to 300 s.")] = "5",
     hold: Annotated[str, typer.Option(metavar="DURATION", help="How long each lock is held.")] = "0",
+    rate: Annotated[
+        str | None, typer.Option(metavar="N", help="Rehearse a rush of N new callers a second.")
+    ] = None,
+    wait: Annotated[
+        str | None, typer.Option(metavar="DURATION", help="How long each caller of --rate waits. Default: 2.")
+    ] = None,
     *,
     context: ClientContext,
     allow_future_domain: AllowFutureDomain = False,
@@ -46,14 +57,23 @@ def bench(
 
     Clients in one process acquire and release locks in a loop. The keys start with `bench/` and a random id, so other
     locks are not touched, but the load on the cluster is real. Exits with 1 if no lock was acquired.
+
+    With --rate, callers arrive on schedule, whether or not earlier ones were served. Each picks a key at random, and
+    gives up after --wait. The command warns if it could not keep that schedule itself.
     """
-    count = whole_number(clients, "--clients", 1, CLIENTS_MAX)
-    load = Load(
-        clients=count,
-        keys=count if keys is None else whole_number(keys, "--keys", 1, CLIENTS_MAX),
-        seconds=seconds(time_s, "--time", 1, 300, above_zero=True),
-        hold_s=seconds(hold, "--hold", 0, LEASE_MAX),
-    )
+    key_count = None if keys is None else whole_number(keys, "--keys", 1, CLIENTS_MAX)
+    run_s, hold_s = seconds(time_s, "--time", 1, 300, above_zero=True), seconds(hold, "--hold", 0, LEASE_MAX)
+    load: Load | Rush
+    if rate is None:
+        if wait is not None:
+            raise usage_error("--wait applies only to a rush", hint="add --rate, or leave out --wait")
+        count = 50 if clients is None else whole_number(clients, "--clients", 1, CLIENTS_MAX)
+        load = Load(count, key_count or count, run_s, hold_s)
+    else:
+        if clients is not None:
+            raise usage_error("--rate and --clients both set the load", hint="leave out one of them")
+        wait_s = 2 if wait is None else seconds(wait, "--wait", 0, WAIT_MAX)
+        load = Rush(whole_number(rate, "--rate", 1, RATE_MAX), wait_s, key_count, run_s, hold_s)
     debug = context.invocation.debug
     if dev:
         from ticketing.cli.local.cluster import DevCluster
@@ -61,34 +81,67 @@ def bench(
         with DevCluster(3) as cluster:
             say("Starting three nodes.")
             cluster.wait_for(cluster.view, "a leader")
-            samples = asyncio.run(_run(read_client_file(cluster.config), load, debug=debug))
+            stats = asyncio.run(_run(read_client_file(cluster.config), load, debug=debug))
     else:
         access = client_access(context.flags)
-        samples = asyncio.run(_run(access, load, debug=debug, allow_future_domain=allow_future_domain))
-    stats, failure = report(load, samples), None
-    if not samples.acquire_ns:
-        reasons = ", ".join(f"{kind}: {number}" for kind, number in samples.failures.items())
+        stats = asyncio.run(_run(access, load, debug=debug, allow_future_domain=allow_future_domain))
+    failure = None
+    if not stats["pairs"]:
+        reasons = ", ".join(f"{kind}: {number}" for kind, number in stats["failures"].items())
         failure = CommandFailed(
             f"no lock was acquired ({reasons or 'no response in time'})", hint="run `ticketing status`"
         )
+    if isinstance(load, Rush):
+        return Result(stats, _show_rush(stats), notes=_warnings(stats["arrivals"]), failure=failure)
     return Result(stats, _show(stats), failure=failure)
 
 
-async def _run(access: Access, load: Load, *, debug: bool, allow_future_domain: bool = False) -> Samples:
+async def _run(
+    access: Access, load: Load | Rush, *, debug: bool, allow_future_domain: bool = False
+) -> dict[str, Any]:
     async with open_broker(
         access, debug=debug, name="ticketing-bench", allow_future_domain=allow_future_domain
     ) as broker:
         await wait_for_leader(broker, access)
+        if isinstance(load, Rush):
+            say(
+                f"Starting {load.rate} callers a second for {load.seconds:g} s. Each waits up to {load.wait_s:g} s."
+            )
+            return await run_rush(broker, load, time.perf_counter_ns)
         say(f"Running {load.clients} clients on {load.keys} keys for {load.seconds:g} s.")
-        return await run_load(broker, load, time.perf_counter_ns)
+        return report(load, await run_load(broker, load, time.perf_counter_ns))
+
+
+def _warnings(arrivals: dict[str, Any]) -> list[Note]:
+    if not arrivals["behind"]:
+        return []
+    text = (
+        f"the load generator fell behind: of {arrivals['planned']} callers, it skipped"
+        f" {arrivals['planned'] - arrivals['started']} and started {arrivals['late']} over {LATE_S * 1000:g} ms late."
+        " The result may show its limit and not the cluster's. Run several copies at a lower --rate, on idle cores."
+    )
+    return [warning(text)]
+
+
+def _show_rush(stats: dict[str, Any]) -> Lines:
+    callers = stats["arrivals"]["started"]
+    yield f"{callers} callers arrived, and {stats['pairs_per_s']:.0f} per second were served"
+    failures = dict.fromkeys(_OUTCOMES, 0) | stats["failures"]
+    rows = {_OUTCOMES.get(kind, f"failed: {kind}"): count for kind, count in failures.items()}
+    for title, count in {"served": stats["pairs"], **rows}.items():
+        yield f"  {title:<18} {count:>8}  {count / max(callers, 1):>6.1%}"
+    yield from _latencies(stats)
+
+
+def _latencies(stats: dict[str, Any]) -> Lines:
+    for name in ("acquire", "release"):
+        if (row := stats[f"{name}_ms"]) is not None:
+            yield f"{name}  " + "  ".join(f"{key} {value:.2f} ms" for key, value in row.items())
 
 
 def _show(stats: dict[str, Any]) -> Lines:
     yield (f"{stats['pairs']} locks acquired and released, {stats['pairs_per_s']:.0f} per second")
-    for name in ("acquire", "release"):
-        row = stats[f"{name}_ms"]
-        if row is not None:
-            yield (f"{name}  " + "  ".join(f"{key} {value:.2f} ms" for key, value in row.items()))
+    yield from _latencies(stats)
     most = max((row["count"] for row in stats["histogram"]), default=0)
     if most:
         yield ("acquire")

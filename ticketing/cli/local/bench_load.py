@@ -1,4 +1,4 @@
-"""The workload and statistics of `ticketing bench`."""
+"""The closed loop and the statistics of `ticketing bench`."""
 
 from __future__ import annotations
 
@@ -86,12 +86,14 @@ async def _client(
 
 def report(load: Load, result: Samples) -> dict[str, Any]:
     """Return the output of `bench -o json`."""
+    return {"clients": load.clients, "keys": load.keys, "hold_s": load.hold_s} | statistics(result)
+
+
+def statistics(result: Samples) -> dict[str, Any]:
+    """Return the part of the output that both workloads share."""
     took_s = result.took_ns / 1e9
     pairs = len(result.release_ns)
     return {
-        "clients": load.clients,
-        "keys": load.keys,
-        "hold_s": load.hold_s,
         "seconds": round(took_s, 3),
         "pairs": pairs,
         "pairs_per_s": round(pairs / took_s, 1) if took_s else 0.0,

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import math
+import random
+import secrets
 from collections.abc import Callable, Coroutine
 from typing import Any, NamedTuple
 
-from ticketing.client import TicketError
+from ticketing.cli.local.bench_load import LEASE_S, Samples, statistics
+from ticketing.client import TicketBroker, TicketError
 
 TICK_S = 0.001
 LATE_S = 0.05
@@ -16,6 +20,17 @@ SKIP_S = 0.5
 OPEN_MAX = 200_000
 """Bounds the generator's memory. By default, a cluster queues no more requests than this."""
 BEHIND_SHARE = 0.05
+
+
+class Rush(NamedTuple):
+    """The parameters of a run."""
+
+    rate: int
+    wait_s: float
+    keys: int | None
+    """Each caller picks one at random. None gives each caller its own."""
+    seconds: float
+    hold_s: float
 
 
 class Arrivals(NamedTuple):
@@ -60,3 +75,29 @@ async def arrive(
 def outcome(error: TicketError) -> str:
     """Return the error's kind, or `unavailable` if its caller was told of an outage."""
     return "unavailable" if error.unavailable else str(error.kind)
+
+
+async def run_rush(broker: TicketBroker, rush: Rush, clock_ns: Callable[[], int]) -> dict[str, Any]:
+    """Run the workload, and return the output of `bench --rate -o json`. Every lock has then been released."""
+    samples, run_id, numbers = Samples(), secrets.token_hex(4), itertools.count()
+
+    async def call() -> None:
+        number = random.randrange(rush.keys) if rush.keys else next(numbers)  # noqa: S311 - no secret
+        asked_ns = clock_ns()
+        try:
+            async with broker.lock(f"bench/{run_id}/{number}", wait=rush.wait_s, lease=LEASE_S):
+                held_ns = clock_ns()
+                await asyncio.sleep(rush.hold_s)
+                released_ns = clock_ns()
+        except TicketError as error:
+            samples.failed(outcome(error))
+        else:
+            samples.acquire_ns.append(held_ns - asked_ns)
+            samples.release_ns.append(clock_ns() - released_ns)
+
+    began_ns = clock_ns()
+    arrivals = await arrive(call, rush.rate, rush.seconds, clock_ns)
+    samples.took_ns = max(clock_ns() - began_ns, round(rush.seconds * 1e9))
+    return (
+        rush._asdict() | statistics(samples) | {"arrivals": arrivals._asdict() | {"behind": arrivals.behind}}
+    )
