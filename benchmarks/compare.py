@@ -21,9 +21,6 @@ from benchmarks.systems.etcd import Etcd
 from benchmarks.systems.ours import ThreeNodesCompiled
 from tests.compiled.runs import COMPILED, is_current
 
-SALE_FACTOR = 2
-"""A sale is measured for this many times as long, because one wait can take a second."""
-
 
 def run(results: Results, part: str, rounds: int, seconds: float, without: Collection[str] = ()) -> None:
     """Run the workloads of a part, in reversed order of systems every other round."""
@@ -43,11 +40,10 @@ def run(results: Results, part: str, rounds: int, seconds: float, without: Colle
             if Etcd.name in systems:
                 syncs += disk.sync_times_ms(Etcd.storage)
             for workload, subjects in plan.items():
-                length_s = seconds * (SALE_FACTOR if workload.seats else 1)
                 for system, client in subjects[:: -1 if number % 2 else 1]:
-                    stats = load.measure(systems[system], client, workload, length_s)
+                    stats = load.measure(systems[system], client, workload, seconds)
                     labels = {"workload": workload.name, "system": system, "client": client, "round": number}
-                    results.add("runs", part, labels | {"seconds": length_s} | stats)
+                    results.add("runs", part, labels | {"seconds": seconds} | stats)
                     title = page.label(system, client)
                     print(
                         f"{number + 1}/{rounds} {workload.name}, {title}: {stats['rate']:,.0f}/s", flush=True
@@ -66,7 +62,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("part", nargs="?", choices=WORKLOADS, default=LOOPBACK, help="network needs root")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=1.0, help="measured time of each run")
+    parser.add_argument("--seconds", type=float, default=3.0, help="measured time of each run")
     parser.add_argument("--without", nargs="*", default=[], choices=SYSTEMS, help="systems to leave out")
     options = parser.parse_args()
     if options.part == NETWORK and os.geteuid() != 0:

@@ -11,8 +11,10 @@ from typing import Any
 
 from benchmarks import failover, plan
 from benchmarks.figure import NOT_MEASURED, Figure, markdown, number, with_range
-from benchmarks.native.plan import MEMORY, SPEED
+from benchmarks.native.plan import SPEED
 from benchmarks.results import FILE, Results
+from benchmarks.rush import chart
+from benchmarks.rush import tables as rush
 from benchmarks.systems.processes import PROJECT
 
 PAGES = (
@@ -20,6 +22,7 @@ PAGES = (
     "docs/performance.md",
     "docs/performance/details.md",
     "docs/performance/libraries.md",
+    "docs/performance/rush.md",
     "docs/operations/sizing.md",
 )
 COLUMNS = {
@@ -108,7 +111,6 @@ def headline(results: Results) -> str:
     groups = runs_of(results, plan.NETWORK)
     columns = {
         "Locks/s, 1 process": (plan.ONE_PROCESS, "rate", 1, ""),
-        "Locks/s, 16 processes": (plan.PROCESSES, "rate", 1, ""),
         "Locks/s, 64 asyncio tasks": (plan.TASKS, "rate", 1, ""),
         "Sale: sales/s": (plan.SALE, "rate", 1, ""),
         "Sale: longest wait": (plan.SALE, "max_us", 1000, " ms"),
@@ -221,12 +223,12 @@ def conditions(results: Results) -> str:
 
 
 def durations(results: Results) -> str:
-    groups = results.grouped("runs", "part", "workload", "seconds")
+    groups = results.grouped("rushes", "part", "seconds") | results.grouped("runs", "part", "seconds")
     rows = [
-        [f"`{part}`", workload, str(len({run["round"] for run in runs})), f"{seconds:g}"]
-        for (part, workload, seconds), runs in groups.items()
+        [f"`{part}`", str(len({run["round"] for run in runs})), f"{seconds:g}"]
+        for (part, seconds), runs in groups.items()
     ]
-    return markdown(["Part", "Workload", "Rounds", "Measured seconds per round"], rows)
+    return markdown(["Part", "Rounds", "Measured seconds per round"], rows)
 
 
 BLOCKS: dict[str, Callable[[Results], str]] = {
@@ -241,12 +243,13 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     "network": partial(throughput, part=plan.NETWORK),
     "failover": failovers,
     "capacity": capacity,
-    "ratios": ratios,
-    "loopback": partial(throughput, part=plan.LOOPBACK),
     "figures": lambda results: figures(results, "queue_failover", "resume", "gateway"),
     "sizing": lambda results: figures(results, "sizing"),
     SPEED: partial(throughput, part=SPEED),
-    MEMORY: heaps,
+    **rush.BY_PART,
+    "rush-side-effects": rush.side_effects,
+    "chart": partial(chart.link, path=str(chart.FILE.relative_to("docs"))),
+    "headline-chart": partial(chart.link, path=str(chart.FILE)),
 }
 
 
@@ -259,8 +262,11 @@ def with_blocks(page: str, results: Results) -> str:
 
 
 def write_pages(output: Path = PROJECT) -> None:
-    """Write all pages below `output`, from the results there."""
+    """Write all pages and the chart below `output`, from the results there."""
     results = Results.read(output / FILE)
+    if drawing := chart.draw(results):
+        (output / chart.FILE).parent.mkdir(parents=True, exist_ok=True)
+        (output / chart.FILE).write_text(drawing)
     for page in PAGES:
         (output / page).parent.mkdir(parents=True, exist_ok=True)
         (output / page).write_text(with_blocks((PROJECT / page).read_text(), results))

@@ -25,7 +25,7 @@ class Subject(NamedTuple):
 
 OURS, PLAIN, COMPILED = (Subject(one.name) for one in (ThreeNodes, ThreeNodesPlain, ThreeNodesCompiled))
 REDIS = Subject(Redis.name)
-HEADLINE = (OURS, Subject(Etcd.name), Subject(Postgres.name), REDIS, Subject(RedisWithReplica.name))
+HEADLINE = (OURS, Subject(Etcd.name), Subject(Postgres.name), REDIS)
 
 ONE_PROCESS = Workload("1 process", "processes", 1)
 PROCESSES = Workload("16 processes", "processes", 16, warm_up_s=2.0)
@@ -36,8 +36,13 @@ NETWORK, LOOPBACK = "network", "loopback"
 """In the network part, each server has its own host, 1 ms from the others and from the clients."""
 WORKLOADS = {
     NETWORK: {
-        ONE_PROCESS: (OURS, Subject(ThreeNodes.name, UNCONFIRMED), *HEADLINE[1:]),
-        PROCESSES: HEADLINE,
+        ONE_PROCESS: (
+            OURS,
+            Subject(ThreeNodes.name, UNCONFIRMED),
+            *HEADLINE[1:],
+            Subject(RedisWithReplica.name),
+        ),
+        PROCESSES: (OURS, Subject(Postgres.name)),
         TASKS: HEADLINE,
         SALE: HEADLINE,
     },

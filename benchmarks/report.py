@@ -1,6 +1,6 @@
 """Run every published benchmark and regenerate the performance pages.
 
-Needs root, an idle machine and the tools for Go, Node and the JVM.
+Needs root, an idle machine and the tools for Go, Node, Rust and the JVM.
 A full run discards all earlier results. Each part runs in its own process, so a failed part loses nothing else.
 Name parts to repeat only those.
 """
@@ -19,34 +19,35 @@ from pathlib import Path
 from benchmarks import compare, failover, page, plan
 from benchmarks.figure import print_figures
 from benchmarks.native import measure
-from benchmarks.native.plan import LANGUAGES, MEMORY, REFERENCE, SPEED
+from benchmarks.native.plan import LANGUAGES, REFERENCE, SPEED
 from benchmarks.results import FILE, Results
+from benchmarks.rush import parts as rush
+from benchmarks.rush import plan as rush_plan
 from benchmarks.support import peers
 from benchmarks.systems.processes import PROJECT
 
 MODULES = ("sizing", "queue_failover", "resume", "gateway")
 """Each has a function `figures(quick)`."""
-PARTS = (*plan.WORKLOADS, failover.PART, SPEED, MEMORY, *MODULES)
-ROUNDS = 5
-SECONDS = {plan.NETWORK: 0.8, plan.LOOPBACK: 1.0, SPEED: 1.0}
-QUICK_S = 0.5
-PAIRS, QUICK_PAIRS = 100_000, 5_000
+PARTS = (plan.NETWORK, failover.PART, SPEED, *MODULES)
+ROUNDS = {rush_plan.PEERS: 2, plan.NETWORK: 2, failover.PART: 3, SPEED: 2}
+"""The other parts run once, so that the whole report takes less than a quarter of an hour."""
+SECONDS, QUICK_S = 3.0, 0.5
 PART_S = 420.0
 CLEAN_UP_S = 10.0
 
 
 def run_part(part: str, path: Path, quick: bool) -> None:
     results = Results.read(path)
-    rounds, seconds = (1, QUICK_S) if quick else (ROUNDS, SECONDS.get(part))
-    if part in plan.WORKLOADS:
-        # Compiling would take several minutes, so only `benchmarks.compare` measures that build.
-        compare.run(results, part, rounds, seconds, without=[plan.COMPILED.system])
+    rounds, seconds = (1, QUICK_S) if quick else (ROUNDS.get(part, 1), SECONDS)
+    if part in rush_plan.PARTS:
+        rush.run_part(rush.Run(results, part, rounds, seconds))
+    elif part == plan.NETWORK:
+        compare.run(results, part, rounds, seconds)
     elif part == failover.PART:
         failover.run(results, rounds)
     elif part == SPEED:
-        measure.speed(results, [REFERENCE, *LANGUAGES], rounds, seconds)
-    elif part == MEMORY:
-        measure.memory(results, LANGUAGES, QUICK_PAIRS if quick else PAIRS)
+        published = [one._replace(rows=tuple(row for row in one.rows if row.published)) for one in LANGUAGES]
+        measure.speed(results, [REFERENCE, *published], rounds, seconds)
     else:
         for figure in importlib.import_module(f"benchmarks.{part}").figures(quick):
             results.add_figure(part, figure)
@@ -93,9 +94,10 @@ def main() -> None:
         parser.error("network namespaces need root: run this as root, or use `make bench`")
     parts = options.parts or list(PARTS)
     peers.install()
-    if {SPEED, MEMORY} & set(parts):
-        for language in LANGUAGES:  # Now, so that a failed build does not end a long run.
-            language.build()
+    if {SPEED, rush_plan.CLIENTS} & set(parts):
+        for client in rush_plan.ALL_CLIENTS:  # Now, so that a failed build does not end a long run.
+            if client.build:
+                client.build()
     output = peers.TOOLS / "quick" if options.quick else PROJECT
     if not options.parts or not (output / FILE).exists():
         Results().write(output / FILE)

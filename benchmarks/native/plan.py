@@ -18,7 +18,7 @@ from benchmarks.systems.system import first_line
 
 FOLDER = PROJECT / "benchmarks" / "native"
 SPEED, MEMORY = "libraries", "library_memory"
-"""The two parts of the report."""
+"""The report publishes only the first of these parts."""
 
 
 class Row(NamedTuple):
@@ -27,6 +27,8 @@ class Row(NamedTuple):
     client: str
     title: str
     system: str
+    published: bool = True
+    """False leaves the row out of the report, which has a time limit."""
 
 
 class Program(NamedTuple):
@@ -66,7 +68,6 @@ def build_go() -> Program:
     versions = [
         f"Go {first_line('go', 'env', 'GOVERSION').removeprefix('go')}",
         f"redsync {required['github.com/go-redsync/redsync/v4']}",
-        f"etcd client {required['go.etcd.io/etcd/client/v3']}",
     ]
     return Program([str(folder / "build" / "worker")], ", ".join(versions))
 
@@ -113,7 +114,7 @@ LANGUAGES = (
         (
             Row("ticketing", "Go library", ThreeNodes.name),
             Row("redsync", "redsync", Redis.name),
-            Row("etcd", "etcd's mutex", Etcd.name),
+            Row("etcd", "etcd's mutex", Etcd.name, published=False),
         ),
     ),
     Language(
@@ -121,7 +122,7 @@ LANGUAGES = (
         build_jvm,
         (
             Row("ticketing", "JVM library", ThreeNodes.name),
-            Row("ticketing-async", "JVM library, asynchronous", ThreeNodes.name),
+            Row("ticketing-async", "JVM library, asynchronous", ThreeNodes.name, published=False),
             Row("redisson", "Redisson", Redis.name),
         ),
     ),
