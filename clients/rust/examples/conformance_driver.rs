@@ -204,12 +204,12 @@ impl Driver {
         let (started, runs) = mpsc::unbounded_channel();
         locked(&self.elections).insert(number(call, "id")?, Arc::new(runs.into()));
         let lock = self.broker(call)?.lock(text(call, "key")?).lease(time(call, "lease_ms")?);
-        let failed = lock.lead(|term| {
+        let result = lock.try_lead(|term| {
             let (fail, finished) = oneshot::channel();
             started.send(Run { term, fail }).ok();
-            finished
+            async { if finished.await == Ok(true) { Err("the work failed") } else { Ok(()) } }
         });
-        if failed.await? == Ok(true) { Err(Failure::Work) } else { Ok(json!({})) }
+        result.await?.map(|()| json!({})).map_err(|_| Failure::Work)
     }
 
     async fn term(&self, call: &Value) -> Result<Value, Failure> {

@@ -253,9 +253,16 @@ impl TicketBroker {
     /// Closing starts immediately and continues while the runtime runs, even if you do not await the future.
     /// Repeated and concurrent calls are safe. A ticket that is still held afterwards stays locked until its lease
     /// expires. An election's work is told to stop, and has half a second to end so that its lock is released.
+    ///
+    /// During a [`drain`](Self::drain), this only waits for the drain to end. Work that holds a ticket should
+    /// therefore not await it: the two would wait for each other until the drain's timeout.
     pub fn close(&self) -> Closing {
         let now = self.handle.now();
-        self.handle.with(|core| core.close(now));
+        self.handle.with(|core| {
+            if core.pool.draining.is_none() {
+                core.close(now);
+            }
+        });
         let handle = self.handle.clone();
         Closing(Box::pin(async move { closed(&handle).await }))
     }
@@ -264,34 +271,41 @@ impl TicketBroker {
     ///
     /// Waiting acquires end as in [`close`](Self::close), and each election tells its work to stop. Open tickets are
     /// still extended and can be released. The future returns true if every ticket was released, dropped, detached or
-    /// lost in time. Otherwise the remaining locks stay held until their leases expire, because their work may still run.
+    /// lost in time, and every election's work has ended. Otherwise the remaining locks stay held until their leases
+    /// expire, because their work may still run.
     ///
     /// Draining starts immediately and continues while the runtime runs, even if you do not await the future.
+    /// A second call waits for the first drain, whose timeout stays. A ticket whose release has failed counts as ended.
     pub fn drain(&self, timeout: Duration) -> impl Future<Output = bool> + Send + use<> {
         let handle = self.handle.clone();
         let now = handle.now();
         handle.with(|core| core.drain(now + nanos(timeout), now));
-        // Only a bound broker has a timer task.
-        let bind = |handle: &Handle| {
-            if handle.bind().is_err() || !handle.with(|core| core.bound()) {
-                handle.with(|core| core.close(handle.now()));
-            }
-        };
-        bind(&handle);
+        bind_or_close(&handle);
         async move {
-            let ended = |core: &Core| (core.pool.closing || !core.bound()).then_some(core.pool.closing);
-            while !handle.until(|core| &core.effects.task_finished, ended).await {
-                bind(&handle);
-            }
             closed(&handle).await;
             handle.with(|core| core.drained)
         }
     }
 }
 
-/// Waits until a closing broker's tasks have stopped, and then briefly for its event hook.
+/// A drain needs the timer task, which only a bound broker has.
+fn bind_or_close(handle: &Handle) {
+    if handle.bind().is_err() || !handle.with(|core| core.bound()) {
+        handle.with(|core| core.close(handle.now()));
+    }
+}
+
+/// Waits until a draining or closing broker's tasks have stopped, and then briefly for its event hook.
 async fn closed(handle: &Handle) {
+    let ended = |core: &Core| (core.pool.closing || !core.bound()).then_some(core.pool.closing);
+    while !handle.until(|core| &core.effects.task_finished, ended).await {
+        bind_or_close(handle);
+    }
     handle.until(|core| &core.effects.task_finished, |core| (!core.has_tasks()).then_some(())).await;
+    // A loss can end a drain before the lease's own task has reported it.
+    for lease in handle.with(|core| core.leases()) {
+        lease.report_loss(handle.now());
+    }
     if let Some(events) = handle.events().filter(|_| tokio::runtime::Handle::try_current().is_ok()) {
         let delivered = async {
             while !events.flush(Duration::ZERO) {
@@ -321,7 +335,7 @@ impl TicketBroker {
     }
 
     pub(crate) fn has_leases(&self) -> bool {
-        self.handle.with(|core| core.has_leases())
+        self.handle.with(|core| !core.leases().is_empty())
     }
 
     pub(crate) fn sessions(&self) -> usize {

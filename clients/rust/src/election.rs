@@ -2,6 +2,7 @@
 //!
 //! Invariant: a candidate runs at most one term at a time, and gives up a term's lock only after its work has ended.
 
+use std::fmt::Display;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,12 +28,12 @@ impl Term {
         Self { ticket: Arc::new(ticket), election }
     }
 
-    /// Waits until the work must stop: the ticket is lost or released, the broker closes or drains, or
+    /// Waits until the work must stop: the ticket is lost, its release begins, the broker closes or drains, or
     /// the election's future was dropped.
     pub async fn stopped(&self) {
         let dropped = async { self.election.clone()?.changed().await.err() };
         tokio::select! {
-            _ = self.ticket.wait_lost() => {}
+            _ = self.ticket.wait_lost_or(|inner| inner.given_up) => {}
             () = self.ticket.handle().shutting_down() => {}
             Some(_) = dropped => {}
         }
@@ -61,13 +62,54 @@ impl Lock {
     /// it discards the work's result and stands again, because a failure may have been the first sign of the loss.
     /// Otherwise it returns that result. The request's wait and `auto_extend` do not apply.
     ///
+    /// A shutdown discards the result too, so use [`try_lead`](Self::try_lead) for work that can fail.
+    ///
     /// Drop the future to leave the election. That drops the work, and the last clone of its `Term` releases the lock.
     ///
     /// # Errors
     ///
     /// `Closed` once the broker closes or drains and the work has ended, and errors that waiting cannot cure, such as
     /// `InvalidInput`, `Auth` and `Denied`.
-    pub async fn lead<T, F: Future<Output = T>>(self, mut work: impl FnMut(Term) -> F) -> Result<T, TicketError> {
+    pub async fn lead<T, F: Future<Output = T>>(self, work: impl FnMut(Term) -> F) -> Result<T, TicketError> {
+        // Nothing tells whether a `T` is an error, but one without content cannot be.
+        let discard = |_| {
+            if size_of::<T>() > 0 {
+                log!(
+                    Warn,
+                    "`lead` discarded the result of work that was stopped; use `try_lead` to see its errors"
+                );
+            }
+        };
+        self.stand(work, |_| false, discard).await
+    }
+
+    /// Like [`lead`](Self::lead), for work that can fail. No error of the work goes unseen.
+    ///
+    /// If the work fails while the broker closes or drains, the result is `Ok(Err(error))` instead of `Closed`. If it
+    /// fails after a lost lease, the election logs the error and stands again.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`lead`](Self::lead).
+    pub async fn try_lead<T, E: Display, F: Future<Output = Result<T, E>>>(
+        self,
+        work: impl FnMut(Term) -> F,
+    ) -> Result<Result<T, E>, TicketError> {
+        let discard = |result| {
+            if let Err(error) = result {
+                log!(Warn, "a leader's work failed, and its lease was lost or its election dropped: {error}");
+            }
+        };
+        self.stand(work, Result::is_err, discard).await
+    }
+
+    /// A shutdown returns a result that `is_error`. `discard` gets every result that is not returned.
+    async fn stand<T, F: Future<Output = T>>(
+        self,
+        mut work: impl FnMut(Term) -> F,
+        is_error: fn(&T) -> bool,
+        discard: fn(T),
+    ) -> Result<T, TicketError> {
         let lock = self.wait(Duration::MAX).auto_extend(true).confirm_release(true);
         let handle = lock.handle.clone();
         let (_running, election) = watch::channel(());
@@ -75,11 +117,17 @@ impl Lock {
             match lock.clone().await {
                 Ok(ticket) => {
                     let term = Term::new(ticket, Some(election.clone()));
-                    if let Some(result) = serve(term, &mut work).await {
+                    if term.is_stopped() {
+                        continue;
+                    }
+                    let mut ended = Unreturned { result: Some(work(term.clone()).await), discard };
+                    let finished = end(term).await;
+                    let wanted = |result: &mut T| finished || (is_error(result) && handle.is_shutting_down());
+                    if let Some(result) = ended.result.take_if(wanted) {
                         return Ok(result);
                     }
                 }
-                Err(_) if handle.is_shutting_down() => break,
+                Err(error) if is_temporary(&error) && handle.is_shutting_down() => break,
                 Err(error) if is_temporary(&error) => {
                     log!(Warn, "standing for election again: {error}");
                     let pause = Duration::from_nanos(handle.with(|core| core.pool.jittered(SECOND / 2)));
@@ -92,25 +140,30 @@ impl Lock {
     }
 }
 
+/// A term's result. It reaches `discard` even if the election is dropped while it waits for the release.
+struct Unreturned<T> {
+    result: Option<T>,
+    discard: fn(T),
+}
+
+impl<T> Drop for Unreturned<T> {
+    fn drop(&mut self) {
+        self.result.take().map(self.discard);
+    }
+}
+
 fn is_temporary(error: &TicketError) -> bool {
     use TicketErrorKind::{Busy, Closed, Indeterminate, InsufficientLease};
     // Without a shutdown, `Closed` means that the broker's runtime has ended. The next call binds it to this one.
     error.is_unavailable() || matches!(error.kind(), Busy | Closed | Indeterminate | InsufficientLease)
 }
 
-/// Runs one term and releases its lock. Returns the work's result, unless a loss or a shutdown ended the term.
-async fn serve<T, F: Future<Output = T>>(term: Term, work: &mut impl FnMut(Term) -> F) -> Option<T> {
-    if term.is_stopped() {
-        return None;
-    }
-    let result = work(term.clone()).await;
-    if term.lost() {
-        term.release_unconfirmed().ok();
-        return None;
-    }
+/// Releases the lock of a term whose work has returned. Returns false if a loss or a shutdown had stopped the work.
+async fn end(term: Term) -> bool {
     let shutdown = term.handle().is_shutting_down();
-    // A revocation shows only in the reply. Without a reply, the successor waits for the lease to expire. A closing
-    // broker refuses this call, but sends the release of the dropped ticket.
-    let revoked = term.release().await == Ok(false);
-    (!shutdown && !revoked).then_some(result)
+    // A revocation shows only in the reply. Without a reply, the successor waits for the lease to expire.
+    let lost = term.lost() || term.release().await == Ok(false);
+    // A closing broker refuses `release`, and the program may have kept a clone of the term.
+    term.abandon();
+    !shutdown && !lost
 }

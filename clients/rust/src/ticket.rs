@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::arguments;
 use crate::clock::SECOND;
-use crate::core::lease::LeaseState;
+use crate::core::lease::{Inner, LeaseState};
 use crate::core::requests::{Claim, Retry};
 use crate::core::types::{Key, Response};
 use crate::core::{RETRY_TIMEOUT, expires_by};
@@ -181,6 +181,11 @@ impl Ticket {
     /// # }
     /// ```
     pub async fn wait_lost(&self) -> bool {
+        self.wait_lost_or(|inner| inner.result.is_some()).await
+    }
+
+    /// Waits until the ticket is lost (true) or has `ended` (false).
+    pub(crate) async fn wait_lost_or(&self, ended: fn(&Inner) -> bool) -> bool {
         loop {
             let mut changed = pin!(self.state.changed.notified());
             changed.as_mut().enable();
@@ -189,7 +194,7 @@ impl Ticket {
             }
             let (released, expiry) = {
                 let inner = self.state.inner();
-                (inner.result.is_some(), inner.expiry)
+                (ended(&inner), inner.expiry)
             };
             if released {
                 return false;
@@ -392,6 +397,20 @@ impl Ticket {
         self.holding = Some(self.handle.holdings().add(claim, self.state.clone(), site));
     }
 
+    /// Leaves the broker, and releases the lock in the background unless a release has begun. A closing broker still
+    /// accepts this.
+    pub(crate) fn abandon(&self) {
+        self.give_up();
+        let now = self.handle.now();
+        self.handle.with(|core| {
+            core.remove_lease(&self.state);
+            let started = std::mem::replace(&mut self.state.inner().release_started, true);
+            if !started {
+                core.release_in_background(&self.state, self.keys.clone(), now);
+            }
+        });
+    }
+
     /// Ends the upkeep and leaves the task's holdings.
     fn give_up(&self) {
         if std::mem::replace(&mut self.state.inner().given_up, true) {
@@ -435,15 +454,7 @@ impl Drop for ReleaseGuard<'_> {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.give_up();
-        let now = self.handle.now();
-        self.handle.with(|core| {
-            core.remove_lease(&self.state);
-            let started = self.state.inner().release_started;
-            if !started {
-                core.release_in_background(&self.state, self.keys.clone(), now);
-            }
-        });
+        self.abandon();
     }
 }
 

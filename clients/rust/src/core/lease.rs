@@ -175,13 +175,13 @@ impl Inner {
         self.lost || (self.result != Some(true) && now >= self.expiry)
     }
 
-    /// Whether the ticket is neither lost nor finally released. A drain waits for such tickets.
+    /// Whether a drain waits for the ticket: it is not lost, and no release has succeeded or finally failed.
     pub(crate) fn is_open(&self, now: Nanos) -> bool {
-        self.result.is_none() && !self.is_lost(now)
+        self.result.is_none() && !self.is_lost(now) && (self.failures == 0 || self.releasing.is_some())
     }
 
     /// The one definition of "held". A release can take effect as soon as it is sent, unless it is denied.
     pub(crate) fn is_held(&self, now: Nanos) -> bool {
-        self.is_open(now) && self.releasing.is_none() && !self.unanswered_release
+        self.result.is_none() && !self.is_lost(now) && self.releasing.is_none() && !self.unanswered_release
     }
 }

@@ -248,9 +248,14 @@ impl Core {
         }
     }
 
-    /// The expiry of some open ticket.
+    pub(crate) fn leases(&self) -> Vec<Arc<LeaseState>> {
+        self.leases.values().cloned().collect()
+    }
+
+    /// The expiry of some open ticket. A term counts until its work has ended, even if its lease has.
     fn open_lease(&self, now: Nanos) -> Option<Nanos> {
-        self.leases.values().map(|lease| lease.inner()).find(|one| one.is_open(now)).map(|one| one.expiry)
+        let mut leases = self.leases.values().map(|lease| lease.inner());
+        leases.find_map(|one| if one.leads { Some(NEVER) } else { one.is_open(now).then_some(one.expiry) })
     }
 
     // --- calls from connection tasks
@@ -426,9 +431,10 @@ impl Core {
     }
 
     /// Ends all acquires. The timer task closes the broker once no ticket is open, or at `deadline`.
+    /// A running drain keeps its own deadline.
     pub(crate) fn drain(&mut self, deadline: Nanos, now: Nanos) {
-        if !self.pool.closing {
-            self.pool.draining = Some(self.pool.draining.map_or(deadline, |earlier| earlier.min(deadline)));
+        if !self.pool.is_shutting_down() {
+            self.pool.draining = Some(deadline);
             self.stop_acquiring(now);
         }
     }
@@ -471,10 +477,6 @@ impl Core {
     /// The length of each session's write queue.
     pub(crate) fn queued(&self) -> Vec<usize> {
         self.pool.sessions.values().map(|session| session.queue.len()).collect()
-    }
-
-    pub(crate) fn has_leases(&self) -> bool {
-        !self.leases.is_empty()
     }
 
     /// Counts retryable requests, acquires, and acquires without a session.

@@ -41,6 +41,9 @@ fn a_ticket_is_not_held_once_its_release_may_have_taken_effect() {
         broker.check_deadlines();
         assert!(release.await.unwrap_err().is_unavailable());
         assert_eq!((ticket.held(), ticket.lost()), (false, false));
+        // Its lease still runs, but a drain has nothing to wait for.
+        server.read(true);
+        assert!(broker.drain(Duration::ZERO).await);
     });
 }
 

@@ -1,6 +1,7 @@
 //! Tests of the public API over real sockets, against an in-process lock server that can misbehave.
 
 mod contract;
+mod elections;
 mod events;
 mod misuse;
 mod server;

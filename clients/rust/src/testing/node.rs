@@ -79,7 +79,8 @@ impl TestNode {
     /// Returns a builder with the node's settings, for a broker with further options.
     #[must_use]
     pub fn builder(&self) -> TicketBrokerBuilder {
-        TicketBroker::builder().source(Source::only(&self.config))
+        // A test may run with a past date, from which the node's domain lies in the future.
+        TicketBroker::builder().source(Source::only(&self.config)).allow_future_domain(true)
     }
 
     /// The node's `client.toml` or its directory, for `TICKETING_CONFIG` in a child process.

@@ -384,3 +384,15 @@ fn closing_waits_five_seconds_for_pending_releases() {
     assert_eq!(harness.core.dispatcher.retries.len(), 0);
     assert!(!harness.core.bound());
 }
+
+#[test]
+fn a_drain_and_its_close_keep_the_errors_that_callers_have_not_yet_taken() {
+    let (mut harness, session) = Harness::leading();
+    let denied = harness.acquire("k", 5);
+    let sent = harness.written(session);
+    harness.send(session, &sent[0].answered(b'D'));
+    let unsent = harness.acquire("k", 5);
+    harness.core.drain(harness.now + SECOND, harness.now);
+    harness.check_deadlines();
+    assert_eq!([denied, unsent].map(|id| harness.outcome(id)), [Some(Outcome::Denied), Some(Outcome::Closed)]);
+}

@@ -14,20 +14,20 @@ fn leading() -> (Harness, SessionId) {
     (harness, session)
 }
 
-fn lock(harness: &mut Harness, wait: Nanos, resumable: bool) -> RequestId {
+pub(super) fn lock(harness: &mut Harness, wait: Nanos, resumable: bool) -> RequestId {
     let claim = Claim { since: harness.now, deadline: harness.now + wait, resumable, .."k".into() };
     let wait_end = if wait == 0 { 0 } else { claim.deadline };
     harness.core.acquire(claim, wait_end, 30, false, harness.now).expect("room for an acquire")
 }
 
 #[track_caller]
-fn only(harness: &mut Harness, session: SessionId, opcode: u8) -> Request {
+pub(super) fn only(harness: &mut Harness, session: SessionId, opcode: u8) -> Request {
     let mut frames = harness.written(session);
     assert!(matches!(&frames[..], [one] if one.opcode == opcode), "{frames:?}");
     frames.remove(0)
 }
 
-fn state(check: &Request) -> Vec<u8> {
+pub(super) fn state(check: &Request) -> Vec<u8> {
     Request { key: "k\r1\r0\r0\r".to_owned(), ..check.clone() }.answered(b'S')
 }
 
@@ -115,4 +115,15 @@ fn busy_is_an_outage_if_the_session_ends_during_its_check() {
     harness.core.transport_lost(session, "reset", harness.now);
     assert_eq!(harness.outcome(request), Some(Outcome::BusyInOutage));
     harness.assert_clean();
+}
+
+#[test]
+fn checks_share_one_inspection() {
+    let (mut harness, session) = leading();
+    let requests = [(); 3].map(|()| lock(&mut harness, WAIT, true));
+    harness.written(session);
+    harness.advance(WAIT);
+    let check = only(&mut harness, session, b'I');
+    harness.send(session, &state(&check));
+    assert!(requests.iter().all(|id| harness.outcome(*id) == Some(Outcome::Timeout)));
 }

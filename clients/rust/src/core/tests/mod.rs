@@ -3,6 +3,7 @@
 mod acquires;
 mod checks;
 mod harness;
+mod overload;
 mod retries;
 mod sessions;
 mod settled;
