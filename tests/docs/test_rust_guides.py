@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.conformance.library import rust_library
+from tests.examples.service import SERVICES, ServiceChecks, assert_quoted
 from tests.support.new_user import PROJECT, code_blocks
 from tests.support.packages import dist, registries, run, run_on_a_cluster
 from ticketing import __version__
@@ -95,3 +96,25 @@ def test_the_helper_says_what_is_missing(run_example, tmp_path):
     assert f"cannot reach the node that TICKETING_TEST_CONFIG names ({tmp_path}/absent.toml)" in output, (
         output
     )
+
+
+@pytest.fixture(scope="module")
+def service_command(shop):
+    crate = shop / f"ticketing-{__version__}"
+    service = shutil.copytree(
+        SERVICES / "rust", shop.parent / "service", ignore=shutil.ignore_patterns("target")
+    )
+    manifest = service / "Cargo.toml"
+    manifest.write_text(manifest.read_text().replace("../../../clients/rust", str(crate)))
+    shutil.copy(crate / "Cargo.lock", service)
+    with registries():
+        run("cargo", "build", "--target-dir", TARGET, cwd=service)
+    return [TARGET / "debug/box-office"]
+
+
+class TestService(ServiceChecks):
+    pass
+
+
+def test_the_guide_quotes_the_service():
+    assert_quoted("docs/guides/rust.md", SERVICES / "rust/src/main.rs")

@@ -110,6 +110,10 @@ pub(crate) async fn request(
         });
         let mut pending = PendingAcquire { handle, id: Some(submitted?) };
         let outcome = pending.outcome().await;
+        if outcome == Outcome::Overloaded {
+            // A refusal is immediate, so a caller that retries at once would never let the backlog drain.
+            tokio::task::yield_now().await;
+        }
         if outcome != Outcome::NotLeading {
             return Ok(outcome);
         }

@@ -343,9 +343,9 @@ impl Core {
         if now >= self.effects.wake_at {
             self.effects.wake_at = NEVER;
             self.step(now, |dispatcher, env| {
+                env.effects.wake_by(env.pool.seek_leader(now));
                 dispatcher.acquires.expire(env);
                 dispatcher.retries.expire(env);
-                env.effects.wake_by(env.pool.seek_leader(now));
             });
         }
         if let Some(deadline) = self.pool.draining {
