@@ -242,11 +242,13 @@ class FaultInjector:
         self._cut_s = rng.choice((0.005, 0.02, 0.1))
         """Mean time between disconnects."""
         self._respond = server.answer
+        self._used = set()
         self.stopped = False
         server.answer = self._answer
 
     def _answer(self, request):
         assert self._respond is not None
+        self._used.add(request.session)
         draw = self._rng.random()
         if self.stopped or draw > 0.1:
             self._respond(request)
@@ -278,11 +280,11 @@ class FaultInjector:
             session.end()
 
     async def disconnect_sessions(self):
-        """Close random sessions until stopped."""
+        """Close random sessions until stopped. Each carries a request first, or a slow thread would starve."""
         while not self.stopped:
             await asyncio.sleep(self._rng.uniform(0, 2 * self._cut_s))
-            if self._server.open_sessions:
-                self._end(self._rng.choice(self._server.open_sessions))
+            if used := [session for session in self._server.open_sessions if session in self._used]:
+                self._end(self._rng.choice(used))
 
 
 # Otherwise the run would mostly wait for reconnects.

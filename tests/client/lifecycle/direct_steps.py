@@ -2,7 +2,9 @@
 
 import contextlib
 import threading
+from unittest import mock
 
+from ticketing.client.net import direct
 from ticketing.client.system.futures import post
 
 
@@ -16,9 +18,12 @@ def lent(threaded, broker):
 
     def is_free():
         pair(broker, "warm-up")
-        return broker._runtime.direct._free and not broker._runtime.shared.retries.open
+        with background_blocked(broker):  # so that it has seen the release
+            return broker._runtime.direct._free and not broker._runtime.shared.retries.open
 
-    threaded.wait_until(is_free)
+    # A busy machine may never make enough calls in one second.
+    with mock.patch.object(direct, "DIAL_AFTER_CALLS", 1):
+        threaded.wait_until(is_free)
     pair(broker, "warm-up")
     return threaded.server.log[-1].session
 
