@@ -114,6 +114,13 @@ class AdminClient:
         async with self._request(address, method, path, body, timeout_s) as response:
             return await _read_object(address, response)
 
+    async def text(self, address: str, path: str) -> str:
+        """GET a page that is not JSON, or raise `AdminError`."""
+        async with self._request(address, "GET", path, None, TIMEOUT_S) as response:
+            if response.status != 200:
+                await _read_object(address, response)
+            return (await _read_body(address, response)).decode(errors="replace")
+
     async def call_all(self, path: str, *, timeout_s: float = TIMEOUT_S) -> list[Reply]:
         """GET `path` from every node concurrently. Return the replies in configured order."""
 
@@ -306,12 +313,17 @@ def _dns_hint(address: str) -> str:
     return DNS_HINT
 
 
-async def _read_object(address: str, response: aiohttp.ClientResponse) -> dict[str, Any]:
+async def _read_body(address: str, response: aiohttp.ClientResponse) -> bytearray:
     content = bytearray()
     async for chunk in response.content.iter_any():
         content += chunk
         if len(content) > RESPONSE_BYTES_MAX:
             raise _invalid_response(address, f"more than {RESPONSE_BYTES_MAX} bytes")
+    return content
+
+
+async def _read_object(address: str, response: aiohttp.ClientResponse) -> dict[str, Any]:
+    content = await _read_body(address, response)
     try:
         value = msgspec.json.decode(content, type=dict[str, Any])
     except (msgspec.DecodeError, RecursionError, UnicodeError):

@@ -22,7 +22,14 @@ from ticketing.cli.typer_classes import lazy_group
 SECTIONS = {
     "Get started": {"demo": "demo", "dev": "dev", "init": "init", "completion": "completion"},
     "Locks": {"acquire": "acquire", "extend": "extend", "release": "release", "run": "run", "locks": "locks"},
-    "Inspect": {"status": "status", "top": "top", "doctor": "doctor", "clock": "clock", "bench": "bench"},
+    "Inspect": {
+        "status": "status",
+        "top": "top",
+        "doctor": "doctor",
+        "support-bundle": "support_bundle",
+        "clock": "clock",
+        "bench": "bench",
+    },
     "Operate": {
         "node": "node.group",
         "resize": "resize",

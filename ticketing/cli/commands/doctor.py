@@ -45,19 +45,24 @@ def doctor(
     recover by itself from a power cut. Exits with 9 if a check fails.
     On a node's host, it uses the node.toml in the current directory if there is no client.toml.
     """
-    flags = context.flags
+    found = examine(*find_target(context.flags), allow_future_domain=allow_future_domain)
+    return report(found, show_all=show_all)
+
+
+def find_target(flags: ConnectionFlags) -> tuple[Access, AdminSettings | None, list[Finding], Path | None]:
+    """Return the arguments of `examine`, from `client.toml` or else from this host's `node.toml`."""
     try:
         access = find_access(flags, os.environ, Path.cwd())
     except ConfigError:
         node = _local_node() if flags == ConnectionFlags() else None
         if node is None:
             raise
-        found = examine(
-            *_access_from_node(node), [], node.file.absolute().parent, allow_future_domain=allow_future_domain
-        )
-    else:
-        folder = None if access.file is None else access.file.absolute().parent
-        found = examine(access, *_admin(flags), folder, allow_future_domain=allow_future_domain)
+        return *_access_from_node(node), [], node.file.absolute().parent
+    return access, *_admin(flags), None if access.file is None else access.file.absolute().parent
+
+
+def report(found: list[Finding], *, show_all: bool = False) -> Result:
+    """Return the command's output for these findings."""
     ok = all(finding.verdict != FAIL for finding in found)
     return Result(
         {"ok": ok, "findings": [finding._asdict() for finding in found]},
