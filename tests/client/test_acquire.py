@@ -169,7 +169,7 @@ async def test_timeout_names_a_busy_event_loop(new_server, new_broker, clock):
     await server.next(frames.Q)
     second = asyncio.ensure_future(acquiring(broker, wait=0.001))
     await asyncio.sleep(0)
-    clock.time_ns += 5_000_000
+    clock.time_ns += 505_000_000
     with pytest.raises(TicketError, match="event loop"):
         await second
     first.cancel()

@@ -103,8 +103,8 @@ MUTANTS = (
         "wait-rounded-down",
         "the_wire_carries_the_remaining_wait_rounded_up",
         "client/net/session.py",
-        "-((now - request.wait_end_ns) // SECOND)",
-        "(request.wait_end_ns - now) // SECOND",
+        "-((now - end_ns) // SECOND)",
+        "(end_ns - now) // SECOND",
     ),
     Mutant(
         "legacy-session-kept-after-cancel",

@@ -17,7 +17,8 @@ from typing import Any, NoReturn, TypeVar
 
 from ticketing.client.blocks.decorator import Keys, is_async
 from ticketing.client.calls import election, inspection
-from ticketing.client.calls.acquire import acquire, refusal_error
+from ticketing.client.calls.acquire import acquire
+from ticketing.client.calls.failures import refusal_error
 from ticketing.client.calls.lock_call import LockOptions
 from ticketing.client.errors import BrokerClosed, LockTimeout, TicketError
 from ticketing.client.grants.holdings import callers_holdings, related_holdings

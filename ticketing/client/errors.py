@@ -19,7 +19,7 @@ class TicketErrorKind(StrEnum):
     TIMEOUT = "timeout"
     """Not acquired: the wait expired, or it was 0 and the key was held. See `TicketError.unavailable`."""
     BUSY = "busy"
-    """Not acquired: the client token is at its quota, the server is at a limit, or a clock or disk failed."""
+    """Not acquired: overload, the client token's quota, a server limit, or a failed clock or disk."""
     INDETERMINATE = "indeterminate"
     """The request may have been sent and got no response. A grant may exist until it is cancelled or expires."""
     INSUFFICIENT_LEASE = "insufficient_lease"
@@ -56,7 +56,7 @@ class TicketError(Exception):
         """`unavailable` defaults to the value of the class."""
         # Pickle rebuilds an exception from `args`.
         super().__init__(kind, message)
-        self.kind = TicketErrorKind(kind)
+        self.kind = kind if type(kind) is TicketErrorKind else TicketErrorKind(kind)
         self.message = message
         if unavailable is not None:
             self.unavailable = unavailable
@@ -88,7 +88,7 @@ class Unavailable(LockTimeout):
 
 
 class ServerBusy(_FixedKindError):  # noqa: N818
-    """The server refused the request because of a quota, a limit, a failed clock check or failed disks."""
+    """The request was refused because of overload, a quota, a limit, a failed clock check or failed disks."""
 
     kind = TicketErrorKind.BUSY
 

@@ -11,23 +11,13 @@ import asyncio
 from collections.abc import Callable
 from typing import TypeVar
 
+from ticketing.client.calls.failures import failure, unusable_grant
 from ticketing.client.calls.leader_check import check_busy, end_wait
 from ticketing.client.errors import (
-    OUT_OF_SCOPE,
-    AccessDenied,
-    AuthError,
-    BrokerClosed,
-    Indeterminate,
     IndeterminateCancelledError,
-    InsufficientLease,
-    LockConflict,
-    LockTimeout,
-    NotConnected,
     ServerBusy,
     TicketError,
     TicketErrorKind,
-    Unavailable,
-    Unsupported,
 )
 from ticketing.client.grants.lease import LeaseState
 from ticketing.client.grants.unconfirmed import REFUSALS, UnconfirmedReleases
@@ -35,36 +25,23 @@ from ticketing.client.net.connection import jitter
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import (
     ABANDONED,
-    BUSY_WITHOUT_QUORUM,
-    CLOSED,
     FINISHED,
-    NO_SESSION,
-    NOT_GRANTED,
+    OVERLOADED,
     QUEUED,
-    REFUSED,
     SENT,
-    SILENT,
     STILL_OPEN,
     UNANSWERED,
-    WAIT_OVER,
     Acquire,
-    Claim,
 )
 from ticketing.client.net.session import GRANTS
 from ticketing.client.telemetry import EventEmitter, EventKind
 from ticketing.protocol.fields import SHARED, escaped
 from ticketing.protocol.frames import (
-    AUTH_FAILED,
     BUSY,
-    CONFLICT,
-    CONFLICT_LIMIT,
-    DENIED,
     NOT_LEADING,
     TIMEOUT,
-    UNSUPPORTED,
 )
-from ticketing.protocol.handshake import PROTOCOL
-from ticketing.units import MS, NEVER_NS, RATE_PER_MILLE, SECOND
+from ticketing.units import MS, RATE_PER_MILLE, SECOND
 
 T = TypeVar("T")
 
@@ -72,7 +49,6 @@ RETRY_MIN_NS = 10 * MS
 RETRY_MAX_NS = 200 * MS
 WAITING_MAX = 100_000
 """Limit on acquires that wait for a session."""
-_OUTAGE_ADVICE = "retry later, and check `ticketing status`"
 
 
 def conservative_end_ns(sent_ns: int, read_ns: int, lease_s: int, waited_ms: int) -> int:
@@ -101,45 +77,79 @@ async def acquire(
     unconfirmed: UnconfirmedReleases,
     new_ticket: Callable[[LeaseState], T],
 ) -> T:
-    """Send a request unless a direct connection has. Return the ticket for its grant, or raise TicketError."""
+    """Send a request unless a direct connection has. Return the ticket for its grant, or raise TicketError.
+
+    | Outcome | Next step |
+    | --- | --- |
+    | The wait is over, with no response | `end_wait` turns that into one of the outcomes below |
+    | `V` | Ask the new leader. A try-acquire does that only once. |
+    | A refusal that this broker's unconfirmed release may explain | Ask once more, after that release |
+    | Any other | Final |
+    """
     try:
         if request.state == QUEUED:
-            if dispatcher.settings.events is not None:
-                report_asked(dispatcher.settings.events, request)
-            if len(dispatcher.waiting) >= WAITING_MAX:
-                text = f"{WAITING_MAX} acquires are already waiting for a connection; retry later"
-                raise ServerBusy(text)  # noqa: TRY301 - reported like any other failure
-            request.future = dispatcher.loop.create_future()
-            dispatcher.submit(request, request.started_ns)
+            _submit_first(dispatcher, request)
         redirects, repeated = 0, False
         while (outcome := await request.future) not in GRANTS:
             if outcome == STILL_OPEN:
                 outcome = await end_wait(dispatcher, request)
             if outcome == NOT_LEADING and (request.wait_end_ns or not redirects):
-                # Back off only from immediate refusals. A long waiter must follow each leader change promptly.
-                redirects = 1 if dispatcher.clock() - request.sent_ns > RETRY_MAX_NS else redirects + 1
-                if pause_ns := retry_pause_ns(redirects):
-                    await asyncio.sleep(
-                        min(jitter(pause_ns), request.wait_end_ns - dispatcher.clock()) / SECOND
-                    )
+                redirects = await _pause_before_redirect(dispatcher, request, redirects)
                 request = request.redirected()
             elif outcome in REFUSALS and not repeated and await unconfirmed.may_explain(request):
-                request, repeated = request.redirected(), True
-                if dispatcher.clock() >= request.wait_end_ns:
-                    request.wait_end_ns, request.wake_ns = 0, NEVER_NS  # the wait is over, so try once
+                request, repeated = _repeat_after_release(dispatcher, request), True
             else:
-                if outcome == BUSY and not request.wait_end_ns:
-                    await check_busy(dispatcher, request)
-                elif request.claim and (cancel := request.claim.cancel) and cancel in dispatcher.retries.open:
-                    unconfirmed.add(cancel, request.keys)  # its unseen grant must not refuse the next call
+                await _accept_outcome(dispatcher, request, unconfirmed)
                 break
             dispatcher.submit(request)
+        if dispatcher.hot_keys.keys and outcome in GRANTS:
+            dispatcher.hot_keys.granted(request.key)
         return new_ticket(conclude(dispatcher, request, dispatcher.clock()))
     except BaseException as interruption:
         # `conclude` has dealt with its own errors. Ctrl-C can come at any point until the grant has a ticket.
         if request.state not in (FINISHED, ABANDONED) or not isinstance(interruption, TicketError):
             give_up(dispatcher, request, interruption)
         raise
+
+
+def _submit_first(dispatcher: Dispatcher, request: Acquire) -> None:
+    if dispatcher.settings.events is not None:
+        report_asked(dispatcher.settings.events, request)
+    if dispatcher.waiting and len(dispatcher.waiting) >= WAITING_MAX:
+        raise ServerBusy(f"{WAITING_MAX} acquires are already waiting for a connection; retry later")
+    request.future = dispatcher.loop.create_future()
+    if (dispatcher.waiting or dispatcher.hot_keys.keys) and not (
+        request.first_ns or dispatcher.admit(request)
+    ):
+        # In the next iteration, or a caller that retries at once would never let the loop catch up.
+        dispatcher.loop.call_soon(request.settle, OVERLOADED)
+    else:
+        dispatcher.submit(request, request.started_ns)
+
+
+async def _pause_before_redirect(dispatcher: Dispatcher, request: Acquire, redirects: int) -> int:
+    """Back off after `V`, and return the new number of consecutive redirects."""
+    # Only immediate refusals count. A long waiter must follow each leader change promptly.
+    redirects = 1 if dispatcher.clock() - request.sent_ns > RETRY_MAX_NS else redirects + 1
+    if pause_ns := retry_pause_ns(redirects):
+        await asyncio.sleep(min(jitter(pause_ns), request.wait_end_ns - dispatcher.clock()) / SECOND)
+    return redirects
+
+
+def _repeat_after_release(dispatcher: Dispatcher, refused: Acquire) -> Acquire:
+    request = refused.redirected()
+    if dispatcher.clock() >= request.wait_end_ns:
+        request.stop_waiting()
+    return request
+
+
+async def _accept_outcome(dispatcher: Dispatcher, request: Acquire, unconfirmed: UnconfirmedReleases) -> None:
+    if request.outcome == TIMEOUT:
+        dispatcher.hot_keys.timed_out(request, dispatcher.clock())
+    elif request.outcome == BUSY and not request.wait_end_ns:
+        await check_busy(dispatcher, request)
+    elif request.claim and (cancel := request.claim.cancel) and cancel in dispatcher.retries.open:
+        unconfirmed.add(cancel, request.keys)  # its unseen grant must not refuse the next call
 
 
 def report_asked(events: EventEmitter, request: Acquire) -> None:
@@ -154,12 +164,12 @@ def report_asked(events: EventEmitter, request: Acquire) -> None:
 def conclude(dispatcher: Dispatcher, request: Acquire, now: int) -> LeaseState:
     """Return the lease of a finished request, or release an unusable grant and raise. Any thread may call this."""
     if request.outcome not in GRANTS:
-        raise _failed(dispatcher, request, _failure(dispatcher, request))
+        raise _failed(dispatcher, request, failure(dispatcher, request))
     end_ns = conservative_end_ns(request.sent_ns, request.read_ns, request.lease, request.waited_ms)
     left_ns = end_ns - now
     if left_ns < request.budget_ns or left_ns <= 0 or dispatcher.closing:
         dispatcher.release_unwanted(request)
-        raise _failed(dispatcher, request, _unusable_grant(dispatcher, request, left_ns))
+        raise _failed(dispatcher, request, unusable_grant(dispatcher, request, left_ns))
     settings, claim = dispatcher.settings, request.claim
     if settings.events is not None:
         asked_ns = request.started_ns
@@ -214,103 +224,3 @@ def _failed(dispatcher: Dispatcher, request: Acquire, error: BaseException) -> B
     elif (events := dispatcher.settings.events) is not None:
         events.failed(request.keys, error, dispatcher.clock() - request.started_ns)
     return error
-
-
-def _unusable_grant(dispatcher: Dispatcher, request: Acquire, left_ns: int) -> TicketError:
-    key = escaped(request.key)
-    if dispatcher.closing:
-        return Indeterminate(
-            f"'{key}' was granted while the broker was closing, and is being released", unavailable=False
-        )
-    return InsufficientLease(
-        f"'{key}' was granted with {max(0, left_ns) / SECOND:.3f} s left of a lease of {request.lease} s, "
-        f"less than the budget of {request.budget_ns / SECOND:g} s; it is being released",
-    )
-
-
-def describe_keys(keys: tuple[bytes, ...]) -> str:
-    """Format keys for an error message."""
-    return ", ".join(map(escaped, keys))
-
-
-def refusal_error(dispatcher: Dispatcher) -> TicketError:
-    """Build the error for a cluster that refuses this client."""
-    refusal = dispatcher.pool.refusal
-    if refusal is None or refusal.kind == AUTH_FAILED:
-        return AuthError(dispatcher.settings.access.describe_rejection())
-    kind = TicketErrorKind.PROTOCOL if refusal.kind == PROTOCOL else TicketErrorKind.IO
-    return TicketError(kind, f"cannot use any address: {refusal.detail}")
-
-
-def _conflict(key: str, limit: int, in_use: int | None) -> LockConflict:
-    """`in_use` is 0 for a lock, and None if the node is too old to say."""
-    advice = "match that or use another name"
-    if limit in (0, SHARED):
-        usage = f"a semaphore with limit {in_use}" if in_use else "a semaphore"
-    elif in_use:
-        usage = f"a semaphore with limit {in_use}, not {limit}"
-        advice = "match that, or pass allow_other_limits=True in every client while the limit changes"
-    else:
-        usage = "a lock" if in_use == 0 else f"a lock or with a limit other than {limit}"
-    error = LockConflict(f"cannot acquire '{key}': the name is in use as {usage}; {advice}")
-    error.limit = in_use or None
-    return error
-
-
-def _feature(claim: Claim | None) -> str:
-    if claim and claim.options.note:
-        return "notes"
-    if claim and claim.options.other_limits:
-        return "allow_other_limits"
-    return "shared locks" if claim and claim.limit == SHARED else "key sets and semaphores"
-
-
-def _failure(dispatcher: Dispatcher, request: Acquire) -> TicketError:
-    wait_ns = request.wait_ns
-    outcome, key = request.outcome, describe_keys(request.keys)
-    within = f" within {wait_ns / SECOND:.3g} s" if wait_ns else ""
-    if outcome in (TIMEOUT, NOT_GRANTED):
-        return LockTimeout(
-            f"'{key}' did not become free{within}" if wait_ns else f"'{key}' is not free",
-        )
-    if outcome == SILENT and request.claim:
-        return Unavailable(f"the leader did not answer the request for '{key}'{within}; {_OUTAGE_ADVICE}")
-    if outcome == BUSY_WITHOUT_QUORUM:
-        text = f"cannot acquire '{key}': the leader cannot reach a majority of the nodes; {_OUTAGE_ADVICE}"
-        return ServerBusy(text, unavailable=True)
-    if outcome in (CONFLICT, CONFLICT_LIMIT) and request.claim:
-        return _conflict(
-            key, request.claim.limit, request.limit_in_use if outcome == CONFLICT_LIMIT else None
-        )
-    if outcome == UNSUPPORTED:
-        return Unsupported(
-            f"cannot acquire '{key}': a node is too old for {_feature(request.claim)}; upgrade all nodes"
-        )
-    if outcome == DENIED:
-        return AccessDenied(f"cannot acquire '{key}': {OUT_OF_SCOPE}")
-    if outcome in (BUSY, CONFLICT, CONFLICT_LIMIT):
-        semaphore = "" if request.claim else "it names a semaphore, "
-        return ServerBusy(
-            f"the server refused the acquire of '{key}': {semaphore}the client token is at its quota, "
-            "the server is at a limit, or the nodes' clocks disagree or their disks have failed; retry later"
-        )
-    if outcome in (WAIT_OVER, NO_SESSION):
-        if request.session is None:
-            cause = "no session to a serving leader"
-        elif request.session.paused:
-            cause = "the write buffer to the leader did not drain"
-        else:
-            cause = "the event loop was too busy to send the request"
-        text = f"{cause}{within}; nothing was sent for '{key}'{dispatcher.pool.describe_problems()}"
-        return Unavailable(text) if outcome == WAIT_OVER else NotConnected(text)
-    if outcome == NOT_LEADING:
-        return NotConnected(f"cannot acquire '{key}': the leader is changing; retry shortly")
-    if outcome == REFUSED:
-        return refusal_error(dispatcher)
-    if outcome == CLOSED:
-        return BrokerClosed(f"cannot acquire '{key}': the broker is closed")
-    assert outcome in (UNANSWERED, SILENT), outcome
-    text = (
-        f"no response to the acquire of '{key}'; it may be held until the client's cancel reaches the leader"
-    )
-    return Indeterminate(text, unavailable=not dispatcher.closing)

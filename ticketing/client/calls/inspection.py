@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from functools import lru_cache
 
-from ticketing.client.calls.acquire import refusal_error
+from ticketing.client.calls.failures import refusal_error
 from ticketing.client.errors import (
     OUT_OF_SCOPE,
     AccessDenied,
@@ -108,17 +109,23 @@ async def explain_timeout(dispatcher: Dispatcher, keys: tuple[bytes, ...], plain
     session = dispatcher.pool.leader_session
     if plain.unavailable or session is None or not session.banner.inspection:
         return plain
-    futures = [session.inspect(key, AT_ONCE, 0) for key in keys]
-    await asyncio.wait(futures, timeout=EXPLAIN_S)
-    responses = [future.result() for future in futures if future.done()]
-    states = [key_state(response) for response in responses if isinstance(response, KeyInfo)]
-    found = [state for state in states if state.holders] or [state for state in states if state.blocked_by]
+    futures = dispatcher.explanations.ask(session, keys, dispatcher.clock())
+    if not all(map(asyncio.Future.done, futures)):
+        await asyncio.wait(futures, timeout=EXPLAIN_S)
+    answers = [info for future in futures if future.done() and isinstance(info := future.result(), KeyInfo)]
+    found = [info for info in answers if info.holders] or [info for info in answers if info.blocked_by]
     if not found:
         return plain
-    state = found[0]
-    error = LockTimeout(f"{plain}; {_quoted(state.key) if len(keys) > 1 else 'it'} is {_describe(state)}")
+    state, description = _explanation(found[0])
+    error = LockTimeout(f"{plain.message}; {_quoted(state.key) if len(keys) > 1 else 'it'} is {description}")
     error.state = state
     return error
+
+
+@lru_cache(maxsize=64)  # In a rush, hundreds of timeouts share one answer.
+def _explanation(info: KeyInfo) -> tuple[KeyState, str]:
+    state = key_state(info)
+    return state, _describe(state)
 
 
 def _describe(state: KeyState) -> str:

@@ -14,21 +14,16 @@ from ticketing.client.net.inspections import Response
 from ticketing.client.net.requests import (
     ABANDONED,
     BUSY_WITHOUT_QUORUM,
+    GRACE_NS,
     NOT_GRANTED,
+    OVERLOADED,
     SENT,
     SILENT,
     Acquire,
 )
-from ticketing.client.net.session import RESPONSE_NS
 from ticketing.client.net.timer import DeadlineTimer
 from ticketing.client.system.futures import complete
-from ticketing.protocol.frames import AT_ONCE, NOT_LEADING
-from ticketing.units import MS
-
-CHECK_NS = 500 * MS
-"""How long the leader has to answer."""
-TIMEOUT_DUE_NS = 50 * MS
-"""If the leader's own timeout is due this soon, it serves as the answer and saves a cancel."""
+from ticketing.protocol.frames import NOT_LEADING
 
 
 async def end_wait(dispatcher: Dispatcher, request: Acquire) -> int:
@@ -36,15 +31,16 @@ async def end_wait(dispatcher: Dispatcher, request: Acquire) -> int:
     if request.state != SENT:
         return request.outcome
     assert request.session is not None
-    request.future = dispatcher.loop.create_future()
-    checks: list[asyncio.Future[Response]] = []
-    if request.response_due_ns - RESPONSE_NS > request.wait_end_ns + TIMEOUT_DUE_NS:
-        checks.append(request.session.inspect(request.key, AT_ONCE, 0))
-    # The request stays open meanwhile, so that the shortest wait still gets a free key.
-    await _first(dispatcher, request.future, *checks)
+    if request.leader_ends_wait:  # The session has already allowed for the response.
+        outcome = OVERLOADED if request.session.is_serving(dispatcher.clock()) else SILENT
+    else:
+        # The request stays open meanwhile, so that the shortest wait still gets a free key.
+        request.future, check = dispatcher.loop.create_future(), request.session.check_leader(request)
+        await _first(dispatcher, request.future, check)
+        outcome = NOT_GRANTED if _passed(check) else SILENT
     if request.state == SENT:
         dispatcher.abandon(request)
-        request.settle(NOT_GRANTED if any(map(_passed, checks)) else SILENT, ABANDONED)
+        request.settle(outcome, ABANDONED)
     return request.outcome
 
 
@@ -57,9 +53,9 @@ async def check_busy(dispatcher: Dispatcher, request: Acquire) -> None:
     elif not session.banner.inspection:
         passed = True
     else:
-        check = session.inspect(request.key, AT_ONCE, 0)
+        check = session.check_leader(request)
         await _first(dispatcher, check)
-        passed = _passed(check)
+        passed = _passed(check) or (not check.done() and session.is_serving(dispatcher.clock()))
     if not (passed or dispatcher.closing):
         request.outcome = BUSY_WITHOUT_QUORUM
 
@@ -69,10 +65,10 @@ def _passed(check: asyncio.Future[Response]) -> bool:
 
 
 async def _first(dispatcher: Dispatcher, *futures: asyncio.Future[Any]) -> None:
-    """Wait up to `CHECK_NS` for any of the futures. Unlike a loop timer, this reads the sockets after a freeze."""
+    """Wait up to `GRACE_NS` for any of the futures. Unlike a loop timer, this reads the sockets after a freeze."""
     expired: asyncio.Future[int] = dispatcher.loop.create_future()
     timer = DeadlineTimer(dispatcher.loop, dispatcher.clock, lambda now: complete(expired, now))
-    timer.wake_by(dispatcher.clock() + CHECK_NS)
+    timer.wake_by(dispatcher.clock() + GRACE_NS)
     try:
         await asyncio.wait([expired, *futures], return_when=asyncio.FIRST_COMPLETED)
     finally:

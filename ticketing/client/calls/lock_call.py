@@ -16,7 +16,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from ticketing.client.blocks.decorator import Keys
-from ticketing.client.calls.acquire import acquire, conclude, describe_keys, give_up, report_asked
+from ticketing.client.calls.acquire import acquire, conclude, give_up, report_asked
+from ticketing.client.calls.failures import describe_keys
 from ticketing.client.calls.inspection import explain_timeout
 from ticketing.client.errors import (
     OUT_OF_SCOPE,

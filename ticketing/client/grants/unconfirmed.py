@@ -50,6 +50,8 @@ class UnconfirmedReleases:
 
     async def may_explain(self, refused: Acquire) -> bool:
         """Return whether a request may have been refused because of releases that have succeeded by now."""
+        if not (self._open or self._answered):
+            return False
         wanted = set(refused.keys)
 
         def concerns(keys: Keys) -> bool:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections import OrderedDict
 
 from ticketing.client.net.domain import DomainTracker
+from ticketing.client.net.explanations import Explanations
 from ticketing.client.net.health import DOUBT_NS
+from ticketing.client.net.hot_keys import HotKeys
 from ticketing.client.net.pool import ConnectionPool
 from ticketing.client.net.reasons import CloseReason
 from ticketing.client.net.requests import (
@@ -14,6 +17,7 @@ from ticketing.client.net.requests import (
     CLOSED,
     FINISHED,
     NO_SESSION,
+    OVERLOADED,
     QUEUED,
     REFUSED,
     SENT,
@@ -23,15 +27,19 @@ from ticketing.client.net.requests import (
     Retryable,
 )
 from ticketing.client.net.retries import RETRY_NS, RetryQueue, all_answered, expired_by_ns
-from ticketing.client.net.session import FLUSH_S, Session, SessionListener
+from ticketing.client.net.session import FLUSH_S, RESPONSE_NS, Session, SessionListener
 from ticketing.client.net.timer import SCAN_NS, DeadlineTimer
 from ticketing.client.options.settings import Settings
 from ticketing.client.system.futures import running_loop
 from ticketing.protocol.frames import AUTH_FAILED, CANCEL, RELEASE, UNSUPPORTED
-from ticketing.units import NEVER_NS, SECOND
+from ticketing.units import MS, NEVER_NS, SECOND
 
 DRAIN_S = 5.0
 """How long closing waits for unanswered releases and cancels."""
+BACKLOG_MIN_NS = 100 * MS
+"""A new call accepts a backlog of a quarter of its wait, but at least this."""
+BACKLOG_TRY_NS = 500 * MS
+"""The backlog that a try-acquire accepts."""
 
 
 class Dispatcher:
@@ -44,8 +52,12 @@ class Dispatcher:
         self.clock = settings.clock
         self.pool = ConnectionPool(loop, settings, domains, self.new_session, self._pool_changed)
         self.retries = RetryQueue(loop, settings, domains, self.pool)
-        self.waiting: dict[Acquire, None] = {}
-        """Unsent acquires that have no session, in arrival order."""
+        self.waiting: OrderedDict[Acquire, None] = OrderedDict()
+        """Unsent acquires that have no session or no room in its window, in arrival order."""
+        self._backlog_ns = 0
+        """How long the first of them had waited when the window last opened."""
+        self.hot_keys = HotKeys()
+        self.explanations = Explanations()
         self.other_sessions: list[Session] = []
         """Open sessions outside the pool, which carry only adopted requests."""
         self.closing = False
@@ -71,16 +83,49 @@ class Dispatcher:
         elif session is not None:
             if not session.supports_all and request.claim and not session.supports(request.claim):
                 request.settle(UNSUPPORTED)
+            elif session.window.full and not request.first_ns:  # A repeat has a queue position to keep.
+                self._hold(request)
             else:
                 session.submit(request, now)
         elif pool.refusal is not None:
             request.settle(REFUSED)
         elif request.wait_end_ns or pool.search.is_active():
             request.first_ns = request.first_ns or self.clock()
-            self.waiting[request] = None
-            self._timer.wake_by(request.wait_end_ns or NEVER_NS)
+            self._hold(request)
         else:
             request.settle(NO_SESSION)
+
+    def _hold(self, request: Acquire) -> None:
+        self.waiting[request] = None
+        self._timer.wake_by(self._held_until_ns(request))
+
+    def _held_until_ns(self, request: Acquire) -> int:
+        if not request.first_ns:  # It has a session, and waits for the window.
+            return request.send_by_ns or request.started_ns + RESPONSE_NS
+        if not request.wait_end_ns:
+            return NEVER_NS  # a try-acquire waits until the search for the leader ends
+        return request.send_by_ns if self.pool.search.is_active() else request.wait_end_ns
+
+    def admit(self, request: Acquire) -> bool:
+        """Return False if a new call should fail at once, because this loop or the leader cannot keep up."""
+        wait_ns = request.wait_ns
+        if self.closing or self.pool.leader_session is None:
+            return True  # The call must get the error for that instead.
+        if self.waiting and self._backlog_ns > (
+            max(wait_ns // 4, BACKLOG_MIN_NS) if wait_ns else BACKLOG_TRY_NS
+        ):
+            return False
+        return self.hot_keys.admit(request.key, wait_ns, request.started_ns)
+
+    def window_opened(self) -> None:
+        """Send held acquires until the window is full again."""
+        waiting, session = self.waiting, self.pool.leader_session
+        if session is None:
+            self._pool_changed()
+            return
+        while waiting and session is self.pool.leader_session and not session.window.full:
+            self.submit(waiting.popitem(last=False)[0])
+        self._backlog_ns = self.clock() - next(iter(waiting)).started_ns if waiting else 0
 
     def adopt(self, session: Session, request: Acquire | Retryable) -> None:
         """Take over a request that another thread may have written to `session`, which may have closed since."""
@@ -156,6 +201,7 @@ class Dispatcher:
 
     def _pool_changed(self) -> None:
         self._changed.set()
+        self._backlog_ns = 0
         pool = self.pool
         # Releases go first, so that a caller's next try-acquire does not find its own lock.
         self.retries.resume()
@@ -163,10 +209,13 @@ class Dispatcher:
         if self._leader_session is not previous or any(each.health.in_doubt for each in pool.sessions):
             self.follow_leader(*pool.sessions, *self.other_sessions)
         if self.closing or pool.has_usable_session or pool.refusal:
-            waiting, self.waiting = self.waiting, {}
-            for request in sorted(waiting, key=lambda request: request.first_ns):
+            waiting = sorted(self.waiting, key=lambda request: request.first_ns or request.started_ns)
+            self.waiting.clear()
+            for request in waiting:
                 self.submit(request)
         elif not pool.search.is_active():
+            if self.waiting:
+                self._timer.wake_by(self.clock())  # Short waits lose their grace.
             for request in [request for request in self.waiting if not request.wait_end_ns]:
                 del self.waiting[request]
                 request.settle(NO_SESSION)
@@ -198,15 +247,14 @@ class Dispatcher:
                     self._queue_cancel(request, send=True)
 
     def _expire(self, now: int) -> None:
-        earliest = NEVER_NS
+        earliest, session = NEVER_NS, self.pool.leader_session
+        serving = session is not None and session.is_serving(now)
         for request in list(self.waiting):
-            if not request.wait_end_ns:
-                continue  # a try-acquire waits until the search for the leader ends
-            if now >= request.wait_end_ns:
+            if now >= (until_ns := self._held_until_ns(request)):
                 del self.waiting[request]
-                request.settle(WAIT_OVER)
-            else:
-                earliest = min(earliest, request.wait_end_ns)
+                request.settle(OVERLOADED if serving else WAIT_OVER if request.wait_end_ns else NO_SESSION)
+            elif until_ns < earliest:
+                earliest = until_ns
         self._timer.wake_by(max(earliest, now + SCAN_NS * len(self.waiting)))
 
     async def wait_ready(self, timeout_ns: int) -> bool:

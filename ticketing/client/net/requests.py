@@ -11,7 +11,7 @@ from ticketing.client.net.health import Health
 from ticketing.client.net.inspections import Response
 from ticketing.client.system.futures import complete
 from ticketing.protocol.frames import DENIED, EXTEND, NO_OPTIONS, Options
-from ticketing.units import NEVER_NS, RATE_PER_MILLE, SECOND
+from ticketing.units import MS, NEVER_NS, RATE_PER_MILLE, SECOND
 
 # States of an acquire.
 QUEUED = 0
@@ -40,6 +40,11 @@ SILENT = 7
 """The wait is over, and the leader failed a leader check. The request is being cancelled."""
 BUSY_WITHOUT_QUORUM = 8
 """A try-acquire got `B`, and the leader then failed a leader check."""
+OVERLOADED = 9
+"""The leader is serving, but it or this client is too far behind to decide the request within its wait."""
+
+GRACE_NS = 500 * MS
+"""How long after its wait a request may still get its response, or a call its first chance to be sent."""
 
 UNCONFIRMED = (UNANSWERED, DENIED)
 """Outcomes of a retryable request that say nothing about the grant, which may still be held."""
@@ -60,8 +65,11 @@ class Carrier(Protocol):
     def forget(self, request: Retryable) -> None:
         """Ignore a late response to this request."""
 
-    def inspect(self, key: bytes, version: int, token: int) -> asyncio.Future[Response]:
-        """Ask for the state of a key."""
+    def check_leader(self, request: Acquire) -> asyncio.Future[Response]:
+        """Ask for a response that only a leader with a majority sends."""
+
+    def is_serving(self, now: int) -> bool:
+        """Return whether the node has just proved that it leads a majority."""
 
 
 @dataclass(slots=True)
@@ -90,6 +98,7 @@ class Acquire:
         "first_ns",
         "future",
         "key",
+        "leader_ends_wait",
         "leader_only",
         "lease",
         "limit_in_use",
@@ -97,6 +106,7 @@ class Acquire:
         "owner",
         "read_ns",
         "response_due_ns",
+        "send_by_ns",
         "sent_ns",
         "session",
         "slot",
@@ -117,6 +127,8 @@ class Acquire:
     sent_ns: int
     """A clock reading from before the first byte was written."""
     response_due_ns: int
+    leader_ends_wait: bool
+    """The leader's own timeout is due when the wait ends, so the caller needs no leader check and no cancel."""
     # Set when a grant is read.
     read_ns: int
     token: int
@@ -141,6 +153,8 @@ class Acquire:
         self.claim = claim
         self.first_ns = 0 if claim is None else claim.first_ns
         """When the call first queued, here or on a server. The leader orders waiters by it. 0 for a new request."""
+        self.send_by_ns = self.wait_end_ns + GRACE_NS if wait_ns and not self.first_ns else self.wait_end_ns
+        """A call's first request may be sent late, so that the shortest wait gets a free key. 0 for a try-acquire."""
         self.leader_only = not wait_ns
         """Send only to a node that a leader hint names."""
         self.state = QUEUED
@@ -155,11 +169,17 @@ class Acquire:
     def redirected(self) -> Acquire:
         """Return the request that replaces this one after the server has refused it."""
         request = Acquire(self.key, self.wait_ns, self.lease, self.budget_ns, self.started_ns, self.claim)
-        request.wait_end_ns, request.wake_ns = self.wait_end_ns, self.wake_ns
+        request.wait_end_ns = request.send_by_ns = self.wait_end_ns
+        request.wake_ns = NEVER_NS if self.wake_ns == NEVER_NS else self.wait_end_ns
         request.future = self.future.get_loop().create_future()
         request.first_ns = self.first_ns
         request.leader_only = True
         return request
+
+    def stop_waiting(self) -> None:
+        """Turn an unsent request into a try-acquire."""
+        self.wait_end_ns = self.send_by_ns = 0
+        self.wake_ns = NEVER_NS
 
     def settle(self, outcome: int, state: int = FINISHED) -> None:
         """Record the outcome and wake the caller."""

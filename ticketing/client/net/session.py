@@ -18,7 +18,9 @@ from ticketing.client.net.inspections import Inspections, Response
 from ticketing.client.net.reasons import CloseReason
 from ticketing.client.net.requests import (
     ABANDONED,
+    GRACE_NS,
     NO_SESSION,
+    OVERLOADED,
     QUEUED,
     SENT,
     STILL_OPEN,
@@ -30,6 +32,7 @@ from ticketing.client.net.requests import (
 )
 from ticketing.client.net.resolver import SocketAddress
 from ticketing.client.net.timer import SCAN_NS, DeadlineTimer
+from ticketing.client.net.window import PROBE_EVERY, Window
 from ticketing.client.options.settings import Settings
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
@@ -65,6 +68,8 @@ STEP_NS = 3 * SECOND
 """Timeout for each of TCP connect, TLS, banner and first line."""
 RESPONSE_NS = 5 * SECOND
 """Timeout for the response to an acquire, counted from the end of its wait."""
+TIMEOUT_DUE_NS = 50 * MS
+"""If the leader's own timeout is due this soon after a wait, the caller waits for it."""
 SUPERSEDED_NS = 2 * SECOND
 """Timeout for the response to an acquire once another node is reported as the leader."""
 ATTEMPT_NS = 3 * SECOND // 2
@@ -132,6 +137,9 @@ class AcquireListener(Protocol):
     def release_unwanted(self, request: Acquire) -> None:
         """A grant arrived for an abandoned request."""
 
+    def window_opened(self) -> None:
+        """The session takes new acquires again."""
+
 
 class Session(asyncio.BufferedProtocol):
     """The client side of the wire protocol on one transport."""
@@ -190,6 +198,11 @@ class Session(asyncio.BufferedProtocol):
         self._acquires: dict[int, Acquire] = {}
         self._in_flight = InFlight(retries)
         self.inspections = Inspections(loop)
+        self.window = Window(dispatcher.window_opened)
+        self._served_ns = -NEVER_NS
+        """When the node last sent a response that needs a majority."""
+        self._check: tuple[int, asyncio.Future[Response]] | None = None
+        """The latest leader check, and when it was written."""
         self._step_by_ns = self._superseded_by_ns = NEVER_NS
         self._timer = DeadlineTimer(loop, self._clock, self._check_deadlines)
         self._granted_once = False
@@ -264,15 +277,20 @@ class Session(asyncio.BufferedProtocol):
         for reply in replies:
             opcode = reply[0]
             if opcode in GRANTS:
+                self._served_ns = now
                 self._on_grant(reply, now)
             elif opcode == STATE or (
                 self.inspections.open and (reply[1] or reply[2]) in self.inspections.open
             ):
+                if opcode == STATE:
+                    self._served_ns = now
                 self._on_inspection(opcode, reply[1] or reply[2], reply[4])
             elif opcode == DENIED and reply[1] in self._acquires:
                 # `D` also answers cancels, but the acquire was sent first.
                 self._on_refusal(opcode, reply[1], reply[4])
             elif opcode in _CONFIRMATIONS:
+                if opcode != DENIED and reply[1] < OWNER_TOP_BIT:
+                    self._served_ns = now
                 self._on_confirmation(opcode, reply[1], reply[4])
             elif opcode in _NOTICES:
                 self._on_notice(opcode, reply[4])
@@ -340,6 +358,9 @@ class Session(asyncio.BufferedProtocol):
                 self._schedule_flush()
             elif len(self._queue) >= WRITE_EARLY:
                 self._write_queue()
+            crowded = len(self._acquires) >= PROBE_EVERY and self.banner.exact_waits
+            if crowded and type(item) is Acquire and self.window.count():
+                self.window.probed(self.inspect(item.key, frames.AT_ONCE, 0))
 
     def _schedule_flush(self) -> None:
         if not self._flush_due and self._queue:
@@ -371,8 +392,8 @@ class Session(asyncio.BufferedProtocol):
                 # A cancelled caller may not have withdrawn its request yet.
                 if item.state != QUEUED or item.future.done():
                     continue
-                if item.wait_end_ns and now >= item.wait_end_ns:
-                    item.settle(WAIT_OVER)
+                if item.send_by_ns and now >= item.send_by_ns:
+                    item.settle(OVERLOADED if self.is_serving(now) else WAIT_OVER)
                     continue
                 if owners is None:
                     # One system call provides the owner IDs for the whole batch.
@@ -402,24 +423,34 @@ class Session(asyncio.BufferedProtocol):
 
     def encode_acquire(self, request: Acquire, random_bits: int, now: int) -> bytes:
         """Mark a request as sent and return its frame. This changes only the request, so any thread may call it."""
-        wait = request.wait_end_ns and -((now - request.wait_end_ns) // SECOND)
+        claim, first_ns, end_ns = request.claim, request.first_ns, request.wait_end_ns
+        wait = wait_ms = 0
+        if end_ns:
+            end_ns = end_ns if end_ns > now else now + MS
+            wait = -((now - end_ns) // SECOND)
+            request.leader_ends_wait = now + wait * SECOND <= end_ns + TIMEOUT_DUE_NS
+            if self.banner.exact_waits and (claim or not request.leader_ends_wait):
+                wait_ms, request.leader_ends_wait = -((now - end_ns) // MS), True
+            if request.leader_ends_wait and request.wake_ns != NEVER_NS:
+                request.wake_ns = end_ns + GRACE_NS
         owner = request.owner = random_bits | OWNER_TOP_BIT
         request.sent_ns = now
         request.response_due_ns = now + wait * SECOND + RESPONSE_NS
         request.domain = self.domain
-        claim, first_ns = request.claim, request.first_ns
         request.first_ns = first_ns or now
         request.state = SENT
         if claim and not first_ns and claim.options is NO_OPTIONS and self.supports_all:
             # Almost every request of a `Lock` is this one, so it skips the general encoder.
             now_us = now // 1000
             header = _pack_w(W, wait, request.lease, owner, claim.limit, now_us, now_us)
-            return header + b" ".join(claim.keys) + b"\r\n"
-        if not ((claim or first_ns) and self.banner.scheduling):
+            return header + b" ".join(claim.keys) + (b"\rw%d\n" % wait_ms if wait_ms else b"\r\n")
+        if not ((claim or first_ns or wait_ms) and self.banner.scheduling):
             opcode = Q if self.extended else frames.ACQUIRE
             return _pack_acquire(opcode, wait, request.lease, owner) + request.key + b"\n"
         keys, limit = (claim.keys, claim.limit) if claim else ((request.key,), 0)
         options = claim.options if claim and self.banner.readers else None
+        if wait_ms:
+            options = (options or NO_OPTIONS)._replace(wait_ms=wait_ms)
         # `now` may be a cached reading from before `first_ns`.
         first_us = (first_ns if 0 < first_ns < now else now) // 1000
         return frames.encode_w(wait, request.lease, owner, keys, limit, first_us, now // 1000, options)
@@ -439,6 +470,16 @@ class Session(asyncio.BufferedProtocol):
         self.flush()
         self._transport.write(frame)
         return future
+
+    def check_leader(self, request: Acquire) -> asyncio.Future[Response]:
+        """Return an inspection that was written after a request. Callers share it, and must not cancel it."""
+        if self._check is None or self._check[0] <= request.sent_ns or self._check[1].done():
+            self._check = self._clock(), self.inspect(request.key, frames.AT_ONCE, 0)
+        return self._check[1]
+
+    def is_serving(self, now: int) -> bool:
+        """Return whether the node has just proved that it leads a majority, so that a delay is no outage."""
+        return self.banner.exact_waits and now - self._served_ns < GRACE_NS
 
     def abandon(self, request: Acquire, cancel: Retryable) -> None:
         """Cancel a sent acquire on this session. A legacy server has no cancel, so its session is closed instead."""

@@ -1,0 +1,157 @@
+"""The error for each way in which an acquire can fail."""
+
+from __future__ import annotations
+
+from ticketing.client.errors import (
+    OUT_OF_SCOPE,
+    AccessDenied,
+    AuthError,
+    BrokerClosed,
+    Indeterminate,
+    InsufficientLease,
+    LockConflict,
+    LockTimeout,
+    NotConnected,
+    ServerBusy,
+    TicketError,
+    TicketErrorKind,
+    Unavailable,
+    Unsupported,
+)
+from ticketing.client.net.dispatcher import Dispatcher
+from ticketing.client.net.requests import (
+    BUSY_WITHOUT_QUORUM,
+    CLOSED,
+    NO_SESSION,
+    NOT_GRANTED,
+    OVERLOADED,
+    REFUSED,
+    SILENT,
+    UNANSWERED,
+    WAIT_OVER,
+    Acquire,
+    Claim,
+)
+from ticketing.protocol.fields import SHARED, escaped
+from ticketing.protocol.frames import (
+    AUTH_FAILED,
+    BUSY,
+    CONFLICT,
+    CONFLICT_LIMIT,
+    DENIED,
+    NOT_LEADING,
+    TIMEOUT,
+    UNSUPPORTED,
+)
+from ticketing.protocol.handshake import PROTOCOL
+from ticketing.units import SECOND
+
+_OUTAGE_ADVICE = "retry later, and check `ticketing status`"
+
+
+def unusable_grant(dispatcher: Dispatcher, request: Acquire, left_ns: int) -> TicketError:
+    """Build the error for a grant that the client releases instead of returning it."""
+    key = escaped(request.key)
+    if dispatcher.closing:
+        return Indeterminate(
+            f"'{key}' was granted while the broker was closing, and is being released", unavailable=False
+        )
+    return InsufficientLease(
+        f"'{key}' was granted with {max(0, left_ns) / SECOND:.3f} s left of a lease of {request.lease} s, "
+        f"less than the budget of {request.budget_ns / SECOND:g} s; it is being released",
+    )
+
+
+def describe_keys(keys: tuple[bytes, ...]) -> str:
+    """Format keys for an error message."""
+    return ", ".join(map(escaped, keys))
+
+
+def refusal_error(dispatcher: Dispatcher) -> TicketError:
+    """Build the error for a cluster that refuses this client."""
+    refusal = dispatcher.pool.refusal
+    if refusal is None or refusal.kind == AUTH_FAILED:
+        return AuthError(dispatcher.settings.access.describe_rejection())
+    kind = TicketErrorKind.PROTOCOL if refusal.kind == PROTOCOL else TicketErrorKind.IO
+    return TicketError(kind, f"cannot use any address: {refusal.detail}")
+
+
+def _conflict(key: str, limit: int, in_use: int | None) -> LockConflict:
+    """`in_use` is 0 for a lock, and None if the node is too old to say."""
+    advice = "match that or use another name"
+    if limit in (0, SHARED):
+        usage = f"a semaphore with limit {in_use}" if in_use else "a semaphore"
+    elif in_use:
+        usage = f"a semaphore with limit {in_use}, not {limit}"
+        advice = "match that, or pass allow_other_limits=True in every client while the limit changes"
+    else:
+        usage = "a lock" if in_use == 0 else f"a lock or with a limit other than {limit}"
+    error = LockConflict(f"cannot acquire '{key}': the name is in use as {usage}; {advice}")
+    error.limit = in_use or None
+    return error
+
+
+def _feature(claim: Claim | None) -> str:
+    if claim and claim.options.note:
+        return "notes"
+    if claim and claim.options.other_limits:
+        return "allow_other_limits"
+    return "shared locks" if claim and claim.limit == SHARED else "key sets and semaphores"
+
+
+def failure(dispatcher: Dispatcher, request: Acquire) -> TicketError:
+    """Build the error for any outcome but a grant."""
+    wait_ns = request.wait_ns
+    outcome, key = request.outcome, describe_keys(request.keys)
+    if outcome == OVERLOADED:
+        return ServerBusy(
+            f"cannot acquire '{key}': acquires arrive faster than this process and the leader can handle them; "
+            "retry later, or allow a longer wait"
+        )
+    within = f" within {wait_ns / SECOND:.3g} s" if wait_ns else ""
+    if outcome in (TIMEOUT, NOT_GRANTED):
+        return LockTimeout(
+            f"'{key}' did not become free{within}" if wait_ns else f"'{key}' is not free",
+        )
+    if outcome == SILENT and request.claim:
+        return Unavailable(f"the leader did not answer the request for '{key}'{within}; {_OUTAGE_ADVICE}")
+    if outcome == BUSY_WITHOUT_QUORUM:
+        text = f"cannot acquire '{key}': the leader cannot reach a majority of the nodes; {_OUTAGE_ADVICE}"
+        return ServerBusy(text, unavailable=True)
+    if outcome in (CONFLICT, CONFLICT_LIMIT) and request.claim:
+        return _conflict(
+            key, request.claim.limit, request.limit_in_use if outcome == CONFLICT_LIMIT else None
+        )
+    if outcome == UNSUPPORTED:
+        return Unsupported(
+            f"cannot acquire '{key}': a node is too old for {_feature(request.claim)}; upgrade all nodes"
+        )
+    if outcome == DENIED:
+        return AccessDenied(f"cannot acquire '{key}': {OUT_OF_SCOPE}")
+    if outcome in (BUSY, CONFLICT, CONFLICT_LIMIT):
+        semaphore = "" if request.claim else "it names a semaphore, "
+        return ServerBusy(
+            f"the server refused the acquire of '{key}': {semaphore}the client token is at its quota, "
+            "the server is overloaded or at a limit, or the nodes' clocks disagree or their disks have failed; "
+            "retry later"
+        )
+    if outcome in (WAIT_OVER, NO_SESSION):
+        if request.session is None:
+            cause = "no session to a serving leader"
+        elif request.session.paused:
+            cause = "the write buffer to the leader did not drain"
+        else:
+            cause = "the event loop was too busy to send the request"
+        text = f"{cause}{within}; nothing was sent for '{key}'{dispatcher.pool.describe_problems()}"
+        return Unavailable(text) if outcome == WAIT_OVER else NotConnected(text)
+    if outcome == NOT_LEADING:
+        return NotConnected(f"cannot acquire '{key}': the leader is changing; retry shortly")
+    if outcome == REFUSED:
+        return refusal_error(dispatcher)
+    if outcome == CLOSED:
+        return BrokerClosed(f"cannot acquire '{key}': the broker is closed")
+    assert outcome in (UNANSWERED, SILENT), outcome
+    text = (
+        f"no response to the acquire of '{key}'; it may be held until the client's cancel reaches the leader"
+    )
+    return Indeterminate(text, unavailable=not dispatcher.closing)
