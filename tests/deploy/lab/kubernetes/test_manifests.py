@@ -33,8 +33,8 @@ def test_cluster_of_version_1_0_moves_to_the_new_manifests_and_follows_the_page(
         operator.follow(PAGE, "Upgrade")
         assert operator.images() == {"2"}
         operator.follow(PAGE, "Run commands")
-        for section, nodes in (("Grow to five nodes", 5), ("Shrink to three nodes", 3)):
-            operator.follow(PAGE, section)
+        for section, nodes in (("Grow with manifests", 5), ("Shrink with manifests", 3)):
+            operator.follow("resize", section)
             operator.wait_for_pods(nodes)
             assert operator.healthy()["redundancy"] == nodes // 2
             assert operator.get("pdb ticketing")["spec"]["minAvailable"] == nodes - 1

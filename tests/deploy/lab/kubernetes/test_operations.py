@@ -40,11 +40,11 @@ def test_resize_to_five_three_and_five_loses_no_lock(operator):
     with operator.client():
         assert_size(operator, 3)
         for section, nodes in (
-            ("Grow to five nodes", 5),
-            ("Shrink to three nodes", 3),
-            ("Grow to five nodes", 5),
+            ("Grow with Helm", 5),
+            ("Shrink with Helm", 3),
+            ("Grow with Helm", 5),
         ):
-            operator.follow("kubernetes", section)
+            operator.follow("resize", section)
             assert_size(operator, nodes)
     # The removed nodes had the same addresses as the new ones, which the operator must not be told to delete.
     assert "delete" not in operator.shell(f"{ADMIN} status --check")
