@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.new_user import PROJECT, code_blocks
+from tests.support.new_user import PROJECT
 from tests.support.waiting import until_sync
 from ticketing.testing import TemporaryNode
 
@@ -35,7 +35,9 @@ def assert_quoted(page, source):
         return "\n".join(["", *map(str.strip, text.strip().splitlines()), ""])
 
     label = f"From {source.relative_to(PROJECT)}"
-    blocks = [text.partition("\n") for _, text in code_blocks(page)]
+    blocks = [
+        text.partition("\n") for text in re.findall(r"(?ms)^```\S+\n(.*?)^```", (PROJECT / page).read_text())
+    ]
     quotes = [rest for first, _, rest in blocks if label in first]
     assert quotes, f"no code block in {page} begins with the comment '{label}'"
     for quote in quotes:
