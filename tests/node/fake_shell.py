@@ -14,6 +14,7 @@ from random import Random
 import msgspec
 
 from tests.node.inspected import InspectedNode
+from tests.node.stored_bound import belongs_to
 from ticketing.node.session import ClientSession
 from ticketing.node.settings import NODES, NodeLimits, NodeList, NodeSettings, NodeSpec
 from ticketing.node.shell import Link
@@ -153,8 +154,8 @@ class Machine:
             found["token_mark"] = int(floor.get("mark", 0))
         if NODES in self.disk:
             found["stored_nodes"] = msgspec.json.decode(self.disk[NODES], type=NodeList)
-        if self.lease_bound is not None and self.lease_bound[2] == self.disk.get("record.json"):
-            bound, written_ns, _ = self.lease_bound
+        bound, written_ns, record = self.lease_bound or (None, None, None)
+        if bound is not None and belongs_to(bound, record, self.disk.get("record.json")):
             found["lease_bound"] = bound.after(0 if written_ns is None else self.world.now_ns - written_ns)
         return msgspec.structs.replace(self.settings, **found)
 

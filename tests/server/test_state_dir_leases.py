@@ -81,6 +81,32 @@ def test_bound_is_stale_after_an_older_version_has_joined_a_domain(folder):
     assert LeaseFile(folder).read(1_000) is None
 
 
+@pytest.mark.parametrize("births", [True, False])
+@pytest.mark.parametrize(
+    ("domain", "incarnation", "valid"),
+    [(BOUND.epoch.domain_id, 2, True), (BOUND.epoch.domain_id, 1, False), ("another", 2, False)],
+)
+def test_only_the_record_of_its_writers_rejoin_keeps_a_bound(
+    folder, monkeypatch, births, domain, incarnation, valid
+):
+    if not births:
+        monkeypatch.setattr(seal, "_statx", None)
+    LeaseFile(folder).write(msgspec.structs.replace(BOUND, lineage=(1, 2)), 1_000, final=False)
+    announced = (folder / LEASES).read_bytes()
+    write_atomically(
+        folder / RECORD, json.dumps({"domain": domain, "incarnation": str(incarnation)}).encode()
+    )
+    assert (LeaseFile(folder).read(1_000) is not None) == valid
+    wait_for_a_new_file_time(folder)
+    assert (
+        LeaseFile(shutil.copytree(folder, folder.parent / "copy", copy_function=shutil.copy)).read(1_000)
+        is None
+    )
+    LeaseFile(folder).write(BOUND, 1_000, final=False)
+    (folder / LEASES).write_bytes(announced)
+    assert LeaseFile(folder).read(1_000) is None
+
+
 @pytest.mark.parametrize("copy", [shutil.copy, shutil.copy2])
 def test_copied_directory_is_not_trusted(folder, copy):
     assert LeaseFile(shutil.copytree(folder, folder.parent / "copy", copy_function=copy)).read(1_000) is None

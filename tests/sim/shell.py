@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from tests.node.stored_bound import belongs_to
 from tests.sim.network import PIECE_NS, End, Network
 from tests.sim.world import MS, Clock, S, Violation, World
 from ticketing.node.clock import messages as clock_messages
@@ -59,7 +60,7 @@ class Disk:
             return None
         layout = tuple[LeaseBound, bool, int, int, bytes | None]
         bound, final, boots, written_ns, record = msgspec.msgpack.decode(self.files[LEASES], type=layout)
-        if record != self.files.get(RECORD):
+        if not belongs_to(bound, record, self.files.get(RECORD)):
             return None
         return bound.after(now_ns - written_ns) if final and boots == self.boots else bound.on_another_clock()
 

@@ -283,7 +283,7 @@ class Node:
             return
         self.bootstrap.tick(now_ns)
         may_join = not local.domain_id and local.settings.rejoin and not self.shutdown.stopping
-        if may_join and self.bootstrap.protocol.should_join:
+        if may_join and self.bootstrap.ready_to_join(now_ns):
             self.rejoin.request(now_ns)
         self.leadership.coordinate(now_ns)
         self.addresses.expire_claims(now_ns)

@@ -26,6 +26,8 @@ class Epoch(msgspec.Struct, frozen=True):
     node_ids: tuple[int, ...]
     """All members, in ascending order."""
     highest_node_id: int
+    incarnations: tuple[int, ...] = ()
+    """Of the same members. Versions up to 1.1 omit them."""
 
 
 class LeaseBound(msgspec.Struct, frozen=True):
@@ -38,6 +40,14 @@ class LeaseBound(msgspec.Struct, frozen=True):
     """The applied index of an exact bound; 0 for a running bound."""
     next_token: Annotated[int, msgspec.Meta(ge=0)] = 0
     """The member's next fencing token, for and from releases whose `floor.json` has no mark."""
+    lineage: tuple[int, ...] = ()
+    """The incarnations of this domain that ran in the same directory, oldest first. The bound speaks for all of
+    them. Versions up to 1.1 omit it.
+    """
+
+    def announced(self, domain_id: str, incarnation: int) -> bool:
+        """Return whether this process wrote the bound for this domain. Its `record.json` then keeps it valid."""
+        return self.epoch.domain_id == domain_id and self.lineage[-1:] == (incarnation,)
 
     def after(self, elapsed_ns: int) -> LeaseBound:
         """Return this bound as it stands `elapsed_ns` later on the same clock."""
@@ -48,10 +58,19 @@ class LeaseBound(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, remaining_ns=with_rate_margin(self.remaining_ns))
 
 
-def covers_an_epoch(bounds: Sequence[LeaseBound]) -> bool:
-    """Return whether the bounds name one epoch and come from exactly its members."""
+def bounds_agree(bounds: Sequence[LeaseBound]) -> bool:
+    """Return whether the bounds account for every process that could vote in one domain."""
+    epochs = [bound.epoch for bound in bounds]
+    if len({epoch.domain_id for epoch in epochs}) != 1:
+        return False
+    if all(bound.lineage and bound.epoch.incarnations for bound in bounds):
+        accounted = {incarnation for bound in bounds for incarnation in bound.lineage}
+        return all(accounted.issuperset(epoch.incarnations) for epoch in epochs)
+    # An older version's bound speaks for one member, so the bounds must come from exactly the members of one epoch.
     reporters = tuple(sorted(bound.node_id for bound in bounds))
-    return len({bound.epoch for bound in bounds}) == 1 and reporters == bounds[0].epoch.node_ids
+    return all(
+        epoch.node_ids == reporters and epoch.highest_node_id == epochs[0].highest_node_id for epoch in epochs
+    )
 
 
 def with_rate_margin(duration_ns: int) -> int:

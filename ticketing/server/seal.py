@@ -13,6 +13,7 @@ import contextlib
 import ctypes
 import os
 import struct
+from itertools import zip_longest
 from pathlib import Path
 from typing import NamedTuple
 
@@ -61,13 +62,16 @@ def renew(folder: Path) -> Seal | None:
     return _current(folder)
 
 
-def is_intact(folder: Path, seal: Seal | None, seal_changed_ns: int) -> bool:
+def is_intact(folder: Path, seal: Seal | None, seal_changed_ns: int, *, new_record: bool) -> bool:
     """Return whether the directory has been neither copied, restored nor swapped since `renew` returned `seal`.
 
-    `seal_changed_ns` is what `changed_ns` returned then.
+    `seal_changed_ns` is what `changed_ns` returned then. With `new_record`, `record.json` may be another file.
     """
     now = _current(folder)
-    if now is None or seal is None or now.births != seal.births:
+    if now is None or seal is None:
+        return False
+    births = zip_longest((folder.name, RECORD, SEAL), now.births.split(), seal.births.split())
+    if any(found != sealed and not (new_record and name == RECORD) for name, found, sealed in births):
         return False
     # A rename sets the directory's change time and modifies the parent.
     status = folder.stat()
@@ -77,6 +81,11 @@ def is_intact(folder: Path, seal: Seal | None, seal_changed_ns: int) -> bool:
     # so an evident rename stays doubtful: it sets both times at once, and leaves the files inside alone.
     at_once = abs(status.st_ctime_ns - now.parent_modified_ns) <= _RENAME_NS
     return is_claimed(folder) and not (at_once and changed_ns(folder) == seal_changed_ns)
+
+
+def is_same_folder(folder: Path, seal: Seal | None) -> bool:
+    """Return whether `seal` was made in this very directory, or neither has a birth time."""
+    return _birth(folder) == ("" if seal is None else seal.births.partition(" ")[0])
 
 
 def is_claimed(folder: Path) -> bool:

@@ -100,6 +100,11 @@ class _Record(msgspec.Struct):
     formed_ms: int = 0
 
 
+class _RecordWriter(msgspec.Struct):
+    domain: str
+    incarnation: int
+
+
 class _Floor(msgspec.Struct):
     first_token: _FirstToken
     formed: _FirstToken | None = None
@@ -293,19 +298,30 @@ class LeaseFile:
         try:
             record, statuses = self._record_identity(), (self._path.stat(), self._folder.stat())
             written_for = stored.record.removesuffix(_FROM_EXIT)
-            if not record or record.rpartition(":")[2] != written_for.rpartition(":")[2]:
+            new_record = record.rpartition(":")[2] != written_for.rpartition(":")[2]
+            if not record or (new_record and not self._announced_the_record(stored)):
                 return False
             if stored.claimed and seal.is_displaced(self._folder):
                 return False
             # Without a seal, any change of metadata is doubtful. Only a write sets both times.
-            untouched = record == written_for and all(
-                each.st_mtime_ns == each.st_ctime_ns for each in statuses
+            same_files = (
+                seal.is_same_folder(self._folder, stored.sealed) if new_record else record == written_for
             )
-            if seal.is_intact(self._folder, stored.sealed, stored.seal_changed_ns):
+            untouched = same_files and all(each.st_mtime_ns == each.st_ctime_ns for each in statuses)
+            if seal.is_intact(self._folder, stored.sealed, stored.seal_changed_ns, new_record=new_record):
                 return True
             return untouched and self._is_latest(stored, statuses[0].st_ctime_ns)
-        except OSError:
+        except (OSError, StateError):
             return False
+
+    def _announced_the_record(self, stored: _StoredBound) -> bool:
+        """Return whether the bound's writer went on to rejoin its domain, and crashed before its next write."""
+        writer = _read(self._folder / RECORD, _RecordWriter)
+        return (
+            writer is not None
+            and not stored.final
+            and stored.bound.announced(writer.domain, writer.incarnation)
+        )
 
     def _is_latest(self, stored: _StoredBound, changed_ns: int) -> bool:
         """Return False for an older file that was copied back in place, which sets its times as a write does."""

@@ -78,7 +78,7 @@ MUTANTS = (
     Mutant(
         "recovery-from-outdated-state",
         "ticketing/node/bootstrap/proposer.py",
-        " or not covers_an_epoch(bounds):",
+        " or not bounds_agree(bounds):",
         ":",
         "auto_recover accepts directories from different memberships",
         "recovery needs proof",

@@ -5,7 +5,9 @@ import pytest
 
 from tests.node.bootstrap.steps import acquire, end_all, form, kill, rejoin, stop
 from tests.node.fake_shell import VirtualCluster
-from ticketing.units import SECOND
+from ticketing.node.bootstrap.journal import LINEAGE_MAX
+from ticketing.node.state_files import Epoch, LeaseBound, bounds_agree
+from ticketing.units import MS, SECOND
 
 
 def recovering(size=3):
@@ -119,3 +121,107 @@ def test_a_majority_that_was_only_cut_off_keeps_its_locks():
     cluster.settle()
     assert domains(cluster) == old
     assert cluster.leader.up.state.table.held.find(b"seat", token)
+
+
+def progress(cluster):
+    """Return everything that a step of a rejoin changes, in memory and on the disks."""
+    return [
+        (
+            machine.lease_bound and (machine.lease_bound[0].epoch, machine.lease_bound[0].lineage),
+            machine.disk["record.json"],
+            machine.up.raft and (machine.up.raft.configuration, machine.up.raft.applied_index),
+        )
+        for machine in cluster.machines
+    ]
+
+
+def rejoining():
+    """Return a cluster whose leader has granted a lease and restarted, that node, and the lease's expiry."""
+    cluster = recovering()
+    first, expires_ns = cluster.leader, cluster.world.now_ns + 45 * SECOND
+    acquire(cluster, 45)
+    first.kill()
+    cluster.settle()
+    first.start()
+    return cluster, first, expires_ns
+
+
+@pytest.mark.parametrize(
+    "crashes", ["all", *(pytest.param(each, marks=pytest.mark.slow) for each in ("leader", "follower"))]
+)
+def test_a_crash_at_any_step_of_a_rejoin_needs_no_operator(crashes):
+    def crash_after(steps):
+        cluster, first, expires_ns = rejoining()
+        leader = cluster.leader
+        follower = next(machine for machine in cluster.followers if machine is not first)
+        for _ in range(steps):
+            before = progress(cluster)
+            cluster.world.until(lambda before=before: progress(cluster) != before)
+        stored = {machine.lease_bound[0].epoch.node_ids for machine in cluster.machines}
+        for machine in {"all": cluster.machines, "leader": [leader], "follower": [follower]}[crashes]:
+            machine.kill()
+            machine.start()
+        cluster.world.run(2 * SECOND)
+        cluster.world.until(
+            lambda: (
+                first.up.raft
+                and first.up.raft.leader
+                and all(machine.up.state for machine in cluster.machines)
+            ),
+            35 * SECOND,
+        )
+        cluster.world.run(100 * MS)
+        if not first.up.state.table.held:
+            wait_ns = first.up.state.quarantine_left_ns(cluster.world.now_ns)
+            assert expires_ns - cluster.world.now_ns <= wait_ns < 46 * SECOND
+        return all(len(node_ids) == 3 and 4 in node_ids for node_ids in stored)
+
+    assert next(steps for steps in range(60) if crash_after(steps)) > 10
+
+
+@pytest.mark.parametrize("doubt", ["", "another host wrote it"])
+@pytest.mark.parametrize("end", [stop, kill])
+def test_a_learner_inherits_its_predecessors_bound_unless_that_is_doubtful(doubt, end):
+    cluster, first, expires_ns = rejoining()
+    inherited = first.lease_bound[0]
+    first.up.journal.doubt = doubt
+    first.drops = lambda _name, kind, _payload: kind == 1  # Without Raft messages, it gets no snapshot.
+    cluster.world.until(lambda: first.lease_bound[0].node_id == 4)
+    end(first)
+    bound = first.lease_bound[0]
+    assert bound.lineage[:-1] == (() if doubt else inherited.lineage)
+    if not doubt:
+        assert bound.epoch == inherited.epoch
+        assert bound.remaining_ns >= expires_ns - cluster.world.now_ns
+
+
+def test_a_crash_loop_does_not_push_the_last_member_out_of_the_lineage():
+    cluster = recovering()
+    old, (looping, down, survivor) = domains(cluster), cluster.machines
+    down.kill()
+    for _ in range(LINEAGE_MAX + 3):
+        looping.kill()
+        looping.start()
+        cluster.world.run(300 * MS)
+    assert len(looping.lease_bound[0].lineage) == LINEAGE_MAX + 1
+    survivor.kill()
+    down.start(), survivor.start()
+    cluster.settle()
+    assert domains(cluster) != old
+
+
+def test_bounds_agree_only_if_they_account_for_every_member():
+    def bound(node_id, members, *lineage, domain="d"):
+        epoch = Epoch(domain, members, max(members, default=0), members if lineage else ())
+        return LeaseBound(epoch, node_id, 0, lineage=lineage)
+
+    before, during = (1, 2, 3), (1, 2, 3, 4)
+    others = [bound(1, during, 1), bound(2, before, 2)]
+    assert bounds_agree([*others, bound(3, before, 3, 4)])
+    assert not bounds_agree([*others, bound(3, before, 3)]), "the learner runs elsewhere"
+    assert not bounds_agree([*others, bound(4, during, 4)]), "the old voter runs elsewhere"
+    assert not bounds_agree([*others, bound(3, before, 3, 4, domain="e")])
+    assert not bounds_agree([bound(node_id, (), node_id) for node_id in (4, 5, 6)]), "none knows the members"
+    older = bound(2, before)
+    assert bounds_agree([bound(1, before, 1), older, bound(3, before, 3)])
+    assert not bounds_agree([bound(1, during, 1), older, bound(3, before, 3, 4)])

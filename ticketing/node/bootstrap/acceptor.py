@@ -142,7 +142,9 @@ class Acceptor:
         if bound is None or not features.supports(incarnation, features.PROMISE_WITH_BOUND):
             process.send(peer, Promise(*fields))
         elif cause is Cause.RECOVERY:
-            process.send(peer, PromiseToRecover(*fields, bound, bool(process.host.domain())))
+            process.send(
+                peer, PromiseToRecover(*fields, bound, bool(process.host.domain()), process.host.electable())
+            )
         else:
             # An older proposer looks for the mark in the bound.
             process.send(
@@ -164,7 +166,7 @@ class Acceptor:
         if reasons:
             self._decline(peer, state.domain_id, reasons)
             return
-        self._process.record(state)
+        self._process.record(state, promised.cause)
 
     def _epoch(self) -> Epoch | None:
         bound = self._process.host.lease_bound()

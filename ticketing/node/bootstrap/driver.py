@@ -18,6 +18,7 @@ from ticketing.node.shell import Shell
 from ticketing.node.state.initial import InitialState, first_token, standalone_initial_state
 from ticketing.node.state.local import LocalProcess
 from ticketing.node.state_files import LeaseBound
+from ticketing.raft.quorum import Vote, outcome
 from ticketing.units import MS
 
 
@@ -66,6 +67,25 @@ class BootstrapDriver:
     def resuming(self) -> bool:
         """Return whether this process has resumed, and has not known a leader since."""
         return self._local.member is not None and bool(self._local.member.resumed_term)
+
+    def electable(self) -> bool:
+        """Return whether this process and its linked peers are a majority of the voters that it knows."""
+        if self._local.member is None:
+            return False
+        raft = self._local.member.raft
+        votes = {
+            each: each == raft.me or self._peers.linked(each.incarnation)
+            for each in raft.configuration.members()
+        }
+        return outcome(raft.configuration, votes) is Vote.WON
+
+    def ready_to_join(self, now_ns: int) -> bool:
+        """Return whether this process should ask a running domain to admit it now."""
+        if not self.protocol.should_join:
+            return False
+        domains = (peer.domain for peer in self._peers.reachable())
+        # The record of a half-formed domain has voided the stored bound, which must stay void.
+        return self.protocol.recorded is not None or self._journal.announce(domains, now_ns)
 
     def domain(self) -> str:
         """Return the id of this process's domain, or ""."""

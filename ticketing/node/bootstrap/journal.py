@@ -1,12 +1,15 @@
 """Keep a bound on this node's leases in `state/`, so that the next domain need not wait for the longest possible one.
 
 Invariant: a leader accepts a request for a lease only if its synced bound covers that length.
+Invariant: within one domain, a directory's epoch never goes back, and its bound covers every process in its lineage.
 docs/internals/recovery.md has the safety argument.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+
+from msgspec.structs import replace
 
 from ticketing.node.shell import Shell
 from ticketing.node.state.initial import QUARANTINE_S
@@ -25,11 +28,24 @@ TRANSFER_NS = 3 * SECOND // 2
 """Requests wait for this long after the disk has failed, so that another leader can take them. Finding one
 can take a round of clock probes.
 """
+LINEAGE_MAX = 16
+"""How many recent processes a bound speaks for, besides those that its own epoch names."""
 
 
 def _epoch(state: ReplicatedState) -> Epoch:
-    node_ids = tuple(record.node_id for record in state.members.records)
-    return Epoch(state.domain.domain_id, node_ids, state.members.highest)
+    records = state.members.records
+    node_ids, incarnations = (
+        tuple(each.node_id for each in records),
+        tuple(each.incarnation for each in records),
+    )
+    return Epoch(state.domain.domain_id, node_ids, state.members.highest, incarnations)
+
+
+def _extended_lineage(bound: LeaseBound, incarnation: int) -> tuple[int, ...]:
+    lineage = [each for each in bound.lineage if each != incarnation] + [incarnation]
+    return tuple(
+        each for each in lineage if each in lineage[-LINEAGE_MAX:] or each in bound.epoch.incarnations
+    )
 
 
 class LeaseJournal:
@@ -54,6 +70,31 @@ class LeaseJournal:
         self._writing = self._closed = self._refusing = False
         self.covered_s = 0
         """A request for a lease up to this length needs no call to `covers`."""
+        self._lineage: tuple[int, ...] = ()
+        self._announcing = False
+        self._inherited_until_ns: int | None = None
+        """When the predecessor's bound runs out. It is set until this member reports an epoch that names itself."""
+
+    # --- before this process joins
+
+    def announce(self, domain_ids: Iterable[str], now_ns: int) -> bool:
+        """Return whether this process may ask these domains to admit it. If not, sync its incarnation first.
+
+        A leader names a learner in its epoch before the learner hears of that. Without this write, a crash in between
+        would leave a member that no directory accounts for.
+        """
+        bound, incarnation = self.previous(now_ns), self._local.incarnation
+        if bound is None or not bound.lineage or self.doubt or self._closed:
+            return True
+        if incarnation not in bound.lineage and bound.epoch.domain_id in domain_ids:
+
+            def stored() -> None:
+                self._announcing = False
+
+            self._previous = replace(bound, exact_index=0, lineage=_extended_lineage(bound, incarnation))
+            self._previous_at_ns, self._announcing = now_ns, True
+            self._shell.store_lease_bound(self._previous, stored)
+        return not self._announcing
 
     # --- the leader's checks
 
@@ -85,14 +126,27 @@ class LeaseJournal:
         return self._epoch
 
     def joined(self, member: MemberState, saved_epoch: Epoch | None = None) -> None:
-        """Start the journal for a domain, or continue it after a resume. The stored bound is void in both cases."""
+        """Start the journal for a domain, or continue it after a resume or a restart."""
         self._epoch = self._applied_epoch = saved_epoch or _epoch(member.state)
         self._removed_members_index = self._longest_s = self._longest_before_s = 0
         self._stored_s = self.covered_s = 0
+        self._lineage, self._inherited_until_ns = (self._local.incarnation,), None
+        if saved_epoch is not None or not self.doubt:
+            self._inherit()
         self.doubt = ""
         if saved_epoch is not None or not member.state.applied_index:
             self._previous = None  # The quarantine comes with the snapshot or the saved state.
         self.rewrite()
+
+    def _inherit(self) -> None:
+        """Speak for the directory's earlier processes in this domain."""
+        bound, incarnation = self._previous, self._local.incarnation
+        if bound is None or not bound.lineage or bound.epoch.domain_id != self._epoch.domain_id:
+            return
+        self._lineage = _extended_lineage(bound, incarnation)
+        if incarnation not in self._epoch.incarnations:
+            self._epoch = bound.epoch
+            self._inherited_until_ns = self._previous_at_ns + bound.remaining_ns
 
     def members_changed(self, member: MemberState) -> None:
         """Note a new epoch. It is reported once the table has all leases from the removed members."""
@@ -124,8 +178,11 @@ class LeaseJournal:
     def _observe(self, member: MemberState) -> None:
         self._longest_s = max(self._longest_s, member.state.table.longest_lease)
         # A new leader may have replaced uncommitted entries by fewer.
-        if member.state.applied_index >= min(self._removed_members_index, member.raft.last_index):
-            self._epoch = self._applied_epoch
+        caught_up = member.state.applied_index >= min(self._removed_members_index, member.raft.last_index)
+        # The entry that added this process follows everything that its predecessors granted or applied.
+        admitted = self._local.incarnation in self._applied_epoch.incarnations
+        if caught_up and (admitted or self._inherited_until_ns is None):
+            self._epoch, self._inherited_until_ns = self._applied_epoch, None
         self._write_if_short()
 
     def _write_if_short(self) -> None:
@@ -154,14 +211,18 @@ class LeaseJournal:
 
     def _running_bound(self, member: MemberState, now_ns: int) -> LeaseBound:
         remaining_ns = max(member.state.quarantine_left_ns(now_ns), self._lease_s(member) * SECOND)
-        return LeaseBound(self._epoch, member.raft.me.node_id, remaining_ns)
+        if self._inherited_until_ns is not None:
+            remaining_ns = max(remaining_ns, self._inherited_until_ns - now_ns)
+        return LeaseBound(self._epoch, member.raft.me.node_id, remaining_ns, lineage=self._lineage)
 
     def _final_bound(self, member: MemberState, now_ns: int) -> LeaseBound:
         state = member.state
-        if self._epoch != self._applied_epoch:
+        if self._epoch != self._applied_epoch or self._inherited_until_ns is not None:
             return self._running_bound(member, now_ns)
         remaining_ns = max(state.quarantine_left_ns(now_ns), state.table.last_expiry_ns() - now_ns)
-        return LeaseBound(self._epoch, member.raft.me.node_id, remaining_ns, state.applied_index)
+        return LeaseBound(
+            self._epoch, member.raft.me.node_id, remaining_ns, state.applied_index, lineage=self._lineage
+        )
 
     # --- for the next domain
 
@@ -178,6 +239,15 @@ class LeaseJournal:
         """Estimate the quarantine of a domain formed now, from this node's bound alone."""
         bound = self.latest(now_ns)
         return QUARANTINE_NS if bound is None else min(bound.remaining_ns, QUARANTINE_NS)
+
+    def crash_wait_ns(self, now_ns: int) -> int:
+        """Estimate the quarantine after a crash now, which also counts leases that were released."""
+        member = self._local.member
+        return (
+            self.expected_wait_ns(now_ns)
+            if member is None
+            else self._running_bound(member, now_ns).remaining_ns
+        )
 
     def left(self, member: MemberState) -> None:
         """Fix the bound for a domain in which this process will never respond again."""

@@ -65,6 +65,8 @@ class PromiseToRecover(PromiseWithBound, frozen=True, tag=9):
 
     survivor: bool
     """Whether the sender still has the previous domain's state in memory."""
+    electable: bool = True
+    """Whether the running processes are a majority of the sender's voters. Versions up to 1.1 omit it."""
 
 
 class Decline(msgspec.Struct, frozen=True, array_like=True, tag=3):

@@ -82,6 +82,11 @@ class Bootstrap:
         return self._process.formed
 
     @property
+    def recovered(self) -> bool:
+        """Whether this process formed its domain in an automatic recovery."""
+        return self._process.formed and self._process.recovered
+
+    @property
     def should_join(self) -> bool:
         """Whether this process should ask to join a running domain.
 

@@ -31,7 +31,7 @@ from ticketing.node.state.initial import (
     new_domain_id,
     permit_is_fresh,
 )
-from ticketing.node.state_files import covers_an_epoch
+from ticketing.node.state_files import bounds_agree
 from ticketing.units import SECOND
 
 REQUEST_NS = 600 * SECOND
@@ -251,12 +251,16 @@ class Proposer:
         host = self._process.host
         promises = [promise for promise in attempt.promises.values() if isinstance(promise, PromiseToRecover)]
         bounds = [bound for bound in (host.lease_bound(), *(promise.bound for promise in promises)) if bound]
-        if len(bounds) <= len(attempt.stages) or not covers_an_epoch(bounds):
+        if len(bounds) <= len(attempt.stages) or not bounds_agree(bounds):
             return (
                 "their state directories do not show one complete membership, so recovery needs an operator"
             )
         survivors = bool(host.domain()) + sum(promise.survivor for promise in promises)
-        return "a majority still has the locks and can elect a leader" if 2 * survivors > len(bounds) else ""
+        # A learner survives without a vote, and a joint configuration needs two majorities.
+        electable = host.electable() or any(promise.survivor and promise.electable for promise in promises)
+        if electable and 2 * survivors > len(bounds):
+            return "a majority still has the locks and can elect a leader"
+        return ""
 
     def _send_next(self, attempt: Attempt, peer: LinkPeer, stage: Stage, now_ns: int) -> None:
         """Send the message for a node's stage, unless it was sent recently."""
@@ -318,4 +322,4 @@ class Proposer:
         )
         attempt.until_ns = request.since_ns + REQUEST_NS if request is not None else None
         self.request = None
-        process.record(attempt.state)
+        process.record(attempt.state, attempt.cause)

@@ -15,7 +15,7 @@ from ticketing.node.peers.handshake import LinkPeer
 from ticketing.node.peers.links import Peers
 from ticketing.node.state.initial import DomainId
 from ticketing.node.state.local import LocalProcess, MemberState
-from ticketing.node.state_files import Duration, LeaseBound, covers_an_epoch, with_rate_margin
+from ticketing.node.state_files import Duration, LeaseBound, bounds_agree, with_rate_margin
 from ticketing.units import MS
 
 REPORT_EVERY_NS = 500 * MS
@@ -40,7 +40,7 @@ decode_report = msgspec.msgpack.Decoder(Report).decode
 
 def required_wait_ns(bounds: Sequence[LeaseBound]) -> int:
     """Return how long old leases can still run, given one or more members' bounds."""
-    if not covers_an_epoch(bounds):
+    if not bounds_agree(bounds):
         return QUARANTINE_NS
     newest = max(bound.exact_index for bound in bounds)
     return max(bound.remaining_ns for bound in bounds if bound.exact_index in (0, newest))

@@ -60,6 +60,9 @@ class BootstrapHost(Protocol):
     def resuming(self) -> bool:
         """Return whether this process has resumed, and has not known a leader since."""
 
+    def electable(self) -> bool:
+        """Return whether this process and its linked peers are a majority of the voters that it knows."""
+
     def domain(self) -> str:
         """Return the id of this process's domain, or ""."""
 
@@ -117,6 +120,8 @@ class BootstrapState:
         """`recorded` is not on disk yet, so it must not be confirmed."""
         self.formed = False
         """All nodes are known to have recorded `recorded`."""
+        self.recovered = False
+        """`recorded` comes from an automatic recovery."""
         self.leaderless_ns = 0
         """How long this member has had no leader."""
         self._up: dict[str, dict[int, LinkPeer]] = {}
@@ -282,9 +287,12 @@ class BootstrapState:
         """Describe a member that has had no leader for `LEADERLESS_NS`."""
         recorded = self.recorded
         domain = recorded.domain if recorded is not None else self.host.domain()
+        unaided = (
+            "the nodes recover by themselves when all of them run; otherwise, " * self.settings.auto_recover
+        )
         return (
             f"{'recorded' if self.half_formed else 'a member of'} domain {domain} with no leader for "
-            f"{LEADERLESS_NS // SECOND} s; once every old process has stopped, run `ticketing form`"
+            f"{LEADERLESS_NS // SECOND} s; {unaided}once every old process has stopped, run `ticketing form`"
         )
 
     def note(self, text: str) -> None:
@@ -295,13 +303,14 @@ class BootstrapState:
         """Queue a message for a peer."""
         self.output.messages.append((peer.facts.incarnation, message))
 
-    def record(self, state: InitialState) -> None:
+    def record(self, state: InitialState, cause: Cause) -> None:
         """Start recording a domain. This ends any other membership, even if the domain never forms."""
         assert not self.storing
         assert self.output.store is None
         assert state.first_token > self.earlier, (state.first_token, self.earlier)
         self.output.store, self.output.formed = state, None
         self.recorded = state
+        self.recovered = cause is Cause.RECOVERY
         self.earlier = state.first_token
         self.spent = True
         self.storing = True
