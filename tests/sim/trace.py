@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from tests.raft.formatting import show_message
 from ticketing.locks.codec import decode_commands
-from ticketing.locks.commands import Cancel, ChangeOwner, Extend, Grant, LockCommand, Revoke
+from ticketing.locks.commands import Cancel, ChangeOwner, Extend, Grant, LockCommand, RaiseTokens, Revoke
 from ticketing.node.bootstrap.messages import decode_bootstrap
 from ticketing.node.bootstrap.recovery import decode_report
 from ticketing.node.clock import messages as clock_messages
@@ -65,5 +65,7 @@ def _show_command(command: LockCommand) -> str:
             return f"{command.key.decode()}:{command.expect}+{command.lease}s"
         case Cancel():
             return "cancel:" + "+".join(f"{owner:x}" for owner in command.owners)
+        case RaiseTokens():
+            return f"tokens>={command.floor}"
         case Revoke():
             return f"revoke:{_show_command(command.change)}"

@@ -209,8 +209,12 @@ class MembershipStatus(Model, frozen=True):
     stopped_voters: tuple[StoppedVoter, ...] = ()
     resumed_after_outage: bool = False
     """The node has resumed in a domain without a leader. Version 1.0 would have needed `form` instead."""
+    recovered: bool = False
+    """The node formed its domain in an automatic recovery."""
     peers_in_domain: tuple[str, ...] = ()
     form_wait_s: Number | None = None
+    crash_wait_s: Number | None = None
+    """How long a new domain would wait for this node's leases if it crashed now."""
     auto_recover: bool = False
     cluster: str | None = None
     """The digest of the configuration that all nodes must share in order to bootstrap."""

@@ -84,4 +84,10 @@ class GrantAnyLimit(Grant, frozen=True, array_like=True, tag=6, gc=False):
     """
 
 
-LockCommand = ChangeOwner | Extend | Cancel | Revoke | Grant | GrantAnyLimit
+class RaiseTokens(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False):
+    """Makes the next fencing token at least `floor`. It changes no key, and nodes up to 1.1 stop on it."""
+
+    floor: int
+
+
+LockCommand = ChangeOwner | Extend | Cancel | Revoke | Grant | GrantAnyLimit | RaiseTokens

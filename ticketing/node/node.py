@@ -53,7 +53,7 @@ from ticketing.node.snapshots.manager import SnapshotManager
 from ticketing.node.snapshots.saved_state import Resumed
 from ticketing.node.state.checksums import Checksums
 from ticketing.node.state.features import new_incarnation
-from ticketing.node.state.initial import InitialState
+from ticketing.node.state.initial import InitialState, clock_token
 from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.node.state.members import Members
 from ticketing.node.state.replicated import DomainInfo, ReplicatedState, formed_state
@@ -116,7 +116,17 @@ class Node:
         self.leadership = leadership = Leadership(
             local, shell, clients, peers, clock, snapshots, stops, journal, records
         )
-        self.shutdown = Shutdown(local, shell, peers, clients, journal, stops, stopped, leadership.transfer)
+        self.shutdown = Shutdown(
+            local,
+            shell,
+            peers,
+            clients,
+            journal,
+            stops,
+            stopped,
+            leadership.transfer,
+            leadership.awaited_keys,
+        )
         self._activity = Activity(shell, events, leadership.stats)
         applier = applier_type(shell, events, self._activity, self.checksums, self._configuration_applied)
         self.iteration = iteration = iteration_type(
@@ -336,6 +346,10 @@ class Node:
         raft = Raft.resume(header.member, resumed.log, settings.raft, self._rng, now_ns)
         member = MemberState(raft, state)
         member.resumed_term, member.after_outage = raft.term, True
+        member.token_floor = clock_token(self.shell.wall_ns() // MS)
+        self.leadership.resumed(member, header.awaited_keys)
+        for incarnation in header.exited_peers:
+            self._stopped.exited(incarnation)
         others = (each for each in raft.configuration.members() if each != raft.me)
         self._stopped.assume_stopped(others, header.stopped_peers, header.wall_ms + settings.resume_ns // MS)
         self._records.formed(
@@ -481,11 +495,11 @@ class Node:
         With `discard`, the new domain replaces even one that has a leader.
         """
         now_ns, member = self.iteration.begin(), self.local.member
-        resumed = member is not None and member.after_outage and member.raft.leader is not None
-        # A caller that expects the outage to have ended the domain gets its first token, or else keeps its locks.
-        discard = discard or (
-            resumed and member is not None and first_token > member.state.domain.first_token
-        )
+        unaided = False
+        if member is not None and member.raft.leader is not None:
+            unaided = member.after_outage or self.bootstrap.protocol.recovered
+            # The caller expects that the outage needs a new domain. It gets one only for higher fencing tokens.
+            discard = discard or (unaided and first_token > member.state.table.next_token)
         if (
             first
             and not discard
@@ -493,13 +507,13 @@ class Node:
             and member.raft.leader
             and member.state.quarantine_left_ns(now_ns)
         ):
-            if first_token > member.state.domain.first_token:
+            if first_token > member.state.table.next_token:
                 return "the domain is already formed, so its first fencing token is fixed; omit --first-token"
             self.quarantine.shorten(member, 0, now_ns)
             return None
         if self.local.settings.standalone:
             return "a standalone node forms its domain when it starts"
-        if resumed and not discard:
+        if unaided and not discard:
             return None
         if member is not None:
             # A member's bootstrap reads the wall clock only when it is idle, which repeated requests prevent.

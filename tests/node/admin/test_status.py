@@ -43,7 +43,13 @@ def test_a_node_outside_a_domain_reports_nulls(statuses):
 
 def test_a_standalone_node_reports_no_bootstrap(statuses):
     membership = status_json(statuses["standalone"])["membership"]
-    assert membership == {"state": "standalone", "waiting_for": [], "asked": [], "replacements": []}
+    assert membership == {
+        "state": "standalone",
+        "waiting_for": [],
+        "asked": [],
+        "replacements": [],
+        "crash_wait_s": 0,
+    }
 
 
 def test_addresses_have_their_released_keys(statuses):

@@ -123,6 +123,32 @@ def test_a_majority_that_was_only_cut_off_keeps_its_locks():
     assert cluster.leader.up.state.table.held.find(b"seat", token)
 
 
+def test_form_after_a_recovery_changes_nothing_unless_it_needs_higher_tokens():
+    cluster = recovering()
+    assert "live leader" in cluster.machines[0].up.form(first=False, first_token=0)
+    end_all(cluster, kill)
+    cluster.start()
+    cluster.settle()
+    recovered, (_, token), proposer = domains(cluster), acquire(cluster, 2), cluster.machines[0].up
+    assert all(machine.up.status().membership.recovered for machine in cluster.machines)
+    cluster.world.run(200 * MS)
+    assert proposer.form(first=False, first_token=token + 1) is None
+    cluster.world.run(SECOND)
+    assert domains(cluster) == recovered
+    assert proposer.form(first=False, first_token=1 << 60) is None
+    cluster.world.run(SECOND)
+    cluster.settle()
+    assert acquire(cluster, 2)[1] == 1 << 60
+
+
+def test_the_status_predicts_the_wait_for_a_lease_that_has_ended():
+    cluster = recovering()
+    acquire(cluster, 3)
+    cluster.world.run(4 * SECOND)
+    membership = cluster.leader.up.status().membership
+    assert (membership.form_wait_s, membership.crash_wait_s) == (0, 3)
+
+
 def progress(cluster):
     """Return everything that a step of a rejoin changes, in memory and on the disks."""
     return [

@@ -138,9 +138,9 @@ def test_a_node_that_is_still_recording_its_join_takes_part_in_no_bootstrap():
     cluster = formed()
     first, second, joining = cluster.machines
     joining.kill()
-    fail(joining)
     joining.start()
     cluster.world.until(lambda: joining.up.local.joining_domain)
+    fail(joining)
     for machine in (first, second):
         machine.kill()
         machine.start()

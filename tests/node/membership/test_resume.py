@@ -12,6 +12,7 @@ from ticketing.admin.diagnosis import ClusterState, clock_time, diagnose
 from ticketing.node.membership.rejoin import START_OVER
 from ticketing.node.settings import OperatorCommand
 from ticketing.node.state import features
+from ticketing.node.state.initial import clock_token
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
 
@@ -53,7 +54,7 @@ def test_all_nodes_stop_without_waiting_and_resume_with_their_locks(size):
     cluster.start()
     began_ns = cluster.world.now_ns
     cluster.settle()
-    assert acquire(cluster, 5, b"other")[1] == token + 1
+    assert acquire(cluster, 5, b"other")[1] > token
     assert cluster.world.now_ns - began_ns < 2 * SECOND
     assert holder(cluster) == token
     assert [(machine.up.member, machine.up.status().domain) for machine in cluster.machines] == before
@@ -175,7 +176,7 @@ def test_the_first_node_to_resume_names_the_others():
     stop(cluster, *cluster.machines)
     cluster.machines[0].start()
     cluster.world.run(3 * SECOND)
-    assert diagnosis(cluster).cause == "b and c are stopped, and can resume with the locks"
+    assert diagnosis(cluster).cause == "b and c are stopped, and can resume if they saved their state"
 
 
 @pytest.mark.parametrize(
@@ -342,7 +343,7 @@ def test_form_after_a_resume_keeps_the_locks_unless_it_needs_higher_tokens():
     cluster.machines[2].start()
     cluster.world.run(SECOND)
     proposer = cluster.machines[0].up
-    assert proposer.form(first=False, first_token=0) is None
+    assert proposer.form(first=False, first_token=token + 1) is None
     cluster.world.run(SECOND)
     assert holder(cluster) == token
     assert proposer.form(first=False, first_token=1 << 60) is None
@@ -352,3 +353,92 @@ def test_form_after_a_resume_keeps_the_locks_unless_it_needs_higher_tokens():
     cluster.settle()
     client = cluster.connect(cluster.leader)
     assert cluster.request(client, frames.encode_q(0, 5, OWNER + 1, b"seat"), b"G")[1] == 1 << 60
+
+
+@every_size
+def test_fencing_tokens_rise_after_the_disks_are_reverted_to_a_cold_snapshot(size):
+    cluster, token = resuming(size), 0
+    stop(cluster, *cluster.machines)
+    snapshot = [(machine.disk, machine.lease_bound, machine.saved) for machine in cluster.machines]
+    for _ in range(2):
+        for machine, (disk, bound, saved) in zip(cluster.machines, snapshot, strict=True):
+            machine.disk, machine.lease_bound, machine.saved = dict(disk), bound, saved
+        cluster.start()
+        cluster.world.until(cluster.serving)
+        before, (_, token) = token, acquire(cluster, 5)
+        assert before < token <= clock_token(cluster.leader.wall_ns() // MS)
+        assert token < int(msgspec.json.decode(cluster.leader.disk["floor.json"])["mark"])
+        stop(cluster, *cluster.machines)
+
+
+def test_fencing_tokens_are_raised_only_to_a_time_that_the_clocks_agree_on():
+    cluster = resuming()
+    _, token = acquire(cluster, 200)
+    stop(cluster, *cluster.machines)
+    for number, machine in enumerate(cluster.machines, 1):
+        machine.wall_offset_ns = number * 30 * SECOND
+    cluster.start()
+    cluster.world.run(3 * SECOND)
+    assert cluster.leader.up.state.table.next_token == token + 1
+    for machine in cluster.machines:
+        machine.wall_offset_ns = 0
+    cluster.settle()
+    assert token + 1 < acquire(cluster, 5, b"other")[1] <= clock_token(cluster.leader.wall_ns() // MS)
+
+
+def test_fencing_tokens_are_not_raised_beside_a_member_of_1_1():
+    cluster = resuming()
+    older = cluster.followers[0]
+    older.kill()
+    older.start().pose_as_older_version(features.RESUME)
+    cluster.world.run(6 * SECOND)
+    _, token = acquire(cluster, 200)
+    stop(cluster, *cluster.machines, force=True)
+    cluster.start()
+    cluster.settle()
+    assert acquire(cluster, 5, b"other")[1] == token + 1
+
+
+@pytest.mark.parametrize(("size", "force"), [(1, False), (3, False), (3, True)])
+def test_a_key_that_had_waiters_awaits_their_longest_back_off(size, force):
+    def wait(number, began_ns):
+        client = cluster.connect(cluster.leader)
+        times_us = began_ns // 1000, cluster.world.now_ns // 1000
+        client.send(frames.encode_w(60, 5, OWNER + number, (b"seat",), 0, *times_us))
+        cluster.world.run(100 * MS)
+        return client
+
+    cluster = resuming(size)
+    acquire(cluster, 5)
+    began = {}
+    for number in (1, 2):
+        began[number] = cluster.world.now_ns
+        wait(number, began[number])
+    stop(cluster, *cluster.machines, force=force)
+    cluster.world.run(10 * SECOND)
+    cluster.start()
+    cluster.settle()
+    second = wait(2, began[2])
+    assert acquire(cluster, 5, b"other"), "other keys do not wait"
+    cluster.world.run(3100 * MS)
+    first = wait(1, began[1])
+    cluster.world.run(SECOND)
+    assert ("G" in first.opcodes(), "G" in second.opcodes()) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("cut", "state"), [(False, ClusterState.MAJORITY_LOST), (True, ClusterState.MAJORITY_UNREACHABLE)]
+)
+def test_a_resumed_node_does_not_call_crashed_nodes_resumable(cut, state):
+    cluster = resuming()
+    survivor = cluster.leader
+    for machine in cluster.followers:
+        machine.cut = cut  # A host without power refuses no connection.
+        if not cut:
+            machine.kill()
+    cluster.world.run(15 * SECOND)
+    for _ in range(2):
+        stop(cluster, survivor, force=True)
+        survivor.start()
+        cluster.world.run(3 * SECOND)
+        assert diagnose([survivor.up.status()]).state is state

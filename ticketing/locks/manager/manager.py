@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
 
-from ticketing.locks.commands import Cancel, ChangeOwner, Grant, LockCommand, Revoke
+from ticketing.locks.commands import Cancel, ChangeOwner, Grant, LockCommand, RaiseTokens, Revoke
 from ticketing.locks.manager import views
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.admission.classify import Admission
@@ -320,6 +320,8 @@ class LockManager:
                 if isinstance(command, Grant):
                     touched[self._commands.group_applied(command, outcome)] = None
                     self._touch(command.keys, touched)
+                    continue
+                if isinstance(command, RaiseTokens):
                     continue
                 command = command.change if isinstance(command, Revoke) else command
             key = command.key

@@ -15,6 +15,8 @@ from ticketing.locks.table.record import LockRecord
 from ticketing.units import MS, SECOND
 
 PAUSE_NS: Final = 250 * MS
+RECONNECT_NS: Final = 3_500 * MS
+"""A client that has lost every node dials again within 3.2 s, and then needs a handshake."""
 BACKOFF_NS: Final = 10 * SECOND
 """How long a key does not pause again after nobody returned. Callers that give up would otherwise keep it paused."""
 WAITED_NS: Final = 50 * MS
@@ -40,6 +42,8 @@ class Pauses:
         self._term_pause_ends_ns = 0
         self._inherited_below = 0
         self._queued_before_ns = 0
+        self._reconnecting: dict[bytes, int] = {}
+        """The keys whose pause is repeated until this time. One long pause would break the order of `keys`."""
 
     # --- after a leader change
 
@@ -55,6 +59,12 @@ class Pauses:
             self._inherited_below, self.guess_until_ns = first_token, self._term_pause_ends_ns
             recent = heard_ns and now_ns - heard_ns < HEARD_MAX_NS
             self._queued_before_ns = heard_ns - WAITED_NS if recent else now_ns
+
+    def await_reconnects(self, keys: Sequence[bytes], now_ns: int) -> None:
+        """Pause the keys that had waiters before all nodes stopped, until every client has had time to dial."""
+        self._reconnecting = dict.fromkeys(keys, now_ns + RECONNECT_NS)
+        for key in keys:
+            self.keys.setdefault(key, now_ns + PAUSE_NS)
 
     def expect(self, queues: Mapping[bytes, Sequence[int]], now_ns: int) -> None:
         """Take the previous leader's complete queues, so that each key resumes once its listed calls are back."""
@@ -108,10 +118,14 @@ class Pauses:
         _pop_due(self._backoff, now_ns, limit)
         resumed: dict[ActiveKey, None] = {}
         for key, until_ns in _pop_due(self.keys, now_ns, limit):
+            if now_ns < self._reconnecting.get(key, now_ns):
+                self.keys[key] = now_ns + PAUSE_NS
+                continue
+            reconnected = self._reconnecting.pop(key, None) is not None
             self._missing.pop(key, None)
             if state := self._states.get(key):
                 resumed[state] = None
-                if state.first is not None and state.first.read_ns < until_ns - PAUSE_NS:
+                if not reconnected and state.first is not None and state.first.read_ns < until_ns - PAUSE_NS:
                     self._backoff[key] = now_ns + BACKOFF_NS
         return resumed
 

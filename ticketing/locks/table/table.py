@@ -20,6 +20,7 @@ from ticketing.locks.commands import (
     Grant,
     GrantAnyLimit,
     LockCommand,
+    RaiseTokens,
     Revoke,
 )
 from ticketing.locks.table import listing
@@ -92,7 +93,7 @@ class LockTable:
 
         Returns:
             One outcome per command. Grant, ChangeOwner and Revoke give the new fencing token, or 0 for a release.
-            Extend gives 1 and Cancel 0. A failed condition or a repeated revocation id gives NO_EFFECT.
+            Extend gives 1, the others 0. A failed condition or a repeated revocation id gives NO_EFFECT.
 
         """
         outcomes = []
@@ -106,6 +107,9 @@ class LockTable:
             elif isinstance(command, Cancel):
                 for owner in command.owners:
                     self.cancelled.add(owner)
+                outcomes.append(0)
+            elif isinstance(command, RaiseTokens):
+                self.next_token = max(self.next_token, command.floor)
                 outcomes.append(0)
             else:
                 assert isinstance(command, Revoke), f"not a lock command: {command!r}"

@@ -168,8 +168,9 @@ class StatusReporter:
     ) -> models.MembershipStatus:
         """Return the progress of bootstrap, rejoin and replacements."""
         local, now_ns = self._local, self._shell.elapsed_ns()
+        crash_wait_s = _seconds(journal.crash_wait_ns(now_ns))
         if local.settings.standalone:
-            return models.MembershipStatus(state="standalone")
+            return models.MembershipStatus(state="standalone", crash_wait_s=crash_wait_s)
         peers, coordinator = self._peers.reachable(), self._leadership.coordinator
         voters = () if local.member is None else local.member.raft.configuration.voters
         absent = [
@@ -192,6 +193,8 @@ class StatusReporter:
                 if stopped.resumable.get(record.incarnation, 0) > wall_ms
             ),
             resumed_after_outage=local.member is not None and local.member.after_outage,
+            recovered=bootstrap.recovered,
+            crash_wait_s=crash_wait_s,
             peers_in_domain=tuple(peer.place for peer in peers if peer.domain),
             form_wait_s=_seconds(journal.expected_wait_ns(now_ns)),
             auto_recover=local.settings.auto_recover,

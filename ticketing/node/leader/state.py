@@ -12,6 +12,7 @@ from ticketing.locks.manager.manager import LockManager
 from ticketing.locks.manager.stats import LockStats
 from ticketing.node.bootstrap.records import DomainRecords
 from ticketing.node.clock.gate import ClockGate
+from ticketing.node.leader.token_raise import TokenRaise
 from ticketing.node.settings import NodeSettings
 from ticketing.node.state.local import MemberState
 from ticketing.raft.core import Raft
@@ -52,6 +53,7 @@ class ServingLeader:
         "raft",
         "serving",
         "term",
+        "token_raise",
     )
 
     def __init__(
@@ -69,6 +71,7 @@ class ServingLeader:
         self._clock = clock
         self._records, self._table = records, member.state.table
         self._standalone = settings.standalone
+        self.token_raise = TokenRaise(member, records)
         self.due_ns = 0
         """When `run_due` has work. Housekeeping resets it, because the clock checks change by themselves."""
         self.serving = False
@@ -105,7 +108,7 @@ class ServingLeader:
         self.lock_manager.overload.begin_iteration(now_ns)
         self.lock_manager.proposals.wall_ms = wall_ns // MS
         is_open = self._standalone or gate_open(self._clock, self.raft, now_ns, wall_ns)
-        if self._table.next_token >= self._records.stored_mark:
+        if self._table.next_token >= self._records.stored_mark or self.token_raise.pending:
             is_open = False
         if is_open is not self._gate_open:
             self.lock_manager.gate_open = self._gate_open = is_open

@@ -106,12 +106,16 @@ class ReceivedSummary:
 
     def __init__(self) -> None:
         self._summary = QueueSummary("", 0, True, False, {})
+        self._own: tuple[bytes, ...] | None = None
+        """The keys of this member's own last term or of its saved state, until a leader reports newer ones."""
+        self._restored = False
 
     def receive(self, member: MemberState, summary: QueueSummary) -> None:
         """Merge a message, unless it is from another domain or an earlier term."""
         known = self._of(member)
         if summary.domain_id != member.state.domain.domain_id or summary.term < known.term:
             return
+        self._own, self._restored = None, False
         queues, complete = {}, summary.complete
         if not summary.replaces:
             queues, complete = known.queues, complete and known.complete and summary.term == known.term
@@ -124,6 +128,27 @@ class ReceivedSummary:
         """Return the reported keys, each with its calls if they are known."""
         return self._of(member).queues
 
+    def stepped_down(self, member: MemberState, keys: tuple[bytes, ...]) -> None:
+        """Remember which keys had waiters at the end of this member's own term."""
+        self._of(member)
+        self._own = keys
+
+    def keys_to_save(self, member: MemberState) -> tuple[bytes, ...]:
+        """Return the keys that were last known to have waiters."""
+        reported = tuple(self.queues(member))
+        return reported if self._own is None else self._own
+
+    def restore(self, member: MemberState, keys: tuple[bytes, ...]) -> None:
+        """Take the result of `keys_to_save` from the previous process."""
+        self._of(member)
+        self._own, self._restored = keys, True
+
+    def take_saved(self, member: MemberState) -> tuple[bytes, ...]:
+        """Return the restored keys once, unless another leader has served since the resume."""
+        keys = self.keys_to_save(member)
+        restored, self._restored = self._restored, False
+        return keys if restored else ()
+
     def is_exact(self, member: MemberState, now_ns: int) -> bool:
         """Return whether `queues` has every key that had waiters when the previous leader's term ended."""
         summary, raft = self._of(member), member.raft
@@ -133,4 +158,5 @@ class ReceivedSummary:
     def _of(self, member: MemberState) -> QueueSummary:
         if self._summary.domain_id != member.state.domain.domain_id:
             self._summary = QueueSummary(member.state.domain.domain_id, 0, True, False, {})
+            self._own, self._restored = None, False
         return self._summary

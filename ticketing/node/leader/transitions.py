@@ -10,7 +10,7 @@ from ticketing.node.bootstrap.journal import LeaseJournal
 from ticketing.node.bootstrap.records import DomainRecords
 from ticketing.node.clients import Clients
 from ticketing.node.clock.gate import ClockGate, read_together
-from ticketing.node.leader.state import ServingLeader
+from ticketing.node.leader.state import ServingLeader, gate_open
 from ticketing.node.leader.summaries import QueueSummary, ReceivedSummary, SummarySender
 from ticketing.node.membership.coordinator import Coordinator
 from ticketing.node.membership.liveness import ClusterView
@@ -94,6 +94,8 @@ class Leadership:
         if leader is not None:
             leader.update_budget()
             ready = ready and raft.confirmed
+            if ready and leader.token_raise.pending and self._raising_tokens(leader):
+                ready = False
             if ready and not leader.serving:
                 self._open(member, leader, now_ns)
                 leader.serve(*read_together(self._shell.elapsed_ns, self._shell.wall_ns))
@@ -121,6 +123,21 @@ class Leadership:
         self.synced_term = state.applied_term if settled else -1
         return deferred
 
+    def _raising_tokens(self, leader: ServingLeader) -> bool:
+        """Return whether requests should wait for the raise, which takes one commit and one write.
+
+        With a wrong clock or a failed disk the leader serves instead, and its gate holds back only the grants.
+        """
+        now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
+        if leader.serving:
+            leader.propose(now_ns)  # Commands that were already decided must not wait through a pause.
+        agree = self._local.settings.standalone or gate_open(self._clock, leader.raft, now_ns, wall_ns)
+        under_way = leader.token_raise.step(
+            now_ns, wall_ns, leader.lock_manager.groups.level, clocks_agree=agree
+        )
+        leader.update_budget()
+        return under_way and not self._shell.disk_fault()
+
     def _begin_term(self, member: MemberState, now_ns: int) -> None:
         settings, clients = self._local.settings, self._clients
         self.leader = ServingLeader(
@@ -128,7 +145,7 @@ class Leadership:
         )
         clients.sessions.term_manager = self.leader.lock_manager
         clients.requests.defer()
-        groups = self.leader.lock_manager.groups
+        groups, token_raise = self.leader.lock_manager.groups, self.leader.token_raise
         if not settings.standalone:
             clients.announce(None)
             self.coordinator = Coordinator(
@@ -138,7 +155,7 @@ class Leadership:
                 self._peers,
                 self._snapshots,
                 self._stops,
-                groups.level_in_flight,
+                lambda: max(groups.level_in_flight(), token_raise.level_in_flight),
                 clients.tokens.outdated_among,
                 now_ns,
             )
@@ -153,7 +170,18 @@ class Leadership:
             manager, inherited = leader.lock_manager, self._inherited
             exact = inherited.is_exact(member, now_ns)
             manager.open(now_ns, member.raft.leader_heard_ns, inherited.queues(member), exact=exact)
+            manager.pauses.await_reconnects(inherited.take_saved(member), now_ns)
             self.summaries = SummarySender(self._peers, manager, member.state.domain.domain_id, leader.term)
+
+    def awaited_keys(self, member: MemberState) -> tuple[bytes, ...]:
+        """Return the keys that have waiters, as far as this node knows."""
+        if self.leader is not None and self.summaries is not None:
+            return tuple(self.leader.lock_manager.awaited.queues())
+        return self._inherited.keys_to_save(member)
+
+    def resumed(self, member: MemberState, awaited_keys: tuple[bytes, ...]) -> None:
+        """Take the keys that had waiters when the previous process stopped."""
+        self._inherited.restore(member, awaited_keys)
 
     def summary_received(self, summary: QueueSummary, now_ns: int) -> None:
         """Store a leader's summary. Its last one can arrive after this node has begun to serve."""
@@ -176,6 +204,7 @@ class Leadership:
         manager, clients = self.leader.lock_manager, self._clients
         if self.summaries is not None:
             self.summaries.send_last(now_ns)
+            self._inherited.stepped_down(member, tuple(manager.awaited.keys))
         self.leader = self.coordinator = self.summaries = None
         self.synced_term = -1
         unconfirmed = clients.output.take_grants() if clients.output.mute else []

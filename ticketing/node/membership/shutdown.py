@@ -25,7 +25,7 @@ from ticketing.node.peers.links import Peers
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots import saved_state
 from ticketing.node.state import features
-from ticketing.node.state.local import LocalProcess
+from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
 from ticketing.raft.types import Member
@@ -48,6 +48,7 @@ class Shutdown:
         stops: PendingStops,
         stopped: StoppedPeers,
         transfer_leadership: Callable[[int], str | None],
+        awaited_keys: Callable[[MemberState], tuple[bytes, ...]],
     ) -> None:
         self._local, self._shell = local, shell
         self._peers = peers
@@ -56,6 +57,10 @@ class Shutdown:
         self._stops = stops
         self._stopped = stopped
         self._transfer_leadership = transfer_leadership
+        self._awaited_keys = awaited_keys
+        self._awaited: tuple[bytes, ...] = ()
+        self._absent: dict[int, int] = {}
+        self._exits: tuple[int, ...] = ()
         self._callbacks: list[Callable[[bool, str], None]] = []
         self._exiting = False
         self._restart = False
@@ -194,11 +199,19 @@ class Shutdown:
         if not status and self._restart:
             status, reason = START_AGAIN, f"{reason}; restart requested"
         self._shell.log("error" if status in (FAILED, REMOVED) else "info", "stopping", reason=reason)
+        if self._local.member is not None:
+            self._note_connections(self._local.member)
         self._clients.sessions.close_all("shutting_down")
         self._journal.close(self._local.member)
         if status in (0, START_AGAIN) and self._can_save():
             self._shell.save_at_exit(self._saved_parts, self._announce_save())
         self._shell.stop(status, reason)
+
+    def _note_connections(self, member: MemberState) -> None:
+        """Note the waiters and the absent members for the saved state, before this process closes its connections."""
+        others = (each.incarnation for each in member.raft.configuration.members() if each != member.raft.me)
+        self._absent = {each: 0 for each in others if not self._peers.linked(each)}
+        self._exits, self._awaited = self._stopped.known_exits, self._awaited_keys(member)
 
     def _can_save(self) -> bool:
         """Older members take an exit as final, and a learner without a snapshot has nothing to save."""
@@ -224,7 +237,10 @@ class Shutdown:
         local, epoch = self._local, self._journal.epoch
         if local.member is None:
             return None
-        return saved_state.encode(local, local.member, self._shell, epoch, self._stopped.resumable)
+        stopped = self._absent | self._stopped.resumable
+        return saved_state.encode(
+            local, local.member, self._shell, epoch, stopped, self._exits, self._awaited
+        )
 
     def _notify(self, reason: str, *, approved: bool) -> None:
         callbacks, self._callbacks = self._callbacks, []

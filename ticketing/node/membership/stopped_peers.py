@@ -42,10 +42,15 @@ class StoppedPeers:
         """Note that a process was seen to exit."""
         _put(self._exited, incarnation, 0)
 
+    @property
+    def known_exits(self) -> tuple[int, ...]:
+        """The processes that were seen to exit."""
+        return tuple(self._exited)
+
     def assume_stopped(self, members: Iterable[Member], known: Mapping[int, int], until_ms: int) -> None:
         """Expect the other members to resume too, until they answer. `until_ms` is this member's own expiry.
 
-        A member that is not in `known` stopped after this one, if at all, so its state expires later.
+        A member that is not in `known` was still running when this one stopped, so its state expires later.
         """
         for member in members:
             self.resumable[member.incarnation] = known.get(member.incarnation, until_ms)

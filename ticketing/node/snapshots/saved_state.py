@@ -50,8 +50,12 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     epoch: Epoch
     """The epoch of the member's lease bound, which can lag behind the applied members."""
     stopped_peers: dict[int, int]
+    """By incarnation: when its saved state expires, or 0 if it was out of reach and had announced none."""
     log: SavedLog
     snapshot: stream.Begin
+    exited_peers: tuple[int, ...] = ()
+    awaited_keys: tuple[bytes, ...] = ()
+    """The keys that had waiters."""
 
 
 class _Version(msgspec.Struct):
@@ -67,7 +71,13 @@ class Resumed(NamedTuple):
 
 
 def encode(
-    local: LocalProcess, member: MemberState, shell: Shell, epoch: Epoch, stopped_peers: Mapping[int, int]
+    local: LocalProcess,
+    member: MemberState,
+    shell: Shell,
+    epoch: Epoch,
+    stopped_peers: Mapping[int, int],
+    exited_peers: tuple[int, ...],
+    awaited_keys: tuple[bytes, ...],
 ) -> Iterator[bytes]:
     """Yield the parts of a member's saved state. The member must not change until the last one."""
     settings, raft = local.settings, member.raft
@@ -84,6 +94,8 @@ def encode(
         wall_ms=shell.wall_ns() // MS,
         epoch=epoch,
         stopped_peers=dict(stopped_peers),
+        exited_peers=exited_peers,
+        awaited_keys=awaited_keys,
         log=raft.save(),
         snapshot=stream.begin(
             member.state, raft.snapshot_base(), member.state.members.encode(), reader, shell.elapsed_ns()

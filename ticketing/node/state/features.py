@@ -21,7 +21,9 @@ TOKEN_MARK = 2
 """Bootstrap promises that carry a fencing token mark, and proposals to recover automatically."""
 RESUME = 3
 """Members that return after their process has exited, and proposals to discard a live domain."""
-CURRENT = 3
+RAISE_TOKENS = 4
+"""The log command that raises the fencing tokens after a resume."""
+CURRENT = 4
 
 
 def new_incarnation(random_bytes: bytes) -> int:

@@ -12,7 +12,7 @@ from ticketing.raft.types import Member
 class MemberState:
     """What a process has only while it is a member of a domain."""
 
-    __slots__ = ("after_outage", "domain_tag", "raft", "resumed_term", "state", "was_voter")
+    __slots__ = ("after_outage", "domain_tag", "raft", "resumed_term", "state", "token_floor", "was_voter")
 
     def __init__(self, raft: Raft, state: ReplicatedState) -> None:
         self.raft = raft
@@ -29,12 +29,16 @@ class MemberState:
         """
         self.after_outage = False
         """This member has resumed in a domain that had no leader, or it does not know of one yet."""
+        self.token_floor = 0
+        """The wall clock's value at the resume. A reverted disk may have forgotten any fencing token below it."""
 
     def note_leader(self) -> None:
         """End the wait for the first leader after a resume, if there is one now."""
         raft = self.raft
         if self.resumed_term and raft.leader is not None:
             self.after_outage = raft.term > self.resumed_term and raft.vote is not None
+            if raft.term == self.resumed_term:
+                self.token_floor = 0  # This leader has run all along, so it has forgotten nothing.
             self.resumed_term = 0
 
     @property

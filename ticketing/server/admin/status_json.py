@@ -8,7 +8,7 @@ from ticketing.admin.models import NodeStatus
 from ticketing.node.admin.status import as_json
 
 _LEADER_LOCK_KEYS = ("waiting", "keys_waited_for", "waits")
-_STANDALONE_MEMBERSHIP_KEYS = ("state", "waiting_for", "asked", "replacements")
+_STANDALONE_MEMBERSHIP_KEYS = ("state", "waiting_for", "asked", "replacements", "crash_wait_s")
 
 
 def status_json(status: NodeStatus) -> dict[str, Any]:
