@@ -35,7 +35,10 @@ def test_a_cluster_without_auto_recover_gets_an_answer_but_no_warning():
     bodies = [node(number, auto_recover=False, recovery_obstacle="on NFS") for number in (1, 2, 3)]
     assert answer(*bodies) == (
         "ok",
-        "the cluster would need `ticketing form`, because auto_recover is not set",
+        (
+            "the cluster would need `ticketing form`, because auto_recover is not set."
+            " Recommended: set `auto_recover = true` under [cluster] in every node.toml"
+        ),
     )
     assert codes(*bodies) == []
 
@@ -79,3 +82,16 @@ def test_a_learner_is_an_obstacle_until_it_votes():
 
 def test_a_setting_that_waits_for_a_restart_already_counts():
     assert answer(node(1), node(2), node(3, auto_recover=False, **FLIPPED))[0] == "ok"
+
+
+def test_the_answer_gives_the_longest_wait_of_any_node():
+    bodies = [node(number) for number in (1, 2, 3)]
+    assert "wait" not in answer(*bodies)[1]
+    bodies[0]["membership"]["crash_wait_s"], bodies[2]["membership"]["crash_wait_s"] = 30, 250
+    assert "would then wait 250 s" in answer(*bodies)[1]
+
+
+@pytest.mark.parametrize(("configured", "expected"), [(500, []), (1000, ["delta_not_applied"])])
+def test_a_clock_limit_that_the_domain_does_not_use_is_reported(configured, expected):
+    leader = node(1) | {"clock": {"delta_ms": 500.0}}
+    assert codes(leader, node(2), node(3, settings={"cluster.delta_ms": configured})) == expected

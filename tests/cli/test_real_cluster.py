@@ -202,7 +202,9 @@ def test_operations_keep_a_held_lock(tmp_path: Path) -> None:
         assert ticketing.run("release", "kept", token.strip())[0] == 10
         code, out, err = ticketing.run("node", "stop", "--all", "--yes")
         assert (code, out) == (0, "node-1 has stopped\nnode-2 has stopped\nnode-3 has stopped\n")
-        assert re.fullmatch(r"To keep the locks, start the nodes by [\d:]{8} UTC\.\n", err)
+        assert re.fullmatch(
+            r"A holder keeps its lock only until its lease expires\. .* at [\d:]{8} UTC\.\n", err
+        )
         assert ticketing.run("status")[0] == 7
     finally:
         for state in folder.rglob("state"):

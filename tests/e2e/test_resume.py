@@ -42,12 +42,29 @@ async def test_a_script_for_1_0_stops_all_nodes_and_forms(cluster: Cluster) -> N
     formed = await ticketing(cluster, "form", "--yes", "--json")
     assert (formed.status, json.loads(formed.out)["domain"]) == (0, domain), formed
     assert (await ticketing(cluster, "release", "seat", token)).status == 0
-    assert await acquire(cluster, "seat", 1) == token + 1
+    assert await acquire(cluster, "seat", 1) > token
 
     floor = token + (1 << 30)
     formed = await ticketing(cluster, "form", "--yes", "--first-token", floor)
     assert formed.status == 0, formed
     assert await acquire(cluster, "other") >= floor
+
+
+@pytest.mark.slow
+async def test_a_script_that_forms_after_an_outage_works_with_automatic_recovery(make_cluster) -> None:
+    cluster = make_cluster(3, ["--auto-recover"])
+    cluster.start()
+    await cluster.wait_healthy()
+    token = await acquire(cluster, "seat", 1)
+    await stop_all(cluster)
+    for node in cluster.nodes:
+        node.start("--no-resume")
+    domain = (await wait_status(await cluster.wait_healthy()))["domain"]
+    formed = await ticketing(cluster, "form", "--yes")
+    assert (formed.status, f"recovered by themselves in domain {domain}" in formed.out) == (0, True), formed
+    floor = token + (1 << 30)
+    assert (await ticketing(cluster, "form", "--yes", "--first-token", floor)).status == 0
+    assert await acquire(cluster, "seat") >= floor
 
 
 async def test_a_failed_start_keeps_the_state_and_no_resume_discards_it(make_cluster) -> None:
@@ -80,6 +97,7 @@ async def test_restored_directories_lose_the_majority_and_say_why(cluster: Clust
         shutil.copytree(node.folder / "state", node.folder / "backup")
         shutil.rmtree(node.folder / "state")
         (node.folder / "backup").rename(node.folder / "state")
+    assert "can resume" not in (await ticketing(cluster, "status")).error
     cluster.start()
     await asyncio.gather(*map(wait_status, cluster.nodes))
     status = await ticketing(cluster, "status")

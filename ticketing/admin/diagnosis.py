@@ -209,8 +209,7 @@ def _no_response(platform: Platform) -> Diagnosis:
     return Diagnosis(
         ClusterState.NO_RESPONSE,
         "the nodes are stopped or unreachable",
-        f"If they are stopped, run {_recovery(platform)}. After a clean stop, they resume with their locks for"
-        " 15 minutes by default."
+        f"If they are stopped, run {_recovery(platform)}."
         " If they are running, check the network with `ticketing doctor`.",
         platform.start_command,
     )
@@ -221,9 +220,12 @@ def majority_stopped(until_ms: Mapping[str, float], *, platform: Platform) -> Di
     names, several = _list(until_ms), len(until_ms) > 1
     return Diagnosis(
         ClusterState.MAJORITY_STOPPED,
-        f"{names} {'are' if several else 'is'} stopped, and can resume with the locks",
+        f"{names} are stopped, and can resume if they saved their state"
+        if several
+        else f"{names} is stopped, and can resume if it saved its state",
         f"Start {names} by {clock_time(min(until_ms.values()))}, or the saved state expires:"
-        f" run {platform.start_phrase}. If a node is running already, check the network with `ticketing doctor`.",
+        f" run {platform.start_phrase}. Until then, each holder loses its lock when its lease expires."
+        " If a node is running already, check the network with `ticketing doctor`.",
         platform.start_command,
     )
 
@@ -233,7 +235,7 @@ def _majority_unreachable(silent: set[str], voters: set[str], platform: Platform
     return Diagnosis(
         ClusterState.MAJORITY_UNREACHABLE,
         f"there is no contact with {names}, and a majority of the {len(voters)} nodes is required",
-        "If the missing nodes are paused or cut off, restore them, and the cluster resumes with its locks."
+        "If the missing nodes are paused or cut off, restore them, and the cluster continues."
         f" If they have exited, run {_recovery(platform)}.",
         platform.start_command,
     )

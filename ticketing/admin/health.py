@@ -117,6 +117,7 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
         *_node_list_findings(statuses, platform),
         *_moved_findings(replies, platform),
         *_recovery_findings(statuses),
+        *_delta_findings(leader, statuses),
         *_credential_findings(statuses, platform),
         *_named_token_findings(statuses, platform),
         *(finding for status in statuses for finding in _process_findings(status)),
@@ -323,6 +324,24 @@ def _recovery_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
             yield Finding(
                 "auto_recover_blocked", f"auto_recover cannot work on {status.place}: {reason}", "notice"
             )
+
+
+def _delta_findings(leader: NodeStatus, statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """A domain keeps the clock limit with which it formed, through any number of restarts."""
+    used = leader.clock.delta_ms
+    names = [
+        status.place
+        for status in statuses
+        if status.process.settings.get("cluster.delta_ms", used) != used
+        and "cluster.delta_ms" not in status.process.restart_needed
+    ]
+    if used and names:
+        message = (
+            f"cluster.delta_ms on {', '.join(names)} is not in effect, because the cluster keeps the {used:g} ms with"
+            " which it formed; to apply it, run `ticketing node stop --all --no-resume`, which discards all locks,"
+            " and start the nodes again"
+        )
+        yield Finding("delta_not_applied", message, "notice")
 
 
 def _moved_findings(replies: Sequence[Reply], platform: Platform) -> Iterator[Finding]:

@@ -6,6 +6,7 @@ docs/internals/recovery.md#automatic-recovery has the conditions.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
@@ -16,7 +17,8 @@ from ticketing.admin.models import NodeStatus
 
 AUTO_RECOVER = "cluster.auto_recover"
 SET_AUTO_RECOVER = "set `auto_recover = true` under [cluster] in every node.toml"
-_SHARED_SETTINGS = {"cluster.delta_ms", "cluster.first_token"}
+DOMAIN_SETTINGS = {"cluster.delta_ms", "cluster.first_token"}
+"""Only a new domain can use a change of these."""
 
 
 class Obstacle(NamedTuple):
@@ -31,6 +33,11 @@ class Obstacle(NamedTuple):
 def will_auto_recover(status: NodeStatus) -> bool:
     """Return whether the node's next process would have `auto_recover` set."""
     return status.membership.auto_recover != (AUTO_RECOVER in status.process.restart_needed)
+
+
+def wait_s(statuses: Sequence[NodeStatus]) -> int:
+    """Return how long a recovered cluster would wait for old leases. Older nodes do not report that."""
+    return math.ceil(max((status.membership.crash_wait_s or 0 for status in statuses), default=0))
 
 
 def obstacles(replies: Sequence[Reply]) -> list[Obstacle]:
@@ -77,7 +84,7 @@ def _evidence_obstacles(status: NodeStatus) -> Iterator[Obstacle]:
             certain=False,
         )
     elif reason:
-        yield Obstacle(f"{name}: {reason}", "see docs/operations/quorum-loss.md#without-an-operator")
+        yield Obstacle(f"{name}: {reason}", "see docs/operations/quorum-loss.md#what-the-nodes-need")
 
 
 def _agreement_obstacles(statuses: Sequence[NodeStatus]) -> Iterator[Obstacle]:
@@ -90,9 +97,11 @@ def _agreement_obstacles(statuses: Sequence[NodeStatus]) -> Iterator[Obstacle]:
     elif sorted(member.place for member in leader.raft.members) != configured or any(
         member.role != "voter" for member in leader.raft.members
     ):
-        yield Obstacle("a membership change is in progress", "let it finish; `ticketing node list` shows it")
+        # Recovery survives a rejoin, but not a replacement or a resize, and a status does not tell them apart.
+        remedy = "let it finish; `ticketing node list` shows it"
+        yield Obstacle("a membership change is in progress", remedy, certain=False)
     configurations = {
-        (status.membership.cluster, *sorted(_SHARED_SETTINGS.intersection(status.process.restart_needed)))
+        (status.membership.cluster, *sorted(DOMAIN_SETTINGS.intersection(status.process.restart_needed)))
         for status in statuses
         if status.membership.cluster
     }

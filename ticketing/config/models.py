@@ -55,7 +55,9 @@ class ClusterTable(msgspec.Struct, frozen=True, kw_only=True):
     first_token: Annotated[int, msgspec.Meta(ge=0, le=FIRST_TOKEN_MAX)] = 0
     """Lowest fencing token of a new domain."""
     auto_recover: bool = False
-    """After a lost majority, form a new domain without an operator if every node still has its own state."""
+    """After a lost majority, form a new domain without an operator if every node still has its own state.
+    `ticketing init` sets it to true.
+    """
 
 
 class NodeTable(msgspec.Struct, frozen=True, kw_only=True):
@@ -76,7 +78,7 @@ class NodeTable(msgspec.Struct, frozen=True, kw_only=True):
     stop_wait_s: Annotated[int, msgspec.Meta(ge=0, le=600)] = 25
     """How long a stopping node waits for the leader's approval."""
     resume_within_s: Annotated[int, msgspec.Meta(ge=0, le=86_400)] = 900
-    """How long after a clean stop the node can resume with its locks. With 0, it saves nothing and starts empty."""
+    """How long after a clean stop the node can resume its saved state. With 0, it saves nothing and starts empty."""
 
 
 class ListenTable(msgspec.Struct, frozen=True, kw_only=True):

@@ -104,6 +104,14 @@ def saved_until_ms(folder: Path) -> int | None:
     return None
 
 
+def is_void(folder: Path) -> bool:
+    """Return whether a stopped node's state is missing, or was copied, restored or used since its stop."""
+    with contextlib.suppress(OSError, CannotResumeError), contextlib.closing(_parts(folder / SAVED)) as parts:
+        stop = LeaseFile(folder).clean_stop()
+        return stop is None or stop.identity != _first(parts).leases
+    return True
+
+
 def _first(parts: Iterator[bytes]) -> _Stop:
     try:
         return msgspec.json.decode(next(parts, b""), type=_Stop)

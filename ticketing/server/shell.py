@@ -277,7 +277,7 @@ class AsyncioShell:
         if failure:
             self._log_not_saved(failure[0])
         else:
-            message = f"Saved the state. The node resumes if it starts by {clock_time(save[1])}."
+            message = f"Saved the state. It expires at {clock_time(save[1])}."
             self._log("info", "state saved", message=message, ms=(self.elapsed_ns() - began_ns) // MS)
 
     def _log_not_saved(self, reason: str) -> None:

@@ -45,6 +45,19 @@ def test_flags_are_not_lost_if_the_nodes_recover_just_before_the_request(fake_ad
     assert (code, "recovered by themselves" in err) == (1, True)
 
 
+def test_first_token_replaces_a_domain_that_recovered_just_before_the_request(fake_admin, run_cli):
+    def form(request):
+        discard = request.body.get("discard", False)
+        state = {"domain": f"{1 << 55}.00" if discard else NEW, "membership": {"recovered": not discard}}
+        fake_admin.statuses(*(node_status(n, **state) for n in (1, 2, 3)))
+        return {"accepted": True}
+
+    fake_admin.on("POST", "/v1/form", form)
+    fake_admin.statuses(waiting(1), waiting(2), waiting(3))
+    code, out, _ = run_cli("form", "--first-token", str(1 << 55), "--yes")
+    assert (code, out) == (0, f"formed domain {1 << 55}.00; it serves now\n")
+
+
 def test_form_needs_confirmation(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     forms(fake_admin, serves_in_s=0)
     fake_admin.statuses(waiting(1), node_status(2, leads=0), waiting(3))

@@ -27,7 +27,7 @@ from ticketing.cli.options import (
     example,
     new_app,
 )
-from ticketing.cli.procedures.form import end_quarantine, form_domain, resumed_leader
+from ticketing.cli.procedures.form import end_quarantine, form_domain, next_token, unaided_leader
 from ticketing.cli.procedures.observe import ask_nodes
 from ticketing.cli.result import Result
 from ticketing.node.state.initial import QUARANTINE_S
@@ -56,20 +56,21 @@ def form(
     cluster that has no permit. All nodes must be running, and no old node process may survive elsewhere. The new
     domain serves once the old leases have expired, after at most 250 s.
 
-    Nodes that stopped cleanly resume by themselves. The command then succeeds and keeps their locks, unless
-    --first-token needs a new domain.
+    If the nodes have already resumed or recovered by themselves, the command succeeds and changes nothing. Only a
+    --first-token above their next fencing token then forms a new domain, which discards their locks.
     """
     floor = parse_first_token(first_token)
     access = context.access
     # A crash during a resize or replacement can leave admin.toml behind the nodes' own list.
     replies = require_any(list(ask_nodes(access)[1].replies))
     access = access._replace(nodes=tuple((reply.name, reply.address) for reply in replies))
-    if resumed := resumed_leader(access, replies, first=first):
-        if floor <= resumed.seniority[0] and not (first and resumed.serves_in_s):
-            return _report(resumed, "nothing to form: the nodes have kept their locks and resumed")
+    if unaided := unaided_leader(access, replies, first=first):
+        if floor <= next_token(unaided) and not (first and unaided.serves_in_s):
+            how = "resumed" if unaided.resumes else "recovered by themselves in"
+            return _report(unaided, f"nothing to form: the nodes have {how}")
         replies = fetch_statuses(access)
     statuses, diagnosis = statuses_of(replies), diagnose_replies(replies)
-    discard = resumed is not None and floor > resumed.seniority[0]
+    discard = unaided is not None and floor > next_token(unaided)
     if discard or diagnosis.state is not ClusterState.WAITING_FOR_LEASES:
         _check_can_form(replies, discard=discard)
         confirm(_question(statuses, first=first), yes=yes)

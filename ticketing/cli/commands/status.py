@@ -55,9 +55,10 @@ def status(
 def _resume_advice(cluster: Path, replies: Sequence[Reply]) -> str:
     """Say by when to start the nodes, if most of them have saved their state in this cluster directory."""
     from ticketing.cli.local.processes import state_folder
-    from ticketing.server.saved_file import saved_until_ms
+    from ticketing.server.saved_file import is_void, saved_until_ms
 
-    expiries = {reply.name: saved_until_ms(state_folder(cluster / reply.name)) or 0 for reply in replies}
+    folders = {reply.name: state_folder(cluster / reply.name) for reply in replies}
+    expiries = {name: saved_until_ms(folder) or 0 for name, folder in folders.items() if not is_void(folder)}
     saved = {name: until_ms for name, until_ms in expiries.items() if until_ms > time.time() * 1000}
     if 2 * len(saved) <= len(replies):
         return ""

@@ -285,17 +285,22 @@ def recovery(replies: Sequence[Reply]) -> Iterator[Finding]:
     running, obstacles = statuses_of(replies), power_cut.obstacles(replies)
     if not running:
         return
+    wait_s = power_cut.wait_s(running)
+    wait = (
+        f". It would then wait {wait_s} s, the longest recent lease, before it grants a lock"
+        if wait_s
+        else ""
+    )
     if not obstacles:
-        detail = "the cluster would recover by itself, once every node has started again on its host"
+        detail = f"the cluster would recover by itself, once every node has started again on its host{wait}"
         yield Finding("recovery", "power cut", OK, detail)
     elif not any(status.standalone or power_cut.will_auto_recover(status) for status in running):
-        # This is the default and a valid choice, so it is no warning.
-        yield Finding(
-            "recovery",
-            "power cut",
-            OK,
-            "the cluster would need `ticketing form`, because auto_recover is not set",
+        # This is a valid choice, so it is no warning.
+        detail = (
+            f"the cluster would need `ticketing form`, because auto_recover is not set{wait}."
+            f" Recommended: {power_cut.SET_AUTO_RECOVER}"
         )
+        yield Finding("recovery", "power cut", OK, detail)
     else:
         verb = "would" if any(obstacle.certain for obstacle in obstacles) else "might"
         down = sorted(down_nodes(replies))

@@ -6,14 +6,16 @@ import time
 from collections.abc import Callable, Sequence
 
 from ticketing.admin.client import AdminAccess, Reply, call, diagnose_replies, fetch_statuses, statuses_of
+from ticketing.admin.diagnosis import ClusterState
 from ticketing.admin.leader import new_id
-from ticketing.admin.models import NodeStatus
+from ticketing.admin.models import NodeStatus, to_int
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 
 WITHIN_S = 60.0
 """A surviving member takes part after 30 s without a leader. Anything slower needs an operator."""
 
 POLL_S = 0.25
+_WITH_MAJORITY = (ClusterState.SERVING, ClusterState.WAITING_FOR_LEASES, ClusterState.CLOCKS_APART)
 
 
 def form_domain(
@@ -32,25 +34,39 @@ def form_domain(
     _request(access, proposer.address, first=first, floor=floor, discard=discard)
     say(f"{proposer.name} is proposing a new domain")
     old_domains = {status.domain for status in statuses_of(replies)}
-    leader = _wait_for_leader(access, lambda status: status.domain not in old_domains)
     # With `auto_recover`, the nodes may have fixed the domain just before the request arrived.
-    if leader.seniority[0] < floor:
-        raise CommandFailed(
-            f"the nodes recovered by themselves, with fencing tokens from {leader.seniority[0]}",
-            hint="to raise them, set first_token in every node.toml and restart all nodes together",
-        )
+    leader = _wait_for_leader(
+        access,
+        lambda status: status.domain not in old_domains or (status.membership.recovered and not discard),
+    )
+    if next_token(leader) < floor:
+        if not leader.membership.recovered:
+            raise CommandFailed(
+                f"the nodes recovered by themselves, with fencing tokens from {leader.seniority[0]}",
+                hint="to raise them, set first_token in every node.toml and restart all nodes together",
+            )
+        _request(access, proposer.address, first=first, floor=floor, discard=True)
+        leader = _wait_for_leader(access, lambda status: status.seniority[0] >= floor)
     if first and leader.serves_in_s:
         _request(access, proposer.address, first=True, floor=floor)
         leader = _wait_for_leader(access, lambda status: status.serving)
     return leader
 
 
-def resumed_leader(access: AdminAccess, replies: Sequence[Reply], *, first: bool) -> NodeStatus | None:
-    """If a majority has resumed after an outage, wait for its leader and return that status.
+def next_token(leader: NodeStatus) -> int:
+    """Return the lowest fencing token that a leader can still grant."""
+    return max(leader.seniority[0], to_int(leader.locks.next_token) or 0)
+
+
+def unaided_leader(access: AdminAccess, replies: Sequence[Reply], *, first: bool) -> NodeStatus | None:
+    """If the nodes have resumed or recovered after an outage, wait for their leader and return that status.
 
     A standalone node never needed `form`, so it counts only with `first`, which used to end its wait for old leases.
     """
     statuses = statuses_of(replies)
+    has_majority = diagnose_replies(replies).state in _WITH_MAJORITY
+    if has_majority and any(status.membership.recovered for status in statuses):
+        return _wait_for_leader(access, lambda _status: True)
     if first and any(status.standalone and status.resumes for status in statuses):
         return _wait_for_leader(access, lambda _status: True)
     for domain in {status.domain for status in statuses if status.membership.resumed_after_outage}:

@@ -45,7 +45,7 @@ state = "state"
 # How long a stopping node waits for the leader's approval. Give the supervisor a longer timeout (60 s).
 # stop_wait_s = 25
 
-# After a clean stop, the node resumes with its locks if it starts again within this time. 0 turns that off.
+# After a clean stop, the node can resume its saved state within this time. Leases keep running. 0 turns that off.
 # resume_within_s = 900
 
 # Return the existing grant when a 0.3.0 client resends a request.

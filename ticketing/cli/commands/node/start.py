@@ -80,7 +80,7 @@ def start(
     Without a node name, start the node in this directory, or the first stopped one in this cluster directory or in
     ./ticketing-cluster. If root starts another user's node, the node runs as that user.
 
-    A node that stopped cleanly in the last 15 minutes resumes with its locks. If every node is on this machine and
+    A node that stopped cleanly in the last 15 minutes resumes its saved state. If every node is on this machine and
     the majority cannot resume, --all forms a new domain (a new lifetime of the cluster, without the old locks). It
     serves as soon as no old lease can be valid. One Ctrl-C stops the nodes that --all started.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Annotated
@@ -22,7 +23,8 @@ from ticketing.admin.client import (
 from ticketing.admin.diagnosis import clock_time
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
-from ticketing.admin.models import NodeStatus
+from ticketing.admin.models import NodeStatus, to_int
+from ticketing.admin.power_cut import DOMAIN_SETTINGS
 from ticketing.cli.confirm import confirm
 from ticketing.cli.errors import CommandFailed, as_failure, say, usage_error, warn
 from ticketing.cli.local.processes import node_pid
@@ -68,8 +70,8 @@ def stop(
     One node stops only with the leader's approval. If the cluster would lose its majority, the node keeps running and
     the exit code is 1. --all needs no approval and asks for confirmation.
 
-    A node saves its state when it stops, and resumes with its locks if it starts again within node.resume_within_s
-    (15 minutes by default).
+    A node saves its state when it stops, and can resume within node.resume_within_s (15 minutes by default). While
+    all nodes are down, nobody can extend a lease, so a holder keeps its lock only for the rest of its lease.
     """
     access, cluster = context.access, context.root
     if everything == (node is not None):
@@ -167,14 +169,17 @@ def _stop_all(
     if not (statuses := statuses_of(replies)):
         return {}
     held = max(status.locks.held or 0 for status in statuses)
-    within_s = 0 if discard else min(status.resume_within_s for status in statuses)
+    within_s = 0 if discard else resume_limit_s(statuses)
     if within_s:
-        outcome = f"keeps its locks ({held} held now) only if the nodes start again within {within_s} s"
+        outcome = (
+            f"Each holder ({held} now) loses its lock unless the nodes are back before its lease expires"
+        )
     else:
-        outcome = f"forgets all locks ({held} held now)"
-    confirm(f"This stops every node, and the cluster {outcome}.", yes=yes)
+        outcome = f"The cluster forgets all locks ({held} held now)"
+    confirm(f"This stops every node. {outcome}.", yes=yes)
     if within_s:
-        say(f"To keep the locks, start the nodes by {clock_time((time.time() + within_s) * 1000)}.")
+        until = clock_time((time.time() + within_s) * 1000)
+        say(f"A holder keeps its lock only until its lease expires. The saved state expires at {until}.")
     with ThreadPoolExecutor(len(replies)) as pool:
         stops = {
             reply.name: pool.submit(_force_stop, access, reply, reason, discard=discard)
@@ -182,6 +187,26 @@ def _stop_all(
             if reply.body
         }
     return {name: future.exception() for name, future in stops.items()}
+
+
+def resume_limit_s(statuses: Sequence[NodeStatus]) -> int:
+    """Return for how long a majority could resume if these nodes stopped now, or 0 if none could."""
+    limits = {status.place: status.resume_within_s for status in statuses if _could_resume(status)}
+    for voter in (voter for status in statuses for voter in status.membership.stopped_voters):
+        limits.setdefault(voter.place, max(0, int(voter.until_ms / 1000 - time.time())))
+    majority = max(len(status.raft.voters) for status in statuses) // 2 + 1
+    return sorted(limits.values())[-majority] if len(limits) >= majority else 0
+
+
+def _could_resume(status: NodeStatus) -> bool:
+    """Apply those reasons for not saving or not loading a state that a status shows in advance."""
+    incarnations = (to_int(member.incarnation) or 0 for member in status.raft.members)
+    return (
+        status.role not in ("waiting", "learner")
+        and not status.disk_fault
+        and all(features.supports(incarnation, features.RESUME) for incarnation in incarnations)
+        and DOMAIN_SETTINGS.isdisjoint(status.process.restart_needed)
+    )
 
 
 def _force_stop(access: AdminAccess, node: Reply, reason: str, *, discard: bool) -> None:
