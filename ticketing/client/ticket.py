@@ -1,4 +1,15 @@
-"""The application's handle for a granted lock."""
+"""The application's handle for a granted lock.
+
+A ticket is released in one of three ways, which differ in who learns the outcome:
+
+    Way          Used by                                Waits  If the cluster does not answer
+    confirmed    `release`, and the end of a block      yes    the caller gets the error
+    unconfirmed  a block with `confirm_release=False`   no     the error is logged, and `settled` returns False
+    background   `close`, Ctrl-C, garbage collection    no     `settled` returns False
+
+All three call `_start_release`, which allows one request at a time and chooses its connection. The request writes its
+outcome to the `LeaseState`, so it needs neither the ticket nor a waiting caller.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +27,7 @@ from typing import NoReturn
 from ticketing.client.errors import BrokerClosed, TicketError, TicketErrorKind
 from ticketing.client.grants.holdings import Holdings, callers_holdings, pool_job
 from ticketing.client.grants.lease import LeaseState
+from ticketing.client.net.direct import DirectConnection
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import UNANSWERED, UNCONFIRMED, Retryable
 from ticketing.client.net.retries import RETRY_NS
@@ -172,6 +184,22 @@ class Ticket:
             return 0.0
         return lease.remaining_s()
 
+    def detach(self) -> None:
+        """Let the lock outlive this object: stop extending it, and do not release it on garbage collection.
+
+        Any process can pass `key` and `token` to `TicketBroker.adopt`, `extend` or `release`. Calling `release`
+        or leaving the ticket's block still releases the lock.
+        """
+        self._runtime.check_process()
+        self._lease.detached = True
+        self._runtime.work.leases.pop(self._lease, None)
+        self._let_go()
+        self._lease.report_end("detached")
+        if (events := self._runtime.settings.events) is not None:
+            events.delivered_sync()
+
+    # --- Confirmed release
+
     async def release(self) -> bool:
         """Release the lock. Concurrent calls share one request, and later calls return the same result.
 
@@ -205,7 +233,7 @@ class Ticket:
             return released
         self._runtime.check_may_block()
         try:
-            request = self._start_release(None, blocking=True)
+            request = self._start_release(None, send_directly=DirectConnection.release)
             if request.outcome is None:
                 self._runtime.wait_sync(request)
         except BaseException:
@@ -218,19 +246,91 @@ class Ticket:
             raise self._release_error(request, None)
         return released
 
-    def detach(self) -> None:
-        """Let the lock outlive this object: stop extending it, and do not release it on garbage collection.
+    # --- Unconfirmed release
 
-        Any process can pass `key` and `token` to `TicketBroker.adopt`, `extend` or `release`. Calling `release`
-        or leaving the ticket's block still releases the lock.
+    def _release_unconfirmed(self, loop: asyncio.AbstractEventLoop | None) -> Retryable | None:
+        """Send the release without waiting for the response, unless it has one. `loop` is None in blocking code."""
+        lease, runtime = self._lease, self._runtime
+        if lease.released is not None:
+            return None
+        runtime.check_process()
+        send_directly = DirectConnection.release_unconfirmed if loop is None else None
+        request = self._start_release(loop, send_directly=send_directly)
+        self._leave_unattended(request)
+        runtime.unconfirmed.add(
+            request, lease.keys, (runtime.dispatcher_on(loop) or runtime.shared).retries.failure
+        )
+        return request
+
+    # --- Background release
+
+    def close(self) -> None:
+        """Start the release without waiting for it. Does nothing in a forked child."""
+        if self._lease.released is None and not self._runtime.inherited:
+            self._release_in_background(in_finalizer=False)
+
+    def _release_in_background(self, *, in_finalizer: bool) -> None:
+        try:
+            self._leave_unattended(self._start_release(running_loop(), in_finalizer=in_finalizer))
+        except TicketError as error:
+            self._runtime.shared.retries.mark_unsettled(self._lease.expired_by_ns())
+            post(self._runtime.shared.loop, self._runtime.settings.logger.warning, "%s", str(error))
+
+    # --- Steps that all releases share
+
+    def _start_release(
+        self,
+        loop: asyncio.AbstractEventLoop | None,
+        *,
+        send_directly: Callable[[DirectConnection, Retryable], None] | None = None,
+        in_finalizer: bool = False,
+    ) -> Retryable:
+        """Send or queue a release, or return the one in progress.
+
+        Args:
+            loop: The caller's running loop, or None in blocking code.
+            send_directly: How a blocking caller sends the request if a direct connection is free.
+            in_finalizer: The caller may have interrupted a dispatcher, so it may only post work to a loop.
+
         """
-        self._runtime.check_process()
-        self._lease.detached = True
-        self._runtime.work.leases.pop(self._lease, None)
-        self._let_go()
-        self._lease.report_end("detached")
-        if (events := self._runtime.settings.events) is not None:
-            events.delivered_sync()
+        lease, runtime = self._lease, self._runtime
+        fast_path = None if loop is None else runtime.dispatcher_on(loop)
+        retries = (fast_path or runtime.shared).retries
+        now = runtime.settings.clock()
+        request = lease.new_release(now)
+        try:
+            # No call separates the check from the assignment, so another thread cannot run between them.
+            if (current := lease.release) is not None:
+                return current
+            lease.release, lease.release_started = request, True
+            self._let_go()
+            if send_directly and (connection := runtime.direct.borrow(None, lease.domain, now)):
+                send_directly(connection, request)
+                accepted = True
+            elif fast_path and not in_finalizer:
+                accepted = retries.add(request, now)
+            else:
+                accepted = retries.add_threadsafe(request)
+        except BaseException:
+            # Ctrl-C: the request may be unsent, or sent with its response unread.
+            if lease.release is request:
+                self._let_go()
+                post(runtime.shared.loop, runtime.rescue_release, request, fast_path is not None)
+            raise
+        if not accepted:
+            self._fail_unsent(request, closed=retries.stopped, in_finalizer=in_finalizer)
+        return request
+
+    def _fail_unsent(self, request: Retryable, *, closed: bool, in_finalizer: bool) -> NoReturn:
+        """End a release that the retry queue refused, because it is closed or full."""
+        if in_finalizer:
+            post(self._runtime.shared.loop, request.resolve, UNANSWERED)
+        else:
+            request.resolve(UNANSWERED)
+        consequence = f"'{escaped(self._lease.key)}' may be held until its lease expires"
+        if closed:
+            raise BrokerClosed(f"the broker is closed; {consequence}")
+        raise TicketError(TicketErrorKind.IO, f"too many releases are in progress; {consequence}")
 
     def _let_go(self) -> None:
         """Stop extending the grant, counting it as the caller's, and releasing it on garbage collection."""
@@ -243,71 +343,6 @@ class Ticket:
         if lease.holdings is not None:
             lease.holdings.pop(lease, None)
 
-    def close(self) -> None:
-        """Start the release without waiting for it. Does nothing in a forked child."""
-        if self._lease.released is None and not self._runtime.inherited:
-            self._release_in_background(defer=False)
-
-    def _release_in_background(self, *, defer: bool) -> None:
-        try:
-            self._leave_unattended(self._start_release(running_loop(), defer=defer))
-        except TicketError as error:
-            self._runtime.shared.retries.mark_unsettled(self._lease.expired_by_ns())
-            post(self._runtime.shared.loop, self._runtime.settings.logger.warning, "%s", str(error))
-
-    def _start_release(
-        self,
-        loop: asyncio.AbstractEventLoop | None,
-        *,
-        defer: bool = False,
-        blocking: bool = False,
-        confirm: bool = True,
-    ) -> Retryable:
-        """Queue a release, or return the one in progress. Finalizers `defer`, as they may interrupt the dispatcher."""
-        lease, runtime = self._lease, self._runtime
-        local = None if blocking else runtime.dispatcher_on(loop)
-        now = runtime.settings.clock()
-        request = lease.new_release(now)
-        retries = (local or runtime.shared).retries
-        try:
-            # No call separates the check from the assignment, so another thread cannot run between them.
-            if (current := lease.release) is not None:
-                return current
-            lease.release, lease.release_started = request, True
-            self._let_go()
-            if blocking and (connection := runtime.direct.borrow(None, lease.domain, now)):
-                (connection.release if confirm else connection.release_unconfirmed)(request)
-                return request
-            if retries.add(request, now) if local and not defer else retries.add_threadsafe(request):
-                return request
-        except BaseException:
-            # Ctrl-C: the request may be unsent, or sent with its response unread.
-            if lease.release is request:
-                self._let_go()
-                post(runtime.shared.loop, runtime.rescue_release, request, local is not None)
-            raise
-        if defer:
-            post(runtime.shared.loop, request.resolve, UNANSWERED)
-        else:
-            request.resolve(UNANSWERED)
-        consequence = f"'{escaped(lease.key)}' may be held until its lease expires"
-        if retries.stopped:
-            raise BrokerClosed(f"the broker is closed; {consequence}")
-        raise TicketError(TicketErrorKind.IO, f"too many releases are in progress; {consequence}")
-
-    def _release_unconfirmed(self, loop: asyncio.AbstractEventLoop | None) -> Retryable | None:
-        """Send the release without waiting for the response, unless it has one. `loop` is None in blocking code."""
-        lease, runtime = self._lease, self._runtime
-        if lease.released is not None:
-            return None
-        runtime.check_process()
-        request = self._start_release(loop, blocking=loop is None, confirm=False)
-        self._leave_unattended(request)
-        runtime.unconfirmed.add(
-            request, lease.keys, (runtime.dispatcher_on(loop) or runtime.shared).retries.failure
-        )
-        return request
-
     def _leave_unattended(self, request: Retryable) -> None:
         """No caller will see this release fail, so `TicketBroker.settled` must account for it."""
         request.expired_by_ns = self._lease.expired_by_ns()
@@ -316,6 +351,8 @@ class Ticket:
 
     def _release_error(self, request: Retryable, loop: asyncio.AbstractEventLoop | None) -> TicketError:
         return (self._runtime.dispatcher_on(loop) or self._runtime.shared).retries.failure(request)
+
+    # --- Extension
 
     async def extend(self, lease: Seconds | None = None) -> bool:
         """Restart the lease. This never shortens it and never revives a lost ticket.
@@ -358,6 +395,8 @@ class Ticket:
             fast = runtime.fast_path
             (fast.extender if fast and runtime.dispatcher_on(loop) else runtime.extender).add(lease, now)
         return self
+
+    # --- `with` blocks
 
     def _note_pool_job(self, statement: WithStatement | None) -> None:
         """A block that a generator or an explicit call enters can stay open while its thread serves other callers."""
@@ -431,8 +470,9 @@ class Ticket:
         error.add_note(f"the lock could not be released: {failure}")
 
     def _finish_block(self, statement: WithStatement) -> None:
+        """Release in the background if the exit was interrupted or could not wait, and log a lost lease."""
         if not self._lease.release_started and not self._runtime.inherited:
-            self._release_in_background(defer=True)
+            self._release_in_background(in_finalizer=True)
         statement.watch = None
         if self._lease.lost_while_held:
             self._runtime.settings.logger.warning(
@@ -460,7 +500,7 @@ def _release_dropped(broker: object, runtime: Runtime, lease: LeaseState) -> Non
     ticket = Ticket(broker, runtime, 0, lease)
     ticket._on_drop = _DO_NOTHING
     message = f"{ticket!r} was never released; releasing it now"
-    ticket._release_in_background(defer=True)
+    ticket._release_in_background(in_finalizer=True)
     if lease.lost_while_held:
         return
     if lease.origin is not None:
@@ -470,9 +510,8 @@ def _release_dropped(broker: object, runtime: Runtime, lease: LeaseState) -> Non
             "others; keep the ticket while the work runs, or use a `with` block"
         )
         post(runtime.shared.loop, runtime.settings.logger.warning, text, escaped(lease.key), *lease.origin)
-    if (
-        loop is not None and loop is runtime.shared.loop
-    ):  # the garbage collector runs on any thread, and a warning may block
+    # The garbage collector runs on any thread, and a warning may block.
+    if loop is not None and loop is runtime.shared.loop:
         post(loop, reporter.logs.submit, partial(warnings.warn, message, ResourceWarning))
     else:
         warnings.warn(message, ResourceWarning, stacklevel=2)

@@ -4,9 +4,20 @@ A caller borrows a connection, sends one request and reads the expected response
 response, a wait, a failure) it hands the connection and the request to the background loop, where they are an
 ordinary `Session` and an ordinary request. Retries, cancels, deadlines and leader changes therefore exist only there.
 
+Only a socket's owner reads or writes it. The pool's `_free` list passes ownership between threads without a mutex,
+because only one thread can remove an entry:
+
+    Owner       `_lent`  In `_free`  Next owner
+    the loop    no       no          nobody, by `lend`
+    nobody      yes      yes         a borrower, by `DirectPool.borrow`; or the loop, by `_recall`
+    a borrower  yes      no          nobody, by `_set_free`; or the loop, by `_give_to_loop`
+
+A new connection belongs to the loop. In `_collect`, the loop briefly acts as a borrower. It may also `close` a socket
+that it does not own, which ends the borrower's wait.
+
 Invariants:
 
-1. One thread at a time uses a socket: the caller that popped it from `_free`, or else the loop while `_lent` is false.
+1. A borrower ends each use with `_set_free` or `_give_to_loop`. If it does not, `rescue` or `_tick` closes the socket.
 2. Whoever pops a request from `_in_flight` completes it. A request is there before its first byte is sent.
 3. Nothing waits for a borrower. Closing the session takes its request away, and the loop cancels or repeats it.
 4. An unconfirmed release stays in `_unconfirmed` while the connection is free. Whoever uses the socket next reads its
@@ -20,6 +31,7 @@ import os
 import select
 from collections.abc import Iterator
 from contextvars import Context
+from functools import partial
 from struct import Struct
 
 from ticketing.client.net.dispatcher import Dispatcher
@@ -49,12 +61,12 @@ CROWD = 5
 """With this many releases open on the loop, callers skip direct connections: its batched writes are faster."""
 CROWD_SKIPS = 256
 """How many further requests then use the loop, so that callers do not switch back and forth."""
-_OWNERS_PER_CALL = 64
+_OWNER_IDS_PER_CALL = 64
 
 
-def _random_owners() -> Iterator[tuple[int]]:
+def _random_owner_ids() -> Iterator[tuple[int]]:
     """Return a supply of owner IDs from one system call. A forked child never uses its parent's connections."""
-    return Struct(">Q").iter_unpack(os.urandom(OWNER_BYTES * _OWNERS_PER_CALL))
+    return Struct(">Q").iter_unpack(os.urandom(OWNER_BYTES * _OWNER_IDS_PER_CALL))
 
 
 def _overdue_ns(release: Retryable) -> int:
@@ -71,11 +83,14 @@ class DirectConnection:
         self._leader = leader
         self._lent = False
         self._free = free
+        self._set_free = partial(free.append, self)
+        """Give the socket up to the next borrower. Not a method, which would add a call to every request."""
         self._in_flight: list[Acquire | Retryable] = []
+        """The borrower's request, if any. A list, because only one thread can pop it."""
         self._unconfirmed: dict[bytes, Retryable] = {}
         """Sent releases that no borrower waits for, by frame."""
         self._collector = DeadlineTimer(dispatcher.loop, dispatcher.clock, self._collect)
-        self._owners = _random_owners()
+        self._owner_ids = _random_owner_ids()
         self._uses = self._uses_seen = self._uses_reviewed = self._ticks = self._quiet_ticks = 0
         self._borrowed_ns = 0
         self._doubted = False
@@ -87,7 +102,7 @@ class DirectConnection:
         self.session.connection_made(self.transport)
         self._timer = dispatcher.loop.call_later(TICK_S, self._tick)
 
-    # --- On the caller's thread
+    # --- While a borrower owns the socket, on its thread
 
     def check_out(self, claim: Claim | None, leader: Session, now: int) -> bool:
         """Return whether the connection suits its new borrower. If not, the loop takes it back."""
@@ -104,14 +119,14 @@ class DirectConnection:
             and (claim is None or self._unconfirmed or not self.transport.poll(0))
         ):
             return True
-        post(self._dispatcher.loop, self._take_back, data)
+        self._give_to_loop(data)
         return False
 
     def acquire(self, request: Acquire) -> bool:
         """Send a request. Return True if it is granted, or False if the loop has taken it over."""
         session = self.session
-        while (random := next(self._owners, None)) is None:
-            self._owners = _random_owners()
+        while (random := next(self._owner_ids, None)) is None:
+            self._owner_ids = _random_owner_ids()
         data = self._exchange(request, session.encode_acquire(request, random[0], request.started_ns))
         # Only exactly one grant for this request is read here, so the loop's decoder sees all other input.
         decoder = ReplyDecoder()
@@ -127,9 +142,9 @@ class DirectConnection:
             ):
                 request.outcome, request.state = opcode, FINISHED
                 session.health.confirm(self._borrowed_ns)  # the response is more recent than that
-                self._free.append(self)
+                self._set_free()
                 return True
-        post(self._dispatcher.loop, self._take_back, data)
+        self._give_to_loop(data)
         return False
 
     def release(self, request: Retryable) -> None:
@@ -140,8 +155,8 @@ class DirectConnection:
         if data == frame and self._pop_request():  # "released" echoes the request
             request.resolve(RELEASED)
             self.session.health.confirm(self._borrowed_ns)
-            self._free.append(self)
-        elif not post(self._dispatcher.loop, self._take_back, data):
+            self._set_free()
+        elif not self._give_to_loop(data):
             request.resolve(UNANSWERED)
 
     def release_unconfirmed(self, request: Retryable) -> None:
@@ -150,11 +165,15 @@ class DirectConnection:
         request.attempts += 1
         self._unconfirmed[frame] = request
         if self.transport.send(frame):
-            self._free.append(self)
+            self._set_free()
             if self._collector.at_ns == NEVER_NS:
                 post(loop, self._collector.wake_by, _overdue_ns(request))
-        elif not post(loop, self._take_back, b""):
+        elif not self._give_to_loop(b""):
             request.resolve(UNANSWERED)
+
+    def _give_to_loop(self, data: bytes) -> bool:
+        """Pass on the socket, its requests and the input read so far. Return False if the loop is closed."""
+        return post(self._dispatcher.loop, self._take_back, data)
 
     def _exchange(self, request: Acquire | Retryable, frame: bytes) -> bytes:
         """Send a request, and return the first input that answers no unconfirmed release."""
@@ -186,6 +205,8 @@ class DirectConnection:
                 data = data.replace(frame, b"", 1)
         return data
 
+    # --- On any thread, without the socket
+
     def _pop_request(self) -> Acquire | Retryable | None:
         try:
             return self._in_flight.pop()
@@ -197,7 +218,7 @@ class DirectConnection:
         requests = [*self._unconfirmed.copy().values(), *self._in_flight]
         return [request for request in requests if isinstance(request, Retryable)]
 
-    # --- On the background loop
+    # --- On the background loop: changes of owner
 
     def lend(self) -> None:
         """Make the connection available to callers, unless the loop is using it."""
@@ -207,7 +228,7 @@ class DirectConnection:
             self._dispatcher.other_sessions.remove(self.session)
             self.session.suspend()
             self.transport.pause_reading()
-            self._free.append(self)
+            self._set_free()
 
     def close(self, detail: str) -> None:
         """Close the session, whatever its borrower is doing."""
@@ -228,11 +249,11 @@ class DirectConnection:
 
     def _recall(self) -> bool:
         """Take the connection back if no caller has it."""
-        if reserved := self._reserve():
+        if was_free := self._take_if_free():
             self._take_back(b"")
-        return reserved
+        return was_free
 
-    def _reserve(self) -> bool:
+    def _take_if_free(self) -> bool:
         try:
             self._free.remove(self)
         except ValueError:
@@ -240,7 +261,7 @@ class DirectConnection:
         return True
 
     def _take_back(self, data: bytes) -> None:
-        """Continue where the borrower stopped. `data` is what it has read."""
+        """Make the loop the owner, and continue where the borrower stopped. `data` is what it has read."""
         self._lent = False
         self.transport.resume_reading()
         if self.session.open:
@@ -258,6 +279,8 @@ class DirectConnection:
         if request := self._pop_request():
             self._dispatcher.adopt(self.session, request)
 
+    # --- On the background loop: timers
+
     def _collect(self, now: int) -> None:
         """Read the responses that no borrower has read in time. Take the connection back if one is missing."""
         oldest = next(iter(self._unconfirmed.copy().values()), None)
@@ -265,19 +288,27 @@ class DirectConnection:
             return
         due_ns = _overdue_ns(oldest)
         self._collector.wake_by(due_ns if now < due_ns else now + PATIENCE_MS * MS)
-        if now >= due_ns and self._reserve():
+        if now >= due_ns and self._take_if_free():
             if (data := self._read_confirmations()) or oldest.outcome is None:
                 self._take_back(data)
             else:
-                self._free.append(self)
+                self._set_free()
 
     def _tick(self) -> None:
         self._timer = self._dispatcher.loop.call_later(TICK_S, self._tick)
         uses = self._uses
+        self._recall_if_quiet(uses)
+        self._retire_if_unwanted(uses)
+
+    def _recall_if_quiet(self, uses: int) -> None:
         self._quiet_ticks = self._quiet_ticks + 1 if uses == self._uses_seen else 0
         self._uses_seen = uses
-        if self._lent and self._quiet_ticks and not self._recall() and self._quiet_ticks > 1:
-            self.close("its borrower has stalled")
+        if self._lent and self._quiet_ticks:
+            borrowed = not self._recall()
+            if borrowed and self._quiet_ticks > 1:
+                self.close("its borrower has stalled")
+
+    def _retire_if_unwanted(self, uses: int) -> None:
         self._ticks += 1
         if self._ticks % REVIEW_TICKS == 0:
             self._unwanted |= uses - self._uses_reviewed < KEEP_AFTER_USES
@@ -285,6 +316,8 @@ class DirectConnection:
         if self.accepted and not (self._lent or self._is_current() or self.session.retired_ns):
             self._unwanted = True
             self.session.retire()
+
+    # --- On the background loop: `SessionListener`
 
     def session_opened(self, session: Session, leader: str | None) -> None:  # noqa: ARG002 - the pool knows the leader
         """Accept the session if it reached the same node. A load balancer may have chosen another."""
@@ -305,9 +338,8 @@ class DirectConnection:
                 "%s: a direct connection may be dead; closing it", session.address
             )
             if session.acquires():
-                dispatcher.pool.attempt_timed_out(
-                    session
-                )  # a new session shows at once whether the node is up
+                # A new session shows at once whether the node is up.
+                dispatcher.pool.attempt_timed_out(session)
         dispatcher.follow_leader(session)
 
     def attempt_timed_out(self, session: Session) -> None:
