@@ -82,3 +82,25 @@ with TicketBroker([{server.address!r}], tls={str(pem)!r}) as broker, broker.lock
     print(ticket.token)
 """
     assert apps.python("-c", patch + program) == "1\n"
+
+
+@pytest.mark.parametrize("patch", [GEVENT, EVENTLET], ids=["gevent", "eventlet"])
+def test_a_hook_that_yields_gets_every_event_in_its_callers_context(cluster, apps, patch):
+    program = """
+import contextvars
+from ticketing import TicketBroker
+request = contextvars.ContextVar("request", default=None)
+
+def export(event):
+    green.sleep(0.01)
+    if event.key:
+        print(event.kind, request.get())
+
+with TicketBroker.from_config(on_event=export) as broker:
+    request.set("sale")
+    with broker.lock("context"):
+        pass
+print("closed")
+"""
+    *events, last = apps.python("-c", patch + program).splitlines()
+    assert (sorted(events), last) == (["acquired sale", "asked sale", "ended sale"], "closed")

@@ -38,8 +38,8 @@ from ticketing.client.runtime.background import BackgroundLoop
 from ticketing.client.runtime.fast_path import FastPath
 from ticketing.client.runtime.open_work import OpenWork
 from ticketing.client.system.futures import post, running_loop
-from ticketing.client.system.reporter import flush_reports
-from ticketing.client.system.threads import GlobalLock, green_library
+from ticketing.client.system.reporter import FLUSH_S, flush_reports
+from ticketing.client.system.threads import GlobalLock, flush_relayed, green_library
 
 T = TypeVar("T")
 Work = Callable[[Dispatcher], Coroutine[Any, Any, T]]
@@ -239,6 +239,7 @@ class Runtime:
         with contextlib.suppress(BrokerClosed):
             self._background.call_sync(self._wait_closed)
         self._background.join()
+        flush_relayed(FLUSH_S)  # the background thread cannot wait for greenlets
 
     def close_soon(self) -> None:
         """Start shutting down without waiting. Safe in a finalizer."""

@@ -16,7 +16,13 @@ from contextvars import Context, copy_context
 from functools import partial
 
 from ticketing.client.system.futures import complete
-from ticketing.client.system.threads import after_fork, call_application, green_library, native_lock
+from ticketing.client.system.threads import (
+    after_fork,
+    call_application,
+    flush_relayed,
+    green_library,
+    native_lock,
+)
 
 BACKLOG_MAX = 100_000
 """Calls beyond this backlog are dropped and counted."""
@@ -137,5 +143,6 @@ events = Reporter("ticketing-events")
 def flush_reports() -> None:
     """Wait up to `FLUSH_S` for the queued events and log records."""
     deadline_s = time.monotonic() + FLUSH_S
+    flush_relayed(FLUSH_S)
     events.flush(deadline_s)  # first, because a callback's error is logged
     logs.flush(deadline_s)

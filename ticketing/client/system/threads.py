@@ -13,6 +13,7 @@ import importlib
 import os
 import sys
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -107,6 +108,8 @@ class _Relay:
         self._reader = None
         self.thread_id = _thread_id()
         self.backlog: deque[Callable[[], object]] = deque()
+        self.unfinished: set[Callable[[], object]] = set()
+        """The application's callbacks that are queued or running."""
         self.writer: _socket.socket | None = None
 
     def start(self, library: str) -> None:
@@ -156,5 +159,21 @@ def call_application(callback: Callable[[], object]) -> None:
     """Run a log handler or event callback, which may use green locks and sockets."""
     if _relay.writer is None or _thread_id() == _relay.thread_id:
         callback()
-    elif len(_relay.backlog) < _RELAYED_MAX:
-        _relay.call(callback)
+    elif len(_relay.unfinished) < _RELAYED_MAX:
+        _relay.unfinished.add(callback)
+        _relay.call(partial(_run_relayed, callback))
+
+
+def _run_relayed(callback: Callable[[], object]) -> None:
+    try:
+        callback()
+    finally:
+        _relay.unfinished.discard(callback)
+
+
+def flush_relayed(within_s: float) -> None:
+    """On the main thread of a monkey-patched process, let the relayed callbacks finish. Elsewhere, do nothing."""
+    if (library := green_library()) and _thread_id() == _relay.thread_id:
+        earlier, deadline_s = _relay.unfinished.copy(), time.monotonic() + within_s
+        while not earlier.isdisjoint(_relay.unfinished) and time.monotonic() < deadline_s:
+            sys.modules[library].sleep(0.005)
