@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import secrets
 import socket
 import tempfile
-import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -193,7 +193,13 @@ def _plan(client_ports: Sequence[int], *, auth: bool) -> Cluster:
                 admin=f"{HOST}:{admin}",
             )
         )
-    return make_cluster(specs, tls=False, auth=auth, now_ms=time.time_ns() // MS)
+    return make_cluster(specs, tls=False, auth=auth, now_ms=_system_time_ms())
+
+
+def _system_time_ms() -> int:
+    """Return the time that the nodes see. A date that a test has frozen in this process would expire their permit."""
+    with tempfile.TemporaryFile() as file:
+        return os.fstat(file.fileno()).st_mtime_ns // MS
 
 
 def free_ports(count: int, avoid: Sequence[int] = ()) -> Iterator[int]:

@@ -17,6 +17,8 @@ _switching = GlobalLock()
 
 AHEAD_MAX_S = 60 * 86_400
 """Refuse a first token dated further ahead than this."""
+_IMPORTED_AT_S = time.time()
+"""An earlier date does not count, because an application's tests may freeze the date in the past."""
 
 
 class DomainMatch(Enum):
@@ -73,7 +75,7 @@ class DomainTracker:
         first_token = banner.first_token
         assert first_token is not None, banner
         # The upper bits of a first token are Unix seconds.
-        if not self._allow_ahead and (first_token >> 20) > time.time() + AHEAD_MAX_S:
+        if not self._allow_ahead and (first_token >> 20) > max(time.time(), _IMPORTED_AT_S) + AHEAD_MAX_S:
             self.reason = (
                 f"the domain {domain} is dated more than 60 days ahead of this machine; check this machine's "
                 "clock, and if it is right, set `allow_future_domain` to accept the cluster"

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import time
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Generic, TypeVar
@@ -68,15 +69,20 @@ class _Call(Generic[T]):
             self._discard(self._value)
 
     def result(self) -> T:
-        if self.error is not None:
+        if self.error is None:
+            return self._value
+        try:
             raise self.error
-        return self._value
+        finally:
+            self.error = None  # its traceback refers to this call, which would make a cycle
 
 
 class _Loop(asyncio.SelectorEventLoop):
     """asyncio ignores every `OSError` while it wakes a loop, including a `TimeoutError` from a signal handler."""
 
     _csock: socket.socket | None
+    time = staticmethod(time.monotonic)
+    """Bound at import, so that timers still fire while an application's test freezes the clock."""
 
     def _write_to_self(self) -> None:
         try:
