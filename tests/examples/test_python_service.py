@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from tests.examples.service import SERVICES, ServiceChecks
+from tests.examples.service import SERVICES, ServiceChecks, assert_quoted
 from tests.support.packages import dist, registries, run
 
 
@@ -20,3 +20,7 @@ def service_command(tmp_path_factory):
 
 class TestService(ServiceChecks):
     pass
+
+
+def test_the_guide_quotes_the_service():
+    assert_quoted("docs/guides/python.md", SERVICES / "python/box_office.py")

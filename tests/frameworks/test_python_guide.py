@@ -13,7 +13,7 @@ pytestmark = pytest.mark.process
 
 
 def test_examples_print_what_their_comments_show(apps):
-    source = "\n".join(examples("python.md"))
+    source = "\n".join(each for each in examples("python.md") if not each.startswith("# From examples/"))
     expected = re.findall(r"print\(.*  # (.*)", source)
     assert expected
     assert apps.python("-c", source).splitlines() == expected
