@@ -1,4 +1,5 @@
 import asyncio
+import contextlib
 from typing import Any
 
 import pytest
@@ -31,6 +32,12 @@ def caplog(caplog):
         def __getattr__(self, name):
             flush_reports()
             return getattr(caplog, name)
+
+        @contextlib.contextmanager
+        def at_level(self, *arguments, **options):
+            with caplog.at_level(*arguments, **options):
+                yield
+                flush_reports()  # the restored level would drop the records that are still queued
 
     return Flushed()
 
