@@ -101,11 +101,12 @@ build-go:
 
 # Needs Go 1.26 for staticcheck. CONFORMANCE=no leaves the scenarios, fencing and the guide to `make test-slow`.
 test-go: $(STAMP) build-go $(STATICCHECK) ## Check and test the Go library
-	! gofmt -l clients/go tests/go benchmarks/native/go | grep .
+	! gofmt -l clients/go tests/go examples/service/go benchmarks/native/go | grep .
 	$(call lint-go,clients/go)
 	$(call lint-go,clients/go/gocronlock)
 	$(call lint-go,clients/go/otelticketing)
 	$(call lint-go,tests/go/holder)
+	$(call lint-go,examples/service/go)
 	$(GO) $(BIN)/python -m tests.go.with_node sh -ec 'for module in . gocronlock otelticketing; do go test -C clients/go/$$module ./...; done'
 ifneq ($(CONFORMANCE),no)
 	$(BIN)/pytest -q tests/go tests/conformance -k 'go] or test_fencing or test_guide or together'

@@ -26,12 +26,13 @@ type Broker struct {
 	stop       context.CancelFunc
 	goroutines sync.WaitGroup
 	wake       chan struct{}
+	drain      sync.Once // The first Drain or Close decides how long the work gets, and later ones wait for it.
 	close      func() error
 
-	mu      sync.Mutex
-	engine  engine
-	wakesAt instant                // when the timer goroutine runs next
-	terms   map[chan struct{}]bool // one for each running term of Lead, which closes it after its release
+	mu        sync.Mutex
+	engine    engine
+	wakesAt   instant                // when the timer goroutine runs next
+	elections map[chan struct{}]bool // one for each running Lead, which closes it after its last release
 }
 
 // A BrokerOption changes a setting of [New] or [FromConfig].
@@ -85,7 +86,7 @@ func FromConfig(path string, options ...BrokerOption) (*Broker, error) {
 }
 
 func start(read func() (Config, *Error), options []BrokerOption) (*Broker, error) {
-	b := &Broker{access: &access{read: read}, wake: make(chan struct{}, 1), terms: map[chan struct{}]bool{}}
+	b := &Broker{access: &access{read: read}, wake: make(chan struct{}, 1), elections: map[chan struct{}]bool{}}
 	for _, option := range options {
 		option(&b.settings)
 	}
@@ -218,24 +219,33 @@ func (b *Broker) WaitReady(ctx context.Context) error {
 // Close does not release held tickets, because their work may still be running. They are no longer extended,
 // and their contexts end with their leases. The work of [Broker.Lead] is told to stop at once, and has 0.5 s to do
 // so and release its key. Use [Broker.Drain] to let all work finish under its locks.
-func (b *Broker) Close() error { return b.close() }
+//
+// If a drain is running, Close waits for it, so a deferred Close cannot cut it short. Work that holds a ticket
+// should therefore not call Close: it would wait until the drain's context ends.
+func (b *Broker) Close() error {
+	b.drain.Do(func() {})
+	return b.close()
+}
 
-// Drain closes the broker once its tickets have ended. At once, it fails waiting and later calls for locks with
+// Drain closes the broker once its tickets and elections have ended. At once, it fails waiting and later lock calls with
 // [ErrClosed], and tells the work of [Broker.Lead] to stop. Held tickets are still extended, and can be released.
 //
 // When the last ticket is released, lost or detached, Drain returns the result of [Broker.Close]. If ctx ends
 // first, it closes the broker without releasing anything, and returns an [ErrTimeout] that wraps the context's error.
+// A second Drain waits for the first, whatever its own context does.
 func (b *Broker) Drain(ctx context.Context) error {
-	b.stopAccepting()
-	b.do((*engine).beginDraining)
-	select {
-	case <-b.engine.noTickets:
-	case <-b.running.Done():
-	case <-ctx.Done():
-	}
+	b.drain.Do(func() {
+		b.stopAccepting()
+		b.do((*engine).beginDraining)
+		b.awaitElections(ctx) // A leader that has lost its lease holds no ticket, but may still be working.
+		select {
+		case <-b.engine.noTickets:
+		case <-ctx.Done():
+		}
+	})
 	var open []string
 	b.do(func(e *engine) {
-		for t := range e.tickets {
+		for t := range e.held {
 			open = append(open, t.Key())
 		}
 	})
@@ -250,11 +260,10 @@ func (b *Broker) Drain(ctx context.Context) error {
 
 func (b *Broker) shutDown() (err error) {
 	b.stopAccepting()
-	b.do(func(e *engine) {
-		e.unconfirmedEnds = 0
-		e.beginDraining()
-	})
-	b.awaitTerms()
+	b.do((*engine).beginDraining)
+	resigning, cancel := context.WithTimeout(context.Background(), resignTimeout)
+	defer cancel()
+	b.awaitElections(resigning)
 	b.do((*engine).beginClosing)
 	select {
 	case <-b.engine.idle:

@@ -134,7 +134,8 @@ func (b *Broker) handshake(c *connection, config *tls.Config, host, token string
 	if !g.Current {
 		return g, newError(ErrUnsupported, "the node is older than 0.2.0, which this library needs; upgrade it")
 	}
-	if date := g.Domain.Date(); date.After(time.Now().Add(futureDomainMax)) && !b.settings.futureDomain {
+	// The program's start counts too, because testing/synctest sets the date to the year 2000.
+	if date := g.Domain.Date(); min(time.Until(date), date.Sub(started)) > futureDomainMax && !b.settings.futureDomain {
 		return g, newError(ErrProtocol, "its fencing tokens are dated %s, more than 60 days ahead; check the clocks, "+
 			"or use AllowFutureDomain", date.UTC().Format(time.DateOnly))
 	}

@@ -26,6 +26,7 @@ const (
 	pollTimeout     = 15 * time.Second // the leader answers a watch after 10 s
 	holderTimeout   = 100 * time.Millisecond
 	checkTimeout    = 500 * time.Millisecond // of a leader check
+	resignTimeout   = 500 * time.Millisecond // for the work of Lead, when the broker closes
 	futureDomainMax = 60 * 24 * time.Hour
 )
 
@@ -55,15 +56,16 @@ type engine struct {
 	pool
 	route
 
-	calls       int       // open acquires
-	unsent      list.List // of *acquire
-	commands    list.List // of *command
-	inspections list.List // of *inspection
-	tickets     map[*Ticket]struct{}
+	calls       int                   // open acquires
+	unsent      list.List             // of *acquire
+	commands    list.List             // of *command
+	inspections list.List             // of *inspection
+	tickets     map[*Ticket]struct{}  // those that can still be lost
+	held        map[*Ticket]struct{}  // those whose release has not begun, for which a drain waits
 	unconfirmed map[string][]*command // open releases and cancels for which nobody waits, by key
 
 	draining        bool          // no new ticket is accepted
-	noTickets       chan struct{} // closed once the engine is draining and has no ticket left
+	noTickets       chan struct{} // closed once the engine is draining and holds no ticket
 	closing         bool
 	stopped         bool
 	idle            chan struct{} // closed once the engine is closing and has no command left
@@ -72,7 +74,7 @@ type engine struct {
 
 func (e *engine) start(now instant, addresses []string) {
 	e.now, e.wokeAt = now, now-commandTimeout
-	e.tickets = map[*Ticket]struct{}{}
+	e.tickets, e.held = map[*Ticket]struct{}{}, map[*Ticket]struct{}{}
 	e.unconfirmed = map[string][]*command{}
 	e.failures = map[string]*Error{}
 	e.idle, e.noTickets = make(chan struct{}), make(chan struct{})
@@ -113,7 +115,9 @@ func (e *engine) admit(open int) *Error {
 
 // beginDraining fails every call that waits for a lock, and all later ones. Tickets are still looked after.
 func (e *engine) beginDraining() {
-	e.draining = true
+	if !e.draining {
+		e.draining, e.unconfirmedEnds = true, 0
+	}
 	for _, s := range e.sessions {
 		for _, a := range s.waiting() {
 			err := a.indeterminate("the broker was closed").because(ErrClosed)
@@ -128,7 +132,7 @@ func (e *engine) beginDraining() {
 }
 
 func (e *engine) checkNoTickets() {
-	if e.draining && len(e.tickets) == 0 && !isClosed(e.noTickets) {
+	if e.draining && len(e.held) == 0 && !isClosed(e.noTickets) {
 		close(e.noTickets)
 	}
 }

@@ -212,7 +212,10 @@ func (e *engine) finish(c *command, held bool, err *Error) {
 	}
 	if err != nil && c.op != opExtend {
 		e.report.log(c.values, slog.LevelWarn, "a key may stay held until its lease expires", "key", c.key, "reason", err.message)
-		e.unconfirmedEnds++
+		// During a drain, a caller that waits for its release gets the error itself, and can try again.
+		if e.closing || !e.draining || c.ticket == nil || c.ticket.over {
+			e.unconfirmedEnds++
+		}
 	}
 	for _, callback := range c.callbacks {
 		callback(held, err)

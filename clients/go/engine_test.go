@@ -88,7 +88,7 @@ func simulate(m *model) (granted int) {
 		e.abandon(a, nil)
 	}
 	m.run(time.Second)
-	left := e.calls + e.unsent.Len() + e.commands.Len() + e.inspections.Len() + len(e.tickets) + len(e.unconfirmed)
+	left := e.calls + e.unsent.Len() + e.commands.Len() + e.inspections.Len() + len(e.tickets) + len(e.held) + len(e.unconfirmed)
 	for _, s := range e.sessions {
 		left += len(s.acquires) + len(s.commands) + len(s.inspections)
 	}
@@ -131,6 +131,17 @@ func TestATicketIsNotHeldWhileItsReleaseIsUnanswered(t *testing.T) {
 	ticket := m.held("key")
 	if m.engine().release(noCall, ticket, true); ticket.held() {
 		t.Error("the ticket is held")
+	}
+}
+
+func TestADrainDoesNotWaitForATicketWhoseReleaseFailed(t *testing.T) {
+	m := newModel(t, 1)
+	ticket := m.held("key")
+	m.elect("unreachable:1")
+	released := m.engine().release(noCall, ticket, true)
+	m.run(commandTimeout + time.Second)
+	if m.engine().beginDraining(); released.err == nil || !isClosed(m.engine().noTickets) {
+		t.Errorf("the release got %v, and %d tickets count as held", released.err, len(m.engine().held))
 	}
 }
 

@@ -39,7 +39,7 @@ func (e *engine) hold(values context.Context, t *Ticket, r *request, end instant
 	t.end.Store(int64(end))
 	t.context = newTicketContext(values, t)
 	t.timer.run = func() { e.tend(t) }
-	e.tickets[t] = struct{}{}
+	e.tickets[t], e.held[t] = struct{}{}, struct{}{}
 	e.tend(t)
 }
 
@@ -150,6 +150,11 @@ func (e *engine) lose(t *Ticket, reason string) {
 func (e *engine) forget(t *Ticket) {
 	e.timers.stop(&t.timer)
 	delete(e.tickets, t)
+	e.endHold(t)
+}
+
+func (e *engine) endHold(t *Ticket) {
+	delete(e.held, t)
 	e.checkNoTickets()
 }
 
@@ -164,6 +169,7 @@ func (e *engine) countEnd(values context.Context, t *Ticket, how string) {
 func (e *engine) giveUp(t *Ticket) {
 	t.givenUp = true
 	t.context.end(nil)
+	e.endHold(t)
 	e.stopExtending(t, errGivenUp)
 }
 

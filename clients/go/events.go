@@ -113,12 +113,14 @@ func (b *backlog[T]) add(value T) {
 	}
 }
 
-func (b *backlog[T]) wait(ctx context.Context) {
-	if b != nil {
-		select {
-		case <-b.done:
-		case <-ctx.Done():
-		}
+// finish accepts no more values, and reports whether the earlier ones were delivered within a second.
+func (b *backlog[T]) finish() bool {
+	close(b.values)
+	select {
+	case <-b.done:
+		return true
+	case <-time.After(time.Second):
+		return false
 	}
 }
 
@@ -174,18 +176,15 @@ func (r *reporter) event(values context.Context, keys []string, event Event) {
 	r.events.add(event)
 }
 
-// stop discards all later reports. It returns a function that waits a second at most for the earlier ones.
+// stop discards all later reports. It returns a function that waits for the earlier ones.
 func (r *reporter) stop() (wait func()) {
 	stopped := *r
 	*r = reporter{}
-	close(stopped.records.values)
-	if stopped.events != nil {
-		close(stopped.events.values)
-	}
 	return func() {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		defer cancel()
-		stopped.records.wait(ctx)
-		stopped.events.wait(ctx)
+		if events := stopped.events; events != nil && !events.finish() {
+			stopped.log(noCall, slog.LevelWarn, "the broker closed before the event hook had finished, so an exit now "+
+				"loses events; make the hook faster", "waiting", len(events.values))
+		}
+		stopped.records.finish()
 	}
 }

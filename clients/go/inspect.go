@@ -72,11 +72,12 @@ func (b *Broker) Watch(ctx context.Context, key string) iter.Seq2[*KeyState, err
 		version, refusals := uint64(wire.AtOnce), 0
 		for {
 			q, err := b.poll(ctx, key, version, 0, pollTimeout)
-			switch {
-			case errors.Is(err, ErrBusy):
+			// The error of an ended context wraps its cause, which may be of any kind.
+			switch _, own := err.(*Error); {
+			case own && errors.Is(err, ErrBusy):
 				refusals++
 				sleep(ctx, min(backoffMin<<min(refusals-1, 5), backoffMax))
-			case errors.Is(err, ErrNotConnected):
+			case own && errors.Is(err, ErrNotConnected):
 			case err != nil:
 				yield(nil, err)
 				return

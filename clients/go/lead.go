@@ -17,6 +17,9 @@ import (
 // ctx ends, with [ErrClosed] when the broker drains or closes, and after an error that waiting cannot cure, such
 // as [ErrDenied]. With [MaxWait], it gives up when the key stays held for that long.
 //
+// If lead fails while the broker drains or closes, [errors.Unwrap] of the ErrClosed returns that error. After a clean
+// stop it returns nil. An error that only repeats why the context ended is no failure.
+//
 // Use [Note] to publish the leader's address, and [Broker.Watch] to follow it.
 func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context, *Ticket) error, options ...Option) error {
 	// Only the reply to the release shows a loss that the work has noticed before the broker.
@@ -24,43 +27,62 @@ func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context
 	term, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	defer context.AfterFunc(b.accepting, func() { stop(closedError()) })()
+	defer b.registerElection()()
 	for {
-		t, err := b.Lock(ctx, key, options...)
+		var failure error // of the work
 		again := false
+		t, err := b.Lock(ctx, key, options...)
 		if err == nil {
-			err = b.runTerm(term, t, lead)
+			err = t.Do(term, func(work context.Context, t *Ticket) error {
+				if b.accepting.Err() != nil {
+					stop(closedError()) // The function above runs on another goroutine, and may be late.
+				}
+				if work.Err() != nil {
+					return interrupted(work, "waiting for "+quoted(t.keys))
+				}
+				result := lead(work, t)
+				if result != nil && !repeatsStop(result, work) {
+					failure = result
+				}
+				return result
+			})
 			b.do(func(*engine) { again = t.lost != nil || t.unproven && err != nil })
-		} else if !errors.Is(err, context.DeadlineExceeded) {
-			again = errors.Is(err, ErrUnavailable) || errors.Is(err, ErrBusy) || errors.Is(err, ErrInsufficientLease)
+		} else if _, own := err.(*Error); own && !errors.Is(err, context.DeadlineExceeded) {
+			// Any other error wraps the context's cause, which may be another call's outage, as in an errgroup.
+			again = errors.Is(err, ErrUnavailable) || errors.Is(err, ErrBusy) || errors.Is(err, ErrInsufficientLease) ||
+				errors.Is(err, ErrClosed)
 		}
-		if b.accepting.Err() != nil && ctx.Err() == nil {
-			return endedByClose(err)
-		}
-		if !again {
+		switch stopped := ctx.Err() != nil; {
+		case !stopped && b.accepting.Err() != nil:
+			if t == nil && !again {
+				failure = err
+			}
+			return endedByClose(failure)
+		case !again || stopped && failure != nil:
 			return err
+		case !stopped: // Otherwise the next Lock returns the context's error.
+			b.do(func(e *engine) {
+				e.report.log(valuesOf(ctx), slog.LevelWarn, "standing for election again", "key", key, "reason", err)
+			})
+			sleep(term, time.Second)
 		}
-		b.do(func(e *engine) {
-			e.report.log(valuesOf(ctx), slog.LevelWarn, "standing for election again", "key", key, "reason", err)
-		})
-		sleep(term, time.Second)
 	}
 }
 
-func (b *Broker) runTerm(ctx context.Context, t *Ticket, lead func(context.Context, *Ticket) error) error {
+func (b *Broker) registerElection() (end func()) {
 	ended := make(chan struct{})
-	b.do(func(*engine) { b.terms[ended] = true })
-	defer close(ended)
-	defer b.do(func(*engine) { delete(b.terms, ended) })
-	return t.Do(ctx, lead)
+	b.do(func(*engine) { b.elections[ended] = true })
+	return func() {
+		b.do(func(*engine) { delete(b.elections, ended) })
+		close(ended)
+	}
 }
 
-// awaitTerms gives leaders a moment to release, so that their successors need not wait for the leases to expire.
-func (b *Broker) awaitTerms() {
-	var terms []chan struct{}
-	b.do(func(*engine) { terms = slices.Collect(maps.Keys(b.terms)) })
-	ctx, cancel := context.WithTimeout(context.Background(), 500*time.Millisecond)
-	defer cancel()
-	for _, ended := range terms {
+// awaitElections waits until every call of Lead has ended its work and released its key, or ctx ends.
+func (b *Broker) awaitElections(ctx context.Context) {
+	var elections []chan struct{}
+	b.do(func(*engine) { elections = slices.Collect(maps.Keys(b.elections)) })
+	for _, ended := range elections {
 		select {
 		case <-ended:
 		case <-ctx.Done():
@@ -68,11 +90,21 @@ func (b *Broker) awaitTerms() {
 	}
 }
 
-// endedByClose returns an ErrClosed that keeps the last error of an election, unless the close has caused it.
-func endedByClose(last error) error {
-	var own *Error
-	if last == nil || errors.Is(last, context.Canceled) || errors.As(last, &own) && own == last && errors.Is(own, ErrClosed) {
+// repeatsStop reports whether an error says only that the work was told to stop. errors.Is would also accept one
+// that joins this with a real failure.
+func repeatsStop(err error, work context.Context) bool {
+	for inner := err; inner != nil; inner = errors.Unwrap(inner) {
+		if joined, ok := inner.(interface{ Unwrap() []error }); ok {
+			return !slices.ContainsFunc(joined.Unwrap(), func(part error) bool { return !repeatsStop(part, work) })
+		}
+	}
+	return errors.Is(err, work.Err()) || errors.Is(err, context.Cause(work)) || errors.Is(err, ErrClosed)
+}
+
+// endedByClose returns an ErrClosed that wraps the election's failure, if there was one.
+func endedByClose(failure error) error {
+	if failure == nil {
 		return closedError()
 	}
-	return errors.Join(closedError(), last)
+	return newError(ErrClosed, "the election failed while the broker was closing: %v", failure).because(failure)
 }

@@ -2,10 +2,12 @@
 
 import os
 import re
+import shutil
 
 import psycopg
 import pytest
 
+from tests.examples.service import SERVICES, ServiceChecks, assert_quoted
 from tests.go.toolchain import PROJECT, run_with_go
 from tests.support.fenced_writes import marks
 from tests.support.new_user import code_blocks
@@ -20,7 +22,8 @@ pytestmark = pytest.mark.slow
 
 
 def blocks(language, page="go"):
-    return [text for kind, text in code_blocks(f"docs/guides/{page}.md") if kind == language]
+    found = code_blocks(f"docs/guides/{page}.md")
+    return [text for kind, text in found if kind == language and not text.startswith("// From ")]
 
 
 HEADER = """package main
@@ -63,7 +66,7 @@ func main() {
 	must(0, bookWithGORM(ctx, held, must(gorm.Open(postgres.Open(os.Args[1])))))
 	must(0, held.Release(ctx))
 	fmt.Println(report(ctx, must(ticketing.New(ticketing.Config{Addrs: []string{"127.0.0.1:1"}}))))
-	go lead(ctx, broker)
+	leader := must(broker.Lock(ctx, "scheduler", ticketing.Note("10.0.3.7:8080")))
 	fmt.Println(must(findLeader(ctx, broker)))
 	must(0, book(ctx, broker, must(sql.Open("pgx", os.Args[1]))))
 	scheduler, ran := must(newScheduler(must(connectWithTelemetry()))), make(chan string)
@@ -71,7 +74,7 @@ func main() {
 	must(scheduler.NewJob(gocron.OneTimeJob(gocron.OneTimeJobStartImmediately()), task))
 	scheduler.Start()
 	fmt.Println(<-ran)
-	must(0, shutDown(broker))
+	must(0, leader.Release(ctx))
 }
 
 var _ = connect // Its addresses are only examples, so it is compiled but not run.
@@ -105,6 +108,22 @@ def test_the_testing_guides_example_passes(module):
     (module / "report_test.go").unlink()
     output = run(module / "shop.test", "-test.v", env=os.environ | {"TICKETING_TEST_CONFIG": ""})
     assert output.count("--- PASS") == 2, output
+
+
+@pytest.fixture(scope="module")
+def service_command(module):
+    shutil.copy(SERVICES / "go/main.go", module)
+    run_with_go(["sh", "-ec", "go mod tidy; go build -race -o box-office"], module)
+    # The race detector would otherwise sleep for a second at the exit.
+    return ["env", "GORACE=atexit_sleep_ms=0", module / "box-office"]
+
+
+class TestService(ServiceChecks):
+    pass
+
+
+def test_the_guide_quotes_the_service():
+    assert_quoted("docs/guides/go.md", SERVICES / "go/main.go")
 
 
 def test_the_other_examples_work(module, postgres):  # noqa: F811

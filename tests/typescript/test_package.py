@@ -10,8 +10,6 @@ import os
 import re
 import shutil
 import subprocess
-import urllib.error
-import urllib.request
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
@@ -19,12 +17,12 @@ from types import SimpleNamespace
 import psycopg
 import pytest
 
+from tests.examples.service import SERVICES, ServiceChecks, assert_quoted
 from tests.support.fenced_writes import until_one_transaction_waits
 from tests.support.needs import missing
 from tests.support.new_user import PROJECT, code_blocks
 from tests.support.packages import run, run_on_a_cluster
 from tests.typescript.guide import GUIDE, LIBRARY
-from ticketing.cli.local.cluster import free_ports
 from ticketing.fencing import StaleTokenError, advance_marks, create_marks
 from ticketing.testing import TemporaryNode
 
@@ -33,7 +31,7 @@ pytestmark = pytest.mark.slow
 EXAMPLES = {
     re.match(r"// (\S+)\n", source)[1]: (source, output if following == "text" else None)
     for (language, source), (following, output) in zip(GUIDE, [*GUIDE[1:], ("", "")], strict=True)
-    if language in ("js", "ts")
+    if language in ("js", "ts") and not source.startswith("// From ")
 }
 """The source and the printed output of each example, by file name."""
 
@@ -239,35 +237,19 @@ def started(*arguments, **options):
             process.kill()
 
 
-def test_the_web_handler_sells_refuses_and_reports_an_outage(examples, node):
-    port = next(free_ports(1))
+@pytest.fixture(scope="module")
+def service_command(project):
+    folder = shutil.copytree(SERVICES / "typescript", project / "service", ignore=lambda *_: ["node_modules"])
+    run(TSC[0], cwd=folder)
+    return [shutil.which("node"), folder / "box-office.mjs"]
 
-    def get(path):
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        try:
-            with opener.open(f"http://127.0.0.1:{port}{path}", timeout=60) as response:
-                return json.load(response)
-        except urllib.error.HTTPError as error:
-            with error:
-                return error.code
 
-    with (
-        TemporaryNode() as own,
-        started(
-            "server.mjs",
-            cwd=examples,
-            env=os.environ | {"PORT": str(port), "TICKETING_CONFIG": str(own.config)},
-        ) as server,
-    ):
-        assert "listening\n" in iter(server.stdout.readline, "")
-        with own.broker().lock("seat/12") as ticket:
-            assert get("/12") == 423
-        assert int(get("/12")["token"]) > ticket.token
-        assert get("/" + "x" * 200) == 400
-        own.stop()
-        assert get("/12") == 503
-        server.terminate()
-        assert server.wait(60) == 0
+class TestService(ServiceChecks):
+    pass
+
+
+def test_the_guide_quotes_the_service():
+    assert_quoted("docs/guides/typescript.md", SERVICES / "typescript/box-office.mts")
 
 
 @pytest.fixture

@@ -49,7 +49,10 @@ async function repeatPairs(acquire, { seconds = Infinity, pairs = Infinity }) {
 }
 
 /** Starts buyers on schedule, and counts their outcomes. */
-async function rush(acquire, { rate, seconds, prefix, seats, warm_up_s: warmUp, wait_ms: waitMs, hold_ms: holdMs }) {
+async function rush(
+  acquire,
+  { rate, seconds, prefix, seats, warm_up_s: warmUp, wait_ms: waitMs, hold_ms: holdMs },
+) {
   const began = performance.now();
   const elapsed = () => (performance.now() - began) / 1000;
   const end = warmUp + seconds;

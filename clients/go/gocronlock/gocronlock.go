@@ -61,6 +61,8 @@ func (h holder) try(ctx context.Context, key string, began time.Time) (*ticketin
 	for {
 		ticket, err := h.broker.TryLock(ctx, key, lease)
 		switch {
+		case errors.Is(err, context.Canceled):
+			return nil, err // It wraps the context's cause, which may be another call's timeout.
 		case errors.Is(err, ticketing.ErrUnavailable):
 		case errors.Is(err, ticketing.ErrTimeout):
 			return nil, fmt.Errorf("%w: %w", ErrElsewhere, err)

@@ -147,9 +147,11 @@ export class TicketBroker {
    * campaigns again, even if `work` failed before the ticket noticed the loss.
    *
    * It resolves when `options.signal` has aborted or `work` has returned with the lease intact. It rejects if `work`
-   * throws with the lease intact and without having been told to stop, or if the cluster refuses the broker.
+   * throws with the lease intact and without having been told to stop, or if the cluster refuses the broker. If `work`
+   * fails after a loss or after `options.signal` has aborted, the logger gets the error, or else `process.emitWarning`.
    *
-   * @throws TicketError `closed`, after `work` has ended, if the broker drains or closes.
+   * @throws TicketError `closed`, after `work` has ended, if the broker drains or closes. Its `cause` is the error of
+   * `work`, or undefined after a clean stop.
    */
   async lead(
     key: string,
@@ -160,7 +162,12 @@ export class TicketBroker {
     checkFunction("work", work);
     keepProcessAlive();
     const campaign = () => this.lock(key, { ...options, waitMs: Infinity });
-    await lead(this.#client, campaign, work, options.signal).finally(letProcessExit);
+    const election = lead(this.#client, campaign, work, options.signal);
+    this.#client.elections.add(election);
+    await election.finally(() => {
+      this.#client.elections.delete(election);
+      letProcessExit();
+    });
   }
 
   /**
@@ -234,7 +241,7 @@ export class TicketBroker {
   /**
    * Shuts down without taking locks from running work. New lock calls fail as `closed`, waiting ones end, and the work
    * of `lead` is told to stop. Open tickets are still extended. The broker closes when the last one is released, lost or
-   * detached, or after `timeoutMs` milliseconds.
+   * detached and every `lead` has ended, or after `timeoutMs` milliseconds. A second drain has the result of the first.
    *
    * @returns False if a ticket was still open. It is not released, because its work may still run.
    */
@@ -245,6 +252,8 @@ export class TicketBroker {
   /**
    * Ends all waits, tells the work of `lead` to stop, gives pending releases up to five seconds, and disconnects.
    * Held tickets are not released, because their work may still run. They are no longer extended, so prefer `drain`.
+   *
+   * If a drain is running, this waits for it. Work that holds a ticket should therefore not await it.
    */
   close(): Promise<void> {
     return this.#client.close();

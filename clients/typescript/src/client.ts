@@ -26,14 +26,13 @@ export class Client {
   readonly telemetry: Telemetry;
   /** Called when the broker begins to drain or close. */
   readonly closeObservers = new Set<() => void>();
-  /** The running terms of `lead`. Each settles after its release. */
-  readonly terms = new Set<Promise<unknown>>();
-  /** The tickets that are not released, lost or detached. */
+  /** The running calls of `lead`. Each settles after its last release. */
+  readonly elections = new Set<Promise<unknown>>();
+  /** The tickets that are not lost or detached, and whose release has not begun. */
   readonly #open = new Set<object>();
-  readonly #drainWaiters: (() => void)[] = [];
   readonly #unconfirmed = new Map<string, Set<UnconfirmedRelease>>();
-  #closure: Promise<void> | undefined;
-  #closing = false;
+  #endDrain: (() => void) | undefined;
+  #shutdown: Promise<boolean> | undefined;
   #closed = false;
 
   constructor(options: Omit<ClusterOptions, "orphaned">) {
@@ -47,7 +46,7 @@ export class Client {
 
   /** Whether the broker refuses new tickets. */
   get closing(): boolean {
-    return this.#closing;
+    return this.#shutdown !== undefined;
   }
 
   /** Whether it also refuses extensions and inspections. */
@@ -75,7 +74,7 @@ export class Client {
 
   ticketEnded(ticket: object): void {
     this.#open.delete(ticket);
-    if (this.#closing && this.#open.size === 0) this.#endDrains();
+    if (this.#open.size === 0) this.#endDrain?.();
   }
 
   addUnconfirmed(keys: readonly string[], release: UnconfirmedRelease): void {
@@ -109,43 +108,44 @@ export class Client {
       });
   }
 
-  /** Closes once no ticket is open, or after `timeoutMs`. Returns whether none was open. */
-  async drain(timeoutMs: number): Promise<boolean> {
-    this.#beginClosing();
-    if (this.#open.size > 0 && !this.#closed) {
+  /**
+   * Closes once no ticket is open, or after `timeoutMs`. Returns whether none was open.
+   * The first call decides how long the work gets, and later ones wait for it.
+   */
+  drain(timeoutMs: number): Promise<boolean> {
+    if (!this.#shutdown) {
       keepProcessAlive();
-      await within(timeoutMs, new Promise<void>((resolve) => this.#drainWaiters.push(resolve)), () => {});
-      letProcessExit();
+      this.#closed = timeoutMs === 0 || this.#open.size + this.elections.size === 0;
+      this.#shutdown = Promise.resolve()
+        .then(() => this.#shutDown(timeoutMs))
+        .finally(letProcessExit);
+      // The observers run application code, which may call this method again.
+      for (const observer of [...this.closeObservers]) observer();
+    }
+    return this.#shutdown;
+  }
+
+  async close(): Promise<void> {
+    await this.drain(0);
+  }
+
+  async #shutDown(timeoutMs: number): Promise<boolean> {
+    if (!this.#closed) {
+      const ended = new Promise<void>((resolve) => {
+        this.#endDrain = resolve;
+        if (this.#open.size === 0) resolve();
+      });
+      // A leader that has lost its lease holds no ticket, but may still be working.
+      await within<unknown>(timeoutMs, Promise.allSettled([ended, ...this.elections]), () => {});
     }
     const drained = this.#open.size === 0;
-    await this.close();
-    return drained;
-  }
-
-  close(): Promise<void> {
     this.#closed = true;
-    // The observers run application code, which may call this method again.
-    this.#beginClosing();
-    this.#endDrains();
-    this.#closure ??= this.#close();
-    return this.#closure;
-  }
-
-  #beginClosing(): void {
-    if (this.#closing) return;
-    this.#closing = true;
-    for (const observer of [...this.closeObservers]) observer();
-  }
-
-  #endDrains(): void {
-    for (const resolve of this.#drainWaiters.splice(0)) resolve();
-  }
-
-  async #close(): Promise<void> {
     const end = now() + RETRY_MS;
-    if (this.terms.size > 0) await within<unknown>(RESIGN_MS, Promise.allSettled(this.terms), () => {});
+    await within<unknown>(RESIGN_MS, Promise.allSettled(this.elections), () => {});
     await within(end - now(), this.retrier.drain(), () => {});
     this.retrier.stop();
     this.cluster.stop();
+    await this.telemetry.flush();
+    return drained;
   }
 }

@@ -1,11 +1,21 @@
 import type { Client } from "./client.js";
 import { Backoff } from "./core/backoff.js";
-import { brokerClosed, type ErrorKind, TicketError } from "./core/errors.js";
+import { brokerClosed, type ErrorKind, messageOf, quote, TicketError } from "./core/errors.js";
+import { Reporter } from "./runtime/telemetry.js";
 import { checkingController, onAbort, sleep } from "./runtime/waiting.js";
 import type { Ticket } from "./ticket.js";
 
 type LeaderWork = (ticket: Ticket, signal: AbortSignal) => unknown;
 
+interface Term {
+  /** Whether the work ended by itself, with the lease intact. */
+  readonly complete: boolean;
+  /** What the work threw, unless that only repeats the request to stop. */
+  readonly failure: { readonly error: unknown } | undefined;
+}
+
+/** Bounds the search through an error's causes, which may form a cycle. */
+const CAUSES_MAX = 8;
 /** Failures that pass without anyone changing the program or its settings. */
 const PASSING: readonly ErrorKind[] = ["busy", "indeterminate", "insufficient_lease"];
 
@@ -25,10 +35,15 @@ export async function lead(
       if (client.closing) throw brokerClosed();
       const ticket = await win(campaign, ending.signal);
       if (!ticket) continue;
-      // The term is registered before the work starts, because the work itself may close the broker.
-      const term = Promise.resolve().then(() => serve(ticket, work, ending.signal));
-      client.terms.add(term);
-      if (await term.finally(() => client.terms.delete(term))) return;
+      const { complete, failure } = await serve(ticket, work, ending.signal);
+      if (complete && failure) throw failure.error;
+      if (complete) return;
+      if (!failure) continue;
+      const problem = `the leader's work for ${quote(ticket.key)} failed as its term ended: ${messageOf(failure.error)}`;
+      if (client.closing && !stop?.aborted)
+        throw new TicketError("closed", problem, { cause: failure.error });
+      new Reporter(client.telemetry, ticket.keys).warnAlways(problem);
+      if (stop?.aborted) await client.telemetry.flush();
     }
   } finally {
     unsubscribe();
@@ -50,26 +65,41 @@ async function win(campaign: () => Promise<Ticket>, ending: AbortSignal): Promis
   return undefined;
 }
 
-/** Runs one term. Returns true if the work ended by itself, with the lease intact. */
-async function serve(ticket: Ticket, work: LeaderWork, ending: AbortSignal): Promise<boolean> {
+async function serve(ticket: Ticket, work: LeaderWork, ending: AbortSignal): Promise<Term> {
   const term = checkingController(() => ticket.lost);
   const subscriptions = [ticket.signal, ending].map((signal) => {
     if (signal.aborted) term.abort(signal.reason);
     return onAbort(signal, () => term.abort(signal.reason));
   });
-  let failure: { readonly error: unknown } | undefined;
+  let failure: Term["failure"];
   try {
     if (!term.signal.aborted) await work(ticket, term.signal);
   } catch (error) {
-    failure = { error };
+    if (!term.signal.aborted || !repeatsStop(error, [ending.reason, ticket.signal.reason]))
+      failure = { error };
   }
   const stopped = term.signal.aborted;
   for (const unsubscribe of subscriptions) unsubscribe();
   // The work can notice a revoked lease before the ticket does, for example through fencing. The reply then shows it.
   // If the release fails, the successor waits for the lease to end. That is no reason to fail this process.
   const held = await ticket.release({ confirm: !ticket.lost }).catch(() => !(failure && ticket.lost));
-  // Work that is told to stop usually throws, and libraries wrap the signal's reason in errors of their own.
-  if (stopped || !held) return false;
-  if (failure) throw failure.error;
-  return true;
+  return { complete: held && !stopped, failure };
+}
+
+/** Work that is told to stop usually throws the signal's reason, which libraries wrap or replace with an `AbortError`. */
+function repeatsStop(error: unknown, reasons: readonly unknown[]): boolean {
+  let inner = error;
+  for (let depth = 0; inner !== undefined && depth < CAUSES_MAX; depth++) {
+    const { name, code, cause } = Object(inner);
+    if (reasons.includes(inner)) return true;
+    if (cause === undefined) {
+      return (
+        name === "AbortError" ||
+        code === "ERR_CANCELED" ||
+        (inner instanceof TicketError && inner.kind === "closed")
+      );
+    }
+    inner = cause;
+  }
+  return false;
 }

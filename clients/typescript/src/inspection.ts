@@ -103,6 +103,7 @@ export async function adopt(client: Client, key: string, token: bigint, adoption
     { request: { op: "extend", id: token, key, leaseS }, domain },
     signal,
   );
+  if (client.closing) throw brokerClosed();
   if (leaseEnd <= now() || domain !== client.cluster.domain) throw ended();
   const [first = key, ...rest] = holder.keys;
   const limit = holder.shared ? SHARED : (holder.limit ?? EXCLUSIVE);

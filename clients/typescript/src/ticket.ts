@@ -4,7 +4,7 @@ import type { Client } from "./client.js";
 import { checkFlag, checkLease, checkOptions, invalid } from "./core/checks.js";
 import { brokerClosed, LeaseLostError, quote, TicketError } from "./core/errors.js";
 import { SHARED } from "./core/frames.js";
-import { extensionAttemptMs, extensionDue } from "./core/lease.js";
+import { extensionAttemptMs, extensionDue, stallMs } from "./core/lease.js";
 import type { Cluster } from "./net/cluster.js";
 import type { Plan, Retry, Success } from "./retrier.js";
 import { Alarm } from "./runtime/alarms.js";
@@ -82,8 +82,10 @@ export class Ticket {
   #released = false;
   #detached = false;
   #extending: boolean;
-  #extension: Submitted | undefined;
+  /** The unanswered automatic extensions. Only stalls lead to more than one. */
+  #extensions: Submitted[] = [];
   #extendNotBefore = 0;
+  #lookedAt = this.#grantedAt;
   #release: Promise<boolean> | undefined;
   /** An earlier release got no reply, so it may have worked. */
   #releaseFailed = false;
@@ -222,6 +224,7 @@ export class Ticket {
   #startRelease(confirm: boolean): Promise<boolean> {
     this.#heldToTheEnd ??= !this.lost;
     this.#stopExtending();
+    this.#client.ticketEnded(this);
     if (this.#gone) this.#release ??= Promise.resolve(false);
     if (!this.#release) {
       // A closed broker cannot send the release, and the caller must hear of that.
@@ -261,10 +264,7 @@ export class Ticket {
     const ended = new Promise<void>((resolve) => {
       end = resolve;
     });
-    const retry = this.#sendRelease((result) => {
-      if (result instanceof TicketError) this.#reporter.warnBlocked(result);
-      end();
-    });
+    const retry = this.#sendRelease(() => end());
     this.#client.addUnconfirmed(this.keys, { retry, limit: this.#terms.limit, ended });
     // The session writes on the next tick. Returning earlier would let the caller's next work delay the release.
     return new Promise((resolve) => nextTick(resolve, held));
@@ -276,6 +276,7 @@ export class Ticket {
       domain: this.domain,
       settle: (result) => {
         this.#report("ended", outcome(result));
+        if (result instanceof TicketError) this.#reporter.warnBlocked(result);
         settle(result);
       },
     });
@@ -305,8 +306,8 @@ export class Ticket {
 
   #extendAutomatically(): void {
     const { leaseS } = this.#terms;
-    this.#extension = this.#sendExtension(leaseS, true, (result) => {
-      this.#extension = undefined;
+    const extension = this.#sendExtension(leaseS, true, (result) => {
+      this.#extensions = this.#extensions.filter((other) => other !== extension);
       if (result instanceof TicketError) {
         this.#reporter.warn(`the extension of ${quote(this.key)} failed: ${result.message}`);
         // An unanswered extension has taken five seconds already, but a refusal comes at once.
@@ -315,25 +316,33 @@ export class Ticket {
       // After a blocked event loop the next extension can be due already, and a timer would miss this iteration.
       this.#ring();
     });
+    this.#extensions.push(extension);
   }
 
   #stopExtending(): void {
     this.#extending = false;
-    this.#extension?.abandon();
-    this.#extension = undefined;
+    for (const extension of this.#extensions.splice(0)) extension.abandon();
   }
 
-  #nextExtensionAt(): number {
-    if (!this.#extending || this.#extension || this.#client.closed) return Infinity;
+  #nextExtensionAt(stalled = false): number {
+    if (!this.#extending || this.#client.closed) return Infinity;
+    // After a stall another is likely, and Node may not read the sockets in between. Every pause must then be used.
+    if (stalled) return this.#extendNotBefore;
+    if (this.#extensions.length > 0) return Infinity;
     return Math.max(this.#extendNotBefore, extensionDue(this.#end, this.#terms.leaseS * 1000));
   }
 
   #schedule(): void {
-    if (!this.#loss && !this.#released) this.#alarm.set(Math.min(this.#end, this.#nextExtensionAt()));
+    if (this.#loss || this.#released) return;
+    const nextLook = this.#extending ? this.#lookedAt + stallMs(this.#terms.leaseS * 1000) / 2 : Infinity;
+    this.#alarm.set(Math.min(this.#end, this.#nextExtensionAt(), nextLook));
   }
 
   #ring(): void {
-    if (!this.lost && now() >= this.#nextExtensionAt()) this.#extendAutomatically();
+    const time = now();
+    const stalled = time - this.#lookedAt >= stallMs(this.#terms.leaseS * 1000);
+    this.#lookedAt = time;
+    if (!this.lost && time >= this.#nextExtensionAt(stalled)) this.#extendAutomatically();
     this.#schedule();
   }
 
@@ -341,9 +350,10 @@ export class Ticket {
     if (this.#loss || this.#released || now() < this.#end) return;
     let cause = "it ran out";
     if (this.#extending) {
-      cause = this.#extension
-        ? `no extension was confirmed in time (${this.#client.cluster.explain()})`
-        : "it ran out before an extension, because the event loop was blocked or the broker was refused or closed";
+      cause =
+        this.#extensions.length > 0
+          ? `no extension was confirmed in time (${this.#client.cluster.explain()})`
+          : "it ran out before an extension, because the event loop was blocked or the broker was refused or closed";
     }
     this.#lose(cause, false);
   }

@@ -27,3 +27,8 @@ export function extensionDue(end: number, leaseMs: number): number {
 export function extensionAttemptMs(remainingMs: number): number {
   return Math.min(1500, Math.max(250, remainingMs / 3));
 }
+
+/** A ticket that could not look at its lease for this long is extended at once. */
+export function stallMs(leaseMs: number): number {
+  return Math.max(1000, leaseMs / 5);
+}

@@ -3,6 +3,7 @@ import { debuglog } from "node:util";
 import { messageOf, quote, type TicketError } from "../core/errors.js";
 import { now } from "./clock.js";
 import { inBackground, setImmediate, wallMs } from "./host.js";
+import { within } from "./waiting.js";
 
 /** `console`, pino and winston all fit. */
 export interface Logger {
@@ -44,6 +45,7 @@ type Flags = Partial<Pick<DetailedEvent, "unavailable" | "endsHold">>;
 
 const QUEUE_MAX = 10_000;
 const SLICE_MS = 2;
+const FLUSH_MS = 1000;
 const debug = debuglog("ticketing");
 const DEBUG_LOGGER: Logger = { info: (line) => debug("%s", line), warn: (line) => debug("%s", line) };
 
@@ -62,7 +64,13 @@ export class Reporter {
     this.telemetry.log("warn", message, this.#context);
   }
 
-  /** A release or cancel has failed, and no caller waits for its error. */
+  /** Reports an error of the application that no call can reject with. It must show even without a logger. */
+  warnAlways(message: string): void {
+    if (this.telemetry.hasLogger) this.warn(message);
+    else process.emitWarning(message, "TicketingWarning");
+  }
+
+  /** A release or cancel has failed. */
   warnBlocked(error: TicketError): void {
     this.warn(`${quote(this.keys[0])} may stay held until its lease ends: ${error.message}`);
   }
@@ -76,15 +84,19 @@ export class Reporter {
 export class Telemetry {
   /** Whether the application has given a logger or a hook. */
   readonly observed: boolean;
+  readonly hasLogger: boolean;
   readonly #logger: Logger;
   readonly #onEvent: Hook | undefined;
   readonly #queue: (() => unknown)[] = [];
+  /** The promises that the hook or the logger has returned, until they settle. */
+  readonly #running = new Set<Promise<unknown>>();
   #dropped = 0;
   #scheduled = false;
   #failureLogged = false;
 
   constructor(logger: Logger | undefined, onEvent: Hook | undefined) {
-    this.observed = logger !== undefined || onEvent !== undefined;
+    this.hasLogger = logger !== undefined;
+    this.observed = this.hasLogger || onEvent !== undefined;
     this.#logger = logger ?? DEBUG_LOGGER;
     this.#onEvent = onEvent;
   }
@@ -117,6 +129,18 @@ export class Telemetry {
     this.#enqueue(() => onEvent(event), context);
   }
 
+  /** Waits a second at most for the hook and the logger, so that the process can exit without losing their input. */
+  async flush(): Promise<void> {
+    const end = now() + FLUSH_MS;
+    do await new Promise((resolve) => setImmediate(resolve));
+    while (this.#scheduled && now() < end);
+    if (this.#queue.length > 0) {
+      const message = `${this.#queue.length} events and log lines are still queued; make onEvent and the logger faster`;
+      this.#call(() => this.#logger.warn(`ticketing: ${message}`));
+    }
+    await within<unknown>(end - now(), Promise.all(this.#running), () => {});
+  }
+
   #enqueue(call: () => unknown, context: AsyncResource | undefined): void {
     if (this.#queue.length < QUEUE_MAX)
       this.#queue.push(context ? () => context.runInAsyncScope(call) : call);
@@ -127,20 +151,27 @@ export class Telemetry {
 
   #deliver(): void {
     const end = now() + SLICE_MS;
-    do {
-      try {
-        const result = this.#queue.shift()?.();
-        if (result) Promise.resolve(result).catch((error) => this.#failed(error));
-      } catch (error) {
-        this.#failed(error);
-      }
-    } while (this.#queue.length > 0 && now() < end);
+    do this.#call(this.#queue.shift());
+    while (this.#queue.length > 0 && now() < end);
     this.#scheduled = this.#queue.length > 0;
     if (this.#scheduled) {
       setImmediate(() => this.#deliver());
     } else if (this.#dropped > 0) {
       this.log("warn", `dropped ${this.#dropped} events and log lines; make onEvent and the logger faster`);
       this.#dropped = 0;
+    }
+  }
+
+  #call(receiver: (() => unknown) | undefined): void {
+    try {
+      const result = receiver?.();
+      if (!result) return;
+      const running: Promise<unknown> = Promise.resolve(result)
+        .catch((error) => this.#failed(error))
+        .then(() => this.#running.delete(running));
+      if (this.#running.size < QUEUE_MAX) this.#running.add(running);
+    } catch (error) {
+      this.#failed(error);
     }
   }
 

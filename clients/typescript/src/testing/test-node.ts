@@ -63,7 +63,8 @@ export async function startTestNode(): Promise<TestNode> {
     const config = (await dev?.ready()) ?? String(named);
     const settings = await (await findConfig(config, {}, {}))();
     const newBroker = async (options?: TestBrokerOptions) => {
-      const broker = new TicketBroker({ ...options, ...settings });
+      // From a date that the test has set in the past, the node seems to be in the future.
+      const broker = new TicketBroker({ allowFutureDomain: true, ...options, ...settings });
       brokers.push(broker);
       await broker.waitReady({ timeoutMs: CONNECT_MS });
       return broker;

@@ -58,3 +58,11 @@ test("a program that forgets its node exits, and the node is removed", { timeout
   assert.match(config, /client\.toml$/);
   while (existsSync(config)) await setTimeout(50);
 });
+
+test("a node works if the date was set in the past before the library was loaded", async (context) => {
+  setVariable(context, "TICKETING_TEST_CONFIG", String(process.env.TICKETING_CONFIG));
+  const program = `import { startTestNode } from ${JSON.stringify(require.resolve("../../src/testing/index.js"))};
+    await broker.close();
+    console.log(await (await startTestNode()).broker.withLock("past", () => Date.now()))`;
+  assert.equal(await runProgram(program, "--import", "data:text/javascript,Date.now = () => 0"), "0");
+});

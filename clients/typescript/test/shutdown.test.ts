@@ -1,0 +1,139 @@
+/** Elections, drains, closes, aborts and lost leases in combination. No key stays held, and no error or event is lost. */
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { type TestContext, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
+import { type BrokerOptions, TicketBroker } from "../src/index.js";
+import { Session } from "../src/net/session.js";
+import { ModelCluster } from "./model-cluster.js";
+
+async function connect(context: TestContext, options: Partial<BrokerOptions> = {}) {
+  const cluster = new ModelCluster();
+  await cluster.start();
+  const warnings: string[] = [];
+  const logger = { info() {}, warn: (line: string) => warnings.push(line) };
+  const broker = new TicketBroker({ logger, ...options, addrs: cluster.addresses });
+  context.after(() => broker.close().finally(() => cluster.stop()));
+  await broker.waitReady();
+  return { cluster, broker, warnings };
+}
+
+const failure = new Error("cannot flush");
+const ENDINGS: Record<string, (signal: AbortSignal) => unknown> = {
+  returns: () => {},
+  "throws the reason": (signal) => signal.throwIfAborted(),
+  "wraps the reason": (signal) => setTimeout(1, 0, { signal }),
+  fails: () => Promise.reject(failure),
+};
+
+for (const stop of ["abort", "drain", "close", "abort and drain"]) {
+  for (const lease of ["held", "revoked", "lost"]) {
+    for (const [name, ending] of Object.entries(ENDINGS)) {
+      test(`${stop} ends an election whose lease is ${lease} and whose work ${name}`, async (context) => {
+        const { cluster, broker, warnings } = await connect(context);
+        const controller = new AbortController();
+        let terms = 0;
+        const error = await broker
+          .lead("key", { signal: controller.signal }, async (ticket, signal) => {
+            terms++;
+            if (lease !== "held") cluster.held.clear();
+            if (lease === "lost") await ticket.extend();
+            if (stop.includes("abort")) controller.abort();
+            if (stop.includes("drain")) broker.drain(Infinity);
+            if (stop === "close") broker.close();
+            await ending(signal);
+          })
+          .catch((error) => error);
+        assert.deepEqual([terms, cluster.held.size], [1, 0]);
+        if (stop.includes("abort")) {
+          const logged = warnings.filter((line) => line.includes("leader's work"));
+          assert.deepEqual([error, logged.length], [undefined, name === "fails" ? 1 : 0]);
+        } else {
+          assert.deepEqual([error.kind, error.cause], ["closed", name === "fails" ? failure : undefined]);
+        }
+      });
+    }
+  }
+}
+
+test("without a logger, a failure after a lost lease becomes a process warning", async (context) => {
+  const { cluster, broker } = await connect(context, { logger: undefined });
+  const warn = context.mock.method(process, "emitWarning", () => {});
+  await broker.lead("key", {}, ({ token }) => {
+    if (token === 1n && cluster.held.delete("key")) throw failure;
+  });
+  assert.match(String(warn.mock.calls[0]?.arguments[0]), /cannot flush/);
+});
+
+test("neither a close nor a shorter drain cuts a drain short", async (context) => {
+  const { cluster, broker } = await connect(context);
+  const ticket = await broker.lock("work");
+  const calls: Promise<unknown>[] = [];
+  const election = broker.lead("key", {}, async (_, signal) => {
+    signal.addEventListener("abort", () => calls.push(broker.close()));
+    await Promise.all([once(signal, "abort"), calls.push(broker.drain(Infinity))]);
+  });
+  await assert.rejects(election, { kind: "closed" });
+  calls.push(broker.close(), broker.drain(1));
+  assert.equal(await Promise.race([...calls, setTimeout(50, "waiting")]), "waiting");
+  assert.ok((await ticket.extend()) && (await ticket.release()));
+  assert.deepEqual([await Promise.all(calls), cluster.held.size], [[undefined, true, undefined, true], 0]);
+});
+
+test("a holder that awaits close waits only for the drain's deadline", async (context) => {
+  const { broker } = await connect(context);
+  await broker.lock("key");
+  assert.deepEqual(await Promise.all([broker.drain(20), broker.close()]), [false, undefined]);
+});
+
+test("a failed release is logged although the work's error hides it, and delays no drain", async (context) => {
+  const { cluster, broker, warnings } = await connect(context);
+  const work = broker.withLock("key", { leaseMs: 250_000 }, () => {
+    cluster.stop();
+    throw failure;
+  });
+  await assert.rejects(work, failure);
+  assert.ok(await broker.drain(1000));
+  assert.ok(warnings.some((line) => line.includes('"key" may stay held')));
+});
+
+test("an asynchronous hook has the last events when the drain returns", async (context) => {
+  const seen: string[] = [];
+  const { broker } = await connect(context, {
+    onEvent: async ({ kind }) => seen.push(await setTimeout(5, kind)),
+  });
+  (await broker.lock("key")).release();
+  await broker.drain(Infinity);
+  assert.deepEqual([seen.includes("ended"), seen.at(-1)], [true, "session_ended"]);
+});
+
+test("a hook may await close", { timeout: 60_000 }, async (context) => {
+  let close = async () => {};
+  const { broker } = await connect(context, { onEvent: ({ kind }) => kind === "ended" && close() });
+  const closed = new Promise<void>((resolve) => {
+    close = () => broker.close().then(resolve);
+  });
+  await broker.withLock("key", () => {});
+  await closed;
+  await assert.rejects(broker.lock("key"), { kind: "closed" });
+});
+
+test("a stall leads to an extension before a third of the lease has passed", async (context) => {
+  const { broker } = await connect(context);
+  await using ticket = await broker.lock("key", { leaseMs: 10_000 });
+  const write = context.mock.method(Session.prototype, "sendRepeatable");
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2100);
+  await setTimeout(20);
+  assert.deepEqual([write.mock.calls[0]?.arguments[0]?.op, ticket.held], ["extend", true]);
+});
+
+test("a drain waits for a leader that has lost its lease", async (context) => {
+  const { cluster, broker } = await connect(context);
+  const election = broker.lead("key", {}, async (ticket) => {
+    cluster.held.clear();
+    await ticket.extend();
+    assert.equal(await Promise.race([broker.drain(Infinity), setTimeout(700, "waiting")]), "waiting");
+  });
+  await assert.rejects(election, (error: Error) => error.cause === undefined);
+});

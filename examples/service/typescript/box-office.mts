@@ -1,0 +1,100 @@
+// A box office: every replica sells seats, and the elected one keeps the sales report. See ../README.md.
+
+import { once } from "node:events";
+import { appendFile } from "node:fs/promises";
+import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
+import type { AddressInfo } from "node:net";
+import { setTimeout } from "node:timers/promises";
+import { TicketBroker, TicketError } from "ticketing-client";
+
+const port = Number(process.env.PORT ?? 8080);
+const leaseMs = Number(process.env.LEASE_SECONDS ?? 30) * 1000;
+const paymentMs = Number(process.env.PAYMENT_MS ?? 200);
+const reportFile = process.env.REPORT_FILE ?? "report.txt";
+
+function statusOf(error: unknown): number {
+  if (error instanceof URIError) return 400;
+  if (!(error instanceof TicketError)) return 500;
+  if (error.unavailable) return 503;
+  if (error.kind === "timeout") return 423;
+  return error.kind === "invalid_input" ? 400 : 503;
+}
+
+async function sellSeat(broker: TicketBroker, request: IncomingMessage, response: ServerResponse) {
+  const name = request.method === "POST" && request.url?.match(/^\/seats\/([^/?]+)$/)?.[1];
+  if (!name) return void response.writeHead(404).end();
+  const disconnected = new AbortController();
+  response.on("close", () => disconnected.abort());
+  try {
+    const seat = decodeURIComponent(name);
+    const options = { waitMs: 10_000, leaseMs, signal: disconnected.signal };
+    const token = await broker.withLock(`seat/${seat}`, options, async ({ token }) => {
+      console.log(`selling seat ${seat} with token ${token}`);
+      await setTimeout(paymentMs); // Take the payment here, and store the sale with the fencing token.
+      console.log(`sold seat ${seat}`);
+      return token;
+    });
+    response.end(String(token));
+  } catch (error) {
+    if (error === disconnected.signal.reason) return;
+    response.writeHead(statusOf(error)).end();
+    if (response.statusCode === 500) console.error(error);
+  }
+}
+
+async function keepReport(broker: TicketBroker) {
+  try {
+    await broker.lead("report", { leaseMs }, async (ticket, signal) => {
+      console.log(`leading with token ${ticket.token}`);
+      if (!signal.aborted) await once(signal, "abort"); // Do the leader's work until here.
+      // A drain keeps the key held until this function ends. The save must not use the aborted signal.
+      await saveReport(ticket.token);
+    });
+  } catch (error) {
+    const cleanStop = error instanceof TicketError && error.kind === "closed" && !error.cause;
+    if (!cleanStop) throw error;
+  }
+}
+
+/** Stands for an upload. It also runs after a lost lease, so a real store must check the fencing token. */
+async function saveReport(token: bigint) {
+  await setTimeout(1000);
+  await appendFile(reportFile, `report by token ${token}\n`);
+  console.log("stopped leading");
+}
+
+function fail(error: unknown) {
+  console.error(String(error));
+  process.exitCode = 1;
+}
+
+async function main() {
+  // With `once` instead of `on`, a second signal would kill the process in the middle of a sale.
+  const signalled = new Promise((resolve) => process.on("SIGTERM", resolve).on("SIGINT", resolve));
+  await using broker = await TicketBroker.fromConfig({ logger: { info() {}, warn: console.warn } });
+
+  const requests = new Set<Promise<unknown>>();
+  const server = createServer((request, response) => {
+    const answered = Promise.all([once(response, "close"), sellSeat(broker, request, response)]);
+    requests.add(answered);
+    answered.catch(console.error).finally(() => requests.delete(answered));
+  });
+  await once(server.listen(port, "127.0.0.1"), "listening");
+  console.log(`listening on 127.0.0.1:${(server.address() as AddressInfo).port}`);
+
+  const election = keepReport(broker).catch(fail);
+  await Promise.race([signalled, election]);
+
+  server.close();
+  // The drain ends the requests that wait for a seat, and keeps extending the locks of the others.
+  if (!(await broker.drain(20_000))) {
+    fail("Work was still running after 20 s. Its keys stay held until their leases expire.");
+    process.exit(); // The leases are no longer extended, so the work must not go on.
+  }
+  // The locks are released, but the last responses may still be unsent.
+  await Promise.allSettled([election, ...requests]);
+  server.closeAllConnections(); // Keep-alive connections would delay the exit.
+  console.log("stopped");
+}
+
+await main().catch(fail);
