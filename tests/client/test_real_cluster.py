@@ -4,6 +4,7 @@ import asyncio
 import gc
 import random
 import signal
+import time
 from typing import Any
 from unittest import mock
 
@@ -14,7 +15,7 @@ from tests.support.cluster import Cluster, until_queued
 from tests.support.fake_server import run_pending
 from tests.support.proxy import Proxy
 from tests.support.waiting import soon
-from ticketing.client import Counters, TicketBroker, TicketError
+from ticketing.client import Counters, LockTimeout, TicketBroker, TicketError
 from ticketing.client.net import connection
 
 pytestmark = pytest.mark.process
@@ -156,3 +157,20 @@ async def test_waiters_keep_their_order_when_the_leader_fails(cluster, fault):
         leader.signal(fault)
         await cluster.leader(cluster.others(leader))
     assert served == list(range(12))
+
+
+async def test_timeout_costs_one_request_and_no_log_entry(cluster):
+    leader = await cluster.wait_healthy()
+    async with TicketBroker(cluster.addresses, token=cluster.token) as broker:
+        held = await broker.acquire("seat", 10, 60, 0)
+        before, began = await leader.status(), time.monotonic()
+        calls = [broker.lock("seat", wait=0.2 + number / 1000).acquire() for number in range(100)]
+        calls += [broker.acquire("seat", 0.25, 30, 0) for _ in range(100)]
+        errors = await asyncio.gather(*calls, return_exceptions=True)
+        after, periods = await leader.status(), 1 + (time.monotonic() - began) // 0.5
+        await held.release()
+    assert {type(error) for error in errors} == {LockTimeout}
+    replies = {name: count - before["counters"][name] for name, count in after["counters"].items()}
+    assert [replies[f"lock_{name}"] for name in ("timeout", "cancelled", "not_held")] == [200, 0, 0]
+    assert 1 <= replies["lock_inspected"] <= 4 * periods
+    assert after["raft"]["commit_index"] == before["raft"]["commit_index"]

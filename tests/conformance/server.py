@@ -105,6 +105,7 @@ class Session(asyncio.Protocol):
             head += "+x+w" if server.scheduling else "+x"
             head += "+r" if server.scheduling and server.readers else ""
             head += "+i" if server.scheduling and server.readers and server.inspection else ""
+            head += "+m" if server.exact_waits else ""
             head += "+s" if server.standalone else ""
             head += f"+d={server.domain}" if server.domain else ""
             head += f"+n={server.address}"
@@ -185,7 +186,7 @@ class Session(asyncio.Protocol):
 
 
 class Server:
-    """Listens on a free loopback port. By default it is a current leader that accepts any client token."""
+    """Listens on a free loopback port. By default it is a leader of version 1.1 that accepts any client token."""
 
     def __init__(self, **options: Any) -> None:
         self.address = ""
@@ -195,6 +196,7 @@ class Server:
         self.scheduling = True
         self.readers = True
         self.inspection = True
+        self.exact_waits = False
         self.scripts_inspections = False
         """Whether the scenario sees `I`. Otherwise the server refuses it, as clients ask after every timeout."""
         self.standalone = False

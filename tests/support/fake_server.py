@@ -157,6 +157,8 @@ class ServerSession(asyncio.Protocol):
                 extended=server.extended,
                 scheduling=server.scheduling,
                 inspection=server.inspection,
+                exact_waits=server.exact_waits,
+                readers=server.exact_waits,
                 standalone=server.standalone,
                 domain=server.domain if server.extended else None,
                 node_address=server.address if server.extended else None,
@@ -226,6 +228,7 @@ class Server:
         self.extended = True
         self.scheduling = False
         self.inspection = False
+        self.exact_waits = False
         self.standalone = False
         self.domain: str | None = DOMAIN
         self.leader: str | None = OWN

@@ -102,8 +102,8 @@ async def acquire(
                 await _accept_outcome(dispatcher, request, unconfirmed)
                 break
             dispatcher.submit(request)
-        if dispatcher.hot_keys.keys and outcome in GRANTS:
-            dispatcher.hot_keys.granted(request.key)
+        if dispatcher.overload.active and outcome in GRANTS:
+            dispatcher.overload.granted(request.key)
         return new_ticket(conclude(dispatcher, request, dispatcher.clock()))
     except BaseException as interruption:
         # `conclude` has dealt with its own errors. Ctrl-C can come at any point until the grant has a ticket.
@@ -118,13 +118,13 @@ def _submit_first(dispatcher: Dispatcher, request: Acquire) -> None:
     if dispatcher.waiting and len(dispatcher.waiting) >= WAITING_MAX:
         raise ServerBusy(f"{WAITING_MAX} acquires are already waiting for a connection; retry later")
     request.future = dispatcher.loop.create_future()
-    if (dispatcher.waiting or dispatcher.hot_keys.keys) and not (
-        request.first_ns or dispatcher.admit(request)
-    ):
-        # In the next iteration, or a caller that retries at once would never let the loop catch up.
-        dispatcher.loop.call_soon(request.settle, OVERLOADED)
-    else:
-        dispatcher.submit(request, request.started_ns)
+    if dispatcher.overload.active and not request.first_ns:
+        if dispatcher.is_too_busy(request.key, request.wait_ns):
+            # In the next iteration, or a caller that retries at once would never let the loop catch up.
+            dispatcher.loop.call_soon(request.settle, OVERLOADED)
+            return
+        dispatcher.overload.admitted(request)
+    dispatcher.submit(request, request.started_ns)
 
 
 async def _pause_before_redirect(dispatcher: Dispatcher, request: Acquire, redirects: int) -> int:
@@ -145,7 +145,7 @@ def _repeat_after_release(dispatcher: Dispatcher, refused: Acquire) -> Acquire:
 
 async def _accept_outcome(dispatcher: Dispatcher, request: Acquire, unconfirmed: UnconfirmedReleases) -> None:
     if request.outcome == TIMEOUT:
-        dispatcher.hot_keys.timed_out(request, dispatcher.clock())
+        dispatcher.overload.timed_out(request, dispatcher.clock())
     elif request.outcome == BUSY and not request.wait_end_ns:
         await check_busy(dispatcher, request)
     elif request.claim and (cancel := request.claim.cancel) and cancel in dispatcher.retries.open:

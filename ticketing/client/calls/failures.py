@@ -67,6 +67,14 @@ def describe_keys(keys: tuple[bytes, ...]) -> str:
     return ", ".join(map(escaped, keys))
 
 
+def overload_error(keys: tuple[bytes, ...]) -> ServerBusy:
+    """Build the error for a call that a serving cluster cannot decide within its wait."""
+    return ServerBusy(
+        f"cannot acquire '{describe_keys(keys)}': acquires arrive faster than this process and the leader "
+        "can handle them; retry later, or allow a longer wait"
+    )
+
+
 def refusal_error(dispatcher: Dispatcher) -> TicketError:
     """Build the error for a cluster that refuses this client."""
     refusal = dispatcher.pool.refusal
@@ -104,10 +112,7 @@ def failure(dispatcher: Dispatcher, request: Acquire) -> TicketError:
     wait_ns = request.wait_ns
     outcome, key = request.outcome, describe_keys(request.keys)
     if outcome == OVERLOADED:
-        return ServerBusy(
-            f"cannot acquire '{key}': acquires arrive faster than this process and the leader can handle them; "
-            "retry later, or allow a longer wait"
-        )
+        return overload_error(request.keys)
     within = f" within {wait_ns / SECOND:.3g} s" if wait_ns else ""
     if outcome in (TIMEOUT, NOT_GRANTED):
         return LockTimeout(

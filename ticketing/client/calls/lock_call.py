@@ -17,7 +17,7 @@ from functools import lru_cache
 
 from ticketing.client.blocks.decorator import Keys
 from ticketing.client.calls.acquire import acquire, conclude, give_up, report_asked
-from ticketing.client.calls.failures import describe_keys
+from ticketing.client.calls.failures import describe_keys, overload_error
 from ticketing.client.calls.inspection import explain_timeout
 from ticketing.client.errors import (
     OUT_OF_SCOPE,
@@ -201,6 +201,8 @@ class LockCall:
         try:
             while True:
                 dispatcher = runtime.dispatcher_on(loop) if runtime.settings.events is None else None
+                if dispatcher and dispatcher.overload.active:
+                    self._refuse_early(dispatcher)
                 result = await (
                     self._attempt(dispatcher) if dispatcher else runtime.call(self._attempt, _discard)
                 )
@@ -220,6 +222,8 @@ class LockCall:
         runtime = self._runtime
         if self._loop is not None:
             runtime.check_may_block()
+        if runtime.shared.overload.active and runtime.settings.events is None:
+            self._refuse_early(runtime.shared)
         now = runtime.settings.clock()
         connection = runtime.direct.borrow(self._claim, None, now)
         try:
@@ -233,6 +237,14 @@ class LockCall:
             self._report_failure(error)
             raise
         return result._start_extending(None, result._lease.granted_ns)
+
+    def _refuse_early(self, dispatcher: Dispatcher) -> None:
+        """Raise the `busy` of `acquire` without its switch of task or thread, unless this task must yield at last."""
+        overload = dispatcher.overload
+        is_new = not self._deadline_ns and overload.last_refused is not self._holdings
+        if is_new and dispatcher.is_too_busy(self._claim.keys[0], self._options.wait_ns):
+            overload.last_refused = self._holdings
+            raise overload_error(self._claim.keys)
 
     def _attempt_directly(self, connection: DirectConnection, now: int) -> Ticket | None:
         """Send the first request from this thread. Return None if the call must continue on the loop."""

@@ -9,7 +9,7 @@ from collections import OrderedDict
 from ticketing.client.net.domain import DomainTracker
 from ticketing.client.net.explanations import Explanations
 from ticketing.client.net.health import DOUBT_NS
-from ticketing.client.net.hot_keys import HotKeys
+from ticketing.client.net.overload import Overload
 from ticketing.client.net.pool import ConnectionPool
 from ticketing.client.net.reasons import CloseReason
 from ticketing.client.net.requests import (
@@ -32,14 +32,10 @@ from ticketing.client.net.timer import SCAN_NS, DeadlineTimer
 from ticketing.client.options.settings import Settings
 from ticketing.client.system.futures import running_loop
 from ticketing.protocol.frames import AUTH_FAILED, CANCEL, RELEASE, UNSUPPORTED
-from ticketing.units import MS, NEVER_NS, SECOND
+from ticketing.units import NEVER_NS, SECOND
 
 DRAIN_S = 5.0
 """How long closing waits for unanswered releases and cancels."""
-BACKLOG_MIN_NS = 100 * MS
-"""A new call accepts a backlog of a quarter of its wait, but at least this."""
-BACKLOG_TRY_NS = 500 * MS
-"""The backlog that a try-acquire accepts."""
 
 
 class Dispatcher:
@@ -54,9 +50,7 @@ class Dispatcher:
         self.retries = RetryQueue(loop, settings, domains, self.pool)
         self.waiting: OrderedDict[Acquire, None] = OrderedDict()
         """Unsent acquires that have no session or no room in its window, in arrival order."""
-        self._backlog_ns = 0
-        """How long the first of them had waited when the window last opened."""
-        self.hot_keys = HotKeys()
+        self.overload = Overload(self.waiting)
         self.explanations = Explanations()
         self.other_sessions: list[Session] = []
         """Open sessions outside the pool, which carry only adopted requests."""
@@ -106,16 +100,10 @@ class Dispatcher:
             return NEVER_NS  # a try-acquire waits until the search for the leader ends
         return request.send_by_ns if self.pool.search.is_active() else request.wait_end_ns
 
-    def admit(self, request: Acquire) -> bool:
-        """Return False if a new call should fail at once, because this loop or the leader cannot keep up."""
-        wait_ns = request.wait_ns
-        if self.closing or self.pool.leader_session is None:
-            return True  # The call must get the error for that instead.
-        if self.waiting and self._backlog_ns > (
-            max(wait_ns // 4, BACKLOG_MIN_NS) if wait_ns else BACKLOG_TRY_NS
-        ):
-            return False
-        return self.hot_keys.admit(request.key, wait_ns, request.started_ns)
+    def is_too_busy(self, key: bytes, wait_ns: int) -> bool:
+        """On any thread: return whether a new call must fail as `busy`. An outage or a close has its own error."""
+        serving = self.pool.leader_session is not None and not self.closing
+        return serving and self.overload.refuses(key, wait_ns, self.clock())
 
     def window_opened(self) -> None:
         """Send held acquires until the window is full again."""
@@ -125,7 +113,8 @@ class Dispatcher:
             return
         while waiting and session is self.pool.leader_session and not session.window.full:
             self.submit(waiting.popitem(last=False)[0])
-        self._backlog_ns = self.clock() - next(iter(waiting)).started_ns if waiting else 0
+        if waiting:
+            self.overload.held_back(next(iter(waiting)), self.clock())
 
     def adopt(self, session: Session, request: Acquire | Retryable) -> None:
         """Take over a request that another thread may have written to `session`, which may have closed since."""
@@ -201,7 +190,6 @@ class Dispatcher:
 
     def _pool_changed(self) -> None:
         self._changed.set()
-        self._backlog_ns = 0
         pool = self.pool
         # Releases go first, so that a caller's next try-acquire does not find its own lock.
         self.retries.resume()

@@ -1,0 +1,118 @@
+"""Decide which new calls fail at once as `busy`, so that the others are still served.
+
+Every open call costs CPU time and garbage collection on the loop that the holders need too. Two signs show that there
+are too many: acquires wait long for the session's window, or crowds of timeouts reach their callers late. Invariants:
+
+1. Both signs take time to build up, so no call of a single burst is refused.
+2. Enough calls are admitted to keep the window and each key's queue full.
+3. A caller whose wait will outlast the crowd is always admitted.
+4. Refusals stop within two periods after the load has fallen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sized
+from dataclasses import dataclass
+
+from ticketing.client.net.requests import Acquire
+from ticketing.units import MS, NEVER_NS
+
+PERIOD_NS = 250 * MS
+BACKLOG_MIN_NS = 100 * MS
+"""A new call accepts a backlog of a quarter of its wait, but at least this."""
+BACKLOG_TRY_NS = 500 * MS
+"""The backlog that a try-acquire accepts."""
+LATE_NS = 5 * MS
+"""Compared with the promptest timeout, which leaves out the network's round trip."""
+LATE_PER_PERIOD = 64
+WAIT_MIN_NS = 100 * MS
+"""Shorter waits form too short a queue to ration."""
+PACE_NS = 20 * MS
+"""A rationed key admits one caller this often, and two for each grant."""
+BURST = 32
+
+
+@dataclass(slots=True)
+class _Ration:
+    wait_ns: int = 0
+    """The wait of the latest caller that timed out."""
+    until_ns: int = 0
+    next_ns: int = 0
+    """When the next caller may queue. Each `PACE_NS` that this lies in the past admits one more."""
+
+
+class Overload:
+    """The load of one event loop. Any thread may call `refuses`; a race can only misjudge one call."""
+
+    def __init__(self, backlog: Sized) -> None:
+        self.active = False
+        """If False, callers can skip `refuses`, `admitted` and `granted`."""
+        self.last_refused: object = None
+        """For `LockCall`: the caller of the latest refusal."""
+        self._backlog = backlog
+        self._delay_ns = self._delay_until_ns = 0
+        self._rations: dict[bytes, _Ration] = {}
+        self._period_end_ns = 0
+        self._promptest_ns = NEVER_NS
+        self._late = 0
+        self._was_behind = False
+
+    def refuses(self, key: bytes, wait_ns: int, now: int) -> bool:
+        """Return whether a new call must fail. A refusal prolongs its own cause, because the rush is still on."""
+        if self._backlog and now < self._delay_until_ns:
+            allowed_ns = max(wait_ns // 4, BACKLOG_MIN_NS) if wait_ns else BACKLOG_TRY_NS
+            if self._delay_ns > allowed_ns:
+                self._delay_until_ns = now + 2 * PERIOD_NS
+                return True
+        ration = self._ration_for(key, wait_ns, now)
+        if ration is None or now >= ration.next_ns:
+            return False
+        ration.until_ns = now + 2 * PERIOD_NS
+        return True
+
+    def admitted(self, request: Acquire) -> None:
+        """Count a new call that was not refused."""
+        now = request.started_ns
+        if now >= self._period_end_ns:
+            self._next_period(now)
+        if ration := self._ration_for(request.key, request.wait_ns, now):
+            ration.next_ns = max(ration.next_ns, now - BURST * PACE_NS) + PACE_NS
+
+    def granted(self, key: bytes) -> None:
+        """Count a grant."""
+        if ration := self._rations.get(key):
+            ration.next_ns -= 2 * PACE_NS
+
+    def held_back(self, oldest: Acquire, now: int) -> None:
+        """Record the first acquire for which the window had no room when it opened."""
+        delay_ns = now - oldest.started_ns
+        if delay_ns > self._delay_ns or now >= self._delay_until_ns:
+            self._delay_ns, self._delay_until_ns, self.active = delay_ns, now + 2 * PERIOD_NS, True
+
+    def timed_out(self, request: Acquire, now: int) -> None:
+        """Record that a caller has received the leader's timeout. Ration its key after two periods of late ones."""
+        delay_ns = now - request.wait_end_ns
+        if request.wait_ns < WAIT_MIN_NS or not request.wait_end_ns or delay_ns < 0:
+            return
+        if now >= self._period_end_ns:
+            self._next_period(now)
+        if delay_ns < self._promptest_ns:
+            self._promptest_ns = delay_ns
+        self._late += delay_ns > self._promptest_ns + LATE_NS
+        if self._was_behind and self._late >= LATE_PER_PERIOD:
+            ration = self._rations.setdefault(request.key, _Ration())
+            ration.wait_ns, ration.until_ns, self.active = request.wait_ns, now + 2 * PERIOD_NS, True
+
+    def _ration_for(self, key: bytes, wait_ns: int, now: int) -> _Ration | None:
+        ration = self._rations.get(key)
+        applies = ration and now < ration.until_ns and WAIT_MIN_NS <= wait_ns <= ration.wait_ns * 5 // 4
+        return ration if applies else None
+
+    def _next_period(self, now: int) -> None:
+        continuous = now < self._period_end_ns + PERIOD_NS
+        self._was_behind = continuous and self._late >= LATE_PER_PERIOD
+        if not continuous:
+            self._promptest_ns = NEVER_NS
+        self._period_end_ns, self._late = now + PERIOD_NS, 0
+        self._rations = {key: ration for key, ration in self._rations.items() if now < ration.until_ns}
+        self.active, self.last_refused = bool(self._rations) or now < self._delay_until_ns, None
