@@ -7,30 +7,18 @@ import psycopg
 import pytest
 
 from tests.conformance.library import JAVA_OPTIONS, PROJECT, jvm_library
-from tests.jvm.guide import blocks
-from tests.jvm.maven import BOOT_3, BOOT_4, coordinates, java_options, run_maven, with_dependencies
+from tests.examples.service import SERVICES
+from tests.jvm.guide import blocks, spring_dependencies
+from tests.jvm.maven import BOOT_3, coordinates, java_options, run_maven, with_dependencies
 from tests.support.postgres import (
     USER,
     postgres,  # noqa: F401 (a fixture)
 )
-from ticketing import __version__
 from ticketing.fencing import create_marks
 from ticketing.testing import TemporaryNode
 
-# The ShedLock version that goes with each Spring Boot version.
-SHEDLOCK = {BOOT_3: "6.10.0", BOOT_4: "7.10.1"}
-DEPENDENCIES = (
-    f"ticketing:ticketing-spring:{__version__}",
-    f"ticketing:ticketing-shedlock:{__version__}",
-    f"ticketing:ticketing-junit:{__version__}:test",
-    "org.springframework.boot:spring-boot-starter-actuator",
-    "org.springframework.boot:spring-boot-starter-jdbc",
-    "org.springframework.boot:spring-boot-test::test",
-    "org.springframework:spring-test::test",
-    "org.springframework:spring-web",
-    "org.junit.jupiter:junit-jupiter::test",
-    "org.postgresql:postgresql:42.7.7",
-    # The test database listens only on a Unix socket.
+# The test database listens only on a Unix socket.
+UNIX_SOCKETS = (
     "com.kohlschutter.junixsocket:junixsocket-common:2.10.1",
     "com.kohlschutter.junixsocket:junixsocket-native-common:2.10.1",
 )
@@ -69,6 +57,14 @@ def project(tmp_path_factory):
     return folder
 
 
+@pytest.fixture(scope="session")
+def service_command(project, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("service") / "java"
+    shutil.copytree(SERVICES / "java", folder, ignore=shutil.ignore_patterns("target"))
+    run_maven(blocks("sh")[1], folder)
+    return ["java", *java_options(folder), "BoxOffice"]
+
+
 def write_source(file, imports, text):
     file.parent.mkdir(parents=True, exist_ok=True)
     header = "".join(f"import {name};\n" for name in imports.split())
@@ -90,10 +86,7 @@ def spring_project(project, tmp_path_factory):
         write_source(
             folder / "src/test/java/reports/ReportTest.java", TEST_IMPORTS, assertions + test + application
         )
-        shedlock = [
-            f"net.javacrumbs.shedlock:shedlock-{name}:{SHEDLOCK[boot]}" for name in ("core", "spring")
-        ]
-        pom = with_dependencies((project / "pom.xml").read_text(), *DEPENDENCIES, *shedlock)
+        pom = with_dependencies((project / "pom.xml").read_text(), *spring_dependencies(boot), *UNIX_SOCKETS)
         parent = coordinates(f"org.springframework.boot:spring-boot-starter-parent:{boot}")
         (folder / "pom.xml").write_text(pom.replace("<properties>", f"<parent>{parent}</parent><properties>"))
         run_maven("mvn --quiet compile dependency:copy-dependencies -DincludeScope=runtime", folder)
@@ -110,12 +103,15 @@ def java(spring_project):
 
 @pytest.fixture
 def kotlin(project, tmp_path):
-    """The command that runs a class of the guide's Kotlin program, or of tests/jvm/Nullness.kt."""
+    """The command that runs a class of the guide's Kotlin program, or of the Kotlin files in tests/jvm."""
     source = tmp_path / "src/main/kotlin"
     source.mkdir(parents=True)
     (source / "Main.kt").write_text(blocks("kotlin")[0])
-    shutil.copy(PROJECT / "tests/jvm/Nullness.kt", source)
+    (source / "WithLock.kt").write_text(blocks("kotlin")[1])
+    for file in PROJECT.glob("tests/jvm/*.kt"):
+        shutil.copy(file, source)
     pom = (project / "pom.xml").read_text().replace("</dependencies>", KOTLIN_POM)
+    pom = with_dependencies(pom, "org.jetbrains.kotlinx:kotlinx-coroutines-core:1.10.2")
     (tmp_path / "pom.xml").write_text(pom)
     # The compiler's daemon would outlive the tests.
     run_maven(

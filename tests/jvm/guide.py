@@ -1,7 +1,24 @@
 """The examples of the Java and Spring guides."""
 
-from tests.support.new_user import code_blocks
+import re
+
+from tests.support.new_user import PROJECT, code_blocks
+from ticketing import __version__
 
 
 def blocks(language, guide="java"):
-    return [text for kind, text in code_blocks(f"docs/guides/{guide}.md") if kind == language]
+    """The guide's own code, without its quotes from the example service."""
+    found = code_blocks(f"docs/guides/{guide}.md")
+    return [text for kind, text in found if kind == language and not text.startswith("// From ")]
+
+
+def spring_dependencies(boot):
+    """Exactly what the Spring guide names, in its order, as group:artifact:version:scope."""
+    page = (PROJECT / "docs/guides/spring.md").read_text()
+    shedlock = re.search(rf"ShedLock ([\d.]+) with Spring Boot {boot[0]}", page)[1]
+    versions = {"ticketing": __version__, "net.javacrumbs.shedlock": shedlock}
+    return [
+        f"{group}:{artifact}:{versions.get(group, '')}:{'test' if 'scope `test`' in line else ''}"
+        for line in page.splitlines()
+        for group, artifact in re.findall(r"`([a-z.]+):([a-z-]+)`", line)
+    ]

@@ -16,12 +16,14 @@ import psycopg
 import pytest
 
 from tests.conformance.clusters import STARTUP_S
+from tests.examples.service import SERVICES, ServiceChecks, assert_quoted
 from tests.jvm.guide import blocks
-from tests.jvm.maven import BOOT_3, BOOT_4, coordinates, java_options, run_tests, with_dependencies
+from tests.jvm.maven import BOOT_3, BOOT_4, coordinates, java_options, run_maven, run_tests, with_dependencies
 from tests.support.cluster import Cluster
 from tests.support.fenced_writes import marks, python_ticket, until_one_transaction_waits, write
 from tests.support.packages import run_on_a_cluster
 from tests.support.waiting import until, until_async
+from ticketing import __version__
 from ticketing.fencing import StaleTokenError, advance_marks, marks_schema
 
 pytestmark = pytest.mark.slow
@@ -63,6 +65,29 @@ def test_the_testing_guides_example_passes_without_spring(project, tmp_path):
     assert run_tests(tmp_path) == 4
 
 
+@pytest.mark.package
+def test_the_opentelemetry_and_shedlock_modules_bring_their_dependencies(project, node, tmp_path):
+    uses = """
+    broker.addObserver(new ticketing.opentelemetry.OpenTelemetryObserver(io.opentelemetry.api.OpenTelemetry.noop()));
+    new ticketing.shedlock.TicketingLockProvider(broker).close();
+    """
+    (tmp_path / "src/main/java").mkdir(parents=True)
+    (tmp_path / "src/main/java/Main.java").write_text(blocks("java")[0].replace("System.", uses + "System."))
+    modules = [f"ticketing:ticketing-{name}:{__version__}" for name in ("opentelemetry", "shedlock")]
+    (tmp_path / "pom.xml").write_text(with_dependencies((project / "pom.xml").read_text(), *modules))
+    run_maven(blocks("sh")[1], tmp_path)
+    command = ["java", *java_options(tmp_path), "Main"]
+    assert "selling" in subprocess.check_output(command, env=configured(node), text=True, timeout=120)
+
+
+class TestService(ServiceChecks):
+    sigterm_status = 143
+
+
+def test_the_guide_quotes_the_service():
+    assert_quoted("docs/guides/java.md", SERVICES / "java/src/main/java/BoxOffice.java")
+
+
 def test_the_other_examples_work(java, node, db, jdbc_url):
     db.execute("CREATE TABLE seats AS SELECT 17 AS id, '' AS owner")
     command = [*java, "shop.Examples", jdbc_url]
@@ -70,11 +95,13 @@ def test_the_other_examples_work(java, node, db, jdbc_url):
     assert db.execute("SELECT owner, key FROM seats, ticketing_marks").fetchall() == [("alice", "seat/17")]
 
 
-def test_kotlin_takes_a_lock_and_sees_non_null_types(kotlin, node):
+def test_kotlin_takes_a_lock_sees_non_null_types_and_cancels_coroutines(kotlin, node):
     output = subprocess.check_output([*kotlin, "MainKt"], env=configured(node), text=True, timeout=120)
     assert re.fullmatch(re.sub(r"\d+", r"\\d+", blocks("text")[0]), output)
     types = subprocess.check_output([*kotlin, "NullnessKt"], env=configured(node), text=True, timeout=120)
     assert re.findall(r"String\S?", types) == ["String", "String?", "String!"]
+    steps = subprocess.check_output([*kotlin, "CoroutinesKt"], env=configured(node), text=True, timeout=120)
+    assert steps.splitlines() == ["waiter: null", "held during the clean-up: true", "free"]
 
 
 def test_waiting_pins_no_virtual_thread(java, node):

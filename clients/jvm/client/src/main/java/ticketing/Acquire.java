@@ -13,7 +13,7 @@ import ticketing.TicketException.Kind;
 
 /** One call for a lock. At most one of its requests can be granted at any time. */
 final class Acquire extends Request {
-  private static final int WAIT_MAX_S = 255;
+  private static final long WAIT_MAX_MS = 255_000;
   private static final long REPLY_GRACE = 5 * Time.SECOND;
   private static final long ON_TIME = 50 * Time.MS;
   private static final int HOLDS_MAX = 32;
@@ -42,7 +42,10 @@ final class Acquire extends Request {
   private @Nullable Control cancel;
 
   /** The inspection that decides how the call ends, or explains it. */
-  private @Nullable Inspection inspection;
+  private @Nullable CompletableFuture<KeyState> inspection;
+
+  /** The open request's number in its session's window. */
+  private long number;
 
   private long owner;
   private long sentAt;
@@ -64,6 +67,10 @@ final class Acquire extends Request {
   }
 
   void start() {
+    if (isOverloaded()) {
+      fail(TicketException.overloaded(name()));
+      return;
+    }
     for (String key : request.keys) {
       Control release = engine.unconfirmed.get(key);
       if (release != null) {
@@ -76,6 +83,12 @@ final class Acquire extends Request {
       }
     }
     engine.submit(this);
+  }
+
+  /** A backlog in front of a silent leader may be an outage, which must not look like overload. */
+  private boolean isOverloaded() {
+    Session leader = engine.backlog.isTooSlowFor(wait) ? engine.pool.leaderSession() : null;
+    return engine.backlog.isFull() || leader != null && leader.isServing(timers.now);
   }
 
   @Override
@@ -95,21 +108,60 @@ final class Acquire extends Request {
     boolean blocked = cancel != null || !earlier.isEmpty() || timers.now < retryAt;
     Session target =
         blocked || owner != 0 && timers.now >= deadline ? null : engine.pool.route(!redirected);
-    if (target != null) {
+    if (target == null) {
+      awaitSession();
+      return;
+    }
+    engine.unsent.remove(this);
+    // A repeat has a queue position to keep, so it does not wait behind new calls.
+    if (owner != 0 || engine.backlog.admit(this, target)) {
       send(target);
-    } else if (wait == 0 && !engine.pool.searching()) {
-      fail(notConnected());
     } else {
-      engine.unsent.add(this);
+      awaitWindow(target);
+    }
+    if (target.timesWaits) {
+      target.window.probeIfDue(engine, target, request.key());
+    }
+  }
+
+  private void awaitSession() {
+    engine.backlog.remove(this);
+    if (wait == 0 && !engine.pool.searching()) {
+      fail(notConnected(engine.pool.trouble()));
+      return;
+    }
+    engine.unsent.add(this);
+    if (timers.now >= deadline && mayOutlastWait()) {
+      timers.set(this, timers.now + ON_TIME);
+    } else {
       timers.set(this, timers.now < retryAt ? Math.min(retryAt, deadline) : deadline);
+    }
+  }
+
+  /** A short wait must get a free key whenever a try-lock would, also while the broker connects. */
+  private boolean mayOutlastWait() {
+    return owner == 0
+        && (engine.pool.leaderSession() != null
+            || engine.pool.searching()
+                && (timers.now < deadline + LeaderCheck.PATIENCE || engine.pool.warmingUp()));
+  }
+
+  private void awaitWindow(Session target) {
+    long limit = wait == 0 ? began + REPLY_GRACE : deadline + LeaderCheck.PATIENCE;
+    if (timers.now < limit) {
+      timers.set(this, limit);
+    } else {
+      fail(silence(target));
     }
   }
 
   private void send(Session target) {
     long now = timers.now;
-    long seconds = wait == 0 ? 0 : Math.max(1, Time.secondsRoundedUp(deadline - now));
-    partial = seconds > WAIT_MAX_S;
-    int wireWait = (int) Math.min(seconds, WAIT_MAX_S);
+    long leftMs = wait == 0 ? 0 : Math.max(1, (deadline - now + Time.MS - 1) / Time.MS);
+    partial = leftMs > WAIT_MAX_MS;
+    long waitMs = Math.min(leftMs, WAIT_MAX_MS);
+    int wireWait = (int) Time.secondsRoundedUp(waitMs * Time.MS);
+    number = ++target.window.written;
     session = target;
     owner = engine.newId();
     sentAt = now;
@@ -119,7 +171,6 @@ final class Acquire extends Request {
             ? List.of()
             : outer().map(lease -> lease.token).sorted().limit(HOLDS_MAX).toList();
     target.acquires.put(owner, this);
-    engine.unsent.remove(this);
     engine.shell.write(
         target,
         Wire.acquire(
@@ -129,11 +180,12 @@ final class Acquire extends Request {
             request.limit,
             began / 1000,
             now / 1000,
-            Wire.acquireText(request, holds)));
-    // The leader counts whole seconds. If its timeout comes on time, no leader check is needed.
-    boolean onTime = now + wireWait * Time.SECOND - deadline <= ON_TIME;
-    verdictDue = onTime ? deadline + LeaderCheck.PATIENCE : Time.NEVER;
-    timers.set(this, Math.min(replyDue, deadline));
+            Wire.acquireText(request, target.timesWaits ? waitMs : 0, holds)));
+    // An older leader counts whole seconds. If its timeout comes on time, no leader check is
+    // needed.
+    boolean onTime = target.timesWaits || now + wireWait * Time.SECOND - deadline <= ON_TIME;
+    verdictDue = onTime ? Math.max(now, deadline) + LeaderCheck.PATIENCE : Time.NEVER;
+    timers.set(this, Math.min(replyDue, onTime ? verdictDue : deadline));
   }
 
   private Stream<Lease> outer() {
@@ -147,7 +199,7 @@ final class Acquire extends Request {
       engine.close(session, "an acquire got no reply");
     } else if (session != null) {
       awaitVerdict();
-    } else if (timers.now < deadline || owner == 0 && engine.pool.leaderSession() != null) {
+    } else if (timers.now < deadline || mayOutlastWait()) {
       dispatch();
     } else if (cancel != null) {
       fail(indeterminate("the cluster has not confirmed its cancel"));
@@ -162,22 +214,19 @@ final class Acquire extends Request {
 
   /** The wait is over. The request stays open until it is clear whether a leader is serving it. */
   private void awaitVerdict() {
-    if (timers.now < verdictDue && verdictDue < Time.NEVER) {
-      timers.set(this, verdictDue);
-      return;
-    }
     if (timers.now >= verdictDue && timers.now - verdictDue < LeaderCheck.PATIENCE) {
+      TicketException error = silence(session);
       withdraw();
-      fail(outage("the leader does not answer; check the cluster with `ticketing status`"));
+      fail(error);
       return;
     }
     // A timer that is this late shows a pause of this process, which proves no outage.
     inspect(
-        new LeaderCheck(engine, session, request.key()),
+        LeaderCheck.shared(engine, session, request.key(), number),
         (state, error) -> {
           withdraw();
           if (error == null) {
-            timeOut(state);
+            timeOut(state != null && state.key().equals(request.key()) ? state : null);
           } else {
             fail(outage(error.getMessage()));
           }
@@ -192,10 +241,11 @@ final class Acquire extends Request {
     }
     timers.clear(this);
     inspect(
-        new LeaderCheck(engine, from, request.key()),
+        LeaderCheck.shared(engine, from, request.key(), 0),
         (state, error) ->
             fail(
                 error == null
+                        || from.isServing(timers.now) && engine.pool.leads(from) && !from.closed
                     ? TicketException.busy(name())
                     : TicketException.unavailable(
                         Kind.BUSY,
@@ -206,22 +256,20 @@ final class Acquire extends Request {
   }
 
   private void inspect(
-      Inspection next, BiConsumer<@Nullable KeyState, @Nullable Throwable> conclude) {
+      CompletableFuture<KeyState> next,
+      BiConsumer<@Nullable KeyState, @Nullable Throwable> conclude) {
     inspection = next;
-    next.result.whenComplete(
+    next.whenComplete(
         (state, error) -> {
-          if (!done) {
+          if (!done && inspection == next) {
             conclude.accept(state, error);
           }
         });
-    engine.submit(next);
   }
 
+  /** Other calls may share the inspection, so it goes on. */
   private void stopInspecting() {
-    if (inspection != null) {
-      inspection.abandon();
-      inspection = null;
-    }
+    inspection = null;
   }
 
   void replied(Session from, Reply reply) throws ProtocolException {
@@ -235,11 +283,15 @@ final class Acquire extends Request {
       throw new ProtocolException("a reply does not fit its acquire");
     }
     from.acquires.remove(owner);
+    from.window.readUpTo(number);
     session = null;
     stopInspecting();
     switch (reply.opcode()) {
       case 'G', 'P' -> granted(from, reply, permit);
       case 'T' -> {
+        if (wait != 0) {
+          from.servedAt = timers.now;
+        }
         if (partial) {
           dispatch();
         } else {
@@ -308,7 +360,7 @@ final class Acquire extends Request {
 
   private void redirect() {
     if (wait == 0 && redirected) {
-      fail(notConnected());
+      fail(notConnected(engine.pool.trouble()));
       return;
     }
     redirected = true;
@@ -418,7 +470,7 @@ final class Acquire extends Request {
   private void timeOut(@Nullable KeyState state) {
     timers.clear(this);
     timedOut = true;
-    long until = timers.now + 100 * Time.MS;
+    long until = timers.now + Explanations.PATIENCE;
     if (outer().anyMatch(lease -> !Collections.disjoint(lease.request.keys, request.keys))) {
       fail(timeout("the caller already holds it; release it first"));
     } else if (!explain) {
@@ -433,41 +485,20 @@ final class Acquire extends Request {
   /** Inspects one key after another until one shows who is in the way. */
   private void explain(int index, long until) {
     inspect(
-        new Inspection(engine, request.keys.get(index), Wire.AT_ONCE, 0, until),
+        engine.explanations.stateOf(request.keys.get(index)),
         (state, error) -> explained(index, state, until));
   }
 
   private void explained(int index, @Nullable KeyState state, long until) {
-    String obstacle = state == null ? null : obstacle(state);
-    if (obstacle == null && state != null && index + 1 < request.keys.size()) {
+    String obstacle = state == null ? null : Explanations.obstacle(request, state);
+    if (obstacle == null
+        && state != null
+        && index + 1 < request.keys.size()
+        && timers.now < until) {
       explain(index + 1, until);
     } else {
       fail(timeout((obstacle == null ? "it was taken" : obstacle) + "; wait longer or try again"));
     }
-  }
-
-  private @Nullable String obstacle(KeyState state) {
-    if (state.holders().isEmpty()) {
-      return state.blockedBy() == null
-          ? null
-          : "'"
-              + state.key()
-              + "' is reserved for an earlier waiter, which waits for '"
-              + state.blockedBy()
-              + "'";
-    }
-    KeyState.Holder holder = state.holders().get(0);
-    String held =
-        "'"
-            + state.key()
-            + "' has been held by '"
-            + holder.name()
-            + "' for "
-            + holder.held().toMillis()
-            + " ms";
-    return request.limit == Wire.SHARED && holder.shared()
-        ? held + ", and new readers queue behind a waiting writer"
-        : held;
   }
 
   private String name() {
@@ -478,9 +509,17 @@ final class Acquire extends Request {
     return new TicketException(Kind.TIMEOUT, "timed out waiting for '" + name() + "': " + reason);
   }
 
-  private TicketException notConnected() {
-    return new TicketException(
-        Kind.NOT_CONNECTED, "cannot try '" + name() + "': " + engine.pool.trouble());
+  /** Returns the error of a call that the leader has not got to in time. */
+  private TicketException silence(Session leader) {
+    if (leader.isServing(timers.now)) {
+      return TicketException.overloaded(name());
+    }
+    String reason = "the leader does not answer; check the cluster with `ticketing status`";
+    return wait == 0 ? notConnected(reason) : outage(reason);
+  }
+
+  private TicketException notConnected(String reason) {
+    return new TicketException(Kind.NOT_CONNECTED, "cannot try '" + name() + "': " + reason);
   }
 
   private TicketException outage(String reason) {

@@ -8,9 +8,11 @@ import org.jspecify.annotations.Nullable;
  * A server's first line.
  *
  * @param current whether the server has all the features of 0.2.0
+ * @param timesWaits whether the server ends a wait to the millisecond
  * @param node the node's own client address
  */
-record Banner(boolean current, @Nullable Domain domain, String node, String nonce) {
+record Banner(
+    boolean current, boolean timesWaits, @Nullable Domain domain, String node, String nonce) {
   /** One lifetime of a cluster, from its bootstrap to its loss of quorum. */
   record Domain(String name, long firstToken, boolean standalone) {
     boolean supersedes(Domain other) {
@@ -61,6 +63,10 @@ record Banner(boolean current, @Nullable Domain domain, String node, String nonc
       }
     }
     return new Banner(
-        fields.containsAll(List.of("x", "w", "r", "i")), domain, node, line.substring(space + 1));
+        fields.containsAll(List.of("x", "w", "r", "i")),
+        fields.contains("m"),
+        domain,
+        node,
+        line.substring(space + 1));
   }
 }

@@ -86,7 +86,10 @@ final class Control extends Request {
                 .findFirst()
                 .orElse(null);
       }
-      if (target != null) {
+      if (target != null && opcode == 'C' && target.attempts.size() >= Window.SIZE) {
+        // A new leader gets a cancel for each waiter, and releases must not wait behind them all.
+        engine.cancelsDeferred = true;
+      } else if (target != null) {
         send(target);
       }
     }

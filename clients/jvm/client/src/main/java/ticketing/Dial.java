@@ -19,6 +19,7 @@ import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Iterator;
 import java.util.List;
+import java.util.function.LongConsumer;
 import javax.net.ssl.SSLEngine;
 import javax.net.ssl.SSLException;
 import javax.net.ssl.SSLParameters;
@@ -37,18 +38,23 @@ final class Dial {
   private final Access.Target target;
   private final Selector selector;
 
-  private Dial(String address, Access.Target target, Selector selector) {
+  /** Is told when a wait for the network begins, and {@link Time#NEVER} when it ends. */
+  private final LongConsumer blockedAt;
+
+  private Dial(String address, Access.Target target, Selector selector, LongConsumer blockedAt) {
     this.address = address;
     this.target = target;
     this.selector = selector;
+    this.blockedAt = blockedAt;
   }
 
   /** Returns an authenticated connection. A permanent failure is a {@link TicketException}. */
-  static Opened open(String address, List<InetAddress> hosts, Access.Target target)
+  static Opened open(
+      String address, List<InetAddress> hosts, Access.Target target, LongConsumer blockedAt)
       throws IOException {
     for (String token : target.tokens()) {
       try (Selector selector = Selector.open()) {
-        Opened opened = new Dial(address, target, selector).attempt(hosts, token);
+        Opened opened = new Dial(address, target, selector, blockedAt).attempt(hosts, token);
         if (opened != null) {
           return opened;
         }
@@ -211,7 +217,9 @@ final class Dial {
   }
 
   private boolean select(long until) throws IOException {
+    blockedAt.accept(Time.now());
     int ready = selector.select(key -> {}, Math.max(1, (until - Time.now()) / Time.MS + 1));
+    blockedAt.accept(Time.NEVER);
     if (Thread.currentThread().isInterrupted()) {
       throw new InterruptedIOException("the broker is closing");
     }

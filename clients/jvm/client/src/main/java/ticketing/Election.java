@@ -97,9 +97,16 @@ final class Election {
 
   /** Runs one term, and returns whether the election is over. */
   private boolean serve(Ticket ticket) throws InterruptedException {
-    Interrupter interrupter = ticket.interrupter();
-    OutsideInterrupts outside = new OutsideInterrupts(interrupter);
-    onStop = interrupter::fire;
+    Interrupter loss = ticket.interrupter();
+    Interrupter shutdown = new Interrupter();
+    OutsideInterrupts outside = new OutsideInterrupts(shutdown);
+    onStop =
+        () -> {
+          // A second interrupt would cut the task's clean-up short.
+          if (!outside.noticed() && !loss.disarm()) {
+            shutdown.fire();
+          }
+        };
     Exception thrown = null;
     Exception failure = null;
     boolean callerStopped;
@@ -116,7 +123,7 @@ final class Election {
       thrown = e;
       failure = isReactionToInterrupt(e) ? null : e;
     } finally {
-      boolean fired = interrupter.disarm();
+      boolean fired = loss.disarm() | shutdown.disarm();
       brokerStopped = isStopped();
       callerStopped =
           outside.finish() || !fired && thrown instanceof InterruptedException && !ticket.isLost();

@@ -23,6 +23,8 @@ final class Engine {
   final Random random;
   final Timers timers = new Timers();
   final Pool pool;
+  final Backlog backlog = new Backlog(timers);
+  final Explanations explanations = new Explanations(this);
   final Set<Request> unsent = new LinkedHashSet<>();
   final Set<Control> controls = new LinkedHashSet<>();
   final Set<Lease> leases = new HashSet<>();
@@ -38,10 +40,14 @@ final class Engine {
 
   boolean closing;
 
+  /** Whether a cancel waits for the replies to earlier ones. */
+  boolean cancelsDeferred;
+
   private final Set<Request> calls = new LinkedHashSet<>();
   private final String name;
   private final ByteBuffer entropy = ByteBuffer.allocate(4096).position(4096);
   private boolean routesChanged = true;
+  private long rescanAt;
 
   Engine(Shell shell, String name, Random random, long now) {
     this.shell = shell;
@@ -84,6 +90,7 @@ final class Engine {
 
   void forget(Request request) {
     unsent.remove(request);
+    backlog.remove(request);
     calls.remove(request);
     controls.remove(request);
   }
@@ -117,7 +124,7 @@ final class Engine {
             0,
             reply -> {
               keys.forEach(key -> cancelling.remove(key, reply));
-              routesChanged |= !unsent.isEmpty();
+              routesChanged |= !unsent.isEmpty() || cancelsDeferred;
               callback.accept(reply);
             });
     keys.forEach(key -> cancelling.put(key, control));
@@ -195,6 +202,9 @@ final class Engine {
   private void match(Session session, Reply reply) throws ProtocolException {
     if (reply.opcode() == 'V') {
       pool.notLeading(session);
+    } else if ("GPXS".indexOf(reply.opcode()) >= 0
+        || "RN".indexOf(reply.opcode()) >= 0 && Wire.isToken(reply.id())) {
+      session.servedAt = timers.now;
     }
     if ("RXN".indexOf(reply.opcode()) < 0) {
       Acquire acquire = session.acquires.get(reply.id());
@@ -270,13 +280,25 @@ final class Engine {
     pool.sessions.forEach(session -> session.staleness = Math.min(session.staleness, 1));
     timers.fire();
     pool.expire();
-    routesChanged = true;
+    // In a rush some timer is always due, and thousands of requests may wait for a session.
+    if (timers.now >= rescanAt) {
+      rescanAt = timers.now + TICK / 2;
+      routesChanged = true;
+    }
   }
 
   /** Moves requests to the sessions that should now carry them, and starts dials. */
   void settle() {
+    do {
+      reroute();
+      backlog.advance();
+    } while (routesChanged);
+  }
+
+  private void reroute() {
     while (routesChanged) {
       routesChanged = false;
+      cancelsDeferred = false;
       // Releases go first, so that no acquire waits for a key that this broker has given up.
       for (Control control : List.copyOf(controls)) {
         if (!control.done) {

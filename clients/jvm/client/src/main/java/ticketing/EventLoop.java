@@ -358,9 +358,11 @@ final class EventLoop implements Shell {
     try {
       Access.Target target = access.refresh(this::warn);
       post(() -> engine.pool.configure(target.addresses(), target.tls().verifies()));
+      slot.blockedAt = Time.now();
       List<InetAddress> hosts = resolver.resolve(Wire.host(slot.address));
+      slot.blockedAt = Time.NEVER;
       post(() -> engine.pool.lookedUp(slot));
-      Dial.Opened opened = Dial.open(slot.address, hosts, target);
+      Dial.Opened opened = Dial.open(slot.address, hosts, target, time -> slot.blockedAt = time);
       if (!post(() -> attach(slot, opened))) {
         Link.closeQuietly(opened.link().channel);
       }

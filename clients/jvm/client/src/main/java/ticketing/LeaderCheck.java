@@ -1,5 +1,6 @@
 package ticketing;
 
+import java.util.concurrent.CompletableFuture;
 import org.jspecify.annotations.Nullable;
 import ticketing.TicketException.Kind;
 
@@ -10,11 +11,30 @@ import ticketing.TicketException.Kind;
 final class LeaderCheck extends Inspection {
   static final long PATIENCE = 500 * Time.MS;
 
+  /** The number of the last acquire that was written before this check. */
+  final long behind;
+
   private final Session target;
 
-  LeaderCheck(Engine engine, Session target, String key) {
-    super(engine, key, Wire.AT_ONCE, 0, engine.timers.now + PATIENCE);
+  LeaderCheck(Engine engine, Session target, String key, long deadline) {
+    super(engine, key, Wire.AT_ONCE, 0, deadline);
     this.target = target;
+    behind = target.window.written;
+  }
+
+  /**
+   * Joins the session's open check if that was written behind this acquire, or starts one. An
+   * earlier check could overtake the acquire's grant. The result may be the state of another key.
+   */
+  static CompletableFuture<KeyState> shared(
+      Engine engine, Session target, String key, long acquire) {
+    LeaderCheck check = target.check;
+    if (check == null || check.done || check.behind < acquire) {
+      check = new LeaderCheck(engine, target, key, engine.timers.now + PATIENCE);
+      target.check = check;
+      engine.submit(check);
+    }
+    return check.result;
   }
 
   @Override

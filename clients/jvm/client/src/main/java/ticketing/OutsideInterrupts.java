@@ -26,6 +26,10 @@ final class OutsideInterrupts extends AbstractSelector {
     begin();
   }
 
+  boolean noticed() {
+    return noticed;
+  }
+
   /** Ends the registration, on the same thread, and returns whether there was an interrupt. */
   boolean finish() {
     end();

@@ -30,6 +30,15 @@ final class Pool {
     /** Whether a dial has ended since the search for the leader began. */
     boolean tried;
 
+    /** Whether no dial has ended yet. */
+    boolean fresh = true;
+
+    /**
+     * Since when the dial has waited for the network, or never while it computes. Its thread sets
+     * it.
+     */
+    volatile long blockedAt = Time.NEVER;
+
     int failures;
     long dialAt;
 
@@ -198,6 +207,12 @@ final class Pool {
             && (leader != null || slots.stream().anyMatch(slot -> !slot.tried));
   }
 
+  /** Returns whether a first dial is making progress. A new JVM needs up to seconds to load TLS. */
+  boolean warmingUp() {
+    return slots.stream()
+        .anyMatch(slot -> slot.fresh && timers.now - slot.blockedAt < LeaderCheck.PATIENCE);
+  }
+
   private void noteLeader() {
     boolean has = leaderSession() != null;
     if (hadLeader != has) {
@@ -300,6 +315,7 @@ final class Pool {
     slot.dialling = false;
     slot.lookingUp = false;
     slot.tried = true;
+    slot.fresh = false;
     slot.failure = failure;
     engine.routesChanged();
   }

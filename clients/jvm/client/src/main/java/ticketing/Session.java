@@ -22,7 +22,9 @@ final class Session {
   final Pool.Slot slot;
   final String node;
   final Banner.@Nullable Domain domain;
+  final boolean timesWaits;
   final long openedAt;
+  final Window window = new Window();
   final Map<Long, Acquire> acquires = new LinkedHashMap<>();
   final Map<Long, Inspection> inspections = new LinkedHashMap<>();
   final Map<Long, Abandoned> abandoned = new LinkedHashMap<>();
@@ -32,6 +34,12 @@ final class Session {
 
   /** The leader that this node last named. */
   @Nullable String hint;
+
+  /** The latest leader check. */
+  @Nullable LeaderCheck check;
+
+  /** When a reply last came that only a leader with a majority sends. */
+  long servedAt = -Time.NEVER;
 
   long heardAt;
   long overdueAt = Time.NEVER;
@@ -52,8 +60,14 @@ final class Session {
     this.slot = slot;
     node = banner.node();
     domain = banner.domain();
+    timesWaits = banner.timesWaits();
     openedAt = now;
     heardAt = now;
+  }
+
+  /** Returns whether a missing reply means overload, and not an outage. */
+  boolean isServing(long now) {
+    return timesWaits && now - servedAt <= LeaderCheck.PATIENCE;
   }
 
   boolean inDoubt(long now) {

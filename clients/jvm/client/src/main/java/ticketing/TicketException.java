@@ -11,7 +11,7 @@ public class TicketException extends RuntimeException {
   public enum Kind {
     /** The wait ended. The key stayed held, unless the error {@link #isUnavailable}. */
     TIMEOUT,
-    /** A quota, a capacity limit or a clock check refused the call. */
+    /** Overload, a quota, a capacity limit or a clock check refused the call. */
     BUSY,
     /** A call that does not queue found no leader. */
     NOT_CONNECTED,
@@ -105,7 +105,15 @@ public class TicketException extends RuntimeException {
         Kind.BUSY,
         "the leader refused '"
             + key
-            + "' because of a quota, a capacity limit or unsafe clocks; try again later, or run `ticketing doctor`");
+            + "' because of overload, a quota, a capacity limit or unsafe clocks; try again later, or run `ticketing doctor`");
+  }
+
+  static TicketException overloaded(String key) {
+    return new TicketException(
+        Kind.BUSY,
+        "cannot lock '"
+            + key
+            + "' in time because of overload: requests arrive faster than the leader answers them; try again later");
   }
 
   static TicketException lost(String key) {

@@ -34,11 +34,14 @@ final class Wire {
             .putLong(nowUs));
   }
 
-  /** Returns the keys and options of a {@code W}. */
-  static String acquireText(LockRequest request, List<Long> holds) {
+  /** Returns the keys and options of a {@code W}. A wait of 0 is left out. */
+  static String acquireText(LockRequest request, long waitMs, List<Long> holds) {
     List<String> options = new ArrayList<>();
     if (request.otherLimits) {
       options.add("o");
+    }
+    if (waitMs > 0) {
+      options.add("w" + waitMs);
     }
     holds.forEach(token -> options.add("h" + token));
     if (!request.note.isEmpty()) {

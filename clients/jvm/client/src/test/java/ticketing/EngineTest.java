@@ -21,11 +21,13 @@ import java.util.Set;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 
 /** Drives the engine with a simulated clock and a model of one leader. */
 class EngineTest {
   private static final Banner BANNER =
-      new Banner(true, new Banner.Domain("1.a", 1, false), "a:1", "");
+      new Banner(true, true, new Banner.Domain("1.a", 1, false), "a:1", "");
 
   private record Frame(Session session, ByteBuffer bytes) {}
 
@@ -69,7 +71,7 @@ class EngineTest {
     public void event(Event.Type type, String subject, long nanos, Origin origin, String outcome) {}
 
     Acquire acquire(LockRequest request) {
-      Acquire acquire = new Acquire(engine, request, Origin.NONE, engine.timers.now, false);
+      Acquire acquire = new Acquire(engine, request, Origin.NONE, engine.timers.now, true);
       acquire.start();
       return acquire;
     }
@@ -89,6 +91,22 @@ class EngineTest {
       }
       engine.tick();
       engine.settle();
+    }
+
+    /** Lets time pass while nothing is dialled or answered. */
+    void pause(long ms) {
+      engine.advance(engine.timers.now + ms * Time.MS);
+      engine.tick();
+      engine.settle();
+    }
+
+    long unread(char opcode) {
+      return requests.stream().filter(frame -> frame.bytes.get(0) == opcode).count();
+    }
+
+    List<Acquire> rush(int buyers, long waitMs) {
+      LockRequest request = LockRequest.of("k").withWait(Duration.ofMillis(waitMs));
+      return Stream.generate(() -> acquire(request)).limit(buyers).toList();
     }
 
     void run(int steps) {
@@ -234,7 +252,7 @@ class EngineTest {
     World world = new World(1);
     world.engine.settle();
     Session early =
-        new Session(world.dials.remove(0), new Banner(true, null, "a:1", ""), Time.SECOND);
+        new Session(world.dials.remove(0), new Banner(true, true, null, "a:1", ""), Time.SECOND);
     world.engine.opened(early, "a:1");
     assertTrue(early.closed);
     world.run(200);
@@ -253,7 +271,7 @@ class EngineTest {
     world.acquire(LockRequest.of("k").insideLeases(held));
     world.run(30);
     assertEquals(
-        "k\r"
+        "k\rw255000 "
             + Stream.iterate(1, n -> n + 1)
                 .limit(32)
                 .map(n -> "h" + n)
@@ -268,5 +286,94 @@ class EngineTest {
     assertEquals(
         List.of("a", ligature, emoji),
         Fencing.markKeys(List.of(emoji, ligature, "a"), OptionalInt.empty()));
+  }
+
+  private static String outcome(Acquire call) {
+    return call.result
+        .handle((lease, error) -> error == null ? "granted" : ((TicketException) error).outcome())
+        .getNow("open");
+  }
+
+  @Test
+  void manyTimeoutsCostOneInspectionAndNoCancel() {
+    World world = new World(1);
+    world.run(30);
+    List<Acquire> calls = world.rush(200, 300);
+    world.pause(400);
+    for (Frame request : List.copyOf(world.requests)) {
+      world.engine.received(
+          request.session, ByteBuffer.wrap(Wire.numbered('T', request.bytes.getLong(5), "k")));
+    }
+    world.pause(100);
+    assertEquals(List.of(200L, 1L, 0L), Stream.of('W', 'I', 'C').map(world::unread).toList());
+    calls.forEach(call -> assertEquals("timeout", outcome(call)));
+  }
+
+  @Test
+  void aSlowLeaderGetsABurstInOrderWhileImpatientCallsAreRefused() {
+    World world = new World(1);
+    Acquire holder = world.acquire(LockRequest.of("k"));
+    world.run(30);
+    List<Acquire> burst = world.rush(2000, 60_000);
+    holder.result.join().release(true);
+    assertEquals(Window.SIZE, world.unread('W'));
+    assertEquals(1, world.unread('R'));
+    Acquire early = world.rush(1, 100).get(0);
+    world.run(200);
+    assertEquals("busy", outcome(world.rush(1, 100).get(0)));
+    assertEquals("open", outcome(early));
+    Acquire patient = world.rush(1, 60_000).get(0);
+    world.run(2000);
+    assertEquals("busy", outcome(early));
+    for (int at = 0; at < burst.size(); at++) {
+      assertEquals(at + 2, burst.get(at).result.getNow(null).token);
+    }
+    Acquire later = world.rush(1, 100).get(0);
+    world.run(30);
+    assertEquals(List.of("granted", "granted"), List.of(outcome(patient), outcome(later)));
+  }
+
+  @Test
+  void aSilentLeaderIsAnOutageAlsoForTheBacklog() {
+    World world = new World(1);
+    world.run(30);
+    List<Acquire> calls = world.rush(1000, 100);
+    world.pause(600);
+    calls.forEach(call -> assertEquals("unavailable", outcome(call)));
+  }
+
+  @Test
+  void aReleaseDoesNotWaitBehindAllCancelsOfALostSession() {
+    World world = new World(1);
+    Acquire holder = world.acquire(LockRequest.of("k"));
+    world.run(30);
+    Session session = world.engine.pool.leaderSession();
+    List<Acquire> waiters = new ArrayList<>();
+    for (int round = 0; round < 10; round++) {
+      waiters.addAll(world.rush(100, 60_000));
+      session.window.readUpTo(session.window.written);
+    }
+    world.requests.clear();
+    world.engine.close(session, "cut");
+    holder.result.join().release(true);
+    assertEquals(Window.SIZE, world.unread('C'));
+    assertEquals(1, world.unread('R'));
+    world.run(2000);
+    waiters.forEach(call -> assertEquals("granted", outcome(call)));
+  }
+
+  @ParameterizedTest
+  @CsvSource({"400, true, granted", "2000, false, granted", "600, true, unavailable"})
+  void aFirstShortWaitOutlastsTheDialUnlessTheNetworkIsSilent(
+      long ms, boolean silent, String expected) {
+    World world = new World(1);
+    Acquire call = world.rush(1, 1).get(0);
+    world.engine.settle();
+    if (silent) {
+      world.dials.forEach(slot -> slot.blockedAt = world.engine.timers.now);
+    }
+    world.pause(ms);
+    world.run(30);
+    assertEquals(expected, outcome(call));
   }
 }

@@ -166,4 +166,43 @@ class ShutdownTest extends OnANode {
     assertFalse(ticket.abandon(Duration.ofSeconds(1)));
     assertTrue(ticket.isHeld() && ticket.release() && next.get().release());
   }
+
+  @Test
+  void aDrainStopsALeaderThatHasReleasedItsOwnTicket() throws Exception {
+    CountDownLatch released = new CountDownLatch(1);
+    Future<TicketException> election =
+        lead(
+            LockRequest.of("shutdown/early"),
+            ticket -> {
+              ticket.close();
+              released.countDown();
+              Thread.sleep(LONG.toMillis());
+            });
+    released.await();
+    assertTrue(leaving.drain(LONG));
+    assertNull(election.get().getCause());
+  }
+
+  @Test
+  void aDrainDoesNotInterruptACancelledLeaderAgain() throws Exception {
+    CompletableFuture<Thread> leader = new CompletableFuture<>();
+    CountDownLatch saving = new CountDownLatch(1);
+    CountDownLatch saved = new CountDownLatch(1);
+    Future<TicketException> election =
+        lead(
+            LockRequest.of("shutdown/twice"),
+            ticket -> {
+              leader.complete(Thread.currentThread());
+              assertThrows(InterruptedException.class, () -> Thread.sleep(60_000));
+              saving.countDown();
+              saved.await();
+            });
+    leader.get().interrupt();
+    saving.await();
+    Future<Boolean> drain = startDrain();
+    assertWaits(election);
+    saved.countDown();
+    assertTrue(drain.get());
+    assertNull(election.get().getCause());
+  }
 }

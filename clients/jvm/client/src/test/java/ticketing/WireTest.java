@@ -113,7 +113,9 @@ class WireTest {
       String text =
           each.has("holds")
               ? Wire.acquireText(
-                  request, strings(each, "holds").stream().map(Long::valueOf).toList())
+                  request,
+                  each.getInt("wait_ms", 0),
+                  strings(each, "holds").stream().map(Long::valueOf).toList())
               : String.join(" ", keys);
       assertArrayEquals(
           bytes(each),
@@ -211,7 +213,11 @@ class WireTest {
                   fields.getBoolean("standalone"));
       assertEquals(
           new Banner(
-              false, domain, fields.getString("node_address", ""), fields.getString("nonce")),
+              false,
+              false,
+              domain,
+              fields.getString("node_address", ""),
+              fields.getString("nonce")),
           Banner.parse(each.getString("line").strip()));
     }
     for (JsonObject each : basic("bad_banners")) {

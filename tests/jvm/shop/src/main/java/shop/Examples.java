@@ -10,7 +10,6 @@ public final class Examples {
     try (TicketBroker broker = TicketBroker.fromConfig();
         Connection db = DriverManager.getConnection(arguments[0])) {
       Tour.locks(broker);
-      Tour.elect(broker);
       Seats.book(broker, db);
     }
   }
