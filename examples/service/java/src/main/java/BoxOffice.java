@@ -73,7 +73,7 @@ public final class BoxOffice {
 
   private void standForElection() throws InterruptedException {
     try {
-      broker.lead(LockRequest.of("report").withLease(LEASE), BoxOffice::keepReport);
+      broker.lead(LockRequest.of("report").withLease(LEASE), ticket -> keepReport(ticket));
     } catch (TicketException e) {
       // A shutdown ends the election with CLOSED. If the task has failed, that is the cause.
       if (e.kind() != Kind.CLOSED || e.getCause() != null) {
