@@ -84,7 +84,7 @@ def _evidence_obstacles(status: NodeStatus) -> Iterator[Obstacle]:
             certain=False,
         )
     elif reason:
-        yield Obstacle(f"{name}: {reason}", "see docs/operations/quorum-loss.md#what-the-nodes-need")
+        yield Obstacle(f"{name}: {reason}", "see docs/operations/quorum-loss.md#without-an-operator")
 
 
 def _agreement_obstacles(statuses: Sequence[NodeStatus]) -> Iterator[Obstacle]:

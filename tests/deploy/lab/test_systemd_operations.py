@@ -132,7 +132,7 @@ def test_recovery_after_quorum_loss_and_after_a_destroyed_host(operator):
     for host in ("a.example", "b.example"):
         machines[host].boot()
     operator.wait_for(lambda status: all(node["reachable"] for node in status["nodes"]), "all nodes run")
-    operator.follow("quorum-loss", "Nodes on several hosts")
+    operator.follow("manual-recovery", "Form the domain")
     operator.healthy()
     tokens.append(operator.fencing_token())
 

@@ -122,12 +122,15 @@ def test_leadership_moves_to_an_older_version_that_reports_no_tokens():
     assert cluster.leader is not failed
 
 
-def test_a_node_whose_disk_failed_while_it_joined_asks_again():
+@pytest.mark.parametrize("accepted", [False, True])
+def test_a_node_whose_disk_failed_while_it_joined_asks_again(accepted):
     cluster = formed()
     joining = cluster.followers[0]
     joining.kill()
-    fail(joining)
     joining.start()
+    if accepted:
+        cluster.world.until(lambda: joining.up.local.joining_domain)
+    fail(joining)
     cluster.world.run(15 * SECOND)
     fail(joining, fails=False)
     cluster.world.run(5 * SECOND)
