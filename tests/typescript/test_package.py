@@ -6,7 +6,6 @@ These tests are in one file so that one process installs the package once.
 import contextlib
 import io
 import json
-import os
 import re
 import shutil
 import subprocess
