@@ -255,6 +255,7 @@ class LockCall:
             report_asked(events, request)
         if not connection.acquire(request):
             return None
+        self._runtime.direct.misses = 0
         try:
             ticket = self._ticket(conclude(dispatcher, request, request.read_ns))
         except TicketError as error:  # the grant is unusable, and is being released

@@ -59,6 +59,8 @@ DIAL_AFTER_CALLS = 16
 """Only this many blocking calls within a second are worth a connection."""
 CROWD = 5
 """With this many releases open on the loop, callers skip direct connections: its batched writes are faster."""
+MISSES_MAX = 16
+"""After this many acquires in a row that were refused or had to wait, acquires skip them too."""
 CROWD_SKIPS = 256
 """How many further requests then use the loop, so that callers do not switch back and forth."""
 _OWNER_IDS_PER_CALL = 64
@@ -376,6 +378,8 @@ class DirectPool:
     def __init__(self, dispatcher: Dispatcher) -> None:
         self.connections: tuple[DirectConnection, ...] = ()
         self._free: list[DirectConnection] = []
+        self.misses = 0
+        """The acquires since one was last granted on a direct connection. Its borrower resets this."""
         self._newest: DirectConnection | None = None
         self._dispatcher = dispatcher
         self._calls = self._count_until_ns = self._next_dial_ns = self._failures = self._skips = 0
@@ -393,6 +397,11 @@ class DirectPool:
         leader = dispatcher.pool.leader_session
         if leader is None or dispatcher.closing or (claim is None and domain != leader.domain):
             return None
+        if claim is not None and self._free:
+            # In a rush, acquires would only be handed to the loop, and take the connections that releases need.
+            self.misses += 1
+            if self.misses > MISSES_MAX and self.misses % CROWD_SKIPS:
+                return None
         try:
             connection = self._free.pop()
         except IndexError:
