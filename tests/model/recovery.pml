@@ -14,7 +14,7 @@
 #define TWO(bits) (((bits) & ((bits) - 1)) != 0)
 
 typedef List { byte gen, third = 2 }      /* A node list: its generation, and the slot that it lists as node-3. */
-typedef Bound { byte dom, members, id; bit busy }  /* An epoch, a node id, and whether a lease may be alive. */
+typedef Bound { byte dom, members, id; bit busy }  /* An epoch, a lineage of node ids, and whether a lease may be alive. */
 typedef Slot {
     byte gen, mark; List list; Bound bound;  /* a node directory */
     bit promised; byte dom, id;              /* its process; a node id is one bit, so 7 is the three initial voters */
@@ -24,6 +24,7 @@ typedef Domain {
     bit formed, quarantine, lease, inherited;  /* `inherited`: a removed member may have granted the lease */
     byte alive, members, voters;               /* sets of node ids; a member is alive in a process or a saved state */
     byte saved;                                /* the members that are alive only in a saved state */
+    bit reverted;                              /* The token has gone back, and no leader has raised it yet. */
     byte token; List list
 }
 mtype = { PERMIT, OPERATOR, RECOVERY, DISCARD }
@@ -38,10 +39,9 @@ hidden byte i, j;                                 /* scratch, within one step */
 #define QUORUM(n) (d[n].formed && TWO(d[n].alive & ~d[n].saved & d[n].voters))
 #define SURVIVES(n) (d[n].formed && TWO(d[n].alive & d[n].voters))
 #define RUNS(p) (!(d[s[p].dom].saved & s[p].id))
-#define SERVES(n) (QUORUM(n) && !d[n].quarantine)
+#define SERVES(n) (QUORUM(n) && !d[n].quarantine && !d[n].reverted)
 #define MEMBER(p) (d[s[p].dom].formed && (d[s[p].dom].members & s[p].id))
 #define VOTER(p) (QUORUM(s[p].dom) && (d[s[p].dom].voters & s[p].id))
-#define SAME_EPOCH(x, y) (x.dom == y.dom && x.members == y.members)
 #define UNREAD (newest == DOMAINS || !GRANTS)  /* Nothing depends on the bounds any more, so the search skips them. */
 #define STORED(p) (UNREAD || (s[p].bound.dom == s[p].dom && s[p].bound.members == d[s[p].dom].members))
 #define ANY_OTHER(p, test) \
@@ -59,7 +59,8 @@ inline leave(p) {
     j = s[p].dom; d[j].alive = d[j].alive & ~s[p].id; d[j].saved = d[j].saved & ~s[p].id; s[p].dom = 0; s[p].id = 0;
     if  /* Forgetting what can no longer matter keeps the search small. */
     :: j && !d[j].alive && j != a.dom && SAVED_VOIDED && SAVED_COPY_DETECTED -> d[j].members = 0; d[j].voters = 0;
-       d[j].token = 0; d[j].list.gen = 0; d[j].list.third = 2; d[j].quarantine = 0; d[j].inherited = 0
+       d[j].token = 0; d[j].list.gen = 0; d[j].list.third = 2; d[j].quarantine = 0; d[j].inherited = 0;
+       d[j].reverted = 0
     :: else -> skip
     fi
 }
@@ -80,10 +81,14 @@ inline restart(p) {
 #define SAME_LIST(p) (s[p].list.gen == s[0].list.gen && s[p].list.third == THIRD)
 #define IDLE(p) (!s[p].bound.busy)
 #define HAS_PERMIT(p) (!s[p].dom && !PERMIT_USED_ONCE)
-#define AGREES(p, epoch) (s[p].bound.dom && (SAME_EPOCH(s[p].bound, epoch) || !BOUNDS_AGREE))
-#define AGREES_WITH_FIRST(p) AGREES(p, s[0].bound)
-#define COMPLETE(ids, epoch) ((ids) == epoch.members || !BOUNDS_AGREE)
-#define PROVEN (ALL(AGREES_WITH_FIRST) && COMPLETE(s[0].bound.id | s[1].bound.id | s[THIRD].bound.id, s[0].bound))
+#define NAMED (s[0].bound.members | s[1].bound.members | s[THIRD].bound.members)
+#define LINEAGES (s[0].bound.id | s[1].bound.id | s[THIRD].bound.id)
+#define AGREES(p, epoch) (s[p].bound.dom && s[p].bound.dom == epoch.dom && !(s[p].bound.members & ~epoch.members))
+#define SAME_DOMAIN(p) (s[p].bound.dom && s[p].bound.dom == s[0].bound.dom)
+#define ACCOUNTED(named, ids) (!((named) & ~(ids)) || !ALL_ACCOUNTED)
+#define PROVEN (ALL(SAME_DOMAIN) && ACCOUNTED(NAMED, LINEAGES))
+#define COUNTS(p) (MEMBER(p) && (!VOTERS_ONLY || (d[s[p].dom].voters & s[p].id)))
+#define MAY_RECOVER (PROVEN && (COUNTS(0) + COUNTS(1) + COUNTS(THIRD) < 2 || !MAJORITY_REFUSED))
 
 inline end_attempt() {
     for (i : 0 .. SLOTS - 1) { s[i].promised = 0 };
@@ -95,7 +100,7 @@ inline record(p) {
     enter(p, a.dom, 1 << NAME(p))
 }
 inline propose(why) {
-    end_attempt(); domains++; a.dom = domains; a.cause = why; set(a.epoch, s[0].bound.dom, s[0].bound.members, 0, 0);
+    end_attempt(); domains++; a.dom = domains; a.cause = why; set(a.epoch, s[0].bound.dom, NAMED, 0, 0);
     d[a.dom].members = 7; d[a.dom].voters = 7; adopt(d[a.dom].list, s[0].list);
     j = MAX(s[0].mark, s[1].mark); j = MAX(j, s[THIRD].mark);
     d[a.dom].token = (state_lost && CLOCK_OR_STATE -> MAX(j, last_token) : j);  /* The clock helps only if it must. */
@@ -122,12 +127,11 @@ active proctype proposer() {
 #define CAN_PROPOSE (domains < DOMAINS && ALL(SAME_LIST) && ALL(RUNS))
 end: do
     :: d_step { CAN_PROPOSE && ALL(HAS_PERMIT) -> propose(PERMIT) }
-    :: d_step { CAN_PROPOSE && PROVEN && (MEMBER(0) + MEMBER(1) + MEMBER(THIRD) < 2 || !MAJORITY_REFUSED) ->
-                wasted = RESUMES && SURVIVES(newest); propose(RECOVERY) }
+    :: d_step { CAN_PROPOSE && MAY_RECOVER -> wasted = RESUMES && SURVIVES(newest); propose(RECOVERY) }
     :: d_step { CAN_PROPOSE -> form(OPERATOR) }
     :: d_step { CAN_PROPOSE && RESUMES && QUORUM(newest) -> form(DISCARD) }
     :: d_step { a.recorded == 7 && !a.abandoned -> newest = a.dom; d[newest].formed = 1;
-                d[newest].quarantine = a.cause != PERMIT && (a.wait || !COMPLETE(a.ids, a.epoch));
+                d[newest].quarantine = a.cause != PERMIT && (a.wait || !ACCOUNTED(a.epoch.members, a.ids));
                 if :: UNREAD -> for (i : 0 .. SLOTS - 1) { set(s[i].bound, 0, 0, 0, 0); s[i].mark = 0 }; skip :: else fi;
                 end_attempt() }
     od
@@ -147,6 +151,8 @@ end: do
                 exit(me); home.saved = home.saved | s[me].id; keep_stale(me, !SAVED_COPY_DETECTED) }
     :: d_step { !RUNS(me) -> home.saved = home.saved & ~s[me].id;
                 s[me].bound.busy = s[me].bound.busy && BOUND_COVERS_RESUMED }
+    /* A stopped member's volume moves to another host. That changes nothing if a clean stop proves the exit. */
+    :: d_step { !RUNS(me) && !CLEAN_STOP_TRUSTED -> restart(me); set(s[me].bound, 0, 0, 0, 0) }
     :: d_step { s[me].stale_dom && !s[me].dom && !s[me].promised ->
                 enter(me, s[me].stale_dom, s[me].stale_id); s[me].stale_dom = 0; s[me].stale_id = 0 }
     /* An acceptor records the initial state, and leaves its old domain for good. */
@@ -156,12 +162,13 @@ end: do
 
     /* A member writes its bound. */
     :: d_step { MEMBER(me) && RUNS(me) && !STORED(me) ->
-                set(s[me].bound, s[me].dom, home.members, s[me].id,
+                j = s[me].id | (s[me].bound.dom == s[me].dom -> s[me].bound.id : 0);
+                set(s[me].bound, s[me].dom, home.members, j,
                     (s[me].bound.dom == s[me].dom && s[me].bound.busy) ||
                     (home.inherited && BOUND_COVERS_REMOVED) || (home.quarantine && BOUND_COVERS_QUARANTINE)) }
 
     /* A leader grants a lock. Its quorum includes node-1 or node-2, whose mark keeps up within the margin. */
-    :: d_step { VOTER(me) && RUNS(me) && !home.quarantine && s[me].bound.dom == s[me].dom && grants < GRANTS &&
+    :: d_step { VOTER(me) && RUNS(me) && SERVES(s[me].dom) && s[me].bound.dom == s[me].dom && grants < GRANTS &&
                 !UNREAD ->
                 grants++; home.token++; last_token = home.token; home.lease = 1;
                 s[me].bound.busy = s[me].bound.busy || BOUND_BEFORE_GRANT;
@@ -173,7 +180,12 @@ end: do
                 !EXCLUDES(d[newest].list, me) && joins < JOINS ->
                 enter(me, newest, 8 << joins); joins++; ids_of[NAME(me)] = ids_of[NAME(me)] | s[me].id;
                 home.members = home.voters | s[me].id; s[me].mark = MAX(s[me].mark, home.token);
-                set(s[me].bound, 0, 0, 0, 0) }
+                if
+                :: s[me].bound.dom == newest && EPOCH_CARRIED ->
+                   s[me].bound.id = s[me].bound.id | s[me].id * JOIN_ANNOUNCED;
+                   s[me].bound.busy = s[me].bound.busy && BOUND_CARRIED
+                :: else -> set(s[me].bound, 0, 0, 0, 0)
+                fi }
     :: d_step { MEMBER(me) && !VOTER(me) && ANY_OTHER(me, LEADS) && !EXCLUDES(home.list, me) ->
                 home.voters = home.voters & ~ids_of[NAME(me)] | s[me].id; home.members = home.voters;
                 home.inherited = home.lease;
@@ -190,13 +202,14 @@ end: do
     :: d_step { VOTER(me) && s[me].list.gen > home.list.gen -> adopt(home.list, s[me].list) }
 
     /* Faults: the directory is lost or restored, or its volume moves to another host while the process runs on. For a
-     * stopped member, the second step gives up its host with the saved state, and puts a new directory in its place. */
+     * stopped member, the second step gives up its host with the saved state, and puts a new directory in its place.
+     * A clone of the stopped volume would keep its bound, because no node can tell it from the original. */
     :: d_step { !s[me].dom && !s[me].promised && me <= prepared && faults < FAULTS && !UNREAD ->
                 faults++; state_lost = 1; s[me].mark = 0;
                 if :: RESTORE_DETECTED -> set(s[me].bound, 0, 0, 0, 0) :: else -> s[me].bound.busy = 0 fi }
     :: d_step { MEMBER(me) && faults < FAULTS && !UNREAD -> faults++;
-                s[me].id = 0; restart(me);  /* The old id stays in `alive`. */
-                if :: HOST_CHECKED -> set(s[me].bound, 0, 0, 0, 0) :: else fi }
+                if :: (RUNS(me) -> HOST_CHECKED : NO_CLONES) -> set(s[me].bound, 0, 0, 0, 0) :: else fi;
+                s[me].id = 0; restart(me) }  /* The old id stays in `alive`. */
     od
 }
 
@@ -228,6 +241,12 @@ end: do
                 (now.third == open -> VOTER(open) : now.gen > s[open].gen && !VOTER(open)) ->
                 retired = retired | (now.third == open -> (1 << open) - 4 : 1 << open); open = NONE }
 
+    /* All disks return to a cold snapshot from before the grants. The next leader raises the token to the clock. */
+    :: d_step { FAULTS && !faults && domains == 1 && d[1].saved == 7 && d[1].members == 7 && grants && !d[1].lease ->
+                faults = FAULTS; state_lost = 1; for (i : 0 .. 2) { s[i].mark = 0 };
+                d[1].token = 0; d[1].reverted = TOKENS_RAISED }
+    :: d_step { d[1].reverted && QUORUM(1) -> d[1].token = last_token * CLOCK_OR_STATE; d[1].reverted = 0 }
+
     /* One tick: every lease expires, and so does every wait that has begun. */
     :: d_step { for (i : 1 .. DOMAINS) { d[i].lease = 0; d[i].inherited = 0; d[i].quarantine = 0 };
                 for (i : 0 .. SLOTS - 1) { s[i].bound.busy = 0 }; skip }
@@ -241,11 +260,12 @@ end: do
 #define RETIRED_VOTES(p) ((retired & 1 << (p)) && VOTER(p))
 
 active proctype properties() {
-    bit TWO_DOMAINS_GRANT, TOKENS_FALL, RETIRED_NODE_VOTES, RECOVERY_DISCARDS_LOCKS;
+    bit TWO_DOMAINS_GRANT, TOKENS_FALL, RETIRED_NODE_VOTES, RECOVERY_DISCARDS_LOCKS, NEEDS_OPERATOR;
 end: if
     :: ANY_EARLIER(SURVIVES) || (SERVES(newest) && ANY_EARLIER(LEASE)) -> assert(TWO_DOMAINS_GRANT)
     :: SERVES(newest) && d[newest].token < last_token -> assert(TOKENS_FALL)
     :: ANY_OTHER(0, RETIRED_VOTES) -> assert(RETIRED_NODE_VOTES)
+    :: domains == 1 && !faults && prepared == 2 && ALL(RUNS) && !SURVIVES(1) && !MAY_RECOVER -> assert(NEEDS_OPERATOR)
     :: wasted -> assert(RECOVERY_DISCARDS_LOCKS)
     fi
 }
