@@ -2,21 +2,33 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.support.cluster import PROJECT, Cluster, NodeProcess, wait_status
+from tests.support.cluster import PROJECT, Cluster, NodeProcess, run_ticketing, wait_status
 from tests.support.fixtures import MakeCluster
+from tests.support.packages import run
 from tests.support.waiting import until_async
 from tests.workload.load import under_load
 from ticketing.node.peers.handshake import FORMAT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
-OLDER_VERSIONS = [("4eab79b", 1), ("9c2d369", 2), ("6077f92", 2), ("5b25216", 2), ("2abb2ef", 2)]
+RESUMING_VERSIONS = ["0817268"]
+"""These save their state when they stop, so a restart needs no snapshot."""
+OLDER_VERSIONS = [
+    ("4eab79b", 1),
+    ("9c2d369", 2),
+    ("6077f92", 2),
+    ("5b25216", 2),
+    ("2abb2ef", 2),
+    ("0817268", 2),
+]
 """Each commit with its peer link format."""
 
 
@@ -43,7 +55,7 @@ def assert_snapshot_sent(leader: NodeProcess, learner: NodeProcess) -> None:
 
 @pytest.mark.parametrize(("commit", "link_format"), OLDER_VERSIONS)
 async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
-    make_cluster: MakeCluster, previous: Path, link_format: int
+    make_cluster: MakeCluster, previous: Path, commit: str, link_format: int
 ) -> None:
     cluster = make_cluster(program=previous)
     cluster.start()
@@ -66,7 +78,8 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
 
         # An old leader admits an upgraded node.
         assert await restart(first, PROJECT) is old_leader
-        assert_snapshot_sent(old_leader, first)
+        if commit not in RESUMING_VERSIONS:
+            assert_snapshot_sent(old_leader, first)
         assert (await wait_status(first))["links"]["formats"] == {
             old_leader.place: link_format,
             second.place: link_format,
@@ -76,7 +89,8 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
         await transfer_leadership(cluster, first)
         await load.more()
         assert await restart(second, previous) is first
-        assert_snapshot_sent(first, second)
+        if commit not in RESUMING_VERSIONS:
+            assert_snapshot_sent(first, second)
         # Finish the upgrade.
         await restart(second, PROJECT)
         await restart(old_leader, PROJECT)
@@ -84,3 +98,57 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
     for node in cluster.nodes:
         formats = (await wait_status(node))["links"]["formats"]
         assert formats == {other.place: FORMAT for other in cluster.others(node)}
+
+
+TAKE_EACH_KIND = """
+import json, sys, ticketing
+with ticketing.TicketBroker.from_config(sys.argv[1]) as broker:
+    locks = {
+        "seat": broker.lock("seat", lease=250, note="row 4"),
+        "left": broker.lock_all(["left", "right"], lease=250),
+        "pool": broker.semaphore("pool", 1, lease=250),
+        "menu": broker.lock("menu", lease=250, shared=True),
+    }
+    for key, token in json.loads(sys.argv[2]).items():
+        assert broker.release_sync(key, token), key
+    tickets = {key: lock.acquire_sync() for key, lock in locks.items()}
+    for ticket in tickets.values():
+        ticket.detach()
+    print(json.dumps({key: ticket.token for key, ticket in tickets.items()}))
+"""
+
+
+@pytest.mark.parametrize("commit", RESUMING_VERSIONS)
+async def test_new_nodes_resume_a_released_state_and_serve_the_released_programs(
+    make_cluster: MakeCluster, previous: Path
+) -> None:
+    cluster = make_cluster(options=("--tls",), program=previous)
+
+    async def old_program(release: dict[str, int]) -> dict[str, int]:
+        words = (sys.executable, "-c", TAKE_EACH_KIND, cluster.folder, json.dumps(release))
+        return json.loads(await asyncio.to_thread(run, *words, cwd=previous))
+
+    async def old_command(line: str) -> dict[str, Any]:
+        done = await asyncio.to_thread(
+            run_ticketing, *line.split(), "--json", folder=cluster.folder, within_s=90, program=previous
+        )
+        assert done.status == 0, done
+        return json.loads(done.out)
+
+    async def grants() -> list[list[object]]:
+        fields = ("key", "keys", "token", "name", "note", "limit", "shared", "lease_s", "granted_at_ms")
+        listed = await (await cluster.wait_healthy()).admin_request("GET", "/v1/locks")
+        return [[lock.get(field) for field in fields] for lock in listed["locks"]]
+
+    cluster.start()
+    domain = (await wait_status(await cluster.wait_healthy()))["domain"]
+    tokens, before = await old_program({}), await grants()
+    assert len(before) >= len(tokens)
+    await old_command("node stop --all --yes")
+    for node in cluster.nodes:
+        assert await node.ended() == 0
+        node.program = PROJECT
+    cluster.start()
+    assert await grants() == before
+    assert (await old_command("status"))["domain"] == domain
+    assert min((await old_program(tokens)).values()) > max(tokens.values())
