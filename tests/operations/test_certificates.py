@@ -14,6 +14,8 @@ import pytest
 from tests.support.cluster import Cluster, CommandResult, NodeProcess, run_ticketing, wait_status
 from tests.support.fixtures import MakeCluster, OpenSession
 from tests.support.waiting import until, until_async
+from ticketing.admin.client import AdminAccess, call
+from ticketing.admin.errors import AdminError
 from ticketing.config.issuing import NODE_DAYS, Pem, make_ca, make_node_certificate
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -157,15 +159,18 @@ async def test_expired_certificates_are_rotated_without_losing_a_lock(
         node.signal(1)
     await until(lambda: all("reloaded" in node.log.read_text() for node in cluster.nodes), "all have them")
     await until(lambda: datetime.datetime.now(datetime.UTC) > ends, "they expire")
-    for node in cluster.nodes:
-        node.signal(1)
     await until(
         lambda: all("certificate unfit" in node.log.read_text() for node in cluster.nodes),
         "all nodes log the expiry",
     )
     assert (await session.extend(held.token, 250, b"held")).what == "X", "open connections survive expiry"
-    refused = await command(cluster, "acquire", "k", "--wait", "1")
-    assert "certificate has expired" in refused.error, refused
+    for words in (("acquire", "k", "--wait", "1"), ("status",)):
+        refused = await command(cluster, *words)
+        assert "error: a certificate has expired" in refused.error, refused
+        assert "hint: run `ticketing cert rotate`" in refused.error, refused
+    probe = AdminAccess((), "", "insecure-skip-verify")
+    with pytest.raises(AdminError, match="HTTP status 503"):
+        await asyncio.to_thread(call, probe, leader.admin, "GET", "/readyz")
 
     renewed = await asyncio.to_thread(
         run_ticketing, "cert", "rotate", "--dir", cluster.folder, folder=cluster.folder

@@ -23,7 +23,14 @@ import msgspec
 
 from ticketing.admin import names, port_forward
 from ticketing.admin.diagnosis import ClusterState, Diagnosis, diagnose
-from ticketing.admin.errors import DNS_HINT, AdminError, NameNotResolvedError, tls_reason
+from ticketing.admin.errors import (
+    DNS_HINT,
+    EXPIRED_HINT,
+    AdminError,
+    NameNotResolvedError,
+    says_expired,
+    tls_reason,
+)
 from ticketing.admin.models import ErrorBody, NodeStatus, parse
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.platforms import Platform, in_pod
@@ -191,7 +198,10 @@ class AdminClient:
             raise AdminError("unreachable", f"{address}: no answer within {timeout_s:.3g} s") from None
         except aiohttp.ClientConnectorError as error:
             code = "tls" if isinstance(error, aiohttp.ClientSSLError) else "unreachable"
-            raise AdminError(code, f"{address}: {_connect_reason(error.__cause__)}") from None
+            reason = _connect_reason(error.__cause__)
+            raise AdminError(
+                code, f"{address}: {reason}", EXPIRED_HINT if says_expired(reason) else ""
+            ) from None
         except (aiohttp.ClientResponseError, aiohttp.http.HttpProcessingError):
             raise _invalid_response(address, "expected HTTP") from None
         except (aiohttp.ClientError, OSError, ValueError):
@@ -263,6 +273,9 @@ def diagnose_replies(replies: Sequence[Reply]) -> Diagnosis:
         hint = _dns_hint(replies[0].address)
         advice = f"{hint[0].upper()}{hint[1:]}."
         return Diagnosis(ClusterState.NO_RESPONSE, "the DNS lookup of every node's name failed", advice)
+    if not statuses_of(replies) and any(says_expired(reply.error) for reply in replies):
+        cause, advice = "a certificate has expired, so new connections fail", f"To fix that, {EXPIRED_HINT}."
+        return Diagnosis(ClusterState.NO_RESPONSE, cause, advice, "ticketing cert rotate")
     return diagnose(statuses_of(replies), [reply.name for reply in replies], platform=platform_of(replies))
 
 
@@ -271,6 +284,8 @@ def require_any(replies: list[Reply]) -> list[Reply]:
     if any(reply.body is not None for reply in replies):
         return replies
     reasons = "; ".join(f"{reply.name} {reply.error}" for reply in replies)
+    if says_expired(reasons):
+        raise AdminError("tls", f"a certificate has expired: {reasons}", EXPIRED_HINT)
     for reply in replies:
         if reply.error is not None and reply.error.refused:
             hint = reply.error.hint or "check that the token and the CA in admin.toml belong to this cluster"

@@ -11,6 +11,10 @@ DNS_HINT = (
     "check the name servers in /etc/resolv.conf and the configured host names; "
     "under Compose or Kubernetes, a node's name resolves only while its container runs"
 )
+EXPIRED_HINT = (
+    "run `ticketing cert rotate` (with --ca if `ticketing cert show` lists the CA as expired), or renew the"
+    " certificate at your own CA; if the dates are valid, check this machine's clock"
+)
 
 
 class AdminError(Exception):
@@ -42,6 +46,11 @@ class AdminError(Exception):
 
 class NameNotResolvedError(AdminError):
     """A node's host name could not be resolved, which says nothing about the node. The code is `unreachable`."""
+
+
+def says_expired(reason: object) -> bool:
+    """Return whether an error or its text has OpenSSL's words for an expired certificate or CA."""
+    return "certificate has expired" in str(reason)
 
 
 def tls_reason(error: ssl.SSLError) -> str:

@@ -50,6 +50,8 @@ DESCRIPTORS_RESERVED = 128
 """Descriptors reserved for peers, files and admin connections."""
 CLIENTS_MIN = 16
 CERTIFICATE_CHECK_S = 3600.0
+EXPIRY_POLL_S = 2.0
+"""Between two checks, the node compares the expiry with its clock this often, because readiness depends on it."""
 CERTIFICATE_WARN_MS = 14 * 24 * 3600 * 1000
 """The log warns about a certificate this long before it expires."""
 WATCH_S = 10.0
@@ -320,7 +322,12 @@ class Service:
     async def _watch_certificate(self) -> None:
         while True:
             await self._check_certificate()
-            await asyncio.sleep(CERTIFICATE_CHECK_S)
+            next_s = self._loop.time() + CERTIFICATE_CHECK_S
+            while self._loop.time() < next_s:
+                await asyncio.sleep(EXPIRY_POLL_S)
+                ends_ms = self.certificate_ends_ms
+                if ends_ms and ends_ms < self.shell.wall_ns() // MS and not self.certificate_fault:
+                    break
 
     async def _check_certificate(self) -> None:
         contexts = self.shell.tls

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.admin.errors import DNS_HINT
+from ticketing.admin.errors import DNS_HINT, EXPIRED_HINT, says_expired
 from ticketing.cli.arguments import client_access
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.locking.explain import describe_holder, describe_state, show_wait, with_diagnosis
@@ -245,6 +245,8 @@ def _unreachable(broker: TicketBroker, access: Access) -> CommandFailed:
         f"\n  {addr}: {errors[addr].detail if addr in errors else 'not serving'}" for addr in access.addrs
     )
     if all(addr in errors and errors[addr].kind == "tls" for addr in access.addrs):
+        if says_expired(details):
+            return CommandFailed(f"a certificate has expired{details}", ExitCode.REFUSED, hint=EXPIRED_HINT)
         return CommandFailed(
             f"no node's certificate is trusted{details}",
             ExitCode.REFUSED,

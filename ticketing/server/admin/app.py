@@ -31,6 +31,7 @@ from ticketing.server.admin.messages import (
     read_query,
 )
 from ticketing.server.admin.metrics import MetricsPage
+from ticketing.server.admin.readiness import Readiness
 from ticketing.server.admin.sessions import SessionRoutes
 from ticketing.server.admin.status_json import status_json
 from ticketing.server.admin.stream import EventStream
@@ -82,6 +83,7 @@ class AdminServer:
         self._process_status = process_status
         self._reload = reload
         self._open = _OPEN | {"/metrics"} if settings().metrics_open else _OPEN
+        self._readiness = Readiness()
         self._commands = CommandRunner(log)
         self._stream = EventStream(node, self._is_read_only)
         self._connections = AdminConnections(log)
@@ -157,10 +159,8 @@ class AdminServer:
         return json_response({"live": True})
 
     async def _readyz(self, request: web.Request) -> web.Response:
-        status = self._node.status()
-        ready = status.ready
-        if request.query.get("voter") == "true":
-            ready = ready and status.role in ("leader", "follower") and not status.stopping
+        status = replace(self._node.status(), process=self._process_status())
+        ready = self._readiness.check(status, voter=request.query.get("voter") == "true")
         return json_response({"ready": ready}, status=200 if ready else 503)
 
     async def _status(self, request: web.Request) -> web.Response:

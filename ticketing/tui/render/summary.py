@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ticketing.admin.diagnosis import ClusterState
+from ticketing.admin.errors import says_expired
 from ticketing.admin.models import Change, NodeStatus
 from ticketing.tui.events import Event
 from ticketing.tui.model import Snapshot
@@ -82,7 +83,7 @@ def problems(snapshot: Snapshot, width: int, glyphs: Glyphs) -> list[list[Line]]
     """Return each problem wrapped to `width`: the diagnosis, replacements in progress, then the other faults."""
     cluster, diagnosis = snapshot.cluster, snapshot.cluster.health.diagnosis
     found = []
-    if cluster.refused:
+    if cluster.refused and not says_expired(diagnosis.cause):
         found.append(("authentication failed: check the token and the CA in admin.toml", Tone.BAD))
     elif diagnosis.advice:
         found.append((str(diagnosis), Tone.BAD))
