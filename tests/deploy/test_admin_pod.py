@@ -3,47 +3,61 @@
 import base64
 import datetime
 import json
-import time
 import tomllib
+import uuid
 
 import msgspec
 import pytest
 from cryptography import x509
 
-from tests.deploy.generate import init, pod_hosts
-from ticketing.admin.diagnosis import ClusterState, Diagnosis
+from ticketing.admin.client import Reply
 from ticketing.admin.errors import AdminError
 from ticketing.cli.credentials.delivery import delivery_for
 from ticketing.cli.errors import CommandFailed
-from ticketing.cli.procedures import admin_pod
+from ticketing.cli.procedures import admin_pod, chart_directory
 from ticketing.config import replacement
 from ticketing.config.credentials.certificate_files import host_names, renew_certificates, signing_ca
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.issuing import make_ca, make_node_certificate
 from ticketing.config.load import load_node
 from ticketing.deploy.kubernetes import CHART_VALUES, api, secrets, store
+from ticketing.deploy.kubernetes.release import STATE, Release, Settings
 from ticketing.inputs.problems import ConfigError
 from ticketing.node.settings import NodeList
 
 pytestmark = pytest.mark.slow
+
+SERVING = {"domain": "1.a", "role": "leader", "serving": True}
+WAITING = {"domain": "1.a", "role": "leader", "serves_in_s": 250}
 
 
 class Namespace:
     """The objects of the release `locks`, by name."""
 
     def __init__(self, directory, monkeypatch):
-        self.objects, self.writes, self.skips = {}, [], 0
+        self.objects, self.writes, self.skips, self.errors = {}, [], 0, []
+        self.status = None
+        """What every node responds."""
         self._directory, self._monkeypatch, self._pods = directory, monkeypatch, 0
         monkeypatch.setattr(api, "get", lambda path: self.objects.get(path.rpartition("/")[2]))
         monkeypatch.setattr(api, "apply", self._write)
         monkeypatch.setattr(api, "merge", self._merge)
         monkeypatch.setattr(api, "KUBELET_DELAY_S", 0)
-        monkeypatch.setattr(admin_pod, "_serve_at_once", self._skip)
-        monkeypatch.setattr(admin_pod, "_until_done", lambda step: step())
+        monkeypatch.setattr(api, "delete", lambda path, _uid: self.objects.pop(path.rpartition("/")[2]))
+        monkeypatch.setattr(admin_pod, "end_quarantine", self._skip)
+        monkeypatch.setattr(admin_pod, "fetch_statuses", self._statuses)
+        monkeypatch.setattr(admin_pod, "report_error", self.errors.append)
+
+    def _statuses(self, access):
+        return [
+            Reply(name, address, self.status and self.status | {"place": name})
+            for name, address in access.nodes
+        ]
 
     def _write(self, path, value, **_):
         self.writes.append(name := path.rpartition("/")[2])
-        self.objects[name] = value | {"metadata": {"resourceVersion": str(len(self.writes))}}
+        metadata = self.objects.get(name, {}).get("metadata", {}) | value.get("metadata", {})
+        self.objects[name] = value | {"metadata": metadata | {"resourceVersion": str(len(self.writes))}}
 
     def _merge(self, path, fields):
         old = self.objects.get(path.rpartition("/")[2], {})
@@ -62,14 +76,34 @@ class Namespace:
         """Apply the values in a new pod, and return its cluster directory."""
         defaults = dict.fromkeys(("own_certificate", "own_credentials", "gateway", "monitoring"), False)
         defaults |= {"name": "locks", "namespace": "shop", "cluster_domain": "local", "gateway_hosts": []}
-        release = store.Release(
-            settings=store.Settings(settings or {}, json.dumps(settings)), **defaults | {"nodes": 3} | values
+        release = Release(
+            settings=Settings(settings or {}, json.dumps(settings)), **defaults | {"nodes": 3} | values
         )
         self._monkeypatch.setenv(CHART_VALUES, msgspec.json.encode(release).decode())
         self._pods += 1
         (home := self._directory / f"pod-{self._pods}").mkdir()
-        admin_pod.apply_values(release, home / "cluster", print)
+        self.pod = admin_pod.AdminPod(release, home / "cluster", print)
+        self.run_once()
         return ClusterDirectory(home / "cluster")
+
+    def run_once(self):
+        """Make one pass of the loop, and raise the first error that it logs."""
+        self.errors.clear()
+        self.pod.run_once()
+        if self.errors:
+            raise self.errors[0]
+
+    def add_pod(self, number, *, worker="a", running=False, ready=False, revision="old"):
+        self.objects[f"locks-node-{number}"] = {
+            "metadata": {"uid": str(uuid.uuid4()), "labels": {"controller-revision-hash": revision}},
+            "spec": {"nodeName": worker},
+            "status": {
+                "conditions": [{"type": "Ready", "status": str(ready)}],
+                "containerStatuses": [
+                    {"name": "ticketing", "state": {"running" if running else "waiting": {}}}
+                ],
+            },
+        }
 
 
 @pytest.fixture
@@ -84,6 +118,7 @@ def renew(cluster):
 
 
 def test_credentials_are_made_once_and_only_their_maker_skips_the_wait(namespace):
+    namespace.status = WAITING
     cluster = namespace.start_pod()
     assert (namespace.writes[0], namespace.skips) == ("locks-cluster", 1)
     assert namespace.objects["locks"]["spec"] == {"minAvailable": 2}
@@ -94,7 +129,8 @@ def test_credentials_are_made_once_and_only_their_maker_skips_the_wait(namespace
 
 
 def test_credentials_of_the_user_never_skip_the_wait(namespace, tmp_path, monkeypatch):
-    monkeypatch.setattr(admin_pod, "CREDENTIALS_MOUNT", tmp_path)
+    namespace.status = WAITING
+    monkeypatch.setattr(chart_directory, "CREDENTIALS_MOUNT", tmp_path)
     for key in ("client-token", "admin-token"):
         (tmp_path / key).write_text(f"the-users-{key}\n")
     with pytest.raises(ConfigError, match="needs the key peer-secret"):
@@ -124,7 +160,9 @@ def test_settings_are_applied_and_removed_and_a_bad_one_changes_nothing(namespac
 
 
 def test_budget_follows_the_voters_when_the_chart_has_fewer_pods(namespace):
+    namespace.status = SERVING
     namespace.start_pod(nodes=5)
+    namespace.status = None
     del namespace.objects["locks"]
     with pytest.raises(CommandFailed, match="has nodes=3, but the cluster has 5 voters"):
         namespace.start_pod(nodes=3)
@@ -155,6 +193,7 @@ def test_a_lost_or_damaged_directory_does_not_replace_the_credentials(namespace)
 
 def test_gateway_and_prometheus_get_only_what_they_need(namespace):
     cluster = namespace.start_pod(gateway=True, gateway_hosts=["locks-gateway"], monitoring=True)
+    assert namespace.writes.index("locks-monitoring") < namespace.writes.index("locks-nodes")
     gateway = namespace.secret("gateway")
     assert "token" not in tomllib.loads(gateway["client.toml"].decode())
     assert host_names(x509.load_pem_x509_certificate(gateway["tls.crt"])) == ["locks-gateway"]
@@ -165,24 +204,32 @@ def test_gateway_and_prometheus_get_only_what_they_need(namespace):
     assert namespace.secret("gateway")["tls.crt"] != gateway["tls.crt"]
 
 
-def test_certificate_of_the_user_must_list_every_pod_and_is_read_in_place(namespace, tmp_path, monkeypatch):
-    for module in (admin_pod, secrets, store):
+@pytest.fixture
+def issue(tmp_path, monkeypatch):
+    """Return a function that fills `tls.existingSecret` from a new CA, and returns that CA."""
+    for module in (chart_directory, secrets, store):
         monkeypatch.setattr(module, "TLS_MOUNT", tmp_path)
-    now, hosts = (
-        datetime.datetime.now(datetime.UTC),
-        [f"locks-node-{n}.locks.shop.svc.local" for n in (1, 2, 3)],
-    )
-    ca = make_ca("issuer", now)
 
-    def issue(names):
-        files = (ca.certificate, *make_node_certificate(ca, "nodes", names, now))
+    def issue(nodes=3):
+        now, hosts = (
+            datetime.datetime.now(datetime.UTC),
+            [f"locks-node-{n + 1}.locks.shop.svc.local" for n in range(nodes)],
+        )
+        ca = make_ca("issuer", now)
+        files = (ca.certificate, *make_node_certificate(ca, "nodes", hosts, now))
         for name, content in zip(("ca.crt", "tls.crt", "tls.key"), files, strict=True):
             (tmp_path / name).write_bytes(content)
+        return ca
 
-    issue(hosts[:2])
+    return issue
+
+
+def test_certificate_of_the_user_must_list_every_pod_and_is_read_in_place(namespace, tmp_path, issue):
+    namespace.status = SERVING
+    issue(2)
     with pytest.raises(ConfigError, match="locks-node-3"):
         namespace.start_pod(own_certificate=True)
-    issue(hosts)
+    ca = issue()
     cluster = namespace.start_pod(own_certificate=True)
     assert (
         tomllib.loads(namespace.secret("nodes")["node-1.toml"].decode())["tls"]["key"]
@@ -203,18 +250,151 @@ def test_certificate_of_the_user_must_list_every_pod_and_is_read_in_place(namesp
         namespace.start_pod()
 
 
+def test_secrets_trust_both_cas_until_every_node_has_changed_over(namespace, issue):
+    def trusted():
+        (bundle,) = {namespace.secret(name)["client.ca.pem"] for name in ("client", "nodes", "gateway")}
+        assert namespace.secret("monitoring")["ca.pem"] == bundle
+        return x509.load_pem_x509_certificates(bundle)
+
+    old, values = issue(), {"own_certificate": True, "gateway": True, "monitoring": True}
+    namespace.start_pod(**values)
+    new = issue()
+    namespace.run_once()
+    assert trusted() == [new.parsed, old.parsed]
+    namespace.start_pod(**values)
+    assert trusted() == [new.parsed, old.parsed]
+    namespace.status = SERVING
+    namespace.run_once()
+    assert trusted() == [new.parsed]
+
+
 @pytest.mark.parametrize(
-    ("states", "left_s", "ended"),
+    ("statuses", "within_s", "ended"),
+    [([WAITING, WAITING], 200, 1), ([SERVING, WAITING], 200, 0), ([WAITING], 0, 0)],
+)
+def test_only_the_first_wait_is_ended_and_only_in_time(namespace, monkeypatch, statuses, within_s, ended):
+    monkeypatch.setattr(admin_pod, "SKIP_WITHIN_S", within_s)
+    namespace.start_pod()
+    for namespace.status in statuses:
+        namespace.run_once()
+    assert namespace.skips == ended
+
+
+@pytest.mark.parametrize("same_pod", [True, False])
+def test_a_pod_that_never_had_a_worker_proves_that_no_lease_exists(namespace, monkeypatch, same_pod):
+    namespace.add_pod(3, worker=None)
+    with monkeypatch.context() as late:
+        late.setattr(admin_pod, "SKIP_WITHIN_S", 0)
+        namespace.start_pod()
+    if not same_pod:
+        namespace.add_pod(3, worker=None)
+    namespace.run_once()
+    namespace.add_pod(3)
+    namespace.status = WAITING
+    namespace.run_once()
+    assert namespace.skips == same_pod
+
+
+def test_only_a_first_install_turns_auto_recover_on(namespace):
+    def setting(*values):
+        namespace.start_pod(*values)
+        return tomllib.loads(namespace.secret("nodes")["node-2.toml"].decode())["cluster"].get("auto_recover")
+
+    off = {"cluster": {"auto_recover": False}}
+    assert [setting(), setting(off), setting()] == [True, False, True]
+    # Version 1.1.0 wrote no state.
+    cluster = namespace.start_pod(off)
+    (cluster.root / STATE).unlink()
+    delivery_for(cluster).publish()
+    assert setting() is None
+
+
+def test_an_idle_pass_writes_nothing_and_needs_no_lock(namespace):
+    namespace.status = SERVING
+    cluster = namespace.start_pod(gateway=True, gateway_hosts=["locks-gateway"], monitoring=True)
+    namespace.writes.clear()
+    with cluster.lock():
+        namespace.run_once()
+    assert (namespace.writes, namespace.pod.problems) == ([], {})
+
+
+def test_deleted_and_edited_objects_come_back_without_unfinished_edits(namespace):
+    cluster = namespace.start_pod()
+    before = {name: namespace.secret(name) for name in ("cluster", "nodes", "client")}
+    (cluster.root / "node-1/node.toml").write_text("a draft")
+    del namespace.objects["locks-cluster"], namespace.objects["locks-nodes"]
+    namespace.objects["locks-client"]["data"] = namespace.objects["locks"]["spec"] = {}
+    namespace.run_once()
+    assert {name: namespace.secret(name) for name in before} == before
+    assert namespace.objects["locks"]["spec"] == {"minAvailable": 2}
+
+
+@pytest.mark.parametrize(("days", "renewed"), [(91, False), (89, True), (-0.01, True)])
+def test_certificates_are_renewed_without_nodes_and_without_unfinished_edits(
+    namespace, monkeypatch, days, renewed
+):
+    cluster = namespace.start_pod(gateway=True, gateway_hosts=["locks-gateway"])
+    with monkeypatch.context() as short:
+        short.setattr("ticketing.config.issuing.NODE_DAYS", days)
+        renew(cluster)
+    (cluster.root / "node-1/node.toml").write_text("a draft")
+    namespace.run_once()
+    for pem in (namespace.secret("nodes")["node-3.pem"], namespace.secret("gateway")["tls.crt"]):
+        left = x509.load_pem_x509_certificate(pem).not_valid_after_utc - datetime.datetime.now(datetime.UTC)
+        assert (left.days > 365) == renewed
+
+
+def test_a_secret_of_the_user_is_never_changed(namespace):
+    namespace.objects["locks-client"] = {"metadata": {}, "data": secrets.encoded({"client.toml": b"mine"})}
+    with pytest.raises(AdminError, match="locks-client, because it exists and the chart did not make it"):
+        namespace.start_pod()
+    assert ("locks-client" in namespace.writes, "locks-nodes" in namespace.writes) == (False, True)
+    del namespace.objects["locks-client"]
+    assert namespace.pod.run_once()
+
+
+@pytest.mark.parametrize(
+    ("pod", "status", "another_is_ready", "deleted"),
     [
-        (["NO_RESPONSE", "WAITING_FOR_LEASES", "WAITING_FOR_LEASES"], 60, 1),
-        (["SERVING", "WAITING_FOR_LEASES"], 60, 0),
-        (["WAITING_FOR_LEASES"], 0, 0),
+        ({}, None, False, True),
+        ({"running": True}, {"domain": None}, False, True),
+        ({"worker": None}, None, True, True),
+        ({"revision": "new"}, None, False, False),
+        ({"running": True}, {"domain": "1.a"}, False, False),
+        ({"running": True}, None, False, False),
+        ({}, None, True, False),
     ],
 )
-def test_only_the_first_wait_is_ended_and_only_in_time(tmp_path, monkeypatch, states, left_s, ended):
-    calls, diagnoses = [], (Diagnosis(ClusterState[state], "", "") for state in states)
-    monkeypatch.setattr(admin_pod, "fetch_statuses", lambda _: [])
-    monkeypatch.setattr(admin_pod, "diagnose_replies", lambda _: next(diagnoses))
-    monkeypatch.setattr(admin_pod, "end_quarantine", lambda *arguments: calls.append(arguments))
-    admin_pod._serve_at_once(init(tmp_path, pod_hosts()), time.monotonic() + left_s)
-    assert len(calls) == ended
+def test_only_an_outdated_pod_without_a_member_is_deleted(namespace, pod, status, another_is_ready, deleted):
+    namespace.objects["locks-node"] = {
+        "metadata": {"generation": 2},
+        "spec": {"updateStrategy": {"rollingUpdate": {"partition": 0}}},
+        "status": {"observedGeneration": 2, "updateRevision": "new"},
+    }
+    namespace.status = status
+    namespace.add_pod(1, **pod)
+    namespace.add_pod(3, revision="new", running=True, ready=another_is_ready)
+    namespace.start_pod()
+    assert ("locks-node-1" not in namespace.objects) == deleted
+
+
+def test_a_cluster_that_never_formed_takes_another_size_and_keeps_its_credentials(namespace):
+    def credentials():
+        return tomllib.loads(namespace.secret("client")["client.toml"].decode())["token"], namespace.secret(
+            "monitoring"
+        )
+
+    namespace.start_pod(monitoring=True)
+    before = credentials()
+    for number in (1, 2):
+        namespace.add_pod(number, running=True)
+    with pytest.raises(CommandFailed, match="locks-node-2 may still serve"):
+        namespace.start_pod(nodes=1, monitoring=True)
+    del namespace.objects["locks-node-2"]
+    namespace.run_once()
+    assert "node-2.toml" not in namespace.secret("nodes")
+    namespace.status = WAITING
+    namespace.run_once()
+    assert (credentials(), namespace.skips, "locks-node-1" in namespace.objects) == (before, 0, False)
+    with pytest.raises(CommandFailed, match="has nodes=3, but the cluster has 1 voters"):
+        namespace.start_pod()

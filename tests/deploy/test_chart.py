@@ -15,7 +15,7 @@ from tests.support.packages import dist
 from tests.support.source_tree import PROJECT
 from ticketing.config.models import NodeFile
 from ticketing.deploy.files import render
-from ticketing.deploy.kubernetes.store import Release
+from ticketing.deploy.kubernetes.release import Release
 from ticketing.deploy.monitoring import RUNBOOKS
 
 pytestmark = pytest.mark.slow
@@ -62,8 +62,14 @@ def test_chart_is_valid_repeatable_and_restricted(values):
         assert item["metadata"]["namespace"] == "shop"
         if not item["apiVersion"].startswith("monitoring."):
             kubernetes_validate.validate(item, "1.29", strict=True)
+        if kind == "PodDisruptionBudget":
+            assert item["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow"
         if kind in ("Pod", "Deployment", "StatefulSet"):
             pod = item["spec"].get("template", item)["spec"]
+            metadata = item["spec"].get("template", item)["metadata"]
+            labels, annotations = metadata["labels"], metadata["annotations"]
+            assert annotations["kubectl.kubernetes.io/default-container"] == pod["containers"][0]["name"]
+            assert ("team" in labels) == ("note" in annotations) == bool(values)
             assert pod["securityContext"]["runAsNonRoot"]
             assert ("serviceAccountName" in pod) == pod.get("automountServiceAccountToken", True)
             for container in (*pod.get("initContainers", ()), *pod["containers"]):
@@ -112,7 +118,7 @@ def test_optional_objects_have_the_values():
     assert address.replace("${1}", "ticketing-node-2") == f"{release.host(2)}:7225"
     # A rule without peers would admit everybody.
     assert [bool(rule["from"]) for rule in found["NetworkPolicy", "ticketing"]["spec"]["ingress"]] == [True]
-    assert release.settings.tables == {"node": {"stop_wait_s": 600}, "limits": {"keys": 2_000_000}}
+    assert release.settings.tables == {"node": {"stop_wait_s": 5}, "limits": {"keys": 2_000_000}}
 
 
 @pytest.mark.parametrize(
@@ -124,6 +130,9 @@ def test_optional_objects_have_the_values():
         ("settings.log.levle=debug", "levle"),
         ("settings.node.stop_wait_s=601", "stop_wait_s"),
         ("tls.existingSecret=own,gateway.enabled=true", "gateway.tlsSecret"),
+        ("gateway.enabled=true,gateway.tlsSecret=ticketing-gateway", "gateway.tlsSecret cannot be"),
+        ("tls.existingSecret=ticketing-nodes", "tls.existingSecret cannot be"),
+        ("credentials.existingSecret=ticketing-client", "credentials.existingSecret cannot be"),
         (f"fullnameOverride={'a' * 47}", "fullnameOverride"),
     ],
 )

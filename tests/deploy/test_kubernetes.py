@@ -43,7 +43,7 @@ def test_objects_match_the_schema_and_the_cluster(tmp_path, count, version):
     mounted, original = (
         load_node(path).settings for path in (tmp_path / "node-1.toml", directory / "node-1")
     )
-    assert mounted.node == replace(original.node, stop_wait_ns=600 * SECOND)
+    assert mounted.node == replace(original.node, stop_wait_ns=5 * SECOND)
     assert mounted.admin_tokens == original.admin_tokens
     assert (mounted.node.token_revision > 0) == (count > 1)
     assert mounted.node.named_tokens == (("s" * 16, Rights("billing", (b"b/",), 5)),)
@@ -58,13 +58,17 @@ def test_kubernetes_cannot_cost_the_cluster_its_majority(tmp_path):
     pod, labels = spec["template"]["spec"], spec["template"]["metadata"]["labels"]
     (container,) = pod["containers"]
     assert (spec["updateStrategy"]["type"], spec["podManagementPolicy"]) == ("RollingUpdate", "Parallel")
-    assert budget == {"minAvailable": 2, "selector": {"matchLabels": labels}}
+    assert budget == {
+        "minAvailable": 2,
+        "unhealthyPodEvictionPolicy": "AlwaysAllow",
+        "selector": {"matchLabels": labels},
+    }
     assert (service["clusterIP"], service["publishNotReadyAddresses"], service["selector"]) == (
         "None",
         True,
         labels,
     )
-    assert pod["terminationGracePeriodSeconds"] == 635
+    assert pod["terminationGracePeriodSeconds"] == 40
     (rule,) = pod["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
     assert rule == {"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": labels}}
     liveness = container["livenessProbe"]
@@ -175,6 +179,17 @@ def test_a_volume_is_emptied_only_for_another_installation_of_its_node(tmp_path)
     (volume.secret / "node-2.replace.json").unlink()
     assert volume.prepare()
     assert volume.files() == []
+
+
+def test_a_new_pod_does_not_modify_the_directories_of_a_used_volume(tmp_path):
+    """The node's seal tells a relabel from a move by these times."""
+    volume = Volume(tmp_path)
+    assert volume.prepare(POD_UID="1")
+    (volume.state / "record.json").touch()
+    for folder in (volume.node, volume.state):
+        os.utime(folder, (1, 1))
+    assert volume.prepare(POD_UID="2")
+    assert [folder.stat().st_mtime for folder in (volume.node, volume.state)] == [1, 1]
 
 
 def test_a_new_pod_waits_for_its_files_and_settings_but_a_restarted_one_does_not(tmp_path):

@@ -1,12 +1,13 @@
 """An application that holds one lock and contends for another: `python client.py CLIENT_TOML`.
 
-It runs inside the lab, with only the installed package. It prints `holding`, then `granted TOKEN` for each contended
-grant, and `released` after SIGTERM. Any error, overlap or lost lock prints a traceback and ends it.
+It runs inside the lab, with only the installed package. It prints `holding`, then `granted TOKEN SECONDS` for each
+contended grant, and `released` after SIGTERM. Any error, overlap or lost lock ends it with a traceback.
 """
 
 import asyncio
 import signal
 import sys
+import time
 
 from ticketing import TicketBroker
 
@@ -21,7 +22,7 @@ async def main():
                 inside.append(ticket)
                 await asyncio.sleep(0.2)
                 assert inside == [ticket], "two holders"
-                print("granted", ticket.token, flush=True)
+                print("granted", ticket.token, time.monotonic(), flush=True)
                 inside.clear()
 
     contenders = asyncio.gather(contend(), contend())

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+from itertools import pairwise
 from pathlib import Path
 
 from tests.deploy.lab.machines import wait_for
@@ -125,6 +126,8 @@ class Operator:
             self._stop_client()
         assert lines()[-1] == "released"
         assert tokens() == sorted(set(tokens()))
+        times = [float(line.split()[2]) for line in lines() if line.startswith("granted ")]
+        print(f"The longest pause between two grants was {max(b - a for a, b in pairwise(times)):.2f} s.")
 
     def _start_client(self):
         self.machine.write({"/srv/client.py": CLIENT.read_text(), "/srv/client.log": ""})

@@ -180,7 +180,7 @@ def monitoring(
 def admin_pod(*, context: Context) -> int:
     """Run as the main process of the Helm chart's admin pod.
 
-    The chart runs this command. It creates or updates the release's Secrets, applies the chart's values, and idles.
+    The chart runs this command. It applies the chart's values, and then maintains the Secrets and certificates.
     """
     from ticketing.cli.procedures.admin_pod import run_admin_pod
 

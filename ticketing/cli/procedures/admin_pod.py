@@ -1,58 +1,52 @@
-"""The main process of the Helm chart's admin pod.
+"""The main process of the Helm chart's admin pod: a loop that applies the values and repairs the release.
 
-It applies the chart's values to the cluster directory once, and then idles, so that operators can run commands
-beside that directory. Changed values restart the pod.
+Every step can be repeated, and changes nothing if nothing is wrong. Changed values restart the pod. Operators run
+commands beside the loop, so it reads a copy of the stored directory, and takes the lock only to change something.
+
+Invariant: the pod never forms a domain. It ends a wait for old leases only if no lease can exist.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
-import shutil
-import signal
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import NoReturn
+from typing import NoReturn, ParamSpec
 
-import msgspec
-
-from ticketing.admin.client import diagnose_replies, fetch_statuses
+from ticketing.admin.client import AdminAccess, Reply, diagnose_replies, fetch_statuses, statuses_of
 from ticketing.admin.diagnosis import ClusterState
 from ticketing.admin.errors import AdminError
-from ticketing.certificates import NodeCertificate
-from ticketing.cli.credentials import named
-from ticketing.cli.credentials.delivery import delivery_for
 from ticketing.cli.errors import CommandFailed, report_error, say, warn
 from ticketing.cli.options import admin_access
+from ticketing.cli.procedures import chart_directory
 from ticketing.cli.procedures.driver import Driver
 from ticketing.cli.procedures.form import end_quarantine
 from ticketing.cli.procedures.model import ResizeGoal
 from ticketing.cli.result import Result
-from ticketing.config.credentials.named_files import find_named
-from ticketing.config.credentials.revisions import record_revision
+from ticketing.config.credentials.exports import prepare_exports
 from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.directory.create import plan_cluster, write_cluster
-from ticketing.config.directory.journal import Changes
-from ticketing.config.edit import edited, replace_file, set_values
-from ticketing.config.load import load_node
-from ticketing.config.models import READ_ONLY, SECRET_CHARS_MIN, NamedToken
+from ticketing.config.directory.journal import DirectoryBusy
 from ticketing.config.node_list import local_list
-from ticketing.config.replacement import unfinished_replacements
-from ticketing.deploy.kubernetes import store
-from ticketing.deploy.kubernetes.secrets import TLS_MOUNT
-from ticketing.deploy.kubernetes.store import Release, Settings
-from ticketing.inputs.addresses import parse_address
+from ticketing.deploy.kubernetes import api, store
+from ticketing.deploy.kubernetes.pods import read_pods, stuck_pods, wanted_revision
+from ticketing.deploy.kubernetes.release import (
+    Release,
+    ReleaseState,
+    read_state,
+)
 from ticketing.inputs.client_file import ConnectionFlags
-from ticketing.inputs.files import read_text
-from ticketing.inputs.layout import ADMIN_FILE, CA_FOLDER, CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE, TLS_FOLDER
-from ticketing.inputs.problems import ConfigError, config_error
+from ticketing.inputs.layout import CLUSTER_FOLDER
+from ticketing.inputs.problems import ConfigError
 from ticketing.node.state.initial import QUARANTINE_S
-from ticketing.units import MS
 
-CREDENTIALS_MOUNT = Path("/etc/ticketing-credentials")
+P = ParamSpec("P")
+
 READY_FILE = Path("ready")
-RETRY_S = 5.0
+IDLE_S, RETRY_S = 10.0, 2.0
+"""The pause between two passes, and the pause while the pod waits for something."""
 
 SKIP_WITHIN_S = QUARANTINE_S - 50
 """How long after making the credentials this process may end the wait for old leases.
@@ -60,181 +54,216 @@ SKIP_WITHIN_S = QUARANTINE_S - 50
 No domain can have granted a lock with them before `QUARANTINE_S` has passed. The rest is a margin for the request.
 """
 
-_TLS_KEYS = {"ca": "ca.crt", "certificate": "tls.crt", "key": "tls.key"}
-"""The key in cert-manager's Secret for each file under `[tls]`."""
-
 
 def run_admin_pod(emit: Callable[[Result], None]) -> NoReturn:
-    """Apply the values, mark the pod as ready, and idle."""
-    release = Release.from_environment()
+    """Run the loop, and mark the pod as ready once the values are applied."""
+    pod = AdminPod(Release.from_environment(), Path(CLUSTER_FOLDER).absolute(), emit)
     os.umask(0o077)
     READY_FILE.unlink(missing_ok=True)
-    apply_values(release, Path(CLUSTER_FOLDER).absolute(), emit)
-    READY_FILE.touch()
-    say("The chart's values are applied. Run `ticketing` commands in this pod with `kubectl exec`.")
     while True:
-        signal.pause()
+        if pod.run_once() and not READY_FILE.exists():
+            READY_FILE.touch()
+            say("The chart's values are applied. Run `ticketing` commands in this pod with `kubectl exec`.")
+        time.sleep(RETRY_S if pod.problems else IDLE_S)
 
 
-def apply_values(release: Release, root: Path, emit: Callable[[Result], None]) -> None:
-    """Bring the cluster directory and the cluster in line with the values. A step that fails is tried again."""
-    skip_until_s = time.monotonic() + SKIP_WITHIN_S
-    is_new = _until_done(partial(_open_directory, release, root))
-    _until_done(partial(_apply_settings, release, root))
-    if is_new and not release.own_credentials:
-        _serve_at_once(root, skip_until_s)
-    _until_done(partial(_resize, release, root, emit))
-    if release.monitoring:
-        _until_done(partial(_add_scrape_token, root))
+class AdminPod:
+    """The state of one admin process."""
 
+    def __init__(self, release: Release, root: Path, emit: Callable[[Result], None]) -> None:
+        self._release, self._root, self._emit = release, root, emit
+        self.problems: dict[str, str] = {}
+        """What the pod waits for, by subject. Each is logged when it changes."""
+        self._opened = self._configured = self._sized = False
+        self._repaired_s = 0.0
+        self._skip_until_s: float | None = None
+        """Set while this process may end the first domain's wait for old leases."""
+        self._first_pods: set[str] = set()
+        """The UIDs of the pods that existed before this process published its new credentials."""
 
-def _until_done(step: Callable[[], bool | None]) -> bool:
-    """Repeat a step until it succeeds. Exiting instead would keep the operator from repairing anything here."""
-    reported = ""
-    while True:
+    def run_once(self) -> bool:
+        """Make one pass, and return whether the values are applied."""
+        self._opened = self._opened or self._attempt(self._open)
+        if not self._opened:
+            return False
+        self._configured = self._configured or self._attempt(
+            chart_directory.apply_values, self._release, self._root
+        )
+        if store.is_stored(self._root):
+            self._repair()
+        # Only once, because an operator shrinks the cluster before lowering the chart's `nodes`.
+        self._sized = self._sized or (self._configured and self._attempt(self._resize))
+        return self._sized
+
+    def _attempt(self, step: Callable[P, None], *arguments: P.args, **options: P.kwargs) -> bool:
+        """Run a step, and return whether it succeeded. Exiting would keep the operator from repairing anything."""
         try:
-            return bool(step())
+            step(*arguments, **options)
+        except DirectoryBusy:
+            self._note(step.__name__, "Waiting for another command to release the cluster directory.")
+            return False
         except (AdminError, CommandFailed, ConfigError) as error:
-            if str(error) != reported:
-                reported = str(error)
+            if str(error) not in self.problems.values():
                 report_error(error)
-        time.sleep(RETRY_S)
+            self.problems[step.__name__] = str(error)
+            return False
+        self.problems.pop(step.__name__, None)
+        return True
 
+    def _note(self, subject: str, text: str) -> None:
+        if text not in self.problems.values():
+            say(text)
+        self.problems[subject] = text
 
-def _open_directory(release: Release, root: Path) -> bool:
-    """Unpack the release's cluster directory, or create one. Return whether it is new."""
-    shutil.rmtree(root, ignore_errors=True)
-    if store.load(release, root):
-        return False
-    hosts = [release.host(number + 1) for number in range(release.nodes)]
-    plan = plan_cluster(nodes=release.nodes, hosts=hosts, now_ms=time.time_ns() // MS)
-    if release.own_credentials:
-        fields = ("client_token", "admin_token", "peer_secret")
-        plan = msgspec.structs.replace(plan, **{field: _credential(field) for field in fields})
-    write_cluster(plan, root)
-    if release.own_certificate:
-        _require_certificate(hosts)
-        for node in plan.places:
-            set_values(
-                root / node.name / NODE_FILE,
-                {f"tls.{key}": str(TLS_MOUNT / name) for key, name in _TLS_KEYS.items()},
-            )
-            shutil.rmtree(root / node.name / TLS_FOLDER)
-        for file in (CLIENT_FILE, ADMIN_FILE):
-            set_values(root / file, {"tls": str(TLS_MOUNT / _TLS_KEYS["ca"])})
-        shutil.rmtree(root / CA_FOLDER)
-    say(f"Created a cluster of {release.nodes} nodes.")
-    return True
+    def _open(self) -> None:
+        begun_s = time.monotonic()
+        if chart_directory.open_directory(self._release, self._root) and not self._release.own_credentials:
+            self._skip_until_s = begun_s + SKIP_WITHIN_S
+            with contextlib.suppress(AdminError):  # The Role of the 1.1.0 chart cannot read pods.
+                pods = read_pods(self._release)
+                self._first_pods = {pod.uid for pod in pods if pod.number <= self._release.nodes}
 
+    # --- repairs
 
-def _credential(field: str) -> str:
-    key = field.replace("_", "-")
-    text = read_text(CREDENTIALS_MOUNT / key).strip() if (CREDENTIALS_MOUNT / key).exists() else ""
-    if len(text) < SECRET_CHARS_MIN:
-        message = f"the Secret needs the key {key}, with at least {SECRET_CHARS_MIN} characters"
-        raise config_error(message, key="credentials.existingSecret")
-    return text
+    def _repair(self) -> None:
+        self._attempt(self._repair_secrets)
+        self._attempt(self._repair_budget)
+        self._attempt(self._check_nodes)
+        self._repaired_s = time.monotonic()
 
+    def _repair_if_due(self) -> None:
+        if time.monotonic() >= self._repaired_s + IDLE_S:
+            self._repair()
 
-def _require_certificate(hosts: list[str]) -> None:
-    paths = [TLS_MOUNT / name for name in _TLS_KEYS.values()]
-    for path in paths:
-        if not path.exists():
-            raise config_error(f"the Secret has no key {path.name}", key="tls.existingSecret")
-    for host in hosts:
-        if error := NodeCertificate(*paths).check([host]).error:
-            hint = f"the certificate must allow server and client authentication, and list {', '.join(hosts)}"
-            raise config_error(error, key="tls.existingSecret", hint=hint)
+    def _repair_secrets(self) -> None:
+        for name in store.repair_secrets(self._release, self._root):
+            say(f"Restored the Secret {name}, which was missing or had other content.")
 
+    def _repair_budget(self) -> None:
+        if store.repair_budget(self._release, self._root):
+            say("Restored minAvailable in the disruption budget.")
 
-def _apply_settings(release: Release, root: Path) -> None:
-    """Write the chart's settings to every node's file, and remove those that the chart no longer has."""
-    cluster = ClusterDirectory(root)
-    first = cluster.nodes()[0]
-    if (host := parse_address(first.spec.client).host) != release.host(1):
-        hint = "install it with the release name, namespace and clusterDomain that it had"
-        raise config_error(f"the stored cluster has the host {host}, not {release.host(1)}", hint=hint)
-    if (first.tls.key.parent == TLS_MOUNT) != release.own_certificate:
-        message = "cannot be added or removed after the install, because the nodes would not trust each other"
-        raise config_error(message, key="tls.existingSecret", hint="undo the change with `helm rollback`")
-    edits = dict.fromkeys(_by_key(store.applied_settings(root))) | _by_key(release.settings)
-    _check_settings(first.file, edits)
-    with cluster.lock():
-        files = [node.file for node in cluster.nodes()]
-        files += [folder / NODE_FILE for folder in unfinished_replacements(cluster).values()]
-        changes: Changes = {file: edited(file, edits) for file in files}
-        cluster.commit(changes | {root / store.APPLIED: msgspec.json.encode(release.settings)})
-        delivery_for(cluster).publish()
+    def _check_nodes(self) -> None:
+        with store.stored_copy(self._root) as copy:
+            access, state = admin_access(ConnectionFlags(config=str(copy))), read_state(copy)
+            replies = fetch_statuses(access)
+            self._report(replies)
+            self._attempt(self._replace_pods, state, replies)
+            if self._release.own_certificate:
+                self._attempt(self._follow_ca, state, replies)
+            else:
+                self._attempt(self._renew_certificates, ClusterDirectory(copy))
+            if state.never_formed and any(status.domain for status in statuses_of(replies)):
+                with chart_directory.changing(self._release, self._root) as cluster:
+                    chart_directory.update_state(cluster, never_formed=False)
+            self._serve_at_once(access, replies)
 
+    def _report(self, replies: Sequence[Reply]) -> None:
+        diagnosis = diagnose_replies(replies)
+        if diagnosis.state is ClusterState.SERVING:
+            if self.problems.pop("cluster", None):
+                say("The cluster serves.")
+        elif self.problems.get("cluster") != diagnosis.title:  # The cause can contain a countdown.
+            self.problems["cluster"] = diagnosis.title
+            say(f"The cluster does not serve yet. Its state is {diagnosis}")
 
-def _by_key(settings: Settings) -> dict[str, object]:
-    return {f"{name}.{key}": value for name, table in settings.tables.items() for key, value in table.items()}
+    def _replace_pods(self, state: ReleaseState, replies: Sequence[Reply]) -> None:
+        release, read_s = self._release, time.monotonic()
+        pods = read_pods(release)
+        # A domain needs every node, so none can have formed while one of the first pods has no worker.
+        if self._skip_until_s and any(pod.uid in self._first_pods and not pod.scheduled for pod in pods):
+            self._skip_until_s = read_s + SKIP_WITHIN_S
+        if waiting := [f"{release.name}-{pod.node} ({pod.obstacle})" for pod in pods if pod.obstacle]:
+            self._note("pods", f"Waiting for pods to start: {'; '.join(waiting)}")
+        else:
+            self.problems.pop("pods", None)
+        without_domain = {status.place for status in statuses_of(replies) if not status.domain}
+        stuck = stuck_pods(pods, wanted_revision(release), without_domain)
+        for pod in pods:
+            if pod in stuck or (pod.uid in state.obsolete_pods and not pod.terminating):
+                api.delete(release.pod_path(pod.node), pod.uid)
+                say(f"Deleted the pod {release.name}-{pod.node}, so that it starts with the current values.")
 
+    def _renew_certificates(self, stored: ClusterDirectory) -> None:
+        if chart_directory.needs_renewal(stored):
+            with chart_directory.changing(self._release, self._root) as cluster:
+                chart_directory.renew(cluster)
+            say("Renewed the nodes' certificates.")
 
-def _check_settings(file: Path, edits: dict[str, object]) -> None:
-    draft = file.with_name("draft.toml")
-    try:
-        replace_file(draft, edited(file, edits))
-        load_node(draft)
-    except ConfigError as error:
-        message = "; ".join(f"settings.{problem.key}: {problem.message}" for problem in error.problems)
-        raise config_error(message, hint="correct the value, or run `helm rollback`") from None
-    finally:
-        draft.unlink(missing_ok=True)
+    def _follow_ca(self, state: ReleaseState, replies: Sequence[Reply]) -> None:
+        verified = all(reply.status for reply in replies)
+        if (
+            wanted := chart_directory.cas_to_trust(state.trusted_cas, all_verified=verified)
+        ) != state.trusted_cas:
+            with chart_directory.changing(self._release, self._root) as cluster:
+                chart_directory.update_state(cluster, trusted_cas=wanted)
+                cluster.commit(prepare_exports(cluster))
+            earlier = ", and the previous one until every node has changed over" if wanted[1:] else " alone"
+            say(f"The Secrets now trust the current ca.crt{earlier}.")
 
-
-def _serve_at_once(root: Path, until_s: float) -> None:
-    """End the first domain's wait for old leases. Nobody can hold one, because this process made the client token."""
-    access = admin_access(ConnectionFlags(config=str(root)))
-    while time.monotonic() < until_s:
-        replies = fetch_statuses(access)
-        state = diagnose_replies(replies).state
-        if state is ClusterState.SERVING:
+    def _serve_at_once(self, access: AdminAccess, replies: Sequence[Reply]) -> None:
+        """End the first domain's wait for old leases. Nobody can hold one, because this process made the tokens."""
+        state, until_s = diagnose_replies(replies).state, self._skip_until_s
+        if until_s is None or state not in (ClusterState.SERVING, ClusterState.WAITING_FOR_LEASES):
             return
+        # Never a second time: a request that seems to fail may have let the cluster grant a lock.
+        self._skip_until_s = None
         if state is ClusterState.WAITING_FOR_LEASES and time.monotonic() < until_s:
-            # Never a second time: a request that seems to fail may have let the cluster grant a lock.
             try:
                 end_quarantine(access, replies, 0)
             except (AdminError, CommandFailed) as error:
                 warn(f"cannot end the wait for old leases, so it may last {QUARANTINE_S} s: {error}")
-            return
-        time.sleep(0.5)
+
+    # --- the number of nodes
+
+    def _resize(self) -> None:
+        """Finish or cancel an open resize, and give the cluster the chart's size if that is safe."""
+        release, root = self._release, self._root
+        goal = partial(ResizeGoal, remove=(), is_free=lambda _port: True, reason="the chart's nodes value")
+        if pending := ClusterDirectory(root).operations.resize:
+            self._drive(goal(None, undo=bool(pending.add) and not pending.recorded and release.nodes == 3))
+        with store.stored_copy(root) as copy:
+            size, state = len(local_list(ClusterDirectory(copy)).nodes), read_state(copy)
+        if size != release.nodes and state.never_formed:
+            self._recreate()
+        elif (size, release.nodes) == (3, 5):
+            hosts = [release.host(number + 1) for number in range(release.nodes)]
+            if release.own_certificate:
+                chart_directory.require_certificate(hosts)
+            self._drive(goal(release.nodes, hosts=tuple(hosts[size:])))
+        elif size != release.nodes:
+            raise _wrong_size(release, size)
+        # An open resize keeps the first step from adding the token.
+        if chart_directory.lacks_scrape_token(release, ClusterDirectory(root)):
+            with chart_directory.changing(release, root) as cluster:
+                chart_directory.add_scrape_token(cluster)
+
+    def _drive(self, goal: ResizeGoal) -> None:
+        access, cluster = admin_access(ConnectionFlags(config=str(self._root))), ClusterDirectory(self._root)
+        Driver(
+            access, cluster, goal, here=False, yes=True, emit=self._emit, while_waiting=self._repair_if_due
+        ).run()
+
+    def _recreate(self) -> None:
+        """The old nodes may have served unseen, so the surplus ones must be gone, and the new ones wait for leases."""
+        release, pods = self._release, read_pods(self._release)
+        if names := [f"{release.name}-{pod.node}" for pod in pods if pod.ready or pod.number > release.nodes]:
+            raise CommandFailed(
+                f"cannot recreate the cluster with nodes={release.nodes} while {', '.join(names)} may still serve",
+                hint="the admin pod keeps trying; if this lasts, check `kubectl get pods`",
+            )
+        chart_directory.recreate(release, self._root, [pod.uid for pod in pods])
 
 
-def _resize(release: Release, root: Path, emit: Callable[[Result], None]) -> None:
-    """Finish or cancel an open resize, and grow the cluster if the chart has more pods than it has nodes."""
-
-    def drive(goal: ResizeGoal) -> None:
-        access = admin_access(ConnectionFlags(config=str(root)))
-        Driver(access, ClusterDirectory(root), goal, here=False, yes=True, emit=emit).run()
-
-    goal = partial(ResizeGoal, remove=(), is_free=lambda _port: True, reason="the chart's nodes value")
-    if pending := ClusterDirectory(root).operations.resize:
-        drive(goal(None, undo=bool(pending.add) and not pending.recorded and release.nodes == 3))
-    size = len(local_list(ClusterDirectory(root)).nodes)
-    if (size, release.nodes) == (3, 5):
-        hosts = [release.host(number + 1) for number in range(release.nodes)]
-        if release.own_certificate:
-            _require_certificate(hosts)
-        drive(goal(release.nodes, hosts=tuple(hosts[size:])))
-    elif size != release.nodes:
-        shrink = "run `ticketing resize --nodes 3 --remove 4 --remove 5` in this pod before you set nodes=3"
-        raise CommandFailed(
-            f"the chart has nodes={release.nodes}, but the cluster has {size} voters",
-            hint=f"set nodes={size} again; "
-            + (
-                "a resize is possible only between 3 and 5"
-                if 1 in (size, release.nodes)
-                else f"then {shrink}"
-            ),
+def _wrong_size(release: Release, size: int) -> CommandFailed:
+    if 1 in (size, release.nodes):
+        rest = (
+            "a resize is possible only between 3 and 5; to start again without the locks and credentials, uninstall"
+            f" the release and run `kubectl delete pvc,secret --selector {store.OWNER_LABEL}={release.name}`"
         )
-
-
-def _add_scrape_token(root: Path) -> None:
-    cluster = ClusterDirectory(root)
-    with cluster.lock():
-        if find_named(cluster.nodes(), store.SCRAPE_TOKEN) is None:
-            wanted = NamedToken(name=store.SCRAPE_TOKEN, kind=READ_ONLY, secrets=())
-            named.store(cluster, named.create(cluster, wanted))
-            record_revision(cluster)
-        delivery_for(cluster).publish()
+    else:
+        rest = (
+            "then run `ticketing resize --nodes 3 --remove 4 --remove 5` in this pod before you set nodes=3"
+        )
+    message = f"the chart has nodes={release.nodes}, but the cluster has {size} voters"
+    return CommandFailed(message, hint=f"set nodes={size} again; {rest}")

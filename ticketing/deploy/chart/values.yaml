@@ -10,10 +10,12 @@ imagePullSecrets: []
 nodes: 3
 
 # Tables of node.toml (docs/reference/configuration.md). A change restarts the nodes one at a time.
+# A first install turns cluster.auto_recover on, unless you set it to false here.
 settings:
   node:
-    # How long a node whose pod is deleted waits while the others cannot do without it.
-    stop_wait_s: 600
+    # How long a node whose pod is deleted waits while the others cannot do without it. Then it saves its state,
+    # so keep this well below the shortest notice that a worker gives, which is 15 s on some spot workers.
+    stop_wait_s: 5
 
 # Set no CPU limit, because a throttled node misses heartbeats.
 resources:
@@ -59,7 +61,7 @@ tls:
   # If this is empty, the admin pod creates a CA.
   existingSecret: ""
 
-# The pod that creates the Secrets, and in which operators run commands.
+# The pod that maintains the Secrets and certificates, and in which operators run commands.
 admin:
   resources:
     requests: {cpu: 100m, memory: 128Mi}
@@ -72,6 +74,7 @@ gateway:
   enabled: false
   replicas: 2
   # A Secret with the keys tls.crt and tls.key. If this is empty, the cluster's CA issues a certificate.
+  # The name PREFIX-gateway is reserved for the chart's own Secret.
   tlsSecret: ""
   resources:
     requests: {cpu: 250m, memory: 128Mi}

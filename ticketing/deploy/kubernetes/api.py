@@ -19,6 +19,7 @@ KUBELET_DELAY_S = 0.5
 """Lets a changed Secret reach the kubelets before the annotation does."""
 
 _TIMEOUT_S = 10.0
+_RIGHTS_HINT = "check that the chart's Role and RoleBinding exist, and that the chart has the image's version"
 
 
 def get(path: str) -> dict[str, Any] | None:
@@ -41,6 +42,11 @@ def apply(path: str, value: dict[str, Any], *, manager: str = "ticketing", force
         raise AdminError("kubernetes", f"cannot create {path}: its namespace does not exist")
 
 
+def delete(path: str, uid: str) -> None:
+    """Delete an object with its usual grace period. This fails if another object has taken its name."""
+    _request("DELETE", path, {"preconditions": {"uid": uid}}, "application/json")
+
+
 def _request(method: str, path: str, body: object, content_type: str) -> dict[str, Any] | None:
     host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
     try:
@@ -61,6 +67,6 @@ def _request(method: str, path: str, body: object, content_type: str) -> dict[st
     if response.status == http.client.NOT_FOUND:
         return None
     if response.status >= 300:
-        hint = "check that the chart's Role and RoleBinding exist" * (response.status in (401, 403))
+        hint = _RIGHTS_HINT if response.status in (401, 403) else ""
         raise AdminError("kubernetes", f"the Kubernetes API refused a request: {answer.get('message')}", hint)
     return answer

@@ -24,8 +24,8 @@ from ticketing.node.state_files import PERMIT, REPLACE
 
 SecretData = dict[str, bytes]
 
-STOP_WAIT_S = 600
-"""The default of `node.stop_wait_s` in a pod. Kubernetes stops pods without asking whether another one is down."""
+STOP_WAIT_S = 5
+"""The default of `node.stop_wait_s` in a pod. A spot worker may allow only 15 s, in which the node must also save."""
 
 TLS_MOUNT = Path("/etc/ticketing-tls")
 """Where the chart mounts a certificate that the user has brought."""

@@ -1,32 +1,35 @@
 """Keep the cluster directory of a Helm release in a Secret, and derive the release's other Secrets from it.
 
 Invariant: the directory is stored before any Secret that is derived from it. So a new admin pod never finds a
-directory that is older than what the nodes have loaded.
+directory that is older than what the nodes have loaded. A Secret that the chart did not make is never changed.
 """
 
 from __future__ import annotations
 
 import base64
+import contextlib
 import datetime
 import gzip
 import io
-import os
+import shutil
 import socket
 import tarfile
+import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
-
-import msgspec
+from typing import Any, NamedTuple
 
 from ticketing.admin.errors import AdminError
 from ticketing.config.credentials.certificate_files import signing_ca
 from ticketing.config.credentials.named_files import find_named, secret_in_use
 from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.directory.journal import digest
+from ticketing.config.directory.journal import digest, lock_directory
+from ticketing.config.edit import replace_file
 from ticketing.config.issuing import make_node_certificate
 from ticketing.deploy.cluster import DeployedCluster, read_cluster
-from ticketing.deploy.kubernetes import CHART_VALUES, api
+from ticketing.deploy.kubernetes import api
+from ticketing.deploy.kubernetes.release import SCRAPE_TOKEN, Release, applied_settings, read_state
 from ticketing.deploy.kubernetes.secrets import TLS_MOUNT, SecretData, access_files, encoded, mounted_secrets
 from ticketing.inputs.client_file import read_client_file
 from ticketing.inputs.files import read_bytes
@@ -34,53 +37,11 @@ from ticketing.inputs.layout import CLIENT_FILE, FORMER_FOLDER
 from ticketing.inputs.problems import config_error
 
 ARCHIVE = "cluster.tar.gz"
-APPLIED = "chart-settings.json"
-"""The file in the cluster directory that holds the `Settings` which the nodes' files have."""
-SCRAPE_TOKEN = "prometheus"  # noqa: S105 - a name
+OWNER_LABEL = "ticketing/cluster"
+"""Not one of the release's own labels, because Argo CD can prune objects that have those and are not in the chart."""
 
-
-class Settings(msgspec.Struct):
-    """The chart's `settings` value."""
-
-    tables: dict[str, dict[str, Any]] = {}
-    checksum: str = ""
-    """A new pod waits until the nodes' Secret has the checksum of its template."""
-
-
-class Release(msgspec.Struct, rename="camel"):
-    """What the chart tells its admin pod."""
-
-    name: str
-    """The name of the Service, with which the names of all other objects start."""
-    namespace: str
-    cluster_domain: str
-    nodes: int
-    settings: Settings
-    own_certificate: bool
-    own_credentials: bool
-    gateway: bool
-    gateway_hosts: list[str]
-    """The names in the gateway's certificate. Empty if the user brings one."""
-    monitoring: bool
-
-    @classmethod
-    def from_environment(cls) -> Release:
-        """Read the variable that the chart sets, or raise `ConfigError`."""
-        try:
-            return msgspec.json.decode(os.environ.get(CHART_VALUES, ""), type=cls)
-        except msgspec.DecodeError as error:
-            hint = (
-                "this command runs only in the Helm chart's admin pod; use the chart of the image's version"
-            )
-            raise config_error(f"is missing or invalid: {error}", key=CHART_VALUES, hint=hint) from None
-
-    def host(self, number: int) -> str:
-        """Return the DNS name of a node's pod."""
-        return f"{self.name}-node-{number}.{self.name}.{self.namespace}.svc.{self.cluster_domain}"
-
-    def secret_path(self, name: str) -> str:
-        """Return the API path of one of the release's Secrets."""
-        return f"/api/v1/namespaces/{self.namespace}/secrets/{self.name}-{name}"
+_NOT_STORED = (FORMER_FOLDER, "deploy")
+"""Retired directories would grow without bound."""
 
 
 def load(release: Release, root: Path) -> bool:
@@ -91,16 +52,17 @@ def load(release: Release, root: Path) -> bool:
             f"the Secret {release.name}-cluster is missing, and a new one would replace the nodes' credentials",
             hint=f"restore it from a backup, or uninstall the release and delete the Secret {release.name}-nodes",
         )
-    archive = _archive_in(stored)
-    if archive is not None:
-        try:
-            with tarfile.open(fileobj=io.BytesIO(archive)) as files:
-                files.extractall(root, filter="data")
-        except (tarfile.TarError, EOFError) as error:
-            message = f"the Secret {release.name}-cluster has no valid {ARCHIVE}: {error}"
-            raise config_error(message, hint="restore it from a backup") from None
-    _seen_file(root).write_text(digest(archive))
-    return archive is not None
+    _seen_file(root).write_bytes(b"")
+    if (archive := _archive_in(stored)) is None:
+        return False
+    try:
+        _unpack(archive, root)
+    except (tarfile.TarError, EOFError) as error:
+        message = f"the Secret {release.name}-cluster has no valid {ARCHIVE}: {error}"
+        hint = "restore it from a backup; if it is not the chart's, choose another release name"
+        raise config_error(message, hint=hint) from None
+    replace_file(_seen_file(root), archive)
+    return True
 
 
 def publish(root: Path, refresh: bool) -> bool:
@@ -110,40 +72,99 @@ def publish(root: Path, refresh: bool) -> bool:
     release = Release.from_environment()
     if release.gateway_hosts:
         _renew_gateway_certificate(release, root)
-    _store(release, root)
-    cluster = read_cluster(root)
-    budget = f"/apis/policy/v1/namespaces/{release.namespace}/poddisruptionbudgets/{release.name}"
-    api.merge(budget, {"spec": {"minAvailable": len(cluster.nodes) - 1}})
-    changed = [name for name, data in _derived(release, cluster).items() if _update(release, name, data)]
-    if refresh or "nodes" in changed:
-        time.sleep(api.KUBELET_DELAY_S)
-        stamp = {"metadata": {"annotations": {api.REFRESH_ANNOTATION: str(time.time_ns())}}}
-        for name in cluster.nodes:
-            api.merge(f"/api/v1/namespaces/{release.namespace}/pods/{release.name}-{name}", stamp)
+    cluster = read_cluster(root)  # An invalid directory must not be stored.
+    _store(release, root, _pack(root))
+    api.merge(release.budget_path, {"spec": _budget(cluster)})
+    _update_derived(release, cluster, refresh=refresh)
     return True
 
 
-def applied_settings(root: Path) -> Settings:
-    """Return the settings that the directory's node files have."""
-    file = root / APPLIED
-    return msgspec.json.decode(read_bytes(file), type=Settings) if file.exists() else Settings()
+def is_stored(root: Path) -> bool:
+    """Return whether this pod has read or written the directory's Secret."""
+    return bool(_seen_file(root).stat().st_size)
+
+
+@contextlib.contextmanager
+def stored_copy(root: Path) -> Iterator[Path]:
+    """Yield a private copy of the directory as it was last stored. It has no unfinished edits, and needs no lock."""
+    with tempfile.TemporaryDirectory(prefix=".", dir=root.parent) as folder:
+        _unpack(_seen_file(root).read_bytes(), copy := Path(folder, root.name))
+        yield copy
+
+
+def discard_edits(release: Release, root: Path) -> bool:
+    """Reset the directory to what is stored, and return whether that changed it. The caller holds its lock."""
+    seen, current = _seen_file(root).read_bytes(), _pack(root)
+    if not seen or current == seen:
+        return False
+    if current == _archive_in(api.get(release.secret_path("cluster"))):
+        replace_file(_seen_file(root), current)  # Only the response to that write was lost.
+        return False
+    clear(root)
+    _unpack(seen, root)
+    return _pack(root) != current
+
+
+def clear(root: Path) -> None:
+    """Delete the files that belong in the archive. The directory itself stays, because commands lock it."""
+    for path in root.iterdir():
+        if path.is_symlink() or path.is_file():
+            path.unlink()
+        elif path.name not in _NOT_STORED:
+            shutil.rmtree(path)
+
+
+def repair_secrets(release: Release, root: Path) -> list[str]:
+    """Write each Secret again that is missing or was edited, and return their names.
+
+    This takes the directory's lock only if there is work, because a command that finds it taken fails.
+    """
+    with stored_copy(root) as copy:
+        changes, foreign = _compare(release, read_cluster(copy))
+    missing = api.get(release.secret_path("cluster")) is None
+    if not changes and not missing:
+        _refuse(release, foreign)
+        return []
+    with lock_directory(root), stored_copy(root) as copy:
+        _store(release, root, _seen_file(root).read_bytes())
+        changed = _update_derived(release, read_cluster(copy), refresh=False)
+    return [f"{release.name}-{name}" for name in ["cluster"] * missing + changed]
+
+
+def repair_budget(release: Release, root: Path) -> bool:
+    """Set the budget again if a tool has replaced it, and return whether that was needed."""
+    budget = api.get(release.budget_path)
+    if budget is None or "minAvailable" in budget.get("spec", {}):
+        return False
+    with lock_directory(root), stored_copy(root) as copy:
+        api.merge(release.budget_path, {"spec": _budget(read_cluster(copy))})
+    return True
+
+
+def _budget(cluster: DeployedCluster) -> dict[str, int]:
+    return {"minAvailable": len(cluster.nodes) - 1}
 
 
 def _seen_file(root: Path) -> Path:
-    """Return the file with the digest of the archive that this pod has last read or written."""
+    """Return the file with the archive that this pod has last read or written. It is empty for a new release."""
     return root.with_name(f".{root.name}.stored")
+
+
+def _unpack(archive: bytes, root: Path) -> None:
+    with tarfile.open(fileobj=io.BytesIO(archive)) as files:
+        files.extractall(root, filter="data")
 
 
 def _archive_in(secret: dict[str, Any] | None) -> bytes | None:
     return None if secret is None else base64.b64decode(secret.get("data", {}).get(ARCHIVE, ""))
 
 
-def _store(release: Release, root: Path) -> None:
-    path, archive = release.secret_path("cluster"), _pack(root)
+def _store(release: Release, root: Path, archive: bytes) -> None:
+    path = release.secret_path("cluster")
     stored = api.get(path)
     # A write whose response was lost has already stored this archive.
     if (found := _archive_in(stored)) != archive:
-        if stored is not None and digest(found) != _seen_file(root).read_text():
+        if stored is not None and (not found or found != _seen_file(root).read_bytes()):
             raise AdminError(
                 "kubernetes",
                 f"the change was not saved, because something else has changed the Secret {release.name}-cluster",
@@ -156,15 +177,15 @@ def _store(release: Release, root: Path) -> None:
         else:
             secret["metadata"]["resourceVersion"] = stored["metadata"]["resourceVersion"]
             api.apply(path, secret)
-    _seen_file(root).write_text(digest(archive))
+    replace_file(_seen_file(root), archive)
 
 
 def _pack(root: Path) -> bytes:
-    """Return an archive that depends only on names and contents. Retired directories would grow without bound."""
+    """Return an archive that depends only on names and contents."""
 
     def normalised(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
         member.mtime, member.mode = 0, 0o700 if member.isdir() else 0o600
-        return None if member.name in (f"./{FORMER_FOLDER}", "./deploy") else member
+        return None if member.name.removeprefix("./") in _NOT_STORED else member
 
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as files:
@@ -178,15 +199,17 @@ def _derived(release: Release, cluster: DeployedCluster) -> dict[str, SecretData
     if release.gateway:
         access = read_client_file(root / CLIENT_FILE)
         secrets["gateway"] = access_files("client", access.tls, addrs=access.addrs)
-        if release.gateway_hosts:
+        if release.gateway_hosts and (root / "gateway").exists():
             secrets["gateway"] |= {
                 name: read_bytes(root / "gateway" / name) for name in ("tls.crt", "tls.key")
             }
     if release.monitoring and (token := find_named(list(cluster.nodes.values()), SCRAPE_TOKEN)):
-        secrets["monitoring"] = {
-            "token": secret_in_use(ClusterDirectory(root), token).encode(),
-            "ca.pem": secrets["client"]["client.ca.pem"],
-        }
+        secret = secret_in_use(ClusterDirectory(root), token).encode()
+        # First, because the Prometheus Operator skips a ServiceMonitor whose Secret is missing.
+        secrets = {"monitoring": {"token": secret, "ca.pem": secrets["client"]["client.ca.pem"]}} | secrets
+    if bundle := "\n".join(read_state(root).trusted_cas).encode():
+        for data in secrets.values():
+            data |= {file: bundle for file in data if file.endswith("ca.pem")}
     return secrets
 
 
@@ -205,20 +228,63 @@ def _renew_gateway_certificate(release: Release, root: Path) -> None:
 
 
 def _secret(release: Release, name: str, data: SecretData) -> dict[str, Any]:
-    # Not the release's own labels, because Argo CD can prune objects that have those and are not in the chart.
-    metadata = {"name": f"{release.name}-{name}", "labels": {"ticketing/cluster": release.name}}
+    metadata = {"name": f"{release.name}-{name}", "labels": {OWNER_LABEL: release.name}}
     return {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": encoded(data)}
 
 
-def _update(release: Release, name: str, data: SecretData) -> bool:
-    """Give a derived Secret this content, and return whether that changed it."""
-    path = release.secret_path(name)
-    found = (api.get(path) or {}).get("data", {})
-    if found == encoded(data):
-        return False
-    if found:
-        # An apply would keep the keys that another writer owns, as after a restore from a backup.
-        api.merge(path, {"data": dict.fromkeys(found) | encoded(data)})
-    else:
-        api.apply(path, _secret(release, name, data))
-    return True
+class _Change(NamedTuple):
+    name: str
+    data: SecretData
+    found: dict[str, str] | None
+
+
+def _compare(release: Release, cluster: DeployedCluster) -> tuple[list[_Change], list[str]]:
+    """Return the derived Secrets that need a change, and the names of those that belong to somebody else."""
+    changes, foreign = [], []
+    for name, data in _derived(release, cluster).items():
+        if (secret := api.get(release.secret_path(name))) is None:
+            changes.append(_Change(name, data, None))
+        elif (found := secret.get("data", {})) == encoded(data):
+            continue
+        elif _is_ours(release, cluster, secret):
+            changes.append(_Change(name, data, found))
+        else:
+            foreign.append(name)
+    return changes, foreign
+
+
+def _is_ours(release: Release, cluster: DeployedCluster, secret: dict[str, Any]) -> bool:
+    """A Secret can lose its label in a restore, but it still has this cluster's address and client token."""
+    if secret["metadata"].get("labels", {}).get(OWNER_LABEL) == release.name:
+        return True
+    found = base64.b64decode(secret.get("data", {}).get(CLIENT_FILE, "")).decode(errors="replace")
+    tokens = cluster.nodes["node-1"].settings.node.client_tokens
+    return release.host(1) in found and any(token in found for token in tokens)
+
+
+def _update_derived(release: Release, cluster: DeployedCluster, *, refresh: bool) -> list[str]:
+    changes, foreign = _compare(release, cluster)
+    for name, data, found in changes:
+        secret = _secret(release, name, data)
+        if found is None:
+            api.apply(release.secret_path(name), secret, force=False)
+        else:
+            # An apply would keep the keys that another writer owns, as after a restore from a backup.
+            api.merge(release.secret_path(name), secret | {"data": dict.fromkeys(found) | secret["data"]})
+    changed = [change.name for change in changes]
+    if refresh or "nodes" in changed:
+        time.sleep(api.KUBELET_DELAY_S)
+        stamp = {"metadata": {"annotations": {api.REFRESH_ANNOTATION: str(time.time_ns())}}}
+        for node in cluster.nodes:
+            api.merge(release.pod_path(node), stamp)
+    _refuse(release, foreign)
+    return changed
+
+
+def _refuse(release: Release, foreign: list[str]) -> None:
+    if names := ", ".join(f"{release.name}-{name}" for name in foreign):
+        raise AdminError(
+            "kubernetes",
+            f"cannot write the Secret {names}, because it exists and the chart did not make it",
+            "copy it to another name and delete it; the admin pod then creates its own",
+        )

@@ -17,6 +17,8 @@ metadata:
   name: ticketing
   namespace: "<<namespace>>"
 spec:
+  # Otherwise a cluster that is down would block every drain.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   # One less than the voters. `maxUnavailable` would follow the number of pods instead.
   minAvailable: <<min_available>>
   selector:
@@ -76,7 +78,7 @@ spec:
           env: &env
             - name: ORDINAL
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
-            # auto_recover trusts a volume only on the host that wrote it.
+            # After a crash, auto_recover trusts a volume only on the host that wrote it.
             - name: TICKETING_HOST_ID
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
           securityContext: &restricted

@@ -44,18 +44,25 @@ def test_drain_waits_while_another_worker_is_dead(operator, roles):
     leader, follower = roles
     workers = operator.workers()
     drain = read_page("kubernetes")["Drain a worker"][0].command.replace(EXAMPLE, workers[leader])
-    before = operator.pod_ids()[leader]
     with operator.client():
         operator.machines[workers[follower]].power_off()
-        assert operator.try_shell(f"{drain} --timeout 20s").returncode != 0
-        # Kubernetes had not noticed the power cut, so the budget allowed the eviction. Only the node holds it up.
-        assert "deletionTimestamp" in operator.pods()[leader]["metadata"]
         wait_for(lambda: not is_ready(operator.pods()[follower]), "Kubernetes notices the dead worker")
-        assert operator.pod_ids()[leader] == before
-        operator.fencing_token()
+        assert "disruption budget" in operator.try_shell(f"{drain} --timeout 15s").stderr
+        assert is_ready(operator.pods()[leader])
 
         operator.follow("kubernetes", "Recover from a dead worker", {EXAMPLE: workers[follower]})
         operator.shell(drain)
         operator.wait_for_pods()
     assert not {workers[leader], workers[follower]} & set(operator.workers().values())
     assert operator.healthy()["redundancy"] == 1
+
+
+def test_node_with_a_short_grace_period_beside_a_dead_worker_keeps_the_locks(operator, roles):
+    leader, follower = roles
+    token = operator.run("acquire seat --lease 250")["token"]
+    operator.machines[operator.workers()[follower]].power_off()
+    # An approval that came before the others noticed the power cut would prove nothing.
+    operator.wait_for(lambda status: status["redundancy"] == 0, "the leader notices")
+    operator.shell(f"kubectl delete pod {leader} --grace-period 15")
+    operator.wait_for(lambda status: status["served"], "two nodes serve")
+    operator.run(f"release seat {token}")

@@ -12,7 +12,8 @@ has_settings() {
 is_configured() { [ -e "$files.toml" ] && has_settings 2>/dev/null; }
 is_configured || echo "Waiting for the files of node-$ORDINAL. With the Helm chart, the admin pod's log says why."
 until is_configured; do sleep 1; done
-note pod "${POD_UID:-}"
+# In place. After a relabel of the volume, a rename here would look as if state/ had been moved.
+printf '%s\n' "${POD_UID:-}" > pod
 # After `ticketing node replace` or a resize, the volume may hold a node that the cluster has retired.
 # A lower generation means a cancelled replacement if the node has not joined, and otherwise an outdated Secret.
 wanted=$(cat "$files.generation")

@@ -29,6 +29,11 @@ labels:
   app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
 {{- end }}
 
+{{/* Takes a list of the root context and the container that `kubectl exec` should choose over an injected sidecar. */}}
+{{- define "ticketing.podAnnotations" -}}
+{{ merge (dict) ((first .).Values.podAnnotations | default dict) (dict "kubectl.kubernetes.io/default-container" (last .)) | toJson }}
+{{- end }}
+
 {{/* The fields that all pods share. Takes a list of the root context and the values with the pod's placement. */}}
 {{- define "ticketing.pod" -}}
 {{- $values := (first .).Values -}}

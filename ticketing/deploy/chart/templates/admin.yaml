@@ -1,11 +1,27 @@
 {{- $name := include "ticketing.name" . }}
 {{- $admin := list . "admin" }}
+{{- $secrets := list "cluster" "nodes" "client" }}
+{{- $usersSecrets := dict "tls.existingSecret" .Values.tls.existingSecret "credentials.existingSecret" .Values.credentials.existingSecret }}
+{{- if .Values.gateway.enabled }}
+{{- $secrets = append $secrets "gateway" }}
+{{- $_ := set $usersSecrets "gateway.tlsSecret" .Values.gateway.tlsSecret }}
+{{- end }}
+{{- if .Values.monitoring.enabled }}
+{{- $secrets = append $secrets "monitoring" }}
+{{- end }}
+{{- range $value, $secret := $usersSecrets }}
+{{- range $secrets }}
+{{- if eq (toString $secret) (printf "%s-%s" $name .) }}
+{{- fail (printf "%s cannot be %s, because the chart needs that name for a Secret of its own; give your Secret another name" $value $secret) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- $gatewayHosts := list }}
 {{- if and .Values.gateway.enabled (not .Values.gateway.tlsSecret) }}
 {{- $host := printf "%s-gateway.%s" $name .Release.Namespace }}
 {{- $gatewayHosts = list (printf "%s-gateway" $name) $host (printf "%s.svc" $host) (printf "%s.svc.%s" $host .Values.clusterDomain) }}
 {{- end }}
-{{- /* `Release` in ticketing/deploy/kubernetes/store.py reads this. */}}
+{{- /* `Release` in ticketing/deploy/kubernetes/release.py reads this. */}}
 {{- $values := dict
   "name" $name
   "namespace" .Release.Namespace
@@ -35,20 +51,25 @@ rules:
     resources: [secrets]
     verbs: [get, create, patch]
     resourceNames:
-      {{- range list "cluster" "nodes" "client" "gateway" "monitoring" }}
+      {{- range $secrets }}
       - {{ $name }}-{{ . }}
       {{- end }}
-  # A changed annotation makes the kubelet refresh a pod's Secret at once.
+  # A changed annotation makes the kubelet refresh a pod's Secret at once. The admin pod deletes a pod that cannot
+  # start and has an outdated revision of the StatefulSet.
   - apiGroups: [""]
     resources: [pods]
-    verbs: [patch]
+    verbs: [get, patch, delete]
     resourceNames:
       {{- range untilStep 1 6 1 }}
       - {{ $name }}-node-{{ . }}
       {{- end }}
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    verbs: [get]
+    resourceNames: [{{ $name }}-node]
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
-    verbs: [patch]
+    verbs: [get, patch]
     resourceNames: [{{ $name }}]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -75,9 +96,7 @@ spec:
   template:
     metadata:
       labels: {{ merge (include "ticketing.selector" $admin | fromYaml) .Values.podLabels | toJson }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{ toJson . }}
-      {{- end }}
+      annotations: {{ include "ticketing.podAnnotations" (list . "admin") }}
     spec:
       {{- include "ticketing.pod" (list . .Values.admin) | nindent 6 }}
       serviceAccountName: {{ $name }}-admin

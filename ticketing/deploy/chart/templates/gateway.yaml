@@ -22,6 +22,8 @@ metadata:
   {{- include "ticketing.metadata" $gateway | nindent 2 }}
 spec:
   maxUnavailable: 1
+  # Otherwise a cluster that is down would block every drain.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       {{- include "ticketing.selector" $gateway | nindent 6 }}
@@ -39,9 +41,7 @@ spec:
   template:
     metadata:
       labels: {{ merge (include "ticketing.selector" $gateway | fromYaml) .Values.podLabels | toJson }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{ toJson . }}
-      {{- end }}
+      annotations: {{ include "ticketing.podAnnotations" (list . "gateway") }}
     spec:
       {{- include "ticketing.pod" (list . .Values.gateway) | nindent 6 }}
       automountServiceAccountToken: false

@@ -22,6 +22,8 @@ metadata:
   name: {{ $name }}
   {{- include "ticketing.metadata" $node | nindent 2 }}
 spec:
+  # Otherwise a cluster that is down would block every drain.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   # The admin pod sets minAvailable to one less than the voters, which can differ from `nodes`.
   # Until it has, the budget allows no eviction of a ready pod.
   selector:
@@ -48,15 +50,11 @@ spec:
   template:
     metadata:
       labels: {{ merge (include "ticketing.selector" $node | fromYaml) .Values.podLabels | toJson }}
-      annotations:
-        kubectl.kubernetes.io/default-container: ticketing
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+      annotations: {{ include "ticketing.podAnnotations" (list . "ticketing") }}
     spec:
       {{- include "ticketing.pod" (list . .Values) | nindent 6 }}
       # A stopping node waits up to node.stop_wait_s for the leader's approval, and then saves its state.
-      terminationGracePeriodSeconds: {{ add (dig "node" "stop_wait_s" 600 .Values.settings) 35 }}
+      terminationGracePeriodSeconds: {{ add (dig "node" "stop_wait_s" 5 .Values.settings) 35 }}
       automountServiceAccountToken: false
       {{- if ne .Values.spread "none" }}
       affinity:
@@ -104,7 +102,7 @@ spec:
           env:
             - name: ORDINAL
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
-            # auto_recover trusts a volume only on the host that wrote it.
+            # After a crash, auto_recover trusts a volume only on the host that wrote it.
             - name: TICKETING_HOST_ID
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
           volumeMounts:

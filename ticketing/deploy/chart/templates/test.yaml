@@ -1,13 +1,12 @@
 {{- $name := include "ticketing.name" . -}}
+{{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" -}}
+{{- $annotations := merge $hook (include "ticketing.podAnnotations" (list . "test") | fromJson) -}}
+{{- $metadata := merge (include "ticketing.metadata" (list . "test") | fromYaml) (dict "name" (printf "%s-test" $name) "labels" .Values.podLabels "annotations" $annotations) -}}
 # `helm test` takes a lock as an application would.
 apiVersion: v1
 kind: Pod
 metadata:
-  name: {{ $name }}-test
-  {{- include "ticketing.metadata" (list . "test") | nindent 2 }}
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+  {{- toYaml $metadata | nindent 2 }}
 spec:
   {{- include "ticketing.pod" (list . .Values.admin) | nindent 2 }}
   automountServiceAccountToken: false
