@@ -135,6 +135,7 @@ class ServerSession(asyncio.Protocol):
         """Drop all outgoing bytes."""
         self.deaf = False
         """Drop all incoming bytes."""
+        self.sent_s = time.monotonic()
         self.hello = b""
         self.clock_samples = []
         self._decoder = RequestDecoder()
@@ -212,6 +213,7 @@ class ServerSession(asyncio.Protocol):
 
     def send(self, data):
         assert self._transport is not None
+        self.sent_s = time.monotonic()
         if not self.mute:
             self._transport.write(data)
 

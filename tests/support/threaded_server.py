@@ -2,10 +2,12 @@
 
 import asyncio
 import threading
+import time
 
 from tests.support.fake_server import Server
 from tests.support.lock_table import FakeLockTable
 from tests.support.waiting import until_sync
+from ticketing.protocol import frames
 
 
 class ThreadedServer:
@@ -30,8 +32,11 @@ class ThreadedServer:
         self._loop.close()
 
     def _keep_alive(self):
-        self.server.keep_alive()
-        self._loop.call_later(1, self._keep_alive)
+        """Write only to idle sessions, as a node does. Any such byte takes a direct connection from its caller."""
+        for session in self.server.open_sessions:
+            if time.monotonic() - session.sent_s > 2.5:
+                session.send(frames.KEEPALIVE)
+        self._loop.call_later(0.25, self._keep_alive)
 
     def stop(self):
         self._loop.call_soon_threadsafe(self._loop.stop)

@@ -137,8 +137,8 @@ def test_threads_get_a_connection_each_up_to_the_limit(threaded, broker, pool):
     threaded.wait_until(lambda: seen_later)
     for _ in range(5):
         pair(broker)
-        assert broker.settled_sync(5)  # a crowd of open releases would keep callers off the connections
     assert len(broker._runtime.direct.connections) == 2
+    assert broker.settled_sync(5)
     with background_blocked(broker):
         for request in seen + seen_later:
             on_server(threaded, respond, request)
