@@ -35,6 +35,11 @@ def in_pod() -> bool:
     return "KUBERNETES_SERVICE_HOST" in os.environ
 
 
+def in_tools_container() -> bool:
+    """Return whether this is Compose's `cli` service. It sees the nodes' directories, but no peer can reach it."""
+    return "TICKETING_COMPOSE_CLI" in os.environ
+
+
 def directory_hint(elsewhere: str) -> str:
     """Return the advice for a command that needs the cluster directory, which a node's pod does not have."""
     if in_pod():

@@ -103,7 +103,7 @@ def compose(
     Each node needs its own host name: create the cluster with --host node-1 --host node-2 --host node-3.
     """
     from ticketing.deploy.compose import compose_files, last_image
-    from ticketing.deploy.steps import in_tools_container
+    from ticketing.inputs.platforms import in_tools_container
 
     # The user of the `cli` service is in the project's directory, and cannot use the container's paths.
     in_project = in_tools_container() and out is None

@@ -147,8 +147,8 @@ class AdminPod:
         with store.stored_copy(self._root) as copy:
             access, state = admin_access(ConnectionFlags(config=str(copy))), read_state(copy)
             replies = fetch_statuses(access)
-            self._report(replies)
             self._attempt(self._replace_pods, state, replies)
+            self._report(replies)
             if self._release.own_certificate:
                 self._attempt(self._follow_ca, state, replies)
             else:
@@ -163,9 +163,11 @@ class AdminPod:
         if diagnosis.state is ClusterState.SERVING:
             if self.problems.pop("cluster", None):
                 say("The cluster serves.")
+        elif diagnosis.state is ClusterState.NO_RESPONSE and "pods" in self.problems:
+            return  # Advice about the network would mislead.
         elif self.problems.get("cluster") != diagnosis.title:  # The cause can contain a countdown.
             self.problems["cluster"] = diagnosis.title
-            say(f"The cluster does not serve yet. Its state is {diagnosis}")
+            say(f"The cluster is not serving. Its state is {diagnosis}")
 
     def _replace_pods(self, state: ReleaseState, replies: Sequence[Reply]) -> None:
         release, read_s = self._release, time.monotonic()

@@ -43,8 +43,7 @@ from ticketing.cli.process_control import caught_signals
 from ticketing.cli.result import Result
 from ticketing.config.directory.journal import lock_directory
 from ticketing.config.load import load_node
-from ticketing.deploy.steps import in_tools_container
-from ticketing.inputs.platforms import Platform
+from ticketing.inputs.platforms import Platform, in_tools_container
 from ticketing.raft.quorum import majority
 
 MARKER = "restarting"

@@ -22,8 +22,8 @@ from ticketing.cli.process_control import in_terminal_foreground
 from ticketing.cli.result import Result
 from ticketing.config.directory.find import choose_node, node_files, search_path
 from ticketing.config.load import load_node
-from ticketing.deploy.steps import in_tools_container
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
+from ticketing.inputs.platforms import in_tools_container
 from ticketing.inputs.problems import ConfigError
 
 _LOG_FORMATS = ("text", "json", "auto")
