@@ -39,6 +39,7 @@ ROUTES = {
     "GET /v1/locks": (READERS, 200),
     "GET /v1/locks/{key}": (READERS, 200),
     "GET /v1/history": (READERS, 200),
+    "GET /v1/clients": (READERS, 200),
     "GET /v1/hot": (READERS, 200),
     "GET /v1/members": (READERS, 200),
     "GET /v1/can-stop": (READERS, 400),

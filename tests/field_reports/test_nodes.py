@@ -18,8 +18,8 @@ from ticketing.protocol.handshake import digest, parse_banner
 
 BATCH = 500
 WARM_UP, MEASURED = range(40), range(40, 120)
-HISTORY_ENTRY_BYTES = 800
-"""The most that the node was measured to grow for each release in its history."""
+HISTORY_CACHE_BYTES = 2 * 1024 * 1024
+"""SQLite's page cache, which fills as the history grows."""
 
 
 def resident_bytes(pid: int) -> int:
@@ -44,13 +44,8 @@ async def test_released_keys_use_no_memory(node: NodeProcess, open_session: Open
     before = resident_bytes(node.pid)
     await pairs(MEASURED)
     growth = resident_bytes(node.pid) - before
-    # The bounded history takes a number of releases per second, so it holds more of them on a slow machine.
-    remembered = 0
-    for batch in MEASURED:
-        history = await node.admin_request("GET", f"/v1/history?prefix={batch}/&kinds=released&limit={BATCH}")
-        remembered += len(history["events"])
     # A leak of 200 bytes per key would add 8 MB.
-    assert growth - remembered * HISTORY_ENTRY_BYTES < 3 * 1024 * 1024
+    assert growth - HISTORY_CACHE_BYTES < 3 * 1024 * 1024
     status = await node.admin_request("GET", "/v1/status")
     assert status["locks"]["held"] == 0
 

@@ -7,6 +7,7 @@ import contextlib
 import io
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from ticketing.admin.models import NodeStatus
@@ -40,6 +41,7 @@ class ScriptedNode:
         self._echo: dict[ClientSession, bytearray] = {}
         self.events = EventLog(shell.wall_ns)
         self.reports: Any = None
+        self.history: Any = SimpleNamespace(record=lambda: None, take=list, held=0)
         self.operations: Any = ScriptedOperations(self)
 
     def saw(self, name: str, what: Any = None) -> None:

@@ -45,7 +45,7 @@ class Standalone:
 
 @contextlib.asynccontextmanager
 async def standalone(
-    folder: Path, context: Callable[[], ssl.SSLContext] | None = None, **fields: Any
+    folder: Path, context: Callable[[], ssl.SSLContext] | None = None, *, resume_ns: int = 0, **fields: Any
 ) -> AsyncIterator[Standalone]:
     place = NodeSpec("node-1", "127.0.0.1:0", "", "127.0.0.1:0")
     node = NodeSettings(
@@ -55,6 +55,7 @@ async def standalone(
         permit_made_ms=time.time_ns() // 1_000_000,
         client_tokens=(CLIENT_TOKEN,),
         version="1.2",
+        resume_ns=resume_ns,
     )
     settings = ServerSettings(
         node=node,

@@ -474,6 +474,13 @@ class Client(Model, frozen=True):
     locks: Count = 0
     waiting: Count = 0
 
+    @property
+    def address(self) -> str:
+        """The first session's address and the number of others, for people."""
+        if not self.remotes:
+            return "disconnected"
+        return self.remotes[0] + (f" +{self.sessions - 1}" if self.sessions > 1 else "")
+
 
 class ClientList(Model, frozen=True):
     """The response of `GET /v1/clients`."""
@@ -517,7 +524,9 @@ class HistoryEvent(Model, frozen=True):
     set_size: Count | None = None
     """For a key set, the number of its keys. Each has its own event."""
     who: str | None = None
+    """The operator who revoked the grant, or the other client that released it."""
     why: str | None = None
+    who_token_name: str | None = None
 
 
 class HistoryGap(Model, frozen=True):

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 
 from ticketing import __version__
-from ticketing.config.models import CLIENT, READ_ONLY, SECRET_CHARS_MIN, NamedToken, NodeFile
+from ticketing.config.models import CLIENT, HOUR_MS, READ_ONLY, SECRET_CHARS_MIN, NamedToken, NodeFile
 from ticketing.config.named_tokens import load_named_tokens, rights_by_secret, tokens_path
 from ticketing.config.revision import read_revision
 from ticketing.config.topology import check_nodes, listen_addresses
@@ -18,9 +18,9 @@ from ticketing.inputs.layout import NODE_FILE
 from ticketing.inputs.problems import ConfigError, Problem
 from ticketing.inputs.reader import TomlFile, read_toml
 from ticketing.node.settings import NodeLimits, NodeSettings, NodeSpec, cluster_digest
-from ticketing.raft.types import RaftSettings
+from ticketing.raft.types import MIB, RaftSettings
 from ticketing.server.fingerprints import signatures
-from ticketing.server.settings import ServerSettings, ShellLimits, TlsFiles
+from ticketing.server.settings import HistorySettings, ServerSettings, ShellLimits, TlsFiles
 from ticketing.units import MS, SECOND
 
 PEER_SECRETS_MAX = 2
@@ -137,6 +137,11 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
         limits=ShellLimits(
             unauthenticated=model.limits.unauthenticated,
             unauthenticated_per_source=model.limits.unauthenticated_per_source,
+        ),
+        history=HistorySettings(
+            enabled=model.history.enabled,
+            max_age_ms=model.history.max_age_hours * HOUR_MS,
+            max_bytes=model.history.max_mib * MIB,
         ),
         fixed=_fixed_values(model, nodes),
         files=seen,

@@ -10,12 +10,15 @@ from ticketing.inputs.layout import STATE_FOLDER
 from ticketing.node.settings import Generation, NodeLimits
 from ticketing.node.state.initial import FIRST_TOKEN_MAX
 from ticketing.raft.types import MIB, RaftSettings
-from ticketing.server.settings import ShellLimits
+from ticketing.server.settings import HistorySettings, ShellLimits
 from ticketing.units import MS
 
 _RAFT = RaftSettings()
 _LIMITS = NodeLimits()
 _SHELL = ShellLimits()
+_HISTORY = HistorySettings()
+
+HOUR_MS = 3_600_000
 
 CLIENT, READ_ONLY = "client", "read-only"
 """The kinds of named token."""
@@ -147,6 +150,17 @@ class LogTable(msgspec.Struct, frozen=True, kw_only=True):
     """`debug`, `info`, `warning` or `error`."""
 
 
+class HistoryTable(msgspec.Struct, frozen=True, kw_only=True):
+    """The history of grants in `state/history/`, which `ticketing locks history` reads."""
+
+    enabled: bool = _HISTORY.enabled
+    """Record keys and their holders. With `false`, the node also deletes its history when it starts."""
+    max_age_hours: Annotated[int, msgspec.Meta(ge=1, le=87_600)] = _HISTORY.max_age_ms // HOUR_MS
+    """How long a grant is kept after its end."""
+    max_mib: Annotated[int, msgspec.Meta(ge=1, le=65_536)] = _HISTORY.max_bytes // MIB
+    """The size beyond which the oldest grants are deleted."""
+
+
 class LimitsTable(msgspec.Struct, frozen=True, kw_only=True):
     """Capacity. An acquire beyond a limit fails as busy."""
 
@@ -206,6 +220,7 @@ class NodeFile(msgspec.Struct, frozen=True, kw_only=True):
     admin: AdminTable = AdminTable()
     clock: ClockTable = ClockTable()
     log: LogTable = LogTable()
+    history: HistoryTable = HistoryTable()
     limits: LimitsTable = LimitsTable()
     raft: RaftTable = RaftTable()
 

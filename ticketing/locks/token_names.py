@@ -18,6 +18,13 @@ def holder_label(client_name: str, token_name: str, note: str = "") -> str:
     return client_name + SEPARATOR + token_name if token_name else client_name
 
 
+def split_label(label: str) -> tuple[str, str, str]:
+    """Return the client name, the note and the token name of a `holder_label`."""
+    client, _, token_name = label.partition(SEPARATOR)
+    name, _, note = client.partition(NOTE_SEPARATOR)
+    return name, note, token_name
+
+
 def owner_id_of(owner: int, token_name: str) -> int:
     """Return the 64-bit id under which an owner is queued and cancelled.
 

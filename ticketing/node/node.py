@@ -369,6 +369,7 @@ class Node:
     def _take_up(self, member: MemberState, now_ns: int, saved_epoch: Epoch | None = None) -> MemberState:
         assert self.local.member is None, "member of two domains"
         self.local.member, state = member, member.state
+        self._activity.recorder.begin(state.table)
         self.raft_inbox.reset()
         self.clock.delta_ns = state.domain.delta_ns
         self.journal.joined(member, saved_epoch)
@@ -395,12 +396,13 @@ class Node:
     def _install(self, member: MemberState, snapshot: ReplicatedState) -> None:
         self._discard_state(member)
         member.state = snapshot
+        self._activity.recorder.begin(snapshot.table)
         self._learn_nodes(member)
         self._members_changed(member)
 
     def _discard_state(self, member: MemberState) -> None:
         self.checksums.drop()
-        self._activity.collect(member.state.table, self.shell.elapsed_ns(), leading=False)
+        self._activity.leave(member.state.table)
         self._discarded.append(member.state.table)
 
     def _configuration_applied(self, member: MemberState, now_ns: int) -> None:

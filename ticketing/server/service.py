@@ -26,6 +26,7 @@ from ticketing.server.fingerprints import (
     loaded_secrets,
     signatures,
 )
+from ticketing.server.history.worker import HistoryWorker
 from ticketing.server.log import Log
 from ticketing.server.net.listener import (
     ListenError,
@@ -150,6 +151,7 @@ class Service:
         resumed = self._load_saved(resume=resume)
         self._resuming = resumed is not None
         self.node = make_node(self.settings.node, self.shell, resumed)
+        self._history = HistoryWorker(self.node, settings.state_dir, settings.history, log)
         log.on_audit = self._publish_audit
         self.shell.attach(
             self.node,
@@ -186,6 +188,7 @@ class Service:
         self.shell.peers.listen(self._listeners.sockets["peer"])
         if self._listeners.sockets["admin"]:
             self._spawn(self._serve_admin())
+        self._spawn(self._history.run())
         self._spawn(self._watch_files())
         self._spawn(self._watch_certificate())
         if self.settings.chronyc:
@@ -224,7 +227,10 @@ class Service:
                 task.cancel()
             await asyncio.gather(*self._tasks, return_exceptions=True)
             self._listeners.close()
-        await self.shell.save()
+        try:
+            await self._history.close(saving=self.settings.node.resume_ns > 0)
+        finally:
+            await self.shell.save()
 
     def _publish_audit(self, event: str, facts: dict[str, object]) -> None:
         self.node.events.add("audit", event=event, facts=facts)
@@ -374,6 +380,7 @@ class Service:
             loaded=self.loaded,
             process_status=self._process_status,
             reload=self.reload,
+            history=self._history,
         )
         try:
             await server.start(

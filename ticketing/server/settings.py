@@ -50,6 +50,14 @@ class ShellLimits(msgspec.Struct, frozen=True, kw_only=True):
     """TCP_USER_TIMEOUT of client connections."""
 
 
+class HistorySettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The bounds of the history of grants."""
+
+    enabled: bool = True
+    max_age_ms: int = 7 * 86_400_000
+    max_bytes: int = 384 * 1024 * 1024
+
+
 def changed_keys(running: Mapping[str, object], wanted: Mapping[str, object]) -> list[str]:
     """Return the keys of `ServerSettings.fixed` that differ. A key that only one version knows does not count."""
     return [key for key, value in wanted.items() if running.get(key, value) != value]
@@ -82,6 +90,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     insecure: bool = False
     """Allow listening beyond loopback without TLS or tokens."""
     limits: ShellLimits = ShellLimits()
+    history: HistorySettings = HistorySettings()
     fixed: dict[str, object] = {}
     """The values from `node.toml` that a reload does not apply, by key."""
     files: Signatures = {}

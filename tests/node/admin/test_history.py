@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import itertools
 
+import msgspec
 import pytest
 
-from tests.node.fake_shell import OWNER, VirtualCluster, formed
-from ticketing.admin.models import HISTORY_KINDS
-from ticketing.locks.commands import ChangeOwner
-from ticketing.locks.manager.stats import LockStats
-from ticketing.locks.table.table import LockTable
-from ticketing.node.admin import activity
-from ticketing.node.admin.activity import Activity, KeyTotals, RecentEnds
-from ticketing.node.events import EventLog
+from tests.node.admin.scans import finish
+from tests.node.fake_shell import OWNER, VirtualCluster
+from ticketing.admin.client import Reply
+from ticketing.admin.history import merged_history
+from ticketing.node.admin import activity, recorder
+from ticketing.node.admin.activity import KeyTotals
+from ticketing.node.admin.history import Search
 from ticketing.protocol import frames
+from ticketing.server.history.database import HistoryDatabase
 from ticketing.units import MS, SECOND
 
 OWNERS = itertools.count(OWNER)
@@ -22,9 +23,15 @@ OWNERS = itertools.count(OWNER)
 
 @pytest.fixture
 def cluster():
-    cluster = formed()
+    cluster = VirtualCluster(resume_ns=900 * SECOND)
+    for machine in cluster.machines:
+        machine.database = HistoryDatabase(":memory:")
+        machine.start().history.record()
+    cluster.settle()
     cluster.cover_all_leases()
-    return cluster
+    yield cluster
+    for machine in cluster.machines:
+        machine.database.close()
 
 
 def acquire(cluster, client, key, lease=60):
@@ -37,8 +44,31 @@ def cycle(cluster, client, key):
     return token
 
 
-def history(machine, key=b"", *, prefix=b"", kinds=HISTORY_KINDS, limit=100, ago_s=0):
-    return machine.up.history.events(key, prefix, kinds, limit, ago_s)["events"]
+def write(machine, node=None):
+    for batch in (node or machine.up).history.take():
+        machine.database.write(batch)
+
+
+def answer(machine, key=b"", **filters):
+    write(machine)
+    search, queries = Search(key, **filters), machine.up.history
+    return msgspec.json.decode(
+        msgspec.json.encode(
+            queries.events(search, finish(queries.running(search)), machine.database.search(search))
+        )
+    )
+
+
+def history(machine, key=b"", **filters):
+    return answer(machine, key, **filters)["events"]
+
+
+def merged(cluster):
+    return merged_history([Reply("", "", answer(machine)) for machine in cluster.machines], 100)
+
+
+def now_ms(cluster):
+    return cluster.machines[0].wall_ns() // MS
 
 
 def test_history_tells_each_end_apart_and_survives_the_leader(cluster):
@@ -82,7 +112,7 @@ def test_follower_that_stalled_reports_the_leaders_times(cluster):
     stalled.resume()
     cluster.world.run(200 * MS)
     assert history(stalled, b"k") == history(cluster.leader, b"k")
-    assert history(stalled, b"k", ago_s=1) == history(stalled, b"k")
+    assert history(stalled, b"k", until_ms=now_ms(cluster) - 1_000) == history(stalled, b"k")
 
 
 def test_clock_that_steps_back_shows_no_overlap(cluster):
@@ -103,7 +133,7 @@ def test_a_busy_key_shows_what_happened_a_while_ago(cluster):
     for _ in range(100):
         cycle(cluster, client, b"k")
     acquire(cluster, client, b"k")
-    events = history(cluster.leader, b"k", limit=3, ago_s=8)
+    events = history(cluster.leader, b"k", limit=3, until_ms=now_ms(cluster) - 8_000)
     assert [(event["what"], int(event["token"])) for event in events] == [
         ("granted", running),
         ("released", ended),
@@ -111,22 +141,67 @@ def test_a_busy_key_shows_what_happened_a_while_ago(cluster):
     ]
 
 
-def test_busy_keys_push_out_neither_expiries_nor_quiet_keys(monkeypatch):
-    monkeypatch.setattr(activity, "RELEASES_MAX", 40)
-    cluster = formed()
+def test_a_period_shows_the_grant_that_spans_it(cluster):
     client = cluster.connect(cluster.leader)
-    acquire(cluster, client, b"expires", lease=1)
+    cycle(cluster, client, b"k")
+    token, began_ms = acquire(cluster, client, b"k"), now_ms(cluster)
+    cluster.world.run(3 * SECOND)
+    period = {"since_ms": began_ms + 1_000, "until_ms": began_ms + 2_000}
+    while_held = history(cluster.leader, b"k", **period)
+    cluster.request(client, frames.encode_release(token, b"k"), b"R")
+    cycle(cluster, client, b"k")
+    assert [(event["what"], event["token"]) for event in while_held] == [("granted", str(token))]
+    assert history(cluster.leader, b"k", **period) == history(cluster.leader, **period) == while_held
+
+
+def test_permits_are_listed_in_the_order_of_their_ends(cluster):
+    client = cluster.connect(cluster.leader)
+    for lease in (2, 1, 1):
+        client.send(frames.encode_w(5, lease, next(OWNERS), [b"pool"], 3, 0, 0))
+    cluster.world.run(3 * SECOND)
+    (last,) = history(cluster.leader, b"pool", limit=1)
+    assert (last["what"], last["slot"], last["lease_s"]) == ("expired", 0, 2)
+
+
+def test_clean_restart_leaves_no_gap(cluster):
+    client, machine = cluster.connect(cluster.leader), cluster.followers[0]
+    cycle(cluster, client, b"before")
     cluster.world.run(2 * SECOND)
-    cycle(cluster, client, b"quiet")
-    tokens = [cycle(cluster, client, b"busy") for _ in range(100)]
-    assert len(history(cluster.leader, b"quiet")) == 2
-    kept = [int(event["token"]) for event in history(cluster.leader, b"busy", kinds=("released",))]
-    assert 16 <= len(kept) < 40
-    assert kept == tokens[::-1][: len(kept)]
-    for number in range(100):
-        cycle(cluster, client, b"unique/%d" % number)
-    assert history(cluster.leader, b"quiet") == []
-    assert [event["what"] for event in history(cluster.leader, b"expires")] == ["expired", "granted"]
+    stopping = machine.up
+    machine.call(stopping.begin_stop)
+    cluster.world.until(lambda: machine.node is None)
+    write(machine, stopping)
+    cycle(cluster, client, b"meanwhile")
+    machine.start().history.record()
+    cluster.world.run(2 * SECOND)
+    assert (history(machine), answer(machine)["gaps"]) == (history(cluster.leader), [])
+
+
+def test_crashed_node_reports_its_gap_and_the_others_fill_it(cluster):
+    client, machine = cluster.connect(cluster.leader), cluster.followers[0]
+    write(machine)
+    machine.kill()
+    cycle(cluster, client, b"missed")
+    missed_ms = now_ms(cluster)
+    machine.start().history.record()
+    cluster.world.run(5 * SECOND)
+    assert history(machine) == []
+    assert any(gap["from_ms"] < missed_ms < gap["to_ms"] for gap in answer(machine)["gaps"])
+    assert (len(merged(cluster)["events"]), merged(cluster)["gaps"]) == (2, [])
+
+
+def test_holder_at_a_crash_of_all_nodes_is_known_before_any_recovery(cluster):
+    token = acquire(cluster, cluster.connect(cluster.leader), b"nightly")
+    for machine in cluster.machines:
+        cluster.world.run(100 * MS)
+        write(machine)
+    cluster.world.run(recorder.REFRESH_NS)
+    for machine in cluster.machines:
+        write(machine)
+        machine.kill()
+    machine.start().history.record()
+    found = answer(machine, since_ms=now_ms(cluster) - 1_000)
+    assert ([event["token"] for event in found["events"]], found["stale"]) == ([str(token)], True)
 
 
 def test_mass_expiry_logs_ten_keys_and_counts_the_rest(cluster):
@@ -164,41 +239,29 @@ def test_hot_keys_rank_by_grants_waits_and_timeouts_and_then_cool_down(cluster):
     assert hottest("grants") == []
 
 
-@pytest.mark.parametrize("flood_keys", [3, 300])
-def test_beyond_the_rate_releases_are_sampled_but_quiet_keys_and_totals_stay_exact(monkeypatch, flood_keys):
-    monkeypatch.setattr(activity, "RELEASES_BURST", 10)
-    machine, table = VirtualCluster().machines[0], LockTable(1)
-    recent = Activity(machine, EventLog(machine.wall_ns), LockStats())
-
-    def release(*keys):
-        for key in keys:
-            (token,) = table.apply([ChangeOwner(key, 0, OWNER, 9)], 0)
-            table.apply([ChangeOwner(key, token)], 0)
-        recent.collect(table, machine.elapsed_ns(), leading=True)
-
-    release(b"quiet", b"quiet")
-    release(b"quiet", *(b"%d" % (number % flood_keys) for number in range(300)))
-    assert [end[0].token for end in recent.released.of(b"quiet")] == [1, 2, 3]
-    assert [end[0].token for end in recent.released.of(b"2")] == ([303] if flood_keys == 3 else [])
-    assert recent.grants.totals().total() == 303
-
-
-def test_busy_keys_share_the_spare_room():
-    ends = RecentEnds(1_000)
-    ends.add(b"quiet", 0)
-    for number in range(30_000):
-        ends.add(b"%d" % (number % 3), number)
-    assert ends.of(b"quiet") == [0]
-    assert all(250 <= len(ends.of(key)) <= 333 for key in (b"0", b"1", b"2"))
+def test_sample_keeps_long_holds_and_expiries_and_says_when_it_was_taken(cluster, monkeypatch):
+    monkeypatch.setattr(recorder, "BURST", 10)
+    leader = cluster.leader
+    client = cluster.connect(leader)
+    held = {
+        key: acquire(cluster, client, key) for key in (b"nightly", *(b"%d" % number for number in range(50)))
+    }
+    acquire(cluster, client, b"expires", lease=1)
+    client.send(b"".join(frames.encode_release(token, key) for key, token in reversed(held.items())))
+    rush_ms = now_ms(cluster)
+    cluster.world.run(2 * SECOND)
+    found = answer(leader, kinds=("released", "expired"))
+    keys = {event["key"] for event in found["events"]}
+    assert (len(keys), keys > {"nightly", "expires"}) == (11, True)
+    ((from_ms, to_ms, why),) = (gap.values() for gap in found["gaps"])
+    assert (why, from_ms <= rush_ms < to_ms) == ("sampled", True)
+    assert answer(leader, since_ms=to_ms + 1)["gaps"] == []
+    assert sum(row["grants"] for row in leader.up.history.hot("grants", b"", 100, None)["keys"]) == 52
 
 
-def test_stores_stay_bounded_and_keep_the_busiest_key():
-    ends, totals = RecentEnds(100), KeyTotals()
+def test_totals_stay_bounded_and_keep_the_busiest_key():
+    totals = KeyTotals()
     for number in range(20_000):
-        keys = [b"%d" % number, b"%d" % (number % 7 * 3)]
-        for key in keys:
-            ends.add(key, number)
-        totals.add(keys)
-    assert sum(len(each) for _, each in ends.items()) <= 2 * (100 + activity.PER_KEY_MIN)
+        totals.add([b"%d" % number, b"%d" % (number % 7 * 3)])
     assert len(totals.current) <= activity.HOT_KEYS_MAX
     assert {key for key, _ in totals.totals().most_common(7)} == {b"%d" % (3 * number) for number in range(7)}

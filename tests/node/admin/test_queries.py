@@ -7,7 +7,9 @@ from typing import Any
 
 import pytest
 
+from tests.node.admin.scans import finish
 from tests.node.fake_shell import OWNER, START_WALL_NS, Machine, VirtualCluster, formed
+from ticketing.node.admin.queries import Selection
 from ticketing.node.errors import CannotError
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
@@ -24,11 +26,11 @@ def hold(cluster: VirtualCluster, keys: list[bytes], lease: int = 60) -> None:
 
 
 def listed(machine: Machine, prefix: str = "", after: str = "", limit: int = 100) -> dict[str, Any]:
-    listing = machine.up.reports.keys(prefix.encode(), after.encode(), limit)
-    while not listing.step():
-        pass
-    listing.close()
-    return listing.answer
+    return finish(machine.up.reports.keys(Selection(prefix.encode()), after.encode(), limit))
+
+
+def ordered(reports, order, prefix, limit, matches=None):
+    return finish(reports.first(order, Selection(prefix, matches), limit))
 
 
 def keys_of(response: dict[str, Any]) -> list[str]:
@@ -68,18 +70,18 @@ def test_pages_cover_each_matching_key_once() -> None:
     assert [key for page in pages for key in page] == [f"a{n:02}" for n in range(25)]
 
 
-def test_listing_restarts_after_a_snapshot() -> None:
+def test_listing_restarts_after_a_snapshot(monkeypatch) -> None:
+    monkeypatch.setattr("ticketing.node.admin.queries.SLICE", 1)
     cluster = formed()
-    hold(cluster, [b"k"])
+    hold(cluster, [b"k", b"l"])
     node = cluster.leader.up
-    listing = node.reports.keys(b"", b"", 10)
+    listing = node.reports.keys(Selection(), b"", 10)
+    next(listing)
     assert node.state is not None
     old = node.state.table
     node.state.table = cluster.followers[0].up.state.table  # type: ignore[union-attr]
     old.dismantle(10)
-    assert listing.step()
-    assert keys_of(listing.answer) == ["k"]
-    listing.close()
+    assert keys_of(finish(listing)) == ["k", "l"]
     assert old.held.cursors == node.state.table.held.cursors == []
 
 
@@ -91,14 +93,14 @@ def test_first_page_in_each_order() -> None:
     client.send(frames.encode_q(99, 9, OWNER + 50, b"new"))
     cluster.world.run(100 * MS)
     reports = cluster.leader.up.reports
-    assert keys_of(reports.first("age", b"", 10)) == ["old", "new"]
-    assert keys_of(reports.first("lease_left", b"", 10)) == ["new", "old"]
-    assert keys_of(reports.first("lease_left", b"o", 10)) == ["old"]
-    assert keys_of(reports.first("age", b"", 1, lambda key: b"ew" in key)) == ["new"]
-    assert keys_of(reports.first("age", b"", 1)) == ["old"]
-    (lock,) = reports.first("queue", b"", 10)["locks"]
+    assert keys_of(ordered(reports, "age", b"", 10)) == ["old", "new"]
+    assert keys_of(ordered(reports, "lease_left", b"", 10)) == ["new", "old"]
+    assert keys_of(ordered(reports, "lease_left", b"o", 10)) == ["old"]
+    assert keys_of(ordered(reports, "age", b"", 1, lambda key: b"ew" in key)) == ["new"]
+    assert keys_of(ordered(reports, "age", b"", 1)) == ["old"]
+    (lock,) = ordered(reports, "queue", b"", 10)["locks"]
     assert (lock["key"], lock["waiting"]) == ("new", 1)
-    assert reports.first("queue", b"old", 10)["locks"] == []
+    assert ordered(reports, "queue", b"old", 10)["locks"] == []
 
 
 def test_key_detail_has_holder_and_queue() -> None:
@@ -140,7 +142,7 @@ def test_follower_redirects_leader_queries() -> None:
     reports = cluster.followers[0].up.reports
     queries: tuple[Callable[[], object], ...] = (
         lambda: reports.key(b"k", None, 3),
-        lambda: reports.first("queue", b"", 3),
+        lambda: ordered(reports, "queue", b"", 3),
         reports.members,
     )
     for query in queries:
@@ -219,7 +221,7 @@ def test_lists_include_holder_address_and_longest_wait() -> None:
     waiter.send(frames.encode_q(30, 60, OWNER + 100, b"a"))
     cluster.world.run(2 * SECOND)
     for order in ("queue", "age", "lease_left"):
-        (lock,) = cluster.leader.up.reports.first(order, b"", 10)["locks"]
+        (lock,) = ordered(cluster.leader.up.reports, order, b"", 10)["locks"]
         assert 1_800 <= lock["longest_wait_ms"] <= 2_000
         assert lock["remote"] in cluster.leader.up.reports.key(b"a", None, 1)["lock"]["remotes"]
 
@@ -256,7 +258,7 @@ def test_sets_and_permits_are_listed_shown_and_revoked():
     for number, (keys, limit) in enumerate(requests):
         client.send(frames.encode_w(99, 60, OWNER + number, keys, limit, 0, 0))
         cluster.world.run(20 * MS)
-    rows = node.reports.first("age", b"", 10)["locks"]
+    rows = ordered(node.reports, "age", b"", 10)["locks"]
     assert [(row["key"], row["keys"], row["slot"], row["in_use"], row["waiting"]) for row in rows] == [
         ("a", ["a", "b"], None, None, 0),
         ("b", ["a", "b"], None, None, 1),
@@ -279,7 +281,7 @@ def test_sets_and_permits_are_listed_shown_and_revoked():
     cluster.leader.end_iteration()
     cluster.world.run(100 * MS)
     assert [result["revoked"] for result in results] == [True, True]
-    assert sorted(keys_of(node.reports.first("age", b"", 10))) == ["b", "c", "pool", "pool"]
+    assert sorted(keys_of(ordered(node.reports, "age", b"", 10))) == ["b", "c", "pool", "pool"]
 
 
 def test_free_key_names_the_key_that_blocks_its_waiting_set() -> None:
@@ -288,7 +290,7 @@ def test_free_key_names_the_key_that_blocks_its_waiting_set() -> None:
     cluster.connect(cluster.leader).send(frames.encode_w(255, 5, OWNER + 9, [b"a", b"b"], 0, 0, 0))
     cluster.world.run(100 * MS)
     reports = cluster.leader.up.reports
-    rows = reports.first("queue", b"", 9)["locks"]
+    rows = ordered(reports, "queue", b"", 9)["locks"]
     assert [(row["key"], row["blocked_by"]) for row in rows] == [("a", None), ("b", "a")]
     detail = reports.key(b"b", None, 9)
     assert (detail["lock"], detail["blocked_by"], detail["waiters"][0]["renews"]) == (None, "a", True)
@@ -300,4 +302,15 @@ def test_filter_can_match_holders() -> None:
     reports = cluster.leader.up.reports
     for text, expected in ((b"sho", ["a"]), (b"a", ["a"]), (b"x", [])):
         matches = reports.or_holder(lambda name, text=text: text in name)
-        assert keys_of(reports.first("age", b"", 9, matches)) == expected
+        assert keys_of(ordered(reports, "age", b"", 9, matches)) == expected
+
+
+def test_listing_by_holder_drops_a_key_that_is_handed_over_meanwhile(monkeypatch) -> None:
+    monkeypatch.setattr("ticketing.node.admin.queries.SLICE", 1)
+    cluster = formed()
+    hold(cluster, [b"passes"], lease=1)
+    hold(cluster, [b"stays"])
+    scan = cluster.leader.up.reports.keys(Selection(holder="shop"), b"", 10)
+    next(scan)
+    cluster.request(cluster.connect(cluster.leader), frames.encode_q(9, 9, OWNER + 9, b"passes"), b"G")
+    assert keys_of(finish(scan)) == ["stays"]

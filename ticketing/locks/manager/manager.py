@@ -618,6 +618,10 @@ class LockManager:
         state = self.keys.states.get(key)
         return 0 if state is None else state.waiting
 
+    def waiting_of(self, session: ManagerSession) -> int:
+        """Return the number of a session's waiting acquires."""
+        return self._waiters.count_of_session(session)
+
     def blocked_by(self, key: bytes) -> bytes | None:
         """Return the held key that a reserved free key is waiting for; see `views.blocked_by`."""
         return views.blocked_by(self._table.held, self.keys, key)

@@ -78,8 +78,8 @@ class LockTable:
         """The ids of the last 1,024 admin commands, oldest first."""
         self.revocations: list[Revocation] = []
         """Revocations that the node has not audited yet. The node clears the list."""
-        self.ended: deque[tuple[LockRecord, int, int, bool, int]] = deque(maxlen=ENDED_MAX)
-        """Ended grants that the node has not taken yet. See `activity.End`."""
+        self.ended: deque[tuple[LockRecord, int, int, ChangeOwner]] = deque(maxlen=ENDED_MAX)
+        """Ended grants that the node has not taken yet, each with its timestamp, `next_token` and command."""
         self.due_floor_ns = NEVER_NS
         """No lease expires before this time. It can lag, because a release does not raise it."""
         # Interned client names: a few names appear in many records.
@@ -148,9 +148,7 @@ class LockTable:
                 return NO_EFFECT
             if type(held) is GroupRecord:
                 return self._end_group(held, change, stamp_ns)
-            self.ended.append(
-                (held, stamp_ns, self.next_token, change.renewal != ANY_RENEWAL, change.wall_ms)
-            )
+            self.ended.append((held, stamp_ns, self.next_token, change))
             key = held.key  # the index keeps this object, so sharing it saves memory
         owner = change.owner
         if not owner:
@@ -195,7 +193,7 @@ class LockTable:
         # Commands must name the record's own key, which is where the leader serializes them. Only permits hand over.
         if change.key != held.key or (change.owner and not held.limit):
             return NO_EFFECT
-        self.ended.append((held, stamp_ns, self.next_token, change.renewal != ANY_RENEWAL, change.wall_ms))
+        self.ended.append((held, stamp_ns, self.next_token, change))
         self._unlink_due(held)
         if not change.owner:
             self.held.remove_group(held)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 from heapq import nlargest
 from itertools import islice
@@ -10,75 +11,118 @@ from typing import Any, NamedTuple
 
 from ticketing.admin import models
 from ticketing.locks.table.record import LockRecord
-from ticketing.locks.table.table import LockTable
-from ticketing.node.admin.activity import Activity, End, RecentEnds, Revoked
+from ticketing.locks.token_names import split_label
+from ticketing.node.admin.activity import Activity
 from ticketing.node.admin.preconditions import require_leader, require_member
+from ticketing.node.admin.recorder import HELD, KIND_OF, Batch, GrantRow, rows_of
+from ticketing.node.admin.scans import Scan, visit_grants
 from ticketing.node.admin.status import as_json
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.shell import Shell
 from ticketing.node.state.local import LocalProcess
-from ticketing.units import MS, NEVER_NS, SECOND
+from ticketing.units import MS, SECOND
 
-HELD_EXAMINED_MAX = 2_000
-"""A history of several keys looks for running grants only among this many of the newest."""
-
-
-class _Order(NamedTuple):
-    """Sorts events by fencing token, because wall clocks can step back. An end precedes the next grant."""
-
-    token: int
-    is_grant: bool
-    stamp_ns: int = 0
+TIME_LIMIT_MS = 1 << 53
 
 
-class _Item(NamedTuple):
-    """An event before it is rendered."""
+class Search(NamedTuple):
+    """Selects the newest `limit` events of a period. A grant counts if it was held at any time in the period."""
 
-    order: _Order
-    what: str
-    key: bytes
-    held: LockRecord
-    end: End | None
+    key: bytes = b""
+    prefix: bytes = b""
+    holder: str = ""
+    kinds: Collection[str] = models.HISTORY_KINDS
+    since_ms: int = 0
+    until_ms: int = TIME_LIMIT_MS
+    limit: int = 100
+
+
+class Stored(NamedTuple):
+    """What the disk has for a search. `rows` may have more than it selects."""
+
+    rows: list[GrantRow]
+    since_ms: int | None
+    gaps: tuple[models.HistoryGap, ...]
+    fault: str | None = None
 
 
 @dataclass(eq=False)
 class HistoryQueries:
-    """Responds to `/v1/history` and `/v1/hot` with JSON values."""
+    """The node's part of `/v1/history` and `/v1/hot`. The shell stores the history."""
 
     _local: LocalProcess
     _shell: Shell
     _leadership: Leadership
     _activity: Activity
 
-    def events(
-        self, key: bytes, prefix: bytes, kinds: Collection[str], limit: int, ago_s: int = 0
-    ) -> dict[str, Any]:
-        """Return the newest events of one key, or else of all keys with a prefix.
+    @property
+    def held(self) -> int:
+        """The number of grants that are held now."""
+        return 0 if self._local.member is None else self._local.member.state.table.held.count
 
-        With a key, `ago_s` keeps only the events that are at least that many seconds old.
-        """
-        table, now_ns = require_member(self._local).state.table, self._shell.elapsed_ns()
-        activity = self._activity
-        activity.collect(table, now_ns, leading=self._leadership.leader is not None)
-        offset_ns = self._shell.wall_ns() - now_ns
-        until_ms = (now_ns - ago_s * SECOND + offset_ns) // MS if ago_s else NEVER_NS
-        items: list[_Item] = []
-        stores = {"released": activity.released, "expired": activity.expired, "revoked": activity.revoked}
-        for what, store in stores.items():
-            if what not in kinds and "granted" not in kinds:
+    def record(self) -> None:
+        """Enable recording. Call this before the node starts, and then `take` about once a second."""
+        self._activity.recorder.enabled = True
+
+    def take(self) -> list[Batch]:
+        """Return what has happened since the previous call. Nothing has until the node joins a domain."""
+        activity, member = self._activity, self._local.member
+        if member is not None:
+            table = member.state.table
+            activity.collect(table, self._shell.elapsed_ns(), leading=self._leadership.leader is not None)
+            activity.recorder.finish(table, current=member.raft.leader is not None)
+        return activity.recorder.take()
+
+    def running(self, search: Search) -> Scan[list[GrantRow]]:
+        """Find the newest grants that are held now. The disk may have only a sample of them."""
+        member, now_ms = self._local.member, self._shell.wall_ns() // MS
+        if member is None or member.raft.leader is None or "granted" not in search.kinds:
+            return []
+        key, prefix, holder, _, _, until_ms, limit = search
+        index = member.state.table.held
+        found: deque[tuple[LockRecord, bytes]] = deque(maxlen=limit)
+
+        def passing(records: Iterable[LockRecord]) -> Iterator[tuple[LockRecord, bytes]]:
+            return (
+                (held, each)
+                for held in records
+                if held.granted_wall_ms <= until_ms
+                and (not holder or (holder in held.label and models.is_named(held.name, holder)))
+                for each in ((key,) if key else held.keys)
+                if each.startswith(prefix)
+            )
+
+        if key in index.semaphores:
+            found += islice(passing(reversed(index.semaphores[key].permits.values())), limit)
+        elif key:
+            found += passing([index[key]] if key in index else [])
+        elif prefix or holder or until_ms < now_ms:
+            yield from visit_grants(self._local, lambda records: found.extend(passing(records)))
+        else:
+            found += islice(passing(_newest_first(index.tokens)), limit)
+        rows = {held: rows_of(held, now_ms) for held in dict(found)}
+        return [rows[held][held.keys.index(each)] for held, each in found]
+
+    def events(self, search: Search, running: list[GrantRow], stored: Stored) -> dict[str, Any]:
+        """Return the response to a search."""
+        items: dict[tuple[int, ...], GrantRow] = {}
+        # Fencing tokens give the order, because wall clocks can step back. An end precedes the next grant.
+        for row in (*running, *stored.rows):
+            if row.last_ms < search.since_ms or row.granted_ms > search.until_ms:
                 continue
-            found = [(key, store.of(key))] if key else _latest_keys(store, prefix, limit)
-            if what in kinds:
-                ends = _newest(found, limit, lambda end: _ended_ms(end, offset_ns) <= until_ms)
-                items += (_end(what, name, end) for name, end in ends)
-            if "granted" in kinds:
-                ends = _newest(found, limit, lambda end: end.held.granted_wall_ms <= until_ms)
-                items += (_grant(name, end.held) for name, end in ends)
-        if "granted" in kinds:
-            items += (_grant(name, held) for name, held in _running(table, key, prefix, limit, until_ms))
-        newest = nlargest(limit, items, key=lambda item: item.order)
-        events = tuple(_render_all(newest, offset_ns))
-        return as_json(models.History(events, (activity.since_ns + offset_ns) // MS))
+            if "granted" in search.kinds:
+                items[row.token, 1, row.part] = row._replace(
+                    outcome=HELD, last_ms=row.granted_ms, who="", why=""
+                )
+            if (
+                row.outcome != HELD
+                and KIND_OF[row.outcome] in search.kinds
+                and row.last_ms <= search.until_ms
+            ):
+                items[row.token + row.grants_later, 0, row.last_ms, row.token, row.part] = row
+        events = tuple(_render_all(items[order] for order in nlargest(search.limit, items)))
+        stale = self._leadership.serving is None
+        return as_json(models.History(events, stored.since_ms, stored.gaps, stale, stored.fault))
 
     def hot(
         self, order: str, prefix: bytes, limit: int, matches: Callable[[bytes], object] | None
@@ -106,87 +150,33 @@ class HistoryQueries:
         return as_json(models.HotKeys(rows, round((now_ns - activity.window_since_ns) / SECOND, 1)))
 
 
-def _latest_keys(store: RecentEnds, prefix: bytes, limit: int) -> list[tuple[bytes, list[End]]]:
-    """Scan the store for the keys that ended last. Only they can have any of the newest ends."""
-    matching = ((key, ends) for key, ends in store.items() if key.startswith(prefix))
-    return nlargest(limit, matching, key=_last_stamp)
+def _newest_first(end: LockRecord) -> Iterator[LockRecord]:
+    held = end.older
+    while held is not end:
+        yield held
+        held = held.older
 
 
-def _last_stamp(pair: tuple[bytes, list[End]]) -> int:
-    _key, ends = pair
-    return ends[-1].stamp_ns
-
-
-def _newest(
-    found: list[tuple[bytes, list[End]]], limit: int, wanted: Callable[[End], bool]
-) -> list[tuple[bytes, End]]:
-    """Return the newest of these keys' ends that `wanted` accepts."""
-    pairs = ((key, end) for key, ends in found for end in islice(filter(wanted, reversed(ends)), limit))
-    return nlargest(limit, pairs, key=_recency)
-
-
-def _recency(pair: tuple[bytes, End]) -> tuple[int, int]:
-    _key, end = pair
-    return end.next_token, end.stamp_ns
-
-
-def _end(what: str, key: bytes, end: End) -> _Item:
-    return _Item(_Order(end.next_token, False, end.stamp_ns), what, key, end.held, end)
-
-
-def _grant(key: bytes, held: LockRecord) -> _Item:
-    return _Item(_Order(held.token, True), "granted", key, held, None)
-
-
-def _running(
-    table: LockTable, key: bytes, prefix: bytes, limit: int, until_ms: int
-) -> Iterator[tuple[bytes, LockRecord]]:
-    """Yield the newest grants that have not ended, with their keys."""
-    index = table.held
-    if key in index.semaphores:
-        permits = reversed(index.semaphores[key].permits.values())
-        yield from islice(((key, held) for held in permits if held.granted_wall_ms <= until_ms), limit)
-    elif key and (found := index.get(key)) is not None and found.granted_wall_ms <= until_ms:
-        yield key, found
-    elif not key:
-        held = index.tokens.older
-        for _ in range(HELD_EXAMINED_MAX if prefix else limit):
-            if held is index.tokens:
-                break
-            yield from ((name, held) for name in held.keys if name.startswith(prefix))
-            held = held.older
-
-
-def _ended_ms(end: End, offset_ns: int) -> int:
-    """`offset_ns` turns an elapsed time into a wall time."""
-    return max(end.held.granted_wall_ms, end.wall_ms or (end.stamp_ns + offset_ns) // MS)
-
-
-def _render_all(newest: list[_Item], offset_ns: int) -> Iterator[models.HistoryEvent]:
+def _render_all(newest: Iterable[GrantRow]) -> Iterator[models.HistoryEvent]:
     """Date no event after a later one of its key. Leaders' clocks differ, and that must not look like an overlap."""
-    later_ms: dict[bytes, int] = {}
-    for item in newest:
-        time_ms = item.held.granted_wall_ms if item.end is None else _ended_ms(item.end, offset_ns)
-        time_ms = later_ms[item.key] = min(time_ms, later_ms.get(item.key, time_ms))
-        yield _render(item, time_ms)
-
-
-def _render(item: _Item, time_ms: int) -> models.HistoryEvent:
-    held = item.held
-    cause = None if item.end is None else item.end.cause
-    return models.HistoryEvent(
-        time_ms=time_ms,
-        what=item.what,
-        key=item.key.decode(),
-        token=str(held.token),
-        name=held.name,
-        note=held.note or None,
-        token_name=held.token_name or None,
-        held_ms=None if item.end is None else max(0, time_ms - held.granted_wall_ms),
-        lease_s=held.lease,
-        slot=held.slot if held.limit and not held.shared else None,
-        shared=held.shared,
-        set_size=None if held.plain or held.limit else len(held.keys),
-        who=cause.who if isinstance(cause, Revoked) else None,
-        why=cause.why if isinstance(cause, Revoked) else None,
-    )
+    later_ms: dict[str, int] = {}
+    for row in newest:
+        time_ms = later_ms[row.key] = min(row.last_ms, later_ms.get(row.key, row.last_ms))
+        who, _, who_token_name = split_label(row.who)
+        yield models.HistoryEvent(
+            time_ms=time_ms,
+            what=KIND_OF[row.outcome],
+            key=row.key,
+            token=str(row.token),
+            name=row.name,
+            note=row.note or None,
+            token_name=row.token_name or None,
+            held_ms=None if row.outcome == HELD else max(0, time_ms - row.granted_ms),
+            lease_s=row.lease,
+            slot=None if row.shared else row.slot,
+            shared=bool(row.shared),
+            set_size=row.set_size,
+            who=who or None,
+            who_token_name=who_token_name or None,
+            why=row.why or None,
+        )

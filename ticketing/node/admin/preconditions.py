@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from ticketing.locks.manager.manager import LockManager
 from ticketing.node.errors import CannotError
 from ticketing.node.leader.state import ServingLeader
 from ticketing.node.leader.transitions import Leadership
@@ -34,6 +35,12 @@ def require_leader(local: LocalProcess, leadership: Leadership) -> ServingLeader
             "no_leader", "this node knows no leader; retry in a moment, or run `ticketing status`"
         )
     raise CannotError("not_leader", f"send the request to the leader, {record.place}", node=contact(record))
+
+
+def require_same_term(local: LocalProcess, leadership: Leadership, manager: LockManager) -> None:
+    """Check that the queues with which a scan began are still the current ones."""
+    if require_leader(local, leadership).lock_manager is not manager:
+        raise CannotError("no_leader", "an election took place during the search; retry")
 
 
 def contact(record: MemberRecord) -> dict[str, Any]:

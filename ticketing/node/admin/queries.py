@@ -5,19 +5,23 @@ Every member knows the holders, but only the leader knows the queues. No query s
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from itertools import islice
+from operator import attrgetter
 from typing import Any
 
 import msgspec
 
 from ticketing.admin import models
-from ticketing.locks.table.listing import KeyPage
+from ticketing.admin.models import is_named
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import LockTable
+from ticketing.node.admin.client_list import REMOTES_MAX, list_clients
 from ticketing.node.admin.event_source import EventSource
-from ticketing.node.admin.preconditions import require_leader, require_member
+from ticketing.node.admin.preconditions import require_leader, require_member, require_same_term
+from ticketing.node.admin.scans import SLICE, Scan, visit_grants
 from ticketing.node.admin.status import Statistics, StatusReporter, as_json, describe_nodes, describe_resize
 from ticketing.node.clients import Clients
 from ticketing.node.leader.transitions import Leadership
@@ -33,49 +37,55 @@ from ticketing.raft.types import Member
 from ticketing.units import MS, SECOND
 
 ORDERS = ("age", "lease_left", "queue")
-FILTERED_MAX = 2_000
-"""A filtered or grouped query examines only this many locks at the head of its order."""
+HEAD_MAX = 2_000
+"""An ordered query first examines this many locks. Only one with a filter goes on to scan the rest."""
 HOLDERS_MAX = 64
 """A filter examines only this many holders of a semaphore."""
-REMOTES_MAX = 8
-SLICE = 2_048
-"""Keys examined in one step of a listing, which takes a few hundred microseconds."""
 
 KeyFilter = Callable[[bytes], object] | None
+_Row = tuple[bytes, LockRecord | None]
 
 
-class KeyListing:
-    """A page of locks in key order, found in slices.
+@dataclass(frozen=True)
+class Selection:
+    """Which locks a listing shows."""
 
-    Call `step` until it returns True, then read `answer`. Always call `close`.
-    """
+    prefix: bytes = b""
+    matches: KeyFilter = None
+    holder: str = ""
+    """Whole words of the holder's name."""
+    grouped: bool = False
+    """Each key set, semaphore and shared lock has one row."""
 
-    def __init__(
-        self,
-        local: LocalProcess,
-        search: Callable[[LockTable], KeyPage],
-        render: Callable[[KeyPage], dict[str, Any]],
-    ) -> None:
-        self._local = local
-        self._search = search
-        self._render = render
-        self._table = require_member(local).state.table
-        self._page = search(self._table)
-        self.answer: dict[str, Any] = {}
+    @property
+    def filtered(self) -> bool:
+        """Whether some locks are excluded."""
+        return bool(self.prefix or self.matches or self.holder)
 
-    def step(self) -> bool:
-        """Search one slice. Raises `CannotError` if this node is no longer a member."""
-        table = require_member(self._local).state.table
-        if table is not self._table:  # A snapshot replaced the table, so start over.
-            self._page.close()
-            self._table, self._page = table, self._search(table)
-        if self._page.step(SLICE):
-            self.answer = self._render(self._page)
-        return bool(self.answer)
+    def has(self, key: bytes, held: LockRecord | None) -> bool:
+        """Return whether a key and its grant pass the filters."""
+        return (
+            key.startswith(self.prefix)
+            and (
+                not self.holder
+                or (held is not None and self.holder in held.label and is_named(held.name, self.holder))
+            )
+            and (self.matches is None or bool(self.matches(key)))
+        )
 
-    def close(self) -> None:
-        """Release the search's cursor. Later calls do nothing."""
-        self._page.close()
+    def first(self, rows: Iterable[_Row], limit: int) -> list[_Row]:
+        """Return the first `limit` rows that pass."""
+        found: list[_Row] = []
+        groups: set[bytes] = set()
+        for key, held in rows:
+            group = held.keys[0] if self.grouped and held is not None else key
+            if group not in groups and self.has(key, held):
+                found.append((key, held))
+                if len(found) == limit:
+                    break
+                if self.grouped:
+                    groups.add(group)
+        return found
 
 
 @dataclass(eq=False)
@@ -90,17 +100,19 @@ class Queries:
     _status: StatusReporter
     _event_source: EventSource
 
-    def keys(
-        self, prefix: bytes, after: bytes, limit: int, matches: KeyFilter = None, *, grouped: bool = False
-    ) -> KeyListing:
-        """Start a listing in key order. With `grouped`, each key set, semaphore and shared lock has one row."""
-        return KeyListing(
-            self._local,
-            lambda table: table.page(
-                after, prefix, limit, _once_per_group(table, after, matches) if grouped else matches
-            ),
-            lambda page: self._lock_page(list(zip(page.keys, page.result, strict=True)), page.last_key),
-        )
+    def keys(self, wanted: Selection, after: bytes, limit: int) -> Scan[dict[str, Any]]:
+        """List a page in key order. The search starts over if a snapshot replaces the table."""
+        while True:
+            table = require_member(self._local).state.table
+            with closing(table.page(after, wanted.prefix, limit, _key_filter(table, wanted, after))) as page:
+                while require_member(self._local).state.table is table:
+                    if page.step(SLICE):
+                        # A key may have passed to another holder since its slice.
+                        rows: list[_Row] = [
+                            row for row in zip(page.keys, page.result, strict=True) if wanted.has(*row)
+                        ]
+                        return self._lock_page(rows, page.last_key, more=page.last_key is not None)
+                    yield
 
     def or_holder(self, matches: Callable[[bytes], object]) -> Callable[[bytes], object]:
         """Widen a filter, so that a key also passes if the name of a holder does."""
@@ -115,35 +127,67 @@ class Queries:
 
         return matches_either
 
-    def first(
-        self, order: str, prefix: bytes, limit: int, matches: KeyFilter = None, *, grouped: bool = False
-    ) -> dict[str, Any]:
-        """Return the first page in one of `ORDERS`. The order `queue` needs the leader."""
+    def first(self, order: str, wanted: Selection, limit: int) -> Scan[dict[str, Any]]:
+        """List the first page in one of `ORDERS`. The order `queue` needs the leader."""
         assert order in ORDERS, order
-        table = require_member(self._local).state.table
-        grouped = grouped and table.held.groups > 0 and order != "queue"
-        count = FILTERED_MAX if prefix or matches or grouped else limit
         if order == "queue":
-            manager = require_leader(self._local, self._leadership).lock_manager
-            rows = ((queue.key, _any_grant(table, queue.key)) for queue in manager.longest_queues(count))
+            return (yield from self._longest_queues(wanted, limit))
+        table = require_member(self._local).state.table
+        count = HEAD_MAX if wanted.filtered or (wanted.grouped and table.held.groups) else limit + 1
+        head = table.oldest(count) if order == "age" else table.least_left(count)
+        found = wanted.first(self._rows(head, wanted), limit + 1)
+        if len(found) > limit or len(head) == table.held.count:
+            return self._lock_page(found[:limit], None, more=len(found) > limit)
+        if not wanted.filtered:
+            return self._lock_page(found, None, more=None)
+        best: list[LockRecord] = []
+
+        def visit(records: list[LockRecord]) -> bool:
+            if passing := [held for held in records for key in held.keys if wanted.has(key, held)]:
+                ranked = sorted(
+                    dict.fromkeys(best + passing), key=attrgetter("token" if order == "age" else "due_ns")
+                )
+                found[:] = wanted.first(self._rows(ranked, wanted), limit + 1)
+                best[:] = (held for _, held in found if held is not None)
+            return order == "age" and len(found) > limit
+
+        yield from visit_grants(self._local, visit)
+        still_held: list[_Row] = [
+            (key, held) for key, held in found if held and table.held.find(key, held.token)
+        ]
+        return self._lock_page(still_held[:limit], None, more=len(found) > limit)
+
+    def _rows(self, records: list[LockRecord], wanted: Selection) -> Iterable[_Row]:
+        return (
+            (key, held)
+            for held in records
+            for key in (self._busiest_first(held) if wanted.grouped else held.keys)
+        )
+
+    def _longest_queues(self, wanted: Selection, limit: int) -> Scan[dict[str, Any]]:
+        manager = require_leader(self._local, self._leadership).lock_manager
+        table = require_member(self._local).state.table
+        if wanted.filtered:
+            states = list(manager.keys.states.values())
+            longest: list[tuple[int, bytes]] = []
+            for start in range(0, len(states), SLICE):
+                longest += (
+                    (-state.waiting, state.key)
+                    for state in states[start : start + SLICE]
+                    if state.first and wanted.has(state.key, _any_grant(table, state.key, wanted.holder))
+                )
+                longest = sorted(longest)[: limit + 1]
+                yield
+                require_same_term(self._local, self._leadership, manager)
+            keys = [key for _, key in longest]
         else:
-            records = table.oldest(count) if order == "age" else table.least_left(count)
-            rows = (
-                (key, held)
-                for held in records
-                for key in (self._busiest_first(held) if grouped else held.keys)
-            )
-        found: list[tuple[bytes, LockRecord | None]] = []
-        groups: set[bytes] = set()
-        for key, held in rows:
-            group = held.keys[0] if grouped and held is not None else key
-            if group not in groups and key.startswith(prefix) and (matches is None or matches(key)):
-                found.append((key, held))
-                if len(found) == limit:
-                    break
-                if grouped:
-                    groups.add(group)
-        return self._lock_page(found, None)
+            keys = [queue.key for queue in manager.longest_queues(limit + 1)]
+        rows = [(key, _any_grant(table, key, wanted.holder)) for key in keys[:limit]]
+        return self._lock_page([row for row in rows if wanted.has(*row)], None, more=len(keys) > limit)
+
+    def clients(self, holder: str, limit: int) -> Scan[dict[str, Any]]:
+        """List the clients that are connected or hold locks, busiest first. This needs the leader."""
+        return list_clients(self._local, self._leadership, list(self._clients.sessions.ready), holder, limit)
 
     def _busiest_first(self, held: LockRecord) -> Sequence[bytes]:
         keys, leader = held.keys, self._leadership.serving
@@ -189,14 +233,13 @@ class Queries:
         blocking = None if leader is None else leader.lock_manager.blocked_by(key)
         return None if blocking is None else blocking.decode()
 
-    def _lock_page(
-        self, rows: list[tuple[bytes, LockRecord | None]], last_key: bytes | None
-    ) -> dict[str, Any]:
+    def _lock_page(self, rows: list[_Row], last_key: bytes | None, *, more: bool | None) -> dict[str, Any]:
         # The table stores client names, not connections. One pass over 20,000 sessions takes about 1 ms.
         names = {held.name for _, held in rows if held is not None and held.name}
         remotes = {} if self._leadership.serving is None else self._clients.sessions.remotes_by_name(names)
         locks = tuple(self._lock(key, held, remotes) for key, held in rows)
-        return as_json(models.LockPage(locks, None if last_key is None else last_key.decode()))
+        after = None if last_key is None else last_key.decode()
+        return as_json(models.LockPage(locks, after, self._leadership.serving is None, more))
 
     def _lock(self, key: bytes, held: LockRecord | None, remotes: dict[str, str]) -> models.Lock:
         leader, now_ns = self._leadership.serving, self._shell.elapsed_ns()
@@ -301,9 +344,19 @@ class Queries:
         return as_json(self._status.all_clocks())
 
 
-def _any_grant(table: LockTable, key: bytes) -> LockRecord | None:
+def _any_grant(table: LockTable, key: bytes, holder: str = "") -> LockRecord | None:
     semaphore = table.held.semaphores.get(key)
-    return table.held.get(key) if semaphore is None else next(iter(semaphore.permits.values()))
+    if semaphore is None:
+        return table.held.get(key)
+    return next(
+        (held for held in semaphore.permits.values() if holder in held.label and is_named(held.name, holder)),
+        None,
+    )
+
+
+def _key_filter(table: LockTable, wanted: Selection, after: bytes) -> KeyFilter:
+    matches = (lambda key: wanted.has(key, table.held.get(key))) if wanted.holder else wanted.matches
+    return _once_per_group(table, after, matches) if wanted.grouped else matches
 
 
 def _once_per_group(table: LockTable, after: bytes, matches: KeyFilter) -> KeyFilter:

@@ -36,6 +36,7 @@ from ticketing.server.admin.sessions import SessionRoutes
 from ticketing.server.admin.status_json import status_json
 from ticketing.server.admin.stream import EventStream
 from ticketing.server.exception_handler import ExceptionHandler
+from ticketing.server.history.worker import HistoryWorker
 from ticketing.server.log import Log
 from ticketing.server.net.http import http_log
 from ticketing.server.node_api import NodeApi
@@ -74,6 +75,7 @@ class AdminServer:
         loaded: Callable[[], Mapping[str, object]],
         process_status: Callable[[], ProcessStatus],
         reload: Callable[[], Awaitable[str | None]],
+        history: HistoryWorker,
     ) -> None:
         self._node = node
         self._log = log
@@ -96,7 +98,7 @@ class AdminServer:
         app.router.add_post("/v1/form", self._form)
         app.router.add_post("/v1/reload", self._reload_all)
         SessionRoutes(node, self._commands, self._connections, settings).add_to(app.router)
-        LockRoutes(node, self._commands).add_to(app.router)
+        LockRoutes(node, self._commands, history).add_to(app.router)
         MemberRoutes(node, self._commands).add_to(app.router)
         MetricsPage(node, process_status, settings).add_to(app.router)
         self._stream.add_to(app.router)

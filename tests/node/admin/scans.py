@@ -1,0 +1,9 @@
+"""Run a sliced query to its end."""
+
+
+def finish(scan):
+    while True:
+        try:
+            next(scan)
+        except StopIteration as finished:
+            return finished.value

@@ -1,0 +1,43 @@
+"""Walk the whole lock table in slices, so that a query of a million locks delays no heartbeat."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from typing import TypeVar
+
+from ticketing.locks.table.index import TokenCursor
+from ticketing.locks.table.record import LockRecord
+from ticketing.node.admin.preconditions import require_member
+from ticketing.node.errors import CannotError
+from ticketing.node.state.local import LocalProcess
+
+SLICE = 2_048
+"""Items examined in one step, which takes up to a few milliseconds."""
+
+T = TypeVar("T")
+Scan = Generator[None, None, T]
+"""A query that yields between its slices and returns its answer. Close it if you abandon it."""
+
+
+def visit_grants(local: LocalProcess, visit: Callable[[list[LockRecord]], object]) -> Scan[None]:
+    """Pass every grant to `visit`, oldest first, or stop when it returns a true value."""
+    table = require_member(local).state.table
+    cursor, end = TokenCursor(table.held, table), table.held.tokens
+    try:
+        while True:
+            records, held = [], cursor.at
+            for _ in range(SLICE):
+                if held is end:
+                    break
+                records.append(held)
+                held = held.newer
+            cursor.at = held
+            if visit(records) or held is end:
+                return
+            yield
+            if require_member(local).state.table is not table:
+                raise CannotError(
+                    "no_leader", "a snapshot replaced this node's locks during the search; retry"
+                )
+    finally:
+        cursor.close()
