@@ -70,7 +70,7 @@ async def test_revoking_one_permit_leaves_the_others(cluster, broker, locks, mon
     permits = [await broker.semaphore("pool", 3).acquire() for _ in range(3)]
     waiting = asyncio.create_task(broker.semaphore("pool", 3).acquire())
     expected = sorted((permit.slot, str(permit.token)) for permit in permits)
-    monkeypatch.setattr("ticketing.cli.commands.locks.PAGE_MAX", 2)
+    monkeypatch.setattr("ticketing.cli.commands.locks.revoke.PAGE_MAX", 2)
     async with run_dashboard(cluster, admin=True) as top:
         await top.until_shown("1 waiting")
         await top.until_shown("3 of 3 permits")
@@ -233,3 +233,13 @@ async def test_show_needs_only_a_client_file(cluster, broker, tmp_path, capfd):
     assert "leader is free" in await show("leader", 10)
     (tmp_path / "admin.toml").write_text("nodes = 5")
     assert "admin.toml" in await show("leader", 2)
+
+
+async def test_clients_view_leads_to_a_clients_locks(cluster, broker):
+    async with broker.lock("mine"), run_dashboard(cluster) as top:
+        await top.press("C")
+        await top.until(lambda: top.shows("TOKEN NAME") and top.shows("127.0.0.1:"))
+        await top.press("enter")
+        await top.until(lambda: top.shows("held by") and top.shows("mine") and top.shows("1 shown"))
+        await top.press("escape")
+        assert not top.shows("held by")

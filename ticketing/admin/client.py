@@ -130,14 +130,16 @@ class AdminClient:
 
     async def call_all(self, path: str, *, timeout_s: float = TIMEOUT_S) -> list[Reply]:
         """GET `path` from every node concurrently. Return the replies in configured order."""
+        return await asyncio.gather(
+            *(self.reply(*node, path, timeout_s=timeout_s) for node in self.access.nodes)
+        )
 
-        async def get(name: str, address: str) -> Reply:
-            try:
-                return Reply(name, address, await self.call(address, "GET", path, timeout_s=timeout_s))
-            except AdminError as error:
-                return Reply(name, address, None, error)
-
-        return await asyncio.gather(*(get(name, address) for name, address in self.access.nodes))
+    async def reply(self, name: str, address: str, path: str, *, timeout_s: float = TIMEOUT_S) -> Reply:
+        """GET `path` from one node. A failure is part of the reply."""
+        try:
+            return Reply(name, address, await self.call(address, "GET", path, timeout_s=timeout_s))
+        except AdminError as error:
+            return Reply(name, address, None, error)
 
     async def call_leader(
         self, address: str, method: str, path: str, body: object = None, *, timeout_s: float = TIMEOUT_S

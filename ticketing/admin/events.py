@@ -168,15 +168,16 @@ def describe_local(event: StreamEvent, node: str) -> str:
                 ", "
             )
         case "audit", _:
+            # Elsewhere `command` is an id, but here it is the route.
+            route = event.facts.get("command") if event.event.startswith("admin command") else None
+            subject = f"{event.event} {route}" if route else event.facts.get("message") or event.event
             fields = (dict.fromkeys(_AUDIT_FIRST) | event.facts).items()
             shown = [
                 f"{name} {value}"
                 for name, value in fields
                 if name not in _AUDIT_HIDDEN and value not in (None, "")
             ]
-            return f"{node}: {event.facts.get('message') or event.event} ({', '.join(shown)})".removesuffix(
-                " ()"
-            )
+            return f"{node}: {subject} ({', '.join(shown)})".removesuffix(" ()")
     return ""
 
 

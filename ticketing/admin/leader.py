@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import secrets
 import time
 from collections.abc import Mapping
@@ -15,11 +16,14 @@ from ticketing.admin.client import (
     AdminClient,
     Reply,
     diagnose_replies,
+    fetch_status,
     require_any,
     run_blocking,
+    statuses_of,
     with_query,
 )
 from ticketing.admin.errors import AdminError
+from ticketing.admin.models import NodeStatus, to_int
 
 WITHIN_S = 10.0
 """An election takes much less than this, so a cluster that has no leader for longer needs an operator."""
@@ -29,6 +33,9 @@ RETRY_S = 0.2
 
 COMMAND_S = 15.0
 """A node responds to a command when it commits, or with `indeterminate` after 10 s."""
+
+SCAN_S = 30.0
+"""A busy node can take this long to search a million locks, or its history."""
 
 _RETRY_LATER = {"not_leader", "no_leader", "indeterminate"}
 _TRY_NEXT_NODE = {*_RETRY_LATER, "unreachable", "not_an_admin_plane", "unauthorized", "tls"}
@@ -40,6 +47,26 @@ class LeaderClient:
     def __init__(self, access: AdminAccess) -> None:
         self._access = access
         self._last_address = ""
+        self._located = False
+
+    def locate(self) -> bool:
+        """Direct the next request to the serving leader, or else to the most advanced member, and say if it leads.
+
+        Call this before a query that a follower would answer instead of redirecting it, or that scans all locks. The
+        node is then known to be alive, so it gets `SCAN_S` seconds.
+        """
+        replies = require_any(run_blocking(self._access, _statuses_until_leader))
+        found = [(reply.address, reply.status) for reply in replies if reply.status is not None]
+        self._last_address, status = max(found, key=lambda pair: _rank(pair[1]))
+        self._located = True
+        # admin.toml may lack the leader's address, for example after a replacement.
+        leader = status.leader.admin if status.leader_serves and not status.serving else None
+        if leader and self._access.trusts(leader) and all(leader != known for _, known in self._access.nodes):
+            with contextlib.suppress(AdminError):
+                if fetch_status(self._access, leader).serving:
+                    self._last_address = leader
+                    return True
+        return status.serving
 
     def get(
         self, path: str, query: Mapping[str, object] | None = None, *, within_s: float = WITHIN_S
@@ -57,6 +84,11 @@ class LeaderClient:
         """Send a request, looking for a leader for at most `within_s` seconds."""
         return run_blocking(self._access, lambda client: self._request(client, method, path, body, within_s))
 
+    def _candidates(self) -> list[tuple[str, str]]:
+        nodes = sorted(self._access.nodes, key=lambda node: node[1] != self._last_address)
+        known = not self._last_address or nodes[0][1] == self._last_address
+        return nodes if known else [("the leader", self._last_address), *nodes]
+
     async def _request(
         self, client: AdminClient, method: str, path: str, body: object, within_s: float
     ) -> dict[str, Any]:
@@ -67,13 +99,15 @@ class LeaderClient:
         while True:
             failures: list[Reply] = []
             electing = False
-            for name, address in sorted(self._access.nodes, key=lambda node: node[1] != self._last_address):
+            for name, address in self._candidates():
                 left_s = deadline_s - time.monotonic()
                 if failures and left_s <= 0:
                     break
+                patient = self._located and address == self._last_address
+                timeout_s = SCAN_S if patient else max(min(left_s, attempt_s), 0.05)
                 try:
                     self._last_address, response = await client.call_leader(
-                        address, method, path, body, timeout_s=max(min(left_s, attempt_s), 0.05)
+                        address, method, path, body, timeout_s=timeout_s
                     )
                 except AdminError as error:
                     if error.code not in _TRY_NEXT_NODE:
@@ -96,6 +130,28 @@ class LeaderClient:
         raise AdminError(
             "no_leader", f"no leader serves: {cause}", diagnosis.advice or "run `ticketing status`"
         )
+
+
+def _rank(status: NodeStatus) -> tuple[object, ...]:
+    return status.seniority, status.serving, to_int(status.raft.applied_index) or 0
+
+
+async def _statuses_until_leader(client: AdminClient) -> list[Reply]:
+    """Do not wait for a dead host once a majority has responded, and the newest term's leader is among it."""
+    tasks = [
+        asyncio.create_task(client.reply(name, address, "/v1/status"))
+        for name, address in client.access.nodes
+    ]
+    for finished in asyncio.as_completed(tasks):
+        await finished
+        statuses = statuses_of(task.result() for task in tasks if task.done())
+        if 2 * len(statuses) > len(tasks) and max(statuses, key=_rank).serving:
+            break
+    for task in tasks:
+        task.cancel()
+    return [
+        reply for reply in await asyncio.gather(*tasks, return_exceptions=True) if isinstance(reply, Reply)
+    ]
 
 
 def new_id() -> str:

@@ -10,15 +10,20 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections.abc import Container
+from typing import Any
 
 from ticketing.admin.errors import AdminError
 from ticketing.admin.models import (
     NAMED_CREDENTIALS,
+    Lock,
     LockPage,
     Member,
     MembershipStatus,
     NodeStatus,
     WaitHistogram,
+    is_named,
+    parse,
+    to_int,
 )
 
 _REASONS = {
@@ -129,3 +134,18 @@ def reason_of(error: AdminError) -> str:
 def checks_state_directory(status: NodeStatus) -> bool:
     """Return whether a node reports what in its state directory would prevent automatic recovery."""
     return status.process.recovery_obstacle is not None
+
+
+# 1.1 and earlier
+
+
+def select_locks(rows: list[dict[str, Any]], order: str, holder: str) -> list[dict[str, Any]]:
+    """Filter and sort rows that are in key order. Old nodes reject `holder`, and search only the head of an order."""
+
+    def rank(row: dict[str, Any]) -> float:
+        lock = parse(Lock, row)
+        ranks = {"age": to_int(lock.token), "lease_left": lock.lease_left_ms, "queue": -(lock.waiting or 0)}
+        return ranks.get(order) or 0
+
+    named = (row for row in rows if is_named(row.get("name"), holder))
+    return sorted((row for row in named if order != "queue" or row.get("waiting")), key=rank)

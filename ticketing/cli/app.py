@@ -21,10 +21,18 @@ from ticketing.cli.typer_classes import lazy_group
 
 SECTIONS = {
     "Get started": {"demo": "demo", "dev": "dev", "init": "init", "completion": "completion"},
-    "Locks": {"acquire": "acquire", "extend": "extend", "release": "release", "run": "run", "locks": "locks"},
+    "Locks": {
+        "acquire": "acquire",
+        "extend": "extend",
+        "release": "release",
+        "run": "run",
+        "locks": "locks.group",
+    },
     "Inspect": {
         "status": "status",
         "top": "top",
+        "clients": "clients",
+        "events": "events",
         "doctor": "doctor",
         "support-bundle": "support_bundle",
         "clock": "clock",

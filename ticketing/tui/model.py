@@ -9,7 +9,16 @@ from ticketing.admin.client import Reply
 from ticketing.admin.diagnosis import serving_leader
 from ticketing.admin.health import clock_faults, cluster_health
 from ticketing.admin.keys import with_token_name
-from ticketing.admin.models import Change, HistoryEvent, HotKeys, Lock, LockDetail, NodeStatus, PeerClock
+from ticketing.admin.models import (
+    Change,
+    ClientList,
+    HistoryEvent,
+    HotKeys,
+    Lock,
+    LockDetail,
+    NodeStatus,
+    PeerClock,
+)
 from ticketing.tui.query import Query
 from ticketing.units import MS
 
@@ -99,6 +108,15 @@ class HotList:
 
 
 @dataclass(frozen=True, slots=True)
+class ClientsView:
+    """The clients. After a failed request it keeps its rows and has an `error`."""
+
+    found: ClientList = field(default_factory=ClientList)
+    taken_ns: int = 0
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class KeyView:
     """One key with its queue. After a failed request it keeps its content and has an `error`."""
 
@@ -124,6 +142,7 @@ class Snapshot:
     hot: HotList | None = None
     ended: tuple[HistoryEvent, ...] = ()
     """Recent expiries and revocations, newest first. Earlier snapshots may have had the same."""
+    clients: ClientsView | None = None
 
 
 def age_ms(then_ns: int, now_ns: int) -> float | None:

@@ -25,16 +25,20 @@ class Query:
     """One of `HOT_ORDERS`."""
     grouped: bool = True
     """Whether a key set, a semaphore and a shared lock each count once towards `limit`."""
+    holder: str = ""
+    """Whole words of the holder's name."""
+    clients: bool = False
+    """Request the clients instead of locks."""
 
     @property
     def filtered(self) -> bool:
         """Whether some keys are excluded."""
-        return bool(self.prefix or self.contains)
+        return bool(self.prefix or self.contains or self.holder)
 
     @property
     def page(self) -> tuple[str, ...]:
         """The fields that identify a page of locks, whatever its length."""
-        return self.order, self.prefix, self.contains, self.after
+        return self.order, self.prefix, self.contains, self.holder, self.after
 
 
 def rows_for(visible: int) -> int:

@@ -20,6 +20,7 @@ from ticketing.admin.leader import key_path
 from ticketing.admin.models import (
     PAGE_MAX,
     Change,
+    ClientList,
     History,
     HistoryEvent,
     HotKeys,
@@ -31,7 +32,7 @@ from ticketing.admin.models import (
     parse,
 )
 from ticketing.server.settings import REFUSAL_DELAY_S
-from ticketing.tui.model import ClusterView, HotList, KeyView, LockList, NodeView, Snapshot
+from ticketing.tui.model import ClientsView, ClusterView, HotList, KeyView, LockList, NodeView, Snapshot
 from ticketing.tui.query import Query
 from ticketing.units import MS, SECOND
 
@@ -39,12 +40,14 @@ STATUS_WAIT_S = REFUSAL_DELAY_S + 0.5
 """Longer than a node delays its rejection of a wrong token, which would otherwise look like an outage."""
 
 LIST_TIMEOUT_S = 1.5
+SLOW_SCAN_KEYS_PER_S = 200_000
+"""A list gets more time in proportion to the locks that it may have to scan."""
 
 SCANNED_KEYS_PER_S = 20_000
 """Listing by key or with a filter scans every held key. Such requests are spaced to stay below this rate."""
 
 ORDERED_SCAN_MAX = 2_000
-"""In the other orders a node filters and groups this many locks (docs/reference/admin-api.md#locks)."""
+"""In the other orders a node groups this many locks, and one up to 1.1 also filters only these."""
 
 MEMBERS_MAX = 16
 HISTORY_EVENTS = 20
@@ -104,6 +107,7 @@ class Reader:
         self._polls = {name: _NodePoll(name, address) for name, address in access.nodes}
         self._locks = LockList(Query())
         self._key: KeyView | None = None
+        self._clients: ClientsView | None = None
         self._changes: tuple[Change, ...] = ()
         self._expiries: tuple[str | None, object] | None = None
         """The leader's term and its count of expiries when the history was last read."""
@@ -118,15 +122,24 @@ class Reader:
         """Refresh once. Failures are part of the snapshot. `force` ignores the spacing of expensive lists."""
         cluster = await self._read_statuses()
         await self._follow_members(cluster.leader)
-        self._locks, self._key, self._changes, hot, ended = await asyncio.gather(
+        self._locks, self._key, self._changes, hot, ended, self._clients = await asyncio.gather(
             self._read_locks(cluster, query, force),
             self._read_key(cluster, query),
             self._read_changes(cluster),
             self._read_hot(cluster, query),
             self._read_ended(cluster),
+            self._read_clients(cluster, query, force),
         )
         return Snapshot(
-            self._clock_ns(), self._wall_ms(), cluster, self._locks, self._key, self._changes, hot, ended
+            self._clock_ns(),
+            self._wall_ms(),
+            cluster,
+            self._locks,
+            self._key,
+            self._changes,
+            hot,
+            ended,
+            self._clients,
         )
 
     async def _read_statuses(self) -> ClusterView:
@@ -161,7 +174,12 @@ class Reader:
         held = cluster.leader.locks.held or 0
         spacing_ns = held * SECOND // SCANNED_KEYS_PER_S if last.scanned else 0
         reusable = last.taken_ns and not last.error and not force and last.query.limit >= query.limit
-        if query.key is not None or query.hot or (reusable and self._clock_ns() - last.taken_ns < spacing_ns):
+        if (
+            query.key is not None
+            or query.hot
+            or query.clients
+            or (reusable and self._clock_ns() - last.taken_ns < spacing_ns)
+        ):
             return last
         try:
             page, searched = await self._read_page(cluster, query, query.order)
@@ -190,7 +208,7 @@ class Reader:
 
     async def _read_page(self, cluster: ClusterView, query: Query, order: str) -> tuple[LockPage, int | None]:
         """Return a page and, if it may lack matching locks, the limit on the number that the node examined."""
-        common = {"order": order, "prefix": query.prefix, "after": query.after}
+        common = {"order": order, "prefix": query.prefix, "after": query.after, "holder": query.holder}
         wanted = {"holders": query.contains, "grouped": query.grouped}
         newer = {name: "true" for name, on in wanted.items() if on}
         # Older nodes reject both parameters.
@@ -210,7 +228,8 @@ class Reader:
                     raise
             else:
                 crowded_out = "grouped" in more and order != "queue" and len(page.locks) < query.limit
-                return page, ORDERED_SCAN_MAX if order != "key" and (query.filtered or crowded_out) else None
+                partial = page.more is None and order != "key" and (query.filtered or crowded_out)
+                return page, ORDERED_SCAN_MAX if partial else None
         # Still older nodes reject `contains` too, so filter their largest page here.
         page = await self._get(cluster, LockPage, "/v1/locks", **common, limit=PAGE_MAX)
         return old_nodes.filter_page(page, query.contains, query.limit, by_key=order == "key"), PAGE_MAX
@@ -235,9 +254,21 @@ class Reader:
                 await self._get(cluster, HotKeys, "/v1/hot", order=query.hot, limit=query.limit, **filters)
             )
         except AdminError as error:
-            return HotList(
-                error="the leader's version lacks this view" if old_nodes.lacks_route(error) else str(error)
+            return HotList(error=_view_error(error))
+
+    async def _read_clients(self, cluster: ClusterView, query: Query, force: bool) -> ClientsView | None:
+        if not query.clients:
+            return None
+        last, leader = self._clients or ClientsView(), cluster.leader
+        spacing_ns = ((leader.locks.held or 0) + (leader.sessions.open or 0)) * SECOND // SCANNED_KEYS_PER_S
+        if last.taken_ns and not force and self._clock_ns() - last.taken_ns < spacing_ns:
+            return last
+        try:
+            return ClientsView(
+                await self._get(cluster, ClientList, "/v1/clients", limit=PAGE_MAX), self._clock_ns()
             )
+        except AdminError as error:
+            return replace(last, error=_view_error(error))
 
     async def _read_ended(self, cluster: ClusterView) -> tuple[HistoryEvent, ...]:
         """Read expiries and revocations once, and later each new expiry. The event stream reports revocations."""
@@ -252,15 +283,11 @@ class Reader:
 
     async def _read_history(self, cluster: ClusterView, **query: str) -> tuple[HistoryEvent, ...] | None:
         target = with_query("/v1/history", {**query, "limit": HISTORY_EVENTS})
-
-        async def read(node: NodeView) -> Reply:
-            try:
-                body = await self.client.call(node.reply.address, "GET", target, timeout_s=LIST_TIMEOUT_S)
-            except AdminError as error:
-                return Reply(node.name, node.reply.address, None, error)
-            return Reply(node.name, node.reply.address, body)
-
-        body = merged_history(await asyncio.gather(*map(read, cluster.responding)), HISTORY_EVENTS)
+        requests = (
+            self.client.reply(node.name, node.reply.address, target, timeout_s=LIST_TIMEOUT_S)
+            for node in cluster.responding
+        )
+        body = merged_history(await asyncio.gather(*requests), HISTORY_EVENTS)
         return None if body is None else parse(History, body).events
 
     async def _read_changes(self, cluster: ClusterView) -> tuple[Change, ...]:
@@ -277,5 +304,10 @@ class Reader:
         if cluster.leader_node is None:
             raise AdminError("no_leader", "no leader")
         address, target = cluster.leader_node.reply.address, with_query(path, query)
-        _, body = await self.client.call_leader(address, "GET", target, timeout_s=LIST_TIMEOUT_S)
+        timeout_s = LIST_TIMEOUT_S + (cluster.leader.locks.held or 0) / SLOW_SCAN_KEYS_PER_S
+        _, body = await self.client.call_leader(address, "GET", target, timeout_s=timeout_s)
         return parse(model, body)
+
+
+def _view_error(error: AdminError) -> str:
+    return "the leader's version lacks this view" if old_nodes.lacks_route(error) else str(error)

@@ -14,6 +14,8 @@ scenario = Scenarios(
         "locks history": {"events", "since_ms"},
         "locks revoke": {"key", "revoked", "token"},
         "status": {"domain", "faults", "leader", "nodes", "redundancy", "served", "warnings"},
+        "clients": {"clients", "more"},
+        "events": {"time_ms", "node", "kind", "message"},
         "top": {"format"},
         "node list": {"changes", "domain", "highest_node_id", "leader", "nodes", "redundancy", "served"},
         "clock": {"delta_ms", "faults", "gate", "leader", "nodes"},
@@ -24,6 +26,8 @@ scenario.needs_admin_api("locks list")
 scenario.needs_admin_api("locks history")
 scenario.needs_admin_api("locks show", "k")
 scenario.needs_admin_api("locks revoke", "k", "1883295816089600", "--reason", "r", "--yes")
+scenario.needs_admin_api("clients")
+scenario.needs_admin_api("events", "--follow")
 scenario.needs_admin_api("status")
 scenario.needs_admin_api("top", "--once")
 scenario.needs_admin_api("node list")
@@ -73,6 +77,7 @@ def _(s):
     return []
 
 
+@scenario("clients", 1)
 @scenario("locks history", 1)
 def _(s):
     return []  # Older nodes lack the route.

@@ -3,12 +3,15 @@ from __future__ import annotations
 import io
 import json
 import unicodedata
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
 
 from tests.support.cli_in_process import RunCli
 from tests.support.fake_admin import FakeAdmin, Reply, Request, error, lock
+from ticketing.cli.cells import utc
+from ticketing.cli.commands.locks.history import parse_time
 
 TOKEN = 1883295816089600
 LIST = """\
@@ -36,13 +39,17 @@ def test_json_list_keeps_unknown_keys(fake_admin: FakeAdmin, run_cli: RunCli) ->
     fake_admin.on("GET", "/v1/locks", {"locks": [lock("stock/1", future_key=1)], "next": None})
     code, out, err = run_cli("locks", "list", "stock/", "-o", "json")
     assert (code, err, out.count("\n")) == (0, "", 1)
-    assert json.loads(out) == {"locks": [lock("stock/1", future_key=1)], "more": False}
+    assert json.loads(out) == {"locks": [lock("stock/1", future_key=1)], "more": False, "stale": False}
     assert fake_admin.requests[-1].query["prefix"] == "stock/"
 
 
 def test_empty_list_succeeds(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     fake_admin.on("GET", "/v1/locks", {"locks": [], "next": None})
     assert run_cli("locks", "list") == (0, "", "no locks found\n")
+
+
+def asked(fake_admin: FakeAdmin) -> list[str]:
+    return [request.place for request in fake_admin.requests if request.path != "/v1/status"]
 
 
 def pages(request: Request) -> Reply:
@@ -77,6 +84,13 @@ def test_sort_order_is_sent_to_the_node(fake_admin: FakeAdmin, run_cli: RunCli) 
         (["list", "--sort", "size"], "--sort"),
         (["list", "--sort", "age", "--limit", "0"], "--limit"),
         (["list", "--interval", "0"], "--interval"),
+        (["list", "--holder", "a", "--sort", "hot"], "--holder"),
+        (["history", "--since", "3"], "--since must be a time"),
+        (["history", "--until", "2027-13-01"], "--until must be a time"),
+        (["history", "--since", "1h", "--until", "2h"], "is after --until"),
+        (["revoke", "--holder", " ", "--reason", "r", "--yes"], "not empty"),
+        (["revoke", "k", "7", "--holder", "a", "--reason", "r"], "either"),
+        (["revoke", "--holder", "a"], "--reason"),
         (["show"], "key"),
         (["show", "a b"], "space"),
         (["revoke", "k"], "KEY and TOKEN"),
@@ -155,7 +169,7 @@ def test_redirect_to_the_leader_is_followed(fake_admin: FakeAdmin, run_cli: RunC
     fake_admin.on("GET", "/v1/locks/k", detail(), "node-3")
     fake_admin.on("GET", "/v1/locks/k", redirect(fake_admin, "node-3"), "node-1")
     assert run_cli("locks", "show", "k")[0] == 0
-    assert [request.place for request in fake_admin.requests] == ["node-1", "node-3"]
+    assert asked(fake_admin) == ["node-1", "node-3"]
 
 
 def test_request_is_retried_during_an_election(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
@@ -174,7 +188,7 @@ def test_redirect_to_an_untrusted_address_is_not_followed(fake_admin, run_cli, m
     fake_admin.on("GET", "/v1/locks/k", redirect(fake_admin, "node-3"), "node-1")
     fake_admin.on("GET", "/v1/locks/k", detail(), "node-2")
     assert run_cli("locks", "show", "k")[0] == 0
-    assert [request.place for request in fake_admin.requests] == ["node-1", "node-2"]
+    assert asked(fake_admin) == ["node-1", "node-2"]
 
 
 def test_revoke_sends_token_reason_and_operator(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
@@ -253,7 +267,7 @@ def test_permanent_error_is_not_retried(fake_admin: FakeAdmin, run_cli: RunCli) 
     code, _, err = run_cli("locks", "list")
     assert code == 1
     assert "invalid prefix" in err
-    assert len(fake_admin.requests) == 1
+    assert len(asked(fake_admin)) == 1
 
 
 def test_nfc_and_nfd_keys_look_different(fake_admin, run_cli):
@@ -299,7 +313,7 @@ def test_history_goes_back_in_time_for_one_key(fake_admin: FakeAdmin, run_cli: R
     assert run_cli("locks", "history", "k", "--ago", "10m")[0] == 0
     code, _, message = run_cli("locks", "history", "--ago", "10m")
     assert (code, "--ago needs a KEY" in message) == (2, True)
-    assert {request.query["ago_s"] for request in fake_admin.requests} == {"600"}
+    assert {request.query["ago_s"] for request in fake_admin.requests if request.query} == {"600"}
 
 
 def test_history_includes_what_the_oldest_node_missed(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
@@ -320,3 +334,19 @@ def test_history_includes_what_the_oldest_node_missed(fake_admin: FakeAdmin, run
 def test_free_key_with_a_hidden_blocker_is_shown_as_reserved(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     fake_admin.on("GET", "/v1/locks/k", {"lock": None, "waiters": [], "waiting": 1, "next": None})
     assert run_cli("locks", "show", "k")[1].startswith("k is free, but reserved for a waiting request\n")
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ("12h", "2027-01-14 21:00:00"),
+        ("3:00", "2027-01-15 03:00:00"),
+        ("23:30", "2027-01-14 23:30:00"),
+        ("03:00+09:00", "2027-01-14 18:00:00"),
+        ("2027-01-02", "2027-01-02 00:00:00"),
+        ("2027-01-02 03:04:05 UTC", "2027-01-02 03:04:05"),
+        ("2027-01-02t03:04z", "2027-01-02 03:04:00"),
+    ],
+)
+def test_times_of_the_history(given: str, expected: str) -> None:
+    assert utc(parse_time(given, "--since", datetime(2027, 1, 15, 9, tzinfo=UTC))) == expected

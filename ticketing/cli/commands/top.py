@@ -14,7 +14,7 @@ import typer
 from ticketing.admin.client import AdminAccess
 from ticketing.admin.models import PAGE_MAX
 from ticketing.cli.arguments import whole_number
-from ticketing.cli.commands.locks import Sort, parse_order
+from ticketing.cli.commands.locks.options import Sort, parse_order
 from ticketing.cli.errors import ExitCode, usage_error
 from ticketing.cli.options import AdminContext, example, new_app
 from ticketing.cli.result import Lines, Result

@@ -48,7 +48,7 @@ class TopApp(App[None]):
         Binding("q", "quit", "Quit"),
         Binding("ctrl+c", "quit", "Quit", show=False, priority=True),
         Binding("ctrl+z", "suspend_process", "Suspend (fg resumes)", show=False, priority=True),
-        Binding("p,space", "pause", "Pause", tooltip="Pause or resume refreshing"),
+        Binding("p,space", "pause", "Pause or resume refreshing", show=False),
         Binding("r", "refresh_now", "Refresh", show=False),
         Binding("plus,equals_sign", "slower", "Refresh less often", show=False),
         Binding("minus", "faster", "Refresh more often", show=False),

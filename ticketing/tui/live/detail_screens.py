@@ -1,4 +1,4 @@
-"""The screens for one key, for the hottest keys and for one node."""
+"""The screens for one key, for the hottest keys, for the clients and for one node."""
 
 from __future__ import annotations
 
@@ -17,20 +17,24 @@ from ticketing.tui.live.keybar import KeyBar
 from ticketing.tui.live.lines import Lines
 from ticketing.tui.live.rows import Rows
 from ticketing.tui.live.styles import panel
-from ticketing.tui.model import HotList, KeyView
+from ticketing.tui.model import ClientsView, HotList, KeyView, holder_name
 from ticketing.tui.query import rows_for
 from ticketing.tui.render.columns import header_line
 from ticketing.tui.render.layout import border_lines
 from ticketing.tui.render.locks import (
+    CLIENT_COLUMNS,
     PERMIT_COLUMNS,
     WAITER_COLUMNS,
+    client_row,
     hot_header,
     hot_row,
     key_lines,
     permit_row,
+    waiter_name,
     waiter_row,
 )
 from ticketing.tui.render.nodes import node_lines
+from ticketing.tui.render.numbers import count, duration
 from ticketing.tui.render.summary import event_lines, health_line
 from ticketing.tui.state import DashboardState
 from ticketing.tui.text import Cell, Tone
@@ -101,12 +105,18 @@ class KeyScreen(_DetailScreen):
         detail = key_lines(state, view, self.size.width - 2)
         self.query_one("#detail", Lines).show(detail)
         permits = self.query_one("#permits", Rows)
-        permits.show(view.detail.permits, partial(permit_row, self.glyphs, view.wall_ms))
+        permits.show(
+            view.detail.permits,
+            partial(
+                permit_row, self.glyphs, view.wall_ms, names=frozenset(map(holder_name, view.detail.permits))
+            ),
+        )
         if view.detail.permits and not permits.display:
             permits.display = True
             self.set_focus(permits)
         self.query_one("#waiters", Rows).show(
-            list(enumerate(view.detail.waiters, start=1)), partial(waiter_row, self.glyphs)
+            list(enumerate(view.detail.waiters, start=1)),
+            partial(waiter_row, self.glyphs, names=frozenset(map(waiter_name, view.detail.waiters))),
         )
         history = self.query_one("#history", Lines)
         history.display = self.size.height >= HISTORY_HEIGHT_MIN
@@ -169,6 +179,55 @@ class HotScreen(_DetailScreen):
         """Return to the main screen."""
         if self.is_active:
             self.change_query(hot=None)
+        super().action_back()
+
+
+class ClientsScreen(_DetailScreen):
+    """The clients that are connected or hold locks."""
+
+    AUTO_FOCUS = "#clients"
+
+    def compose(self) -> ComposeResult:
+        """Create the widgets."""
+        header = partial(header_line, CLIENT_COLUMNS, glyphs=self.glyphs, sorted_by="LOCKS")
+        yield Lines(self.glyphs, id="health")
+        yield panel(
+            "Clients",
+            Rows(self.glyphs, header, lambda client: (client.name, client.token_name), id="clients"),
+        )
+        yield KeyBar(self.glyphs)
+
+    def on_mount(self) -> None:
+        """Start polling the clients."""
+        self.change_query(clients=True)
+
+    def show(self) -> None:
+        """Draw the current state."""
+        state, rows = self.state, self.query_one("#clients", Rows)
+        view = (state.snapshot and state.snapshot.clients) or ClientsView()
+        clients, age_ms = view.found.clients, state.age_ms(view.taken_ns) or 0
+        self.query_one("#health", Lines).show([health_line(state)])
+        title = (
+            "Clients",
+            f"{'the first ' * view.found.more}{count(len(clients))} shown" if view.taken_ns else "",
+            f"{duration(age_ms)} old" if age_ms > 1_500 else "",
+            view.error,
+        )
+        rows.border_title = Content(self.glyphs.safe(", ".join(filter(None, title))))
+        rows.show(clients, partial(client_row, self.glyphs, frozenset(client.name for client in clients)))
+
+    def on_rows_chosen(self, message: Rows.Chosen) -> None:
+        """Show a client's locks on the main screen."""
+        if not message.row.name:
+            self.notify("these clients sent no name, so their locks cannot be selected")
+        elif self.is_active:
+            self.change_query(holder=message.row.name, contains="", after="")
+            self.action_back()
+
+    def action_back(self) -> None:
+        """Return to the main screen."""
+        if self.is_active:
+            self.change_query(clients=False)
         super().action_back()
 
 

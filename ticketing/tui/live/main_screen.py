@@ -13,7 +13,7 @@ from textual.widgets import Input, Static
 
 from ticketing.admin.models import Lock
 from ticketing.tui.live.base import LOCK_BINDINGS, NODE_BINDINGS, DashboardScreen
-from ticketing.tui.live.detail_screens import HotScreen, KeyScreen, NodeScreen
+from ticketing.tui.live.detail_screens import ClientsScreen, HotScreen, KeyScreen, NodeScreen
 from ticketing.tui.live.keybar import KeyBar
 from ticketing.tui.live.lines import Lines
 from ticketing.tui.live.rows import Rows
@@ -36,6 +36,7 @@ class MainScreen(DashboardScreen):
         Binding("slash", "filter", "Filter", priority=True, tooltip="Show keys or holders with a text"),
         Binding("s", "next_order", "Sort", tooltip="Change the sort order"),
         Binding("h", "hot", "Hot", tooltip="Show the hottest keys"),
+        Binding("C", "clients", "Clients", tooltip="Show the clients"),
         Binding("W", "order('queue')", "Sort by waiters", show=False),
         Binding("A", "order('age')", "Sort by time held", show=False),
         Binding("L", "order('lease_left')", "Sort by lease left", show=False),
@@ -88,6 +89,11 @@ class MainScreen(DashboardScreen):
         """Open the hottest keys."""
         if self.is_active:
             self.app.push_screen(HotScreen(self.state, ""))
+
+    def action_clients(self) -> None:
+        """Open the clients."""
+        if self.is_active:
+            self.app.push_screen(ClientsScreen(self.state, ""))
 
     def selected_node(self) -> str | None:
         """Return the node under the cursor, if the node table has the focus."""
@@ -205,7 +211,7 @@ class MainScreen(DashboardScreen):
         if self.query_one(Input).display:
             self._close_filter()
         elif self.state.query.filtered or self.state.query.after:
-            self._show_page(prefix="", contains="")
+            self._show_page(prefix="", contains="", holder="")
 
     def _close_filter(self) -> None:
         self.set_focus(self._locks)

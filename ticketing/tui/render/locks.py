@@ -1,11 +1,12 @@
-"""Render the lock table, the hottest keys, and one key with its queue."""
+"""Render the lock table, the hottest keys, the clients, and one key with its queue."""
 
 from __future__ import annotations
 
 from ticketing.admin.keys import with_token_name
-from ticketing.admin.models import HotKey, Lock, Waiter
+from ticketing.admin.models import Client, HotKey, Lock, Waiter
 from ticketing.tui.model import KeyView, Snapshot, held_ms, holder_name
-from ticketing.tui.render.columns import Column, header_line, joined_row_line, row_line
+from ticketing.tui.render.columns import Column, column_widths, header_line, joined_row_line, row_line
+from ticketing.tui.render.names import shorten
 from ticketing.tui.render.numbers import bar, count, duration
 from ticketing.tui.state import DashboardState
 from ticketing.tui.text import Cell, Glyphs, Line, Tone, wrap
@@ -46,6 +47,13 @@ HOT_COLUMNS = (
     Column("TIMEOUTS", 9, right=True),
     Column("WAITERS", 8, rank=1, right=True),
 )
+CLIENT_COLUMNS = (
+    Column("CLIENT", 20, grow=3),
+    Column("FROM", 21, rank=1, grow=1, max_width=50, cut_middle=True),
+    Column("TOKEN NAME", 10, rank=2, grow=1, max_width=32),
+    Column("LOCKS", 7, right=True),
+    Column("WAITERS", 7, right=True),
+)
 HOT_TITLES = {"grants": "GRANTS", "wait": "WAITED", "timeouts": "TIMEOUTS"}
 """The column of each order of the hottest keys."""
 ORDERS = {
@@ -60,7 +68,12 @@ ORDERS = {
 def locks_title(state: DashboardState, snapshot: Snapshot) -> str:
     """Return the table's order, filter and size, and its age if it is not current."""
     query, listed, held = state.query, snapshot.locks, snapshot.cluster.leader.locks.held or 0
-    filters = {"prefix": query.prefix, "containing": query.contains, "after": query.after}
+    filters = {
+        "prefix": query.prefix,
+        "containing": query.contains,
+        "held by": query.holder,
+        "after": query.after,
+    }
     parts = [
         f"Locks by {ORDERS[query.order][0]}",
         *(f"{label} {text}" for label, text in filters.items() if text),
@@ -93,10 +106,16 @@ def lock_row(state: DashboardState, wall_ms: float | None, lock: Lock, width: in
     elif lock.limit:
         members = f"{count(lock.in_use)} of {count(lock.limit)} permits"
     changed = Tone.CHANGED if lock.identity in state.handed_over else None
+    names = frozenset(map(holder_name, state.snapshot.locks.locks if state.snapshot else ()))
+    holder = (
+        _name(holder_name(lock), names, LOCK_COLUMNS, width, glyphs)
+        if lock.token
+        else glyphs.safe(holder_name(lock))
+    )
     expiring = Tone.WARN if left is not None and left < LEASE_WARNING else None
     cells = [
         Cell(glyphs.safe_key(lock.key) + (f" +{len(lock.keys) - 1}" if lock.keys else ""), Tone.NAME),
-        Cell(members or glyphs.safe(holder_name(lock)), (changed or Tone.PLAIN) if lock.token else Tone.WARN),
+        Cell(members or holder, (changed or Tone.PLAIN) if lock.token else Tone.WARN),
         Cell("" if members else glyphs.safe(lock.remote), Tone.DIM),
         Cell("" if members else glyphs.safe(lock.token), changed or Tone.DIM),
         Cell(duration(held_ms(lock, wall_ms))),
@@ -130,12 +149,38 @@ def hot_row(glyphs: Glyphs, window_s: float, hot: HotKey, width: int) -> Line:
     return row_line(HOT_COLUMNS, cells, width, glyphs)
 
 
-def permit_row(glyphs: Glyphs, wall_ms: float | None, permit: Lock, width: int) -> Line:
+def client_row(glyphs: Glyphs, names: frozenset[str], client: Client, width: int) -> Line:
+    """Return one client's row. `names` are those of all rows."""
+    cells = [
+        Cell(_name(client.name, names, CLIENT_COLUMNS, width, glyphs), Tone.NAME),
+        Cell(glyphs.safe(client.address), Tone.DIM if client.sessions else Tone.WARN),
+        Cell(glyphs.safe(client.token_name)),
+        Cell(count(client.locks)),
+        Cell(count(client.waiting), Tone.NAME if client.waiting else Tone.DIM),
+    ]
+    return row_line(CLIENT_COLUMNS, cells, width, glyphs)
+
+
+def _name(name: str, names: frozenset[str], columns: tuple[Column, ...], width: int, glyphs: Glyphs) -> str:
+    column = next(column for column in columns if column.title in ("HOLDER", "CLIENT"))
+    return glyphs.safe(
+        shorten(name, names, column_widths(columns, width).get(column, width), glyphs.ellipsis)
+    )
+
+
+def waiter_name(waiter: Waiter) -> str:
+    """Return a waiter's unescaped name."""
+    return with_token_name(waiter.name or "", waiter.token_name)
+
+
+def permit_row(
+    glyphs: Glyphs, wall_ms: float | None, permit: Lock, width: int, names: frozenset[str] = frozenset()
+) -> Line:
     """Return the row for one permit of a semaphore, or one reader."""
     cells = [
         Cell(count(permit.slot), Tone.NAME),
         Cell(
-            glyphs.safe(holder_name(permit))
+            _name(holder_name(permit), names, PERMIT_COLUMNS, width, glyphs)
             + (f" (limit {permit.own_limit})" if permit.own_limit else "")
             + (f": {glyphs.safe(permit.note)}" if permit.note else "")
         ),
@@ -147,10 +192,12 @@ def permit_row(glyphs: Glyphs, wall_ms: float | None, permit: Lock, width: int) 
     return row_line(PERMIT_COLUMNS, cells, width, glyphs)
 
 
-def waiter_row(glyphs: Glyphs, entry: tuple[int, Waiter], width: int) -> Line:
+def waiter_row(
+    glyphs: Glyphs, entry: tuple[int, Waiter], width: int, names: frozenset[str] = frozenset()
+) -> Line:
     """Return the row for a queue position and its waiter."""
     position, waiter = entry
-    client = glyphs.safe(with_token_name(waiter.name or "", waiter.token_name) or waiter.name)
+    client = _name(waiter_name(waiter), names, WAITER_COLUMNS, width, glyphs)
     cells = [
         Cell(str(position), Tone.DIM),
         Cell(client + _kind(waiter)),

@@ -1,0 +1,185 @@
+"""The inspecting commands against real node logic, with the first configured node in each role and state."""
+
+import asyncio
+import contextlib
+import json
+
+import pytest
+
+from tests.cli.inspect.virtual_admin import VIEWER, VirtualAdmin
+from tests.support.waiting import until
+from ticketing.admin.client import AdminClient
+from ticketing.admin.events import EventFeed
+from ticketing.protocol import frames
+from ticketing.units import MS, SECOND
+
+
+@pytest.fixture
+async def cluster(isolated, tmp_path):
+    async with VirtualAdmin(tmp_path) as cluster:
+        yield cluster
+
+
+async def keys(cluster, options=""):
+    return [lock["key"] for lock in (await cluster.cli(f"locks list {options} -o json"))["locks"]]
+
+
+@pytest.mark.parametrize(
+    "state", ["leader", "follower", "cut off", "deposed", "dead", "not a member", "rejoined"]
+)
+async def test_answers_do_not_depend_on_the_first_node(cluster, state):
+    first = cluster.leader if state in ("leader", "deposed") else cluster.followers[0]
+    first.cut = state in ("cut off", "deposed", "not a member")
+    if state == "deposed":  # It still believes that it leads.
+        first.pause()
+    if state in ("dead", "not a member", "rejoined"):
+        await cluster.crash(first)
+    if state in ("not a member", "rejoined"):
+        await cluster.boot(first)
+    cluster.world.run(8 * SECOND)
+    cluster.configure(first, VIEWER)
+    if state == "deposed":
+        assert first.up.status().serving
+        cluster.machines.remove(first)
+    cluster.ask(cluster.client("job web-1 7"), "report")
+    cluster.ask(cluster.client("job web-2 7"), "report")
+
+    for options in ("", "--sort age", "--sort lease", "--sort queue", "--holder web-1"):
+        found = await cluster.cli(f"locks list {options} -o json")
+        assert ([(lock["key"], lock["waiting"]) for lock in found["locks"]], found["stale"]) == (
+            [("report", 1)],
+            False,
+        )
+    assert (await cluster.cli("locks show report -o json"))["waiting"] == 1
+    clients = (await cluster.cli("clients -o json"))["clients"]
+    assert [(one["name"], one["locks"], one["waiting"]) for one in clients] == [
+        ("job web-1 7", 1, 0),
+        ("job web-2 7", 0, 1),
+    ]
+    history = await cluster.cli("locks history --holder web-1 -o json")
+    assert ([event["key"] for event in history["events"]], history["stale"], history["gaps"]) == (
+        ["report"],
+        False,
+        [],
+    )
+    assert f"{cluster.leader.spec.name} is the leader in term" in await cluster.cli("events")
+
+
+async def test_without_a_leader_answers_say_that_they_may_be_stale(cluster):
+    cluster.ask(cluster.client("job web-1 7"), "report")
+    for machine in (cluster.followers[0], cluster.leader):
+        await cluster.cli("locks history")
+        await cluster.crash(machine)
+    cluster.world.run(5 * SECOND)
+    for command in ("locks list", "locks history"):
+        text = await cluster.cli(command)
+        assert ("report" in text, "no leader answered" in text) == (True, True)
+    assert (await cluster.cli("locks list other/ -o json"))["stale"]
+    assert "nothing was revoked" in await cluster.cli("locks revoke --holder web-1 --reason r --yes", 7)
+    assert "cannot reach a majority" in await cluster.cli("events")
+
+
+async def test_sorted_lists_search_beyond_the_head_of_their_order(cluster, monkeypatch):
+    for name in ("queries.HEAD_MAX", "queries.SLICE", "scans.SLICE"):
+        monkeypatch.setattr(f"ticketing.node.admin.{name}", 2)
+    shop, billing = cluster.client("shop"), cluster.client("billing")
+    for number in range(15):
+        cluster.ask(shop, f"seat/{number % 5}")
+    for key, lease in (("b/old", 200), ("b/short", 100), ("b/new", 150), ("b/new", 9)):
+        cluster.ask(billing, key, lease=lease)
+    for selection in ("b/", "--holder billing"):
+        assert await keys(cluster, f"{selection} --sort age") == ["b/old", "b/short", "b/new"]
+        assert await keys(cluster, f"{selection} --sort lease --limit 2") == ["b/short", "b/new"]
+        assert await keys(cluster, f"{selection} --sort queue") == ["b/new"]
+    assert "truncated" in await cluster.cli("locks list b/ --sort age --limit 2")
+    assert "truncated" not in await cluster.cli("locks list b/ --sort age --limit 3")
+    assert "no matching key has waiters" in await cluster.cli("locks list b/old --sort queue")
+
+
+@pytest.mark.parametrize(("releaser", "who"), [("payroll", None), ("colleague", "colleague at 10.0.0.9")])
+async def test_followers_know_who_released_anothers_lock(cluster, releaser, who):
+    holder = cluster.client("payroll")
+    cluster.ask(holder, "nightly")
+    cluster.ask(cluster.client("next"), "nightly")
+    cluster.client(releaser).send(frames.encode_release(holder.token(), b"nightly"))
+    cluster.world.run(200 * MS)
+    await cluster.crash(cluster.leader)
+    (event,) = (await cluster.cli("locks history nightly --kind released -o json"))["events"]
+    assert (event["name"], event["who"]) == ("payroll", who)
+
+
+async def test_revoking_a_dead_host_frees_its_locks_sets_and_permits(cluster):
+    dead, alive = cluster.client("shop web-1 7"), cluster.client("shop web-10 7")
+    cluster.ask(dead, "plain")
+    cluster.ask(dead, "set/a", "set/b")
+    for client in (alive, dead):
+        cluster.ask(client, "pool", limit=3)
+    cluster.ask(alive, "plain")
+    dead.close()
+    cluster.world.run(10 * MS)
+    assert (await cluster.cli("clients --holder web-1")).split()[-7:] == [
+        "shop",
+        "web-1",
+        "7",
+        "disconnected",
+        "-",
+        "3",
+        "0",
+    ]
+    command = "locks revoke --holder web-1 --reason dead"
+    assert "set of 2" in await cluster.cli(command, 2)  # It lists them, but has no terminal to ask on.
+    cluster.configure(cluster.followers[0], VIEWER)
+    assert "read-only" in await cluster.cli(f"{command} --yes", 8)
+    cluster.configure(cluster.followers[0])
+    grants = (await cluster.cli(f"{command} --yes -o json"))["grants"]
+    assert [(grant["key"], grant["revoked"]) for grant in grants] == [
+        ("plain", True),
+        ("pool", True),
+        ("set/a", True),
+    ]
+    assert await keys(cluster) == await keys(cluster, "--holder web-10") == ["plain", "pool"]
+    await cluster.cli(f"{command} --yes", 10)
+    events = map(json.loads, (await cluster.cli("events --json")).splitlines())
+    assert [event["key"] for event in events if event["kind"] == "lock"] == ["plain", "pool", "set/a"]
+
+
+async def test_grants_made_during_the_confirmation_are_not_revoked(cluster, monkeypatch):
+    client, loop = cluster.client("shop"), asyncio.get_running_loop()
+    cluster.ask(client, "again")
+    token = client.token()
+    cluster.ask(client, "listed")
+
+    async def meanwhile():
+        client.send(frames.encode_release(token, b"again"))
+        cluster.ask(client, "again")
+        cluster.ask(client, "new")
+
+    monkeypatch.setattr(
+        "ticketing.cli.commands.locks.revoke.confirm",
+        lambda *_, **__: asyncio.run_coroutine_threadsafe(meanwhile(), loop).result(),
+    )
+    assert "revoked 1 of 2 grants; 1 had already ended" in await cluster.cli(
+        "locks revoke --holder shop --reason r"
+    )
+    assert await keys(cluster) == ["again", "new"]
+
+
+async def test_following_events_survives_the_leader_and_repeats_nothing(cluster, monkeypatch):
+    monkeypatch.setattr("ticketing.admin.events.RETRY_S", 0.01)
+    leader, seen = cluster.leader, []
+    cluster.ask(cluster.client("job"), "before", lease=1)
+    cluster.world.run(2 * SECOND)
+    async with AdminClient(cluster.access) as client:
+        feed = EventFeed(client)
+        following = asyncio.create_task(feed.follow((await feed.recent()).replies, seen.append))
+        await cluster.crash(leader)
+        await until(lambda: any(event.get("what") == "unreachable" for event in seen), "the outage")
+        await cluster.boot(leader)
+        cluster.world.run(8 * SECOND)
+        cluster.ask(cluster.client("job"), "after", lease=1)
+        cluster.world.run(2 * SECOND)
+        await until(lambda: {"reachable", "expired"} <= {event.get("what") for event in seen}, "the events")
+        following.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await following
+    assert [event["key"] for event in seen if event["kind"] == "lock"] == ["after"]

@@ -1,0 +1,81 @@
+"""`ticketing clients`: who is connected, and what each client holds."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from ticketing.admin.errors import AdminError
+from ticketing.admin.leader import LeaderClient
+from ticketing.admin.models import (
+    CLIENTS_MAX,
+    PAGE_MAX,
+    ClientList,
+    parse,
+)
+from ticketing.cli.arguments import whole_number
+from ticketing.cli.cells import text
+from ticketing.cli.commands.locks.options import (
+    Holder,
+    explained,
+    parse_holder,
+)
+from ticketing.cli.commands.locks.text import (
+    NAME_HINT,
+    TRUNCATED,
+)
+from ticketing.cli.options import (
+    AdminContext,
+    Interval,
+    Watch,
+    example,
+    new_app,
+)
+from ticketing.cli.result import Lines, Note, Result, table
+from ticketing.cli.watch import interval, repeat
+
+app = new_app()
+
+
+@app.command(epilog=example("ticketing clients --holder web-1"))
+def clients(
+    holder: Holder = None,
+    limit: Annotated[str, typer.Option(metavar="N", help="List at most N clients (0 for all).")] = str(
+        PAGE_MAX
+    ),
+    watch: Watch = False,
+    every: Interval = "2",
+    *,
+    context: AdminContext,
+) -> Result:
+    """List clients with their locks and waiters.
+
+    The clients with the most locks come first. One that has disconnected stays listed while it holds a lock.
+    """
+    words, interval_s = parse_holder(holder), interval(every)
+    query = {"holder": words, "limit": whole_number(limit, "--limit", 0, CLIENTS_MAX) or CLIENTS_MAX}
+    leader = LeaderClient(context.access)
+
+    def fetch() -> Result:
+        leader.locate()
+        try:
+            found = leader.get("/v1/clients", query)
+        except AdminError as error:
+            raise explained(error, "clients") from None
+        return Result(found, _show(parse(ClientList, found), words))
+
+    return repeat(context, fetch, interval_s) if watch else fetch()
+
+
+def _show(found: ClientList, holder: str) -> Lines:
+    rows = [
+        (text(one.name), text(one.address), text(one.token_name), str(one.locks), str(one.waiting))
+        for one in found.clients
+    ]
+    if rows:
+        yield from table(("CLIENT", "FROM", "TOKEN NAME", "LOCKS", "WAITERS"), rows)
+    else:
+        yield Note(f"no clients found; {NAME_HINT}" if holder else "no client is connected or holds a lock")
+    if found.more:
+        yield Note(TRUNCATED)

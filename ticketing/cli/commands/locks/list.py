@@ -1,0 +1,157 @@
+"""`ticketing locks list`: the held locks, or the hottest keys."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+import typer
+
+from ticketing.admin.errors import AdminError
+from ticketing.admin.keys import display_key
+from ticketing.admin.leader import LeaderClient
+from ticketing.admin.listing import Listing, fetch_locks
+from ticketing.admin.models import (
+    HOT_ORDERS,
+    LOCK_ORDERS,
+    PAGE_MAX,
+    HotKeys,
+    Lock,
+    parse,
+)
+from ticketing.cli.arguments import whole_number
+from ticketing.cli.cells import seconds
+from ticketing.cli.commands.locks.options import (
+    LIMIT_MAX,
+    Holder,
+    check_choice,
+    explained,
+    parse_holder,
+    parse_order,
+)
+from ticketing.cli.commands.locks.text import (
+    NAME_HINT,
+    TRUNCATED,
+    lock_table,
+)
+from ticketing.cli.completers import choices, complete_key
+from ticketing.cli.errors import usage_error
+from ticketing.cli.options import (
+    AdminContext,
+    Interval,
+    Watch,
+    example,
+    new_app,
+)
+from ticketing.cli.result import Lines, Note, Result, table, warning
+from ticketing.cli.watch import interval, repeat
+
+HOT = "hot"
+
+app = new_app()
+
+
+@app.command("list", epilog=example("ticketing locks list stock/ --sort queue --limit 20 --watch"))
+def list_locks(
+    prefix: Annotated[
+        str,
+        typer.Argument(
+            metavar="[PREFIX]", help="List only keys with this prefix.", autocompletion=complete_key
+        ),
+    ] = "",
+    holder: Holder = None,
+    sort: Annotated[
+        str,
+        typer.Option(
+            metavar="ORDER", help="queue, age, lease, key or hot.", autocompletion=choices(*LOCK_ORDERS, HOT)
+        ),
+    ] = "key",
+    by: Annotated[
+        str,
+        typer.Option(
+            metavar="TOTAL",
+            help="For --sort hot: grants, wait or timeouts.",
+            autocompletion=choices(*HOT_ORDERS),
+        ),
+    ] = HOT_ORDERS[0],
+    limit: Annotated[
+        str,
+        typer.Option(
+            metavar="N", help=f"List at most N locks. 0 (all) and more than {PAGE_MAX} need --sort key."
+        ),
+    ] = str(PAGE_MAX),
+    watch: Watch = False,
+    every: Interval = "2",
+    *,
+    context: AdminContext,
+) -> Result:
+    """List locks with their holders, leases and queues.
+
+    --sort queue lists only keys that have waiters.
+    --sort hot lists the busiest keys of about the last minute instead, whether or not they are held now.
+    """
+    order, interval_s = parse_order(sort, HOT), interval(every)
+    check_choice("--by", by, HOT_ORDERS)
+    if by != HOT_ORDERS[0] and order != HOT:
+        raise usage_error("--by needs --sort hot")
+    count = whole_number(limit, "--limit", 0, LIMIT_MAX)
+    if order != "key" and not 0 < count <= PAGE_MAX:
+        raise usage_error(f"--limit must be from 1 to {PAGE_MAX} with --sort {sort}")
+    words = parse_holder(holder)
+    if words and order == HOT:
+        raise usage_error("--holder does not work with --sort hot, whose totals are by key")
+    access = context.access
+    leader = LeaderClient(access)
+
+    def fetch() -> Result:
+        if order == HOT:
+            leader.locate()
+            try:
+                hot = leader.get("/v1/hot", {"order": by, "prefix": prefix, "limit": count})
+            except AdminError as error:
+                raise explained(error, "hottest keys") from None
+            return Result(hot, _show_hot(hot))
+        listing = fetch_locks(access, order, prefix, words, count)
+        fields = {"locks": listing.locks, "more": listing.more, "stale": listing.stale}
+        return Result(fields, _show_list(listing, order, words), notes=_doubts(listing))
+
+    return repeat(context, fetch, interval_s) if watch else fetch()
+
+
+def _doubts(listing: Listing) -> list[Note]:
+    notes = []
+    if listing.stale:
+        notes.append(
+            warning(
+                "no leader answered, so this list may be stale and lacks the waiters; run `ticketing status`"
+            )
+        )
+    if listing.searched:
+        notes.append(
+            warning(
+                f"only {listing.searched:,} locks were searched; give a longer PREFIX, or upgrade the nodes"
+            )
+        )
+    return notes
+
+
+def _show_list(listing: Listing, order: str, holder: str) -> Lines:
+    if listing.locks:
+        yield from lock_table([parse(Lock, row) for row in listing.locks], with_age=order == "age")
+    elif order == "queue":
+        yield Note("no matching key has waiters; omit --sort queue to list held locks too")
+    else:
+        yield Note(f"no locks found; {NAME_HINT}" if holder else "no locks found")
+    if listing.more and not listing.searched:
+        yield Note(TRUNCATED)
+
+
+def _show_hot(found: dict[str, Any]) -> Lines:
+    hot = parse(HotKeys, found)
+    rows = [
+        (display_key(one.key), str(one.grants), seconds(one.wait_ms), str(one.timeouts), str(one.waiting))
+        for one in hot.keys
+    ]
+    if rows:
+        yield from table(("KEY", "GRANTS", "WAITED", "TIMEOUTS", "WAITERS"), rows)
+    window = f"the last {hot.window_s:.0f} s"
+    yield Note(f"totals of {window}; a grant counts when it ends" if rows else f"no key was used in {window}")

@@ -1,0 +1,68 @@
+"""The options that the commands about locks share."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated
+
+import typer
+
+from ticketing.admin import old_nodes
+from ticketing.admin.errors import AdminError
+from ticketing.admin.models import (
+    LOCK_ORDERS,
+)
+from ticketing.cli.completers import choices, complete_key
+from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
+from ticketing.inputs.values import trim
+
+LIMIT_MAX = 100_000_000
+
+Key = Annotated[str | None, typer.Argument(metavar="KEY", help="The lock key.", autocompletion=complete_key)]
+KeyOption = Annotated[
+    str | None,
+    typer.Option(
+        "--key", metavar="KEY", help="Use for a key that starts with a hyphen.", autocompletion=complete_key
+    ),
+]
+Sort = Annotated[
+    str, typer.Option(metavar="ORDER", help="queue, age, lease or key.", autocompletion=choices(*LOCK_ORDERS))
+]
+
+Holder = Annotated[
+    str | None,
+    typer.Option(
+        metavar="NAME", help="Only clients with these whole words in their name, such as a host or a pod."
+    ),
+]
+
+
+def parse_holder(text: str | None) -> str:
+    """Return the value of `--holder`, or "" without it. An empty one, as from an unset variable, is refused."""
+    if text is not None and not (trim(text) and trim(text).isprintable()):
+        raise usage_error(
+            "--holder must be printable and not empty", hint="`ticketing clients` lists the names"
+        )
+    return trim(text or "")
+
+
+def parse_order(sort: str, *others: str) -> str:
+    """Return the admin API's name for a `--sort` value, which may also be one of `others`."""
+    check_choice("--sort", sort, (*LOCK_ORDERS, *others))
+    return LOCK_ORDERS.get(sort, sort)
+
+
+def check_choice(option: str, value: str, allowed: Sequence[str]) -> None:
+    """Refuse a value that is not among the allowed ones."""
+    if value not in allowed:
+        raise usage_error(f"{option} must be one of {', '.join(allowed)}, not {value!r}")
+
+
+def explained(error: AdminError, what: str) -> Exception:
+    """Replace the 404 of an older node."""
+    if not old_nodes.lacks_route(error):
+        return error
+    hint = "upgrade the nodes; `ticketing status` lists their versions"
+    return CommandFailed(
+        f"cannot list the {what}: this cluster's version does not record that", ExitCode.FAILURE, hint=hint
+    )

@@ -1,0 +1,174 @@
+"""`ticketing locks revoke`: take one grant away, or all grants of a client."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from ticketing.admin.client import AdminAccess
+from ticketing.admin.errors import AdminError
+from ticketing.admin.keys import display_key
+from ticketing.admin.leader import LeaderClient, key_path
+from ticketing.admin.listing import fetch_locks
+from ticketing.admin.models import (
+    PAGE_MAX,
+    Lock,
+    LockDetail,
+    parse,
+)
+from ticketing.cli.arguments import fencing_token, parse_key
+from ticketing.cli.commands.locks.options import (
+    Holder,
+    KeyOption,
+    parse_holder,
+)
+from ticketing.cli.commands.locks.text import (
+    NAME_HINT,
+    describe,
+    lock_table,
+    more_permits,
+)
+from ticketing.cli.completers import complete_key_and_token
+from ticketing.cli.confirm import confirm
+from ticketing.cli.errors import CommandFailed, ExitCode, as_failure, say, usage_error
+from ticketing.cli.options import (
+    AdminContext,
+    Yes,
+    example,
+    new_app,
+)
+from ticketing.cli.result import Result, warning
+
+REASON_CHARS_MAX = 256
+GRANTS_MAX = 10_000
+_NOT_NOTIFIED = warning("the holder was not notified; only fencing stops its writes")
+
+app = new_app()
+
+
+@app.command(epilog=example("ticketing locks revoke stock/42 1883295816089600 --reason 'host died'"))
+def revoke(
+    words: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="KEY TOKEN", help="The key and its fencing token.", autocompletion=complete_key_and_token
+        ),
+    ] = None,
+    key: KeyOption = None,
+    holder: Holder = None,
+    reason: Annotated[str, typer.Option(metavar="TEXT", help="Required. It goes to the audit log.")] = "",
+    yes: Yes = False,
+    *,
+    context: AdminContext,
+) -> Result:
+    """Take a lock away from its holder.
+
+    Any key of a key set revokes the whole set. TOKEN selects one permit or one reader.
+    The holder is not notified, so only fencing stops its writes. Exits with 10 if TOKEN no longer holds the key.
+
+    With --holder instead of KEY and TOKEN, it lists that client's grants, asks, and revokes exactly those.
+    """
+    if client := parse_holder(holder):
+        if words or key is not None:
+            raise usage_error("give either KEY and TOKEN, or --holder")
+        _require_reason(reason)
+        return _revoke_holder(context.access, client, reason, yes=yes)
+    if not words or len(words) != (2 if key is None else 1):
+        raise usage_error("expected KEY and TOKEN", hint="ticketing locks revoke KEY TOKEN --reason TEXT")
+    name, token = parse_key(words[0] if key is None else None, key), str(fencing_token(words[-1]))
+    _require_reason(reason)
+    leader = LeaderClient(context.access)
+    detail = parse(LockDetail, leader.get(key_path(name), {"limit": PAGE_MAX}))
+    lock = next((grant for grant in detail.grants if grant.token == token), None)
+    revoked = False
+    # The holder may be beyond the first page of permits or readers. The leader then decides.
+    if lock is not None or more_permits(detail):
+        say(
+            describe(name, lock)
+            if lock
+            else f"This revokes the grant of {display_key(name)} with token {token}."
+        )
+        confirm(
+            "The whole grant goes to the next waiter, while the holder may keep working until its lease expires.",
+            yes=yes,
+        )
+        revoked = _send(leader, name, token, reason)
+    fields = {"key": name, "token": token, "revoked": revoked}
+    if revoked:
+        return Result(fields, "revoked", notes=[_NOT_NOTIFIED])
+    failure = CommandFailed(
+        f"fencing token {token} does not hold {display_key(name)}",
+        ExitCode.NOTHING_HELD,
+        hint="`ticketing locks show KEY` prints the current one",
+    )
+    return Result(fields, (), failure=failure)
+
+
+def _revoke_holder(access: AdminAccess, holder: str, reason: str, *, yes: bool) -> Result:
+    """Revoke by fencing token, so that a grant made after the listing is never touched."""
+    listing = fetch_locks(access, "key", "", holder, GRANTS_MAX)
+    if listing.stale:
+        raise AdminError("no_leader", "nothing was revoked, because no leader is serving")
+    # A key set has a row for each key, but is one grant.
+    grants = list({lock.token: lock for lock in (parse(Lock, row) for row in listing.locks[::-1])}.values())[
+        ::-1
+    ]
+    outcomes: dict[Lock, bool | None] = dict.fromkeys(grants)
+    failure = None
+    if grants:
+        for line in lock_table(grants, with_age=True):
+            say(str(line))
+        confirm(
+            f"This revokes {_count(len(grants))}. A holder that is alive may keep working until its lease expires.",
+            yes=yes,
+        )
+        leader = LeaderClient(access)
+        try:
+            for lock in grants:
+                outcomes[lock] = _send(leader, lock.key, lock.token or "", reason)
+        except AdminError as error:
+            failure = as_failure(error)
+    if failure is None and listing.searched:
+        message = f"only {listing.searched:,} locks were searched, because the leader is older than 1.2"
+        failure = CommandFailed(
+            message, hint="find the others with `ticketing locks list PREFIX --holder NAME`"
+        )
+    elif failure is None and listing.more:
+        failure = CommandFailed(
+            f"{holder} has more than {GRANTS_MAX:,} locks", hint="run the command again for the rest"
+        )
+    revoked, ended = (list(outcomes.values()).count(outcome) for outcome in (True, False))
+    if failure is None and not revoked:
+        message = (
+            "the listed grants had already ended" if grants else f"no client named {holder} holds a lock"
+        )
+        failure = CommandFailed(message, ExitCode.NOTHING_HELD, hint="" if grants else NAME_HINT)
+    rows = [
+        {"key": lock.key, "token": lock.token, "name": lock.name, "revoked": done}
+        for lock, done in outcomes.items()
+    ]
+    summary = f"revoked {revoked} of {_count(len(grants))}" + (
+        f"; {ended} had already ended" if ended else ""
+    )
+    return Result(
+        {"holder": holder, "grants": rows, "more": listing.more},
+        summary if grants else (),
+        notes=[_NOT_NOTIFIED] if revoked else [],
+        failure=failure,
+    )
+
+
+def _count(grants: int) -> str:
+    return "1 grant" if grants == 1 else f"{grants} grants"
+
+
+def _send(leader: LeaderClient, key: str, token: str, reason: str) -> bool:
+    response = leader.post(f"{key_path(key)}/revoke", {"token": token, "reason": reason[:REASON_CHARS_MAX]})
+    # Null means that an earlier attempt with the same id took effect.
+    return response.get("revoked") is not False
+
+
+def _require_reason(reason: str) -> None:
+    if not reason.strip():
+        raise usage_error("--reason is missing: the audit log records why a lock was revoked")

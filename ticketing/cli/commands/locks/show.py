@@ -1,0 +1,227 @@
+"""`ticketing locks show`: one key with its holders and its queue."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from ticketing.admin.keys import display_key, with_token_name
+from ticketing.admin.leader import LeaderClient, key_path
+from ticketing.admin.listing import fetch_pages
+from ticketing.admin.models import (
+    PAGE_MAX,
+    Lock,
+    LockDetail,
+    objects,
+    parse,
+)
+from ticketing.cli.arguments import client_access, parse_key, whole_number
+from ticketing.cli.cells import cell, seconds, text
+from ticketing.cli.commands.locks.options import (
+    LIMIT_MAX,
+    Key,
+    KeyOption,
+)
+from ticketing.cli.commands.locks.text import (
+    TRUNCATED,
+    describe,
+    held_ms,
+    more_permits,
+    used_columns,
+)
+from ticketing.cli.errors import ExitCode
+from ticketing.cli.options import (
+    AdminContext,
+    Interval,
+    Watch,
+    example,
+    new_app,
+)
+from ticketing.cli.output import printable
+from ticketing.cli.result import Lines, Note, Result, table
+from ticketing.cli.watch import interval, repeat
+from ticketing.inputs.client_file import Access, ConnectionFlags, find_admin
+from ticketing.inputs.problems import ConfigError
+
+app = new_app()
+
+
+@app.command(epilog=example("ticketing locks show stock/42"))
+def show(
+    key: Key = None,
+    key_option: KeyOption = None,
+    limit: Annotated[
+        str, typer.Option(metavar="N", help="List at most N waiters (0 for all) and holders.")
+    ] = str(PAGE_MAX),
+    watch: Watch = False,
+    every: Interval = "2",
+    *,
+    context: AdminContext,
+) -> Result:
+    """Show one lock or semaphore and its queue.
+
+    Without an admin.toml it uses client.toml, and shows up to 64 holders and only the number of waiters.
+    Exits with 10 if the key has no holder and no waiters.
+    """
+    name, interval_s = parse_key(key, key_option), interval(every)
+    count = whole_number(limit, "--limit", 0, LIMIT_MAX)
+    access = _client_only_access(context.flags)
+    source = LeaderClient(context.access) if access is None else access
+
+    def fetch() -> Result:
+        found = (
+            asyncio.run(_inspect(source, name, count))
+            if isinstance(source, Access)
+            else _fetch_detail(source, name, count)
+        )
+        code = ExitCode.DONE if found["lock"] or found["waiting"] else ExitCode.NOTHING_HELD
+        return Result(found, _show_detail(found, lists_waiters=access is None), code)
+
+    return repeat(context, fetch, interval_s) if watch else fetch()
+
+
+def _client_only_access(flags: ConnectionFlags) -> Access | None:
+    """Return the client's settings if there is no admin.toml. One that exists but is wrong must still be reported."""
+    try:
+        find_admin(flags, os.environ, Path.cwd())
+    except ConfigError as error:
+        file = error.problems[0].file
+        if flags.admin_config is None and not (file and file.exists()):
+            with contextlib.suppress(ConfigError):
+                return client_access(flags)
+    return None
+
+
+def _fetch_detail(leader: LeaderClient, key: str, limit: int) -> dict[str, Any]:
+    leader.locate()
+    waiters, pages = fetch_pages(leader, key_path(key), "waiters", limit)
+    return {
+        "key": key,
+        "lock": pages[-1].get("lock"),
+        "permits": objects(pages[0].get("permits")),
+        "waiters": waiters,
+        "waiting": pages[-1].get("waiting") or 0,
+        "blocked_by": pages[-1].get("blocked_by"),
+    }
+
+
+async def _inspect(access: Access, key: str, limit: int) -> dict[str, Any]:
+    """Ask through the client port, and return what it tells in the admin API's shape."""
+    from ticketing.cli.locking.connection import open_broker, wait_for_leader
+
+    async with open_broker(access) as broker:
+        await wait_for_leader(broker, access)
+        state = await broker.inspect(key)
+    holders: list[dict[str, Any]] = [
+        {
+            "key": key,
+            "token": str(holder.token),
+            "name": holder.name,
+            "note": holder.note or None,
+            "lease_s": holder.lease_s,
+            "lease_left_ms": round(holder.lease_left_s * 1000),
+            "granted_at_ms": round((time.time() - holder.held_s) * 1000),
+            "waiting": state.waiting,
+            "keys": list(holder.keys) if len(holder.keys) > 1 else [],
+            "slot": holder.slot,
+            "limit": holder.limit,
+            "shared": holder.shared,
+            "in_use": state.holder_count if holder.limit or holder.shared else None,
+        }
+        for holder in state.holders
+    ]
+    # Holders may differ in their limits, and the smallest one applies.
+    lock = min(holders, key=lambda holder: holder["limit"] or 0, default=None)
+    for holder in holders:
+        if lock is not None and holder["limit"] != lock["limit"]:
+            holder.update(own_limit=holder["limit"], limit=lock["limit"])
+    return {
+        "key": key,
+        "lock": lock,
+        "permits": [holder for holder in holders if holder["in_use"]][: limit or None],
+        "waiters": [],
+        "waiting": state.waiting,
+        "blocked_by": state.blocked_by,
+    }
+
+
+def _permit_table(permits: Sequence[Lock]) -> Lines:
+    yield from used_columns(
+        ("SLOT", "TOKEN", "HOLDER", "AGE", "LEFT", "OWN LIMIT", "NOTE"),
+        [
+            (
+                "" if permit.shared else cell(permit.slot),
+                text(permit.token),
+                with_token_name(text(permit.name), permit.token_name),
+                seconds(held_ms(permit)),
+                seconds(permit.lease_left_ms),
+                str(permit.own_limit or ""),
+                printable(permit.note or ""),
+            )
+            for permit in permits
+        ],
+    )
+
+
+def _show_detail(found: dict[str, Any], *, lists_waiters: bool) -> Lines:
+    detail, key = parse(LockDetail, found), display_key(found["key"])
+    lock = detail.lock
+    if lock is None:
+        # A scoped token does not learn the name of a blocking key outside its scope.
+        request = (
+            f"a request that is blocked by {display_key(detail.blocked_by)}"
+            if detail.blocked_by
+            else "a waiting request"
+        )
+        yield (f"{key} is free" + (f", but reserved for {request}" if detail.waiting else ""))
+    elif lock.limit or lock.shared:
+        semaphore = f"a semaphore with {lock.in_use} of {lock.limit} permits in use"
+        readers = f"shared by {lock.in_use} {'reader' if lock.in_use == 1 else 'readers'}"
+        yield (f"{key} is {readers if lock.shared else semaphore}")
+        yield from _permit_table(detail.permits)
+        if more_permits(detail):
+            yield Note(f"only the first {len(detail.permits)} holders are listed")
+    else:
+        yield (describe(found["key"], lock))
+        if lock.note:
+            yield (f"note: {text(lock.note)}")
+        if lock.remotes:
+            yield (f"connected from: {', '.join(map(text, lock.remotes))}")
+        if lock.renewal:
+            yield (f"extensions: {lock.renewal}")
+    yield (f"waiters: {detail.waiting}")
+    if detail.waiters:
+        yield from table(
+            (
+                "#",
+                "CLIENT",
+                "FROM",
+                "WAITED",
+                "TIMEOUT IN",
+                "LEASE",
+                "KEY SET" if any(w.keys for w in detail.waiters) else "",
+                "TYPE" if any(w.shared or w.limit for w in detail.waiters) else "",
+            ),
+            [
+                (
+                    str(position),
+                    with_token_name(text(waiter.name), waiter.token_name),
+                    text(waiter.remote),
+                    seconds(waiter.waited_ms),
+                    "none" if waiter.renews else seconds(waiter.wait_left_ms),
+                    cell(waiter.lease_s, "{} s"),
+                    ", ".join(map(display_key, waiter.keys)),
+                    "reader" if waiter.shared else f"limit {waiter.limit}" if waiter.limit else "",
+                )
+                for position, waiter in enumerate(detail.waiters, start=1)
+            ],
+        )
+    if lists_waiters and detail.waiting > len(detail.waiters):
+        yield Note(TRUNCATED)

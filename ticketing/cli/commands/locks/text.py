@@ -1,0 +1,73 @@
+"""Describe locks for people."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from itertools import compress
+
+from ticketing.admin.keys import display_key, with_token_name
+from ticketing.admin.models import (
+    Lock,
+    LockDetail,
+)
+from ticketing.cli.cells import cell, seconds, text
+from ticketing.cli.output import printable
+from ticketing.cli.result import Lines, table
+
+TRUNCATED = "the list is truncated; raise --limit to see more"
+NAME_HINT = "--holder matches whole words; `ticketing clients` lists the names"
+
+
+def used_columns(header: Sequence[str], rows: Sequence[Sequence[str]]) -> Lines:
+    """Yield a table without the columns that are empty in every row."""
+    used = [any(row[n] for row in rows) for n in range(len(header))]
+    yield from table(list(compress(header, used)), [list(compress(row, used)) for row in rows])
+
+
+def lock_table(rows: Sequence[Lock], *, with_age: bool) -> Lines:
+    """Yield a table with one lock in each row."""
+    yield from used_columns(
+        ("KEY", "TOKEN", "HOLDER", "AGE", "LEFT", "LEASE", "WAITERS", "TYPE", "NOTE"),
+        [
+            (
+                display_key(lock.key),
+                text(lock.token),
+                f"blocked by {display_key(lock.blocked_by)}"
+                if lock.blocked_by
+                else with_token_name(text(lock.name), lock.token_name),
+                seconds(held_ms(lock)) if with_age else "",
+                seconds(lock.lease_left_ms),
+                cell(lock.lease_s, "{} s"),
+                cell(lock.waiting),
+                lock.label,
+                printable(lock.note or ""),
+            )
+            for lock in rows
+        ],
+    )
+
+
+def held_ms(lock: Lock) -> float | None:
+    """Return a grant's age. This compares the wall clocks of two machines, which is good enough for display."""
+    return max(0, time.time() * 1000 - lock.granted_at_ms) if lock.granted_at_ms else None
+
+
+def more_permits(detail: LockDetail) -> bool:
+    """Return whether a key has permits or readers beyond the listed ones."""
+    return detail.lock is not None and (detail.lock.in_use or 0) > len(detail.permits)
+
+
+def describe(key: str, lock: Lock) -> str:
+    """Say who holds a grant, and for how long."""
+    since = f" for {seconds(held_ms(lock))}" if lock.granted_at_ms else ""
+    subject = f"the key set {', '.join(map(display_key, lock.keys))}" if lock.keys else display_key(key)
+    if lock.limit:
+        subject = f"slot {lock.slot} of {subject}"
+    elif lock.shared:
+        subject = f"a shared lock on {subject}"
+    holder = with_token_name(text(lock.name or "an unnamed client"), lock.token_name)
+    return (
+        f"{subject} is held by {holder} (token {text(lock.token)}){since},"
+        f" {seconds(lock.lease_left_ms)} of its lease left"
+    )
