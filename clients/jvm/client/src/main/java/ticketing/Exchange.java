@@ -1,6 +1,7 @@
 package ticketing;
 
 import java.time.Duration;
+import java.util.Map;
 
 /**
  * Runs {@link Ticket#abandon(Duration)}. A lease cannot be shortened, but a release passes the key
@@ -20,7 +21,8 @@ final class Exchange {
             .withLease(lease)
             .withAutoExtend(false)
             .withWait(Duration.ofNanos(Control.DEADLINE));
-    Acquire acquire = new Acquire(loop.engine, request, Origin.NONE, Time.now(), false);
+    Acquire acquire =
+        new Acquire(loop.engine, request, new Origin(request.keys, Map.of()), Time.now(), false);
     acquire.replacesLease = true;
     acquire.result.thenAccept(Lease::abandon);
     Call<Lease> shorter = loop.call(acquire.result, acquire::start, acquire::abandon);

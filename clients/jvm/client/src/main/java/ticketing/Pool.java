@@ -202,6 +202,7 @@ final class Pool {
   boolean searching() {
     noteLeader();
     return hadLeader
+        || warmingUp()
         || slots.stream().anyMatch(slot -> slot.lookingUp && !slot.tried)
         || timers.now < searchEnd
             && (leader != null || slots.stream().anyMatch(slot -> !slot.tried));

@@ -248,48 +248,10 @@ public final class TicketBroker implements AutoCloseable {
    *
    * @return false if a ticket was still held, or a task still running, when the time was up
    * @throws InterruptedException if the thread is interrupted, which closes the broker at once
+   *     unless another call began the drain
    */
   public boolean drain(Duration timeout) throws InterruptedException {
-    beginClose(deadline(timeout));
-    if (loop.elections.countOnCurrentThread() == 0) {
-      try {
-        Call.of(loop.stopped).await();
-      } catch (InterruptedException e) {
-        loop.stop(0);
-        awaitClose();
-        throw e;
-      }
-    }
-    return awaitClose();
-  }
-
-  /**
-   * Fails the open calls, interrupts the tasks of {@link #lead}, waits up to 5 s for open releases,
-   * and ends the broker's threads. Tickets that are still held are not released, because their work
-   * may still run; their leases expire. To let that work finish, {@link #drain} first. If a drain
-   * is running, this call waits for it instead.
-   */
-  @Override
-  public void close() {
-    beginClose(0);
-    awaitClose();
-  }
-
-  private static long deadline(Duration timeout) {
-    if (timeout.isNegative()) {
-      throw new InvalidInputException("timeout", timeout, "0 or more");
-    }
-    return Time.now() + Time.nanos(timeout);
-  }
-
-  private void beginClose(long deadline) {
-    closeAt.compareAndSet(-1, deadline);
-    loop.elections.stop();
-    loop.stop(closeAt.get());
-  }
-
-  /** Returns whether all work had ended. */
-  private boolean awaitClose() {
+    boolean first = beginClose(deadline(timeout));
     int ownElections = loop.elections.countOnCurrentThread();
     if (ownElections > 0) {
       // The broker stays open for this task's release, so the task would wait for itself.
@@ -299,6 +261,50 @@ public final class TicketBroker implements AutoCloseable {
               closeAt.get())
           .join();
     }
+    try {
+      Call.of(loop.stopped).await();
+    } catch (InterruptedException e) {
+      if (first) {
+        loop.stop(0);
+        awaitClose();
+      }
+      throw e;
+    }
+    return awaitClose();
+  }
+
+  /**
+   * Fails the open calls, interrupts the tasks of {@link #lead}, waits up to 5 s for open releases,
+   * and ends the broker's threads. Tickets that are still held are not released, because their work
+   * may still run; their leases expire. To let that work finish, {@link #drain} first. If a drain
+   * is running, this call waits for it instead. In a task of {@link #lead} it returns at once, so
+   * that the task can end and release its key.
+   */
+  @Override
+  public void close() {
+    beginClose(0);
+    if (loop.elections.countOnCurrentThread() == 0) {
+      awaitClose();
+    }
+  }
+
+  private static long deadline(Duration timeout) {
+    if (timeout.isNegative()) {
+      throw new InvalidInputException("timeout", timeout, "0 or more");
+    }
+    return Time.now() + Time.nanos(timeout);
+  }
+
+  /** Returns whether this call has set the deadline. */
+  private boolean beginClose(long deadline) {
+    boolean first = closeAt.compareAndSet(-1, deadline);
+    loop.elections.stop();
+    loop.stop(closeAt.get());
+    return first;
+  }
+
+  /** Returns whether all work had ended. */
+  private boolean awaitClose() {
     boolean drained = loop.stopped.join();
     loop.workers.join();
     return drained;

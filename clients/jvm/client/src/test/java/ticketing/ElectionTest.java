@@ -15,6 +15,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
+import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
@@ -99,6 +100,31 @@ class ElectionTest extends OnANode {
           }
         });
     assertEquals(2, terms.size());
+  }
+
+  @Test
+  void theFailureOfADeposedTaskIsLogged() throws Exception {
+    CompletableFuture<String> logged = new CompletableFuture<>();
+    Logger logger = Logger.getLogger("ticketing");
+    logger.setFilter(
+        record ->
+            record.getMessage().contains("task for 'failing'")
+                && logged.complete(record.getMessage()));
+    List<Ticket> terms = new ArrayList<>();
+    try {
+      broker.lead(
+          LockRequest.of("failing"),
+          ticket -> {
+            terms.add(ticket);
+            if (terms.size() == 1) {
+              revoke(ticket);
+              throw new IllegalStateException("the disk is full");
+            }
+          });
+      assertTrue(logged.get().endsWith("the disk is full"));
+    } finally {
+      logger.setFilter(null);
+    }
   }
 
   @Test

@@ -363,7 +363,7 @@ class EngineTest {
   }
 
   @ParameterizedTest
-  @CsvSource({"400, true, granted", "2000, false, granted", "600, true, unavailable"})
+  @CsvSource({"400, true, granted", "3500, false, granted", "600, true, unavailable"})
   void aFirstShortWaitOutlastsTheDialUnlessTheNetworkIsSilent(
       long ms, boolean silent, String expected) {
     World world = new World(1);

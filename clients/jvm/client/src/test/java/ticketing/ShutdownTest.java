@@ -60,11 +60,13 @@ class ShutdownTest extends OnANode {
   }
 
   @Test
-  void aCloseAndAShorterDrainWaitForARunningDrain() throws Exception {
+  void neitherACloseNorASecondDrainCutsADrainShort() throws Exception {
     Ticket ticket = leaving.lock("shutdown/work");
     Future<Boolean> drain = startDrain();
     Future<?> close = other.submit(leaving::close);
     Future<Boolean> shorter = inBackground(() -> leaving.drain(Duration.ZERO));
+    Thread.currentThread().interrupt();
+    assertThrows(InterruptedException.class, () -> leaving.drain(LONG));
     assertWaits(close);
     assertTrue(ticket.extend() && ticket.release());
     assertTrue(drain.get() && shorter.get());
