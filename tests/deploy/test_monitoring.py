@@ -1,5 +1,6 @@
 """The alert rules and dashboard queries, with promtool and with a real Prometheus that scrapes a real cluster."""
 
+import asyncio
 import json
 import re
 import shutil
@@ -14,6 +15,7 @@ from tests.deploy.generate import deploy, init
 from tests.support.cluster import free_client_port
 from tests.support.needs import missing
 from tests.support.waiting import until
+from ticketing import TicketBroker
 from ticketing.cli.main import main
 
 # Series are "metric instance [extra labels]"; values use promtool's notation, with one sample per minute.
@@ -32,6 +34,7 @@ HEALTHY = {
     "reload_fault a": "0x20",
     "loop_busy_ratio a": "0.5x20",
     "loop_longest_turn_seconds a": "0.01x20",
+    "longest_limited_wait_seconds a": "2x20",
     "client_connections a": "50x20",
     "client_connections_max a": "100x20",
     'lock_events_total a event="expired"': "7x20",
@@ -56,6 +59,12 @@ CASES = [
     ({"client_connections a": "95x20"}, ["ConnectionsNearLimit"]),
     ({'lock_events_total a event="expired"': "0+1x20"}, ["LeasesExpiring"]),
     ({'lock_events_total a event="busy_keys"': "0+1x20"}, ["RequestsRefused"]),
+    ({"longest_limited_wait_seconds a": "25 3 " * 10 + "25"}, ["LongWait"]),  # Waiters time out and return.
+    (  # The leader changes.
+        {"longest_limited_wait_seconds a": "25x17 stale", "longest_limited_wait_seconds b": "_x18 0 25 25"},
+        ["LongWait"],
+    ),
+    ({"longest_limited_wait_seconds a": "0x17 30 90 0"}, []),  # One slow holder.
 ]
 
 
@@ -145,7 +154,11 @@ class Prometheus:
         await until(lambda: self.query(condition), condition, 40)
         matching = {name for name, expression in self.rules.items() if self.query(expression)}
         panels = {key: self.query(expression) for key, expression in self.queries.items()}
-        return matching - {"LoopBusy", "LoopStalling"}, panels  # These two depend on the machine's load.
+        return matching - {
+            "LoopBusy",
+            "LoopStalling",
+            "LongWait",
+        }, panels  # These depend on the machine's load.
 
 
 @pytest.fixture
@@ -183,6 +196,18 @@ async def test_rules_and_panels_follow_a_healthy_degraded_and_dead_cluster(monit
     assert {name for name in used if not prometheus.query(name)} == {"ticketing_learner_lag_entries"}
     (days,) = prometheus.query("min(ticketing_certificate_expiry_timestamp_seconds - time()) / 86400")
     assert panels[6, "A"] == [pytest.approx(days, abs=0.01)]
+
+    async with TicketBroker.from_config(cluster.folder) as broker:
+        ticket = await broker.lock("stuck", lease=200).acquire()
+        standby = asyncio.create_task(broker.lead("stuck", lambda _: asyncio.sleep(0)))
+        await prometheus.evaluate_when("ticketing_longest_wait_seconds > 0")
+        any_wait = prometheus.rules["LongWait"].replace("> 10", "> 0")
+        assert not prometheus.query(any_wait)
+        waiter = asyncio.create_task(broker.acquire("stuck", 60, 5, 0))
+        await prometheus.evaluate_when(any_wait)
+        await ticket.release()
+        await standby
+        await (await waiter).release()
 
     cluster.others(leader)[0].kill()
     alerts, panels = await prometheus.evaluate_when("sum(up) == 2 and max(ticketing_redundancy) == 0")

@@ -331,6 +331,9 @@ class Queries:
             keys_waited_for=None if manager is None else manager.keys_waited_for,
             longest_queue=None if manager is None else manager.longest_queue,
             longest_wait_s=None if manager is None else manager.longest_wait_ns(now_ns) / SECOND,
+            longest_limited_wait_s=(
+                None if manager is None else manager.longest_wait_ns(now_ns, limited=True) / SECOND
+            ),
             removed_token_sessions=access.removed_sessions,
             held_by_token=None if member is None else member.state.table.held.by_token_name,
             waiting_by_token=None if manager is None else manager.waiting_by_token_name,

@@ -58,6 +58,7 @@ class Statistics(NamedTuple):
     keys_waited_for: int | None
     longest_queue: int | None
     longest_wait_s: float | None
+    longest_limited_wait_s: float | None
     removed_token_sessions: int
     held_by_token: Mapping[str, int] | None
     """By token name, like the following counts. None on a node that is not a member."""

@@ -80,6 +80,9 @@ METRICS = {
     "keys_waited_for": MetricSpec("Keys with a queue (leader only)"),
     "longest_queue": MetricSpec("Length of the longest queue (leader only)"),
     "longest_wait_seconds": MetricSpec("Age of the oldest queued request (leader only)"),
+    "longest_limited_wait_seconds": MetricSpec(
+        "Age of the oldest queued request that asked to wait at most 254 s (leader only)"
+    ),
     "sessions": MetricSpec("Client sessions, open or unauthenticated", label="state"),
     "token_held": MetricSpec("Keys and permits held with a named token", label="token_name"),
     "token_max_held": MetricSpec("The token's max-held quota, if it has one", label="token_name"),
@@ -192,6 +195,7 @@ def _node_values(status: NodeStatus, stats: Statistics) -> Values:
         "keys_waited_for": stats.keys_waited_for,
         "longest_queue": stats.longest_queue,
         "longest_wait_seconds": stats.longest_wait_s,
+        "longest_limited_wait_seconds": stats.longest_limited_wait_s,
         "sessions": {"open": status.sessions.open, "unauthenticated": status.sessions.unauthenticated},
         "disk_fault": status.disk_fault is not None,
         "loop_gaps": status.loop.gaps,

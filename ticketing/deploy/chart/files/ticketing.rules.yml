@@ -99,3 +99,11 @@ groups:
         annotations:
           summary: Requests keep being refused ({{ $labels.event }}). Check the load and the limits in node.toml.
           runbook_url: "<<runbooks>>#ticketingrequestsrefused"
+      - alert: TicketingLongWait
+        # The age drops whenever a waiter times out or the leader changes, so the rule takes its recent peak.
+        expr: max by (job) (max_over_time(ticketing_longest_limited_wait_seconds{job="<<job>>"}[2m])) > 10
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Requests keep waiting over 10 s, so a holder may be stuck. Run `ticketing locks list --sort queue`.
+          runbook_url: "<<runbooks>>#ticketinglongwait"
