@@ -23,8 +23,9 @@ INTRODUCTION = f"""\
 `ticketing config check PATH` validates files, and `ticketing config show PATH` prints their effective values.
 Paths in a file are relative to that file. Unknown keys are errors.
 
-A running node reloads `[secrets]`, the files under `[tls]`, `refuse_legacy_clients` and `node.tokens.toml`. It also
-follows the node list, which `node replace` and `resize` maintain. It needs a restart to change its own addresses, to
+A running node reloads `[secrets]`, the files under `[tls]`, `cluster.name`, `refuse_legacy_clients` and
+`node.tokens.toml`. It also follows the node list, which `node replace` and `resize` maintain.
+It needs a restart to change its own addresses, to
 turn TLS on or off, and for every other key. `ticketing status` names the keys that wait for a restart.
 
 ## Cluster directory

@@ -68,6 +68,7 @@ class NodeHealth(msgspec.Struct, frozen=True):
 class ClusterHealth(msgspec.Struct, frozen=True):
     """The output of `status -o json`. Cluster-wide values come from the serving leader."""
 
+    name: str | None
     served: bool
     domain: str | None
     leader: str | None
@@ -127,6 +128,7 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
         (reply.body.get("locks") for reply in replies if reply.body and reply.status is leader), None
     )
     return ClusterHealth(
+        name=cluster_name(statuses) or None,
         served=leader.serving,
         domain=leader.domain,
         leader=leader.place or None,
@@ -142,6 +144,11 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
         findings=findings,
         diagnosis=diagnosis,
     )
+
+
+def cluster_name(statuses: Sequence[NodeStatus]) -> str:
+    """Return the name that the nodes report, or "". If they disagree, the operator must see every name."""
+    return ", ".join(sorted({status.process.cluster_name for status in statuses} - {""}))
 
 
 def clock_report(replies: Sequence[Reply]) -> ClockReport:

@@ -310,6 +310,7 @@ class ProcessStatus(Model, frozen=True):
     """The values in use that only a restart changes, by their key in node.toml."""
     restart_needed: tuple[str, ...] = ()
     """The keys of `settings` that have another value in the node's file."""
+    cluster_name: str = ""
     moved_here: bool = False
     """The node's last member ran on another host and did not stop cleanly, so it may still run there."""
     recovery_obstacle: str | None = None

@@ -17,6 +17,7 @@ from ticketing.inputs.files import read_bytes, read_text, reason
 from ticketing.inputs.layout import NODE_FILE
 from ticketing.inputs.problems import ConfigError, Problem
 from ticketing.inputs.reader import TomlFile, read_toml
+from ticketing.inputs.values import parse_cluster_name
 from ticketing.node.settings import NodeLimits, NodeSettings, NodeSpec, cluster_digest
 from ticketing.raft.types import MIB, RaftSettings
 from ticketing.server.fingerprints import signatures
@@ -25,7 +26,14 @@ from ticketing.units import MS, SECOND
 
 PEER_SECRETS_MAX = 2
 
-_RELOADED = ("secrets.", "tls.", "cluster.nodes", "cluster.generation", "node.refuse_legacy_clients")
+_RELOADED = (
+    "secrets.",
+    "tls.",
+    "cluster.name",
+    "cluster.nodes",
+    "cluster.generation",
+    "node.refuse_legacy_clients",
+)
 """The keys that `Service.reload` applies."""
 _LEVELS = ("debug", "info", "warning", "error")
 _FORMATS = ("auto", "text", "json")
@@ -121,6 +129,7 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
     )
     settings = ServerSettings(
         node=node,
+        cluster_name=model.cluster.name,
         listen_client=listen[0],
         listen_peer=listen[1],
         listen_admin=listen[2],
@@ -179,6 +188,10 @@ def _check_choices(file: TomlFile, model: NodeFile) -> None:
     if model.node.place not in names:
         known = ", ".join(names) or "none"
         file.problem("node.place", f"{model.node.place!r} is not among cluster.nodes ({known})")
+    try:
+        parse_cluster_name(model.cluster.name)
+    except ValueError as error:
+        file.problem("cluster.name", str(error))
     for key, value, allowed in (
         ("log.format", model.log.format, _FORMATS),
         ("log.level", model.log.level, _LEVELS),

@@ -51,6 +51,8 @@ class ClusterTable(msgspec.Struct, frozen=True, kw_only=True):
 
     nodes: tuple[NodeEntry, ...]
     """The nodes of the cluster."""
+    name: str = ""
+    """A label such as `production`, shown by `status`, `top` and every confirmation. It needs nodes of 1.2 or later."""
     generation: Generation = 0
     """The version of the node list, set by `node replace` and `resize`. Nodes use the highest that they know."""
     delta_ms: Annotated[int, msgspec.Meta(ge=10, le=60_000)] = 500

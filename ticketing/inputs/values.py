@@ -67,3 +67,10 @@ def parse_node_name(text: str) -> str:
     """Return the node name that `text` refers to: `2`, `Node-2` and `node-2/` all mean `node-2`."""
     name = trim(text).lower().removesuffix("/")
     return f"node-{int(name)}" if re.fullmatch(r"[0-9]{1,9}", name) else name
+
+
+def parse_cluster_name(text: str) -> str:
+    """Return a cluster's name, which may be empty, or raise `ValueError`."""
+    if not re.fullmatch(r"[\w.-]{0,32}", text):
+        raise ValueError("must be at most 32 letters, digits, dots, hyphens or underscores, such as prod-eu")
+    return text

@@ -279,6 +279,7 @@ class Service:
             self.settings = msgspec.structs.replace(
                 self.settings,
                 node=node_settings,
+                cluster_name=fresh.cluster_name,
                 admin_tokens=fresh.admin_tokens,
                 read_only_tokens=fresh.read_only_tokens,
                 tls=fresh.tls,
@@ -409,6 +410,7 @@ class Service:
             certificate_fault=self.certificate_fault,
             reload_fault=self.reload_fault,
             loaded=self.loaded(),
+            cluster_name=self.settings.cluster_name,
             settings=self.settings.fixed,
             restart_needed=tuple(self._restart_needed),
             moved_here=self.shell.moved_here,

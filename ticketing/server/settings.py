@@ -67,6 +67,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of one node process. Listen addresses are `host:port`; port 0 picks a free port."""
 
     node: NodeSettings
+    cluster_name: str = ""
     listen_client: str
     listen_peer: str = ""
     """Empty on a standalone node."""

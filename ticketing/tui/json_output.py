@@ -23,7 +23,7 @@ def to_json(state: DashboardState, snapshot: Snapshot) -> dict[str, Any]:
         "wall_ms": snapshot.wall_ms,
         "data_age_ms": _rounded(age_ms(state.leader_seen_ns, snapshot.taken_ns)),
         "cluster": {
-            **_pick(cluster.health, "served", "leader", "domain", "term", "serves_in_s", "diagnosis"),
+            **_pick(cluster.health, "name", "served", "leader", "domain", "term", "serves_in_s", "diagnosis"),
             **_pick(cluster.leader.locks, "held", "waiting", "keys_waited_for", "next_token"),
             "redundancy": cluster.redundancy,
             "clock_gate": cluster.leader.clock.gate or "unknown",

@@ -133,7 +133,7 @@ def use_ca(context: DirectoryContext, yes: Yes = False) -> Result:
         require_no_replacement(cluster)
         require_loaded(cluster, "authorities")
         name, changes = ca_files.use_ca(cluster)
-        confirm("Applications without the new ca/ca.pem will be unable to connect.", yes=yes)
+        confirm("Applications without the new ca/ca.pem will be unable to connect.", cluster=cluster, yes=yes)
         cluster.commit(changes)
         return _reload_renewed(cluster, cluster.nodes(), {"authority": name})
 
@@ -152,7 +152,7 @@ def remove_ca(context: DirectoryContext, yes: Yes = False) -> Result:
         require_no_replacement(cluster)
         require_loaded(cluster, "certificate")
         names, changes = ca_files.remove_old_cas(cluster)
-        confirm("Nodes will reject certificates signed by the old CA.", yes=yes)
+        confirm("Nodes will reject certificates signed by the old CA.", cluster=cluster, yes=yes)
         if cluster.path == cluster.root:
             cluster.operations.rotations.pop("ca", None)
         cluster.commit(changes)

@@ -73,11 +73,13 @@ def form(
     discard = unaided is not None and floor > next_token(unaided)
     if discard or diagnosis.state is not ClusterState.WAITING_FOR_LEASES:
         _check_can_form(replies, discard=discard)
-        confirm(_question(statuses, first=first), yes=yes)
+        confirm(_question(statuses, first=first), cluster=access, yes=yes)
         leader = form_domain(access, replies, first=first, floor=floor, discard=discard)
     elif first:
         confirm(
-            f"Old leases may be valid for another {math.ceil(diagnosis.remaining_s)} s. {_SKIP_WAIT}", yes=yes
+            f"Old leases may be valid for another {math.ceil(diagnosis.remaining_s)} s. {_SKIP_WAIT}",
+            cluster=access,
+            yes=yes,
         )
         leader = end_quarantine(access, replies, floor)
     else:

@@ -21,6 +21,7 @@ from ticketing.config.directory.create import Cluster, plan_cluster, write_clust
 from ticketing.inputs.addresses import CLIENT_PORT, PORT_MAX
 from ticketing.inputs.layout import ADMIN_FILE, CA_FOLDER, CLIENT_FILE, CLUSTER_FOLDER
 from ticketing.inputs.platforms import Platform
+from ticketing.inputs.values import parse_cluster_name
 from ticketing.units import MS
 
 SshUser = Annotated[str, typer.Option(metavar="USER", help="The login that `config push` uses on the hosts.")]
@@ -74,11 +75,21 @@ def init(
         typer.Option("--auth/--no-auth", help="Require a client token. --no-auth works only on loopback."),
     ] = True,
     ssh_user: SshUser = "",
+    name: Annotated[
+        str,
+        typer.Option(
+            "--name", metavar="NAME", help="A label for status, top and confirmations, such as production."
+        ),
+    ] = "",
 ) -> Result:
     """Create the configuration for a new cluster.
 
     Writes addresses, secrets, certificates and one directory per node. Never overwrites existing files.
     """
+    try:
+        parse_cluster_name(name)
+    except ValueError as error:
+        raise usage_error(f"--name {error}") from None
     cluster = plan_cluster(
         nodes=whole_number(nodes, "--nodes", 0, 1000),
         hosts=host or (),
@@ -91,7 +102,7 @@ def init(
     )
     if check_ssh_user(ssh_user) and not host:
         raise usage_error("--ssh-user needs --host")
-    cluster = msgspec.structs.replace(cluster, ssh_user=ssh_user, auto_recover=auto_recover)
+    cluster = msgspec.structs.replace(cluster, name=name, ssh_user=ssh_user, auto_recover=auto_recover)
     write_cluster(cluster, folder)
     notes = []
     if not cluster.tls and _platform(cluster) is not Platform.LOCAL:

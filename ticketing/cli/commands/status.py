@@ -70,6 +70,8 @@ def _show(health: ClusterHealth) -> Lines:
     diagnosis = health.diagnosis
     if diagnosis.advice:
         yield (diagnosis.summary)
+    if health.name:
+        yield f"cluster {text(health.name)}"
     if health.served:
         locks = parse(LockStats, health.locks)
         yield (

@@ -330,7 +330,11 @@ def remove(
         raise usage_error("--disconnect cannot close peer links", hint="restart the nodes one by one instead")
     with cluster.lock():
         if not selectors:
-            confirm("Nodes will close the sessions of every token that was removed or rotated out.", yes=yes)
+            confirm(
+                "Nodes will close the sessions of every token that was removed or rotated out.",
+                cluster=cluster,
+                yes=yes,
+            )
             reason = "closing removed tokens' sessions"
             outcome = roll_out(
                 cluster, reason, Policy.BEST_EFFORT, tokens_changed=True, disconnect=Disconnect()
@@ -390,7 +394,11 @@ def _remove(
         )
     remove_secrets(nodes, kind, removed, keep)  # Fails before the operator is asked.
     names = [fingerprint(secret) for secret in removed]
-    confirm(tokens.removal_question(f"{kind} token {', '.join(names)}", disconnect=disconnect), yes=yes)
+    confirm(
+        tokens.removal_question(f"{kind} token {', '.join(names)}", disconnect=disconnect),
+        cluster=cluster,
+        yes=yes,
+    )
     rotations = cluster.operations.rotations
     if kind == "peer" and keep:
         tokens.require_peer_secret_loaded(cluster, keep)

@@ -166,7 +166,7 @@ def remove(
     secrets = sorted({own for token in found.values() for own in token.secrets})
     removed, kept = ([secret], [own for own in secrets if own != secret]) if secret else (secrets, [])
     subject = f"secret {fingerprint(removed[0])} of token {name}" if kept else f"token {name}"
-    confirm(removal_question(subject, disconnect=disconnect), yes=yes)
+    confirm(removal_question(subject, disconnect=disconnect), cluster=cluster, yes=yes)
     cluster.operations.rotations.pop(ROTATION_PREFIX + name, None)
     if kept:
         store(cluster, replace(require(cluster, name), secrets=tuple(kept)))

@@ -17,11 +17,11 @@ from typing import Any
 
 import msgspec
 
+from ticketing import __version__
 from ticketing.admin.client import AdminAccess, AdminClient, Reply, run_blocking, statuses_of
 from ticketing.admin.errors import AdminError
 from ticketing.admin.events import EventFeed
 from ticketing.admin.health import cluster_health
-from ticketing.cli.quick import version_line
 from ticketing.config.check import check_path, effective_values
 from ticketing.config.load import load_node
 from ticketing.inputs.problems import ConfigError
@@ -127,7 +127,7 @@ class Bundle:
 
 def _local_versions() -> dict[str, object]:
     versions: dict[str, object] = {
-        "command": version_line(),
+        "command": __version__,
         "python": platform.python_version(),
         "system": platform.platform(),
     }

@@ -157,7 +157,7 @@ class Driver:
         match step:
             case Approve(change, question):
                 self._check(change, facts.files)
-                confirm(question, yes=self._yes or not question)
+                confirm(question, cluster=cluster, yes=self._yes or not question)
                 run.consent = Consent.NEW_DOMAIN if change.form else Consent.CHANGE
                 self._leader_seen_s = time.monotonic()
             case Prepare(change):

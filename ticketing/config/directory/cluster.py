@@ -21,7 +21,7 @@ from ticketing.inputs.layout import (
     OPERATIONS_FILE,
 )
 from ticketing.inputs.platforms import directory_hint
-from ticketing.inputs.problems import config_error
+from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.inputs.values import parse_node_name
 from ticketing.node.settings import NodeSpec
 
@@ -138,6 +138,14 @@ class ClusterDirectory:
     def whole(self) -> ClusterDirectory:
         """Return a view that selects every node, for changes that must be equal on all."""
         return ClusterDirectory(self.root)
+
+    def name(self) -> str:
+        """Return the names in the nodes' files, normally one or none. A damaged file may be about to be replaced."""
+        names = set()
+        for file in _node_paths(self.root):
+            with contextlib.suppress(ConfigError):
+                names.add(load_node(file).model.cluster.name)
+        return ", ".join(sorted(names - {""}))
 
     def all_nodes(self) -> list[LoadedNode]:
         """Load every node of the cluster directory, even if `path` selects one."""

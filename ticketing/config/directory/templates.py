@@ -20,6 +20,7 @@ def node_toml(
     admin_token: str,
     first_token: int,
     auto_recover: bool,
+    name: str,
     tls: bool,
     insecure: bool,
 ) -> str:
@@ -57,6 +58,8 @@ state = "state"
 {_INSECURE if insecure else ""}
 # This section must be identical on all nodes.
 [cluster]
+# A label that `ticketing status`, `ticketing top` and every confirmation show.
+{"" if name else "# "}{_keys(name=name or "production")}
 # The leader grants locks only while a majority of wall clocks are within half of this value of its own.
 # A large value hides broken time synchronisation. A small value stops grants on a slow network.
 # delta_ms = 500

@@ -102,4 +102,6 @@ class DashboardScreen(Screen[None]):
             if reason is not None:
                 self.app.post_message(CommandConfirmed(command, reason))
 
+        if self.state.snapshot and (name := self.state.snapshot.cluster.health.name):
+            command = command._replace(question=f"Cluster: {self.glyphs.safe(name)}\n{command.question}")
         self.app.push_screen(ConfirmScreen(command), closed)

@@ -28,7 +28,7 @@ _GAP = Cell("  ")
 
 
 def health_line(state: DashboardState) -> Line:
-    """Return the first line: leader, redundancy, clocks and data age."""
+    """Return the first line: the cluster's name, leader, redundancy, clocks and data age."""
     if state.snapshot is None:
         return [Cell("connecting")]
     cluster, glyphs = state.snapshot.cluster, state.glyphs
@@ -53,7 +53,12 @@ def health_line(state: DashboardState) -> Line:
         title = Cell(f"{glyphs.gone} {'ACCESS DENIED' if cluster.refused else problem.upper()}", Tone.BAD)
     if leader.raft.transferring:
         parts.append(Cell("leader changing", Tone.WARN))
-    return [title, *(cell for part in (*parts, _freshness(state)) for cell in (_GAP, part))]
+    parts.append(_freshness(state))
+    if name := cluster.health.name:
+        # The name can push the end of the line off the screen, so warnings come first.
+        parts.sort(key=lambda part: part.tone not in (Tone.WARN, Tone.BAD))
+        title, parts = Cell(glyphs.safe(name)), [title, *parts]
+    return [title, *(cell for part in parts for cell in (_GAP, part))]
 
 
 def _freshness(state: DashboardState) -> Cell:

@@ -91,6 +91,7 @@ def revoke(
         )
         confirm(
             "The whole grant goes to the next waiter, while the holder may keep working until its lease expires.",
+            cluster=context.access,
             yes=yes,
         )
         revoked = _send(leader, name, token, reason)
@@ -121,6 +122,7 @@ def _revoke_holder(access: AdminAccess, holder: str, reason: str, *, yes: bool) 
             say(str(line))
         confirm(
             f"This revokes {_count(len(grants))}. A holder that is alive may keep working until its lease expires.",
+            cluster=access,
             yes=yes,
         )
         leader = LeaderClient(access)

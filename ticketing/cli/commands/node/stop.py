@@ -176,7 +176,7 @@ def _stop_all(
         )
     else:
         outcome = f"The cluster forgets all locks ({held} held now)"
-    confirm(f"This stops every node. {outcome}.", yes=yes)
+    confirm(f"This stops every node. {outcome}.", cluster=access, yes=yes)
     if within_s:
         until = clock_time((time.time() + within_s) * 1000)
         say(f"A holder keeps its lock only until its lease expires. The saved state expires at {until}.")
