@@ -26,6 +26,7 @@ const (
 	pollTimeout     = 15 * time.Second // the leader answers a watch after 10 s
 	holderTimeout   = 100 * time.Millisecond
 	checkTimeout    = 500 * time.Millisecond // of a leader check
+	grantMargin     = 100 * time.Millisecond // for a grant to arrive before a context's deadline
 	resignTimeout   = 500 * time.Millisecond // for the work of Lead, when the broker closes
 	futureDomainMax = 60 * 24 * time.Hour
 )
@@ -55,6 +56,7 @@ type engine struct {
 
 	pool
 	route
+	overload
 
 	calls       int                   // open acquires
 	unsent      list.List             // of *acquire
@@ -124,8 +126,9 @@ func (e *engine) beginDraining() {
 			err.Unavailable = false
 			e.abandon(a, err)
 		}
+		s.submitPostponed()
 	}
-	for _, a := range snapshot[*acquire](&e.unsent) {
+	for _, a := range e.parked() {
 		e.abandon(a, closedError())
 	}
 	e.checkNoTickets()

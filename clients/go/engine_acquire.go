@@ -11,7 +11,7 @@ import (
 )
 
 // An acquire is one call that asks for a lock. It may take several requests, of which at most one can be
-// granted at any time. It is in the table of its session, or in the engine's list of unsent calls, or it only
+// granted at any time. It is in the table of its session, or in one of the engine's lists of unsent calls, or it only
 // awaits its leader check.
 type acquire struct {
 	request
@@ -22,11 +22,14 @@ type acquire struct {
 
 	session *session
 	sentAt  instant
+	number  uint64      // of the latest request among its session's, from 1
 	last    bool        // the wait on the wire reaches the deadline
 	check   *inspection // the leader check for the latest request
 	verdict *inspection // the check that explains the call's error, if it passed
 
+	queue     *list.List
 	element   *list.Element
+	parkedAt  instant
 	blocker   *command // an unconfirmed cancel or release that the next request must follow
 	notBefore instant
 	refusals  int // V replies
@@ -36,6 +39,7 @@ type acquire struct {
 func (a *acquire) key() string { return a.frame.Keys[0] }
 func (a *acquire) try() bool   { return a.wait == 0 }
 
+func (a *acquire) everSent() bool   { return a.number > 0 }
 func (a *acquire) cancelling() bool { return a.blocker != nil && a.blocker.op == opCancel }
 
 func (e *engine) acquire(values context.Context, r request) *acquire {
@@ -48,6 +52,8 @@ func (e *engine) acquire(values context.Context, r request) *acquire {
 	err := e.admit(e.calls)
 	if e.draining {
 		err = closedError()
+	} else if err == nil && e.sheds(a) {
+		err = a.overloaded()
 	}
 	e.calls++
 	if err != nil {
@@ -63,34 +69,57 @@ func (e *engine) dispatch(a *acquire) {
 	if isClosed(a.done) || a.session != nil || a.check != nil {
 		return
 	}
-	if !a.try() && e.now >= a.deadline {
-		e.abandon(a, e.expired(a))
-		return
-	}
 	s := e.current
 	if s == nil && e.leader == "" && a.refusals == 0 && !a.try() {
 		s = e.anyMember()
 	}
-	switch {
+	switch late := !a.try() && e.now >= a.deadline; {
+	case late && (a.everSent() || s == nil && !e.windowOpen()):
+		e.abandon(a, e.expired(a))
 	case s == nil && a.try() && !e.windowOpen():
 		e.conclude(a, nil, e.notConnected(a))
-	case s != nil && e.now >= a.notBefore && a.blocker == nil && !e.holdBack(a, s):
+	case s == nil || e.now < a.notBefore || a.blocker != nil || e.holdBack(a, s):
+		e.park(a, &e.unsent)
+	case e.mustThrottle(a, s):
+		e.park(a, &e.throttled)
+	case !e.tooLate(a):
 		e.sendAcquire(a, s)
+	case a.queue == &e.throttled || e.current == nil:
+		e.abandon(a, e.overdue(a, s))
 	default:
-		e.park(a)
+		e.abandon(a, newError(ErrTimeout, "cannot lock %s: the context's deadline passed before the request could be "+
+			"sent; allow more than %v, or call WaitReady at start-up", quoted(a.frame.Keys), a.shownWait()))
 	}
 }
 
-func (e *engine) park(a *acquire) {
-	if a.element == nil {
-		a.element = e.unsent.PushBack(a)
+// park keeps a call in a list of unsent ones until it is dispatched again, or fails it if its time is up.
+func (e *engine) park(a *acquire, queue *list.List) {
+	if a.queue != queue {
+		e.unlist(a)
+		a.queue, a.element, a.parkedAt = queue, queue.PushBack(a), e.now
+	}
+	// A call that has sent nothing gets more time, because a short wait may be over before the first handshake is.
+	last := a.deadline + checkTimeout
+	if a.try() {
+		last = a.parkedAt + commandTimeout
+	} else if a.byContext {
+		last = a.deadline + holderTimeout
 	}
 	switch {
 	case a.notBefore > e.now:
 		e.timers.set(&a.timer, min(a.notBefore, a.deadline))
-	case !a.try():
+	case a.try() && queue == &e.unsent:
+	case a.everSent() || e.now < a.deadline:
 		e.timers.set(&a.timer, a.deadline)
+	case e.now < last:
+		e.timers.set(&a.timer, last)
+	default:
+		e.abandon(a, e.overdue(a, e.current))
 	}
+}
+
+func (e *engine) parked() []*acquire {
+	return append(snapshot[*acquire](&e.throttled), snapshot[*acquire](&e.unsent)...)
 }
 
 // holdBack makes a call wait for an unconfirmed release or cancel of one of its keys, which could get it refused.
@@ -116,8 +145,20 @@ func (e *engine) sendAcquire(a *acquire, s *session) {
 	const longest = wire.MaxWaitSeconds * time.Second
 	left := max(a.deadline-e.now, 0)
 	a.session, a.sentAt, a.last = s, e.now, left <= longest
+	first := !a.everSent()
+	s.requests++
+	a.number = s.requests
 	f := &a.frame
-	f.Owner, f.Wait = e.newID(), wholeSeconds(min(left, longest))
+	if f.WaitMS = 0; !a.try() {
+		if a.byContext && a.last && s.ExactWaits {
+			// The head of an overloaded queue is always about to leave, and its grant would come too late.
+			left -= min(left/10, grantMargin)
+		}
+		if left = min(max(left, time.Millisecond), longest); s.ExactWaits {
+			f.WaitMS = uint32((left + time.Millisecond - 1) / time.Millisecond)
+		}
+	}
+	f.Owner, f.Wait = e.newID(), wholeSeconds(left)
 	f.First, f.Now = microseconds(a.began), microseconds(e.now)
 	s.acquires[f.Owner] = a
 	if a.last && !a.try() {
@@ -126,18 +167,18 @@ func (e *engine) sendAcquire(a *acquire, s *session) {
 		e.timers.set(&a.timer, e.now+seconds(f.Wait)+replyGrace)
 	}
 	e.write(s, f.Append(s.output))
+	if first {
+		e.countUnread(s, a.key())
+	}
 }
 
 // unlist removes a call from its session or from the unsent calls, and drops its leader check.
 func (e *engine) unlist(a *acquire) {
 	e.timers.stop(&a.timer)
-	if q := a.check; q != nil {
-		a.check, q.then = nil, nil
-		e.endInspection(q, nil, nil)
-	}
-	if a.element != nil {
-		e.unsent.Remove(a.element)
-		a.element = nil
+	a.check = nil
+	if a.queue != nil {
+		a.queue.Remove(a.element)
+		a.queue, a.element = nil, nil
 	}
 	if a.session != nil {
 		delete(a.session.acquires, a.frame.Owner)
@@ -163,6 +204,8 @@ func (e *engine) conclude(a *acquire, t *Ticket, err *Error) {
 
 func (e *engine) acquireDue(a *acquire) {
 	switch s, owner := a.session, a.frame.Owner; {
+	case s == nil && a.check != nil:
+		e.judge(a)
 	case s == nil:
 		e.dispatch(a)
 	case a.last && !a.try():
@@ -200,7 +243,7 @@ func (e *engine) acquireAnswered(a *acquire, r *wire.Reply) error {
 		if a.try() {
 			// A leader that has lost its majority gives this reply too, until it steps down.
 			e.unlist(a)
-			e.startCheck(a, s, checkTimeout)
+			e.startCheck(a, s)
 		} else {
 			e.conclude(a, nil, a.busy())
 		}
@@ -237,10 +280,16 @@ func (e *engine) granted(a *acquire, r *wire.Reply) error {
 		return errors.New("a grant comes from another cluster")
 	}
 	end := grantEnd(a.sentAt, e.now, waited, seconds(f.Lease))
-	if left := end - e.now; left <= 0 || left < a.budget {
+	var unusable *Error
+	if left := end - e.now; e.tooLate(a) {
+		unusable = a.timeout()
+	} else if left <= 0 || left < a.budget {
+		unusable = newError(ErrInsufficientLease, "%s was granted with only %v of its lease left, and is being "+
+			"released; ask again, with a longer lease if this recurs", quoted(f.Keys), max(left, 0).Round(time.Millisecond))
+	}
+	if unusable != nil {
 		e.submit(&command{op: opRelease, id: r.Token, key: a.key(), values: a.values})
-		e.conclude(a, nil, newError(ErrInsufficientLease, "%s was granted with only %v of its lease left, and is being "+
-			"released; ask again, with a longer lease if this recurs", quoted(f.Keys), max(left, 0).Round(time.Millisecond)))
+		e.conclude(a, nil, unusable)
 		return nil
 	}
 	t := &Ticket{keys: f.Keys, token: r.Token, limit: f.Limit, slot: int(r.Slot), lease: f.Lease}
@@ -266,7 +315,7 @@ func (e *engine) withdraw(a *acquire) *command {
 func (e *engine) askAgain(a *acquire) {
 	c := e.withdraw(a)
 	c.deadline, a.blocker = never, c
-	e.park(a)
+	e.park(a, &e.unsent)
 	c.then(func(_ bool, err *Error) {
 		a.blocker = nil
 		if err != nil {
@@ -320,9 +369,11 @@ func (e *engine) abandon(a *acquire, err *Error) {
 	if isClosed(a.done) {
 		return
 	}
-	if a.session != nil {
+	if s := a.session; s != nil {
 		c := e.withdraw(a)
-		if e.submit(c); a.try() {
+		if due := a.timeoutDue(); a.exact() && !s.ended && due <= e.now && e.now < due+checkTimeout {
+			e.postpone(c, s, due+checkTimeout)
+		} else if e.submit(c); a.try() {
 			// The next try-acquire must not mistake this one's unseen grant for another holder.
 			e.markUnconfirmed(c, a.frame.Keys)
 		}
@@ -332,20 +383,23 @@ func (e *engine) abandon(a *acquire, err *Error) {
 	e.conclude(a, nil, err)
 }
 
-// interrupt ends a call whose context has ended. After a deadline, the leader check may take a moment more.
+// interrupt ends a call whose context has ended. After a deadline, the leader's verdict may take a moment more.
 func (e *engine) interrupt(a *acquire, deadline bool) {
 	switch {
 	case isClosed(a.done):
 	case !deadline:
 		e.abandon(a, nil)
-	case a.check != nil || a.session != nil && !a.try():
-		e.endAtContextDeadline(a)
+	case !a.try():
+		if e.now < a.deadline || !a.byContext { // Otherwise the call's timer is already at work.
+			a.deadline, a.byContext, a.last = e.now, true, true
+			e.acquireDue(a)
+		}
+	case a.check != nil:
+		e.timers.set(&a.timer, e.now+holderTimeout)
 	case a.session != nil:
 		e.abandon(a, a.indeterminate("the context's deadline passed").because(context.DeadlineExceeded))
-	case a.try():
-		e.abandon(a, e.notConnected(a).because(context.DeadlineExceeded))
 	default:
-		e.abandon(a, e.expired(a))
+		e.abandon(a, e.overdue(a, e.current).because(context.DeadlineExceeded))
 	}
 }
 
@@ -366,8 +420,8 @@ func (e *engine) unanswered(a *acquire) *Error {
 }
 
 func (a *acquire) busy() *Error {
-	return newError(ErrBusy, "the leader refused %s because of a quota, a capacity limit or a failed clock or disk "+
-		"check; try again later, and see `ticketing status` if it persists", quoted(a.frame.Keys))
+	return newError(ErrBusy, "the leader refused %s because of overload, a quota, a capacity limit or a failed "+
+		"clock or disk check; try again later, and see `ticketing status` if it persists", quoted(a.frame.Keys))
 }
 
 func (a *acquire) shownWait() time.Duration { return a.wait.Round(time.Millisecond) }

@@ -6,92 +6,114 @@ import (
 	"ticketing/internal/wire"
 )
 
-// A leader check tells a held key from an outage. It is one inspection on the session of a call's request, and
-// passes if the node answers as a serving leader.
+// This file ends bounded waits, and tells a held key from an outage. A node with exact waits ends them itself. An
+// older one counts whole seconds, so it gets a leader check: an inspection on the session of the call's request,
+// which passes if the node answers as a serving leader.
 //
-// Invariant: a call fails with ErrTimeout or, as a try-acquire, with ErrBusy, and without the mark ErrUnavailable,
-// only after the leader's T or after a check that passed.
+// Invariant: a call fails with ErrTimeout, and without the mark ErrUnavailable, only after the leader's reply or a
+// check that passed, or if the context's deadline passed while the broker was connecting to a serving leader.
 
-// checkAt returns when a sent call starts its check. A context's deadline leaves no time afterwards, so its check
+// grace returns how long a call may outlast its deadline to learn its outcome.
+func (a *acquire) grace() time.Duration {
+	if a.byContext {
+		return holderTimeout - drainTime
+	}
+	return checkTimeout
+}
+
+// tooLate reports whether the caller can no longer use a grant.
+func (e *engine) tooLate(a *acquire) bool { return a.byContext && e.now >= a.deadline }
+
+// exact reports whether the leader ends the latest request's wait to the millisecond.
+func (a *acquire) exact() bool { return a.frame.WaitMS > 0 }
+
+// timeoutDue returns when the wait of an exact request ends.
+func (a *acquire) timeoutDue() instant {
+	return a.sentAt + time.Duration(a.frame.WaitMS)*time.Millisecond
+}
+
+// checkAt returns when an unanswered call needs endWait. A context's deadline leaves no time afterwards, so its check
 // comes earlier, but not so early that most short waits would pay for one.
 func (a *acquire) checkAt() instant {
-	if a.byContext {
+	switch {
+	case a.exact():
+		return max(a.deadline, a.sentAt) + a.grace()
+	case a.byContext:
 		return a.deadline - min(checkTimeout, a.wait/2)
 	}
 	return a.deadline
 }
 
-// endWait takes the next step towards the end of a bounded wait. The leader counts whole seconds, so its T may
-// come too late. The request stays open during the check, so that even the shortest wait gets a free key.
+// endWait takes the next step towards the end of a bounded wait. The request stays open meanwhile, so that even
+// the shortest wait gets a free key.
 func (e *engine) endWait(a *acquire) {
-	if a.check == nil {
-		e.startCheck(a, a.session, checkTimeout)
+	s, owner := a.session, a.frame.Owner
+	if !a.exact() && a.check == nil {
+		e.startCheck(a, s)
 	}
 	switch {
 	case e.now < a.deadline:
 		e.timers.set(&a.timer, a.deadline)
-	case isClosed(a.check.done):
+	case a.check != nil && isClosed(a.check.done):
 		e.judge(a)
-	case a.byContext:
-		e.endAtContextDeadline(a)
+	case a.check != nil && !a.byContext: // The check has its own deadline.
+	case e.now < a.deadline+a.grace():
+		e.timers.set(&a.timer, a.deadline+a.grace())
+	default:
+		e.afterDrain(s, func() {
+			if s.acquires[owner] == a {
+				e.abandon(a, e.overdue(a, s))
+			}
+		})
 	}
 }
 
-// endAtContextDeadline cancels a call's request, because the caller can no longer use a grant. A check that is
-// still open gets a last moment.
-func (e *engine) endAtContextDeadline(a *acquire) {
-	const patience = holderTimeout - drainTime
-	if a.check == nil {
-		e.startCheck(a, a.session, patience)
+// startCheck shares the session's open check if that follows the call's request, and so cannot overtake its grant.
+func (e *engine) startCheck(a *acquire, s *session) {
+	if s.check == nil || isClosed(s.check.done) || s.checkFollows < a.number {
+		q := e.askSession(s, a.key())
+		q.deadline.run = func() {
+			e.afterDrain(s, func() { e.endInspection(q, nil, errCheckFailed) })
+		}
+		e.timers.set(&q.deadline, e.now+checkTimeout)
+		s.check, s.checkFollows = q, s.requests
 	}
-	q := a.check
-	if a.deadline = min(a.deadline, e.now); isClosed(q.done) {
-		e.judge(a)
-		return
-	}
-	if q.deadline.running() {
-		e.timers.set(&q.deadline, min(q.deadline.at, e.now+patience))
-	}
-	if a.session != nil {
-		a.check = nil // This keeps it open.
-		c := e.withdraw(a)
-		a.check = q
-		e.submit(c)
-	}
-}
-
-func (e *engine) startCheck(a *acquire, s *session, limit time.Duration) {
-	q := &inspection{result: newResult[*KeyState](), key: a.key(), version: wire.AtOnce, isCheck: true}
+	q := s.check
 	a.check = q
-	q.then = func() {
-		if a.try() || e.now >= a.deadline {
+	q.then = append(q.then, func() {
+		if a.check == q && (a.try() || e.now >= a.deadline) {
 			e.judge(a)
 		}
-	}
-	q.deadline.run = func() {
-		e.afterDrain(s, func() { e.endInspection(q, nil, errCheckFailed) })
-	}
-	e.timers.set(&q.deadline, e.now+limit)
+	})
+}
+
+// askSession sends an inspection that stays on one session, and ends with it.
+func (e *engine) askSession(s *session, key string) *inspection {
+	q := &inspection{result: newResult[*KeyState](), key: key, version: wire.AtOnce, isCheck: true}
 	q.element = e.inspections.PushBack(q)
 	e.writeInspection(q, s)
+	return q
 }
 
 var errCheckFailed = newError(ErrNotConnected, "the node did not answer as a serving leader")
 
-// judge ends a call whose check has ended.
+// judge ends a call whose check has ended, or can no longer be awaited.
 func (e *engine) judge(a *acquire) {
 	var err *Error
-	switch q := a.check; {
-	case q.err == nil && a.try():
+	q := a.check
+	switch passed := isClosed(q.done) && q.err == nil; {
+	case passed && a.try():
 		err = a.busy()
-	case q.err == nil:
-		a.verdict, err = q, a.timeout()
-	case q.err != errCheckFailed:
+	case passed:
+		if err = a.timeout(); q.key == a.key() {
+			a.verdict = q
+		}
+	case q.err != nil && q.err != errCheckFailed:
 		err = q.err
-	case a.try():
+	case a.try() && !e.serves(e.current):
 		err = outage(ErrBusy, "cannot try %s: the cluster has no serving leader: %s", quoted(a.frame.Keys), e.whyNoLeader())
 	default:
-		err = e.unanswered(a)
+		err = e.overdue(a, e.current)
 	}
 	e.abandon(a, err)
 }

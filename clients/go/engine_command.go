@@ -153,9 +153,12 @@ func (e *engine) commandDue(c *command) {
 
 // repeatCommands sends the commands that are unsent, or whose latest attempt went to a session that is no good.
 func (e *engine) repeatCommands(noGood func(last *session) bool) {
-	for element := e.commands.Front(); element != nil; element = element.Next() {
-		if c := element.Value.(*command); c.last == nil || noGood(c.last) {
-			e.attempt(c)
+	// A leader change in a rush leaves thousands of cancels, and holders must not wait for them.
+	for _, cancels := range []bool{false, true} {
+		for element := e.commands.Front(); element != nil; element = element.Next() {
+			if c := element.Value.(*command); (c.op == opCancel) == cancels && (c.last == nil || noGood(c.last)) {
+				e.attempt(c)
+			}
 		}
 	}
 }

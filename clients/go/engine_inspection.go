@@ -16,7 +16,7 @@ type inspection struct {
 	key            string
 	version, token uint64
 	isCheck        bool
-	then           func() // if not nil, runs when the inspection has ended
+	then           []func() // these run when the inspection has ended
 
 	element  *list.Element
 	session  *session
@@ -102,9 +102,11 @@ func (e *engine) endInspection(q *inspection, state *KeyState, err *Error) {
 		e.timers.stop(&q.pause)
 		e.timers.stop(&q.deadline)
 		e.inspections.Remove(q.element)
-		if q.set(state, err); q.then != nil {
-			q.then()
+		q.set(state, err)
+		for _, f := range q.then {
+			f()
 		}
+		q.then = nil
 	}
 }
 

@@ -216,7 +216,7 @@ func (e *engine) judgeRefusal() {
 	}
 	e.refusal = newError(kind, "cannot use the cluster: %s", e.describeFailures())
 	e.failInspections(e.refusal)
-	for _, a := range snapshot[*acquire](&e.unsent) {
+	for _, a := range e.parked() {
 		e.abandon(a, e.refusal)
 	}
 	if kind == ErrAuth {

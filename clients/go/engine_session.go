@@ -37,6 +37,13 @@ type session struct {
 	inspections map[uint64]*inspection
 	commands    map[uint64][]attempt // by token or owner, oldest first
 	abandoned   tombstones
+	postponed   map[uint64]*command // unsent cancels, by owner
+
+	requests     uint64      // how many acquires were written
+	check        *inspection // the latest leader check
+	checkFollows uint64      // how many acquires were written before it
+	unread       int         // the used part of the send window
+	servesUntil  instant     // see serves
 
 	// The reasons for doubt.
 	silent    bool // a keep-alive is missing
@@ -82,7 +89,7 @@ func (s *session) waiting() []*acquire {
 
 func (e *engine) newSession(sl *slot, g greeting, l link) *session {
 	s := &session{
-		greeting: g, link: l, slot: sl, openedAt: e.now, readAt: e.now,
+		greeting: g, link: l, slot: sl, openedAt: e.now, readAt: e.now, postponed: map[uint64]*command{},
 		acquires: map[uint64]*acquire{}, inspections: map[uint64]*inspection{}, commands: map[uint64][]attempt{},
 	}
 	s.silence.run = func() { e.checkSilence(s) }
@@ -160,6 +167,9 @@ func (e *engine) handle(s *session, r *wire.Reply) error {
 		e.broke(s, failureOf(r.Text))
 	default:
 		s.overdue = false
+		if s.provesMajority(r) {
+			s.servesUntil = e.now + checkTimeout
+		}
 		return e.match(s, r)
 	}
 	return nil
@@ -190,6 +200,7 @@ func (e *engine) match(s *session, r *wire.Reply) error {
 	if !s.abandoned.take(r.ID) {
 		return e.commandAnswered(s, r)
 	}
+	e.dropPostponed(s, r.ID)
 	if (r.Op == wire.Granted || r.Op == wire.Permit) && e.follow(s) {
 		e.submit(&command{op: opRelease, id: r.Token, key: r.Text, values: noCall})
 	}
@@ -345,6 +356,10 @@ func (e *engine) end(s *session, failure *Error) {
 		}
 		e.redialLater(sl)
 	}
+	if len(s.commands) > 0 {
+		e.repeatCommands(func(last *session) bool { return last == s })
+	}
+	s.submitPostponed()
 	for _, a := range s.waiting() {
 		e.acquireLost(a, failure)
 	}
@@ -352,9 +367,6 @@ func (e *engine) end(s *session, failure *Error) {
 		if q.isCheck {
 			e.endInspection(q, nil, errCheckFailed)
 		}
-	}
-	if len(s.commands) > 0 {
-		e.repeatCommands(func(last *session) bool { return last == s })
 	}
 	e.judgeRefusal()
 }

@@ -18,7 +18,7 @@ var seeds = flag.Uint64("seeds", 60, "the number of random schedules to simulate
 //  1. While a ticket's context is live, the leader counts its token as the holder.
 //  2. Once the faults are over, every call ends, and releasing every ticket frees every key.
 //  3. The engine then remembers nothing of them.
-//  4. A bounded wait ends within a second of its deadline, unless the process was frozen.
+//  4. A bounded wait ends within 1.2 s of its deadline, unless the process was frozen.
 func TestRandomFaultsBreakNoInvariant(t *testing.T) {
 	granted := 0
 	for seed := range *seeds {
@@ -37,7 +37,7 @@ func simulate(m *model) (granted int) {
 			if a.value != nil {
 				tickets, granted = append(tickets, a.value), granted+1
 			}
-			if !isClosed(a.done) && !a.try() && m.now-time.Second > max(a.deadline, m.frozen) {
+			if !isClosed(a.done) && !a.try() && m.now-1200*time.Millisecond > max(a.deadline, m.frozen) {
 				m.Fatalf("a wait of %v has lasted %v", a.wait, m.now-a.began)
 			}
 			return isClosed(a.done)
@@ -90,7 +90,7 @@ func simulate(m *model) (granted int) {
 	m.run(time.Second)
 	left := e.calls + e.unsent.Len() + e.commands.Len() + e.inspections.Len() + len(e.tickets) + len(e.held) + len(e.unconfirmed)
 	for _, s := range e.sessions {
-		left += len(s.acquires) + len(s.commands) + len(s.inspections)
+		left += len(s.acquires) + len(s.commands) + len(s.postponed) + len(s.inspections)
 	}
 	if left > 0 || len(e.sessions) != len(modelNodes) {
 		m.Fatalf("the engine keeps %d entries and %d sessions", left, len(e.sessions))

@@ -14,8 +14,8 @@ type Kind string
 const (
 	// ErrTimeout means that the wait ended. The key stayed held, unless the error is also [ErrUnavailable].
 	ErrTimeout Kind = "timeout"
-	// ErrBusy means that a quota, a capacity limit or a clock check refused the call. Try again later. It is
-	// also [ErrUnavailable] if the leader has just lost its majority.
+	// ErrBusy means that overload, a quota, a capacity limit or a clock check refused the call. Try again later.
+	// It is also [ErrUnavailable] if the leader has just lost its majority.
 	ErrBusy Kind = "busy"
 	// ErrNotConnected means that a call that does not queue found no leader.
 	ErrNotConnected Kind = "not_connected"

@@ -150,7 +150,7 @@ func (b *Broker) explainTimeout(a *acquire) {
 			return
 		}
 	}
-	if err.Unavailable {
+	if err.Unavailable || !a.everSent() {
 		return
 	}
 	var asked []*inspection
@@ -159,8 +159,8 @@ func (b *Broker) explainTimeout(a *acquire) {
 	}
 	b.do(func(e *engine) {
 		for _, key := range r.frame.Keys[len(asked):] {
-			if e.current != nil {
-				asked = append(asked, e.inspect(key, wire.AtOnce, 0, holderTimeout))
+			if q := e.explain(key); q != nil {
+				asked = append(asked, q)
 			}
 		}
 	})
@@ -173,6 +173,8 @@ func (b *Broker) explainTimeout(a *acquire) {
 		}
 	}
 	if err.State != nil {
+		own := *err.State // Other timeouts share the inspection.
+		own.Holders, err.State = slices.Clone(own.Holders), &own
 		err.message += ": " + err.State.describe(r.shared)
 	}
 }

@@ -13,6 +13,9 @@ import (
 // [context.DeadlineExceeded], and the call may take 100 ms more to name the holder. If no leader confirmed that
 // the key was held, the error is also [ErrUnavailable]. After any error the caller holds nothing.
 //
+// The request leaves the queue a tenth of the wait before the deadline, but 100 ms at most, so that no grant arrives
+// too late to be used. If this program or the leader cannot keep up with its requests, the error is [ErrBusy].
+//
 // Locks are not re-entrant: a second call for the same key waits for the first ticket.
 func (b *Broker) Lock(ctx context.Context, key string, options ...Option) (*Ticket, error) {
 	return b.LockAll(ctx, []string{key}, options...)
@@ -55,11 +58,10 @@ func (b *Broker) LockAll(ctx context.Context, keys []string, options ...Option) 
 	}
 	var a *acquire
 	b.do(func(e *engine) { a = e.acquire(valuesOf(ctx), r) })
-	late := r.byContext // The engine may see the deadline pass a moment before the context does.
 	select {
 	case <-a.done:
 	case <-ctx.Done():
-		late = ctx.Err() == context.DeadlineExceeded
+		late := ctx.Err() == context.DeadlineExceeded
 		b.do(func(e *engine) { e.interrupt(a, late) })
 		<-a.done
 	}
@@ -70,8 +72,17 @@ func (b *Broker) LockAll(ctx context.Context, keys []string, options ...Option) 
 		return nil, interrupted(ctx, "waiting for "+quoted(keys))
 	case a.err.Kind == ErrTimeout:
 		b.explainTimeout(a)
+		if r.byContext {
+			// The leader has ended the wait early, but callers expect an ended context with this error.
+			select {
+			case <-ctx.Done():
+			case <-time.After(2 * grantMargin): // Only a context that misses its own deadline gets here.
+			}
+		}
 	}
-	if late && (a.err.Kind == ErrTimeout || a.err.Kind == ErrIndeterminate) && a.err.cause == nil {
+	// The engine may see the deadline pass a moment before the context does.
+	late := ctx.Err() == context.DeadlineExceeded || r.byContext && a.err.Kind != ErrBusy
+	if kind := a.err.Kind; late && a.err.cause == nil && (kind == ErrTimeout || kind == ErrIndeterminate || kind == ErrBusy) {
 		a.err.cause = context.DeadlineExceeded
 	}
 	return nil, a.err

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -20,6 +21,10 @@ type model struct {
 	broker Broker // only its engine runs
 	now    instant
 	frozen instant // until when the client does not run
+
+	prompt bool         // no bytes are delayed
+	exact  bool         // the nodes accept waits in milliseconds
+	frames map[byte]int // how many they have read, by opcode
 
 	dials   []*slot
 	pipes   []*pipe
@@ -63,10 +68,11 @@ var modelNodes = []string{"a:1", "b:1", "c:1"}
 
 const modelStep = 20 * time.Millisecond
 
+// newModel gives the nodes exact waits if the seed is even.
 func newModel(t *testing.T, seed uint64) *model {
 	m := &model{
 		T: t, random: rand.New(rand.NewPCG(seed, 1)), now: time.Hour, leader: modelNodes[0],
-		grants: map[string]*modelGrant{}, revoked: map[uint64]bool{},
+		grants: map[string]*modelGrant{}, revoked: map[uint64]bool{}, exact: seed%2 == 0, frames: map[byte]int{},
 	}
 	m.broker.engine = engine{random: m.random.Uint64, dial: func(sl *slot) { m.dials = append(m.dials, sl) }}
 	m.broker.engine.start(m.now, modelNodes)
@@ -102,7 +108,7 @@ func (m *model) step() {
 	for _, sl := range slices.Clone(m.dials) {
 		m.dials = m.dials[1:]
 		p := &pipe{node: sl.address, drained: true}
-		banner := wire.Banner{Node: p.node, Domain: wire.Domain{Name: "1.0", FirstToken: 1}}
+		banner := wire.Banner{Node: p.node, ExactWaits: m.exact, Domain: wire.Domain{Name: "1.0", FirstToken: 1}}
 		if p.session = e.opened(sl, greeting{Banner: banner, leader: m.leader}, p); p.session != nil {
 			m.pipes = append(m.pipes, p)
 		}
@@ -112,7 +118,7 @@ func (m *model) step() {
 		if p.toNode, s.output = append(p.toNode, s.output...), nil; p.dead {
 			p.toNode, p.toClient = nil, nil
 		}
-		if len(p.toClient) > 0 && (m.random.IntN(4) > 0 || !p.drained || p.closed) {
+		if len(p.toClient) > 0 && (m.prompt || m.random.IntN(4) > 0 || !p.drained || p.closed) {
 			e.received(s, p.toClient)
 			p.toClient = nil
 		}
@@ -139,7 +145,7 @@ func (m *model) stepNodes() {
 		if m.now%(3*time.Second) == 0 && !p.closed {
 			p.toClient = append(p.toClient, '\n')
 		}
-		for len(p.toNode) > 0 && !p.closed && m.random.IntN(8) > 0 {
+		for len(p.toNode) > 0 && !p.closed && (m.prompt || m.random.IntN(8) > 0) {
 			header := map[byte]int{'W': 31, 'X': 11, 'R': 9, 'C': 9, 'H': 1, 'I': 25}[p.toNode[0]]
 			key, rest, _ := bytes.Cut(p.toNode[header:], []byte{'\n'})
 			m.serve(p, p.toNode[:header], string(key))
@@ -168,10 +174,16 @@ func (m *model) stepNodes() {
 
 func (m *model) serve(p *pipe, header []byte, key string) {
 	duration := func(at int) time.Duration { return seconds(binary.BigEndian.Uint16(header[at:])) }
+	m.frames[header[0]]++
 	switch op := header[0]; {
 	case op == 'H' || key == "-":
 	case op == 'W':
-		m.queue = append(m.queue, modelWaiter{p, key, binary.BigEndian.Uint64(header[5:]), duration(3), m.now, m.now + duration(1)})
+		wait := duration(1)
+		key, ms, exact := strings.Cut(key, "\rw")
+		if exact {
+			wait, _ = time.ParseDuration(ms + "ms")
+		}
+		m.queue = append(m.queue, modelWaiter{p, key, binary.BigEndian.Uint64(header[5:]), duration(3), m.now, m.now + wait})
 	case op == 'I' && p.node == m.leader:
 		p.reply('B', binary.BigEndian.Uint64(header[1:]), key) // This passes a leader check.
 	case op == 'I':

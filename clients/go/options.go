@@ -33,8 +33,8 @@ type options struct {
 // seconds, and may be up to 250 s.
 func Lease(d time.Duration) Option { return func(o *options) { o.lease = d } }
 
-// MaxWait bounds the wait without a deadline in the context, for when that context also governs the work. When
-// d has passed, the call asks the leader why: that takes one round trip, or 0.5 s if the leader is silent.
+// MaxWait bounds the wait without a deadline in the context, for when that context also governs the work. The call
+// ends with the leader's reply, or 0.5 s after d if the leader is silent.
 // MaxWait(0) tries once, like [Broker.TryLock].
 func MaxWait(d time.Duration) Option { return func(o *options) { o.wait = d } }
 

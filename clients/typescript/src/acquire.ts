@@ -5,11 +5,12 @@ import { brokerClosed, denied, LockTimeoutError, quote, TicketError } from "./co
 import { type AcquireFields, encodeAcquire, WAIT_S_MAX } from "./core/frames.js";
 import { grantEnd } from "./core/lease.js";
 import type { Stamp } from "./core/table.js";
-import { CHECK_MS, LeaderCheck } from "./leader-check.js";
+import { CHECK_MS, checkLeader } from "./leader-check.js";
 import type { AcquireCaller, Session } from "./net/session.js";
 import { RETRY_MS, type Retry } from "./retrier.js";
 import { Alarm, keepProcessAlive, letProcessExit, noticeFreeze } from "./runtime/alarms.js";
 import { now } from "./runtime/clock.js";
+import { setImmediate } from "./runtime/host.js";
 import { randomId } from "./runtime/ids.js";
 import { Reporter } from "./runtime/telemetry.js";
 import { onAbort } from "./runtime/waiting.js";
@@ -33,6 +34,8 @@ const DISPLACED_TRY_MS = 2000;
 const QUEUED_MS = 1000;
 /** If the leader's own timeout is due this soon after the deadline, it replaces the leader check. */
 const TIMEOUT_DUE_MS = 50;
+/** A cancel that is sent this close to the leader's timeout would cross it. */
+const CROSSING_MS = 5;
 const CANCEL_MS = 3000;
 const UNSENT_MAX = 100_000;
 
@@ -41,23 +44,28 @@ interface Sent {
   readonly session: Session;
   readonly owner: bigint;
   readonly stamp: Stamp;
-  readonly waitS: number;
+  /** The request's position among its session's acquires. */
+  readonly number: number;
+  /** The wait as the leader counts it. */
+  readonly waitMs: number;
   /** Whether the call's wait outlasts this request's. */
   readonly partial: boolean;
   /** Finite once another node has been named as the leader. */
   leaveAt: number;
-  /** Runs from the deadline. The request stays open meanwhile, because its grant may be on the way. */
-  check?: LeaderCheck;
+  /** Set during the leader check. The request stays open meanwhile, because its grant may be on the way. */
+  stopCheck?: () => void;
 }
 
 type Phase =
   /** No session can take the request. */
   | { readonly name: "unsent" }
+  /** Waiting in the backlog for the send window. */
+  | { readonly name: "throttled" }
   /** Backing off, or waiting for the caller's own unconfirmed release. */
   | { readonly name: "paused" }
   | Sent
   /** A try-acquire was refused as busy, which a leader without a majority does too. */
-  | { readonly name: "refused"; readonly check: LeaderCheck }
+  | { readonly name: "refused"; readonly stopCheck: () => void }
   /** The request was lost. The next one must wait for the cancel, or both could be granted. */
   | { readonly name: "cancelling"; readonly cancel: Retry; readonly reason: string }
   | { readonly name: "done" };
@@ -79,11 +87,14 @@ class Acquisition implements AcquireCaller {
   readonly #freezesBefore = noticeFreeze(this.#began);
   readonly #reporter: Reporter;
   readonly #deadline: number;
-  readonly #isTry: boolean;
+  readonly isTry: boolean;
   readonly #alarm = new Alarm((time) => this.#ring(time));
   #phase = PAUSED;
   #repeats = 0;
   #everSent = false;
+  /** The caller has left, but its request awaits a reply that is about to come. */
+  #left = false;
+  #overtimeEnd: number | undefined;
   #backoff: Backoff | undefined;
   #unsubscribe: (() => void) | undefined;
 
@@ -94,7 +105,7 @@ class Acquisition implements AcquireCaller {
     private readonly reject: (reason: unknown) => void,
   ) {
     this.#deadline = this.#began + demand.waitMs;
-    this.#isTry = demand.waitMs === 0;
+    this.isTry = demand.waitMs === 0;
     this.#reporter = new Reporter(client.telemetry, demand.keys);
   }
 
@@ -104,14 +115,27 @@ class Acquisition implements AcquireCaller {
     keepProcessAlive();
     this.#reporter.emit("asked");
     client.closeObservers.add(this.#brokerClosing);
-    if (signal) this.#unsubscribe = onAbort(signal, () => this.#fail(signal.reason));
-    this.#ask(this.#began);
+    if (signal) this.#unsubscribe = onAbort(signal, () => this.#abort(signal.reason));
+    const { cluster } = client;
+    if (
+      cluster.backlog.full ||
+      (cluster.backlog.isTooSlowFor(demand.waitMs) && cluster.leaderSession(this.#began)?.serves(this.#began))
+    ) {
+      // A caller that retries at once must not keep the event loop from reading the replies that end the overload.
+      setImmediate(() => this.#fail(this.#overloaded()));
+    } else {
+      this.#ask(this.#began);
+    }
   }
 
   answered(answer: Answer, time: number): void {
     const sent = this.#phase;
-    if (sent.name !== "sent") {
-      // The call ended while the session was delivering this reply.
+    if (this.#left && sent.name === "sent") {
+      this.#enter(PAUSED);
+      this.#end();
+    }
+    if (sent.name !== "sent" || this.#left) {
+      // The call can also end while the session is delivering this reply.
       if (answer.type === "granted") {
         this.client.discard(answer.token, answer.key, this.client.cluster.domain, this.#reporter);
       }
@@ -120,7 +144,7 @@ class Acquisition implements AcquireCaller {
     this.#enter(PAUSED);
     if (answer.type === "granted") this.#granted(answer, sent, time);
     else if (answer.type === "notLeader") this.#askAgain(time - sent.stamp.at < QUEUED_MS);
-    else if (answer.type === "busy" && sent.waitS === 0) this.#explainRefusal(answer, sent.session);
+    else if (answer.type === "busy" && sent.waitMs === 0) this.#explainRefusal(answer, sent);
     else if (answer.type !== "timeout") this.#fail(refusalError(answer, this.demand));
     else if (sent.partial && time < this.#deadline) this.#ask(time);
     else this.#succeed(undefined);
@@ -129,31 +153,35 @@ class Acquisition implements AcquireCaller {
   sessionLost(reason: TicketError): void {
     const sent = this.#phase;
     if (sent.name !== "sent") return;
-    if (sent.check) this.#fail(this.#unreachable());
+    if (sent.stopCheck || this.#left) this.#fail(this.#unreachable());
     else this.#recover(sent, reason.message);
   }
 
   leaderChanged(elsewhere: boolean): void {
     const sent = this.#phase;
-    if (sent.name !== "sent" || sent.check) return;
+    if (sent.name !== "sent" || sent.stopCheck || this.#left) return;
     sent.leaveAt = elsewhere
-      ? Math.min(sent.leaveAt, now() + (this.#isTry ? DISPLACED_TRY_MS : DISPLACED_MS))
+      ? Math.min(sent.leaveAt, now() + (this.isTry ? DISPLACED_TRY_MS : DISPLACED_MS))
       : Infinity;
     this.#alarm.set(this.#nextLook(sent));
   }
 
   #enter(phase: Phase, alarmAt?: number): void {
-    const { observers } = this.client.cluster;
+    const { observers, backlog } = this.client.cluster;
     if (phase.name === "unsent") observers.add(this.#clusterChanged);
     else if (this.#phase.name === "unsent") observers.delete(this.#clusterChanged);
-    if ("check" in this.#phase) this.#phase.check?.abandon();
+    if (phase.name !== this.#phase.name) {
+      if (phase.name === "throttled") backlog.add(this.#clusterChanged);
+      else if (this.#phase.name === "throttled") backlog.delete(this.#clusterChanged);
+    }
+    if ("stopCheck" in this.#phase) this.#phase.stopCheck?.();
     this.#phase = phase;
     if (alarmAt === undefined) this.#alarm.clear();
     else this.#alarm.set(alarmAt);
   }
 
   readonly #clusterChanged = (): void => {
-    if (this.#phase.name === "unsent") this.#ask(now());
+    if (this.#phase.name === "unsent" || this.#phase.name === "throttled") this.#ask(now());
   };
 
   #ask(time: number): void {
@@ -166,25 +194,41 @@ class Acquisition implements AcquireCaller {
         : cluster.anySession(time, this.#freezesBefore);
     // Choosing a session can notify the observers, which may have moved this call on.
     if (this.#phase !== before) return;
-    const deadline = this.#isTry ? (session ? Infinity : cluster.graceEnd(time)) : this.#deadline;
+    const throttled =
+      session !== undefined &&
+      !this.#everSent &&
+      (session.windowFull || cluster.backlog.precedes(this.#clusterChanged));
+    const deadline = this.#sendBy(time, session, throttled);
     const late = time >= deadline;
-    const release =
-      session && client.releaseInTheWay(demand.keys, demand.limit, !this.#isTry && !late, session);
+    const release = session && client.releaseInTheWay(demand.keys, demand.limit, !this.isTry, session);
     if (cluster.refusal) {
       this.#fail(cluster.refusal);
-    } else if (session && !release && !(late && this.#everSent)) {
+    } else if (session && !release && !throttled && !(late && this.#everSent)) {
       // If a blocked event loop has used up the whole wait, the call still tries once.
       this.#send(session, time);
     } else if (late) {
-      this.#fail(this.#unreachable());
+      this.#fail(this.#overdue(this.#everSent ? undefined : session));
     } else if (release) {
       this.#holdBack(release.ended, deadline);
+    } else if (throttled) {
+      this.#enter({ name: "throttled" }, deadline);
     } else if (before.name !== "unsent" && cluster.observers.size > UNSENT_MAX) {
       const message = `${UNSENT_MAX} calls already wait for a connection: ${cluster.explain()}`;
       this.#fail(new TicketError("busy", message, { unavailable: true }));
     } else {
       this.#enter({ name: "unsent" }, deadline);
     }
+  }
+
+  /** When an unsent call gives up. */
+  #sendBy(time: number, session: Session | undefined, throttled: boolean): number {
+    const { cluster } = this.client;
+    if (this.isTry && throttled) return this.#began + REPLY_MS;
+    if (this.isTry) return session ? Infinity : cluster.graceEnd(time);
+    if (this.#everSent || time < this.#deadline) return this.#deadline;
+    // A short wait can be over before the first handshake is, and a blocked event loop delays that further.
+    this.#overtimeEnd ??= time + CHECK_MS;
+    return Math.min(this.#overtimeEnd, session ? Infinity : cluster.graceEnd(time));
   }
 
   #holdBack(released: Promise<unknown>, deadline: number): void {
@@ -195,20 +239,23 @@ class Acquisition implements AcquireCaller {
 
   #send(session: Session, time: number): void {
     const { demand } = this;
-    const leftS = Math.max(0, Math.ceil((demand.waitMs - (time - this.#began)) / 1000));
-    const waitS = Math.min(WAIT_S_MAX, leftS);
+    const leftMs = this.isTry ? 0 : Math.max(1, Math.ceil(demand.waitMs - (time - this.#began)));
+    const waitS = Math.min(WAIT_S_MAX, Math.ceil(leftMs / 1000));
+    const exactMs = session.exactWaits ? Math.min(leftMs, waitS * 1000) : 0;
     const owner = randomId();
-    const frame = encodeAcquire(demand, owner, waitS, this.#began, time);
+    const frame = encodeAcquire(demand, owner, waitS, this.#began, time, exactMs);
     const stamp = session.sendAcquire(frame, owner, demand.keys[0], demand.limit, this, time);
     const sent: Sent = {
       name: "sent",
       session,
       owner,
       stamp,
-      waitS,
-      partial: leftS > waitS,
+      number: session.acquiresSent,
+      waitMs: exactMs || waitS * 1000,
+      partial: leftMs > waitS * 1000,
       leaveAt: Infinity,
     };
+    if (!this.#everSent) session.countUnread(demand.keys[0], time);
     this.#everSent = true;
     this.#enter(sent, this.#nextLook(sent));
   }
@@ -216,7 +263,7 @@ class Acquisition implements AcquireCaller {
   #askAgain(refusedAtOnce: boolean): void {
     if (this.#repeats++ === 0) {
       this.#ask(now());
-    } else if (this.#isTry) {
+    } else if (this.isTry) {
       this.#fail(this.#unreachable());
     } else if (refusedAtOnce) {
       this.#backoff ??= new Backoff(10, 200);
@@ -229,46 +276,49 @@ class Acquisition implements AcquireCaller {
 
   #ring(time: number): void {
     const phase = this.#phase;
-    if (phase.name === "cancelling") this.#fail(this.#indeterminate(phase.reason));
+    if (this.#left) this.#end();
+    else if (phase.name === "cancelling") this.#fail(this.#indeterminate(phase.reason));
     else if (phase.name !== "sent") this.#ask(now());
     else if (time < this.#nextLook(phase)) this.#alarm.set(this.#nextLook(phase));
-    else if (time >= this.#deadline && !this.#isTry) this.#waitEnded(phase);
-    else if (time >= phase.leaveAt && !this.#isTry) this.#recover(phase, "another node became the leader");
+    else if (time >= this.#deadline && !this.isTry) this.#waitEnded(phase);
+    else if (time >= phase.leaveAt && !this.isTry) this.#recover(phase, "another node became the leader");
     else phase.session.fail("the reply to an acquire is overdue");
   }
 
   /** When a request that is still unanswered needs attention. */
   #nextLook(sent: Sent): number {
     const replyDue = Math.min(timeoutDue(sent) + REPLY_MS, sent.leaveAt);
-    if (this.#isTry) return replyDue;
+    if (this.isTry) return replyDue;
     return Math.min(replyDue, this.#awaitsTimeout(sent) ? timeoutDue(sent) + CHECK_MS : this.#deadline);
   }
 
-  /** The wire counts whole seconds, so the leader's timeout can come up to a second after the deadline. */
+  /** An older leader counts whole seconds, so its timeout can come up to a second after the deadline. */
   #awaitsTimeout(sent: Sent): boolean {
-    return sent.waitS === 0 || (!sent.partial && timeoutDue(sent) - this.#deadline <= TIMEOUT_DUE_MS);
+    return !sent.partial && (sent.session.exactWaits || timeoutDue(sent) - this.#deadline <= TIMEOUT_DUE_MS);
   }
 
   #waitEnded(sent: Sent): void {
     if (this.#awaitsTimeout(sent)) {
-      this.#fail(this.#unreachable());
+      this.#fail(this.#overdue(sent.session));
       return;
     }
-    sent.check = new LeaderCheck(sent.session, this.demand.keys[0], (serves) => {
+    sent.stopCheck = checkLeader(sent.session, this.demand.keys[0], sent.number, (serves) => {
       if (serves) this.#succeed(undefined);
       else this.#fail(this.#unreachable());
     });
   }
 
-  #explainRefusal(answer: Answer, session: Session): void {
+  #explainRefusal(answer: Answer, { session, number }: Sent): void {
     const [key] = this.demand.keys;
-    const check = new LeaderCheck(session, key, (serves) => {
+    const stopCheck = checkLeader(session, key, number, (serves) => {
       const outage = `cannot lock ${quote(key)}: the leader may have lost its majority; run \`ticketing doctor\``;
       this.#fail(
-        serves ? refusalError(answer, this.demand) : new TicketError("busy", outage, { unavailable: true }),
+        serves || session.serves(now())
+          ? refusalError(answer, this.demand)
+          : new TicketError("busy", outage, { unavailable: true }),
       );
     });
-    this.#enter({ name: "refused", check });
+    this.#enter({ name: "refused", stopCheck });
   }
 
   #granted({ token, key, slot, waitedMs }: Grant, { session, stamp }: Sent, time: number): void {
@@ -288,7 +338,7 @@ class Acquisition implements AcquireCaller {
 
   /** The request may have been granted, but its reply will not be read. */
   #recover(sent: Sent, reason: string): void {
-    if (this.#isTry) {
+    if (this.isTry) {
       this.#fail(this.#indeterminate(reason));
       return;
     }
@@ -351,6 +401,24 @@ class Acquisition implements AcquireCaller {
     );
   };
 
+  #abort(reason: unknown): void {
+    const sent = this.#phase;
+    if (
+      sent.name !== "sent" ||
+      this.isTry ||
+      !sent.session.exactWaits ||
+      now() < timeoutDue(sent) - CROSSING_MS
+    ) {
+      this.#fail(reason);
+      return;
+    }
+    // The leader has ended the wait, so a cancel would cost a log entry. It is sent only if no reply comes.
+    this.#left = true;
+    this.#alarm.set(timeoutDue(sent) + CHECK_MS);
+    this.#reporter.emit("failed", "cancelled", now() - this.#began);
+    this.reject(reason);
+  }
+
   #succeed(ticket: Ticket | undefined): void {
     if (this.#finish(ticket ? "acquired" : "failed", ticket ? "" : "timeout", false)) this.resolve(ticket);
   }
@@ -361,21 +429,34 @@ class Acquisition implements AcquireCaller {
   }
 
   #finish(event: "acquired" | "failed", detail: string, unavailable: boolean): boolean {
+    if (this.#phase.name === "done") return false;
+    if (!this.#left) this.#reporter.emit(event, detail, now() - this.#began, { unavailable });
+    this.#end();
+    return true;
+  }
+
+  #end(): void {
     const phase = this.#phase;
-    if (phase.name === "done") return false;
     this.#enter({ name: "done" });
     this.#unsubscribe?.();
     this.client.closeObservers.delete(this.#brokerClosing);
-    this.#reporter.emit(event, detail, now() - this.#began, { unavailable });
     if (phase.name === "sent") this.#withdraw(phase);
     else if (phase.name === "cancelling") phase.cancel.limit(now() + RETRY_MS);
     letProcessExit();
-    return true;
+  }
+
+  #overdue(session: Session | undefined): TicketError {
+    return session?.serves(now()) ? this.#overloaded() : this.#unreachable();
+  }
+
+  #overloaded(): TicketError {
+    const cause = "this process or the leader is overloaded with requests";
+    return new TicketError("busy", `cannot lock ${quote(this.demand.keys[0])}: ${cause}; try again later`);
   }
 
   #unreachable(): TicketError {
     const message = `cannot lock ${quote(this.demand.keys[0])}: ${this.client.cluster.explain()}`;
-    return this.#isTry
+    return this.isTry
       ? new TicketError("not_connected", message)
       : new LockTimeoutError(message, undefined, { unavailable: true });
   }
@@ -389,8 +470,8 @@ class Acquisition implements AcquireCaller {
   }
 }
 
-function timeoutDue({ stamp, waitS }: Sent): number {
-  return stamp.at + waitS * 1000;
+function timeoutDue({ stamp, waitMs }: Sent): number {
+  return stamp.at + waitMs;
 }
 
 function refusalError(answer: Answer, { keys }: Demand): TicketError {
@@ -410,6 +491,6 @@ function refusalError(answer: Answer, { keys }: Demand): TicketError {
   }
   return new TicketError(
     "busy",
-    `${refused}: the leader refused because of a quota, a capacity limit or unsafe clocks; try again later`,
+    `${refused}: the leader refused because of overload, a quota, a capacity limit or unsafe clocks; try again later`,
   );
 }

@@ -19,7 +19,8 @@ import { AT_ONCE, encodeHello } from "./core/frames.js";
 import type { KeyState } from "./core/state.js";
 import { DEFAULT_MS, HOLD_OPTIONS, heldTickets, lockDemand, semaphoreDemand, tryDemand } from "./demand.js";
 import { lead } from "./election.js";
-import { adopt, explainTimeout, inspect, watch } from "./inspection.js";
+import { explainTimeout, HolderLookups } from "./explanation.js";
+import { adopt, inspect, watch } from "./inspection.js";
 import { Access } from "./net/access.js";
 import { findConfig } from "./net/config.js";
 import type { ConnectionSettings } from "./net/settings.js";
@@ -56,6 +57,7 @@ const sources = new WeakMap<BrokerOptions, () => Promise<ConnectionSettings>>();
  */
 export class TicketBroker {
   readonly #client: Client;
+  readonly #holders = new HolderLookups((key, withinMs) => inspect(this.#client, key, { withinMs }));
 
   /**
    * Starts to connect in the background.
@@ -105,6 +107,7 @@ export class TicketBroker {
    * The ticket is extended until it is released, so use `await using`, `withLock` or `finally`.
    *
    * @throws LockTimeoutError The wait ran out. Its `unavailable` tells an outage from a key in use.
+   * @throws TicketError `busy` if this process or the leader cannot keep up with its requests.
    */
   async lock(keys: Keys, options: LockOptions = {}): Promise<Ticket> {
     const demand = lockDemand(keys, options);
@@ -264,7 +267,7 @@ export class TicketBroker {
   }
 
   async #timedOut({ keys }: Demand, inside: unknown): Promise<never> {
-    throw await explainTimeout(this.#client, keys, heldTickets(inside));
+    throw await explainTimeout(this.#holders, keys, heldTickets(inside));
   }
 }
 

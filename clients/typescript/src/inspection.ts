@@ -1,6 +1,6 @@
 import type { Client } from "./client.js";
 import { Backoff } from "./core/backoff.js";
-import { brokerClosed, LeaseLostError, LockTimeoutError, quote, TicketError } from "./core/errors.js";
+import { brokerClosed, LeaseLostError, quote, TicketError } from "./core/errors.js";
 import { AT_ONCE, EXCLUSIVE, LEASE_S_MAX, SHARED } from "./core/frames.js";
 import type { KeyState } from "./core/state.js";
 import { type Plan, RETRY_MS, type Success } from "./retrier.js";
@@ -13,7 +13,6 @@ import { type Terms, Ticket } from "./ticket.js";
 
 /** The leader answers a watch after ten seconds at the latest. */
 const POLL_MS = 15_000;
-const EXPLAIN_MS = 100;
 
 function send(client: Client, plan: Omit<Plan, "settle">, signal: AbortSignal | undefined): Promise<Success> {
   return new Promise((resolve, reject) => {
@@ -114,47 +113,4 @@ export async function adopt(client: Client, key: string, token: bigint, adoption
     domain,
     end: leaseEnd,
   });
-}
-
-function timedOut(keys: readonly string[], cause = "it stayed in use", state?: KeyState): LockTimeoutError {
-  const message = `cannot lock ${keys.map(quote).join(", ")} within the wait: ${cause}; try again, or raise waitMs`;
-  return new LockTimeoutError(message, state);
-}
-
-/** Returns the error for a wait that ran out. It names what was in the way if the leader says so quickly. */
-export async function explainTimeout(
-  client: Client,
-  keys: readonly string[],
-  held: readonly Ticket[],
-): Promise<Error> {
-  const own = keys.find((key) =>
-    held.some((ticket) => ticket.slot === undefined && ticket.keys.includes(key)),
-  );
-  if (own !== undefined) {
-    return new LockTimeoutError(
-      `cannot lock ${quote(own)}: the caller already holds it; release that ticket first`,
-    );
-  }
-  const states = await Promise.all(
-    keys.map((key) => inspect(client, key, { withinMs: EXPLAIN_MS }).catch(() => {})),
-  );
-  for (const state of states) {
-    const holder = state?.holders[0];
-    if (!state || !holder) continue;
-    const others = state.holderCount > 1 ? ` and ${state.holderCount - 1} more` : "";
-    const note = holder.note ? ` (${quote(holder.note)})` : "";
-    const writer = holder.shared && state.waiting > 0 ? ", and a waiting writer stops later readers" : "";
-    return timedOut(
-      keys,
-      `${quote(state.key)} is held by ${quote(holder.name)}${note}${others}${writer}`,
-      state,
-    );
-  }
-  const blocked = states.find((state) => state?.blockedBy);
-  if (!blocked) return timedOut(keys);
-  return timedOut(
-    keys,
-    `an earlier request for ${quote(blocked.key)} waits for ${quote(blocked.blockedBy)}`,
-    blocked,
-  );
 }

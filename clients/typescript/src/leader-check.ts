@@ -8,8 +8,25 @@ import { randomId } from "./runtime/ids.js";
 
 export const CHECK_MS = 500;
 
-/** Finds out whether a session's node still serves as the leader, with one inspection and no retry. */
-export class LeaderCheck implements RepeatableCaller {
+type Settle = (serves: boolean) => void;
+
+const latest = new WeakMap<Session, LeaderCheck>();
+
+/**
+ * Finds out whether a session's node still serves as the leader, with one inspection and no retry. Calls share an open
+ * check if it was written after their `request`, and so cannot overtake its grant. Returns a function that unsubscribes.
+ */
+export function checkLeader(session: Session, key: string, request: number, settle: Settle): () => void {
+  let check = latest.get(session);
+  if (!check || check.done || check.follows < request) {
+    check = new LeaderCheck(session, key);
+    latest.set(session, check);
+  }
+  return check.subscribe(settle);
+}
+
+class LeaderCheck implements RepeatableCaller {
+  readonly follows: number;
   done = false;
   readonly #stamp: Stamp;
   // The time counts from the write, so that a blocked event loop does not look like an outage.
@@ -17,11 +34,11 @@ export class LeaderCheck implements RepeatableCaller {
     if (time < this.#stamp.at + CHECK_MS) this.#alarm.set(this.#stamp.at + CHECK_MS);
     else this.#finish(false);
   });
-  #settle: ((serves: boolean) => void) | undefined;
+  readonly #subscribers = new Set<Settle>();
 
-  constructor(session: Session, key: string, settle: (serves: boolean) => void) {
+  constructor(session: Session, key: string) {
     const time = now();
-    this.#settle = settle;
+    this.follows = session.acquiresSent;
     this.#stamp = session.sendRepeatable(
       { op: "inspect", id: randomId(), key, version: AT_ONCE, token: 0n },
       this,
@@ -34,16 +51,17 @@ export class LeaderCheck implements RepeatableCaller {
     this.#finish(answer.type !== "notLeader");
   }
 
-  /** Stops without a result. The session remembers the check until its reply, so it must not refer to the call. */
-  abandon(): void {
-    this.done = true;
-    this.#settle = undefined;
-    this.#alarm.clear();
+  subscribe(settle: Settle): () => void {
+    this.#subscribers.add(settle);
+    return () => {
+      if (this.#subscribers.delete(settle) && this.#subscribers.size === 0) this.#finish(false);
+    };
   }
 
   #finish(serves: boolean): void {
-    const settle = this.#settle;
-    this.abandon();
-    settle?.(serves);
+    if (this.done) return;
+    this.done = true;
+    this.#alarm.clear();
+    for (const settle of this.#subscribers) settle(serves);
   }
 }

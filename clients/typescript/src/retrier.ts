@@ -15,6 +15,7 @@ const NOT_LEADER_PAUSE_MS = 20;
 /** How much longer a request gets, once, if the process was frozen during its time. */
 const AFTER_FREEZE_MS = 2000;
 const OPEN_MAX = 131_072;
+const HOLDERS_RESERVE = 16_384;
 
 export interface Success {
   readonly answer: Answer;
@@ -197,7 +198,9 @@ export class Retrier {
   constructor(private readonly cluster: Cluster) {
     cluster.observers.add(() => {
       const time = now();
-      for (const retry of this.#open) retry.advance(time);
+      // A leader change in a rush leaves thousands of cancels, and holders must not wait for them.
+      for (const retry of this.#open) if (retry.plan.request.op !== "cancel") retry.advance(time);
+      for (const retry of this.#open) if (retry.plan.request.op === "cancel") retry.advance(time);
     });
   }
 
@@ -205,7 +208,10 @@ export class Retrier {
     const retry = new Retry(plan, this.cluster, this.#ended);
     if (this.stopped) {
       retry.finishLater(brokerClosed());
-    } else if (this.#open.size >= OPEN_MAX) {
+    } else if (
+      this.#open.size >=
+      OPEN_MAX + (["release", "extend"].includes(plan.request.op) ? HOLDERS_RESERVE : 0)
+    ) {
       retry.finishLater(
         new TicketError("busy", `${OPEN_MAX} requests are unanswered: ${this.cluster.explain()}`, {
           unavailable: true,

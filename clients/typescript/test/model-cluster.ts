@@ -2,6 +2,8 @@
 
 import { once } from "node:events";
 import { type AddressInfo, createServer, type Server, type Socket } from "node:net";
+import type { TestContext } from "node:test";
+import { type BrokerOptions, TicketBroker } from "../src/index.js";
 
 interface Request {
   readonly socket: Socket;
@@ -25,6 +27,9 @@ export class ModelCluster {
   waiters: Request[] = [];
   /** A real leader applies a cancel only after its commit, and answers later requests meanwhile. */
   cancelDelayMs = 0;
+  inspectionDelayMs = 0;
+  /** The opcodes of the requests that the nodes have served. */
+  served = "";
   readonly #servers: Server[] = [];
   readonly #cancelled = new Set<bigint>();
   #leader = 0;
@@ -42,6 +47,11 @@ export class ModelCluster {
   stop(): void {
     for (const socket of this.sockets.keys()) socket.destroy();
     for (const server of this.#servers) server.close();
+  }
+
+  /** Ends every wait, which the model never does by itself. */
+  timeOut(): void {
+    for (const { socket, owner, key } of this.waiters.splice(0)) reply(socket, "T", [owner], key);
   }
 
   /** Makes another node the leader. The old one refuses its waiters, or drops their connections. */
@@ -62,7 +72,7 @@ export class ModelCluster {
       () => socket.writable && this.sockets.has(socket) && socket.write("\n"),
       1000,
     );
-    socket.write(`TICKETING/1+x+w+r+i+d=1.0000000000000000+n=${this.addresses[node]} 0123456789abcdef\n`);
+    socket.write(`TICKETING/1+x+w+r+i+m+d=1.0000000000000000+n=${this.addresses[node]} 0123456789abcdef\n`);
     socket.on("error", () => {});
     socket.on("close", () => {
       clearInterval(keepAlive);
@@ -83,7 +93,7 @@ export class ModelCluster {
           const request = {
             socket,
             owner: bytes.readBigUInt64BE(opcode === "W" ? 5 : 1),
-            key: bytes.toString("utf8", textAt, end),
+            key: bytes.toString("utf8", textAt, end).split("\r")[0] as string,
           };
           if (opcode === "C" && this.cancelDelayMs > 0) {
             setTimeout(() => this.#serve(opcode, request, false, node === this.#leader), this.cancelDelayMs);
@@ -98,6 +108,7 @@ export class ModelCluster {
 
   #serve(opcode: string, request: Request, isTry: boolean, leads: boolean): void {
     const { socket, owner: id, key } = request;
+    this.served += opcode;
     const holder = this.held.get(key);
     if (!leads && "WI".includes(opcode)) {
       reply(socket, "V", [id], key);
@@ -105,7 +116,7 @@ export class ModelCluster {
     } else if (!leads) {
       socket.end(`M${this.addresses[this.#leader]}\n`);
     } else if (opcode === "I") {
-      reply(socket, "B", [id], key);
+      setTimeout(() => reply(socket, "B", [id], key), this.inspectionDelayMs);
     } else if (opcode === "W") {
       if (this.#cancelled.has(id) || (isTry && holder)) reply(socket, "T", [id], key);
       else this.waiters.push(request);
@@ -124,4 +135,15 @@ export class ModelCluster {
     this.held.set(key, { token: ++this.#lastToken, owner: next.owner });
     reply(next.socket, "G", [this.#lastToken, next.owner], key);
   }
+}
+
+export async function connect(context: TestContext, options: Partial<BrokerOptions> = {}) {
+  const cluster = new ModelCluster();
+  await cluster.start();
+  const warnings: string[] = [];
+  const logger = { info() {}, warn: (line: string) => warnings.push(line) };
+  const broker = new TicketBroker({ logger, ...options, addrs: cluster.addresses });
+  context.after(() => broker.close().finally(() => cluster.stop()));
+  await broker.waitReady();
+  return { cluster, broker, warnings };
 }

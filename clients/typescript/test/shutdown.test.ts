@@ -2,22 +2,10 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { type TestContext, test } from "node:test";
+import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
-import { type BrokerOptions, TicketBroker } from "../src/index.js";
 import { Session } from "../src/net/session.js";
-import { ModelCluster } from "./model-cluster.js";
-
-async function connect(context: TestContext, options: Partial<BrokerOptions> = {}) {
-  const cluster = new ModelCluster();
-  await cluster.start();
-  const warnings: string[] = [];
-  const logger = { info() {}, warn: (line: string) => warnings.push(line) };
-  const broker = new TicketBroker({ logger, ...options, addrs: cluster.addresses });
-  context.after(() => broker.close().finally(() => cluster.stop()));
-  await broker.waitReady();
-  return { cluster, broker, warnings };
-}
+import { connect } from "./model-cluster.js";
 
 const failure = new Error("cannot flush");
 const ENDINGS: Record<string, (signal: AbortSignal) => unknown> = {

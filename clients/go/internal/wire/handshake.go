@@ -28,6 +28,8 @@ type Banner struct {
 	Node    string // the node's own client address
 	Nonce   string
 	Current bool // the node has every feature of version 0.2.0
+
+	ExactWaits bool // the node accepts Acquire.WaitMS
 }
 
 // ParseBanner parses a banner without its line break.
@@ -57,6 +59,7 @@ func ParseBanner(line string) (Banner, error) {
 	}
 	b.Domain.Standalone = has["s"] && b.Domain.Name != ""
 	b.Current = has["x"] && has["w"] && has["r"] && has["i"]
+	b.ExactWaits = has["m"]
 	return b, nil
 }
 

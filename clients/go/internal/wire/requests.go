@@ -12,6 +12,7 @@ var be = binary.BigEndian
 // Acquire is a W frame. The caller validates its fields.
 type Acquire struct {
 	Wait, Lease uint16 // seconds
+	WaitMS      uint32 // if not 0, the exact wait, of which Wait is the rounded form
 	Owner       uint64
 	Limit       uint16
 	First, Now  uint64 // microseconds on the client's elapsed clock
@@ -34,7 +35,7 @@ func (a *Acquire) Append(b []byte) []byte {
 		b = append(b, key...)
 	}
 	// With a limit, even an empty option list is useful: a refusal then names the limit in use.
-	if a.Limit != 0 || len(a.Holds) > 0 || a.Note != "" {
+	if a.Limit != 0 || a.WaitMS != 0 || len(a.Holds) > 0 || a.Note != "" {
 		b = a.appendOptions(append(b, '\r'))
 	}
 	return append(b, '\n')
@@ -47,6 +48,10 @@ func (a *Acquire) appendOptions(b []byte) []byte {
 			b = append(b, ' ')
 		}
 		b = append(b, letter)
+	}
+	if a.WaitMS != 0 {
+		begin('w')
+		b = strconv.AppendUint(b, uint64(a.WaitMS), 10)
 	}
 	if a.OtherLimits {
 		begin('o')

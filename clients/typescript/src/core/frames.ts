@@ -48,7 +48,9 @@ export function encodeAcquire(
   waitS: number,
   beganMs: number,
   nowMs: number,
+  exactWaitMs = 0,
 ): Buffer {
+  if (exactWaitMs > 0) options = options ? `w${exactWaitMs} ${options}` : `w${exactWaitMs}`;
   const bytes = frame("W", 30, options === undefined ? keys.join(" ") : `${keys.join(" ")}\r${options}`);
   bytes.writeUInt16BE(waitS, 1);
   bytes.writeUInt16BE(leaseS, 3);

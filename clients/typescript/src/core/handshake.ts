@@ -10,6 +10,8 @@ const NONCE_LENGTH_MIN = 16;
 export interface Banner {
   /** Whether the server has everything that release 0.2.0 has. */
   readonly supported: boolean;
+  /** Whether it accepts a wait in milliseconds. */
+  readonly exactWaits: boolean;
   /** Absent until the node is a member. */
   readonly domain: Domain | undefined;
   /** The address that the node advertises, which leader hints use. */
@@ -36,7 +38,13 @@ export function parseBanner(line: string): Banner {
     if (digits === undefined || BigInt(digits) >= TOKEN_LIMIT) throw invalid();
     domain = { text, firstToken: BigInt(digits), standalone: fields.includes("s") };
   }
-  return { supported: ["x", "w", "r", "i"].every((flag) => fields.includes(flag)), domain, node, nonce };
+  return {
+    supported: ["x", "w", "r", "i"].every((flag) => fields.includes(flag)),
+    exactWaits: fields.includes("m"),
+    domain,
+    node,
+    nonce,
+  };
 }
 
 export function respond(token: string, nonce: string): string {

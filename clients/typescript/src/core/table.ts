@@ -53,6 +53,10 @@ export class RequestTable<A, R> {
     return this.#repeatableCount;
   }
 
+  get acquireCount(): number {
+    return this.#acquires.size;
+  }
+
   acquires(): A[] {
     return Array.from(this.#acquires.values(), (sent) => sent.caller);
   }

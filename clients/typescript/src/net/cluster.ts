@@ -6,6 +6,7 @@ import { now } from "../runtime/clock.js";
 import { wallMs } from "../runtime/host.js";
 import type { Telemetry } from "../runtime/telemetry.js";
 import type { Access } from "./access.js";
+import { Backlog } from "./backlog.js";
 import type { Connection } from "./dial.js";
 import type { Link } from "./link.js";
 import { leadsTo, Pool } from "./pool.js";
@@ -22,6 +23,7 @@ export interface ClusterOptions {
 
 /** Tracks the domain and its leader, and chooses the session for each request. */
 export class Cluster {
+  readonly backlog = new Backlog();
   /** Called in order of subscription whenever a waiting request may be able to go on. */
   readonly observers = new Set<() => void>();
   /** Called with the cause when every grant is gone, because the broker follows another domain. */
@@ -52,6 +54,7 @@ export class Cluster {
         if (led) this.#update();
       },
       orphaned: (session, grant) => options.orphaned(grant, session.domain?.text),
+      windowOpened: () => this.backlog.windowOpened(),
       doubtChanged: () => this.#update(),
       closed: (session, reason) => this.#closed(session, reason),
     };
@@ -319,6 +322,7 @@ export class Cluster {
       while (this.#stale) {
         this.#stale = false;
         for (const observer of [...this.observers]) observer();
+        this.backlog.resume();
       }
     } finally {
       this.#notifying = false;

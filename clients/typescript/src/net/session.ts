@@ -2,16 +2,24 @@ import type { Socket } from "node:net";
 import { type Answer, Decoder, type Grant, type Reply } from "../core/decoder.js";
 import type { Domain } from "../core/domain.js";
 import { messageOf, TicketError } from "../core/errors.js";
-import { encodeClockSample, encodeRepeatable, type Repeatable } from "../core/frames.js";
+import {
+  AT_ONCE,
+  encodeClockSample,
+  encodeRepeatable,
+  type Repeatable,
+  TOKEN_LIMIT,
+} from "../core/frames.js";
 import { closedBy } from "../core/handshake.js";
 import { RequestTable, type Stamp } from "../core/table.js";
 import { Alarm, freezes, noticeFreeze } from "../runtime/alarms.js";
 import { now } from "../runtime/clock.js";
 import { nextTick } from "../runtime/host.js";
+import { randomId } from "../runtime/ids.js";
 import type { Connection } from "./dial.js";
 
 /** What waits for the reply to an acquire. */
 export interface AcquireCaller {
+  readonly isTry: boolean;
   answered(answer: Answer, time: number): void;
   sessionLost(reason: TicketError): void;
   /** The broker has learnt of a leader. `elsewhere` says whether that is another node than the session's. */
@@ -30,6 +38,7 @@ export interface SessionEvents {
   notLeader(session: Session): void;
   /** A grant has arrived for an acquire that nobody waits for. */
   orphaned(session: Session, grant: Grant): void;
+  windowOpened(): void;
   doubtChanged(): void;
   closed(session: Session, reason: TicketError): void;
 }
@@ -40,11 +49,16 @@ const RETIRED_CHECK_MS = 100;
 /** Writing early lets the leader work while the remaining callers of this turn run. */
 const BATCH_FRAMES = 32;
 const UNANSWERED_MAX = 500_000;
+const PROBE_EVERY = 256;
+const PROOF_MS = 500;
 
 /** One authenticated connection. */
 export class Session {
   readonly node: string | undefined;
   readonly domain: Domain | undefined;
+  readonly exactWaits: boolean;
+  /** How many acquires were written. */
+  acquiresSent = 0;
   readonly openedAt = now();
   /** The leader that this node named last, and when. */
   hint: { readonly leader: string; readonly at: number } | undefined;
@@ -60,6 +74,8 @@ export class Session {
   /** The number of freezes that fresh bytes have followed. */
   #freezesSurvived = freezes.count;
   #overdueAt: number | undefined;
+  #servedAt = -Infinity;
+  #unread = 0;
 
   constructor(
     { socket, banner }: Connection,
@@ -68,6 +84,7 @@ export class Session {
   ) {
     this.node = banner.node;
     this.domain = banner.domain;
+    this.exactWaits = banner.exactWaits;
     this.#socket = socket;
     this.#write(hello, this.openedAt);
     this.#write(encodeClockSample(this.openedAt), this.openedAt);
@@ -96,6 +113,31 @@ export class Session {
     this.#overdueAt = now();
   }
 
+  /** Whether the node has just proved that it leads a majority. A missing reply then means overload, not an outage. */
+  serves(time: number): boolean {
+    return this.exactWaits && this.open && time - this.#servedAt < PROOF_MS;
+  }
+
+  /** Whether new acquires must wait, so that a release never follows thousands of them in the socket. */
+  get windowFull(): boolean {
+    return this.#unread >= 2 * PROBE_EVERY;
+  }
+
+  /** Counts a call's first request against the send window. The reply to a later inspection proves that it was read. */
+  countUnread(key: string, time: number): void {
+    if (!this.exactWaits || this.#table.acquireCount <= PROBE_EVERY || ++this.#unread % PROBE_EVERY !== 0)
+      return;
+    const answered = () => {
+      this.#unread -= PROBE_EVERY;
+      this.events.windowOpened();
+    };
+    this.sendRepeatable(
+      { op: "inspect", id: randomId(), key, version: AT_ONCE, token: 0n },
+      { done: true, answered },
+      time,
+    );
+  }
+
   sendAcquire(
     frame: Buffer,
     owner: bigint,
@@ -105,6 +147,7 @@ export class Session {
     time: number,
   ): Stamp {
     const stamp = this.#write(frame, time);
+    this.acquiresSent++;
     this.#table.addAcquire(owner, { caller, key, limit, stamp });
     return stamp;
   }
@@ -199,7 +242,11 @@ export class Session {
   #answer(answer: Answer, time: number): void {
     const match = this.#table.match(answer, time);
     this.#overdueAt = undefined;
-    if (answer.type === "notLeader") this.events.notLeader(this);
+    if (provesMajority(answer, match.to === "acquire" && !match.caller.isTry)) this.#servedAt = time;
+    if (answer.type === "notLeader") {
+      this.#servedAt = -Infinity;
+      this.events.notLeader(this);
+    }
     if (match.to === "acquire") match.caller.answered(answer, time);
     else if (match.to === "repeatable") match.caller.answered(answer, match.leaseEnd, this);
     else if (answer.type === "granted") this.events.orphaned(this, answer);
@@ -216,4 +263,9 @@ export class Session {
       if (this.inDoubt(time)) this.events.doubtChanged();
     }
   }
+}
+
+function provesMajority({ type, id }: Answer, waited: boolean): boolean {
+  if (type === "released" || type === "notHeld") return id < TOKEN_LIMIT;
+  return type === "granted" || type === "extended" || type === "state" || (type === "timeout" && waited);
 }
