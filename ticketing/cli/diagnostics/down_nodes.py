@@ -43,7 +43,7 @@ def remedy(name: str, platform: Platform) -> str:
     if platform is Platform.KUBERNETES:
         return f"find out with `kubectl get pods` why {name} does not start; {platform.if_gone(name)}"
     if platform is Platform.LOCAL:
-        return f"start {name} with `ticketing node start --node {name} --detach`"
+        return f"start {name} with `ticketing node start --node {name} --detach`; if its process hangs, end that first"
     return (
         f"start the service or container of {name}, or check its network if it runs;"
         f" if its host is gone for good, run `ticketing node replace --node {name} --host HOST`"
