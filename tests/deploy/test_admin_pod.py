@@ -377,6 +377,12 @@ def test_only_an_outdated_pod_without_a_member_is_deleted(namespace, pod, status
     namespace.start_pod()
     assert ("locks-node-1" not in namespace.objects) == deleted
 
+    # A pod that the deleted one kept from its worker is scheduled again, but only once.
+    for rescheduled in (deleted and "worker" not in pod, False):
+        namespace.add_pod(2, revision="new", worker=None)
+        namespace.run_once()
+        assert ("locks-node-2" not in namespace.objects) == rescheduled
+
 
 def test_a_cluster_that_never_formed_takes_another_size_and_keeps_its_credentials(namespace):
     def credentials():

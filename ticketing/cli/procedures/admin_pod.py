@@ -75,6 +75,7 @@ class AdminPod:
         self.problems: dict[str, str] = {}
         """What the pod waits for, by subject. Each is logged when it changes."""
         self._opened = self._configured = self._sized = False
+        self._freed_worker = False
         self._repaired_s = 0.0
         self._skip_until_s: float | None = None
         """Set while this process may end the first domain's wait for old leases."""
@@ -181,10 +182,14 @@ class AdminPod:
             self.problems.pop("pods", None)
         without_domain = {status.place for status in statuses_of(replies) if not status.domain}
         stuck = stuck_pods(pods, wanted_revision(release), without_domain)
-        for pod in pods:
-            if pod in stuck or (pod.uid in state.obsolete_pods and not pod.terminating):
-                api.delete(release.pod_path(pod.node), pod.uid)
-                say(f"Deleted the pod {release.name}-{pod.node}, so that it starts with the current values.")
+        stuck += [pod for pod in pods if pod.uid in state.obsolete_pods and not pod.terminating]
+        if self._freed_worker and not stuck and not any(pod.terminating for pod in pods):
+            # The scheduler takes five minutes to notice that a deleted pod's anti-affinity no longer applies.
+            self._freed_worker, stuck = False, [pod for pod in pods if not pod.scheduled]
+        for pod in dict.fromkeys(stuck):
+            api.delete(release.pod_path(pod.node), pod.uid)
+            self._freed_worker |= pod.scheduled
+            say(f"Deleted the pod {release.name}-{pod.node}, so that it starts with the current values.")
 
     def _renew_certificates(self, stored: ClusterDirectory) -> None:
         if chart_directory.needs_renewal(stored):
