@@ -3,6 +3,7 @@ package ticketing_test
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"iter"
 	"log/slog"
 	"testing"
@@ -10,11 +11,12 @@ import (
 
 	. "ticketing"
 	"ticketing/fencing"
+	"ticketing/ticketingtest"
 )
 
-// This file names the whole interface of 1.0.0 with its types, so a change that would break a program written for
-// that release does not compile. Add to it after a release, and never change a line. The module gocronlock has its
-// own list.
+// This file names the whole interface of 1.1.0 with its types, so a change that would break a program written for
+// that release does not compile. Add to it after a release, and never change a line. The other modules have their
+// own lists.
 
 type work = func(context.Context, *Ticket) error
 
@@ -107,6 +109,32 @@ var (
 		Slot() (int, bool)
 		Shared() bool
 	}(nil)
+)
+
+// Since 1.1.0.
+var (
+	_ func(*Broker, context.Context) error = (*Broker).Drain
+	_ func(*Ticket) bool                   = (*Ticket).Held
+	_ func([]byte) TLS                     = CAPEM
+	_ func() []string                      = Event{Time: time.Time{}, Context: context.Background(), Unavailable: true}.Keys
+	_ fmt.Formatter                        = Config{}
+	_ slog.LogValuer                       = Config{}
+
+	_ = []error{ErrUnavailable, &Error{Unavailable: true}}
+
+	_ func(context.Context, fencing.PgxTx[int, *sql.Row], fencing.Grant, ...fencing.Option) error = fencing.Advance
+
+	_ func(testing.TB) *ticketingtest.Node                  = ticketingtest.Start
+	_ func(testing.TB, string, uint64, ...Option) *Ticket   = ticketingtest.NewTicket
+	_ func(testing.TB, []string, uint64, ...Option) *Ticket = ticketingtest.NewSetTicket
+	_ func(testing.TB, *Ticket)                             = ticketingtest.Lose
+
+	_ interface {
+		NewBroker(testing.TB, ...BrokerOption) *Broker
+		Expire(testing.TB, string) uint64
+		Stop(testing.TB)
+		Start(testing.TB)
+	} = &ticketingtest.Node{Broker: (*Broker)(nil), Config: Config{}, ConfigFile: "", External: true}
 )
 
 func TestTheConstantsOfReleasedVersionsKeepTheirValues(t *testing.T) {

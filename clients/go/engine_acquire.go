@@ -145,7 +145,7 @@ func (e *engine) sendAcquire(a *acquire, s *session) {
 	const longest = wire.MaxWaitSeconds * time.Second
 	left := max(a.deadline-e.now, 0)
 	a.session, a.sentAt, a.last = s, e.now, left <= longest
-	first := !a.everSent()
+	counts := a.usesWindow()
 	s.requests++
 	a.number = s.requests
 	f := &a.frame
@@ -167,7 +167,7 @@ func (e *engine) sendAcquire(a *acquire, s *session) {
 		e.timers.set(&a.timer, e.now+seconds(f.Wait)+replyGrace)
 	}
 	e.write(s, f.Append(s.output))
-	if first {
+	if counts {
 		e.countUnread(s, a.key())
 	}
 }
@@ -411,6 +411,9 @@ func (e *engine) notConnected(a *acquire) *Error {
 func (e *engine) expired(a *acquire) *Error {
 	if a.cancelling() {
 		return a.indeterminate("its session was lost, and the wait ended before a leader confirmed the cancel")
+	}
+	if a.queue == &e.throttled {
+		return e.overdue(a, e.current)
 	}
 	return e.unanswered(a)
 }

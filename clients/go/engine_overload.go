@@ -24,7 +24,7 @@ const (
 
 // overload is the part of the engine that limits the cost of a rush.
 type overload struct {
-	throttled  list.List     // of *acquire: new calls that wait for the send window, oldest first
+	throttled  list.List     // of *acquire: calls that wait for the send window, oldest first
 	queueDelay time.Duration // how long the oldest of them had waited when the window last opened
 
 	explanations map[string]explanation // of this period, by key
@@ -82,12 +82,17 @@ func (e *engine) sheds(a *acquire) bool {
 	return e.queueDelay > max(a.wait/4, queueDelayMin) && e.serves(e.current)
 }
 
+// usesWindow reports whether a call's next request must pass the send window. A repeated one usually need not. But
+// the leader starts a wait when it reads the request. After a leader change in a rush, that would be so late that
+// every grant missed its context's deadline.
+func (a *acquire) usesWindow() bool { return !a.everSent() || a.byContext }
+
 func (e *engine) mustThrottle(a *acquire, s *session) bool {
 	first := e.throttled.Front()
-	return !a.everSent() && (s.unread >= sendWindow || first != nil && first != a.element)
+	return a.usesWindow() && (s.unread >= sendWindow || first != nil && first != a.element)
 }
 
-// countUnread follows the first request of each call.
+// countUnread follows each request that has passed the send window.
 func (e *engine) countUnread(s *session, key string) {
 	if !s.ExactWaits || len(s.acquires) <= probeEvery {
 		return

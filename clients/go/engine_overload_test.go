@@ -80,6 +80,24 @@ func TestABurstKeepsItsOrderAndDelaysNoRelease(t *testing.T) {
 	}
 }
 
+func TestRepeatedRequestsWithAContextsDeadlinePassTheWindow(t *testing.T) {
+	m, _ := newRush(t)
+	for range 2000 {
+		m.lockWithin("key", 5*time.Second, true)
+	}
+	m.run(time.Second)
+	m.elect(modelNodes[1])
+	for range 25 {
+		before := m.frames['W']
+		if m.step(); m.frames['W']-before > probeEvery+sendWindow {
+			t.Fatalf("%d requests were written at once", m.frames['W']-before)
+		}
+	}
+	if len(m.queue) != 2000 {
+		t.Errorf("%d requests have reached the new leader", len(m.queue))
+	}
+}
+
 func TestOverloadRefusesOnlyImpatientCallsAndPasses(t *testing.T) {
 	m, _ := newRush(t)
 	for i := range 5000 {
