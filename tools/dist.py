@@ -96,8 +96,9 @@ def jvm(work: Path, dist: Path) -> None:
         folder = work / f"repository/ticketing-{module}/{__version__}"
         folder.mkdir(parents=True)
         shutil.copy(parent / ("" if module == "parent" else module) / "pom.xml", folder / f"{name}.pom")
-        if (parent / module / "src").is_dir():
+        if module != "parent":
             shutil.copy(parent / module / f"target/{name}.jar", folder)
+        if (parent / module / "src").is_dir():
             for classifier in ("sources", "javadoc"):
                 # Moved, so that the SBOM does not list them as packages.
                 shutil.move(parent / module / f"target/{name}-{classifier}.jar", folder)

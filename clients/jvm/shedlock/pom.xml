@@ -19,7 +19,6 @@
       <groupId>${project.groupId}</groupId>
       <artifactId>ticketing-shedlock-default</artifactId>
       <version>${project.version}</version>
-      <type>pom</type>
     </dependency>
     <dependency>
       <groupId>org.jspecify</groupId>
