@@ -271,8 +271,8 @@ impl TicketBroker {
     ///
     /// Waiting acquires end as in [`close`](Self::close), and each election tells its work to stop. Open tickets are
     /// still extended and can be released. The future returns true if every ticket was released, dropped, detached or
-    /// lost in time, and every election's work has ended. Otherwise the remaining locks stay held until their leases
-    /// expire, because their work may still run.
+    /// lost in time. Otherwise the remaining locks stay held until their leases expire, because their work may still run.
+    /// The drain also waits for an election's work that has lost its lease.
     ///
     /// Draining starts immediately and continues while the runtime runs, even if you do not await the future.
     /// A second call waits for the first drain, whose timeout stays. A ticket whose release has failed counts as ended.

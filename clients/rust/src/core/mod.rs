@@ -423,7 +423,7 @@ impl Core {
     pub(crate) fn close(&mut self, now: Nanos) {
         if !std::mem::replace(&mut self.pool.closing, true) {
             (self.closing_since, self.pool.draining) = (now, None);
-            self.drained = self.open_lease(now).is_none();
+            self.drained = !self.leases.values().any(|lease| lease.inner().is_open(now));
             self.stop_acquiring(now);
             self.effects.notify_all(self.effects.readiness.clone());
             self.effects.notify_all(self.effects.task_finished.clone());

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::sync::{Arc, OnceLock, mpsc};
 use std::task::{Context, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::runtime::Builder;
 
@@ -121,7 +121,9 @@ fn a_drain_waits_for_the_work_of_a_deposed_leader() {
         let election = broker.lock("k").lead(|term| async move {
             server.revoke("k");
             assert_eq!(term.extend(None).await, Ok(false));
-            assert!(!broker.drain(Duration::from_millis(20)).await, "this work is still running");
+            let began = Instant::now();
+            assert!(broker.drain(Duration::from_millis(200)).await);
+            assert!(began.elapsed() > Duration::from_millis(190), "this work is still running");
         });
         assert_eq!(election.await.unwrap_err().kind(), TicketErrorKind::Closed);
     });
