@@ -1,4 +1,4 @@
-"""Programs that were written or compiled against the JVM library of 1.0.0 keep working."""
+"""Programs that were written or compiled against the JVM library of 1.0.0 or 1.1.0 keep working."""
 
 import re
 from pathlib import Path
@@ -27,11 +27,9 @@ def breaks(addition):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("module", "package"),
-    [("client", "ticketing"), ("shedlock", "ticketing.shedlock"), ("spring", "ticketing.spring")],
-)
-def test_the_jvm_interface_of_1_0_0_stays(module, package):
+@pytest.mark.parametrize("module", ["client", "shedlock", "spring", "junit", "opentelemetry"])
+def test_the_released_jvm_interface_stays(module):
+    package = "ticketing" if module == "client" else f"ticketing.{module}"
     classes = MODULES / module / "target/classes"
     if not classes.is_dir():
         pytest.skip(f"the {module} module is not built: make test-jvm")

@@ -18,7 +18,9 @@ DOCS = PROJECT / "docs"
 MERMAID_SOURCE = PROJECT / ".site/mermaid.min.js"
 MERMAID = "assets/javascripts/mermaid.min.js"
 OUTSIDE_RESOURCE = re.compile(r'<(?:script|link|img|iframe)\b[^>]*\b(?:src|href)="((?:https?:)?//[^"]*)')
-INCIDENT_PAGES = [f"operations/{name}.md" for name in ("runbooks", "troubleshooting", "quorum-loss", "investigate-a-lock")]
+INCIDENT_PAGES = [
+    f"operations/{name}.md" for name in ("runbooks", "troubleshooting", "quorum-loss", "investigate-a-lock")
+]
 """These rank first in a search, because the concepts and the internals use the same words."""
 
 # In strict mode, a warning from this logger fails the build.
