@@ -65,6 +65,14 @@ def test_the_architecture_lists_every_package():
     assert names - set(re.findall(r"\w+", diagram)) == set()
 
 
+def test_one_operations_page_has_the_headings_that_an_operator_searches_for():
+    """The site's search ranks by headings, and boosts only pages in this folder."""
+    texts = {page.name: page.read_text() for page in MANUAL if page.parent.name == "operations"}
+    for words in ("who held", "force release", "hot key"):
+        found = [name for name, text in texts.items() if re.search(f"(?im)^##.*{words}", text)]
+        assert found == ["investigate-a-lock.md"]
+
+
 def test_user_pages_name_no_commit():
     user_pages = [PROJECT / "README.md", *(page for page in MANUAL if page.parent.name != "internals")]
     assert [page.name for page in user_pages if re.search("9c2d369|6077f92|5b25216", page.read_text())] == []

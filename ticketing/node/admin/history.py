@@ -100,8 +100,7 @@ class HistoryQueries:
             yield from visit_grants(self._local, lambda records: found.extend(passing(records)))
         else:
             found += islice(passing(_newest_first(index.tokens)), limit)
-        rows = {held: rows_of(held, now_ms) for held in dict(found)}
-        return [rows[held][held.keys.index(each)] for held, each in found]
+        return [row for held, each in found for row in rows_of(held, now_ms, only=each)]
 
     def events(self, search: Search, running: list[GrantRow], stored: Stored) -> dict[str, Any]:
         """Return the response to a search."""

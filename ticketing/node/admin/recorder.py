@@ -63,13 +63,24 @@ class GrantRow(NamedTuple):
 
 
 def rows_of(
-    held: LockRecord, last_ms: int, outcome: int = HELD, grants_later: int = 0, who: str = "", why: str = ""
+    held: LockRecord,
+    last_ms: int,
+    outcome: int = HELD,
+    grants_later: int = 0,
+    who: str = "",
+    why: str = "",
+    *,
+    only: bytes = b"",
 ) -> list[GrantRow]:
-    """Return a grant's row for each of its keys."""
+    """Return a grant's row for each of its keys, or `only` for that one."""
     slot, set_size = held.slot if held.limit else None, None if held.plain or held.limit else len(held.keys)
     grant = (*split_label(held.label), held.lease, slot, held.shared, set_size, held.granted_wall_ms)
     end = (max(last_ms, held.granted_wall_ms), outcome, grants_later, who, why)
-    return [GrantRow(held.token, part, key.decode(), *grant, *end) for part, key in enumerate(held.keys)]
+    return [
+        GrantRow(held.token, part, key.decode(), *grant, *end)
+        for part, key in enumerate(held.keys)
+        if only in (b"", key)
+    ]
 
 
 @dataclass
@@ -145,7 +156,12 @@ class Recorder:
                 break
             new.append(held)
             held = held.older
-        if self._spend(HELD, (rows_of(held, now_ms if current else 0) for held in new)) < len(new):
+        # Without a leader, a grant is only known to have lasted until its latest extension.
+        rows = (
+            rows_of(held, now_ms if current else now_ms - max(0, now_ns - held.stamp_ns) // MS)
+            for held in new
+        )
+        if self._spend(HELD, rows) < len(new):
             self.mark_sampled()
         if current and now_ns >= self._refresh_ns:
             self._refresh_ns = now_ns + REFRESH_NS
