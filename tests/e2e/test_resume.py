@@ -145,3 +145,19 @@ async def test_a_rollback_to_1_0_waits_for_the_saved_leases_and_voids_the_state(
     assert (await ticketing(cluster, "node", "stop", "--all", "--yes")).status == 0
     await asyncio.gather(*(node.ended() for node in cluster.nodes))
     assert (await restart_all(PROJECT))["domain"] is None, "the state from before the rollback is outdated"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", ["0817268"])
+async def test_nodes_of_1_1_and_of_this_version_recover_together(make_cluster, previous) -> None:
+    """Each version proposes once, and reads the other's promises and lease bounds."""
+    cluster = make_cluster(3, ["--auto-recover"])
+    tokens = []
+    for programs in ([previous] * 3, [PROJECT, previous, PROJECT], [previous, PROJECT, PROJECT]):
+        for node, program in zip(cluster.nodes, programs, strict=True):
+            node.program = program
+            node.start("--no-resume")
+        await cluster.wait_healthy(60)
+        tokens.append(await acquire(cluster, "seat", 1))
+        await stop_all(cluster)
+    assert tokens == sorted(set(tokens))
