@@ -126,6 +126,8 @@ async def test_revoking_a_dead_host_frees_its_locks_sets_and_permits(cluster):
         "3",
         "0",
     ]
+    listed = await cluster.cli("locks revoke --holder shop --reason dead", 2)
+    assert ("web-10 7 is still connected" in listed, "web-1 7 is still" in listed) == (True, False)
     command = "locks revoke --holder web-1 --reason dead"
     assert "set of 2" in await cluster.cli(command, 2)  # It lists them, but has no terminal to ask on.
     cluster.configure(cluster.followers[0], VIEWER)

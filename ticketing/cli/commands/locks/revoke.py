@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from ticketing.admin import old_nodes
 from ticketing.admin.client import AdminAccess
 from ticketing.admin.errors import AdminError
 from ticketing.admin.keys import display_key
@@ -13,11 +14,13 @@ from ticketing.admin.leader import LeaderClient, key_path
 from ticketing.admin.listing import fetch_locks
 from ticketing.admin.models import (
     PAGE_MAX,
+    ClientList,
     Lock,
     LockDetail,
     parse,
 )
 from ticketing.cli.arguments import fencing_token, parse_key
+from ticketing.cli.cells import text
 from ticketing.cli.commands.locks.options import (
     Holder,
     KeyOption,
@@ -31,7 +34,7 @@ from ticketing.cli.commands.locks.text import (
 )
 from ticketing.cli.completers import complete_key_and_token
 from ticketing.cli.confirm import confirm
-from ticketing.cli.errors import CommandFailed, ExitCode, as_failure, say, usage_error
+from ticketing.cli.errors import CommandFailed, ExitCode, as_failure, say, usage_error, warn
 from ticketing.cli.options import (
     AdminContext,
     Yes,
@@ -120,12 +123,13 @@ def _revoke_holder(access: AdminAccess, holder: str, reason: str, *, yes: bool) 
     if grants:
         for line in lock_table(grants, with_age=True):
             say(str(line))
+        leader = LeaderClient(access)
+        _warn_if_connected(leader, holder)
         confirm(
             f"This revokes {_count(len(grants))}. A holder that is alive may keep working until its lease expires.",
             cluster=access,
             yes=yes,
         )
-        leader = LeaderClient(access)
         try:
             for lock in grants:
                 outcomes[lock] = _send(leader, lock.key, lock.token or "", reason)
@@ -159,6 +163,20 @@ def _revoke_holder(access: AdminAccess, holder: str, reason: str, *, yes: bool) 
         notes=[_NOT_NOTIFIED] if revoked else [],
         failure=failure,
     )
+
+
+def _warn_if_connected(leader: LeaderClient, holder: str) -> None:
+    """The host may be alive after all, or share a name that was cut short with other hosts."""
+    leader.locate()
+    try:
+        clients = parse(ClientList, leader.get("/v1/clients", {"holder": holder})).clients
+    except AdminError as error:
+        if not old_nodes.lacks_route(error):
+            raise
+        return
+    for client in clients:
+        if client.sessions and client.locks:
+            warn(f"{text(client.name)} is still connected from {text(client.address)}")
 
 
 def _count(grants: int) -> str:
