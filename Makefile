@@ -169,7 +169,7 @@ build-dist: $(STAMP) helm
 
 # Also installs each package outside the checkout and takes a lock with it. The tests skip a language that is not built.
 dist: build-dist build-rust build-typescript build-go build-jvm ## Build and try the release packages
-	TESTS_DIST=$(CURDIR)/dist $(BIN)/pytest -q -m package tests/deploy tests/docs tests/go tests/jvm tests/typescript
+	TESTS_DIST=$(CURDIR)/dist $(BIN)/pytest -q -m package tests/deploy tests/docs tests/examples tests/go tests/jvm tests/typescript
 
 # Builds the manual as a site in build/site, and fails on a broken link. Needs npm, which fetches Mermaid.
 SITE := .site
