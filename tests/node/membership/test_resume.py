@@ -10,6 +10,7 @@ from tests.node.fake_shell import OWNER, formed
 from tests.node.steps import SMALL_LOG, hold, moved, voter
 from ticketing.admin.diagnosis import ClusterState, clock_time, diagnose
 from ticketing.node.membership.rejoin import START_OVER
+from ticketing.node.peers.framing import PeerKind
 from ticketing.node.settings import OperatorCommand
 from ticketing.node.state import features
 from ticketing.node.state.initial import clock_token
@@ -442,3 +443,17 @@ def test_a_resumed_node_does_not_call_crashed_nodes_resumable(cut, state):
         survivor.start()
         cluster.world.run(3 * SECOND)
         assert diagnose([survivor.up.status()]).state is state
+
+
+def test_a_request_to_discard_the_domain_outlives_the_proposers_rejoin():
+    cluster = resuming()
+    proposer = cluster.machines[0]
+    proposer.kill()
+    proposer.start()
+    proposer.drops = lambda _name, kind, _payload: kind == PeerKind.FORMING
+    proposer.call(lambda: proposer.up.form(first=False, first_token=1 << 60, discard=True))
+    cluster.world.until(lambda: proposer.up.state)
+    proposer.drops = lambda *_: False
+    cluster.world.until(
+        lambda: proposer.up.state and proposer.up.state.domain.first_token == 1 << 60, 5 * SECOND
+    )

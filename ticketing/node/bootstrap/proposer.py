@@ -125,9 +125,10 @@ class Proposer:
         return None
 
     def give_up(self) -> None:
-        """Abandon the request and the attempt."""
+        """Abandon the attempt and the request, unless the request is meant to replace a running domain."""
         self.attempt = None
-        self.request = None
+        if self._cause is not Cause.DISCARD:
+            self.request = None
 
     def waiting_for(self) -> list[str]:
         """Return the known obstacles, each as `node: reason`."""
