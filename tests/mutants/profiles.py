@@ -51,6 +51,15 @@ def automatic_restarts(seed: int, swarm: Swarm) -> bool:
     return has_auto_recover(seed) and restarts(seed, swarm)
 
 
+def crashes_in_a_rejoin(seed: int, swarm: Swarm) -> bool:
+    """Few clients keep the run cheap, because only one step of the rejoin may expose the mutant."""
+    return swarm.clients <= 2 and not swarm.older_versions and automatic_restarts(seed, swarm)
+
+
+def resumed_restarts(seed: int, swarm: Swarm) -> bool:
+    return swarm.resume_ns > 2 * S and not swarm.older_versions and restarts(seed, swarm)
+
+
 def resumes_and_kills(_seed: int, swarm: Swarm) -> bool:
     """Nodes often resume, and crash afterwards."""
     return swarm.resume_ns > 2 * S and swarm.outages > 20 and swarm.kills > 20 and swarm.phase_ns >= 6 * S
@@ -68,6 +77,11 @@ PROFILES: dict[str, Profile] = {
     "grant-before-its-bound": empty_restarts,
     "oldest-exact-bound-wins": restarts,
     "recovery-from-outdated-state": automatic_restarts,
+    "join-not-announced": crashes_in_a_rejoin,
+    "epoch-not-inherited": crashes_in_a_rejoin,
+    "bound-not-inherited": crashes_in_a_rejoin,
+    "learner-blocks-recovery": crashes_in_a_rejoin,
+    "tokens-not-raised": resumed_restarts,
     "saved-state-used-twice": resumes_and_kills,
     "saved-beside-older-members": resumes_among_older,
 }

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from tests.sim.clients.behaviour import Behaviour
 from tests.sim.world import MS, S, Violation
+from ticketing.node.state.initial import clock_token
 from ticketing.node.state_files import RECORD
 
 RESTART_EVERY = 6
@@ -19,6 +20,8 @@ ENDINGS = (["stop"], ["stop"], ["kill"], ["kill"], ["stop", "kill"], ["stop", "k
 DOUBTS = ("", "", "", "paused", "copied", "outdated")
 DOUBT_LASTS_NS = 4 * S
 """Long enough for a wrong recovery, which takes less than a second after the clock wait."""
+REJOIN_STEPS = 24
+"""About as many changes of a log, a configuration or a disk as one rejoin makes."""
 
 
 def has_restarts(seed: int) -> bool:
@@ -36,6 +39,9 @@ def restart_cluster(scenario) -> None:
     world = scenario.world
     _hold_locks(scenario, b"held", world.rng.choice((3, 20)))
     automatic = scenario.auto_recover
+    if automatic and not scenario.swarm.older_versions and _states_agree(scenario) and world.chance(0.5):
+        _crash_during_a_rejoin(scenario)
+        return
     doubt = world.rng.choice(DOUBTS) if automatic else ""
     outdated = _restart_one(scenario) if doubt == "outdated" else None
     if doubt == "outdated" and outdated is None:
@@ -51,6 +57,7 @@ def restart_cluster(scenario) -> None:
             _start_copies(scenario, paused)
         elif outdated is not None:
             outdated()
+        all_down, started_ns = not scenario.running(), world.now
         _start_all(scenario)
         if doubt:
             world.run(world.now + DOUBT_LASTS_NS)
@@ -61,6 +68,8 @@ def restart_cluster(scenario) -> None:
             _start_all(scenario)
         doubt, outdated = "", None
         if scenario.swarm.resume_ns and _has_resumed(scenario, earlier):
+            if all_down and not scenario.swarm.older_versions:
+                _check_tokens_raised(scenario, started_ns)
             if world.chance(0.5) or scenario.swarm.standalone:  # A standalone node refuses `form`.
                 continue
             _form_domain(scenario, earlier, by_operator=True, discard=True)
@@ -69,6 +78,52 @@ def restart_cluster(scenario) -> None:
         world.run(world.now + 50 * MS)
         _check_quarantine(scenario)
         world.run(world.now + world.rng.choice((0, 3 * S)))
+
+
+def _crash_during_a_rejoin(scenario) -> None:
+    """Crash some or all nodes at a random step of the former leader's rejoin. Nobody runs `form`."""
+    world, earlier = scenario.world, set(scenario.invariants.domains)
+    first, steps = scenario.leader() or scenario.running()[0], world.rng.randrange(REJOIN_STEPS)
+    if world.chance(0.3):  # Only the leader's directory will know of the longest lease.
+        for process in scenario.running():
+            if process is not first:
+                process.shell.fail_disk(8 * S)
+        _hold_locks(scenario, b"long", 250)
+        steps //= 2
+    first.kill(power=False)
+    scenario.until(scenario.leader, RESUMES_WITHIN_NS)
+    _start_all(scenario)
+    until_ns, seen = world.now + RESUMES_WITHIN_NS, _rejoin_progress(scenario)
+    while steps and world.now < until_ns:
+        world.run(world.now + MS // 2)
+        before, seen = seen, _rejoin_progress(scenario)
+        steps -= seen != before
+    running = scenario.running()
+    for process in world.rng.sample(running, world.rng.choice((len(running) // 2, len(running)))):
+        process.kill(power=world.chance(0.5))
+    world.run(world.now + 3 * S)
+    _start_all(scenario)
+
+    def all_follow_a_leader() -> bool:
+        members = [process.node.local.member for process in scenario.running()]
+        return all(member and member.was_voter and member.raft.leader for member in members)
+
+    scenario.until(all_follow_a_leader, FORMS_WITHIN_NS)
+    if not all_follow_a_leader():
+        raise Violation(
+            "no operator is needed", "every node runs with its own state, but they do not recover"
+        )
+    if set(scenario.invariants.domains) != earlier:
+        world.run(world.now + 50 * MS)
+        _check_quarantine(scenario)
+
+
+def _rejoin_progress(scenario) -> list:
+    found = []
+    for process in scenario.running():
+        raft, disk = process.node.raft, process.shell.disk
+        found.append((raft and (raft.configuration, raft.committed_configuration), dict(disk.files)))
+    return found
 
 
 def _hold_locks(scenario, prefix: bytes, lease_s: int) -> None:
@@ -156,6 +211,17 @@ def _has_resumed(scenario, earlier) -> bool:
             "a resumed majority keeps its domain", "it has no leader, or another domain has formed"
         )
     return True
+
+
+def _check_tokens_raised(scenario, started_ns: int) -> None:
+    """The disks could have been reverted, so any fencing token up to the clock's value may have been granted."""
+    world = scenario.world
+    world.run(world.now + 500 * MS)
+    leader = scenario.leader()
+    if leader is not None and leader.node.lead.serving and leader.node.lead.lock_manager.gate_open:
+        started_ms = (leader.clock.wall_ns() - (world.now - started_ns) - S) // MS
+        if leader.node.state.table.next_token < clock_token(started_ms):
+            raise Violation("tokens catch up with the clock", f"{leader.name} grants from before the outage")
 
 
 def _states_agree(scenario) -> bool:

@@ -23,6 +23,14 @@ MUTANTS = (
         "a member never goes back",
     ),
     Mutant(
+        "tokens-not-raised",
+        "ticketing/node/leader/token_raise.py",
+        "member.state.table.next_token < member.token_floor",
+        "False",
+        "a leader continues from its saved counter, which a reverted disk sets back",
+        "tokens catch up with the clock",
+    ),
+    Mutant(
         "vote-not-saved",
         "ticketing/raft/replica.py",
         "SavedLog(self.term, self.vote,",
