@@ -112,6 +112,23 @@ async def test_slow_leader_that_serves_others_is_busy_not_unavailable(new_server
     (await server.next(frames.CANCEL)).released()
 
 
+async def test_slow_cancel_does_not_close_a_session_that_serves(new_server, new_broker, clock):
+    server = await new_server(**CURRENT)
+    broker = new_broker(server)
+    await broker.wait_ready(5)
+    leaving, served = start(broker, 30), start(broker, 30)
+    _, request = await server.next(frames.W), await server.next(frames.W)
+    leaving.cancel()
+    cancel = await server.next(frames.CANCEL)
+    await clock.jump(2.8)
+    request.grant(7)
+    (await served).detach()
+    await clock.jump(0.3)
+    assert cancel.session.open
+    await clock.jump(0.6)
+    await soon(lambda: not cancel.session.open)
+
+
 async def test_caller_that_retries_at_once_lets_the_loop_run(new_server, new_broker, monkeypatch):
     broker = new_broker(await new_server(**CURRENT))
     await broker.wait_ready(5)

@@ -289,7 +289,7 @@ class Session(asyncio.BufferedProtocol):
                 # `D` also answers cancels, but the acquire was sent first.
                 self._on_refusal(opcode, reply[1], reply[4])
             elif opcode in _CONFIRMATIONS:
-                if opcode != DENIED and reply[1] < OWNER_TOP_BIT:
+                if opcode == NOT_HELD or (opcode != DENIED and reply[1] < OWNER_TOP_BIT):
                     self._served_ns = now
                 self._on_confirmation(opcode, reply[1], reply[4])
             elif opcode in _NOTICES:
@@ -728,6 +728,10 @@ class Session(asyncio.BufferedProtocol):
 
     def _check_retryable(self, now: int) -> int:
         earliest, late = self._in_flight.due(now)
+        if late and self.is_serving(now):
+            # Thousands of cancels follow a leader's crash. Repeating them on a new session would only add work.
+            late = [request for request in late if request.opcode != frames.CANCEL]
+            earliest = min(earliest, now + RECHECK_NS)
         for request in late:
             if request.fatal:
                 self.close("io", f"no response to a cancel of '{escaped(request.key)}'")
