@@ -454,7 +454,9 @@ public final class TicketBroker implements AutoCloseable {
       Supplier<Access.Settings> source =
           addresses == null ? new ConfigFile(config, environment) : () -> explicit;
       EventLoop loop =
-          new EventLoop(new Access(override(source, token, tls), futureDomain), clientName());
+          new EventLoop(
+              new Access(override(source, token, tls), futureDomain),
+              clientName(name, hostName(), ProcessHandle.current().pid()));
       TicketBroker broker = new TicketBroker(loop);
       if (listener != null) {
         broker.addObserver(observer(listener));
@@ -483,9 +485,15 @@ public final class TicketBroker implements AutoCloseable {
       };
     }
 
-    private String clientName() {
-      String process = " " + shorten(hostName(), 24) + " " + ProcessHandle.current().pid();
-      return shorten(name.isEmpty() ? "java" : name, 64 - process.getBytes(UTF_8).length) + process;
+    /** Fits 64 bytes. The program gives way first, because only the host tells pods apart. */
+    static String clientName(String program, String host, long pid) {
+      String process = " " + host.replaceAll("\\p{Cc}", "?") + " " + pid;
+      // The names of one deployment's pods differ at their end.
+      while (process.getBytes(UTF_8).length > 60) {
+        process = " " + process.substring(process.offsetByCodePoints(1, 1));
+      }
+      return shorten(program.isEmpty() ? "java" : program, 64 - process.getBytes(UTF_8).length)
+          + process;
     }
 
     /** {@code InetAddress.getLocalHost} would wait for the name server. */

@@ -96,4 +96,15 @@ class SettingsTest {
               .contains("s3cret"));
     }
   }
+
+  @Test
+  void aClientsNameTellsPodsApart() {
+    String pod = "checkout-service-7d9f8b6c5d-x7k2p";
+    assertEquals("java " + pod + " 1", TicketBroker.Builder.clientName("", pod, 1));
+    assertEquals(
+        "p".repeat(28) + " " + pod + " 1", TicketBroker.Builder.clientName("p".repeat(70), pod, 1));
+    assertEquals(
+        "shop " + "h".repeat(24) + pod + " 1",
+        TicketBroker.Builder.clientName("shop", "h".repeat(30) + pod, 1));
+  }
 }

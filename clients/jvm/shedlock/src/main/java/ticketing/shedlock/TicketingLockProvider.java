@@ -7,7 +7,6 @@ import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
-import net.javacrumbs.shedlock.core.AbstractSimpleLock;
 import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
@@ -217,16 +216,27 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
     return "the job '" + job.getName() + "' did not run on this replica: " + reason;
   }
 
-  private final class JobLock extends AbstractSimpleLock {
+  /**
+   * Unlike ShedLock's {@code AbstractSimpleLock}, this can be unlocked after a refused extension.
+   * ShedLock does that in a finally block, where an exception would replace the job's own result.
+   */
+  private final class JobLock implements SimpleLock {
+    private final LockConfiguration lockConfiguration;
     private final Hold hold;
+    private volatile boolean used;
 
     JobLock(LockConfiguration configuration, Hold hold) {
-      super(configuration);
+      lockConfiguration = configuration;
       this.hold = hold;
     }
 
     @Override
-    protected void doUnlock() {
+    public void unlock() {
+      checkUnused();
+      used = true;
+      if (hold.hasFinished()) {
+        return;
+      }
       hold.finish();
       if (hold.ticket.isHeld()
           && lockConfiguration.getLockAtLeastUntil().isAfter(ClockProvider.now())) {
@@ -241,16 +251,29 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
     }
 
     @Override
-    protected Optional<SimpleLock> doExtend(LockConfiguration next) {
+    public Optional<SimpleLock> extend(Duration atMost, Duration atLeast) {
+      checkUnused();
+      LockConfiguration next =
+          new LockConfiguration(ClockProvider.now(), lockConfiguration.getName(), atMost, atLeast);
       // The clock decides, because the timer may be late.
       if (ClockProvider.now().isBefore(lockConfiguration.getLockAtMostUntil())
           && extendHold(next)) {
+        used = true;
         return Optional.of(new JobLock(next, hold));
       }
-      // ShedLock cannot unlock this lock any more.
+      // A caller need not unlock after a refusal.
       hold.finish();
       hold.release();
       return Optional.empty();
+    }
+
+    private void checkUnused() {
+      if (used) {
+        throw new IllegalStateException(
+            "the lock '"
+                + lockConfiguration.getName()
+                + "' was already unlocked or extended; use the lock that extend returned");
+      }
     }
 
     private boolean extendHold(LockConfiguration next) {

@@ -278,6 +278,7 @@ class TicketingLockProviderTest {
         provider.withInterruptOnLoss(false).lock(job("revoked" + seconds, 200, 0)).orElseThrow();
     node.expire("shedlock/revoked" + seconds);
     assertTrue(revoked.extend(atMost, Duration.ZERO).isEmpty());
+    revoked.unlock();
     try (Relay path = new Relay(node)) {
       TicketingLockProvider cutOff = new TicketingLockProvider(path.broker);
       SimpleLock lock = cutOff.lock(job("cut" + seconds, 200, 0)).orElseThrow();
