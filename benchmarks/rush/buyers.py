@@ -8,11 +8,13 @@ import logging
 import multiprocessing
 import os
 import random
+import threading
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from multiprocessing.connection import Connection
+from queue import SimpleQueue
 from typing import Any
 
 import uvloop
@@ -26,14 +28,64 @@ from benchmarks.systems.system import LEASE_S, System
 from ticketing import TicketError
 from ticketing.cli.local.bench_rush import arrive, outcome
 
-Buy = Callable[[str, float, float], Awaitable[str]]
-"""Takes a key, a wait and a holding time in seconds. Returns `served`, or the reason why not."""
-Buyers = contextlib.AbstractAsyncContextManager[Buy]
-THREADS_MAX = 3_000
+FIRST_LOCK = {
+    "rate": 1,
+    "warm_up_s": 0,
+    "seconds": 1,
+    "prefix": "first-",
+    "seats": 1,
+    "wait_ms": 30_000,
+    "hold_ms": 0,
+}
+THREADS = 2_500
+"""Of each process. A buyer who finds none idle does not count as arrived."""
+
+
+class Sale:
+    """One rush command, and the outcomes of its buyers."""
+
+    def __init__(self, command: dict[str, Any]) -> None:
+        self._command = command
+        self._begin = time.monotonic() + command["warm_up_s"]
+        self._ended: list[tuple[str, float, float]] = []
+
+    async def run(self, buyer: Callable[[], Awaitable[None]]) -> None:
+        length_s = self._command["warm_up_s"] + self._command["seconds"]
+        await arrive(buyer, self._command["rate"], length_s, time.monotonic_ns)
+
+    def order(self) -> tuple[str, float, float]:
+        """Return a buyer's key, and its wait and holding time in seconds."""
+        command = self._command
+        key = f"{command['prefix']}{random.randrange(command['seats'])}"
+        return key, command["wait_ms"] / 1000, command["hold_ms"] / 1000
+
+    def record(self, asked: float, result: str) -> None:
+        """`result` is `served`, or the reason why not. Any thread may call this."""
+        self._ended.append((result, asked, time.monotonic()))
+
+    def counts(self) -> dict[str, float]:
+        end = self._begin + self._command["seconds"]
+        refusals_s = [at - asked for result, asked, at in self._ended if result == "busy"]
+        return {
+            **Counter(result for result, _, _ in self._ended),
+            "sales": sum(result == "served" and self._begin <= at < end for result, _, at in self._ended),
+            "busy_p99_ms": percentile(refusals_s or [0], 99) * 1000,
+        }
+
+
+Sell = Callable[[Sale], Awaitable[None]]
+Buyers = contextlib.AbstractAsyncContextManager[Sell]
+
+
+async def _sell_in_tasks(buy: Callable[[str, float, float], Awaitable[str]], sale: Sale) -> None:
+    async def buyer() -> None:
+        sale.record(time.monotonic(), await buy(*sale.order()))
+
+    await sale.run(buyer)
 
 
 @contextlib.asynccontextmanager
-async def in_tasks(system: ThreeNodes) -> AsyncIterator[Buy]:
+async def in_tasks(system: ThreeNodes) -> AsyncIterator[Sell]:
     async def buy(key: str, wait_s: float, hold_s: float) -> str:
         try:
             async with lock(key, wait=wait_s):
@@ -43,11 +95,11 @@ async def in_tasks(system: ThreeNodes) -> AsyncIterator[Buy]:
         return "served"
 
     async with system.asynchronous("") as lock:
-        yield buy
+        yield partial(_sell_in_tasks, buy)
 
 
 @contextlib.asynccontextmanager
-async def in_threads(system: ThreeNodes) -> AsyncIterator[Buy]:
+async def in_threads(system: ThreeNodes) -> AsyncIterator[Sell]:
     def buy(key: str, wait_s: float, hold_s: float) -> str:
         try:
             with lock(key, wait=wait_s):
@@ -56,12 +108,33 @@ async def in_threads(system: ThreeNodes) -> AsyncIterator[Buy]:
             return outcome(error)
         return "served"
 
-    with system.blocking("") as lock, ThreadPoolExecutor(THREADS_MAX) as threads:
-        yield lambda *arguments: asyncio.wrap_future(threads.submit(buy, *arguments))
+    # An executor and its futures would cost as much CPU as the library, so each thread is woken directly.
+    idle: list[SimpleQueue[Sale]] = []
+
+    def work(sales: SimpleQueue[Sale]) -> None:
+        while True:
+            sale = sales.get()
+            sale.record(time.monotonic(), buy(*sale.order()))
+            idle.append(sales)
+
+    async def sell(sale: Sale) -> None:
+        async def wake() -> None:
+            if idle:
+                idle.pop().put(sale)
+
+        await sale.run(wake)
+        while len(idle) < THREADS:
+            await asyncio.sleep(0.01)
+
+    with system.blocking("") as lock:
+        for _ in range(THREADS):
+            idle.append(SimpleQueue())
+            threading.Thread(target=work, args=[idle[-1]], daemon=True).start()
+        yield sell
 
 
 @contextlib.asynccontextmanager
-async def over_http(port: int, token: str) -> AsyncIterator[Buy]:
+async def over_http(port: int, token: str) -> AsyncIterator[Sell]:
     idle: list[HttpClient] = []
 
     async def buy(key: str, wait_s: float, hold_s: float) -> str:
@@ -81,11 +154,11 @@ async def over_http(port: int, token: str) -> AsyncIterator[Buy]:
         return "served"
 
     async with contextlib.AsyncExitStack() as connections:
-        yield buy
+        yield partial(_sell_in_tasks, buy)
 
 
 @contextlib.asynccontextmanager
-async def behind_a_pool(system: System) -> AsyncIterator[Buy]:
+async def behind_a_pool(system: System) -> AsyncIterator[Sell]:
     """Only the wait for the pool is limited, so the server never sees a buyer who gives up."""
     pool = asyncio.Semaphore(system.pool_size)
 
@@ -103,28 +176,7 @@ async def behind_a_pool(system: System) -> AsyncIterator[Buy]:
     async with system.pooled() as lock:
         # Opens the pool's connections before the clock starts.
         await asyncio.gather(*(buy(f"first-{os.getpid()}-{n}", 1, 0) for n in range(system.pool_size)))
-        yield buy
-
-
-async def rush(buy: Buy, command: dict[str, Any]) -> dict[str, float]:
-    prefix, seats = command["prefix"], command["seats"]
-    wait_s, hold_s = command["wait_ms"] / 1000, command["hold_ms"] / 1000
-    begin = time.monotonic() + command["warm_up_s"]
-    end = begin + command["seconds"]
-    counts: Counter[str] = Counter()
-    refusals_s = []
-
-    async def buyer() -> None:
-        asked = time.monotonic()
-        result = await buy(f"{prefix}{random.randrange(seats)}", wait_s, hold_s)
-        counts[result] += 1
-        if result == "served":
-            counts["sales"] += begin <= time.monotonic() < end
-        elif result == "busy":
-            refusals_s.append(time.monotonic() - asked)
-
-    await arrive(buyer, command["rate"], command["warm_up_s"] + command["seconds"], time.monotonic_ns)
-    return {**counts, "busy_p99_ms": percentile(refusals_s or [0], 99) * 1000}
+        yield partial(_sell_in_tasks, buy)
 
 
 class Shop:
@@ -137,7 +189,8 @@ class Shop:
         self._process.start()
         self.pid = self._process.pid
         child_end.close()
-        receive(self._pipe)
+        if "served" not in (counts := self.result()):
+            raise RuntimeError(f"the first lock failed ({counts}); check that the servers run")
 
     def begin(self, **command: object) -> None:
         self._pipe.send(command)
@@ -155,9 +208,9 @@ async def _serve(buyers: Buyers, ca: str, pipe: Connection) -> None:
     die_with_parent()
     logging.disable(logging.WARNING)  # The results count what the client would warn of.
     os.environ["SSL_CERT_FILE"] = ca  # redis-py would load all public CAs for each connection.
-    async with buyers as buy:
-        if (result := await buy(f"first-{os.getpid()}", 30, 0)) != "served":
-            raise RuntimeError(f"the first lock failed with `{result}`; check that the servers run")
-        pipe.send("ready")
+    async with buyers as sell:
+        command = FIRST_LOCK
         while True:
-            pipe.send(await rush(buy, await asyncio.to_thread(pipe.recv)))
+            await sell(sale := Sale(command))
+            pipe.send(sale.counts())
+            command = await asyncio.to_thread(pipe.recv)
