@@ -70,21 +70,22 @@ class Handler:
         try:
             with caller, entry as broker:
                 result = await route.operation(Call(broker, received_ns, caller.has_left), body)
-            if request.keep_alive and request.version == HttpVersion11 and self._may_reuse(caller):
-                return send_json(caller, result)
-            response = json_response(result)
         except TicketError as error:
-            response = self._translate(error, entry).response()
+            result = self._translate(error, entry)
         except ProblemError as error:
-            response = error.response()
+            return self._respond(request, caller, error)
         finally:
             self._waiting -= waits
-        if not self._may_reuse(caller):
+        return self._respond(request, caller, result)
+
+    def _respond(self, request: web.BaseRequest, caller: Caller, result: object) -> web.StreamResponse:
+        reusable = caller.reusable and not self._brokers.closed
+        if reusable and request.keep_alive and request.version == HttpVersion11:
+            return send_json(caller, result)
+        response = result.response() if isinstance(result, ProblemError) else json_response(result)
+        if not reusable:
             response.force_close()
         return response
-
-    def _may_reuse(self, caller: Caller) -> bool:
-        return caller.reusable and not self._brokers.closed
 
     def _translate(self, error: TicketError, entry: Entry) -> ProblemError:
         if isinstance(error, AuthError) and not entry.rejected:

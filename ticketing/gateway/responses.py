@@ -1,17 +1,20 @@
-"""Successful responses."""
+"""Responses to lock requests."""
 
 from __future__ import annotations
 
 import functools
 import time
 from email.utils import formatdate
+from http import HTTPStatus
 
 import msgspec
 from aiohttp import web
 
 from ticketing.gateway.connections import Caller
+from ticketing.gateway.problems import MEDIA_TYPE, ProblemError
 
-_OK = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nDate: %b\r\nContent-Length: %d\r\n\r\n%b"
+_OK = "200 OK\r\nContent-Type: application/json"
+_TEMPLATE = b"HTTP/1.1 %b\r\nDate: %b\r\nContent-Length: %d\r\n\r\n%b"
 
 
 class _Sent(web.StreamResponse):
@@ -36,8 +39,14 @@ def json_response(body: object) -> web.Response:
 
 def send_json(caller: Caller, body: object) -> web.StreamResponse:
     """Respond on a persistent HTTP/1.1 connection. A template costs less CPU than aiohttp's header handling."""
-    data = msgspec.json.encode(body)
-    caller.write(_OK % (_date(int(time.time())), len(data), data))
+    if isinstance(body, ProblemError):  # In a rush, most responses are.
+        status, data = HTTPStatus(body.problem.status), body.body()
+        head = f"{status.value} {status.phrase}\r\nContent-Type: {MEDIA_TYPE}"
+        for name, value in (body.headers or {}).items():
+            head += f"\r\n{name}: {value}"
+    else:
+        head, data = _OK, msgspec.json.encode(body)
+    caller.write(_TEMPLATE % (head.encode(), _date(int(time.time())), len(data), data))
     return _SENT
 
 
