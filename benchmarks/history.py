@@ -137,8 +137,8 @@ def figures(grants: int, trials: int, seconds: float) -> Iterator[Figure]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--grants", type=int, default=DAY, help="the size of the history")
-    parser.add_argument("--trials", type=int, default=7)
-    parser.add_argument("--seconds", type=float, default=3)
+    parser.add_argument("--trials", type=int, default=5)
+    parser.add_argument("--seconds", type=float, default=2)
     options = parser.parse_args()
     print_figures(figures(options.grants, options.trials, options.seconds))
 

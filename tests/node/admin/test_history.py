@@ -11,6 +11,7 @@ from tests.node.admin.scans import finish
 from tests.node.fake_shell import OWNER, VirtualCluster
 from ticketing.admin.client import Reply
 from ticketing.admin.history import merged_history
+from ticketing.locks.commands import ChangeOwner
 from ticketing.node.admin import activity, recorder
 from ticketing.node.admin.activity import KeyTotals
 from ticketing.node.admin.history import Search
@@ -257,6 +258,15 @@ def test_sample_keeps_long_holds_and_expiries_and_says_when_it_was_taken(cluster
     assert (why, from_ms <= rush_ms < to_ms) == ("sampled", True)
     assert answer(leader, since_ms=to_ms + 1)["gaps"] == []
     assert sum(row["grants"] for row in leader.up.history.hot("grants", b"", 100, None)["keys"]) == 52
+
+
+def test_sample_of_a_hot_key_leaves_room_for_a_quiet_one(cluster, monkeypatch):
+    monkeypatch.setattr(recorder, "BURST", 3)
+    table = cluster.leader.up.state.table
+    for key in [b"hot"] * 20 + [b"quiet"]:
+        (token,) = table.apply([ChangeOwner(key, 0, OWNER, 9)], 0)
+        table.apply([ChangeOwner(key, token)], 0)
+    assert [event["key"] for event in history(cluster.leader, kinds=("released",))] == ["quiet", "hot"]
 
 
 def test_totals_stay_bounded_and_keep_the_busiest_key():

@@ -25,7 +25,7 @@ HELD, RELEASED, EXPIRED, REVOKED, TAKEN = OUTCOMES = range(5)
 KIND_OF = (*HISTORY_KINDS, "released")
 """The event kind of each outcome."""
 
-ROWS_PER_S = 200
+ROWS_PER_S = 100
 BURST = 2_000
 """A row costs more than the lock itself, so each outcome is sampled beyond this rate and burst."""
 REFRESH_NS = 30 * SECOND
@@ -130,12 +130,8 @@ class Recorder:
             ended_ms = change.wall_ms or (stamp_ns + offset_ns) // MS
             return rows_of(held, ended_ms, outcome, next_token - held.token, *cause(end))
 
-        chosen: Iterable[Ended] = ends
-        if len(ends) > self._allowance(outcome):
-            # The first end of each key, longest holds first: a rush must not hide the nightly job.
-            firsts = {end[0].key: end for end in reversed(ends)}
-            by_token = {end[0].token: end for end in firsts.values()}
-            chosen = map(by_token.__getitem__, sorted(by_token))
+        allowance = self._allowance(outcome)
+        chosen = ends if len(ends) <= allowance else _sample(ends, allowance)
         if self._spend(outcome, map(rows, chosen)) < len(ends):
             self.mark_sampled(ends[0][3].wall_ms)
 
@@ -195,6 +191,14 @@ class Recorder:
         paid_until_ns = max(self._paid_until_ns[outcome], self._shell.elapsed_ns())
         self._paid_until_ns[outcome] = paid_until_ns + spent * SECOND // ROWS_PER_S
         return count
+
+
+def _sample(ends: Sequence[Ended], count: int) -> list[Ended]:
+    """Choose the oldest grants, so that a rush does not hide the nightly job. A few hot keys get one end each."""
+    if len({end[0].key for end in islice(ends, 4 * count)}) < count:
+        ends = list({end[0].key: end for end in reversed(ends)}.values())
+    tokens = [end[0].token for end in ends]
+    return [ends[index] for index in sorted(range(len(tokens)), key=tokens.__getitem__)[:count]]
 
 
 def _position(table: LockTable) -> str:
