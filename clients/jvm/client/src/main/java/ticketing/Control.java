@@ -119,12 +119,17 @@ final class Control extends Request {
   void onTimer() {
     if (timers.now >= attemptDue) {
       attemptDue = Time.NEVER;
-      asked.forEach(engine::overdue);
+      // A leader that serves others is only slow, and more connections would not speed up a cancel.
+      asked.stream()
+          .filter(each -> opcode != 'C' || !each.isServing(timers.now))
+          .forEach(engine::overdue);
     }
     if (origin != null && timers.now >= began + CANCEL_REPLY) {
       Session silent = origin;
       origin = null;
-      engine.close(silent, "a cancel got no reply");
+      if (!silent.isServing(timers.now)) {
+        engine.close(silent, "a cancel got no reply");
+      }
     }
     if (timers.now < deadline) {
       dispatch();

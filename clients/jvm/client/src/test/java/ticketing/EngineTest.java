@@ -376,4 +376,18 @@ class EngineTest {
     world.run(30);
     assertEquals(expected, outcome(call));
   }
+
+  @Test
+  void aSlowCancelSparesASessionWhoseLeaderServesOthers() {
+    World world = new World(1);
+    world.run(30);
+    Session session = world.engine.pool.leaderSession();
+    world.acquire(LockRequest.of("k")).abandon();
+    world.requests.clear();
+    for (int round = 0; round < 35; round++) {
+      world.acquire(LockRequest.of("k"));
+      world.run(100);
+      assertFalse(session.closed || session.inDoubt(world.engine.timers.now));
+    }
+  }
 }
