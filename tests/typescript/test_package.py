@@ -46,7 +46,7 @@ TSC = (
 )
 INSTALLED = LIBRARY / "test/installed"
 MARKS = json.loads((PROJECT / "tests/conformance/vectors/marks.json").read_text())
-RELEASE_1_0 = "2abb2ef"
+LAST_RELEASE = "0817268"
 
 FENCING_PEER = """
 import { createInterface } from "node:readline";
@@ -163,15 +163,15 @@ def test_the_testing_guides_example_passes(project, node, runner):
 
 
 @pytest.fixture(scope="module")
-def release_1_0(project):
-    """The library's source at release 1.0.0, inside the project."""
+def last_release(project):
+    """The library's source at release 1.1.0, inside the project."""
     command = [
         "git",
         "-c",
         "safe.directory=*",
         "archive",
         "--format=zip",
-        f"{RELEASE_1_0}:clients/typescript",
+        f"{LAST_RELEASE}:clients/typescript",
     ]
     try:
         content = subprocess.check_output(command, cwd=PROJECT, timeout=30)
@@ -183,16 +183,16 @@ def release_1_0(project):
     return project / "released"
 
 
-def test_the_declarations_still_fit_those_of_1_0(release_1_0):
+def test_the_declarations_still_fit_those_of_the_last_release(last_release):
     """Every export must serve where the old one did, and every old argument must still be accepted."""
-    run(TSC[0], "--emitDeclarationOnly", cwd=release_1_0)
-    for file in (release_1_0 / "dist").rglob("*.d.ts"):
+    run(TSC[0], "--emitDeclarationOnly", cwd=last_release)
+    for file in (last_release / "dist").rglob("*.d.ts"):
         # Private fields would make the old and new classes incompatible by name alone.
         text = file.read_text().replace("#private;", "")
         file.write_text(
             text.replace("./ticket.js", "ticketing-client") if file.name == "options.d.ts" else text
         )
-    options = re.findall(r"export interface (\w+)", (release_1_0 / "dist/options.d.ts").read_text())
+    options = re.findall(r"export interface (\w+)", (last_release / "dist/options.d.ts").read_text())
     given = [
         *options,
         "BrokerEvent",
@@ -205,25 +205,30 @@ def test_the_declarations_still_fit_those_of_1_0(release_1_0):
         "Keys",
     ]
     given += ["Logger", "MarksOptions", "QueryFunction", "ReleaseOptions", "TlsMode", "Work<void>"]
-    returned = ["BrokerEvent", "ErrorKind", "Holder", "KeyState"]
+    returned = ["BrokerEvent", "DetailedEvent", "ErrorKind", "Holder", "KeyState"]
     lines = [
         'import * as Now from "ticketing-client";',
         'import type * as Old from "./dist/index.js";',
         "Now satisfies typeof Old;",
+        *(
+            f'(value: typeof import("ticketing-client/{name}")): typeof import("./dist/{file}.js") => value;'
+            for name, file in {"testing": "testing/index", "opentelemetry": "opentelemetry"}.items()
+        ),
         *(f"(value: Old.{name}): Now.{name} => value;" for name in given),
         *(f"(value: Now.{name}): Old.{name} => value;" for name in returned),
     ]
-    (release_1_0 / "fits.ts").write_text("\n".join(lines))
-    run(*TSC, "--noEmit", "released/fits.ts", cwd=release_1_0.parent)
+    (last_release / "fits.ts").write_text("\n".join(lines))
+    run(*TSC, "--noEmit", "released/fits.ts", cwd=last_release.parent)
 
 
-def test_the_live_tests_of_1_0_still_pass(release_1_0, node, monkeypatch):
-    source = (release_1_0 / "test/live/broker.test.ts").read_text()
-    (release_1_0 / "live.ts").write_text(source.replace("../../src/index.js", "ticketing-client"))
-    run(*TSC, "--lib", "es2023", "released/live.ts", cwd=release_1_0.parent)
+def test_the_live_tests_of_the_last_release_still_pass(last_release, node, monkeypatch):
+    for name, copy in {"broker.test.ts": "live.ts", "program.ts": "program.ts"}.items():
+        source = (last_release / "test/live" / name).read_text()
+        (last_release / copy).write_text(source.replace("../../src/index.js", "ticketing-client"))
+    run(*TSC, "--lib", "es2023", "released/live.ts", cwd=last_release.parent)
     with TemporaryNode() as own:
         monkeypatch.setenv("TICKETING_CONFIG", str(own.config))
-        assert "# fail 0" in run("node", "--test-reporter=tap", "live.js", cwd=release_1_0)
+        assert "# fail 0" in run("node", "--test-reporter=tap", "live.js", cwd=last_release)
 
 
 @contextlib.contextmanager
