@@ -138,6 +138,8 @@ func (e *engine) commandDue(c *command) {
 	switch s := c.last; {
 	case e.now >= e.giveUpAt(c):
 		e.finish(c, false, c.unanswered(e))
+	case c.op == opCancel && c.awaited && e.serves(s):
+		e.wakeCommand(c, checkTimeout) // The leader is only busy, and a new connection would add to its load.
 	case c.awaited && !s.ended:
 		c.awaited = false
 		e.wakeCommand(c, replacementPatience)

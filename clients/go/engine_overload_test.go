@@ -136,3 +136,18 @@ func TestAShortFirstWaitReportsNoOutage(t *testing.T) {
 		t.Errorf("MaxWait got %v, and a context got %#v", soft.err, hard.err)
 	}
 }
+
+func TestASlowCancelDoesNotCloseASessionThatServes(t *testing.T) {
+	m, ticket := newRush(t)
+	a, s := m.lock("key"), m.engine().current
+	m.run(time.Second)
+	m.engine().interrupt(a, false)
+	s.output = nil
+	for range 20 {
+		m.engine().extend(noCall, ticket, 60)
+		m.run(200 * time.Millisecond)
+	}
+	if s.ended || !s.healthy() {
+		t.Error("the engine gave the session up")
+	}
+}

@@ -379,9 +379,10 @@ class Acquisition implements AcquireCaller {
   /** Takes back a request that nobody waits for any more. */
   #withdraw(sent: Sent): void {
     // Closing the session drops the request from the queue, but also all other waiters, so it is the last resort.
-    const lastResort = new Alarm(() =>
-      sent.session.fail(`a cancel was unanswered for ${CANCEL_MS / 1000} s`),
-    );
+    const lastResort = new Alarm((time) => {
+      if (sent.session.serves(time)) lastResort.set(time + CHECK_MS);
+      else sent.session.fail(`a cancel was unanswered for ${CANCEL_MS / 1000} s`);
+    });
     lastResort.set(now() + CANCEL_MS);
     let end = () => {};
     const ended = new Promise<void>((resolve) => {

@@ -173,6 +173,9 @@ export class Retry implements RepeatableCaller {
     } else if (time < last.stamp.at + this.#attemptMs) {
       // The event loop was busy, so the copy left later than it was queued.
       this.#alarm.set(Math.min(this.#until, last.stamp.at + this.#attemptMs));
+    } else if (this.plan.request.op === "cancel" && last.session.serves(time)) {
+      // The leader is only busy, and a new connection would add to its load.
+      this.#alarm.set(Math.min(this.#until, time + REPLACEMENT_MS));
     } else {
       this.#pause(time + REPLACEMENT_MS);
       this.cluster.overdue(last.session, last.stamp.at);

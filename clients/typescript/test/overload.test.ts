@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { TicketBroker } from "../src/index.js";
+import { Session } from "../src/net/session.js";
 import { connect } from "./model-cluster.js";
 
 async function until(condition: () => unknown): Promise<void> {
@@ -59,3 +60,13 @@ for (const next of ["timeout", "grant", "silence", "close"]) {
     assert.equal(cluster.served.includes("C"), next === "silence" || next === "close");
   });
 }
+
+test("a slow cancel is not repeated, and does not close a session that serves", async (context) => {
+  const { cluster, broker, warnings } = await connect(context);
+  context.mock.method(Session.prototype, "serves", () => true);
+  const send = context.mock.method(Session.prototype, "sendRepeatable");
+  cluster.held.set("key", { token: 1n, owner: 1n });
+  cluster.cancelDelayMs = 3100;
+  await Promise.all([assert.rejects(broker.lock("key")), broker.close()]);
+  assert.deepEqual([send.mock.callCount(), warnings], [1, []]);
+});
