@@ -8,6 +8,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use super::requests::{Operation, Retry};
 use super::types::{Key, RetryId};
 use crate::clock::{NEVER, Nanos};
+use crate::protocol::fields::OWNER_TOP_BIT;
 use crate::protocol::frames::{EXTENDED, RELEASED};
 
 /// Limit on remembered abandoned requests. Older ones are too old to get a reply.
@@ -184,6 +185,13 @@ impl Pending {
         if open.retries.is_empty() {
             self.open.remove(&ident);
             self.abandon(ident);
+        }
+    }
+
+    /// Gives every cancel at least until `moment`.
+    pub(crate) fn prolong_cancels(&mut self, moment: Nanos) {
+        for (_, open) in self.open.iter_mut().filter(|((number, _), _)| number & OWNER_TOP_BIT != 0) {
+            open.reply_by = open.reply_by.max(moment);
         }
     }
 

@@ -827,6 +827,10 @@ impl Session {
             }
             next = next.min(reply_by);
         }
+        if self.is_serving(now) {
+            // Thousands of cancels follow a leader's crash in a rush. A late one then shows no dead connection.
+            self.pending.prolong_cancels(now + CHECK_TIMEOUT);
+        }
         let due = self.pending.due(now);
         if let Some(key) = due.fatal {
             self.fail(CloseKind::Io, format!("no reply to the cancel of '{}'", escaped(key.as_bytes())));

@@ -154,3 +154,18 @@ fn timeouts_share_their_explanations() {
     harness.core.explain("k", harness.now);
     only(&mut harness, session, b'I');
 }
+
+#[test]
+fn a_late_cancel_closes_the_session_only_once_the_leader_serves_nobody() {
+    let (mut harness, session) = leading();
+    let [_, dropped] = [(); 2].map(|()| lock(&mut harness, 60 * SECOND, true));
+    let sent = harness.written(session);
+    harness.cancel(dropped);
+    only(&mut harness, session, b'C');
+    harness.advance(3 * SECOND - WAIT);
+    harness.send(session, &sent[0].granted(FIRST_TOKEN + 1));
+    harness.advance(2 * WAIT);
+    assert!(!harness.is_closed(session));
+    harness.advance(SECOND);
+    assert!(harness.is_closed(session));
+}
