@@ -13,6 +13,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from signal import SIGKILL
 
+from ticketing.cli.local import cluster
+
 HOST = "127.0.0.1"
 PROJECT = Path(__file__).parents[2]
 START_S = 60.0
@@ -76,10 +78,8 @@ def python_module(module: str, *words: str) -> list[str]:
 
 
 def free_ports(count: int) -> list[int]:
-    """Return currently unused loopback ports."""
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server((HOST, 0))) for _ in range(count)]
-        return [int(one.getsockname()[1]) for one in sockets]
+    """Return unused loopback ports that no outgoing connection can take first."""
+    return list(cluster.free_ports(count))
 
 
 def port_answers(port: int, host: str = HOST) -> bool:
