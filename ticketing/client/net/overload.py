@@ -22,7 +22,7 @@ BACKLOG_MIN_NS = 100 * MS
 """A new call accepts a backlog of a quarter of its wait, but at least this."""
 BACKLOG_TRY_NS = 500 * MS
 """The backlog that a try-acquire accepts."""
-LATE_NS = 5 * MS
+LATE_NS = 3 * MS
 """Compared with the promptest timeout, which leaves out the network's round trip."""
 LATE_PER_PERIOD = 64
 WAIT_MIN_NS = 100 * MS
