@@ -45,12 +45,13 @@ def admitted_of_100(overload, now=NOW):
         pytest.param(200, 10, [0, 50], id="few timeouts"),
     ],
 )
-def test_timeouts_alone_refuse_nobody(count, every_ms, delays_ms):
+def test_harmless_timeouts_refuse_nobody(count, every_ms, delays_ms):
     assert admitted_of_100(after_timeouts(count, every_ms, delays_ms)) == 100
 
 
-def test_late_timeouts_ration_their_key_until_the_rush_ends():
-    overload = after_timeouts(1000, 1, [0, 50])
+@pytest.mark.parametrize("timeouts", [(1000, 1, [0, 50]), (3000, 0.3, [0])], ids=["late", "very many"])
+def test_timeouts_ration_their_key_until_the_rush_ends(timeouts):
+    overload = after_timeouts(*timeouts)
     assert admitted_of_100(overload) == BURST + 1
     overload.granted(b"seat")
     assert admitted_of_100(overload) == 2

@@ -1,7 +1,7 @@
 """Decide which new calls fail at once as `busy`, so that the others are still served.
 
 Every open call costs CPU time and garbage collection on the loop that the holders need too. Two signs show that there
-are too many: acquires wait long for the session's window, or crowds of timeouts reach their callers late. Invariants:
+are too many: acquires wait long for the session's window, or timeouts come in crowds, above all late ones. Invariants:
 
 1. Both signs take time to build up, so no call of a single burst is refused.
 2. Enough calls are admitted to keep the window and each key's queue full.
@@ -24,7 +24,9 @@ BACKLOG_TRY_NS = 500 * MS
 """The backlog that a try-acquire accepts."""
 LATE_NS = 3 * MS
 """Compared with the promptest timeout, which leaves out the network's round trip."""
-LATE_PER_PERIOD = 64
+LATE_WEIGHT = 8
+CROWD = 512
+"""The timeouts of a crowded period. This many slow every hand-over, even if each of them is prompt."""
 WAIT_MIN_NS = 100 * MS
 """Shorter waits form too short a queue to ration."""
 PACE_NS = 20 * MS
@@ -54,8 +56,8 @@ class Overload:
         self._rations: dict[bytes, _Ration] = {}
         self._period_end_ns = 0
         self._promptest_ns = NEVER_NS
-        self._late = 0
-        self._was_behind = False
+        self._timeouts = 0
+        self._was_crowded = False
 
     def refuses(self, key: bytes, wait_ns: int, now: int) -> bool:
         """Return whether a new call must fail. A refusal prolongs its own cause, because the rush is still on."""
@@ -90,7 +92,7 @@ class Overload:
             self._delay_ns, self._delay_until_ns, self.active = delay_ns, now + 2 * PERIOD_NS, True
 
     def timed_out(self, request: Acquire, now: int) -> None:
-        """Record that a caller has received the leader's timeout. Ration its key after two periods of late ones."""
+        """Record that a caller has received the leader's timeout. Ration its key after two crowded periods."""
         delay_ns = now - request.wait_end_ns
         if request.wait_ns < WAIT_MIN_NS or not request.wait_end_ns or delay_ns < 0:
             return
@@ -98,8 +100,8 @@ class Overload:
             self._next_period(now)
         if delay_ns < self._promptest_ns:
             self._promptest_ns = delay_ns
-        self._late += delay_ns > self._promptest_ns + LATE_NS
-        if self._was_behind and self._late >= LATE_PER_PERIOD:
+        self._timeouts += LATE_WEIGHT if delay_ns > self._promptest_ns + LATE_NS else 1
+        if self._was_crowded and self._timeouts >= CROWD:
             ration = self._rations.setdefault(request.key, _Ration())
             ration.wait_ns, ration.until_ns, self.active = request.wait_ns, now + 2 * PERIOD_NS, True
 
@@ -110,9 +112,9 @@ class Overload:
 
     def _next_period(self, now: int) -> None:
         continuous = now < self._period_end_ns + PERIOD_NS
-        self._was_behind = continuous and self._late >= LATE_PER_PERIOD
+        self._was_crowded = continuous and self._timeouts >= CROWD
         if not continuous:
             self._promptest_ns = NEVER_NS
-        self._period_end_ns, self._late = now + PERIOD_NS, 0
+        self._period_end_ns, self._timeouts = now + PERIOD_NS, 0
         self._rations = {key: ration for key, ration in self._rations.items() if now < ration.until_ns}
         self.active, self.last_refused = bool(self._rations) or now < self._delay_until_ns, None
