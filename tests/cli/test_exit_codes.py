@@ -10,7 +10,7 @@ from tests.cli.nodes.restarting import RestartingNodes, transfers_to
 from tests.cli.scenarios import Scenarios
 from tests.support.fake_admin import error, lock
 from ticketing.cli.errors import CommandFailed, ExitCode
-from ticketing.cli.local.bench_load import Samples
+from ticketing.cli.local.bench_load import Samples, report
 from ticketing.client import LockTimeout, TicketError
 from ticketing.config.directory.create import plan_cluster, write_cluster
 
@@ -316,12 +316,12 @@ def _(s):
 
 
 def _measured(s, *pairs: int):
-    async def run(*_: object, **__: object) -> Samples:
+    async def run(_access, load, **_):
         result = Samples()
         result.acquire_ns = array("q", pairs)
         result.release_ns = array("q", pairs)
         result.took_ns = 1_000_000_000
-        return result
+        return report(load, result)
 
     s.patch.setattr("ticketing.cli.commands.bench._run", run)
     return []
