@@ -104,7 +104,9 @@ async def test_killed_leader_is_replaced(cluster: DevCluster) -> None:
         await top.until(lambda: top.app.state.leader)
         assert not top.shows(f"leader {place}")
         await asyncio.to_thread(former.start)
-        await top.until_shown(f"{place} was replaced: id {number} became")
+        # The steps of the replacement can push this line out of the panel before the next frame.
+        replaced = f"{place} was replaced: id {number} became"
+        await top.until(lambda: any(replaced in event.text for event in top.app.state.log.events))
         await top.until_shown("3/3 nodes up  1 may fail")
 
 
