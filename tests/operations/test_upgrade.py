@@ -53,6 +53,11 @@ def assert_snapshot_sent(leader: NodeProcess, learner: NodeProcess) -> None:
     assert logged(learner, "snapshot installed")
 
 
+async def asks_for_another_restart(cluster: Cluster) -> bool:
+    done = await asyncio.to_thread(run_ticketing, "status", "--json", folder=cluster.folder)
+    return "upgrade_unfinished" in done.out
+
+
 @pytest.mark.parametrize(("commit", "link_format"), OLDER_VERSIONS)
 async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
     make_cluster: MakeCluster, previous: Path, commit: str, link_format: int
@@ -93,7 +98,13 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
             assert_snapshot_sent(first, second)
         # Finish the upgrade.
         await restart(second, PROJECT)
+        assert not await asks_for_another_restart(cluster)
         await restart(old_leader, PROJECT)
+        if commit in RESUMING_VERSIONS:
+            for node in cluster.nodes:
+                assert await asks_for_another_restart(cluster)
+                await restart(node, PROJECT)
+        assert not await asks_for_another_restart(cluster)
         await workload.release_kept()
     for node in cluster.nodes:
         formats = (await wait_status(node))["links"]["formats"]

@@ -12,10 +12,11 @@ import msgspec
 from ticketing.admin import old_nodes
 from ticketing.admin.client import Reply, diagnose_replies, platform_of, statuses_of
 from ticketing.admin.diagnosis import ClusterState, Diagnosis, serving_leader
-from ticketing.admin.models import NAMED_CREDENTIALS, ClockStatus, NodeList, NodeStatus, RetiredHost
+from ticketing.admin.models import NAMED_CREDENTIALS, ClockStatus, NodeList, NodeStatus, RetiredHost, to_int
 from ticketing.admin.power_cut import SET_AUTO_RECOVER, will_auto_recover
 from ticketing.client.net.domain import AHEAD_MAX_S
 from ticketing.inputs.platforms import Platform
+from ticketing.node.state import features
 
 AHEAD_NOTICE_S = 120
 CERTIFICATE_WARNING_DAYS = 30
@@ -119,6 +120,7 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
         *_moved_findings(replies, platform),
         *_recovery_findings(statuses),
         *_delta_findings(leader, statuses),
+        *_upgrade_findings(statuses, platform),
         *_credential_findings(statuses, platform),
         *_named_token_findings(statuses, platform),
         *(finding for status in statuses for finding in _process_findings(status)),
@@ -349,6 +351,22 @@ def _delta_findings(leader: NodeStatus, statuses: Sequence[NodeStatus]) -> Itera
             " and start the nodes again"
         )
         yield Finding("delta_not_applied", message, "notice")
+
+
+def _upgrade_findings(statuses: Sequence[NodeStatus], platform: Platform) -> Iterator[Finding]:
+    """A member that has resumed an older version's state keeps that version's features until it restarts again."""
+    installed = min([features.CURRENT, *(status.feature_level for status in statuses)])
+    names = [
+        status.place
+        for status in statuses
+        if features.RESUME <= features.level_of(to_int(status.incarnation) or 0) < installed
+    ]
+    if names and len(statuses) > 1:
+        message = (
+            f"the upgrade needs one more restart of {', '.join(names)}, because a node that resumes keeps the previous"
+            f" version's features; {platform.restart_in_turn}"
+        )
+        yield Finding("upgrade_unfinished", message, "notice")
 
 
 def _moved_findings(replies: Sequence[Reply], platform: Platform) -> Iterator[Finding]:

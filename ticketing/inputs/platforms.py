@@ -79,6 +79,15 @@ class Platform(Enum):
         }.get(self, "")
 
     @property
+    def restart_in_turn(self) -> str:
+        """The advice for a rolling restart."""
+        if self is Platform.KUBERNETES:
+            return f"run `kubectl rollout restart` on the nodes' StatefulSet (see {KUBERNETES_PAGE})"
+        if self is Platform.LOCAL:
+            return "run `ticketing node restart --rolling`"
+        return "restart the nodes one at a time (see docs/operations/restart-and-upgrade.md)"
+
+    @property
     def update_files(self) -> str:
         """The advice that brings the cluster directory's files to the nodes."""
         return self.update_files_or("run `ticketing config push`, or copy the current files to the hosts")
