@@ -167,7 +167,7 @@ func (e *engine) handle(s *session, r *wire.Reply) error {
 		e.broke(s, failureOf(r.Text))
 	default:
 		s.overdue = false
-		if s.provesMajority(r) {
+		if !s.stale && s.provesMajority(r) {
 			s.servesUntil = e.now + checkTimeout
 		}
 		return e.match(s, r)

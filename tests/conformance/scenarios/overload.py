@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 
 from tests.conformance import wire
 from tests.conformance.context import Context, now, refuse_everything, scenario
+from tests.conformance.scenarios.connections import DOUBT_S, serve
 from tests.conformance.scenarios.contract import leader_and_broker, verdict
 from tests.conformance.server import Request, Server
 from tests.conformance.wire import ACQUIRE
@@ -67,3 +69,20 @@ async def a_release_passes_a_burst_that_the_leader_has_not_read(ctx: Context) ->
             refuse_everything(request)
     assert {await verdict(lock) for lock in locks} == {("timeout", False)}
     assert frames_of(server)["W"] == 1100
+
+
+@scenario(SECTION)
+async def a_reply_from_before_a_freeze_does_not_make_a_dead_connection_look_busy(ctx: Context) -> None:
+    driver, server = await ctx.own_driver(), await ctx.server(exact_waits=True, scripts_inspections=True)
+    broker = await ctx.ready_broker(server, driver=driver)
+    served = broker.lock("served", wait=200, lease=120)
+    request = await server.next(ACQUIRE)
+    lost = broker.lock("lost", wait=3)
+    await server.next(ACQUIRE)
+    with driver.frozen():
+        await asyncio.sleep(0.2)
+        request.grant(5)
+        await asyncio.sleep(DOUBT_S + 2)
+    assert await verdict(lost) in {("timeout", True), ("indeterminate", True)}
+    assert (await served.ticket()).token == 5
+    server.answers = serve

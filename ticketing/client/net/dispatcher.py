@@ -236,11 +236,11 @@ class Dispatcher:
 
     def _expire(self, now: int) -> None:
         earliest, session = NEVER_NS, self.pool.leader_session
-        serving = session is not None and session.is_serving(now)
+        crowded = session is not None and session.is_crowded(now)
         for request in list(self.waiting):
             if now >= (until_ns := self._held_until_ns(request)):
                 del self.waiting[request]
-                request.settle(OVERLOADED if serving else WAIT_OVER if request.wait_end_ns else NO_SESSION)
+                request.settle(OVERLOADED if crowded else WAIT_OVER if request.wait_end_ns else NO_SESSION)
             elif until_ns < earliest:
                 earliest = until_ns
         self._timer.wake_by(max(earliest, now + SCAN_NS * len(self.waiting)))

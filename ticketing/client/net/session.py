@@ -266,6 +266,8 @@ class Session(asyncio.BufferedProtocol):
         else:
             health.heard(now, data)
             self._handle(data, now)
+            if health.in_doubt:  # These responses may have waited in the socket through a freeze.
+                self._served_ns = -NEVER_NS
             self._report_health(now)
 
     def _handle(self, data: bytes, now: int) -> None:
@@ -360,7 +362,7 @@ class Session(asyncio.BufferedProtocol):
                 self._write_queue()
             crowded = len(self._acquires) >= PROBE_EVERY and self.banner.exact_waits
             if crowded and type(item) is Acquire and self.window.count():
-                self.window.probed(self.inspect(item.key, frames.AT_ONCE, 0))
+                self.window.probed(self.inspect(item.key, frames.AT_ONCE, 0), self._clock())
 
     def _schedule_flush(self) -> None:
         if not self._flush_due and self._queue:
@@ -393,7 +395,7 @@ class Session(asyncio.BufferedProtocol):
                 if item.state != QUEUED or item.future.done():
                     continue
                 if item.send_by_ns and now >= item.send_by_ns:
-                    item.settle(OVERLOADED if self.is_serving(now) else WAIT_OVER)
+                    item.settle(OVERLOADED if self.is_crowded(now) else WAIT_OVER)
                     continue
                 if owners is None:
                     # One system call provides the owner IDs for the whole batch.
@@ -480,6 +482,10 @@ class Session(asyncio.BufferedProtocol):
     def is_serving(self, now: int) -> bool:
         """Return whether the node has just proved that it leads a majority, so that a delay is no outage."""
         return self.banner.exact_waits and now - self._served_ns < GRACE_NS
+
+    def is_crowded(self, now: int) -> bool:
+        """Return whether other acquires explain why one is still unsent. A blocked loop or a freeze is no overload."""
+        return self.is_serving(now) and (self.window.full or now - self.window.probed_ns < RESPONSE_NS)
 
     def abandon(self, request: Acquire, cancel: Retryable) -> None:
         """Cancel a sent acquire on this session. A legacy server has no cancel, so its session is closed instead."""

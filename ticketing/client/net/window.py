@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextvars import Context
 
 from ticketing.client.net.inspections import Response
+from ticketing.units import NEVER_NS
 
 PROBE_EVERY = 256
 PROBES_MAX = 2
@@ -21,6 +22,7 @@ class Window:
 
     def __init__(self, on_open: Callable[[], None]) -> None:
         self.full = False
+        self.probed_ns = -NEVER_NS
         self._on_open = on_open
         self._unprobed = 0
         self._probes = 0
@@ -30,9 +32,10 @@ class Window:
         self._unprobed = (self._unprobed + 1) % PROBE_EVERY
         return not self._unprobed
 
-    def probed(self, response: asyncio.Future[Response]) -> None:
+    def probed(self, response: asyncio.Future[Response], now: int) -> None:
         """Record a probe."""
         response.add_done_callback(self._answered, context=Context())
+        self.probed_ns = now
         self._probes += 1
         self.full = self._probes >= PROBES_MAX
 

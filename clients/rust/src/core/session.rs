@@ -384,7 +384,7 @@ impl Session {
 
     fn read(&mut self, reply: Reply<'_>, now: Nanos) {
         self.unanswered_attempt.take_if(|_| !matches!(reply, Reply::Leader(_)));
-        if self.proves_leadership(&reply) {
+        if !self.stale_input && self.proves_leadership(&reply) {
             self.proven = Some(now);
         }
         if self.answers_probe(&reply) {

@@ -242,7 +242,8 @@ export class Session {
   #answer(answer: Answer, time: number): void {
     const match = this.#table.match(answer, time);
     this.#overdueAt = undefined;
-    if (provesMajority(answer, match.to === "acquire" && !match.caller.isTry)) this.#servedAt = time;
+    const recent = this.#freezesSurvived === freezes.count;
+    if (recent && provesMajority(answer, match.to === "acquire" && !match.caller.isTry)) this.#servedAt = time;
     if (answer.type === "notLeader") {
       this.#servedAt = -Infinity;
       this.events.notLeader(this);

@@ -290,7 +290,7 @@ final class Acquire extends Request {
       case 'G', 'P' -> granted(from, reply, permit);
       case 'T' -> {
         if (wait != 0) {
-          from.servedAt = timers.now;
+          from.served(timers.now);
         }
         if (partial) {
           dispatch();

@@ -204,7 +204,7 @@ final class Engine {
       pool.notLeading(session);
     } else if ("GPXS".indexOf(reply.opcode()) >= 0
         || "RN".indexOf(reply.opcode()) >= 0 && Wire.isToken(reply.id())) {
-      session.servedAt = timers.now;
+      session.served(timers.now);
     }
     if ("RXN".indexOf(reply.opcode()) < 0) {
       Acquire acquire = session.acquires.get(reply.id());

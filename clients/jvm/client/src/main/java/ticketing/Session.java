@@ -39,7 +39,7 @@ final class Session {
   @Nullable LeaderCheck check;
 
   /** When a reply last came that only a leader with a majority sends. */
-  long servedAt = -Time.NEVER;
+  private long servedAt = -Time.NEVER;
 
   long heardAt;
   long overdueAt = Time.NEVER;
@@ -63,6 +63,13 @@ final class Session {
     timesWaits = banner.timesWaits();
     openedAt = now;
     heardAt = now;
+  }
+
+  /** Records a reply that needs a majority, unless it may have waited through a freeze. */
+  void served(long now) {
+    if (staleness == 0) {
+      servedAt = now;
+    }
   }
 
   /** Returns whether a missing reply means overload, and not an outage. */
