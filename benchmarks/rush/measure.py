@@ -43,11 +43,11 @@ def open_shops(system: System, client: Client = PYTHON) -> Iterator[Shops]:
             return
         if not isinstance(system, ThreeNodes):
             connect = partial(buyers.behind_a_pool, system)
-        elif client == GATEWAY:
+        elif client.name == GATEWAY.name:
             port, _ = stack.enter_context(gateway(system.addresses, system.folder, tls=system.ca))
             connect = partial(buyers.over_http, port, system.token)
         else:
-            connect = partial(buyers.in_threads if client == THREADS else buyers.in_tasks, system)
+            connect = partial(buyers.in_threads if client.name == THREADS.name else buyers.in_tasks, system)
         yield [
             stack.enter_context(contextlib.closing(buyers.Shop(connect(), system.ca)))
             for _ in range(PYTHON_PROCESSES)
