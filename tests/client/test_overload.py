@@ -9,6 +9,7 @@ from tests.support.waiting import soon
 from ticketing import ServerBusy, Unavailable
 from ticketing.client.net.overload import BURST, Overload
 from ticketing.client.net.requests import Acquire
+from ticketing.client.net.window import Window
 from ticketing.protocol import frames
 from ticketing.protocol.handshake import first_line
 from ticketing.units import MS, SECOND
@@ -59,6 +60,23 @@ def test_timeouts_ration_their_key_until_the_rush_ends(timeouts):
         assert not overload.refuses(key, wait_ns, NOW)
     assert admitted_of_100(overload, NOW + SECOND // 2) == 100
     assert not overload.active
+
+
+@pytest.mark.parametrize(("waited_ms", "admitted"), [(499, 100), (500, BURST + 1)])
+def test_late_grant_in_a_rush_rations_its_key(waited_ms, admitted):
+    overload, request = Overload([]), call(NOW - waited_ms * MS)
+    request.waited_ms, request.read_ns = waited_ms, NOW
+    overload.waited_in_a_rush(request)
+    assert admitted_of_100(overload) == admitted
+    assert admitted_of_100(overload, NOW + SECOND // 2) == 100
+
+
+@pytest.mark.parametrize(("apart_ms", "rush"), [(400, True), (600, False)])
+async def test_a_long_queue_that_grows_slowly_is_no_rush(apart_ms, rush):
+    window = Window(lambda: None)
+    for now in (NOW - apart_ms * MS, NOW):
+        window.probed(asyncio.Future(), now)
+    assert (window.rush_until_ns > NOW) is rush
 
 
 def test_backlog_refuses_only_impatient_calls_and_only_while_it_stands():

@@ -102,8 +102,8 @@ async def acquire(
                 await _accept_outcome(dispatcher, request, unconfirmed)
                 break
             dispatcher.submit(request)
-        if dispatcher.overload.active and outcome in GRANTS:
-            dispatcher.overload.granted(request.key)
+        if outcome in GRANTS and (request.waited_ms or dispatcher.overload.active):
+            _count_grant(dispatcher, request)
         return new_ticket(conclude(dispatcher, request, dispatcher.clock()))
     except BaseException as interruption:
         # `conclude` has dealt with its own errors. Ctrl-C can come at any point until the grant has a ticket.
@@ -125,6 +125,13 @@ def _submit_first(dispatcher: Dispatcher, request: Acquire) -> None:
             return
         dispatcher.overload.admitted(request)
     dispatcher.submit(request, request.started_ns)
+
+
+def _count_grant(dispatcher: Dispatcher, request: Acquire) -> None:
+    session = dispatcher.pool.leader_session
+    if session is not None and request.read_ns < session.window.rush_until_ns:
+        dispatcher.overload.waited_in_a_rush(request)
+    dispatcher.overload.granted(request.key)
 
 
 async def _pause_before_redirect(dispatcher: Dispatcher, request: Acquire, redirects: int) -> int:

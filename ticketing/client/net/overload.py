@@ -1,9 +1,10 @@
 """Decide which new calls fail at once as `busy`, so that the others are still served.
 
-Every open call costs CPU time and garbage collection on the loop that the holders need too. Two signs show that there
-are too many: acquires wait long for the session's window, or timeouts come in crowds, above all late ones. Invariants:
+Every open call costs CPU time and garbage collection on the loop that the holders need too. Three signs show that there
+are too many: acquires wait long for the session's window, grants come late during a rush, or timeouts come in crowds.
+Invariants:
 
-1. Both signs take time to build up, so no call of a single burst is refused.
+1. All signs take time to build up, so no call of a single burst is refused.
 2. Enough calls are admitted to keep the window and each key's queue full.
 3. A caller whose wait will outlast the crowd is always admitted.
 4. Refusals stop within two periods after the load has fallen.
@@ -34,10 +35,15 @@ PACE_NS = 20 * MS
 BURST = 32
 
 
+def accepted_backlog_ns(wait_ns: int) -> int:
+    """Return the longest delay before its request is sent that a new call with this wait accepts."""
+    return max(wait_ns // 4, BACKLOG_MIN_NS) if wait_ns else BACKLOG_TRY_NS
+
+
 @dataclass(slots=True)
 class _Ration:
     wait_ns: int = 0
-    """The wait of the latest caller that timed out."""
+    """The wait of the latest caller that timed out or waited long."""
     until_ns: int = 0
     next_ns: int = 0
     """When the next caller may queue. Each `PACE_NS` that this lies in the past admits one more."""
@@ -61,11 +67,9 @@ class Overload:
 
     def refuses(self, key: bytes, wait_ns: int, now: int) -> bool:
         """Return whether a new call must fail. A refusal prolongs its own cause, because the rush is still on."""
-        if self._backlog and now < self._delay_until_ns:
-            allowed_ns = max(wait_ns // 4, BACKLOG_MIN_NS) if wait_ns else BACKLOG_TRY_NS
-            if self._delay_ns > allowed_ns:
-                self._delay_until_ns = now + 2 * PERIOD_NS
-                return True
+        if self._backlog and now < self._delay_until_ns and self._delay_ns > accepted_backlog_ns(wait_ns):
+            self._delay_until_ns = now + 2 * PERIOD_NS
+            return True
         ration = self._ration_for(key, wait_ns, now)
         if ration is None or now >= ration.next_ns:
             return False
@@ -85,6 +89,14 @@ class Overload:
         if ration := self._rations.get(key):
             ration.next_ns -= 2 * PACE_NS
 
+    def waited_in_a_rush(self, request: Acquire) -> None:
+        """Ration a key whose grant took half of the wait, before its queue turns into a crowd of timeouts.
+
+        A ration refuses only callers who come at over twice the rate of grants, and they would need over twice as long.
+        """
+        if 2 * request.waited_ms * MS >= request.wait_ns >= WAIT_MIN_NS:
+            self._ration(request, request.read_ns)
+
     def held_back(self, oldest: Acquire, now: int) -> None:
         """Record the first acquire for which the window had no room when it opened."""
         delay_ns = now - oldest.started_ns
@@ -102,8 +114,11 @@ class Overload:
             self._promptest_ns = delay_ns
         self._timeouts += LATE_WEIGHT if delay_ns > self._promptest_ns + LATE_NS else 1
         if self._was_crowded and self._timeouts >= CROWD:
-            ration = self._rations.setdefault(request.key, _Ration())
-            ration.wait_ns, ration.until_ns, self.active = request.wait_ns, now + 2 * PERIOD_NS, True
+            self._ration(request, now)
+
+    def _ration(self, request: Acquire, now: int) -> None:
+        ration = self._rations.setdefault(request.key, _Ration())
+        ration.wait_ns, ration.until_ns, self.active = request.wait_ns, now + 2 * PERIOD_NS, True
 
     def _ration_for(self, key: bytes, wait_ns: int, now: int) -> _Ration | None:
         ration = self._rations.get(key)

@@ -11,10 +11,12 @@ from collections.abc import Callable
 from contextvars import Context
 
 from ticketing.client.net.inspections import Response
-from ticketing.units import NEVER_NS
+from ticketing.units import MS, NEVER_NS
 
 PROBE_EVERY = 256
 PROBES_MAX = 2
+RUSH_NS = 500 * MS
+"""Probes that follow each other this closely show a rush."""
 
 
 class Window:
@@ -22,7 +24,7 @@ class Window:
 
     def __init__(self, on_open: Callable[[], None]) -> None:
         self.full = False
-        self.probed_ns = -NEVER_NS
+        self.probed_ns = self.rush_until_ns = -NEVER_NS
         self._on_open = on_open
         self._unprobed = 0
         self._probes = 0
@@ -35,6 +37,8 @@ class Window:
     def probed(self, response: asyncio.Future[Response], now: int) -> None:
         """Record a probe."""
         response.add_done_callback(self._answered, context=Context())
+        if now - self.probed_ns < RUSH_NS:
+            self.rush_until_ns = now + RUSH_NS
         self.probed_ns = now
         self._probes += 1
         self.full = self._probes >= PROBES_MAX
