@@ -66,7 +66,11 @@ def free_keys(run: Run) -> None:
                 peak = max(peak, run.record(number, system, shops, load))
                 if peak < plan.SUSTAINED * load.rate:
                     break
-            run.record(number, system, shops, load._replace(rate=round(plan.OVERLOAD * peak), fills=True))
+            for _ in range(plan.OVERLOADS_MAX):  # A slow step can hide the real peak.
+                overload = load._replace(rate=round(plan.OVERLOAD * peak), fills=True)
+                if (sales := run.record(number, system, shops, overload)) <= peak:
+                    break
+                peak = sales
 
 
 def crash(run: Run) -> None:

@@ -37,6 +37,7 @@ FREE_STEPS = tuple(Load(rate, 2, 100_000, fills=False) for rate in range(4_000, 
 SUSTAINED = 0.95
 """A load is sustainable while this share of its buyers is served."""
 OVERLOAD = 1.5
+OVERLOADS_MAX = 3
 CRASH_LOAD = Load(6_000, 0.5)
 
 
