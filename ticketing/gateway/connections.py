@@ -14,6 +14,7 @@ from collections.abc import Callable
 
 from aiohttp import web
 
+from ticketing.gateway.intake import Intake
 from ticketing.gateway.problems import Problem, ProblemError
 from ticketing.gateway.settings import REQUEST_BYTES_MAX, GatewayLimits
 from ticketing.server.log import Log
@@ -34,13 +35,24 @@ UNAUTHENTICATED, IDLE = "unauthenticated", "idle"
 _HEADERS_TOO_LARGE = ProblemError(
     Problem.INVALID_INPUT, f"the headers are too large; send at most {REQUEST_BYTES_MAX} bytes per request"
 ).last_response()
+_ACQUIRE = b"POST /v1/acquire "
 _HUNG_UP = getattr(select, "POLLRDHUP", select.POLLHUP)
 
 
 class Caller(HttpConnection, asyncio.Protocol):
     """One connection to the gateway."""
 
-    __slots__ = ("_budget", "_descriptor", "_head_end", "_http", "_pool", "network", "reusable")
+    __slots__ = (
+        "_budget",
+        "_delay_s",
+        "_descriptor",
+        "_head_end",
+        "_held",
+        "_http",
+        "_pool",
+        "network",
+        "reusable",
+    )
 
     def __init__(self, pool: Connections, descriptor: int, network: str, tls: ssl.SSLContext | None) -> None:
         stream = None if tls is None else TlsStream(tls)
@@ -55,6 +67,9 @@ class Caller(HttpConnection, asyncio.Protocol):
         self._head_end: bytes | None = b""
         """The last bytes of a request's unfinished headers, or None once they are complete."""
         self._http: web.RequestHandler | None = None
+        self._held = b""
+        """The input of an acquire that waits in the intake."""
+        self._delay_s = 0.0
 
     def __enter__(self) -> None:
         """Serve an authenticated request. Meanwhile the connection has no deadline and cannot be evicted."""
@@ -68,6 +83,11 @@ class Caller(HttpConnection, asyncio.Protocol):
     def extend_deadline(self) -> None:
         """Allow time for the next step of a request that is not authenticated yet."""
         self._pool.set_deadline(self, UNAUTHENTICATED)
+
+    def is_too_late(self, wait_s: float) -> bool:
+        """Return whether to refuse the current acquire, because the gateway is too far behind for its wait."""
+        delay_s, self._delay_s = self._delay_s, 0.0
+        return delay_s > 0 and self._pool.intake.refuses(delay_s, wait_s)
 
     def has_left(self) -> bool:
         """Return whether the caller has closed its side, even if the event loop has not noticed yet."""
@@ -95,9 +115,20 @@ class Caller(HttpConnection, asyncio.Protocol):
                 if self._head_end is not None:
                     head = self._head_end + data
                     self._head_end = None if b"\r\n\r\n" in head else head[-3:]
-                self._http.data_received(data)
+                if self._held:
+                    self._held += data
+                elif data.startswith(_ACQUIRE):
+                    self._held = data
+                    self._pool.intake.add(self._start)
+                else:
+                    self._http.data_received(data)
             if not self.reusable and self._head_end is not None:
                 self.finish(_HEADERS_TOO_LARGE)  # aiohttp would wait for the rest.
+
+    def _start(self, delay_s: float) -> None:
+        data, self._held, self._delay_s = self._held, b"", delay_s
+        if self._http is not None:
+            self._http.data_received(data)
 
     def pause_writing(self) -> None:
         """Disconnect a caller that does not read its responses."""
@@ -105,6 +136,7 @@ class Caller(HttpConnection, asyncio.Protocol):
 
     def lost(self, exc: Exception | None) -> None:  # noqa: D102
         self._pool.remove(self)
+        self._pool.intake.drop(self._start)
         if self._http is not None:
             # Let aiohttp start the tasks that this iteration created before it cancels them.
             self._loop.call_soon(self._http.connection_lost, exc)
@@ -127,6 +159,7 @@ class Connections:
         self.protocol = protocol
         self.log = log
         self.handshakes = Handshakes(self.loop)
+        self.intake = Intake(self.loop)
         self._evictable = AdmissionPool()
         self._timeouts_s = {UNAUTHENTICATED: limits.headers_s, IDLE: limits.idle_s}
         self._tls = tls
@@ -186,6 +219,8 @@ class Connections:
     async def close(self) -> None:
         """Let the requests in progress respond, then close every connection."""
         await asyncio.gather(*self._attaching)
+        self.intake.flush()
+        await asyncio.sleep(0)  # aiohttp starts their handlers in the next iteration.
         self._server.pre_shutdown()
         await self._server.shutdown(DRAIN_S)
         for caller in list(self._open):

@@ -21,6 +21,11 @@ from ticketing.gateway.token_check import token_rejected
 from ticketing.server.log import Log
 from ticketing.server.net.http import PlainTransport
 
+_OVERLOADED = ProblemError(
+    Problem.BUSY,
+    "acquires arrive faster than this gateway can handle them; retry later, or run more gateways",
+)
+
 
 class Handler:
     """The request handler for aiohttp, which cancels it when the caller disconnects."""
@@ -62,6 +67,9 @@ class Handler:
         if (entry := self._brokers.trusted(token)) is None:
             caller.extend_deadline()
             entry = await self._brokers.get(token, caller.network)
+        if isinstance(body, Acquire) and caller.is_too_late(body.wait):
+            with caller:  # The connection stays open, because a new one would cost more than the request.
+                return self._respond(request, caller, _OVERLOADED)
         waits = isinstance(body, Acquire | Watch) and body.wait > 0
         if waits and self._waiting >= self._limits.waiting:
             detail = f"{self._waiting} callers are waiting at this gateway; retry, or raise its --max-waiting"

@@ -28,7 +28,8 @@ from ticketing.server.net.listener import Acceptor, ListenError, bind_all, join_
 from ticketing.server.run import raise_descriptor_limit
 
 TICK_S = 0.5
-ACCEPTS_PER_ITERATION = 64
+ACCEPTS_PER_ITERATION = 8
+"""A new connection costs about as much as a request, and the holders wait for the whole iteration."""
 
 
 @contextlib.asynccontextmanager

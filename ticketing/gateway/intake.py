@@ -1,0 +1,81 @@
+"""Start new acquires a few at a time, so that holders can release and extend while the gateway is saturated.
+
+A hand-over needs several iterations of the event loop. Without this limit, each of them would first parse every
+acquire that had arrived meanwhile. Invariants:
+
+1. Acquires start in the order of their arrival. No other request waits here.
+2. The backlog holds at most one request for each open connection.
+3. Some acquires reach the cluster however long the backlog is, so that the keys' queues stay full.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable
+
+from ticketing.client.net.overload import accepted_backlog_ns
+from ticketing.units import SECOND
+
+BATCH = 16
+"""The acquires that start in one iteration, so that they share a write to the leader."""
+BATCH_WHEN_BEHIND = 4
+BEHIND_S = 0.05
+ADMIT_EVERY_S = 0.002
+
+Start = Callable[[float], None]
+"""Passes a request on, and receives the seconds for which it has waited."""
+
+
+class Intake:
+    """The backlog of acquires that have arrived but are not parsed yet."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._backlog: OrderedDict[Start, float] = OrderedDict()
+        self._room = BATCH
+        self._scheduled = False
+        self._admitted_s = 0.0
+
+    def add(self, start: Start) -> None:
+        """Start a request now or in a later iteration."""
+        if self._room and not self._backlog:
+            self._room -= 1
+            start(0.0)
+        else:
+            self._backlog[start] = self._loop.time()
+        if not (self._room or self._scheduled):
+            self._scheduled = True
+            self._loop.call_soon(self._next_batch)
+
+    def drop(self, start: Start) -> None:
+        """Forget the request of a closed connection."""
+        self._backlog.pop(start, None)
+
+    def flush(self) -> None:
+        """Start all requests, so that a stopping gateway answers them."""
+        while self._backlog:
+            self._backlog.popitem(last=False)[0](0.0)
+
+    def refuses(self, delay_s: float, wait_s: float) -> bool:
+        """Return whether an acquire has spent too much of its wait in the backlog."""
+        now = self._loop.time()
+        if (
+            delay_s * SECOND > accepted_backlog_ns(int(wait_s * SECOND))
+            and now < self._admitted_s + ADMIT_EVERY_S
+        ):
+            return True
+        self._admitted_s = now
+        return False
+
+    def _next_batch(self) -> None:
+        backlog, now = self._backlog, self._loop.time()
+        behind = now - next(iter(backlog.values()), now) > BEHIND_S
+        self._room = BATCH_WHEN_BEHIND if behind else BATCH
+        self._scheduled = len(backlog) >= self._room
+        if self._scheduled:
+            self._loop.call_soon(self._next_batch)
+        while self._room and backlog:
+            self._room -= 1
+            start, since_s = backlog.popitem(last=False)
+            start(now - since_s)
