@@ -97,7 +97,10 @@ def _quick_start_for_children() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         # Installed programs have their bytecode. Without it a process takes twice as long.
         patch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)
-        patch.setenv("PYTHONPYCACHEPREFIX", str(Path(tempfile.gettempdir()) / "ticketing-tests-bytecode"))
+        patch.setenv(
+            "PYTHONPYCACHEPREFIX",
+            str(Path(tempfile.gettempdir()) / f"ticketing-tests-bytecode-{os.getuid()}"),
+        )
         # Importing aiohttp parses the system's CA bundle. OpenSSL reads the CA directory only when it needs a root.
         if (roots := ssl.get_default_verify_paths().capath) and any(Path(roots).glob("*.0")):
             patch.setenv("SSL_CERT_FILE", os.devnull)
