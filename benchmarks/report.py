@@ -28,11 +28,18 @@ from benchmarks.systems.processes import PROJECT
 
 MODULES = ("sizing", "queue_failover", "resume", "gateway")
 """Each has a function `figures(quick)`."""
-PARTS = (plan.NETWORK, failover.PART, SPEED, *MODULES)
-ROUNDS = {rush_plan.PEERS: 2, plan.NETWORK: 2, failover.PART: 3, SPEED: 2}
-"""The other parts run once, so that the whole report takes less than a quarter of an hour."""
+PARTS = (*rush_plan.PARTS, plan.NETWORK, failover.PART, SPEED, *MODULES)
+ROUNDS = {
+    rush_plan.PEERS: 2,
+    rush_plan.CLIENTS: 2,
+    rush_plan.CRASH: 2,
+    plan.NETWORK: 2,
+    failover.PART: 3,
+    SPEED: 2,
+}
+"""The other parts run once, so that the whole report takes about a quarter of an hour."""
 SECONDS, QUICK_S = 3.0, 0.5
-PART_S = 420.0
+PART_S = 600.0
 CLEAN_UP_S = 10.0
 
 

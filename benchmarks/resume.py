@@ -93,9 +93,8 @@ def measure(cluster: Serving, count: int, trials: int) -> Iterator[Figure]:
 
 def figures(quick: bool) -> Iterator[Figure]:
     logging.disable(logging.WARNING)  # The broker reports each attempt to reach a stopped node.
-    for count, trials in [(1_000, 1)] if quick else [(100_000, 1), (LOCKS, 1)]:
-        with serving() as cluster:
-            yield from measure(cluster, count, trials)
+    with serving() as cluster:
+        yield from measure(cluster, 1_000 if quick else LOCKS, trials=1)
 
 
 if __name__ == "__main__":
