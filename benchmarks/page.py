@@ -247,6 +247,7 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     "sizing": lambda results: figures(results, "sizing"),
     SPEED: partial(throughput, part=SPEED),
     **rush.BY_PART,
+    "rush-cpu": rush.cpu,
     "rush-side-effects": rush.side_effects,
     "chart": partial(chart.link, path=str(chart.FILE.relative_to("docs"))),
     "headline-chart": partial(chart.link, path=str(chart.FILE)),

@@ -66,6 +66,23 @@ def clients(results: Results) -> str:
     return markdown(["Client", "Calm sales/s", "Buyers/s", *titles, "Unused grants, %"], rows)
 
 
+def cpu(results: Results) -> str:
+    """Try-acquires leave no queue behind, so all their CPU time falls into the rush itself."""
+    runs = grouped(results, plan.CLIENTS, "client", "wait_s")
+    warm_up_s, cores = plan.Load(0, 0).warm_up_s, "{:.2f}".format
+    rows = [
+        [
+            client.title,
+            with_range([run["client_cpu_us"] for run in rush]),
+            with_range([run["client_cpu_us"] * run["rate"] / 1e6 for run in rush], cores),
+            with_range([run["server_cpu_s"] / (warm_up_s + run["seconds"]) for run in rush], cores),
+        ]
+        for client in plan.ALL_CLIENTS
+        if (rush := runs.get((client.name, 0)))
+    ]
+    return markdown(["Client", "CPU per buyer, µs", "Cores for the buyers", "Cores for the nodes"], rows)
+
+
 def free_keys(results: Results) -> str:
     rows = []
     for runs in grouped(results, plan.FREE_KEYS, "round").values():
