@@ -243,7 +243,9 @@ export class Session {
     const match = this.#table.match(answer, time);
     this.#overdueAt = undefined;
     const recent = this.#freezesSurvived === freezes.count;
-    if (recent && provesMajority(answer, match.to === "acquire" && !match.caller.isTry)) this.#servedAt = time;
+    if (recent && provesMajority(answer, match.to === "acquire" && !match.caller.isTry)) {
+      this.#servedAt = time;
+    }
     if (answer.type === "notLeader") {
       this.#servedAt = -Infinity;
       this.events.notLeader(this);
