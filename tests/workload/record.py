@@ -243,14 +243,10 @@ class ClientRecords:
         self._count(f"{call.method}: {line.kind}")
         request = call.request
         request.answered_ns = line.at
-        if (
-            line.kind == "busy"
-            and request.wait
-            and line.at - request.sent_ns >= request.wait * S + OVERDUE_NS
-        ):
-            request.answer = (
-                LOST  # The leader sent no `B`. It read the request late, and the library cancelled it.
-            )
+        overdue = request.wait and line.at - request.sent_ns >= request.wait * S + OVERDUE_NS
+        if line.kind == "busy" and overdue:
+            # The leader sent no `B`. It read the request late, and the library cancelled it.
+            request.answer = LOST
         elif line.kind in NOT_ACQUIRED:
             request.answer = NOT_ACQUIRED[line.kind]
         else:

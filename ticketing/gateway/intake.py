@@ -21,7 +21,9 @@ BATCH = 16
 """The acquires that start in one iteration, so that they share a write to the leader."""
 BATCH_WHEN_BEHIND = 4
 BEHIND_S = 0.05
+"""The gateway is behind when its oldest acquire has waited this long. Smaller batches then favour the holders."""
 ADMIT_EVERY_S = 0.002
+"""One acquire is admitted this often, however late it is (invariant 3)."""
 
 Start = Callable[[float], None]
 """Passes a request on, and receives the seconds for which it has waited."""

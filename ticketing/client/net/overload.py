@@ -36,7 +36,7 @@ BURST = 32
 
 
 def accepted_backlog_ns(wait_ns: int) -> int:
-    """Return the longest delay before its request is sent that a new call with this wait accepts."""
+    """Return how long a call with this wait may stay in a backlog. Beyond that, it is refused as `busy`."""
     return max(wait_ns // 4, BACKLOG_MIN_NS) if wait_ns else BACKLOG_TRY_NS
 
 
@@ -92,7 +92,8 @@ class Overload:
     def waited_in_a_rush(self, request: Acquire) -> None:
         """Ration a key whose grant took half of the wait, before its queue turns into a crowd of timeouts.
 
-        A ration refuses only callers who come at over twice the rate of grants, and they would need over twice as long.
+        A ration refuses callers only if they arrive over twice as fast as the key is granted. At that rate, a new
+        caller would wait over twice as long as this one did, and so would time out.
         """
         if 2 * request.waited_ms * MS >= request.wait_ns >= WAIT_MIN_NS:
             self._ration(request, request.read_ns)
