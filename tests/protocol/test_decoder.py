@@ -39,6 +39,7 @@ def requests(key: st.SearchStrategy[bytes]) -> st.SearchStrategy[bytes]:
         st.builds(frames.encode_cancel, cancellable, key),
         st.builds(frames.encode_extend, owners, leases, key),
         st.builds(frames.encode_hello, st.binary(max_size=70).map(lambda text: text.replace(b"\n", b""))),
+        st.just(frames.encode_reads_queue_full()),
         st.just(frames.KEEPALIVE),
     )
 
@@ -50,6 +51,7 @@ def replies(key: st.SearchStrategy[bytes]) -> st.SearchStrategy[bytes]:
         st.builds(frames.encode_granted_waited, tokens, owners, st.integers(0, 2**32 - 1), key),
         st.builds(frames.encode_timeout, owners, key),
         st.builds(frames.encode_busy, owners, key),
+        st.builds(frames.encode_queue_full, owners, key),
         st.builds(frames.encode_not_leading, owners, key),
         st.builds(frames.encode_released, owners, key),
         st.builds(frames.encode_not_held, owners, key),
@@ -118,7 +120,7 @@ def test_replies_do_not_depend_on_chunking(data: bytes, lengths: list[int]) -> N
 @given(st.binary(max_size=300), st.sampled_from([RequestDecoder, ReplyDecoder]))
 @settings(max_examples=200, deadline=None)
 def test_any_bytes_behind_any_opcode_are_decoded_or_refused(data: bytes, decoder_type: Decoder) -> None:
-    for opcode in b"AQRCXHGTBVNLME\n\x00":
+    for opcode in b"AQRCXHFGTBVNLME\n\x00":
         decode(decoder_type, [bytes([opcode]) + data])
 
 
@@ -134,6 +136,8 @@ def test_what_was_decoded_encodes_to_the_same_bytes(sent: list[bytes]) -> None:
             again.append(frames.encode_extend(ident, lease, key))
         elif opcode == frames.HELLO:
             again.append(frames.encode_hello(key))
+        elif opcode == frames.READS_QUEUE_FULL:
+            again.append(b"F\n")
         else:
             again.append(struct.pack(">BQ", opcode, ident) + key + b"\n")
     expected = [frame for frame in sent if frame != b"\n"]

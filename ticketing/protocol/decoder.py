@@ -100,6 +100,7 @@ _REPLY_SIZES: Final = _sizes(
         frames.UNSUPPORTED: _ID_SIZE,
         frames.DENIED: _ID_SIZE,
         frames.BUSY: _ID_SIZE,
+        frames.QUEUE_FULL: _ID_SIZE,
         frames.NOT_LEADING: _ID_SIZE,
         RELEASED: _ID_SIZE,
         NOT_HELD: _ID_SIZE,
@@ -111,7 +112,7 @@ _REPLY_SIZES: Final = _sizes(
 _ECHOES_TOKEN: Final = bytes([RELEASED, NOT_HELD, frames.EXTENDED, frames.DENIED])
 
 # Maximum text length by opcode, for frames whose text is not a single key.
-_REQUEST_TEXTS = {HELLO: HELLO_BYTES_MAX, frames.W: _W_TEXT_MAX}
+_REQUEST_TEXTS = {HELLO: HELLO_BYTES_MAX, frames.W: _W_TEXT_MAX, frames.READS_QUEUE_FULL: 0}
 _REPLY_TEXTS = {
     LEADER: ADDRESS_BYTES_MAX,
     MOVED: ADDRESS_BYTES_MAX,
@@ -195,7 +196,7 @@ class RequestDecoder(_Decoder):
             elif opcode == NEWLINE:
                 position += 1
             else:
-                end = _read_w_or_hello(data, position, requests)
+                end = _read_text_request(data, position, requests)
                 if end < 0:
                     break
                 position = end + 1
@@ -291,8 +292,8 @@ class ReplyDecoder(_Decoder):
             self.problem, self.detail = MALFORMED, problem or "a grant whose token is out of range"
 
 
-def _read_w_or_hello(data: bytes, position: int, requests: list[Request]) -> int:
-    """Append a complete, valid `W` or `H` and return the position of its newline. Otherwise return -1."""
+def _read_text_request(data: bytes, position: int, requests: list[Request]) -> int:
+    """Append a complete, valid `W`, `H` or `F` and return the position of its newline. Otherwise return -1."""
     opcode = data[position]
     if opcode == frames.W:
         start = position + _W_SIZE
@@ -302,7 +303,7 @@ def _read_w_or_hello(data: bytes, position: int, requests: list[Request]) -> int
         _, wait, lease, owner = _unpack_acquire(data, position)
         requests.append((opcode, wait, lease, owner, data[position + _ACQUIRE_SIZE : end]))
         return end
-    end = data.find(b"\n", position, position + HELLO_BYTES_MAX + 2) if opcode == HELLO else -1
+    end = data.find(b"\n", position, position + _REQUEST_TEXTS[opcode] + 2) if opcode in _REQUEST_TEXTS else -1
     if end >= 0:
         requests.append((opcode, 0, 0, 0, data[position + 1 : end]))
     return end

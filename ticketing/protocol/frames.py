@@ -28,6 +28,8 @@ INSPECT: Final = 0x49
 """`I`: ask who holds a key, at once or when that changes."""
 HELLO: Final = 0x48
 """`H`: the client's name, for operators."""
+READS_QUEUE_FULL: Final = 0x46
+"""`F`: the client understands the reply QUEUE_FULL."""
 
 # Server to client.
 GRANTED: Final = 0x41
@@ -40,6 +42,8 @@ UNSUPPORTED: Final = 0x55
 DENIED: Final = 0x44
 TIMEOUT: Final = 0x54
 BUSY: Final = 0x42
+QUEUE_FULL: Final = 0x46
+"""`F`: replaces BUSY for a newcomer whom the key's queue cannot reach in time."""
 NOT_LEADING: Final = 0x56
 RELEASED: Final = 0x52
 NOT_HELD: Final = 0x4E
@@ -84,7 +88,7 @@ ERROR_REASONS = (
 """Every reason that the server sends in an `E` frame."""
 
 ID_HEADER = Struct(">BQ")
-"""Opcode and one u64: `R C` from the client; `T B V K U D R N X` from the server."""
+"""Opcode and one u64: `R C` from the client; `T B F V K U D R N X` from the server."""
 ACQUIRE_HEADER = Struct(">BHHQ")
 EXTEND_HEADER = Struct(">BQH")
 GRANTED_HEADER = Struct(">BQQ")
@@ -237,6 +241,11 @@ def encode_hello(text: bytes) -> bytes:
     return b"H%b\n" % text
 
 
+def encode_reads_queue_full() -> bytes:
+    """Encode the request `F`, which needs a `+f` server and has no reply."""
+    return b"F\n"
+
+
 def encode_granted(token: int, owner: int, key: bytes) -> bytes:
     """Encode `A`, the grant for ACQUIRE."""
     return _pack_granted(GRANTED, token, owner) + key + b"\n"
@@ -285,6 +294,11 @@ def encode_timeout(owner: int, key: bytes) -> bytes:
 def encode_busy(owner: int, key: bytes) -> bytes:
     """Encode `B`: refused because of capacity, range or clock safety."""
     return _pack_id(BUSY, owner) + key + b"\n"
+
+
+def encode_queue_full(owner: int, key: bytes) -> bytes:
+    """Encode `F`, for a session that has sent `F`: in a rush, the key's queue is too long for the request's wait."""
+    return _pack_id(QUEUE_FULL, owner) + key + b"\n"
 
 
 def encode_not_leading(owner: int, key: bytes) -> bytes:

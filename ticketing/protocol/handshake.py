@@ -95,6 +95,8 @@ class Banner(NamedTuple):
     """`+i`: the server supports `I`, `S` and notes."""
     exact_waits: bool = False
     """`+m`: a `W` may state its wait in milliseconds."""
+    queue_full: bool = False
+    """`+f`: the server supports the request and the reply `F`."""
 
 
 def parse_domain(text: str) -> tuple[int, int] | None:
@@ -127,6 +129,8 @@ def build_banner(banner: Banner) -> bytes:
         parts.append("+i")
     if banner.exact_waits:
         parts.append("+m")
+    if banner.queue_full:
+        parts.append("+f")
     if banner.standalone:
         parts.append("+s")
     if banner.leaderless:
@@ -170,7 +174,7 @@ def parse_banner(line: bytes) -> Banner:
         name, _, content = field.partition("=")
         if name in known:
             raise BannerError(f"the server's banner states '{name}' twice")
-        if name in ("x", "w", "r", "i", "m", "s", "o", "d", "n"):
+        if name in ("x", "w", "r", "i", "m", "f", "s", "o", "d", "n"):
             known[name] = content
     domain = known.get("d")
     first_token = None
@@ -188,6 +192,7 @@ def parse_banner(line: bytes) -> Banner:
         "leaderless": "o" in known,
         "inspection": "i" in known,
         "exact_waits": "m" in known,
+        "queue_full": "f" in known,
     }
     return Banner(nonce, "x" in known, "s" in known, first_token, domain, address, version, **flags)
 

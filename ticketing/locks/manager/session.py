@@ -20,6 +20,7 @@ class ManagerSession:
         "name",
         "out",
         "queued",
+        "reads_queue_full",
         "releases",
         "rights",
         "source",
@@ -30,6 +31,8 @@ class ManagerSession:
         """The client's address without the port."""
         self.name = ""
         """The name from the client's `H` frame, at most 64 bytes; empty until then."""
+        self.reads_queue_full = False
+        """The client has said that it understands the reply `F`."""
         self.rights = FULL_RIGHTS
         """The rights of the session's client token. A reload may replace them, but never changes their name."""
         self.out: list[bytes] = []

@@ -129,6 +129,7 @@ class Clients:
                 readers=True,
                 inspection=True,
                 exact_waits=True,
+                queue_full=True,
                 standalone=self._settings.standalone,
                 domain=self._domain,
                 node_address=self._address,

@@ -166,7 +166,7 @@ class Requests:
                 version, token = wait, lease
                 manager.inspect(session, ident, key, version, token, now_ns)
             else:
-                session.name = _display_name(key)
+                _introduce(session, op, key)
 
     def _wait_for_disk(self, session: ClientSession, requests: list[Request], read_ns: int) -> None:
         """Defer these requests until one write has finished. Later acquires wait too, which keeps their order."""
@@ -208,8 +208,8 @@ class Requests:
         for request in requests:
             if session.ended:
                 return
-            if request[0] == frames.HELLO:
-                session.name = _display_name(request[4])
+            if request[0] in (frames.HELLO, frames.READS_QUEUE_FULL):
+                _introduce(session, request[0], request[4])
             elif request[0] == frames.W and not request[3]:
                 _sample_clock(session, request[4], now_ns)
             elif self.state is State.NOT_MEMBER:
@@ -253,6 +253,14 @@ class Requests:
         self._sessions.end(
             session, frames.encode_moved(leader) if leader is not None else frames.encode_error("no_leader")
         )
+
+
+def _introduce(session: ClientSession, op: int, text: bytes) -> None:
+    """Record what a client says about itself with `H` or `F`."""
+    if op == frames.HELLO:
+        session.name = _display_name(text)
+    else:
+        session.reads_queue_full = True
 
 
 def _sample_clock(session: ClientSession, tail: bytes, read_ns: int) -> None:
