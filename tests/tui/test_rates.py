@@ -12,11 +12,11 @@ from ticketing.tui.rates import POINTS_MAX, Rates, percentile
 from ticketing.units import MS, SECOND
 
 
-def leader(at_s, granted=0, *, term="1", counts=()):
+def leader(at_s, granted=0, *, term="1", counts=(), **counters):
     waits = {"bounds_ms": [1, 10, 100], "maxima_ms": [1, 10, 100, 200], "counts": counts}
     body = {
         "raft": {"term": term},
-        "counters": {"lock_granted": granted, "lock_timeout": 0},
+        "counters": {"lock_granted": granted, "lock_timeout": 0} | counters,
         "locks": {"waits": waits},
     }
     reply = Reply("node-1", "", body)
@@ -33,6 +33,11 @@ def rates_of(*leaders):
 def test_rate_is_a_difference_and_a_missing_counter_is_unknown():
     rates = rates_of(leader(0, 100), leader(2, 150))
     assert [rates.latest(name) for name in ("grants", "timeouts", "busy", "p99")] == [25, 0, None, None]
+
+
+def test_every_kind_of_refusal_counts():
+    later = leader(1, lock_busy_overload=100, lock_busy_max_held=20, busy_disk=3)
+    assert rates_of(leader(0), later).latest("busy") == 123
 
 
 @pytest.mark.parametrize(

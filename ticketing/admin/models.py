@@ -24,7 +24,7 @@ LOCK_ORDERS = {"queue": "queue", "age": "age", "lease": "lease_left", "key": "ke
 
 HISTORY_KINDS = ("granted", "released", "expired", "revoked")
 HISTORY_AGO_MAX_S = 365 * 86_400
-HOT_ORDERS = ("grants", "wait", "timeouts")
+HOT_ORDERS = ("grants", "wait", "timeouts", "refusals")
 
 NAMED_CREDENTIALS = ("named_tokens", "read_only_tokens")
 """The keys of `ProcessStatus.loaded` that a version without named tokens omits."""
@@ -560,6 +560,7 @@ class HotKey(Model, frozen=True):
     wait_ms: Number = 0
     timeouts: Count = 0
     waiting: Count = 0
+    refusals: Count = 0
 
 
 class HotKeys(Model, frozen=True):

@@ -172,6 +172,8 @@ class LimitsTable(msgspec.Struct, frozen=True, kw_only=True):
     """Queued acquires per key."""
     waiters: Count = _LIMITS.waiters
     """Queued acquires in total."""
+    refuse_in_rush: bool = _LIMITS.refuse_in_rush
+    """In a heavy rush, refuse the callers whom a key's queue cannot reach in time. If false, they time out."""
     keys: Count = _LIMITS.keys
     """Keys in use."""
     sessions: Count = _LIMITS.sessions

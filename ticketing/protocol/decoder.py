@@ -303,7 +303,9 @@ def _read_text_request(data: bytes, position: int, requests: list[Request]) -> i
         _, wait, lease, owner = _unpack_acquire(data, position)
         requests.append((opcode, wait, lease, owner, data[position + _ACQUIRE_SIZE : end]))
         return end
-    end = data.find(b"\n", position, position + _REQUEST_TEXTS[opcode] + 2) if opcode in _REQUEST_TEXTS else -1
+    end = (
+        data.find(b"\n", position, position + _REQUEST_TEXTS[opcode] + 2) if opcode in _REQUEST_TEXTS else -1
+    )
     if end >= 0:
         requests.append((opcode, 0, 0, 0, data[position + 1 : end]))
     return end

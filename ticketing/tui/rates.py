@@ -20,10 +20,9 @@ _COUNTERS = {
     "handovers": ("lock_handed_over",),
     "timeouts": ("lock_timeout",),
     "expiries": ("lock_expired",),
-    "busy": tuple(
-        f"lock_busy_{reason}" for reason in ("range", "clock", "session", "key", "waiters", "keys")
-    ),
+    "busy": ("lock_busy_", "busy_"),
 }
+"""The prefixes of the counters that make up each rate."""
 SERIES = (*_COUNTERS, "p50", "p99", "waiting")
 
 
@@ -72,8 +71,8 @@ class Rates:
     def _measure(self, leader: NodeView) -> dict[str, float | None]:
         window, status = self._window, leader.status
         point: dict[str, float | None] = {"waiting": status.locks.waiting}
-        for name, counters in _COUNTERS.items():
-            if window and (known := status.counters.keys() & counters):
+        for name, prefixes in _COUNTERS.items():
+            if window and (known := [key for key in status.counters if key.startswith(prefixes)]):
                 added = sum(status.counters[key] - window[-1].status.counters.get(key, 0) for key in known)
                 point[name] = max(0, added) * SECOND / (leader.status_ns - window[-1].status_ns)
         window.append(leader)

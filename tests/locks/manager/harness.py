@@ -28,6 +28,7 @@ NAMES = {
     frames.UNSUPPORTED: "U",
     frames.TIMEOUT: "T",
     frames.BUSY: "B",
+    frames.QUEUE_FULL: "F",
     frames.NOT_LEADING: "V",
     frames.RELEASED: "R",
     frames.NOT_HELD: "N",

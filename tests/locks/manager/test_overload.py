@@ -1,12 +1,11 @@
-"""A caller that gives up costs one reply, and a leader that is behind refuses early."""
+"""A caller that gives up costs one reply."""
 
 from random import Random
 
 import pytest
 
-from tests.locks.manager.harness import MS, Client
-from tests.locks.manager.steps import replies, take
-from ticketing.locks.manager.admission.overload import CROWDED
+from tests.locks.manager.harness import MS
+from tests.locks.manager.steps import replies
 
 
 @pytest.mark.parametrize("keys", [b"k", b"j k"])
@@ -60,31 +59,3 @@ def test_timeout_waits_for_a_majority(harness, client, reply):
         harness.lock_manager.step_down(harness.now)
         assert harness.lock_manager.stranded == []
     assert harness.take_replies(client) == [reply]
-
-
-def run_iterations(harness, count, acquires):
-    crowd = Client("crowd")
-    for _ in range(count):
-        for owner in range(acquires):
-            harness.want(crowd, 100 + owner, b"hot", wait=0)
-        harness.wait(0.04)
-        harness.lock_manager.overload.begin_iteration(harness.now)
-
-
-@pytest.mark.parametrize(
-    ("crowded", "calm", "asked", "reply"),
-    [
-        pytest.param(10, 0, {"wait": 1, "delay_ms": 300}, "B2", id="late"),
-        pytest.param(10, 0, {"wait": 1, "delay_ms": 200}, "G2", id="in time"),
-        pytest.param(10, 0, {"wait": 5, "delay_ms": 300}, "G2", id="patient"),
-        pytest.param(10, 0, {"wait": 1, "delay_ms": 300, "age_ms": 5}, "G2", id="returning waiter"),
-        pytest.param(2, 0, {"wait": 1, "delay_ms": 9_000}, "G2", id="short burst, stopped client clock"),
-        pytest.param(10, 2, {"wait": 1, "delay_ms": 300}, "G2", id="caught up"),
-    ],
-)
-def test_leader_that_is_behind_refuses_only_late_requests(harness, client, crowded, calm, asked, reply):
-    take(harness, client, 1, b"clock-sample", age_ms=1)
-    run_iterations(harness, crowded, CROWDED)
-    run_iterations(harness, calm, 1)
-    harness.want(client, 2, **asked)
-    assert replies(harness, client) == [reply]

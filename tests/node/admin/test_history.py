@@ -227,6 +227,7 @@ def test_hot_keys_rank_by_grants_waits_and_timeouts_and_then_cool_down(cluster):
     acquire(cluster, client, b"stuck", lease=200)
     for wait in (0, 0, 1):
         cluster.request(client, frames.encode_q(wait, 9, next(OWNERS), b"stuck"), b"T")
+    cluster.request(client, frames.encode_q(999, 9, next(OWNERS), b"refusing"), b"B")
 
     def hottest(order):
         return leader.up.history.hot(order, b"", 1, None)["keys"]
@@ -236,6 +237,7 @@ def test_hot_keys_rank_by_grants_waits_and_timeouts_and_then_cool_down(cluster):
     assert [(row["key"], row["timeouts"], row["wait_ms"]) for row in hottest("timeouts")] == [
         ("stuck", 3, 1_000)
     ]
+    assert [(row["key"], row["refusals"]) for row in hottest("refusals")] == [("refusing", 1)]
     cluster.world.run(61 * SECOND)
     assert hottest("grants") == []
 

@@ -10,6 +10,7 @@ from ticketing.locks.manager.pauses import Pauses
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.quotas import HeldQuotas
 from ticketing.locks.manager.replies import Replies
+from ticketing.locks.manager.rush import Rush
 from ticketing.locks.manager.session import NO_SESSION
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.record import LockRecord
@@ -37,6 +38,7 @@ class QueueFronts:
         quotas: HeldQuotas,
         replies: Replies,
         barriers: BarrierQueue,
+        rush: Rush,
     ) -> None:
         self._pauses = pauses
         self._waiters = waiters
@@ -44,6 +46,7 @@ class QueueFronts:
         self._quotas = quotas
         self._replies = replies
         self._barriers = barriers
+        self._rush = rush
         self._skips_left = SKIPS_PER_SLICE
 
     def begin_slice(self) -> None:
@@ -117,6 +120,7 @@ class QueueFronts:
 
     def wait_over(self, waiter: Waiter, now_ns: int) -> ActiveKey:
         """Time a waiter out. After the longest wait it may ask again, so keys at whose front it stood pause for it."""
+        self._rush.gave_up(waiter, now_ns)
         if waiter.op == frames.W and waiter.wait_ms > (WAIT_MAX - 1) * 1000 and not waiter.session.ended:
             for each in waiter.entries:
                 if each.ahead is None and each.state is not None:

@@ -31,6 +31,7 @@ from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.quotas import HeldQuotas
 from ticketing.locks.manager.replies import Replies
 from ticketing.locks.manager.resend import Resends
+from ticketing.locks.manager.rush import Rush
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.manager.wait_queue import WaitQueues
@@ -55,6 +56,7 @@ class KeyCommands:
         groups: GroupGrants,
         quotas: HeldQuotas,
         ends: Ends,
+        rush: Rush,
         stats: LockStats,
     ) -> None:
         self._held = table.held
@@ -68,6 +70,7 @@ class KeyCommands:
         self._groups = groups
         self._quotas = quotas
         self._ends = ends
+        self._rush = rush
         self._stats = stats
 
     def has_budget(self) -> bool:
@@ -101,6 +104,8 @@ class KeyCommands:
             self._replies.busy(waiter, key, "busy_keys")
         elif not groups.propose(waiter, group):
             return False
+        elif self._rush.crowds:
+            self._rush.granted(waiter)
         self._waiters.remove(waiter)
         return True
 
@@ -193,6 +198,8 @@ class KeyCommands:
         state.in_flight = FREEING if waiter is None else GRANTING
         state.grantee = waiter
         if waiter is not None and waiter.owner_id in self._waiters.by_owner:
+            if self._rush.crowds:
+                self._rush.granted(waiter)
             self._set_grantee(state, waiter)
         if state.deferred_in is not None:
             self._keys.defer(state, None)

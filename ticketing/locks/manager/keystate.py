@@ -9,6 +9,7 @@ from typing import Final
 from ticketing.locks.commands import Revoke
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.token_names import owner_id_of
+from ticketing.protocol.fields import WAIT_MAX
 from ticketing.units import MS, NEVER_NS
 
 SERIAL_BITS: Final = 48
@@ -113,6 +114,11 @@ class Waiter:
     def due_ns(self) -> int:
         """When the wait ends. Storing it would take 64 bytes per waiter."""
         return self.read_ns + self.wait_ms * MS if self.wait_ms else NEVER_NS
+
+    @property
+    def has_limited_wait(self) -> bool:
+        """Whether the caller queues, but not for ever. One without a limit asks for the longest wait."""
+        return 0 < self.wait_ms <= (WAIT_MAX - 1) * 1000
 
     @property
     def limit(self) -> int:

@@ -12,7 +12,6 @@ from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.admission.classify import Admission
 from ticketing.locks.manager.admission.group import GroupAdmission
 from ticketing.locks.manager.admission.limits import ManagerLimits, QueueLimits
-from ticketing.locks.manager.admission.overload import Overload
 from ticketing.locks.manager.admission.plain import ContendedAdmission, FreeKeyAdmission
 from ticketing.locks.manager.admission.refusals import Refusals
 from ticketing.locks.manager.admission.repeats import Repeats
@@ -49,6 +48,7 @@ from ticketing.locks.manager.quotas import HeldQuotas
 from ticketing.locks.manager.replies import Replies, grants_in
 from ticketing.locks.manager.resend import Resends
 from ticketing.locks.manager.rule import GrantRule
+from ticketing.locks.manager.rush import Rush
 from ticketing.locks.manager.scheduler import KeyScheduler
 from ticketing.locks.manager.session import NO_SESSION, ManagerSession
 from ticketing.locks.manager.stats import LockStats
@@ -99,8 +99,8 @@ class LockManager:
         self.keys = keys = ActiveKeys()
         self.proposals = proposals = ProposalBuffer()
         self.barriers = barriers = BarrierQueue()
-        self.overload = Overload()
         self._waiters = waiters = WaitQueues()
+        self._rush = rush = Rush(waiters, enabled=limits.refuse_in_rush)
         self._replies = replies = Replies(stats, dirty)
         self._resends = resends = Resends(keys, waiters, barriers) if legacy_resend else None
         self._quotas = quotas = HeldQuotas(table.held)
@@ -109,10 +109,10 @@ class LockManager:
         self.groups = groups = GroupGrants(table.held, keys, proposals, quotas, ends, limits.keys)
         self.pauses = pauses = Pauses(keys, waiters, groups)
         self.awaited = AwaitedKeys(keys, waiters, groups, pauses.keys)
-        self._fronts = fronts = QueueFronts(pauses, waiters, proposals, quotas, replies, barriers)
+        self._fronts = fronts = QueueFronts(pauses, waiters, proposals, quotas, replies, barriers, rush)
         self._backlogs = backlogs = Backlogs(table.held, keys, waiters, barriers, replies)
         self._commands = commands = KeyCommands(
-            table, keys, waiters, proposals, backlogs, replies, resends, groups, quotas, ends, stats
+            table, keys, waiters, proposals, backlogs, replies, resends, groups, quotas, ends, rush, stats
         )
         self._passing = Passing(table, waiters)
         rule = GrantRule(pauses, fronts, groups, self._passing)
@@ -120,7 +120,7 @@ class LockManager:
             table.held, keys, fronts, rule, groups, backlogs, commands, resends, pauses, ends
         )
         self._cancellations = Cancellations(waiters, proposals, fronts)
-        queue_limits = QueueLimits(waiters, replies, limits)
+        queue_limits = QueueLimits(waiters, replies, limits, rush)
         tries = TryAcquires(waiters, groups, fronts, scheduler, queue_limits, postponed, replies)
         repeats = Repeats(table.held, keys, waiters, scheduler, commands, resends)
         refusals = Refusals(quotas, repeats, postponed, replies)
@@ -179,7 +179,6 @@ class LockManager:
         assert self._first_token
         waiter = Waiter(session, op, _WAITS_MS[wait] if wait <= WAIT_MAX else 0, lease, owner, read_ns)
         age_ns, valid = 0, True
-        self.overload.acquires += 1
         if op == frames.W:
             keys, limit, first_us, now_us = frames.split_w(key)
             try:
@@ -193,9 +192,6 @@ class LockManager:
                 valid, waiter.wait_ms = options.wait_ms <= waiter.wait_ms, options.wait_ms or waiter.wait_ms
             if first_us < now_us and wait:
                 age_ns = session.age_ns(first_us, now_us, read_ns)
-            elif self.overload.behind_since_ns and self.overload.is_late(waiter, now_us):
-                self._replies.busy(waiter, key, "busy_overload")
-                return
             if limit or len(keys) > 1:
                 other_limits = options is not None and options.other_limits
                 waiter.group = Group(tuple(keys), limit, other_limits)
@@ -238,7 +234,7 @@ class LockManager:
         assert LEASE_MIN <= lease <= LEASE_MAX, "the decoder checks this"
         self._submit(Request(EXTEND, session, token, key, lease), now_ns)
 
-    def cancel(self, session: ManagerSession, owner: int, key: bytes, _now_ns: int) -> None:
+    def cancel(self, session: ManagerSession, owner: int, key: bytes, now_ns: int) -> None:
         """Handle `C`: dequeue the owner's request or release its grant, and refuse any late copy of it.
 
         A request that is only queued, and is cancelled on its own session, needs no log entry: frames of one
@@ -252,6 +248,7 @@ class LockManager:
             self._replies.timeout(postponed.waiter, postponed.key, "cancelled_waiting")
         waiter = self._waiters.by_owner.get(request.owner_id)
         if isinstance(waiter, Waiter) and self._is_only_queued(waiter, request):
+            self._rush.gave_up(waiter, now_ns)
             self.keys.drop_if_idle(self._waiters.remove(waiter))
             self._replies.result(request, succeeded=True)
         else:

@@ -34,7 +34,7 @@ COUNTERS = (
     "busy_key",
     "busy_waiters",
     "busy_keys",
-    "busy_overload",
+    "busy_overload",  # a rush
     "busy_max_held",
     "busy_max_waiting",
     "dropped",  # the session ended while the request waited
@@ -86,7 +86,8 @@ class LockStats:
         """Acquires refused by `max_held` or `max_waiting`, by token name."""
         self.key_wait_ns: dict[bytes, int] = {}
         self.key_timeouts: dict[bytes, int] = {}
-        """The waiting time and the timeouts of each key since the node's housekeeping last emptied them."""
+        self.key_refusals: dict[bytes, int] = {}
+        """The waiting time, timeouts and refusals of each key since the node's housekeeping last emptied them."""
         self.waits = Durations()
         """Time from reading an acquire to proposing its grant."""
         self.holds = Durations()

@@ -130,19 +130,25 @@ class HistoryQueries:
         manager, now_ns = require_leader(self._local, self._leadership).lock_manager, self._shell.elapsed_ns()
         activity = self._activity
         activity.collect(require_member(self._local).state.table, now_ns, leading=True)
-        grants, wait_ns, timeouts = (
-            each.totals() for each in (activity.grants, activity.wait_ns, activity.timeouts)
+        grants, wait_ns, timeouts, refusals = (
+            each.totals()
+            for each in (activity.grants, activity.wait_ns, activity.timeouts, activity.refusals)
         )
-        first = {"grants": grants, "wait": wait_ns, "timeouts": timeouts}[order]
+        first = {"grants": grants, "wait": wait_ns, "timeouts": timeouts, "refusals": refusals}[order]
         keys = (
             key
-            for key in grants | wait_ns | timeouts
+            for key in grants | wait_ns | timeouts | refusals
             if key.startswith(prefix) and (matches is None or matches(key))
         )
         hottest = nlargest(limit, keys, key=lambda key: (first[key], grants[key], wait_ns[key]))
         rows = tuple(
             models.HotKey(
-                key.decode(), grants[key], wait_ns[key] // MS, timeouts[key], manager.waiting_for(key)
+                key.decode(),
+                grants[key],
+                wait_ns[key] // MS,
+                timeouts[key],
+                manager.waiting_for(key),
+                refusals[key],
             )
             for key in hottest
         )

@@ -85,6 +85,7 @@ class ServingLeader:
             waiters_per_key=settings.limits.waiters_per_key,
             waiters=settings.limits.waiters,
             keys=settings.limits.keys,
+            refuse_in_rush=settings.limits.refuse_in_rush,
         )
         self.lock_manager = LockManager(
             member.state.table, limits, legacy_resend=settings.legacy_resend, stats=stats, dirty=dirty
@@ -105,7 +106,6 @@ class ServingLeader:
         """Set the proposal budget and the gate for this iteration. Grants need agreeing clocks and reserved tokens."""
         if self._slack <= 0:
             self.update_budget()
-        self.lock_manager.overload.begin_iteration(now_ns)
         self.lock_manager.proposals.wall_ms = wall_ns // MS
         is_open = self._standalone or gate_open(self._clock, self.raft, now_ns, wall_ns)
         if self._table.next_token >= self._records.stored_mark or self.token_raise.pending:

@@ -131,11 +131,11 @@ class KeyScreen(_DetailScreen):
 
 
 class HotScreen(_DetailScreen):
-    """The keys with the most grants, waiting time or timeouts, whether or not they are held now."""
+    """The keys with the most grants, waiting time, timeouts or refusals, whether or not they are held now."""
 
     AUTO_FOCUS = "#hot"
     BINDINGS: ClassVar[list[BindingType]] = [
-        Binding("s", "next_order", "Sort", tooltip="Sort by grants, waiting time or timeouts")
+        Binding("s", "next_order", "Sort", tooltip="Sort by grants, waiting time, timeouts or refusals")
     ]
 
     def compose(self) -> ComposeResult:

@@ -45,6 +45,7 @@ HOT_COLUMNS = (
     Column("PER S", 7, rank=2, right=True),
     Column("WAITED", 8, right=True),
     Column("TIMEOUTS", 9, right=True),
+    Column("REFUSED", 8, right=True),
     Column("WAITERS", 8, rank=1, right=True),
 )
 CLIENT_COLUMNS = (
@@ -54,7 +55,7 @@ CLIENT_COLUMNS = (
     Column("LOCKS", 7, right=True),
     Column("WAITERS", 7, right=True),
 )
-HOT_TITLES = {"grants": "GRANTS", "wait": "WAITED", "timeouts": "TIMEOUTS"}
+HOT_TITLES = {"grants": "GRANTS", "wait": "WAITED", "timeouts": "TIMEOUTS", "refusals": "REFUSED"}
 """The column of each order of the hottest keys."""
 ORDERS = {
     "queue": ("waiters", "WAITERS", False),
@@ -144,6 +145,7 @@ def hot_row(glyphs: Glyphs, window_s: float, hot: HotKey, width: int) -> Line:
         Cell(f"{hot.grants / max(1, window_s):,.1f}"),
         Cell(duration(hot.wait_ms)),
         Cell(count(hot.timeouts), Tone.WARN if hot.timeouts else Tone.DIM),
+        Cell(count(hot.refusals), Tone.WARN if hot.refusals else Tone.DIM),
         Cell(count(hot.waiting), Tone.NAME if hot.waiting else Tone.DIM),
     ]
     return row_line(HOT_COLUMNS, cells, width, glyphs)

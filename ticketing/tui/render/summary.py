@@ -18,8 +18,8 @@ _RATE_LABELS = {
     "grants": "grants/s",
     "p99": "wait p50/p99",
     "timeouts": "timeouts/s",
-    "expiries": "expiries/s",
     "busy": "rejected/s",
+    "expiries": "expiries/s",
     "waiting": "waiters",
 }
 """In order of importance, because a small screen drops the last ones."""

@@ -69,7 +69,7 @@ def list_locks(
         str,
         typer.Option(
             metavar="TOTAL",
-            help="For --sort hot: grants, wait or timeouts.",
+            help="For --sort hot: grants, wait, timeouts or refusals.",
             autocompletion=choices(*HOT_ORDERS),
         ),
     ] = HOT_ORDERS[0],
@@ -148,10 +148,17 @@ def _show_list(listing: Listing, order: str, holder: str) -> Lines:
 def _show_hot(found: dict[str, Any]) -> Lines:
     hot = parse(HotKeys, found)
     rows = [
-        (display_key(one.key), str(one.grants), seconds(one.wait_ms), str(one.timeouts), str(one.waiting))
+        (
+            display_key(one.key),
+            str(one.grants),
+            seconds(one.wait_ms),
+            str(one.timeouts),
+            str(one.waiting),
+            str(one.refusals),
+        )
         for one in hot.keys
     ]
     if rows:
-        yield from table(("KEY", "GRANTS", "WAITED", "TIMEOUTS", "WAITERS"), rows)
+        yield from table(("KEY", "GRANTS", "WAITED", "TIMEOUTS", "WAITERS", "REFUSED"), rows)
     window = f"the last {hot.window_s:.0f} s"
     yield Note(f"totals of {window}; a grant counts when it ends" if rows else f"no key was used in {window}")

@@ -50,7 +50,7 @@ class GroupAdmission:
             self._refusals.unsupported(waiter, key)
             return
         states = [keys.activate(each, free=each not in self._held) for each in group.keys]
-        full = self._limits.enforce_capacity(waiter, key, max(state.waiting for state in states), len(states))
+        full = self._limits.enforce_capacity(waiter, states, max(state.waiting for state in states), age_ns)
         # Waiting for what is already held takes no further key.
         held = all(each in self._held or groups.is_full(each, group.limit) for each in group.keys)
         if full or (groups.keys_left() < 0 and not held):
