@@ -10,8 +10,11 @@ from contextlib import closing, contextmanager, suppress
 
 from aiohttp import web
 
-from ticketing import LockTimeout, Ticket, TicketBroker, TicketError
+from ticketing import LeaseLost, LockTimeout, ServerBusy, Ticket, TicketBroker, TicketError
 from ticketing.fencing import StaleTokenError, advance_marks, create_marks
+
+LEASE_S = 5
+"""How long a lost copy of the service blocks its seats. The broker extends the lease while a sale runs."""
 
 
 class Sales:
@@ -48,16 +51,37 @@ async def authorize_payment() -> None:
     await asyncio.sleep(0.05)
 
 
+async def pay_while_held(ticket: Ticket) -> None:
+    """Authorize the payment. If the lease is lost first, cancel the payment and raise `LeaseLost`."""
+    # `cancel_on_loss` could also strike while a thread records the sale, which would hide the outcome.
+    if not ticket.lost:
+        payment, loss = asyncio.create_task(authorize_payment()), asyncio.ensure_future(ticket.lost)
+        try:
+            await asyncio.wait([payment, loss], return_when=asyncio.FIRST_COMPLETED)
+            if payment.done():
+                return payment.result()
+        finally:
+            payment.cancel()
+            loss.cancel()
+    raise LeaseLost("nothing was booked, because the lock on the seats was lost; repeat the request")
+
+
 async def book(broker: TicketBroker, sales: Sales, seats: list[int], customer: str) -> dict[int, str]:
     """Sell all the seats unless one is sold, and return their owners. Repeating a call is safe."""
-    # Seats want wait=0. A waiting set reserves its free seats too, and so does each set that waits behind it, so one
-    # slow payment could block a whole row.
-    async with broker.lock_all([f"seat/{seat}" for seat in seats], wait=0, lease=10) as ticket:
-        if owners := await asyncio.to_thread(sales.owners, ticket, seats):
-            return owners
-        await authorize_payment()
-        await asyncio.to_thread(sales.sell, ticket, seats, customer)
-        return dict.fromkeys(seats, customer)
+    owners: dict[int, str] = {}
+    try:
+        # Seats want wait=0. A waiting set reserves its free seats too, and so does each set that waits behind it, so
+        # one slow payment could block a whole row.
+        async with broker.lock_all([f"seat/{seat}" for seat in seats], wait=0, lease=LEASE_S) as ticket:
+            owners = await asyncio.to_thread(sales.owners, ticket, seats)
+            if not owners:
+                await pay_while_held(ticket)
+                await asyncio.to_thread(sales.sell, ticket, seats, customer)
+                owners = dict.fromkeys(seats, customer)
+    except TicketError:
+        if not owners:  # A recorded sale stands, even if the release failed.
+            raise
+    return owners
 
 
 async def serve(database: str, port: int) -> None:
@@ -72,8 +96,8 @@ async def serve(database: str, port: int) -> None:
         except (TicketError, StaleTokenError) as error:
             if isinstance(error, LockTimeout) and not error.unavailable:
                 return web.json_response({"error": "one of these seats is being booked"}, status=423)
-            # The sale may have committed before the error. A repeated request finds out.
-            return web.json_response({"error": str(error)}, status=503, headers={"Retry-After": "1"})
+            status = 429 if isinstance(error, ServerBusy) and not error.unavailable else 503
+            return web.json_response({"error": str(error)}, status=status, headers={"Retry-After": "1"})
         return web.json_response(
             {"owners": owners}, status=200 if owners == dict.fromkeys(seats, customer) else 409
         )

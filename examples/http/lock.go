@@ -4,9 +4,11 @@ package main
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"log"
+	"math/rand"
 	"net/http"
 	"os"
 	"time"
@@ -20,6 +22,8 @@ type Grant struct {
 }
 
 var client = http.Client{Timeout: 25 * time.Second} // the wait plus 15 s
+
+var errBusy = errors.New("the request was refused as busy")
 
 func call(operation string, body, reply any) error {
 	data, err := json.Marshal(body)
@@ -39,6 +43,9 @@ func call(operation string, body, reply any) error {
 	defer response.Body.Close()
 	if response.StatusCode != http.StatusOK {
 		problem, _ := io.ReadAll(response.Body)
+		if response.StatusCode == http.StatusTooManyRequests {
+			return fmt.Errorf("%w: %s", errBusy, problem)
+		}
 		return fmt.Errorf("%s: %s", response.Status, problem)
 	}
 	return json.NewDecoder(response.Body).Decode(reply)
@@ -46,14 +53,23 @@ func call(operation string, body, reply any) error {
 
 func main() {
 	var grant Grant
-	sent := time.Now()
-	if err := call("acquire", map[string]any{"key": "stock/42", "wait": 10, "lease": 30}, &grant); err != nil {
-		log.Fatal(err)
+	var sent time.Time
+	for retries := 3; ; retries-- {
+		sent = time.Now()
+		err := call("acquire", map[string]any{"key": "stock/42", "wait": 10, "lease": 30}, &grant)
+		if err == nil {
+			break
+		}
+		if !errors.Is(err, errBusy) || retries == 0 {
+			log.Fatal(err)
+		}
+		// Nothing was granted. A random pause keeps the refused callers from returning together.
+		time.Sleep(time.Duration(1000+rand.Intn(1000)) * time.Millisecond)
 	}
 	// Pass grant.Token to the database with every write, and finish before the deadline.
 	deadline := sent.Add(time.Duration(grant.ValidMs) * time.Millisecond)
 	fmt.Printf("token %s, %d s left\n", grant.Token, time.Until(deadline)/time.Second)
 	if err := call("release", grant, &struct{}{}); err != nil {
-		log.Fatal(err)
+		log.Print(err) // Finished work stands, and the key is free when its lease ends.
 	}
 }

@@ -2,7 +2,7 @@
 // This is for runtimes that have only `fetch`. Node programs should use the library: docs/guides/typescript.md.
 const { GATEWAY_URL, CLIENT_TOKEN } = process.env;
 
-async function call(operation, body) {
+async function call(operation, body, retries = 3) {
   const response = await fetch(`${GATEWAY_URL}/v1/${operation}`, {
     method: "POST",
     headers: { Authorization: `Bearer ${CLIENT_TOKEN}`, "Content-Type": "application/json" },
@@ -10,6 +10,11 @@ async function call(operation, body) {
     signal: AbortSignal.timeout(((body.wait ?? 0) + 15) * 1000),
   });
   const reply = await response.json();
+  if (reply.code === "busy" && retries > 0) {
+    // The request had no effect. A random pause keeps the refused callers from returning together.
+    await new Promise((resolve) => setTimeout(resolve, 1000 + Math.random() * 1000));
+    return call(operation, body, retries - 1);
+  }
   if (!response.ok) throw new Error(`${reply.code}: ${reply.detail}`);
   return reply;
 }
@@ -21,5 +26,6 @@ try {
   const deadline = sent + grant.valid_ms;
   console.log(`token ${grant.token}, ${Math.floor((deadline - performance.now()) / 1000)} s left`);
 } finally {
-  await call("release", grant);
+  // Finished work stands, even if the release fails. The key is then free when its lease ends.
+  await call("release", grant).catch(console.warn);
 }

@@ -13,6 +13,7 @@ import aiohttp
 import pytest
 
 from examples import seat_booking
+from ticketing import LeaseLost
 from ticketing.cli.local.bench_rush import arrive
 from ticketing.cli.local.cluster import DevCluster
 from ticketing.fencing import StaleTokenError
@@ -141,6 +142,7 @@ async def test_a_holder_that_outlives_its_lease_cannot_sell(tmp_path, monkeypatc
         await done.wait()
 
     monkeypatch.setattr(seat_booking, "authorize_payment", controlled_payment)
+    monkeypatch.setattr(seat_booking, "LEASE_S", 250)  # No extension tells the holder of its loss.
     sales = seat_booking.Sales(tmp_path / "seats.db")
     with TemporaryNode() as node:
         async with asyncio.timeout(60), node.broker() as broker:
@@ -155,3 +157,33 @@ async def test_a_holder_that_outlives_its_lease_cannot_sell(tmp_path, monkeypatc
             current_payment.set()
             assert await current == {17: "current"}
     assert recorded_sales(tmp_path / "seats.db") == [(17, "current")]
+
+
+async def test_a_lost_lease_cancels_the_payment(tmp_path, monkeypatch):
+    cancelled = asyncio.Event()
+
+    async def endless_payment():
+        node.expire("seat/17")
+        try:
+            await asyncio.Event().wait()
+        finally:
+            cancelled.set()
+
+    monkeypatch.setattr(seat_booking, "authorize_payment", endless_payment)
+    with TemporaryNode() as node:
+        async with asyncio.timeout(60), node.broker() as broker:
+            with pytest.raises(LeaseLost):
+                await seat_booking.book(broker, seat_booking.Sales(tmp_path / "seats.db"), [17], "anna")
+            await cancelled.wait()
+    assert recorded_sales(tmp_path / "seats.db") == []
+
+
+async def test_a_recorded_sale_stands_if_the_release_fails(tmp_path):
+    class RevokedAfterTheSale(seat_booking.Sales):
+        def sell(self, *arguments):
+            super().sell(*arguments)
+            node.expire("seat/17")
+
+    with TemporaryNode() as node:
+        sales = RevokedAfterTheSale(tmp_path / "seats.db")
+        assert await seat_booking.book(node.broker(), sales, [17], "anna") == {17: "anna"}

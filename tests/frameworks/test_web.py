@@ -37,6 +37,18 @@ broker = TicketBroker.from_config(on_event=counters)
 async def waiting():
     return counters.waiting
 """
+FAULTS = """
+from ticketing import ServerBusy
+
+real_lock = broker.lock
+
+def faulty_lock(key, **options):
+    if key == "seat/1":
+        raise ServerBusy("refused")
+    return real_lock(key, **options)
+
+broker.lock = faulty_lock
+"""
 DJANGO_PROJECT = """
 import asyncio, pathlib
 from django.conf import settings
@@ -60,8 +72,8 @@ application = get_wsgi_application()
 """
 
 
-def serve_django(apps, options, startup=""):
-    apps.write(booking=examples("frameworks.md", "Django")[0], project=DJANGO_PROJECT + startup)
+def serve_django(apps, options, startup="", source=None):
+    apps.write(booking=source or examples("frameworks.md", "Django")[0], project=DJANGO_PROJECT + startup)
     return apps.serve(f"gunicorn project --bind fd://{{fd}} {options}")
 
 
@@ -85,6 +97,20 @@ def test_an_outage_is_503(tmp_path, framework):
         apps.write(api=examples("frameworks.md", "FastAPI")[0])
         port = apps.serve("uvicorn api:app --fd {fd}") if framework == "FastAPI" else serve_django(apps, "")
         assert post(port, "/seats/12")[0] == 503
+
+
+@pytest.mark.parametrize("framework", ["FastAPI", "Django"])
+def test_busy_is_429_and_a_sale_stands_if_its_release_fails(apps, framework):
+    before, after = examples("frameworks.md", framework)[0].split("# Take the payment")
+    source = (
+        f"{before}assert TicketBroker.from_config().release_sync(ticket.key, ticket.token) #{after}{FAULTS}"
+    )
+    if framework == "FastAPI":
+        apps.write(api=source)
+        port = apps.serve("uvicorn api:app --fd {fd}")
+    else:
+        port = serve_django(apps, "", source=source)
+    assert [post(port, f"/seats/{seat}")[0] for seat in (1, 2)] == [429, 200]
 
 
 def test_fastapi_serves_more_waiters_than_it_has_threads(apps, rival):
