@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import itertools
 import json
+import socket
 from array import array
 from typing import Any
 
@@ -15,7 +16,7 @@ from tests.support.cli_in_process import RunCli
 from tests.support.fake_admin import FakeAdmin
 from ticketing.cli.local.bench_load import Load, Samples, histogram, percentiles, report, run_load
 from ticketing.cli.local.bench_rush import Arrivals, Rush, arrive, run_rush
-from ticketing.client import TicketError
+from ticketing.client import TicketBroker, TicketError
 from ticketing.testing import TemporaryNode
 
 MS = 1_000_000
@@ -180,6 +181,7 @@ def test_a_rush_reports_each_outcome_and_a_generator_that_fell_behind(
         return await run_rush(Stalling(), rush, clock)  # type: ignore[arg-type]
 
     monkeypatch.setattr("ticketing.cli.commands.bench._run", run)
+    monkeypatch.setattr("ticketing.cli.local.bench_rush.backlog", lambda _: len(errors))
     code, out, err = run_cli("bench", "--rate", "10", "--time", "1")
     assert code == 0
     assert out.splitlines()[:6] == [
@@ -191,6 +193,14 @@ def test_a_rush_reports_each_outcome_and_a_generator_that_fell_behind(
         "  failed: denied            1   20.0%",
     ]
     assert "fell behind: of 10 callers, it skipped 5 and started 4 over 50 ms late" in err
+    assert "did not get the planned load: 4 of 5 callers were delayed or refused inside this process" in err
+
+
+async def test_callers_that_the_library_cannot_send_count_as_held_back() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        async with TicketBroker.connect(f"127.0.0.1:{silent.getsockname()[1]}") as broker:
+            stats = await run_rush(broker, Rush(100, 0.5, 1, 0.2, 0), itertools.count(0, 10 * MS).__next__)
+    assert stats["arrivals"]["held_back"] > 0 == stats["pairs"]
 
 
 @pytest.mark.process
@@ -201,3 +211,4 @@ def test_a_rush_on_a_real_node_accounts_for_every_caller(run_cli: RunCli) -> Non
     stats = json.loads(out)
     assert (code, stats["arrivals"]["planned"], set(stats["failures"])) == (0, 30, {"timeout"})
     assert stats["pairs"] + stats["failures"]["timeout"] == stats["arrivals"]["started"]
+    assert stats["arrivals"]["held_back"] == 0

@@ -11,7 +11,7 @@ import typer
 from ticketing.cli.arguments import client_access, seconds, whole_number
 from ticketing.cli.errors import CommandFailed, say, usage_error
 from ticketing.cli.local.bench_load import Load, report, run_load
-from ticketing.cli.local.bench_rush import LATE_S, Rush, run_rush
+from ticketing.cli.local.bench_rush import BEHIND_SHARE, LATE_S, Rush, run_rush
 from ticketing.cli.locking.connection import open_broker, wait_for_leader
 from ticketing.cli.options import (
     AllowFutureDomain,
@@ -59,7 +59,7 @@ def bench(
     locks are not touched, but the load on the cluster is real. Exits with 1 if no lock was acquired.
 
     With --rate, callers arrive on schedule, whether or not earlier ones were served. Each picks a key at random, and
-    gives up after --wait. The command warns if it could not keep that schedule itself.
+    gives up after --wait. The command warns if it could not keep that schedule, or could not send the calls in time.
     """
     key_count = None if keys is None else whole_number(keys, "--keys", 1, CLIENTS_MAX)
     run_s, hold_s = seconds(time_s, "--time", 1, 300, above_zero=True), seconds(hold, "--hold", 0, LEASE_MAX)
@@ -113,14 +113,21 @@ async def _run(
 
 
 def _warnings(arrivals: dict[str, Any]) -> list[Note]:
-    if not arrivals["behind"]:
-        return []
-    text = (
-        f"the load generator fell behind: of {arrivals['planned']} callers, it skipped"
-        f" {arrivals['planned'] - arrivals['started']} and started {arrivals['late']} over {LATE_S * 1000:g} ms late."
-        " The result may show its limit and not the cluster's. Run several copies at a lower --rate, on idle cores."
-    )
-    return [warning(text)]
+    texts = []
+    if arrivals["behind"]:
+        texts.append(
+            f"the load generator fell behind: of {arrivals['planned']} callers, it skipped"
+            f" {arrivals['planned'] - arrivals['started']} and started {arrivals['late']} over {LATE_S * 1000:g} ms"
+            " late. The result may show its limit and not the cluster's."
+            " Run several copies at a lower --rate, on idle cores."
+        )
+    if arrivals["held_back"] > BEHIND_SHARE * arrivals["started"]:
+        texts.append(
+            f"the cluster did not get the planned load: {arrivals['held_back']} of {arrivals['started']} callers were"
+            " delayed or refused inside this process, because it or the leader could not keep up, or no leader served."
+            " If `ticketing top` shows a leader with CPU to spare, run several copies at a lower --rate."
+        )
+    return [warning(text) for text in texts]
 
 
 def _show_rush(stats: dict[str, Any]) -> Lines:

@@ -20,6 +20,8 @@ SKIP_S = 0.5
 OPEN_MAX = 200_000
 """Bounds the generator's memory. By default, a cluster queues no more requests than this."""
 BEHIND_SHARE = 0.05
+BACKLOG_MAX = 1_000
+"""The library refuses no call while its backlog is shorter than this."""
 
 
 class Rush(NamedTuple):
@@ -77,11 +79,20 @@ def outcome(error: TicketError) -> str:
     return "unavailable" if error.unavailable else str(error.kind)
 
 
+def backlog(broker: TicketBroker) -> int:
+    """Return the number of calls that the broker has not been able to send yet."""
+    return sum(len(dispatcher.waiting) for dispatcher in broker._get_runtime(None).dispatchers())
+
+
 async def run_rush(broker: TicketBroker, rush: Rush, clock_ns: Callable[[], int]) -> dict[str, Any]:
     """Run the workload, and return the output of `bench --rate -o json`. Every lock has then been released."""
     samples, run_id, numbers = Samples(), secrets.token_hex(4), itertools.count()
+    held_back = 0
 
     async def call() -> None:
+        nonlocal held_back
+        # Behind this many calls, the library sends a new one over `LATE_S` late, or refuses it.
+        held_back += backlog(broker) > min(rush.rate * LATE_S, BACKLOG_MAX)
         number = random.randrange(rush.keys) if rush.keys else next(numbers)  # noqa: S311 - no secret
         asked_ns = clock_ns()
         try:
@@ -98,6 +109,5 @@ async def run_rush(broker: TicketBroker, rush: Rush, clock_ns: Callable[[], int]
     began_ns = clock_ns()
     arrivals = await arrive(call, rush.rate, rush.seconds, clock_ns)
     samples.took_ns = max(clock_ns() - began_ns, round(rush.seconds * 1e9))
-    return (
-        rush._asdict() | statistics(samples) | {"arrivals": arrivals._asdict() | {"behind": arrivals.behind}}
-    )
+    delivery = arrivals._asdict() | {"behind": arrivals.behind, "held_back": held_back}
+    return rush._asdict() | statistics(samples) | {"arrivals": delivery}
