@@ -1,94 +1,19 @@
 """When the client refuses new calls, and when it must not."""
 
 import asyncio
+import contextlib
+import gc
 
 import pytest
 
 from tests.support.fake_server import run_pending
 from tests.support.waiting import soon
-from ticketing import ServerBusy, Unavailable
-from ticketing.client.net.overload import BURST, Overload
-from ticketing.client.net.requests import Acquire
-from ticketing.client.net.window import Window
+from ticketing import LockTimeout, QueueFull, ServerBusy, TicketError, Unavailable
+from ticketing.client.net.overload import is_too_long, lasting_delay_ns
+from ticketing.client.net.window import WINDOW
 from ticketing.protocol import frames
 from ticketing.protocol.handshake import first_line
-from ticketing.units import MS, SECOND
-
-NOW = 100 * SECOND
-
-
-def call(started_ns):
-    return Acquire(b"seat", SECOND, 30, 0, started_ns)
-
-
-def after_timeouts(count, every_ms, delays_ms):
-    overload = Overload([])
-    for number in range(count):
-        now = NOW - int((count - number) * every_ms * MS)
-        overload.timed_out(call(now - SECOND - delays_ms[number % len(delays_ms)] * MS), now)
-    return overload
-
-
-def admitted_of_100(overload, now=NOW):
-    for count in range(100):
-        if overload.refuses(b"seat", SECOND, now):
-            return count
-        overload.admitted(call(now))
-    return 100
-
-
-@pytest.mark.parametrize(
-    ("count", "every_ms", "delays_ms"),
-    [
-        pytest.param(2000, 0.1, [0, 50], id="one burst"),
-        pytest.param(2000, 1, [0, 2], id="the loop keeps up"),
-        pytest.param(2000, 1, [80, 82], id="a distant leader"),
-        pytest.param(200, 10, [0, 50], id="few timeouts"),
-    ],
-)
-def test_harmless_timeouts_refuse_nobody(count, every_ms, delays_ms):
-    assert admitted_of_100(after_timeouts(count, every_ms, delays_ms)) == 100
-
-
-@pytest.mark.parametrize("timeouts", [(1000, 1, [0, 50]), (3000, 0.3, [0])], ids=["late", "very many"])
-def test_timeouts_ration_their_key_until_the_rush_ends(timeouts):
-    overload = after_timeouts(*timeouts)
-    assert admitted_of_100(overload) == BURST + 1
-    overload.granted(b"seat")
-    assert admitted_of_100(overload) == 2
-    for key, wait_ns in ((b"other", SECOND), (b"seat", 2 * SECOND), (b"seat", 0)):
-        assert not overload.refuses(key, wait_ns, NOW)
-    assert admitted_of_100(overload, NOW + SECOND // 2) == 100
-    assert not overload.active
-
-
-@pytest.mark.parametrize(("waited_ms", "admitted"), [(499, 100), (500, BURST + 1)])
-def test_late_grant_in_a_rush_rations_its_key(waited_ms, admitted):
-    overload, request = Overload([]), call(NOW - waited_ms * MS)
-    request.waited_ms, request.read_ns = waited_ms, NOW
-    overload.waited_in_a_rush(request)
-    assert admitted_of_100(overload) == admitted
-    assert admitted_of_100(overload, NOW + SECOND // 2) == 100
-
-
-@pytest.mark.parametrize(("apart_ms", "rush"), [(400, True), (600, False)])
-async def test_a_long_queue_that_grows_slowly_is_no_rush(apart_ms, rush):
-    window = Window(lambda: None)
-    for now in (NOW - apart_ms * MS, NOW):
-        window.probed(asyncio.Future(), now)
-    assert (window.rush_until_ns > NOW) is rush
-
-
-def test_backlog_refuses_only_impatient_calls_and_only_while_it_stands():
-    backlog = [call(NOW - 300 * MS)]
-    overload = Overload(backlog)
-    assert not overload.refuses(b"seat", SECOND, NOW), "the window has not opened since the burst"
-    overload.held_back(backlog[0], NOW)
-    assert [overload.refuses(b"seat", wait * SECOND, NOW) for wait in (0, 1, 2)] == [False, True, False]
-    assert not overload.refuses(b"seat", SECOND, NOW + SECOND)
-    backlog.clear()
-    assert not overload.refuses(b"seat", SECOND, NOW)
-
+from ticketing.units import SECOND
 
 CURRENT = {"scheduling": True, "inspection": True, "exact_waits": True}
 
@@ -117,7 +42,7 @@ async def test_short_first_wait_ends_if_the_handshake_does_not(new_server, new_b
     assert isinstance(lock.exception(), Unavailable)
 
 
-async def test_slow_leader_that_serves_others_is_busy_not_unavailable(new_server, new_broker, clock):
+async def test_slow_leader_that_serves_others_gives_a_plain_timeout(new_server, new_broker, clock):
     server = await new_server(**CURRENT)
     broker = new_broker(server)
     await broker.wait_ready(5)
@@ -127,7 +52,10 @@ async def test_slow_leader_that_serves_others_is_busy_not_unavailable(new_server
     (await server.next(frames.W)).grant(7)
     (await served).detach()
     await clock.jump(0.25)
-    assert (type(late.exception()), late.exception().unavailable) == (ServerBusy, False)
+    (await server.next(frames.INSPECT)).busy()
+    with pytest.raises(LockTimeout) as caught:
+        await late
+    assert type(caught.value) is LockTimeout
     (await server.next(frames.CANCEL)).released()
 
 
@@ -148,14 +76,112 @@ async def test_slow_cancel_does_not_close_a_session_that_serves(new_server, new_
     await soon(lambda: not cancel.session.open)
 
 
-async def test_caller_that_retries_at_once_lets_the_loop_run(new_server, new_broker, monkeypatch):
-    broker = new_broker(await new_server(**CURRENT))
+@pytest.mark.parametrize(
+    ("length", "arrived_s", "delay_s", "wait_s", "refused"),
+    [
+        pytest.param(5000, 3, 1.1, 2, True, id="lasting saturation"),
+        pytest.param(5000, 3, 0.9, 0, False, id="a short delay"),
+        pytest.param(5000, 1.9, 60, 2, False, id="one burst"),
+        pytest.param(100, 3, 60, 2, False, id="a trickle behind a burst"),
+        pytest.param(5000, 3, 10, 30, False, id="patient workers"),
+    ],
+)
+def test_only_lasting_saturation_refuses(length, arrived_s, delay_s, wait_s, refused):
+    delay_ns = lasting_delay_ns(length, 0, arrived_s * SECOND, (arrived_s + delay_s) * SECOND)
+    assert is_too_long(delay_ns, wait_s * SECOND) is refused
+
+
+def refuse(request):
+    if request.opcode == frames.W:
+        request.session.send(frames.encode_queue_full(request.ident, request.key))
+    else:
+        request.busy()
+
+
+async def fill_window(server, broker):
     await broker.wait_ready(5)
-    broker._runtime.fast_path.dispatcher.overload.active = True
-    monkeypatch.setattr(Overload, "refuses", lambda *_: True)
+    calls = [start(broker, 60) for _ in range(WINDOW)]
+    await soon(lambda: len(server.log) > WINDOW)
+    return calls
+
+
+async def test_saturated_broker_refuses_impatient_calls_until_it_has_caught_up(new_server, new_broker, clock):
+    server = await new_server(**CURRENT)
+    broker = new_broker(server)
+    calls = [*await fill_window(server, broker), start(broker, 60)]
+    await clock.advance(2.1, server)
+    calls += [start(broker, 60) for _ in range(WINDOW + 300)]
+    await clock.advance(1.1, server)
+    server.log.remove(probe := next(each for each in server.log if each.opcode == frames.INSPECT))
+    probe.busy()
+    await run_pending()
+    calls.append(start(broker, None))
     ran = []
     asyncio.get_running_loop().call_soon(ran.append, True)
-    for _ in range(2):
-        with pytest.raises(ServerBusy, match="faster than"):
-            await broker.lock("seat").acquire()
-    assert ran
+    with pytest.raises(ServerBusy, match="faster than"):
+        await broker.lock("seat", wait=2).acquire()
+    assert ran, "a caller that retries at once must let the loop run"
+    server.answer = refuse
+    for request in server.log:
+        refuse(request)
+    assert set(map(type, await asyncio.gather(*calls, return_exceptions=True))) == {QueueFull}
+    with pytest.raises(QueueFull):
+        await start(broker, 2)
+
+
+async def test_wait_in_the_backlog_ends_on_time_if_the_leader_is_silent(new_server, new_broker, clock):
+    server = await new_server(**CURRENT)
+    broker = new_broker(server)
+    calls, late = await fill_window(server, broker), start(broker, 1)
+    await clock.advance(1.6, server)
+    assert isinstance(late.exception(), Unavailable)
+    assert "nothing was sent" in str(late.exception())
+    for request in server.log:
+        refuse(request)
+    await asyncio.gather(*calls, return_exceptions=True)
+
+
+async def test_backlog_survives_work_that_blocks_the_loop(new_server, new_broker, clock):
+    async def work():
+        with pytest.raises(QueueFull):
+            await broker.lock("seat", wait=1).acquire()
+        clock.time_ns += SECOND // 200  # A whole window of this puts the session in doubt.
+
+    broker = new_broker(await new_server(**CURRENT, answer=refuse))
+    await broker.wait_ready(5)
+    await asyncio.gather(*(work() for _ in range(3 * WINDOW)))
+
+
+async def test_full_queue_matches_both_handlers(new_server, new_broker):
+    broker = new_broker(await new_server(**CURRENT, answer=refuse))
+    for handler in (ServerBusy, LockTimeout):
+        for call in (start(broker, 2), asyncio.to_thread(broker.lock("seat", wait=2).acquire_sync)):
+            with pytest.raises(handler, match="queue is too long") as caught:
+                await call
+            assert (caught.value.kind, caught.value.state, caught.value.unavailable) == ("busy", None, False)
+
+
+@pytest.mark.parametrize("cancelled", [False, True])
+async def test_refused_and_cancelled_calls_leave_no_cycles(new_server, new_broker, cancelled):
+    def keep_waiting(request):
+        if request.opcode == frames.CANCEL:
+            request.released()
+
+    async def buy():
+        with contextlib.suppress(TicketError, TimeoutError):
+            async with asyncio.timeout(0.01), broker.lock("seat"):
+                pass
+        with contextlib.suppress(TicketError, TimeoutError):
+            async with asyncio.timeout(0.01):
+                await broker.acquire("seat", 5, 30, 0)
+
+    broker = new_broker(await new_server(**CURRENT, answer=keep_waiting if cancelled else refuse))
+    await broker.wait_ready(5)
+    gc.collect()
+    gc.disable()
+    try:
+        await asyncio.gather(*(buy() for _ in range(100)))
+        assert await broker.settled(5)
+        assert gc.collect() < 100
+    finally:
+        gc.enable()

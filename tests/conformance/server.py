@@ -67,6 +67,8 @@ class Session(asyncio.Protocol):
         self.nonce = base64.urlsafe_b64encode(secrets.token_bytes(32)).rstrip(b"=").decode()
         self.response: bytes | None = None
         self.hello = b""
+        self.hello_at = 0.0
+        self.reads_queue_full = False
         self.clock_samples: list[Frame] = []
         self.received = bytearray()
         """Every byte that the client sent."""
@@ -106,6 +108,7 @@ class Session(asyncio.Protocol):
             head += "+r" if server.scheduling and server.readers else ""
             head += "+i" if server.scheduling and server.readers and server.inspection else ""
             head += "+m" if server.exact_waits else ""
+            head += "+f" if server.queue_full else ""
             head += "+s" if server.standalone else ""
             head += f"+d={server.domain}" if server.domain else ""
             head += f"+n={server.address}"
@@ -139,7 +142,11 @@ class Session(asyncio.Protocol):
             return
         for frame in frames:
             if frame.opcode == "H":
-                self.hello = frame.raw
+                self.hello, self.hello_at = frame.raw, time.monotonic()
+            elif frame.opcode == "F":
+                if frame.raw != b"F\n" or self.reads_queue_full or not self.server.queue_full:
+                    self.server.fault = f"unexpected frame {frame.raw!r}"
+                self.reads_queue_full = True
             elif frame.opcode == "W" and frame.number == 0:
                 self.clock_samples.append(frame)
             elif frame.opcode != "\n":
@@ -170,6 +177,12 @@ class Session(asyncio.Protocol):
 
     def send(self, data: bytes) -> None:
         """Write bytes, unless the connection has closed or is cut."""
+        if self.server.round_trip_s:
+            asyncio.get_running_loop().call_later(self.server.round_trip_s, self._write, data)
+        else:
+            self._write(data)
+
+    def _write(self, data: bytes) -> None:
         assert self._transport is not None
         if not (self.ended.is_set() or self.cut):
             self._transport.write(data)
@@ -197,6 +210,9 @@ class Server:
         self.readers = True
         self.inspection = True
         self.exact_waits = False
+        self.queue_full = False
+        self.round_trip_s = 0.0
+        """Delays everything that the server sends."""
         self.scripts_inspections = False
         """Whether the scenario sees `I`. Otherwise the server refuses it, as clients ask after every timeout."""
         self.standalone = False

@@ -46,7 +46,7 @@ def frames(buffer: bytearray) -> list[Frame]:
     while buffer:
         opcode = chr(buffer[0])
         header = ID_HEADERS.get(opcode, 1)
-        if opcode not in ID_HEADERS and opcode not in ("H", "\n"):
+        if opcode not in ID_HEADERS and opcode not in ("H", "F", "\n"):
             raise ValueError(f"unknown client opcode {opcode!r}: {bytes(buffer[:40])!r}")
         end = 0 if opcode == "\n" else buffer.find(b"\n", header)
         if end < 0:
@@ -85,7 +85,7 @@ def acquire(opcode: str, wait: int, lease: int, owner: int, key: bytes) -> bytes
 
 
 def numbered(opcode: str, number: int, key: bytes) -> bytes:
-    """`R` and `C` of a client; `T`, `B`, `V`, `R`, `N`, `X`, `D` of a server."""
+    """`R` and `C` of a client; `T`, `B`, `F`, `V`, `R`, `N`, `X`, `D` of a server."""
     return opcode.encode() + struct.pack(">Q", number) + key + b"\n"
 
 

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from tests.gateway.support import queued
 from ticketing.gateway import handler, intake
 from ticketing.gateway.intake import BATCH, BATCH_WHEN_BEHIND, Intake
+from ticketing.units import SECOND
 
 
 async def response(reader):
@@ -47,8 +48,8 @@ async def test_late_acquire_gets_busy_and_keeps_its_connection(cluster, start, k
     api = await start(cluster)
     await api.ok("acquire", key=key, lease=120)
     async with open_connections(api, key, 4 * BATCH) as buyers:
-        monkeypatch.setattr(intake, "accepted_backlog_ns", lambda _: 0)
-        monkeypatch.setattr(intake, "ADMIT_EVERY_S", 60)
+        monkeypatch.setattr(intake, "lasting_delay_ns", lambda *_: 2 * SECOND)
+        monkeypatch.setattr(intake, "ADMIT_EVERY_NS", 60 * SECOND)
         for _, writer in buyers:
             writer.write(api.encode(key=key, wait=0))
         codes = [(await response(reader))["code"] for reader, _ in buyers]
@@ -56,6 +57,17 @@ async def test_late_acquire_gets_busy_and_keeps_its_connection(cluster, start, k
         reader, writer = buyers[codes.index("busy")]
         writer.write(api.encode(key=key, wait=0))
         assert (await response(reader))["code"] == "timeout"
+
+
+async def test_refusal_at_max_waiting_keeps_its_connection(cluster, start, key):
+    api = await start(cluster, waiting=1)
+    await api.ok("acquire", key=key, lease=120)
+    async with open_connections(api, key, 2) as ((_, waiter), (reader, writer)):
+        waiter.write(api.encode(key=key, wait=120))
+        await queued(cluster, key, 1)
+        for wait, code in ((120, "busy"), (0, "timeout")):
+            writer.write(api.encode(key=key, wait=wait))
+            assert (await response(reader))["code"] == code
 
 
 def test_backlog_keeps_its_order_and_skips_closed_connections():
@@ -78,6 +90,21 @@ def test_backlog_keeps_its_order_and_skips_closed_connections():
 def test_some_late_acquires_and_all_patient_ones_are_admitted():
     loop = SimpleNamespace(time=lambda: 1)
     backlog = Intake(loop)
-    assert [backlog.refuses(0.6, wait_s) for wait_s in (2, 2, 0, 30)] == [False, True, True, False]
+    assert [backlog.refuses(2 * SECOND, wait_s) for wait_s in (2, 2, 0, 30)] == [False, True, True, False]
     loop.time = lambda: 1.01
-    assert not backlog.refuses(0.6, 2)
+    assert not backlog.refuses(2 * SECOND, 2)
+
+
+def test_a_burst_is_never_refused_but_lasting_saturation_is():
+    ready, refused = [], []
+    loop = SimpleNamespace(time=None, call_soon=ready.append)
+    backlog = Intake(loop)
+    for arrived_s in (1, 4):
+        loop.time = lambda at=arrived_s: at
+        for _ in range(2000):
+            backlog.add(lambda delay_ns: refused.append(backlog.refuses(delay_ns, 0.4)))
+    loop.time = lambda: 9
+    while ready:
+        ready.pop()()
+    assert refused.index(True) == 2000
+    assert not refused[-1]

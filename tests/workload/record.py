@@ -26,8 +26,6 @@ from tests.sim.world import MS, S, Violation
 
 ONE_TRY_NS = 1_400 * MS
 """A faster release was sent only once, because the library retries after 1.5 s."""
-OVERDUE_NS = 500 * MS
-"""This long after its wait, a call without a reply fails as `busy` if the leader serves others."""
 STALE_NS = 6 * S
 """How long a deposed leader can still report a key as taken.
 
@@ -243,11 +241,7 @@ class ClientRecords:
         self._count(f"{call.method}: {line.kind}")
         request = call.request
         request.answered_ns = line.at
-        overdue = request.wait and line.at - request.sent_ns >= request.wait * S + OVERDUE_NS
-        if line.kind == "busy" and overdue:
-            # The leader sent no `B`. It read the request late, and the library cancelled it.
-            request.answer = LOST
-        elif line.kind in NOT_ACQUIRED:
+        if line.kind in NOT_ACQUIRED:
             request.answer = NOT_ACQUIRED[line.kind]
         else:
             request.answer = LOST

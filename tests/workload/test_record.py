@@ -246,9 +246,7 @@ def test_a_later_call_may_overtake_only_a_retried_one(first, second):
     mixed((first, 6, 20), (second, 5, 1), retried=True)
 
 
-def test_busy_is_allowed_only_when_the_reply_is_overdue(one: Events, other: Events) -> None:
-    for events, refused_s in ((one, 3.5), (other, 3.4)):
-        events.say(1, "asked", key="seat", wait=2, lease=5)
-        events.say(refused_s, "refused", kind="busy")
-    seen(one).check()
-    breaks("B without a bound", other)
+def test_an_overdue_reply_is_no_reason_for_busy(one: Events) -> None:
+    one.say(1, "asked", key="seat", wait=2, lease=5)
+    one.say(3.5, "refused", kind="busy")
+    breaks("B without a bound", one)

@@ -398,7 +398,9 @@ class TicketBroker:
                 sent = Acquire(*request, dispatcher.clock())
                 return note_origin(await acquire(dispatcher, sent, runtime.unconfirmed, new_ticket))
             except LockTimeout as error:
-                raise await inspection.explain_timeout(dispatcher, request[:1], error) from None
+                raise await inspection.explain_timeout(
+                    dispatcher, sent.keys, sent.started_ns, error
+                ) from None
         return note_origin(
             await runtime.call(partial(self._acquire, runtime, request, extend_ns), Ticket.close)
         )
@@ -424,11 +426,10 @@ class TicketBroker:
     ) -> Ticket:
         new_ticket = partial(Ticket, self, runtime, extend_ns)
         try:
-            return await acquire(
-                dispatcher, Acquire(*request, dispatcher.clock()), runtime.unconfirmed, new_ticket
-            )
+            sent = Acquire(*request, dispatcher.clock())
+            return await acquire(dispatcher, sent, runtime.unconfirmed, new_ticket)
         except LockTimeout as error:
-            raise await inspection.explain_timeout(dispatcher, request[:1], error) from None
+            raise await inspection.explain_timeout(dispatcher, sent.keys, sent.started_ns, error) from None
 
     async def release(self, key: str, token: int) -> bool:
         """Release a grant by its key and fencing token. Results and errors are those of `Ticket.release`."""

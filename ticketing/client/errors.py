@@ -93,6 +93,13 @@ class ServerBusy(_FixedKindError):  # noqa: N818
     kind = TicketErrorKind.BUSY
 
 
+class QueueFull(ServerBusy, LockTimeout):
+    """During a rush, the leader refused the call at once, because the key's queue could not reach it within its wait.
+
+    Its kind is `busy`. It is also a `LockTimeout`, because the call would have timed out. Its `state` is None.
+    """
+
+
 class Indeterminate(_FixedKindError):  # noqa: N818
     """The request got no response, so a grant may exist. Do not enter the critical section."""
 

@@ -44,7 +44,7 @@ class Caller(HttpConnection, asyncio.Protocol):
 
     __slots__ = (
         "_budget",
-        "_delay_s",
+        "_delay_ns",
         "_descriptor",
         "_head_end",
         "_held",
@@ -69,7 +69,7 @@ class Caller(HttpConnection, asyncio.Protocol):
         self._http: web.RequestHandler | None = None
         self._held = b""
         """The input of an acquire that waits in the intake."""
-        self._delay_s = 0.0
+        self._delay_ns = 0
 
     def __enter__(self) -> None:
         """Serve an authenticated request. Meanwhile the connection has no deadline and cannot be evicted."""
@@ -86,8 +86,8 @@ class Caller(HttpConnection, asyncio.Protocol):
 
     def is_too_late(self, wait_s: float) -> bool:
         """Return whether to refuse the current acquire, because the gateway is too far behind for its wait."""
-        delay_s, self._delay_s = self._delay_s, 0.0
-        return delay_s > 0 and self._pool.intake.refuses(delay_s, wait_s)
+        delay_ns, self._delay_ns = self._delay_ns, 0
+        return delay_ns > 0 and self._pool.intake.refuses(delay_ns, wait_s)
 
     def has_left(self) -> bool:
         """Return whether the caller has closed its side, even if the event loop has not noticed yet."""
@@ -125,8 +125,8 @@ class Caller(HttpConnection, asyncio.Protocol):
             if not self.reusable and self._head_end is not None:
                 self.finish(_HEADERS_TOO_LARGE)  # aiohttp would wait for the rest.
 
-    def _start(self, delay_s: float) -> None:
-        data, self._held, self._delay_s = self._held, b"", delay_s
+    def _start(self, delay_ns: int) -> None:
+        data, self._held, self._delay_ns = self._held, b"", delay_ns
         if self._http is not None:
             self._http.data_received(data)
 

@@ -21,10 +21,7 @@ from ticketing.gateway.token_check import token_rejected
 from ticketing.server.log import Log
 from ticketing.server.net.http import PlainTransport
 
-_OVERLOADED = ProblemError(
-    Problem.BUSY,
-    "acquires arrive faster than this gateway can handle them; retry later, or run more gateways",
-)
+_OVERLOADED = "acquires arrive faster than this gateway can handle them; retry later, or run more gateways"
 
 
 class Handler:
@@ -67,13 +64,17 @@ class Handler:
         if (entry := self._brokers.trusted(token)) is None:
             caller.extend_deadline()
             entry = await self._brokers.get(token, caller.network)
-        if isinstance(body, Acquire) and caller.is_too_late(body.wait):
-            with caller:  # The connection stays open, because a new one would cost more than the request.
-                return self._respond(request, caller, _OVERLOADED)
         waits = isinstance(body, Acquire | Watch) and body.wait > 0
-        if waits and self._waiting >= self._limits.waiting:
-            detail = f"{self._waiting} callers are waiting at this gateway; retry, or raise its --max-waiting"
-            raise ProblemError(Problem.BUSY, detail)
+        refusal = None
+        if isinstance(body, Acquire) and caller.is_too_late(body.wait):
+            refusal = _OVERLOADED
+        elif waits and self._waiting >= self._limits.waiting:
+            refusal = (
+                f"{self._waiting} callers are waiting at this gateway; retry, or raise its --max-waiting"
+            )
+        if refusal is not None:
+            with caller:  # The connection stays open, because a new one would cost more than the request.
+                return self._respond(request, caller, ProblemError(Problem.BUSY, refusal))
         self._waiting += waits
         try:
             with caller, entry as broker:

@@ -65,7 +65,6 @@ class Story:
         answered = events.get("granted") or events["refused"]
         dropped = self.happened("drop", asked.at - UNNOTICED_NS, answered.at)
         frozen = self.happened("freeze", asked.at, left.at)
-        frozen_ns = answered.at - asked.at - self.running_ns(asked.at, answered.at)
         if self.running_ns(asked.at, answered.at) > asked.wait * S + SLACK_NS + dropped * RESPONSE_NS:
             return "the call outlived its wait"
         if self.running_ns(left.at, self.seen_ns.get(asked.n, 0)) > RESPONSE_NS + SLACK_NS:
@@ -75,8 +74,6 @@ class Story:
             "timeout": True,
             "cancelled": True,
             "indeterminate": dropped,
-            # A freeze that misses no keep-alive looks like overload, if the call's reply is then overdue.
-            "busy": 0 < frozen_ns < UNNOTICED_NS and answered.at > asked.at + asked.wait * S,
             "lease_lost": frozen,
             "insufficient_lease": frozen,
         }

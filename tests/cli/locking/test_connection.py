@@ -17,7 +17,7 @@ from tests.support.fake_admin import FakeAdmin
 from tests.support.threaded_server import ThreadedServer
 from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.locking.connection import LockRequest, open_broker, request_lock
-from ticketing.client import LockTimeout, ServerBusy, TicketError, Unavailable
+from ticketing.client import LockTimeout, QueueFull, ServerBusy, TicketError, Unavailable
 from ticketing.client.net.pool import AUTH_FAILED
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.inputs.client_file import Access, ConnectionFlags, find_access
@@ -84,6 +84,7 @@ async def test_token_refused_between_two_polls_is_not_an_outage():
     ("error", "cancel_answered", "json_code", "acquire_exit", "run_exit"),
     [
         (LockTimeout("held"), True, "not_acquired", 3, 3),
+        (QueueFull("rush"), True, "not_acquired", 3, 3),
         (Unavailable("no leader"), True, "unreachable", 3, 7),
         (Unavailable("no response"), False, "indeterminate", 5, 5),
         (ServerBusy("quota"), True, "busy", 4, 4),

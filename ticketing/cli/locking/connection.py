@@ -23,6 +23,7 @@ from ticketing.client import (
     KeyState,
     LockConflict,
     LockTimeout,
+    QueueFull,
     Ticket,
     TicketBroker,
     TicketError,
@@ -188,6 +189,12 @@ async def request_lock(broker: TicketBroker, access: Access, request: LockReques
         if failure.code == ExitCode.UNREACHABLE:
             failure.code = request.outage_code
         raise failure from None
+    except QueueFull:  # The wait would have timed out, and scripts rely on that exit code.
+        keys = ", ".join(map(printable, request.keys))
+        message = f"the queue for {keys} is too long to reach this request within {request.wait_s:g} s"
+        raise CommandFailed(
+            message, ExitCode.NOT_ACQUIRED, hint="retry later, or use a longer --wait"
+        ) from None
     except LockTimeout as error:
         raise _not_acquired(access, request, error.state) from None
     finally:

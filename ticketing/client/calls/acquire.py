@@ -26,6 +26,8 @@ from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import (
     ABANDONED,
     FINISHED,
+    GRACE_NS,
+    OVERDUE,
     OVERLOADED,
     QUEUED,
     SENT,
@@ -39,7 +41,6 @@ from ticketing.protocol.fields import SHARED, escaped
 from ticketing.protocol.frames import (
     BUSY,
     NOT_LEADING,
-    TIMEOUT,
 )
 from ticketing.units import MS, RATE_PER_MILLE, SECOND
 
@@ -48,7 +49,7 @@ T = TypeVar("T")
 RETRY_MIN_NS = 10 * MS
 RETRY_MAX_NS = 200 * MS
 WAITING_MAX = 100_000
-"""Limit on acquires that wait for a session."""
+"""Limit on acquires that wait for a session or its window."""
 
 
 def conservative_end_ns(sent_ns: int, read_ns: int, lease_s: int, waited_ms: int) -> int:
@@ -91,8 +92,8 @@ async def acquire(
             _submit_first(dispatcher, request)
         redirects, repeated = 0, False
         while (outcome := await request.future) not in GRANTS:
-            if outcome == STILL_OPEN:
-                outcome = await end_wait(dispatcher, request)
+            if outcome in (STILL_OPEN, OVERDUE):
+                outcome = await end_wait(dispatcher, request, serving=outcome == OVERDUE)
             if outcome == NOT_LEADING and (request.wait_end_ns or not redirects):
                 redirects = await _pause_before_redirect(dispatcher, request, redirects)
                 request = request.redirected()
@@ -102,8 +103,6 @@ async def acquire(
                 await _accept_outcome(dispatcher, request, unconfirmed)
                 break
             dispatcher.submit(request)
-        if outcome in GRANTS and (request.waited_ms or dispatcher.overload.active):
-            _count_grant(dispatcher, request)
         return new_ticket(conclude(dispatcher, request, dispatcher.clock()))
     except BaseException as interruption:
         # `conclude` has dealt with its own errors. Ctrl-C can come at any point until the grant has a ticket.
@@ -116,30 +115,25 @@ def _submit_first(dispatcher: Dispatcher, request: Acquire) -> None:
     if dispatcher.settings.events is not None:
         report_asked(dispatcher.settings.events, request)
     if dispatcher.waiting and len(dispatcher.waiting) >= WAITING_MAX:
-        raise ServerBusy(f"{WAITING_MAX} acquires are already waiting for a connection; retry later")
+        raise ServerBusy(f"{WAITING_MAX} acquires are already waiting to be sent; retry later")
     request.future = dispatcher.loop.create_future()
-    if dispatcher.overload.active and not request.first_ns:
-        if dispatcher.is_too_busy(request.key, request.wait_ns):
-            # In the next iteration, or a caller that retries at once would never let the loop catch up.
-            dispatcher.loop.call_soon(request.settle, OVERLOADED)
-            return
-        dispatcher.overload.admitted(request)
-    dispatcher.submit(request, request.started_ns)
-
-
-def _count_grant(dispatcher: Dispatcher, request: Acquire) -> None:
-    session = dispatcher.pool.leader_session
-    if session is not None and request.read_ns < session.window.rush_until_ns:
-        dispatcher.overload.waited_in_a_rush(request)
-    dispatcher.overload.granted(request.key)
+    if dispatcher.waiting and not request.first_ns and dispatcher.is_too_busy(request):
+        # In the next iteration, or a caller that retries at once would never let the loop catch up.
+        dispatcher.loop.call_soon(request.settle, OVERLOADED)
+    else:
+        dispatcher.submit(request, request.started_ns)
 
 
 async def _pause_before_redirect(dispatcher: Dispatcher, request: Acquire, redirects: int) -> int:
     """Back off after `V`, and return the new number of consecutive redirects."""
+    now = dispatcher.clock()
+    if request.wait_end_ns and (not redirects or request.sent_ns < request.wait_end_ns):
+        # Even a call that reads `V` after its wait gets one grace period to ask again.
+        request.send_by_ns = max(now, request.wait_end_ns) + GRACE_NS
     # Only immediate refusals count. A long waiter must follow each leader change promptly.
-    redirects = 1 if dispatcher.clock() - request.sent_ns > RETRY_MAX_NS else redirects + 1
+    redirects = 1 if now - request.sent_ns > RETRY_MAX_NS else redirects + 1
     if pause_ns := retry_pause_ns(redirects):
-        await asyncio.sleep(min(jitter(pause_ns), request.wait_end_ns - dispatcher.clock()) / SECOND)
+        await asyncio.sleep(min(jitter(pause_ns), request.send_by_ns - now) / SECOND)
     return redirects
 
 
@@ -151,9 +145,7 @@ def _repeat_after_release(dispatcher: Dispatcher, refused: Acquire) -> Acquire:
 
 
 async def _accept_outcome(dispatcher: Dispatcher, request: Acquire, unconfirmed: UnconfirmedReleases) -> None:
-    if request.outcome == TIMEOUT:
-        dispatcher.overload.timed_out(request, dispatcher.clock())
-    elif request.outcome == BUSY and not request.wait_end_ns:
+    if request.outcome == BUSY and not request.wait_end_ns:
         await check_busy(dispatcher, request)
     elif request.claim and (cancel := request.claim.cancel) and cancel in dispatcher.retries.open:
         unconfirmed.add(cancel, request.keys)  # its unseen grant must not refuse the next call
@@ -200,13 +192,17 @@ def conclude(dispatcher: Dispatcher, request: Acquire, now: int) -> LeaseState:
 
 def give_up(dispatcher: Dispatcher, request: Acquire, error: BaseException) -> None:
     """Undo a request whose caller has left. If a grant may exist, raise a cancellation as indeterminate."""
-    if _undo(dispatcher, request) and isinstance(error, asyncio.CancelledError):
+    # A `Lock` call raises a plain cancellation, so only its events would show the difference.
+    visible = request.claim is None or dispatcher.settings.events is not None
+    if _undo(dispatcher, request) and visible and isinstance(error, asyncio.CancelledError):
         text = (
             f"the acquire of '{escaped(request.key)}' was cancelled after it may have been sent; "
             "the client cancels it on the server in the background"
         )
-        cancelled = IndeterminateCancelledError(TicketErrorKind.INDETERMINATE, text)
-        raise _failed(dispatcher, request, cancelled) from error
+        # A local variable for the error would form a cycle with its traceback.
+        raise _failed(
+            dispatcher, request, IndeterminateCancelledError(TicketErrorKind.INDETERMINATE, text)
+        ) from error
     _failed(dispatcher, request, error)
 
 

@@ -12,6 +12,7 @@ from ticketing.client.errors import (
     LockConflict,
     LockTimeout,
     NotConnected,
+    QueueFull,
     ServerBusy,
     TicketError,
     TicketErrorKind,
@@ -40,6 +41,7 @@ from ticketing.protocol.frames import (
     CONFLICT_LIMIT,
     DENIED,
     NOT_LEADING,
+    QUEUE_FULL,
     TIMEOUT,
     UNSUPPORTED,
 )
@@ -65,14 +67,6 @@ def unusable_grant(dispatcher: Dispatcher, request: Acquire, left_ns: int) -> Ti
 def describe_keys(keys: tuple[bytes, ...]) -> str:
     """Format keys for an error message."""
     return ", ".join(map(escaped, keys))
-
-
-def overload_error(keys: tuple[bytes, ...]) -> ServerBusy:
-    """Build the error for a call that a serving cluster cannot decide within its wait."""
-    return ServerBusy(
-        f"cannot acquire '{describe_keys(keys)}': acquires arrive faster than this process and the leader "
-        "can handle them; retry later, or allow a longer wait"
-    )
 
 
 def refusal_error(dispatcher: Dispatcher) -> TicketError:
@@ -112,8 +106,16 @@ def failure(dispatcher: Dispatcher, request: Acquire) -> TicketError:
     wait_ns = request.wait_ns
     outcome, key = request.outcome, describe_keys(request.keys)
     if outcome == OVERLOADED:
-        return overload_error(request.keys)
+        return ServerBusy(
+            f"cannot acquire '{key}': acquires arrive faster than this process and the leader "
+            "can handle them; retry later, or allow a longer wait"
+        )
     within = f" within {wait_ns / SECOND:.3g} s" if wait_ns else ""
+    if outcome == QUEUE_FULL:
+        return QueueFull(
+            f"cannot acquire '{key}': its queue is too long to reach this call{within}; "
+            "retry later, or allow a longer wait"
+        )
     if outcome in (TIMEOUT, NOT_GRANTED):
         return LockTimeout(
             f"'{key}' did not become free{within}" if wait_ns else f"'{key}' is not free",

@@ -104,12 +104,14 @@ async def adopt(key: bytes, token: int, lease_s: int, dispatcher: Dispatcher) ->
     )
 
 
-async def explain_timeout(dispatcher: Dispatcher, keys: tuple[bytes, ...], plain: LockTimeout) -> LockTimeout:
+async def explain_timeout(
+    dispatcher: Dispatcher, keys: tuple[bytes, ...], began_ns: int, plain: LockTimeout
+) -> LockTimeout:
     """Return a timeout that names the holder or the blocking key if the leader says so at once, or else this one."""
     session = dispatcher.pool.leader_session
-    if plain.unavailable or session is None or not session.banner.inspection:
+    if plain.unavailable or isinstance(plain, ServerBusy) or session is None or not session.banner.inspection:
         return plain
-    futures = dispatcher.explanations.ask(session, keys, dispatcher.clock())
+    futures = dispatcher.explanations.ask(session, keys, began_ns, dispatcher.clock())
     if not all(map(asyncio.Future.done, futures)):
         await asyncio.wait(futures, timeout=EXPLAIN_S)
     answers = [info for future in futures if future.done() and isinstance(info := future.result(), KeyInfo)]

@@ -16,28 +16,31 @@ from ticketing.client.net.requests import (
     BUSY_WITHOUT_QUORUM,
     GRACE_NS,
     NOT_GRANTED,
-    OVERLOADED,
     SENT,
     SILENT,
     Acquire,
+    Carrier,
 )
 from ticketing.client.net.timer import DeadlineTimer
 from ticketing.client.system.futures import complete
 from ticketing.protocol.frames import NOT_LEADING
 
 
-async def end_wait(dispatcher: Dispatcher, request: Acquire) -> int:
+async def end_wait(dispatcher: Dispatcher, request: Acquire, *, serving: bool) -> int:
     """Return the outcome of a sent request whose wait is over. Cancel the request if it is still open."""
     if request.state != SENT:
         return request.outcome
     assert request.session is not None
-    if request.leader_ends_wait:  # The session has already allowed for the response.
-        outcome = OVERLOADED if request.session.is_serving(dispatcher.clock()) else SILENT
-    else:
+    outcome = SILENT
+    # The session has already allowed for the leader's own timeout, but a leader that is `serving` may be behind.
+    if serving or not request.leader_ends_wait:
         # The request stays open meanwhile, so that the shortest wait still gets a free key.
         request.future, check = dispatcher.loop.create_future(), request.session.check_leader(request)
-        await _first(dispatcher, request.future, check)
-        outcome = NOT_GRANTED if _passed(check) else SILENT
+        while await _is_behind(dispatcher, request.session, request.future, check):
+            pass  # The session's response timeout bounds this.
+        # `acquire` promises `Indeterminate` if the leader owed it a response.
+        if _passed(check) and (request.claim or not request.leader_ends_wait):
+            outcome = NOT_GRANTED
     if request.state == SENT:
         dispatcher.abandon(request)
         request.settle(outcome, ABANDONED)
@@ -54,8 +57,7 @@ async def check_busy(dispatcher: Dispatcher, request: Acquire) -> None:
         passed = True
     else:
         check = session.check_leader(request)
-        await _first(dispatcher, check)
-        passed = _passed(check) or (not check.done() and session.is_serving(dispatcher.clock()))
+        passed = await _is_behind(dispatcher, session, check) or _passed(check)
     if not (passed or dispatcher.closing):
         request.outcome = BUSY_WITHOUT_QUORUM
 
@@ -64,12 +66,14 @@ def _passed(check: asyncio.Future[Response]) -> bool:
     return check.done() and check.result() not in (None, NOT_LEADING)
 
 
-async def _first(dispatcher: Dispatcher, *futures: asyncio.Future[Any]) -> None:
-    """Wait up to `GRACE_NS` for any of the futures. Unlike a loop timer, this reads the sockets after a freeze."""
+async def _is_behind(dispatcher: Dispatcher, session: Carrier, *futures: asyncio.Future[Any]) -> bool:
+    """Wait one grace period for any of the futures. Return True if none is done although the leader serves."""
+    # Unlike a loop timer, this one reads the sockets after a freeze.
     expired: asyncio.Future[int] = dispatcher.loop.create_future()
     timer = DeadlineTimer(dispatcher.loop, dispatcher.clock, lambda now: complete(expired, now))
-    timer.wake_by(dispatcher.clock() + GRACE_NS)
+    timer.wake_by(dispatcher.clock() + GRACE_NS + session.round_trip_ns)
     try:
         await asyncio.wait([expired, *futures], return_when=asyncio.FIRST_COMPLETED)
     finally:
         timer.stop()
+    return not any(future.done() for future in futures) and session.is_serving(timer.read_ns)

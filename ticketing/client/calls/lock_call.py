@@ -17,7 +17,7 @@ from functools import lru_cache
 
 from ticketing.client.blocks.decorator import Keys
 from ticketing.client.calls.acquire import acquire, conclude, give_up, report_asked
-from ticketing.client.calls.failures import describe_keys, overload_error
+from ticketing.client.calls.failures import describe_keys
 from ticketing.client.calls.inspection import explain_timeout
 from ticketing.client.errors import (
     OUT_OF_SCOPE,
@@ -27,6 +27,7 @@ from ticketing.client.errors import (
     InsufficientLease,
     LeaseLost,
     LockTimeout,
+    QueueFull,
     TicketError,
     Unavailable,
 )
@@ -40,7 +41,7 @@ from ticketing.client.grants.holdings import (
 from ticketing.client.grants.lease import LeaseState
 from ticketing.client.net.direct import DirectConnection
 from ticketing.client.net.dispatcher import Dispatcher
-from ticketing.client.net.requests import UNANSWERED, Acquire, Claim, Retryable
+from ticketing.client.net.requests import GRACE_NS, UNANSWERED, Acquire, Claim, Retryable
 from ticketing.client.net.retries import RETRY_NS
 from ticketing.client.options import arguments
 from ticketing.client.runtime.runtime import Runtime
@@ -48,7 +49,7 @@ from ticketing.client.system.futures import post, running_loop
 from ticketing.client.ticket import Ticket
 from ticketing.protocol.fields import SHARED, WAIT_MAX, escaped
 from ticketing.protocol.frames import DENIED, Options
-from ticketing.units import NEVER_NS, SECOND
+from ticketing.units import MS, SECOND
 
 GetRuntime = Callable[[asyncio.AbstractEventLoop | None], Runtime]
 _WAIT_MAX_NS = WAIT_MAX * SECOND
@@ -201,8 +202,6 @@ class LockCall:
         try:
             while True:
                 dispatcher = runtime.dispatcher_on(loop) if runtime.settings.events is None else None
-                if dispatcher and dispatcher.overload.active:
-                    self._refuse_early(dispatcher)
                 result = await (
                     self._attempt(dispatcher) if dispatcher else runtime.call(self._attempt, _discard)
                 )
@@ -222,8 +221,6 @@ class LockCall:
         runtime = self._runtime
         if self._loop is not None:
             runtime.check_may_block()
-        if runtime.shared.overload.active and runtime.settings.events is None:
-            self._refuse_early(runtime.shared)
         now = runtime.settings.clock()
         connection = runtime.direct.borrow(self._claim, None, now)
         try:
@@ -237,14 +234,6 @@ class LockCall:
             self._report_failure(error)
             raise
         return result._start_extending(None, result._lease.granted_ns)
-
-    def _refuse_early(self, dispatcher: Dispatcher) -> None:
-        """Raise the `busy` of `acquire` without its switch of task or thread, unless this task must yield at last."""
-        overload = dispatcher.overload
-        is_new = not self._deadline_ns and overload.last_refused is not self._holdings
-        if is_new and dispatcher.is_too_busy(self._claim.keys[0], self._options.wait_ns):
-            overload.last_refused = self._holdings
-            raise overload_error(self._claim.keys)
 
     def _attempt_directly(self, connection: DirectConnection, now: int) -> Ticket | None:
         """Send the first request from this thread. Return None if the call must continue on the loop."""
@@ -291,19 +280,19 @@ class LockCall:
         if asked_ns and (events := self._runtime.settings.events) is not None:
             events.failed(self._claim.keys, error, self._runtime.settings.clock() - asked_ns)
 
-    def _next_request(self, now: int) -> Acquire | None:
+    def _next_request(self, now: int, shortest_ns: int = 0) -> Acquire | None:
         """Build a request for the rest of the wait, or for as much as the wire allows. None if it is over."""
         options = self._options
         wait_ns = options.wait_ns
         if not self._deadline_ns:
             self._deadline_ns = now + wait_ns
-        elif wait_ns and (wait_ns := self._deadline_ns - now) <= 0:
+        elif wait_ns and not (wait_ns := max(self._deadline_ns - now, shortest_ns)):
             return None
         claim = self._claim
         if wait_ns <= _WAIT_MAX_NS:
             return Acquire(claim.keys[0], wait_ns, options.lease_s, options.budget_ns, now, claim)
         request = Acquire(claim.keys[0], _WAIT_MAX_NS, options.lease_s, options.budget_ns, now, claim)
-        request.wake_ns = NEVER_NS  # the call goes on after this request
+        request.call_end_ns = request.wake_ns = self._deadline_ns
         return request
 
     def _ticket(self, lease: LeaseState) -> Ticket:
@@ -327,7 +316,7 @@ class LockCall:
                 request, self._sent = self._sent, None
                 if request is None and claim.cancel is not None:
                     await self._confirm(dispatcher, claim.cancel)
-                    claim.cancel = None
+                    claim.cancel, request = None, self._next_request(dispatcher.clock(), shortest_ns=MS)
                 request = request or self._next_request(dispatcher.clock())
                 if request is None:
                     break
@@ -337,11 +326,13 @@ class LockCall:
                     warning = dispatcher.loop.call_later(PARENT_WARNING_S, self._warn_of_parent)
                 try:
                     return await acquire(dispatcher, request, self._runtime.unconfirmed, self._ticket)
+                except QueueFull:
+                    raise
                 except LockTimeout as error:
                     if request.wait_ns == options.wait_ns:
                         raise await self._explained(dispatcher, error) from None
                     refused = not error.unavailable
-                    if request.wait_end_ns == self._deadline_ns:
+                    if request.wait_end_ns >= self._deadline_ns:
                         break
                 except Indeterminate as error:
                     if not self._may_retry(dispatcher):
@@ -351,8 +342,7 @@ class LockCall:
                 finally:
                     if warning is not None:
                         warning.cancel()
-            timeout = self._whole_timeout(dispatcher, refused=refused)
-            raise await self._explained(dispatcher, timeout)  # noqa: TRY301 - reported like any other failure
+            raise await self._explained(dispatcher, self._whole_timeout(dispatcher, refused=refused))  # noqa: TRY301 - reported like any other failure
         except BaseException as error:
             self._report_failure(error)
             raise
@@ -372,7 +362,8 @@ class LockCall:
         return (
             self._claim.cancel is not None
             and not dispatcher.closing
-            and dispatcher.clock() < self._deadline_ns
+            and self._options.wait_ns > 0
+            and dispatcher.clock() < self._deadline_ns + GRACE_NS
         )
 
     async def _explained(self, dispatcher: Dispatcher, plain: LockTimeout) -> LockTimeout:
@@ -380,7 +371,8 @@ class LockCall:
             return plain
         if self._nested:
             return LockTimeout(f"{plain}: {self._nested}")
-        explained = await explain_timeout(dispatcher, self._claim.keys, plain)
+        began_ns = self._deadline_ns - self._options.wait_ns
+        explained = await explain_timeout(dispatcher, self._claim.keys, began_ns, plain)
         if not (hint := self._parent_hint()):
             return explained
         error = LockTimeout(f"{explained}: {hint}")
@@ -389,12 +381,13 @@ class LockCall:
 
     async def _confirm(self, dispatcher: Dispatcher, cancel: Retryable) -> None:
         """Repeat the cancel of a lost request until the leader answers it, even through a long outage."""
-        if cancel in dispatcher.retries.open and cancel.deadline_ns <= self._deadline_ns:
+        end_ns = self._deadline_ns + GRACE_NS  # A leader change at the deadline is no outage.
+        if cancel in dispatcher.retries.open and cancel.deadline_ns <= end_ns:
             await cancel.wait(dispatcher.loop)
         while cancel.outcome in (None, UNANSWERED):
             now = dispatcher.clock()
-            cancel = cancel.copy(min(now + RETRY_NS, self._deadline_ns))
-            hopeless = now >= self._deadline_ns or dispatcher.closing or dispatcher.pool.refusal
+            cancel = cancel.copy(min(now + RETRY_NS, end_ns))
+            hopeless = now >= end_ns or dispatcher.closing or dispatcher.pool.refusal
             if hopeless or not dispatcher.retries.add(cancel):
                 raise Indeterminate(
                     f"no response to the acquire of '{describe_keys(self._claim.keys)}' or to its cancel; "

@@ -9,15 +9,15 @@ from collections import OrderedDict
 from ticketing.client.net.domain import DomainTracker
 from ticketing.client.net.explanations import Explanations
 from ticketing.client.net.health import DOUBT_NS
-from ticketing.client.net.overload import Overload
+from ticketing.client.net.overload import is_too_long, lasting_delay_ns
 from ticketing.client.net.pool import ConnectionPool
 from ticketing.client.net.reasons import CloseReason
 from ticketing.client.net.requests import (
     ABANDONED,
     CLOSED,
     FINISHED,
+    GRACE_NS,
     NO_SESSION,
-    OVERLOADED,
     QUEUED,
     REFUSED,
     SENT,
@@ -50,7 +50,6 @@ class Dispatcher:
         self.retries = RetryQueue(loop, settings, domains, self.pool)
         self.waiting: OrderedDict[Acquire, None] = OrderedDict()
         """Unsent acquires that have no session or no room in its window, in arrival order."""
-        self.overload = Overload(self.waiting)
         self.explanations = Explanations()
         self.other_sessions: list[Session] = []
         """Open sessions outside the pool, which carry only adopted requests."""
@@ -59,6 +58,10 @@ class Dispatcher:
         self._timer = DeadlineTimer(loop, self.clock, self._expire)
         self._changed = asyncio.Event()
         self._leader_session: Session | None = None
+        self._successor_due_ns = 0
+        """Until then, a missing leader may only be changing."""
+        self._empty_ns = self._delay_ns = 0
+        """When the backlog was last empty, and its lasting delay when the window last opened."""
 
     def new_session(self, address: str, token: str, listener: SessionListener | None = None) -> Session:
         """Create a session for the pool, or for another `listener`."""
@@ -90,20 +93,29 @@ class Dispatcher:
             request.settle(NO_SESSION)
 
     def _hold(self, request: Acquire) -> None:
+        if not self.waiting:
+            self._empty_ns, self._delay_ns = self.clock(), 0
         self.waiting[request] = None
         self._timer.wake_by(self._held_until_ns(request))
 
     def _held_until_ns(self, request: Acquire) -> int:
-        if not request.first_ns:  # It has a session, and waits for the window.
-            return request.send_by_ns or request.started_ns + RESPONSE_NS
+        if not request.first_ns:  # It waits for the window, for as long as the leader serves.
+            session = self.pool.leader_session
+            stalls_at_ns = self._successor_due_ns if session is None else session.stalls_at_ns
+            return max(request.send_by_ns or request.started_ns + RESPONSE_NS, stalls_at_ns)
         if not request.wait_end_ns:
             return NEVER_NS  # a try-acquire waits until the search for the leader ends
-        return request.send_by_ns if self.pool.search.is_active() else request.wait_end_ns
+        changing = request.leader_only or request.wait_end_ns < self._successor_due_ns
+        return request.send_by_ns if changing or self.pool.search.is_active() else request.wait_end_ns
 
-    def is_too_busy(self, key: bytes, wait_ns: int) -> bool:
-        """On any thread: return whether a new call must fail as `busy`. An outage or a close has its own error."""
-        serving = self.pool.leader_session is not None and not self.closing
-        return serving and self.overload.refuses(key, wait_ns, self.clock())
+    def is_too_busy(self, request: Acquire) -> bool:
+        """Return whether a new call must not join the backlog. An outage or a close has its own error."""
+        session, now = self.pool.leader_session, request.started_ns
+        return (
+            is_too_long(self._delay_ns, request.call_end_ns - now)
+            and session is not None
+            and now < session.stalls_at_ns
+        )
 
     def window_opened(self) -> None:
         """Send held acquires until the window is full again."""
@@ -114,7 +126,8 @@ class Dispatcher:
         while waiting and session is self.pool.leader_session and not session.window.full:
             self.submit(waiting.popitem(last=False)[0])
         if waiting:
-            self.overload.held_back(next(iter(waiting)), self.clock())
+            arrived_ns = next(iter(waiting)).started_ns
+            self._delay_ns = lasting_delay_ns(len(waiting), self._empty_ns, arrived_ns, self.clock())
 
     def adopt(self, session: Session, request: Acquire | Retryable) -> None:
         """Take over a request that another thread may have written to `session`, which may have closed since."""
@@ -194,6 +207,8 @@ class Dispatcher:
         # Releases go first, so that a caller's next try-acquire does not find its own lock.
         self.retries.resume()
         previous, self._leader_session = self._leader_session, pool.leader_session
+        if previous is not None and self._leader_session is None:
+            self._successor_due_ns = self.clock() + GRACE_NS + previous.round_trip_ns
         if self._leader_session is not previous or any(each.health.in_doubt for each in pool.sessions):
             self.follow_leader(*pool.sessions, *self.other_sessions)
         if self.closing or pool.has_usable_session or pool.refusal:
@@ -204,7 +219,7 @@ class Dispatcher:
         elif not pool.search.is_active():
             if self.waiting:
                 self._timer.wake_by(self.clock())  # Short waits lose their grace.
-            for request in [request for request in self.waiting if not request.wait_end_ns]:
+            for request in [each for each in self.waiting if each.first_ns and not each.wait_end_ns]:
                 del self.waiting[request]
                 request.settle(NO_SESSION)
 
@@ -235,12 +250,20 @@ class Dispatcher:
                     self._queue_cancel(request, send=True)
 
     def _expire(self, now: int) -> None:
-        earliest, session = NEVER_NS, self.pool.leader_session
-        crowded = session is not None and session.is_crowded(now)
+        earliest = NEVER_NS
+        first = next(iter(self.waiting), None)
+        if (
+            first
+            and not first.first_ns
+            and self.pool.search.is_active()
+            and now > self._held_until_ns(first) + GRACE_NS
+        ):
+            # A blocked loop has put the session in doubt, and has had no time to replace it.
+            self._successor_due_ns = now + GRACE_NS
         for request in list(self.waiting):
-            if now >= (until_ns := self._held_until_ns(request)):
+            if self._timer.read_ns >= (until_ns := self._held_until_ns(request)):
                 del self.waiting[request]
-                request.settle(OVERLOADED if crowded else WAIT_OVER if request.wait_end_ns else NO_SESSION)
+                request.settle(WAIT_OVER if request.wait_end_ns else NO_SESSION)
             elif until_ns < earliest:
                 earliest = until_ns
         self._timer.wake_by(max(earliest, now + SCAN_NS * len(self.waiting)))

@@ -3,41 +3,36 @@
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict
 
 from ticketing.client.net.inspections import Response
 from ticketing.client.net.session import Session
 from ticketing.protocol.frames import AT_ONCE
 from ticketing.units import MS
 
-PERIOD_NS = 500 * MS
-PER_KEY = 4
-"""Further timeouts of a key in one period reuse the last answer."""
-PER_PERIOD = 64
-"""Further inspections in one period go one at a time, so a lone timeout always gets its own."""
+SHARE_NS = 500 * MS
+OPEN_MAX = 5_500
+"""The leader allows a session 6,000 open inspections. The rest is for `inspect`, probes and leader checks."""
 
 
 class Explanations:
-    """The inspections of the current period."""
+    """The latest inspection of each key, with the time at which it was sent, oldest first."""
 
     def __init__(self) -> None:
-        self._period_end_ns = 0
-        self._sent: list[asyncio.Future[Response]] = []
-        self._by_key: dict[bytes, list[asyncio.Future[Response]]] = {}
+        self._latest: OrderedDict[bytes, tuple[int, asyncio.Future[Response]]] = OrderedDict()
 
-    def ask(self, session: Session, keys: tuple[bytes, ...], now: int) -> list[asyncio.Future[Response]]:
-        """Return a new or shared inspection for each key that can have one. Callers must not cancel them."""
-        if now >= self._period_end_ns:
-            self._period_end_ns, self._sent, self._by_key = now + PERIOD_NS, [], {}
-        crowded = len(self._sent) >= PER_PERIOD and not self._sent[-1].done()
-        found = []
+    def ask(
+        self, session: Session, keys: tuple[bytes, ...], began_ns: int, now: int
+    ) -> list[asyncio.Future[Response]]:
+        """Return inspections that were sent after the call began. Callers share them, and must not cancel them."""
+        latest, found = self._latest, []
+        while latest and (len(latest) > OPEN_MAX or now - next(iter(latest.values()))[0] > SHARE_NS):
+            latest.popitem(last=False)
         for key in keys:
-            asked = self._by_key.get(key, [])
-            if not crowded and len(asked) < PER_KEY and (not asked or asked[-1].done()):
-                self._sent.append(session.inspect(key, AT_ONCE, 0))
-                self._by_key[key] = [*asked, self._sent[-1]]
-                found.append(self._sent[-1])
-            elif len(asked) > 1 and not asked[-1].done():
-                found.append(asked[-2])  # Waiting for the newer answer would cost each caller a timer.
-            else:
-                found += asked[-1:]
+            if key not in latest or latest[key][0] <= began_ns:
+                if len(session.inspections.open) >= OPEN_MAX:
+                    continue
+                latest[key] = now, session.inspect(key, AT_ONCE, 0)
+                latest.move_to_end(key)
+            found.append(latest[key][1])
         return found

@@ -6,6 +6,7 @@ cancels share one table. Responses to several extensions of one token are indist
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from typing import Protocol
 
 from ticketing.client.net.requests import Extension, Retryable
@@ -41,7 +42,7 @@ class InFlight:
         """Duplicates of a request in `_open`. They are not sent, and share its response."""
         self._extensions: dict[Ident, list[tuple[Extension, int, int]]] = {}
         """Attempts per grant in sending order, each with its send time and lease."""
-        self._ignored: dict[Ident, Retryable | None] = {}
+        self._ignored: OrderedDict[Ident, Retryable | None] = OrderedDict()
         """Abandoned attempts. A release or cancel that is being repeated elsewhere can still succeed here."""
 
     @property
@@ -110,7 +111,7 @@ class InFlight:
         """Accept one late response. It is ignored, unless it reports the success of a `repeated` request."""
         self._ignored[ident] = repeated
         if len(self._ignored) > IGNORED_MAX:
-            del self._ignored[next(iter(self._ignored))]
+            self._ignored.popitem(last=False)
 
     def take_ignored(self, ident: Ident) -> bool:
         """Return whether a response belongs to an abandoned request, and forget that request."""

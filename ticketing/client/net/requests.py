@@ -41,10 +41,12 @@ SILENT = 7
 BUSY_WITHOUT_QUORUM = 8
 """A try-acquire got `B`, and the leader then failed a leader check."""
 OVERLOADED = 9
-"""The leader is serving, but it or this client is too far behind to decide the request within its wait."""
+"""The request was not sent, because the broker's backlog has been too long for seconds."""
+OVERDUE = 10
+"""Like `STILL_OPEN`, while the leader serves other requests."""
 
 GRACE_NS = 500 * MS
-"""How long after its wait a request may still get its response, or a call its first chance to be sent."""
+"""How long after its wait a request may still get its response, or find a leader to be sent to."""
 
 UNCONFIRMED = (UNANSWERED, DENIED)
 """Outcomes of a retryable request that say nothing about the grant, which may still be held."""
@@ -58,6 +60,7 @@ class Carrier(Protocol):
     extended: bool
     paused: bool
     health: Health
+    round_trip_ns: int
 
     def abandon(self, request: Acquire, cancel: Retryable) -> None:
         """Cancel a sent acquire."""
@@ -93,6 +96,7 @@ class Acquire:
 
     __slots__ = (
         "budget_ns",
+        "call_end_ns",
         "claim",
         "domain",
         "first_ns",
@@ -146,6 +150,8 @@ class Acquire:
         self.wait_ns = wait_ns
         self.wait_end_ns = now + wait_ns if wait_ns else 0
         """0 for a try-acquire."""
+        self.call_end_ns = self.wait_end_ns
+        """Later than `wait_end_ns` if the call waits for longer than one request can."""
         self.wake_ns = self.wait_end_ns or NEVER_NS
         """When the session wakes the caller with `STILL_OPEN`."""
         self.lease = lease
@@ -153,8 +159,8 @@ class Acquire:
         self.claim = claim
         self.first_ns = 0 if claim is None else claim.first_ns
         """When the call first queued, here or on a server. The leader orders waiters by it. 0 for a new request."""
-        self.send_by_ns = self.wait_end_ns + GRACE_NS if wait_ns and not self.first_ns else self.wait_end_ns
-        """A call's first request may be sent late, so that the shortest wait gets a free key. 0 for a try-acquire."""
+        self.send_by_ns = self.wait_end_ns + GRACE_NS if wait_ns else 0
+        """A request may be sent late, so that the leader decides even the shortest wait. 0 for a try-acquire."""
         self.leader_only = not wait_ns
         """Send only to a node that a leader hint names."""
         self.state = QUEUED
@@ -169,8 +175,8 @@ class Acquire:
     def redirected(self) -> Acquire:
         """Return the request that replaces this one after the server has refused it."""
         request = Acquire(self.key, self.wait_ns, self.lease, self.budget_ns, self.started_ns, self.claim)
-        request.wait_end_ns = request.send_by_ns = self.wait_end_ns
-        request.wake_ns = NEVER_NS if self.wake_ns == NEVER_NS else self.wait_end_ns
+        request.wait_end_ns, request.call_end_ns = self.wait_end_ns, self.call_end_ns
+        request.send_by_ns, request.wake_ns = self.send_by_ns, self.call_end_ns or NEVER_NS
         request.future = self.future.get_loop().create_future()
         request.first_ns = self.first_ns
         request.leader_only = True
@@ -178,7 +184,7 @@ class Acquire:
 
     def stop_waiting(self) -> None:
         """Turn an unsent request into a try-acquire."""
-        self.wait_end_ns = self.send_by_ns = 0
+        self.wait_end_ns = self.call_end_ns = self.send_by_ns = 0
         self.wake_ns = NEVER_NS
 
     def settle(self, outcome: int, state: int = FINISHED) -> None:

@@ -20,7 +20,7 @@ from ticketing.client.net.requests import (
     ABANDONED,
     GRACE_NS,
     NO_SESSION,
-    OVERLOADED,
+    OVERDUE,
     QUEUED,
     SENT,
     STILL_OPEN,
@@ -36,7 +36,7 @@ from ticketing.client.net.window import PROBE_EVERY, Window
 from ticketing.client.options.settings import Settings
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
-from ticketing.protocol.fields import LEASE_MAX, OWNER_BYTES, OWNER_TOP_BIT, SHARED, escaped
+from ticketing.protocol.fields import LEASE_MAX, OWNER_BYTES, OWNER_TOP_BIT, SHARED, WAIT_MAX, escaped
 from ticketing.protocol.frames import (
     BUSY,
     CONFLICT,
@@ -52,6 +52,7 @@ from ticketing.protocol.frames import (
     NOT_HELD,
     NOT_LEADING,
     PERMIT,
+    QUEUE_FULL,
     RELEASED,
     STATE,
     TIMEOUT,
@@ -178,6 +179,8 @@ class Session(asyncio.BufferedProtocol):
         """Completes after `closed`, when the transport has closed. None if there never was a transport."""
         self.opened_ns = NEVER_NS
         self.health = Health()
+        self.round_trip_ns = 0
+        """The shortest time in which the node has answered the handshake or an acquire."""
         self.retired_ns = 0
         """When `retire` was called, or 0."""
         self._listener = listener
@@ -289,7 +292,7 @@ class Session(asyncio.BufferedProtocol):
                 self._on_inspection(opcode, reply[1] or reply[2], reply[4])
             elif opcode == DENIED and reply[1] in self._acquires:
                 # `D` also answers cancels, but the acquire was sent first.
-                self._on_refusal(opcode, reply[1], reply[4])
+                self._on_refusal(opcode, reply[1], reply[4], now)
             elif opcode in _CONFIRMATIONS:
                 if opcode == NOT_HELD or (opcode != DENIED and reply[1] < OWNER_TOP_BIT):
                     self._served_ns = now
@@ -297,7 +300,7 @@ class Session(asyncio.BufferedProtocol):
             elif opcode in _NOTICES:
                 self._on_notice(opcode, reply[4])
             else:
-                self._on_refusal(opcode, reply[2], reply[4], reply[3])
+                self._on_refusal(opcode, reply[2], reply[4], now, reply[3])
             if self.closed.done():
                 return
         if decoder.problem is not None:
@@ -328,9 +331,12 @@ class Session(asyncio.BufferedProtocol):
         self.node = banner.node_address or self.address
         self.open = True
         self.opened_ns = now
+        self.round_trip_ns = min(now - (self._step_by_ns - STEP_NS), STEP_NS)
         self.health.confirm(now)
         if self.extended and self._hello:
             self._transport.write(encode_hello(self._hello))
+        if banner.queue_full:
+            self._transport.write(frames.encode_reads_queue_full())
         self._send_clock_sample()  # also tells the node that this client understands `D`
         self._timer.wake_by(now + DOUBT_NS)
         self._listener.session_opened(self, handshake.leader)
@@ -360,9 +366,11 @@ class Session(asyncio.BufferedProtocol):
                 self._schedule_flush()
             elif len(self._queue) >= WRITE_EARLY:
                 self._write_queue()
-            crowded = len(self._acquires) >= PROBE_EVERY and self.banner.exact_waits
+            crowded = len(self._acquires) + len(self._queue) > PROBE_EVERY and self.banner.exact_waits
             if crowded and type(item) is Acquire and self.window.count():
-                self.window.probed(self.inspect(item.key, frames.AT_ONCE, 0), self._clock())
+                self.window.probed(
+                    self.inspect(item.key, frames.AT_ONCE, 0), self.round_trip_ns, self._clock()
+                )
 
     def _schedule_flush(self) -> None:
         if not self._flush_due and self._queue:
@@ -394,8 +402,9 @@ class Session(asyncio.BufferedProtocol):
                 # A cancelled caller may not have withdrawn its request yet.
                 if item.state != QUEUED or item.future.done():
                     continue
-                if item.send_by_ns and now >= item.send_by_ns:
-                    item.settle(OVERLOADED if self.is_crowded(now) else WAIT_OVER)
+                # A request that only flow control or a busy loop has delayed is sent however late it is.
+                if item.first_ns and 0 < item.send_by_ns <= now:
+                    item.settle(WAIT_OVER)
                     continue
                 if owners is None:
                     # One system call provides the owner IDs for the whole batch.
@@ -428,13 +437,16 @@ class Session(asyncio.BufferedProtocol):
         claim, first_ns, end_ns = request.claim, request.first_ns, request.wait_end_ns
         wait = wait_ms = 0
         if end_ns:
+            if request.call_end_ns > end_ns and now > request.started_ns:
+                # A delay must not shorten the longest wait, which the leader never refuses.
+                end_ns = request.wait_end_ns = min(now + WAIT_MAX * SECOND, request.call_end_ns)
             end_ns = end_ns if end_ns > now else now + MS
             wait = -((now - end_ns) // SECOND)
             request.leader_ends_wait = now + wait * SECOND <= end_ns + TIMEOUT_DUE_NS
             if self.banner.exact_waits and (claim or not request.leader_ends_wait):
                 wait_ms, request.leader_ends_wait = -((now - end_ns) // MS), True
-            if request.leader_ends_wait and request.wake_ns != NEVER_NS:
-                request.wake_ns = end_ns + GRACE_NS
+            if request.leader_ends_wait and end_ns >= request.call_end_ns:
+                request.wake_ns = end_ns + GRACE_NS + self.round_trip_ns
         owner = request.owner = random_bits | OWNER_TOP_BIT
         request.sent_ns = now
         request.response_due_ns = now + wait * SECOND + RESPONSE_NS
@@ -481,11 +493,12 @@ class Session(asyncio.BufferedProtocol):
 
     def is_serving(self, now: int) -> bool:
         """Return whether the node has just proved that it leads a majority, so that a delay is no outage."""
-        return self.banner.exact_waits and now - self._served_ns < GRACE_NS
+        return self.banner.exact_waits and now - self._served_ns < GRACE_NS + self.round_trip_ns
 
-    def is_crowded(self, now: int) -> bool:
-        """Return whether other acquires explain why one is still unsent. A blocked loop or a freeze is no overload."""
-        return self.is_serving(now) and (self.window.full or now - self.window.probed_ns < RESPONSE_NS)
+    @property
+    def stalls_at_ns(self) -> int:
+        """When the node's silence, and no longer flow control, becomes the reason why acquires are unsent."""
+        return max(self._served_ns, self.window.probed_ns) + GRACE_NS + self.round_trip_ns
 
     def abandon(self, request: Acquire, cancel: Retryable) -> None:
         """Cancel a sent acquire on this session. A legacy server has no cancel, so its session is closed instead."""
@@ -578,11 +591,13 @@ class Session(asyncio.BufferedProtocol):
             return f"a grant that waited {waited_ms} ms"
         if not (limit in (0, SHARED) if slot is None else slot < limit < SHARED):
             return f"a grant with slot {slot}"
+        if now - request.sent_ns < self.round_trip_ns:
+            self.round_trip_ns = now - request.sent_ns
         request.token, request.slot, request.waited_ms, request.read_ns = token, slot, waited_ms, now
         return None
 
-    def _on_refusal(self, opcode: int, owner: int, key: bytes, limit_in_use: int = 0) -> None:
-        assert opcode in (TIMEOUT, BUSY, NOT_LEADING, CONFLICT, CONFLICT_LIMIT, UNSUPPORTED, DENIED), opcode
+    def _on_refusal(self, opcode: int, owner: int, key: bytes, now: int, limit_in_use: int = 0) -> None:
+        assert opcode in _REFUSALS, opcode
         request = self._acquires.get(owner)
         if request is None or request.key != key:
             if not self._in_flight.take_ignored((owner, key)):
@@ -593,7 +608,10 @@ class Session(asyncio.BufferedProtocol):
                 self._uncorrelated(opcode, key)
                 return
             self._listener.leadership_denied(self)
+        elif opcode == TIMEOUT and request.wait_end_ns:
+            self._served_ns = now
         del self._acquires[owner]
+        self.round_trip_ns = min(self.round_trip_ns, now - request.sent_ns)
         request.limit_in_use = limit_in_use
         if request.state != ABANDONED:
             request.settle(opcode)
@@ -692,11 +710,11 @@ class Session(asyncio.BufferedProtocol):
         if self.retired_ns and self._is_finished(now):
             self.close("closed", "the session was replaced")
         next_ns = now + RECHECK_NS if health.in_doubt or self.retired_ns else health.trusted_until_ns
-        next_ns = min(next_ns, health.heard_ns + SILENCE_NS, self._check_acquires(now))
+        next_ns = min(next_ns, health.heard_ns + SILENCE_NS, self._check_acquires(self._timer.read_ns))
         if self.paused:
             next_ns = min(next_ns, self._check_queue(now))
         if self.open:
-            next_ns = min(next_ns, self._check_retryable(now))
+            next_ns = min(next_ns, self._check_retryable(self._timer.read_ns))
         if self.open:
             self._timer.wake_by(next_ns)
 
@@ -708,6 +726,8 @@ class Session(asyncio.BufferedProtocol):
             if isinstance(item, Retryable):
                 continue
             due = item.wait_end_ns or self._resume_by_ns
+            if self.banner.exact_waits:
+                due = max(due, self.stalls_at_ns)
             if now >= due:
                 item.settle(WAIT_OVER if item.wait_end_ns else NO_SESSION)
             elif due < earliest:
@@ -728,7 +748,7 @@ class Session(asyncio.BufferedProtocol):
             if now >= request.wake_ns:
                 request.wake_ns = NEVER_NS
                 if self.banner.inspection and not request.future.done():  # older nodes allow no leader check
-                    request.future.set_result(STILL_OPEN)
+                    request.future.set_result(OVERDUE if self.is_serving(now) else STILL_OPEN)
             earliest = min(earliest, due_ns, request.wake_ns)
         return max(earliest, now + SCAN_NS * len(self._acquires))
 
@@ -800,5 +820,6 @@ class Session(asyncio.BufferedProtocol):
 
 
 GRANTS = frozenset((GRANTED, GRANTED_WAITED, PERMIT))
+_REFUSALS = frozenset((TIMEOUT, BUSY, QUEUE_FULL, NOT_LEADING, CONFLICT, CONFLICT_LIMIT, UNSUPPORTED, DENIED))
 _CONFIRMATIONS = frozenset((RELEASED, NOT_HELD, EXTENDED, DENIED))
 _NOTICES = frozenset((LEADER, MOVED, ERROR))

@@ -22,7 +22,7 @@ class DeadlineTimer:
     After a freeze the loop reads its sockets first, because the awaited responses may be waiting there.
     """
 
-    __slots__ = ("_callback", "_clock", "_handle", "_loop", "at_ns")
+    __slots__ = ("_callback", "_clock", "_handle", "_loop", "at_ns", "read_ns")
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, clock: Clock, callback: Callable[[int], None]
@@ -33,6 +33,8 @@ class DeadlineTimer:
         self._callback = callback
         self._handle: asyncio.TimerHandle | None = None
         self.at_ns = NEVER_NS
+        self.read_ns = 0
+        """For the callback: the sockets were read at this time or later. Tasks may have blocked the loop since."""
 
     def wake_by(self, deadline_ns: int) -> None:
         """Request a callback at this time, unless an earlier one is pending."""
@@ -48,6 +50,8 @@ class DeadlineTimer:
 
     def _fire(self, has_read: bool = False) -> None:
         now = self._clock()
+        if not has_read:
+            self.read_ns = now
         if now - self.at_ns > _LATE_NS and not has_read:
             self._handle = self._loop.call_later(_READ_FIRST_S, self._fire, True)
             return

@@ -13,10 +13,10 @@ from contextvars import Context
 from ticketing.client.net.inspections import Response
 from ticketing.units import MS, NEVER_NS
 
-PROBE_EVERY = 256
-PROBES_MAX = 2
-RUSH_NS = 500 * MS
-"""Probes that follow each other this closely show a rush."""
+WINDOW = 1024
+"""The most unread acquires for each `ROUND_TRIP_NS`, so that distance does not limit a session's throughput."""
+ROUND_TRIP_NS = 10 * MS
+PROBE_EVERY = WINDOW // 4
 
 
 class Window:
@@ -24,27 +24,27 @@ class Window:
 
     def __init__(self, on_open: Callable[[], None]) -> None:
         self.full = False
-        self.probed_ns = self.rush_until_ns = -NEVER_NS
+        self.probed_ns = -NEVER_NS
         self._on_open = on_open
         self._unprobed = 0
-        self._probes = 0
+        self._probes = self._probes_max = 0
 
     def count(self) -> bool:
         """Count an acquire, and return whether a probe must follow it."""
         self._unprobed = (self._unprobed + 1) % PROBE_EVERY
         return not self._unprobed
 
-    def probed(self, response: asyncio.Future[Response], now: int) -> None:
+    def probed(self, response: asyncio.Future[Response], round_trip_ns: int, now: int) -> None:
         """Record a probe."""
         response.add_done_callback(self._answered, context=Context())
-        if now - self.probed_ns < RUSH_NS:
-            self.rush_until_ns = now + RUSH_NS
+        # The first `PROBE_EVERY` acquires were not counted.
+        self._probes_max = max(WINDOW, WINDOW * round_trip_ns // ROUND_TRIP_NS) // PROBE_EVERY - 1
         self.probed_ns = now
         self._probes += 1
-        self.full = self._probes >= PROBES_MAX
+        self.full = self._probes >= self._probes_max
 
     def _answered(self, _: object) -> None:
         self._probes -= 1
-        if self.full and self._probes < PROBES_MAX:
+        if self.full and self._probes < self._probes_max:
             self.full = False
             self._on_open()

@@ -67,6 +67,8 @@ class _Call(Generic[T]):
             self._task.cancel()
         elif self._succeeded and self._discard is not None:
             self._discard(self._value)
+        elif self.error is not None:
+            self.error.__traceback__ = None  # it refers to this call, and no `result` will break the cycle
 
     def result(self) -> T:
         if self.error is None:
