@@ -161,7 +161,7 @@ async def test_wait_expires_while_the_write_buffer_is_full(new_server, new_broke
     assert await (await calls[2]).release()
 
 
-async def test_timeout_names_a_busy_event_loop(new_server, new_broker, clock):
+async def test_busy_event_loop_only_delays_a_call(new_server, new_broker, clock):
     server = await new_server()
     broker = new_broker(server)
     await broker.wait_ready(5)
@@ -170,8 +170,9 @@ async def test_timeout_names_a_busy_event_loop(new_server, new_broker, clock):
     second = asyncio.ensure_future(acquiring(broker, wait=0.001))
     await asyncio.sleep(0)
     clock.time_ns += 505_000_000
-    with pytest.raises(TicketError, match="event loop"):
-        await second
+    (await server.next(frames.Q)).grant(7)
+    assert (await second).token == 7
+    (await second).detach()
     first.cancel()
     with pytest.raises(asyncio.CancelledError):
         await first

@@ -72,7 +72,7 @@ async def test_redirect_pause_doubles_up_to_200_ms(new_server, new_broker, clock
         server.broadcast(frames.encode_leader(server.address))
     assert len(set(owners)) == 5
     await run_pending()
-    await clock.advance(1.1, server)
+    await clock.advance(1.6, server)
     error = await failure(call)
     assert error.kind == "timeout"
 

@@ -394,8 +394,8 @@ class TicketBroker:
         runtime = self._get_runtime(loop)
         if self._settings.events is None and (dispatcher := runtime.dispatcher_on(loop)):
             new_ticket = partial(Ticket, self, runtime, extend_ns)
+            sent = Acquire(*request, dispatcher.clock())
             try:  # `_acquire`, without the cost of another coroutine
-                sent = Acquire(*request, dispatcher.clock())
                 return note_origin(await acquire(dispatcher, sent, runtime.unconfirmed, new_ticket))
             except LockTimeout as error:
                 raise await inspection.explain_timeout(
@@ -425,8 +425,8 @@ class TicketBroker:
         self, runtime: Runtime, request: tuple[bytes, int, int, int], extend_ns: int, dispatcher: Dispatcher
     ) -> Ticket:
         new_ticket = partial(Ticket, self, runtime, extend_ns)
+        sent = Acquire(*request, dispatcher.clock())
         try:
-            sent = Acquire(*request, dispatcher.clock())
             return await acquire(dispatcher, sent, runtime.unconfirmed, new_ticket)
         except LockTimeout as error:
             raise await inspection.explain_timeout(dispatcher, sent.keys, sent.started_ns, error) from None

@@ -123,6 +123,7 @@ class Dispatcher:
         if session is None:
             self._pool_changed()
             return
+        session.check_health(self.clock())  # If the loop was blocked, the backlog waits for the replacement.
         while waiting and session is self.pool.leader_session and not session.window.full:
             self.submit(waiting.popitem(last=False)[0])
         if waiting:
