@@ -135,12 +135,14 @@ def test_an_older_file_copied_back_with_plain_cp_is_not_trusted(folder, monkeypa
     assert LeaseFile(folder).read(1_000) is None
 
 
-def test_a_crash_between_a_new_seal_and_its_write_keeps_the_running_bound(folder):
-    LeaseFile(folder).write(BOUND, 1_000, final=False)
+@pytest.mark.parametrize("final", [True, False])
+def test_a_crash_between_a_new_seal_and_its_write_keeps_the_bound(folder, final):
+    LeaseFile(folder).write(BOUND, 1_000, final=final)
     wait_for_a_new_file_time(folder)
     if not seal.renew(folder):
         pytest.skip("this file system keeps no birth times")
-    assert LeaseFile(folder).read(1_000) == BOUND.on_another_clock()
+    assert LeaseFile(folder).read(1_000) == (BOUND if final else BOUND.on_another_clock())
+    assert LeaseFile(folder).clean_stop() is None
 
 
 def chown(path):

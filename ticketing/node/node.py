@@ -373,7 +373,9 @@ class Node:
         self.raft_inbox.reset()
         self.clock.delta_ns = state.domain.delta_ns
         self.journal.joined(member, saved_epoch)
+        # In this order, a crash does not find a bound with the full quarantine.
         self.quarantine.update(member, now_ns)
+        self.journal.rewrite()
         self.clients.set_domain(state.domain.label)
         self._members_changed(member)
         return member

@@ -41,17 +41,35 @@ class LeaseBound(msgspec.Struct, frozen=True):
     next_token: Annotated[int, msgspec.Meta(ge=0)] = 0
     """The member's next fencing token, for and from releases whose `floor.json` has no mark."""
     lineage: tuple[int, ...] = ()
-    """The incarnations of this domain that ran in the same directory, oldest first. The bound speaks for all of
-    them. Versions up to 1.1 omit it.
+    """The incarnations that ran in the same directory, oldest first. The bound speaks for all of them. Versions up to
+    1.1 omit it.
     """
+    successor: Epoch | None = None
+    """The domain that an automatic recovery has proposed, until this directory has a bound for it."""
+    recent_ns: Duration = 0
+    """In an exact bound: the longest recent lease, even if it has ended. Versions up to 1.2 omit it."""
+    stopped_ms: int = 0
+    """The Unix time of the clean stop that stored this bound. A reader in the same boot gets 0."""
+
+    @property
+    def domain_ids(self) -> tuple[str, ...]:
+        """The domains that the directory's next process can join without losing this bound."""
+        return tuple(epoch.domain_id for epoch in (self.epoch, self.successor) if epoch is not None)
 
     def announced(self, domain_id: str, incarnation: int) -> bool:
         """Return whether this process wrote the bound for this domain. Its `record.json` then keeps it valid."""
-        return self.epoch.domain_id == domain_id and self.lineage[-1:] == (incarnation,)
+        return domain_id in self.domain_ids and self.lineage[-1:] == (incarnation,)
 
     def after(self, elapsed_ns: int) -> LeaseBound:
         """Return this bound as it stands `elapsed_ns` later on the same clock."""
         return msgspec.structs.replace(self, remaining_ns=max(0, self.remaining_ns - elapsed_ns))
+
+    def possibly_restored(self) -> LeaseBound:
+        """Return this bound for a disk that may be an old snapshot, whose cluster went on granting similar leases."""
+        if not self.recent_ns:
+            return self
+        remaining_ns = max(self.remaining_ns, with_rate_margin(self.recent_ns))
+        return msgspec.structs.replace(self, remaining_ns=remaining_ns, exact_index=0)
 
     def on_another_clock(self) -> LeaseBound:
         """Return this bound for a clock that may run faster."""
@@ -59,18 +77,20 @@ class LeaseBound(msgspec.Struct, frozen=True):
 
 
 def bounds_agree(bounds: Sequence[LeaseBound]) -> bool:
-    """Return whether the bounds account for every process that could vote in one domain."""
+    """Return whether the bounds account for every process that could vote in the domains that they name."""
     epochs = [bound.epoch for bound in bounds]
-    if len({epoch.domain_id for epoch in epochs}) != 1:
+    # Only an interrupted recovery leaves a directory in an earlier domain, and any node of that recovery may have led.
+    if len({bound.epoch.domain_id for bound in bounds if bound.successor is None}) > 1:
+        return False
+    if any(bound.successor is not None and len(bound.successor.node_ids) > len(bounds) for bound in bounds):
         return False
     if all(bound.lineage and bound.epoch.incarnations for bound in bounds):
         accounted = {incarnation for bound in bounds for incarnation in bound.lineage}
         return all(accounted.issuperset(epoch.incarnations) for epoch in epochs)
     # An older version's bound speaks for one member, so the bounds must come from exactly the members of one epoch.
     reporters = tuple(sorted(bound.node_id for bound in bounds))
-    return all(
-        epoch.node_ids == reporters and epoch.highest_node_id == epochs[0].highest_node_id for epoch in epochs
-    )
+    one_epoch = len({(epoch.domain_id, epoch.highest_node_id) for epoch in epochs}) == 1
+    return one_epoch and all(epoch.node_ids == reporters for epoch in epochs)
 
 
 def with_rate_margin(duration_ns: int) -> int:

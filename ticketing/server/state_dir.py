@@ -257,7 +257,7 @@ class LeaseFile:
     def examine(self, now_ns: int) -> tuple[LeaseBound | None, str]:
         """Return what `read` does, and why the directory does not prove that its last process has exited, or ""."""
         stored = self._decode()
-        if stored is None or not self._is_original(stored):
+        if stored is None or not self._is_original(stored, allow_newer_seal=True):
             return None, ""
         # A clean stop proves the exit on any host, unless another host can still write to the directory.
         if not self._same_host(stored) and (self._shared or not stored.final):
@@ -269,14 +269,18 @@ class LeaseFile:
         if stored.record.endswith(_FROM_EXIT):
             return stored.bound.on_another_clock(), doubt
         if self._same_boot(stored) and stored.elapsed_ns <= now_ns:
-            return stored.bound.after(now_ns - stored.elapsed_ns), doubt
+            return msgspec.structs.replace(stored.bound, stopped_ms=0).after(
+                now_ns - stored.elapsed_ns
+            ), doubt
+        if not self._same_host(stored):
+            return stored.bound.on_another_clock().possibly_restored(), doubt
         # The second build of 0.1.0 did not sync its running bounds.
         return stored.bound.on_another_clock() if stored.final else None, doubt
 
     def clean_stop(self) -> CleanStop | None:
         """Describe the stop that wrote the file, or return None if the bound is not final or may be stale."""
         stored = self._decode()
-        if stored is None or not stored.final or not self._is_original(stored):
+        if stored is None or not stored.final or not self._is_original(stored, allow_newer_seal=False):
             return None
         identity = hashlib.sha256(msgspec.json.encode([stored.boot, stored.elapsed_ns, stored.record]))
         elsewhere = bool(self._shared) and not self._same_host(stored)
@@ -293,8 +297,11 @@ class LeaseFile:
     def _same_host(self, stored: _StoredBound) -> bool:
         return self._same_boot(stored) or (bool(self._host) and stored.host == self._host)
 
-    def _is_original(self, stored: _StoredBound) -> bool:
-        """Return whether the files are the ones that the last process left here."""
+    def _is_original(self, stored: _StoredBound, *, allow_newer_seal: bool) -> bool:
+        """Return whether the files are the ones that the last process left here.
+
+        `allow_newer_seal` accepts a crash between a new seal and the write that would have named it.
+        """
         try:
             record, statuses = self._record_identity(), (self._path.stat(), self._folder.stat())
             written_for = stored.record.removesuffix(_FROM_EXIT)
@@ -310,25 +317,21 @@ class LeaseFile:
             untouched = same_files and all(each.st_mtime_ns == each.st_ctime_ns for each in statuses)
             if seal.is_intact(self._folder, stored.sealed, stored.seal_changed_ns, new_record=new_record):
                 return True
-            return untouched and self._is_latest(stored, statuses[0].st_ctime_ns)
+            # Copying an older file back in place sets its times as a write does, so only the seal shows that.
+            same_seal = stored.sealed is None and stored.seal_changed_ns in (0, seal.changed_ns(self._folder))
+            interrupted = allow_newer_seal and seal.born_after(self._folder, statuses[0].st_ctime_ns)
         except (OSError, StateError):
             return False
+        return untouched and (same_seal or interrupted)
 
     def _announced_the_record(self, stored: _StoredBound) -> bool:
-        """Return whether the bound's writer went on to rejoin its domain, and crashed before its next write."""
+        """Return whether the bound's writer went on to rejoin or to recover, and crashed before its next write."""
         writer = _read(self._folder / RECORD, _RecordWriter)
         return (
             writer is not None
             and not stored.final
             and stored.bound.announced(writer.domain, writer.incarnation)
         )
-
-    def _is_latest(self, stored: _StoredBound, changed_ns: int) -> bool:
-        """Return False for an older file that was copied back in place, which sets its times as a write does."""
-        if stored.sealed is None and stored.seal_changed_ns in (0, seal.changed_ns(self._folder)):
-            return True
-        # A crash can come between a new seal and the write that would have named it.
-        return not stored.final and seal.born_after(self._folder, changed_ns)
 
     def reported_token(self) -> int:
         """Return the next fencing token that version 0.1.0 left here, or 0. Even a stale file's was reached."""

@@ -248,6 +248,10 @@ def test_bounds_agree_only_if_they_account_for_every_member():
     assert not bounds_agree([*others, bound(4, during, 4)]), "the old voter runs elsewhere"
     assert not bounds_agree([*others, bound(3, before, 3, 4, domain="e")])
     assert not bounds_agree([bound(node_id, (), node_id) for node_id in (4, 5, 6)]), "none knows the members"
+    behind = msgspec.structs.replace(bound(3, before, 3, 4, domain="c"), successor=Epoch("d", before, 3))
+    assert bounds_agree([*others, behind]), "it crashed while it recorded the domain of the others"
+    assert not bounds_agree([*others, msgspec.structs.replace(behind, lineage=(3,))])
+    assert not bounds_agree([*others, msgspec.structs.replace(behind, successor=Epoch("d", (*during, 5), 5))])
     older = bound(2, before)
     assert bounds_agree([bound(1, before, 1), older, bound(3, before, 3)])
     assert not bounds_agree([bound(1, during, 1), older, bound(3, before, 3, 4)])

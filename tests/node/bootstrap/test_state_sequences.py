@@ -7,44 +7,23 @@ import json
 import os
 import shutil
 import zlib
-from functools import partial
 from random import Random
 
 import msgspec
 import pytest
 
 from tests.node import fake_shell
+from tests.node.bootstrap.real_files import use_real_files
 from tests.node.bootstrap.steps import acquire, form, kill, stop
 from tests.support.file_times import wait_for_a_new_file_time
 from ticketing.client.net.domain import AHEAD_MAX_S
 from ticketing.durable import write_atomically
 from ticketing.node.state.initial import TOKENS_PER_S, clock_token
-from ticketing.node.state_files import FLOOR, LEASES, PERMIT, RECORD
-from ticketing.server import state_dir
+from ticketing.node.state_files import FLOOR, LEASES, RECORD
 from ticketing.units import MS, SECOND
 
 STEPS = 25
 DAY_NS = 86_400 * SECOND
-
-
-class Host(fake_shell.Machine):
-    """A machine whose disk is a directory."""
-
-    folder = None
-    boots = moves = 0
-
-    def read_state(self):
-        state_dir.boot_identity = lambda: f"boot {self.boots}"
-        state_dir.host_identity = lambda: f"host {self.moves}"
-        self.folder.mkdir(exist_ok=True)
-        self.leases = state_dir.LeaseFile(self.folder)
-        return state_dir.read_state(self.folder, self.elapsed_ns).applied_to(self.settings)
-
-    def store(self, name, content, done):
-        self.write_later(partial(write_atomically, self.folder / name, content), done)
-
-    def store_lease_bound(self, bound, done, *, final=False):
-        self.write_later(partial(self.leases.write, bound, self.elapsed_ns(), final=final), done, wait=final)
 
 
 class History:
@@ -53,10 +32,7 @@ class History:
         self.cluster = cluster = fake_shell.VirtualCluster(rng.choice((1, 3, 3)))
         self.hosts, self.world = cluster.machines, cluster.world
         for host in self.hosts:
-            host.folder = folder / host.spec.name / "state"
-            host.folder.mkdir(parents=True)
-            permit = {"permit": "permit", "made_ms": host.settings.permit_made_ms}
-            (host.folder / PERMIT).write_text(json.dumps(permit))
+            host.install(folder)
         # Tokens that an earlier release pushed ahead of the clock depend on the files alone.
         self.ahead = rng.choice((0, 0, 40 * 86_400 * TOKENS_PER_S))
         self.may_be_ahead = False
@@ -177,10 +153,7 @@ class History:
 
 @pytest.fixture(autouse=True)
 def _hosts_with_files(monkeypatch):
-    monkeypatch.setattr(fake_shell, "Machine", Host)
-    monkeypatch.setattr(state_dir, "boot_identity", None)
-    monkeypatch.setattr(state_dir, "host_identity", None)
-    monkeypatch.setattr(os, "fsync", lambda _descriptor: None)
+    use_real_files(monkeypatch)
 
 
 @pytest.mark.slow

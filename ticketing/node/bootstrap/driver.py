@@ -84,7 +84,7 @@ class BootstrapDriver:
         if not self.protocol.should_join:
             return False
         domains = (peer.domain for peer in self._peers.reachable())
-        # The record of a half-formed domain has voided the stored bound, which must stay void.
+        # A recovery has announced this process already. Any other record has voided the bound, which must stay void.
         return self.protocol.recorded is not None or self._journal.announce(domains, now_ns)
 
     def domain(self) -> str:
@@ -153,6 +153,8 @@ class BootstrapDriver:
         output = self.protocol.take_output()
         if output.store is not None:
             self._on_recording(output.store)
+            if output.recovery:
+                self._journal.announce_recovery(output.store, self._shell.elapsed_ns())
             self._records.store_initial(output.store, self._stored)
         for incarnation, message in output.messages:
             self._peers.send(incarnation, PeerKind.FORMING, encode_bootstrap(message))

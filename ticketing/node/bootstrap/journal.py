@@ -11,13 +11,15 @@ from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
+from ticketing.node.settings import NodeSettings
 from ticketing.node.shell import Shell
-from ticketing.node.state.initial import QUARANTINE_S
+from ticketing.node.snapshots.saved_state import CLOCK_BEHIND_NS
+from ticketing.node.state.initial import QUARANTINE_S, InitialState
 from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.node.state.replicated import ReplicatedState
 from ticketing.node.state_files import Epoch, LeaseBound
 from ticketing.protocol.fields import LEASE_MAX, WAIT_MAX
-from ticketing.units import SECOND
+from ticketing.units import MS, SECOND
 
 QUARANTINE_NS = QUARANTINE_S * SECOND
 PERIOD_NS = (WAIT_MAX + LEASE_MAX) * SECOND
@@ -29,7 +31,9 @@ TRANSFER_NS = 3 * SECOND // 2
 can take a round of clock probes.
 """
 LINEAGE_MAX = 16
-"""How many recent processes a bound speaks for, besides those that its own epoch names."""
+"""How many recent processes a bound speaks for, besides those that it names as members."""
+EXACT_WITHOUT_RESUME_NS = 900 * SECOND
+"""An exact bound expires with the saved state, or after this time on a node that saves none."""
 
 
 def _epoch(state: ReplicatedState) -> Epoch:
@@ -43,9 +47,18 @@ def _epoch(state: ReplicatedState) -> Epoch:
 
 def _extended_lineage(bound: LeaseBound, incarnation: int) -> tuple[int, ...]:
     lineage = [each for each in bound.lineage if each != incarnation] + [incarnation]
-    return tuple(
-        each for each in lineage if each in lineage[-LINEAGE_MAX:] or each in bound.epoch.incarnations
-    )
+    named = bound.epoch.incarnations + (() if bound.successor is None else bound.successor.incarnations)
+    return tuple(each for each in lineage if each in lineage[-LINEAGE_MAX:] or each in named)
+
+
+def _bound_at_start(settings: NodeSettings, wall_ns: int) -> LeaseBound | None:
+    """Return the bound from `state/`. After a long stop and a reboot, the disk may be a restored snapshot."""
+    bound = settings.lease_bound
+    if bound is None or not bound.stopped_ms:
+        return bound
+    age_ns = wall_ns - bound.stopped_ms * MS
+    expired = not -CLOCK_BEHIND_NS <= age_ns <= (settings.resume_ns or EXACT_WITHOUT_RESUME_NS)
+    return replace(bound.possibly_restored() if expired else bound, stopped_ms=0)
 
 
 class LeaseJournal:
@@ -54,7 +67,7 @@ class LeaseJournal:
     def __init__(self, local: LocalProcess, shell: Shell, begin_iteration: Callable[[], int]) -> None:
         self._local, self._shell = local, shell
         self._begin_iteration = begin_iteration
-        self._previous = local.settings.lease_bound
+        self._previous = _bound_at_start(local.settings, shell.wall_ns())
         self.doubt = local.settings.state_doubt
         """Why the bound from `state/` does not prove that its writer has exited. A member has its own bound."""
         self._previous_at_ns = self._period_began_ns = self._written_ns = shell.elapsed_ns()
@@ -71,6 +84,8 @@ class LeaseJournal:
         self.covered_s = 0
         """A request for a lease up to this length needs no call to `covers`."""
         self._lineage: tuple[int, ...] = ()
+        self._successor: Epoch | None = None
+        """The predecessor's `LeaseBound.successor`, while this member reports the predecessor's epoch."""
         self._announcing = False
         self._inherited_until_ns: int | None = None
         """When the predecessor's bound runs out. It is set until this member reports an epoch that names itself."""
@@ -83,18 +98,35 @@ class LeaseJournal:
         A leader names a learner in its epoch before the learner hears of that. Without this write, a crash in between
         would leave a member that no directory accounts for.
         """
-        bound, incarnation = self.previous(now_ns), self._local.incarnation
-        if bound is None or not bound.lineage or self.doubt or self._closed:
+        bound = self._inheritable(now_ns)
+        if bound is None:
             return True
-        if incarnation not in bound.lineage and bound.epoch.domain_id in domain_ids:
-
-            def stored() -> None:
-                self._announcing = False
-
-            self._previous = replace(bound, exact_index=0, lineage=_extended_lineage(bound, incarnation))
-            self._previous_at_ns, self._announcing = now_ns, True
-            self._shell.store_lease_bound(self._previous, stored)
+        # The successor may have formed since the handshakes in which the peers named their domains.
+        may_be_admitted = bound.epoch.domain_id in domain_ids or bound.successor is not None
+        if may_be_admitted and self._local.incarnation not in bound.lineage:
+            self._enter_lineage(bound, now_ns)
         return not self._announcing
+
+    def announce_recovery(self, initial: InitialState, now_ns: int) -> None:
+        """Keep the bound valid beside the record of an automatic recovery, which the caller must store next."""
+        bound = self._inheritable(now_ns)
+        if bound is not None:
+            node_ids = tuple(each.node_id for each in initial.members)
+            incarnations = tuple(each.incarnation for each in initial.members)
+            successor = Epoch(initial.domain_id, node_ids, max(node_ids), incarnations)
+            self._enter_lineage(replace(bound, successor=successor), now_ns)
+
+    def _inheritable(self, now_ns: int) -> LeaseBound | None:
+        bound = self.previous(now_ns)
+        return None if bound is None or not bound.lineage or self.doubt or self._closed else bound
+
+    def _enter_lineage(self, bound: LeaseBound, now_ns: int) -> None:
+        def stored() -> None:
+            self._announcing = False
+
+        self._previous = replace(bound, lineage=_extended_lineage(bound, self._local.incarnation))
+        self._previous_at_ns, self._announcing = now_ns, True
+        self._shell.store_lease_bound(self._previous, stored)
 
     # --- the leader's checks
 
@@ -126,26 +158,26 @@ class LeaseJournal:
         return self._epoch
 
     def joined(self, member: MemberState, saved_epoch: Epoch | None = None) -> None:
-        """Start the journal for a domain, or continue it after a resume or a restart."""
+        """Start the journal for a domain, or continue it after a resume or a restart. Call `rewrite` next."""
         self._epoch = self._applied_epoch = saved_epoch or _epoch(member.state)
         self._removed_members_index = self._longest_s = self._longest_before_s = 0
         self._stored_s = self.covered_s = 0
-        self._lineage, self._inherited_until_ns = (self._local.incarnation,), None
+        self._lineage, self._inherited_until_ns, self._successor = (self._local.incarnation,), None, None
         if saved_epoch is not None or not self.doubt:
             self._inherit()
         self.doubt = ""
         if saved_epoch is not None or not member.state.applied_index:
             self._previous = None  # The quarantine comes with the snapshot or the saved state.
-        self.rewrite()
 
     def _inherit(self) -> None:
-        """Speak for the directory's earlier processes in this domain."""
+        """Speak for the directory's earlier processes in this domain, and in those that it has recovered from."""
         bound, incarnation = self._previous, self._local.incarnation
-        if bound is None or not bound.lineage or bound.epoch.domain_id != self._epoch.domain_id:
+        if bound is None or not bound.lineage or self._epoch.domain_id not in bound.domain_ids:
             return
         self._lineage = _extended_lineage(bound, incarnation)
         if incarnation not in self._epoch.incarnations:
             self._epoch = bound.epoch
+            self._successor = bound.successor
             self._inherited_until_ns = self._previous_at_ns + bound.remaining_ns
 
     def members_changed(self, member: MemberState) -> None:
@@ -182,7 +214,7 @@ class LeaseJournal:
         # The entry that added this process follows everything that its predecessors granted or applied.
         admitted = self._local.incarnation in self._applied_epoch.incarnations
         if caught_up and (admitted or self._inherited_until_ns is None):
-            self._epoch, self._inherited_until_ns = self._applied_epoch, None
+            self._epoch, self._inherited_until_ns, self._successor = self._applied_epoch, None, None
         self._write_if_short()
 
     def _write_if_short(self) -> None:
@@ -213,7 +245,13 @@ class LeaseJournal:
         remaining_ns = max(member.state.quarantine_left_ns(now_ns), self._lease_s(member) * SECOND)
         if self._inherited_until_ns is not None:
             remaining_ns = max(remaining_ns, self._inherited_until_ns - now_ns)
-        return LeaseBound(self._epoch, member.raft.me.node_id, remaining_ns, lineage=self._lineage)
+        return LeaseBound(
+            self._epoch,
+            member.raft.me.node_id,
+            remaining_ns,
+            lineage=self._lineage,
+            successor=self._successor,
+        )
 
     def _final_bound(self, member: MemberState, now_ns: int) -> LeaseBound:
         state = member.state
@@ -221,7 +259,12 @@ class LeaseJournal:
             return self._running_bound(member, now_ns)
         remaining_ns = max(state.quarantine_left_ns(now_ns), state.table.last_expiry_ns() - now_ns)
         return LeaseBound(
-            self._epoch, member.raft.me.node_id, remaining_ns, state.applied_index, lineage=self._lineage
+            self._epoch,
+            member.raft.me.node_id,
+            remaining_ns,
+            state.applied_index,
+            lineage=self._lineage,
+            recent_ns=self._lease_s(member) * SECOND,
         )
 
     # --- for the next domain
@@ -262,4 +305,5 @@ class LeaseJournal:
         bound = self.previous(self._shell.elapsed_ns())
         # Writing a doubtful bound again would make it look like this host's own.
         if bound is not None and not self.doubt:
+            bound = replace(bound, stopped_ms=self._shell.wall_ns() // MS)
             self._shell.store_lease_bound(bound, lambda: None, final=True)

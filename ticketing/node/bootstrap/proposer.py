@@ -223,9 +223,9 @@ class Proposer:
                 continue
             if state is not None and peer.facts.incarnation != state.member(name).incarnation:
                 self.attempt = None
+                next_step = "trying again" if attempt.cause is Cause.RECOVERY else "run `ticketing form`"
                 process.note(
-                    f"domain {state.domain} cannot be completed: {name} restarted before recording it; "
-                    "run `ticketing form`"
+                    f"domain {state.domain} cannot be completed: {name} restarted before recording it; {next_step}"
                 )
                 return
             self._send_next(attempt, peer, stage, now_ns)

@@ -42,6 +42,14 @@ def required_wait_ns(bounds: Sequence[LeaseBound]) -> int:
     """Return how long old leases can still run, given one or more members' bounds."""
     if not bounds_agree(bounds):
         return QUARANTINE_NS
+    # Log indexes can be compared only within one domain.
+    return max(
+        _domain_wait_ns([bound for bound in bounds if bound.epoch.domain_id == domain_id])
+        for domain_id in {bound.epoch.domain_id for bound in bounds}
+    )
+
+
+def _domain_wait_ns(bounds: Sequence[LeaseBound]) -> int:
     newest = max(bound.exact_index for bound in bounds)
     return max(bound.remaining_ns for bound in bounds if bound.exact_index in (0, newest))
 

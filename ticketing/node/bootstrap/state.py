@@ -88,6 +88,8 @@ class BootstrapOutput:
 
     store: InitialState | None = None
     """Leave the current domain at once and for good. Write this state durably, then call `stored`."""
+    recovery: bool = False
+    """`store` comes from an automatic recovery, so the lease bound must outlive its record."""
     messages: list[tuple[int, BootstrapMessage]] = field(default_factory=list)
     """Messages by recipient incarnation. They may be dropped."""
     formed: InitialState | None = None
@@ -209,7 +211,7 @@ class BootstrapState:
         if cause is not Cause.PERMIT:
             if self.host.leader_alive():
                 found.append("has a live leader")
-            elif self.member and self.leaderless_ns < LEADERLESS_NS and not self._resumed_in_vain():
+            elif self.member and self.leaderless_ns < LEADERLESS_NS and self._expects_leader(cause):
                 found.append(
                     f"had a leader, or recorded a domain, within the last {LEADERLESS_NS // SECOND} s; "
                     "it takes part after that time"
@@ -222,6 +224,16 @@ class BootstrapState:
         elif not self.permit:
             found.append("has no valid permit")
         return found
+
+    def _expects_leader(self, cause: Cause) -> bool:
+        return not (self._resumed_in_vain() or (cause is Cause.RECOVERY and self._recorded_in_vain()))
+
+    def _recorded_in_vain(self) -> bool:
+        """Return whether a node has restarted while the recorded domain was still incomplete."""
+        if self.recorded is None or self.formed:
+            return False
+        voters = {voter.incarnation for voter in self.recorded.members}
+        return any(peer.facts.incarnation not in voters for peer in self.peers())
 
     def _resumed_in_vain(self) -> bool:
         """Return whether this process has resumed but most nodes have not, so that it need not wait for a leader."""
@@ -310,7 +322,7 @@ class BootstrapState:
         assert state.first_token > self.earlier, (state.first_token, self.earlier)
         self.output.store, self.output.formed = state, None
         self.recorded = state
-        self.recovered = cause is Cause.RECOVERY
+        self.recovered = self.output.recovery = cause is Cause.RECOVERY
         self.earlier = state.first_token
         self.spent = True
         self.storing = True
