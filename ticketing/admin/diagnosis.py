@@ -104,6 +104,8 @@ def diagnose(
     view = _best_view(known)
     if view is not None and (found := _with_majority(view, known)):
         return found
+    if view is None and not missing and all(status.clock.gate == "closed" for status in known):
+        return _clocks_apart(known[0])  # No domain forms until a chrony check passes.
     if any(status.standalone for status in known):
         return _wait(ClusterState.ELECTING, "the node is starting")
 

@@ -32,6 +32,9 @@ class ClockCheck(NamedTuple):
     detail: str
 
 
+NO_RESPONSE_YET = ClockCheck(False, "chrony: no response yet")
+
+
 class _CheckError(Exception):
     """chrony cannot be queried, or its report fails the check."""
 
@@ -104,7 +107,6 @@ def _report(command: str, name: str) -> list[list[str]]:
 async def poll(run_check: Callable[[], ClockCheck], report: Callable[[ClockCheck], None]) -> None:
     """Report a verdict every few seconds until cancelled. The check runs in its own thread."""
     loop = asyncio.get_running_loop()
-    report(ClockCheck(False, "chrony: no response yet"))
     thread = ThreadPoolExecutor(1, "chrony")
     try:
         while True:

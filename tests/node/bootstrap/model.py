@@ -77,6 +77,9 @@ class Process:
         other = self.cluster.machines[place]
         return abs(self.machine.wall_offset_ms - other.wall_offset_ms) <= 500
 
+    def clock_approved(self) -> bool:
+        return True
+
     def state_doubt(self) -> str:
         return ""
 

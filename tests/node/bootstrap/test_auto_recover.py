@@ -5,7 +5,9 @@ import pytest
 
 from tests.node.bootstrap.steps import acquire, end_all, form, kill, rejoin, stop
 from tests.node.fake_shell import VirtualCluster
+from ticketing.admin.diagnosis import ClusterState, diagnose
 from ticketing.node.bootstrap.journal import LINEAGE_MAX
+from ticketing.node.state.initial import clock_token
 from ticketing.node.state_files import Epoch, LeaseBound, bounds_agree
 from ticketing.units import MS, SECOND
 
@@ -255,3 +257,28 @@ def test_bounds_agree_only_if_they_account_for_every_member():
     older = bound(2, before)
     assert bounds_agree([bound(1, before, 1), older, bound(3, before, 3)])
     assert not bounds_agree([bound(1, during, 1), older, bound(3, before, 3, 4)])
+
+
+def report_chrony(machine, synchronised):
+    machine.up.clock_source(synchronised=synchronised, detail="chrony's verdict")
+
+
+@pytest.mark.parametrize(("size", "approved"), [(1, "a"), (3, "abc"), (3, "bc")])
+def test_recovery_takes_no_token_from_a_clock_that_chrony_has_not_approved(size, approved):
+    cluster = recovering(size)
+    _, token = acquire(cluster, 1)
+    end_all(cluster, kill)
+    for machine in cluster.machines:
+        machine.wall_offset_ns = 365 * 86_400 * SECOND
+        machine.start()
+        report_chrony(machine, False)
+    cluster.world.run(3 * SECOND)
+    assert domains(cluster) == {None}
+    found = diagnose(machine.up.status() for machine in cluster.machines)
+    assert (found.state, "chrony's verdict" in found.cause) == (ClusterState.CLOCKS_APART, True)
+    for machine in reversed(cluster.machines):
+        machine.wall_offset_ns = 0
+        report_chrony(machine, machine.spec.name in approved)
+        cluster.world.run(SECOND)
+    cluster.settle()
+    assert token < acquire(cluster, 1)[1] <= clock_token(cluster.leader.wall_ns() // MS)

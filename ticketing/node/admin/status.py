@@ -274,12 +274,19 @@ class StatusReporter:
         return max(0, coordinator.view().redundancy(now_ns))
 
     def gate(self) -> str:
-        """Return whether this node could grant as leader: open, closed, or unknown for a non-member."""
+        """Return whether this node could grant as leader: open, closed, or unknown for a non-member.
+
+        It is also closed while the node needs a fencing token from its clock, and waits for chrony.
+        """
+        member = self._local.member
+        needs_clock = member is None or member.state.table.next_token < member.token_floor
+        if needs_clock and not self._clock.may_date_tokens(*self._now()):
+            return "closed"
         if self._local.settings.standalone:
             return "open"
-        if self._local.member is None:
+        if member is None:
             return "unknown"
-        return "open" if gate_open(self._clock, self._local.member.raft, *self._now()) else "closed"
+        return "open" if gate_open(self._clock, member.raft, *self._now()) else "closed"
 
     def clock(self) -> models.ClockStatus:
         """Return the clock gate and each peer's clock relative to ours."""

@@ -60,6 +60,10 @@ class BootstrapDriver:
                 return self._clock.within_delta(peer.facts.incarnation, now_ns, wall_ns)
         return None
 
+    def clock_approved(self) -> bool:
+        """Return whether the configured chrony check allows a fencing token from this node's wall clock."""
+        return self._clock.may_date_tokens(*read_together(self._shell.elapsed_ns, self._shell.wall_ns))
+
     def leader_alive(self) -> bool:
         """Return whether this process is a leader or knows a live one."""
         return self._local.member is not None and self._local.member.raft.leader is not None
@@ -114,7 +118,7 @@ class BootstrapDriver:
     def form_standalone(self) -> None:
         """Record a standalone node's domain as soon as the clock allows it. Later calls do nothing."""
         local, wall_ms = self._local, self._shell.wall_ns() // MS
-        if self._standalone_recorded:
+        if self._standalone_recorded or not self.clock_approved():
             return
         token = first_token(wall_ms, self._records.mark, local.settings.first_token_floor)
         if token is not None:

@@ -54,6 +54,9 @@ class BootstrapHost(Protocol):
     def clock_within(self, name: str) -> bool | None:
         """Return whether a node's wall clock is within Δ of ours, or None if that is unknown."""
 
+    def clock_approved(self) -> bool:
+        """Return whether the configured chrony check allows a fencing token from this node's wall clock."""
+
     def leader_alive(self) -> bool:
         """Return whether this process is a leader or knows a live one."""
 
@@ -198,6 +201,8 @@ class BootstrapState:
         found = []
         if self.wall_ms < RELEASE_MS:
             found.append("its clock shows a date before 2026")
+        if not self.host.clock_approved():
+            found.append("its chrony check has not passed; run `ticketing clock`")
         if self.host.retired():
             found.append("was replaced or removed")
         if self.storing:

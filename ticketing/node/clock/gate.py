@@ -130,7 +130,9 @@ class ClockGate:
         The same readings may be passed for both. The processing time then counts as network delay.
         """
         self.peer_reported(peer, probe.inside, received_ns)
-        return ClockReply(probe.sent_ns, received_ns, received_wall_ns, now_ns, wall_ns)
+        return ClockReply(
+            probe.sent_ns, received_ns, received_wall_ns, now_ns, wall_ns, bool(self.source_synchronised)
+        )
 
     def reply(self, peer: int, reply: ClockReply, now_ns: int, wall_ns: int) -> str | None:
         """Record a reply received at these clock readings. Return why it was discarded, or None."""
@@ -261,6 +263,16 @@ class ClockGate:
         if abs(difference_ns) + error_ns <= self.delta_ns:
             return True
         return False if abs(difference_ns) - error_ns > self.delta_ns else None
+
+    def may_date_tokens(self, now_ns: int, wall_ns: int) -> bool:
+        """Return whether a fencing token may be taken from our wall clock. One that is dated ahead stays so for good.
+
+        An approved peer within Δ stands in for our own chrony check, so that one broken daemon blocks no bootstrap.
+        """
+        return self.source_synchronised is not False or any(
+            clock.synchronised and self.within_delta(peer, now_ns, wall_ns)
+            for peer, clock in self._peers.items()
+        )
 
     def rate_proved_wrong(
         self, now_ns: int, me: Member, voters: Sequence[Member], outgoing: Sequence[Member] = ()

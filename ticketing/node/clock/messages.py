@@ -14,7 +14,7 @@ class ClockProbe(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """Whether the sender's clock gate is open, or None if it does not know yet."""
 
 
-class ClockReply(msgspec.Struct, frozen=True, array_like=True, tag=2):
+class ClockReply(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, tag=2):
     """The peer's clock readings after it read the probe and before it sent this reply."""
 
     sent_ns: int
@@ -24,6 +24,8 @@ class ClockReply(msgspec.Struct, frozen=True, array_like=True, tag=2):
     replied_ns: int
     """Elapsed clock just before the reply is written."""
     replied_wall_ns: int
+    synchronised: bool = False
+    """The sender's chrony check approves of its wall clock. Versions up to 1.2 omit and ignore this."""
 
 
 ClockMessage = ClockProbe | ClockReply

@@ -66,6 +66,7 @@ class PeerClock:
         "sampled_ns",
         "step_ns",
         "steps",
+        "synchronised",
         "thrown_away",
     )
 
@@ -92,6 +93,8 @@ class PeerClock:
         self.step_ns = 0
         """The size of the latest step; positive is forwards."""
         self.thrown_away = 0
+        self.synchronised = False
+        """The peer's chrony check approved of the wall clock that the newest sample shows."""
 
     # --- measuring
 
@@ -117,6 +120,7 @@ class PeerClock:
         self._offset_ns = offset_ns
         self._error_ns = error_ns
         self.sampled_ns = sent_ns
+        self.synchronised = reply.synchronised
         self.round_trip_ns = now_ns - low_ns
         self._update_rate(
             _RateSample(reply.replied_ns, low_ns - 2 * READING_ERROR_NS, now_ns + 2 * READING_ERROR_NS),
