@@ -273,7 +273,9 @@ class Node:
             local.member.note_leader()
             self.journal.tick(local.member, now_ns)
             if local.member.state.applied_index:
-                self._records.reserve_tokens(local.member.state.table.next_token)
+                leader = self.leadership.leader
+                raising_to = 0 if leader is None else leader.token_raise.floor
+                self._records.reserve_tokens(max(local.member.state.table.next_token, raising_to))
             self._activity.collect(
                 local.member.state.table, now_ns, leading=self.leadership.leader is not None
             )

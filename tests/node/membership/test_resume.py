@@ -400,6 +400,40 @@ def test_a_standalone_node_raises_its_tokens_only_when_chrony_approves():
     assert acquire(cluster, 5, b"other")[1] > token + 1
 
 
+def test_a_node_that_resumes_after_the_raise_grants_without_its_disk():
+    cluster = resuming()
+    *early, late = cluster.machines
+    stop(cluster, *cluster.machines)
+    for machine in early:
+        machine.start()
+    cluster.settle()
+    cluster.world.run(2 * SECOND)
+    late.start()
+    _, token = acquire(cluster, 5)
+    cluster.world.run(2 * SECOND)
+    late.disk_fails = True
+    assert cluster.leader.up.transfer(late.spec.name) is None
+    cluster.world.until(lambda: cluster.serving() == [late])
+    assert acquire(cluster, 5, b"other")[1] == token + 1
+
+
+def test_a_leader_that_cannot_store_its_mark_leaves_the_raise_to_the_next_one():
+    cluster = resuming()
+    _, token = acquire(cluster, 200)
+    stop(cluster, *cluster.machines)
+    for machine in cluster.machines:
+        machine.disk_fails = True
+    cluster.start()
+    cluster.world.run(4 * SECOND)
+    first = cluster.leader
+    assert first.up.state.table.next_token == token + 1
+    for machine in cluster.followers:
+        machine.disk_fails = False
+    cluster.settle()
+    assert cluster.leader is not first
+    assert acquire(cluster, 5, b"other")[1] > token + 1
+
+
 def test_fencing_tokens_are_not_raised_beside_a_member_of_1_1():
     cluster = resuming()
     older = cluster.followers[0]

@@ -1,7 +1,7 @@
 """Tell the followers which keys have waiters, so that the next leader pauses only those.
 
-Summaries travel outside the log and are advisory. A missing or wrong one can cost queue order or 250 ms, but never
-safety. See docs/internals/scheduling.md#pause.
+Summaries travel outside the log and may be lost. That can cost queue order, 250 ms or a needless raise of the fencing
+tokens, but never safety. See docs/internals/scheduling.md#pause.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from itertools import islice
 import msgspec
 
 from ticketing.locks.manager.awaited import KEYS_MAX
-from ticketing.locks.manager.manager import LockManager
+from ticketing.node.leader.state import ServingLeader
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.links import Peers
 from ticketing.node.state.local import MemberState
@@ -25,7 +25,7 @@ This is enough for the election after a transfer or an exit, and less than the e
 """
 
 
-class QueueSummary(msgspec.Struct, frozen=True, array_like=True):
+class QueueSummary(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """Keys that have waiters at the leader of one term. The field order is a released format."""
 
     domain_id: str
@@ -36,6 +36,8 @@ class QueueSummary(msgspec.Struct, frozen=True, array_like=True):
     """No other key has waiters."""
     queues: dict[bytes, list[int]]
     """By key: the `first` field of each waiting call if the leader has stepped down, or else an empty list."""
+    tokens_current: bool = False
+    """The leader has raised the fencing tokens, or had no need to. Versions up to 1.2 omit and ignore this."""
 
 
 encode_summary = msgspec.msgpack.Encoder().encode
@@ -45,10 +47,11 @@ decode_summary = msgspec.msgpack.Decoder(QueueSummary).decode
 class SummarySender:
     """Keeps every linked peer's summary up to date during one leader term."""
 
-    def __init__(self, peers: Peers, manager: LockManager, domain_id: str, term: int) -> None:
+    def __init__(self, peers: Peers, leader: ServingLeader, domain_id: str) -> None:
         self._peers = peers
-        self._awaited, self._pauses = manager.awaited, manager.pauses
-        self._domain_id, self._term = domain_id, term
+        self._awaited, self._pauses = leader.lock_manager.awaited, leader.lock_manager.pauses
+        self._token_raise = leader.token_raise
+        self._domain_id, self._term = domain_id, leader.term
         self._refresh_ns = 0
         self._complete = False
         self._informed: set[int] = set()
@@ -98,7 +101,10 @@ class SummarySender:
         return [peer.facts.incarnation for peer in self._peers.reachable()]
 
     def _encode(self, queues: dict[bytes, list[int]], *, replaces: bool) -> bytes:
-        return encode_summary(QueueSummary(self._domain_id, self._term, replaces, self._complete, queues))
+        current = not self._token_raise.pending
+        return encode_summary(
+            QueueSummary(self._domain_id, self._term, replaces, self._complete, queues, current)
+        )
 
 
 class ReceivedSummary:

@@ -171,7 +171,7 @@ class Leadership:
             exact = inherited.is_exact(member, now_ns)
             manager.open(now_ns, member.raft.leader_heard_ns, inherited.queues(member), exact=exact)
             manager.pauses.await_reconnects(inherited.take_saved(member), now_ns)
-            self.summaries = SummarySender(self._peers, manager, member.state.domain.domain_id, leader.term)
+            self.summaries = SummarySender(self._peers, leader, member.state.domain.domain_id)
 
     def awaited_keys(self, member: MemberState) -> tuple[bytes, ...]:
         """Return the keys that have waiters, as far as this node knows."""
@@ -188,6 +188,8 @@ class Leadership:
         member, inherited = self._local.member, self._inherited
         if member is not None:
             inherited.receive(member, summary)
+            if summary.tokens_current and summary.domain_id == member.state.domain.domain_id:
+                member.token_floor = 0  # One raise for each outage is enough.
             if self.leader is not None and inherited.is_exact(member, now_ns):
                 self.leader.lock_manager.pauses.expect(inherited.queues(member), now_ns)
                 self.leader.due_ns = 0
