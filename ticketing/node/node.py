@@ -310,6 +310,8 @@ class Node:
     def _formed(self, initial: InitialState, now_ns: int) -> None:
         own = initial.member(self.local.spec.name)
         member = self._become_member(own.node_id, *formed_state(initial, now_ns), now_ns)
+        if self.local.settings.earlier_domain:
+            member.recovered_ns = now_ns
         self.node_lists.formed(now_ns)
         if own == initial.members[0]:
             member.raft.campaign(now_ns)  # A new domain has no leader, so one node can skip its timeout.

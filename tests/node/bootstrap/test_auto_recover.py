@@ -4,11 +4,12 @@ import msgspec
 import pytest
 
 from tests.node.bootstrap.steps import acquire, end_all, form, kill, rejoin, stop
-from tests.node.fake_shell import VirtualCluster
+from tests.node.fake_shell import OWNER, VirtualCluster
 from ticketing.admin.diagnosis import ClusterState, diagnose
 from ticketing.node.bootstrap.journal import LINEAGE_MAX
 from ticketing.node.state.initial import clock_token
 from ticketing.node.state_files import Epoch, LeaseBound, bounds_agree
+from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
 
 
@@ -282,3 +283,28 @@ def test_recovery_takes_no_token_from_a_clock_that_chrony_has_not_approved(size,
         cluster.world.run(SECOND)
     cluster.settle()
     assert token < acquire(cluster, 1)[1] <= clock_token(cluster.leader.wall_ns() // MS)
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_waiters_keep_their_order_through_a_recovery(size):
+    def wait(number, key, began_ns, wait_s=60):
+        client = cluster.connect(cluster.leader)
+        times_us = began_ns // 1000, cluster.world.now_ns // 1000
+        client.send(frames.encode_w(wait_s, 5, OWNER + number, (key,), 0, *times_us))
+        cluster.world.run(100 * MS)
+        return client
+
+    cluster = recovering(size)
+    crashed_ns = cluster.world.now_ns
+    end_all(cluster, kill)
+    cluster.world.run(10 * SECOND)
+    cluster.start()
+    cluster.settle()
+    cluster.world.run(300 * MS)
+    second = wait(2, b"seat", crashed_ns - 100 * MS)
+    assert "G" in wait(3, b"new call", cluster.world.now_ns - 100 * MS).opcodes()
+    assert "G" in wait(4, b"short wait", crashed_ns, wait_s=2).opcodes()
+    cluster.world.run(2600 * MS)
+    first = wait(1, b"seat", crashed_ns - 200 * MS)
+    cluster.world.run(SECOND)
+    assert ("G" in first.opcodes(), "G" in second.opcodes()) == (True, False)

@@ -9,7 +9,7 @@ from typing import Final
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.awaited import CALLS_MAX
 from ticketing.locks.manager.groups import GroupGrants
-from ticketing.locks.manager.keystate import ActiveKey
+from ticketing.locks.manager.keystate import ActiveKey, Waiter
 from ticketing.locks.manager.wait_queue import WaitQueues, queue_from
 from ticketing.locks.table.record import LockRecord
 from ticketing.units import MS, SECOND
@@ -44,6 +44,7 @@ class Pauses:
         self._queued_before_ns = 0
         self._reconnecting: dict[bytes, int] = {}
         """The keys whose pause is repeated until this time. One long pause would break the order of `keys`."""
+        self._outage_ns = self._reconnected_ns = 0
 
     # --- after a leader change
 
@@ -66,6 +67,10 @@ class Pauses:
         for key in keys:
             self.keys.setdefault(key, now_ns + PAUSE_NS)
 
+    def await_lost_queues(self, outage_ns: int, formed_ns: int) -> None:
+        """Do the same after a recovery, where only a call from before `outage_ns` shows that its key had waiters."""
+        self._outage_ns, self._reconnected_ns = outage_ns, formed_ns + RECONNECT_NS
+
     def expect(self, queues: Mapping[bytes, Sequence[int]], now_ns: int) -> None:
         """Take the previous leader's complete queues, so that each key resumes once its listed calls are back."""
         if self.guess_until_ns or now_ns >= self._term_pause_ends_ns:
@@ -80,10 +85,16 @@ class Pauses:
                 if not self._missing[key]:
                     self._resume(key)
 
-    def returned(self, keys: tuple[bytes, ...], first_us: int, began_ns: int, now_ns: int) -> None:
+    def returned(self, keys: tuple[bytes, ...], waiter: Waiter, began_ns: int, now_ns: int) -> None:
         """Handle a repeated request, just before it queues. Its call began at `began_ns` by this node's clock."""
+        first_us = waiter.first_us
+        # A call that would time out during the pause does not start one.
+        outlasts = now_ns < self._reconnected_ns < now_ns + waiter.wait_ms * MS - 2 * PAUSE_NS
         for key in keys:
-            if now_ns < self.guess_until_ns and began_ns < self._queued_before_ns:
+            if outlasts and began_ns < self._outage_ns:
+                self._reconnecting[key] = self._reconnected_ns
+                self.keys.setdefault(key, now_ns + PAUSE_NS)
+            elif now_ns < self.guess_until_ns and began_ns < self._queued_before_ns:
                 self.keys.setdefault(key, self.guess_until_ns)  # Older waiters may follow this one.
             missing = self._missing.get(key)
             if missing is not None and first_us in missing:

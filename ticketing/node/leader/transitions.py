@@ -65,7 +65,7 @@ class Leadership:
         """Accumulated over all terms in which this process was leader."""
         self.closing: list[tuple[LockManager, list[ManagerSession]]] = []
         """Lock managers of past terms that are still refusing their waiters, each with sessions to close then."""
-        self._next_transfer_ns = shell.elapsed_ns()
+        self._started_ns = self._next_transfer_ns = shell.elapsed_ns()
         self.synced_term = -1
         """The applied term at the last `sync`, or -1 during a transition, which needs a `sync` in every iteration.
 
@@ -171,6 +171,8 @@ class Leadership:
             exact = inherited.is_exact(member, now_ns)
             manager.open(now_ns, member.raft.leader_heard_ns, inherited.queues(member), exact=exact)
             manager.pauses.await_reconnects(inherited.take_saved(member), now_ns)
+            if member.recovered_ns:
+                manager.pauses.await_lost_queues(self._started_ns, member.recovered_ns)
             self.summaries = SummarySender(self._peers, leader, member.state.domain.domain_id)
 
     def awaited_keys(self, member: MemberState) -> tuple[bytes, ...]:

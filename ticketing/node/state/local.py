@@ -12,7 +12,16 @@ from ticketing.raft.types import Member
 class MemberState:
     """What a process has only while it is a member of a domain."""
 
-    __slots__ = ("after_outage", "domain_tag", "raft", "resumed_term", "state", "token_floor", "was_voter")
+    __slots__ = (
+        "after_outage",
+        "domain_tag",
+        "raft",
+        "recovered_ns",
+        "resumed_term",
+        "state",
+        "token_floor",
+        "was_voter",
+    )
 
     def __init__(self, raft: Raft, state: ReplicatedState) -> None:
         self.raft = raft
@@ -29,6 +38,8 @@ class MemberState:
         """
         self.after_outage = False
         """This member has resumed in a domain that had no leader, or it does not know of one yet."""
+        self.recovered_ns = 0
+        """When this member formed the domain, if an earlier domain may have had waiters."""
         self.token_floor = 0
         """The wall clock's value at the resume. A reverted disk may have forgotten any fencing token below it."""
 

@@ -60,7 +60,7 @@ class Admission:
             return
         if age_ns:
             names = waiter.group.keys if waiter.group else (key,)
-            self._pauses.returned(names, waiter.first_us, now_ns - age_ns, now_ns)
+            self._pauses.returned(names, waiter, now_ns - age_ns, now_ns)
         if waiter.holds and not (waiter.wait_ms or waiter.group) and self._may_pass(key):
             # Unlike a plain try-acquire, a set of one key joins the queue to try.
             waiter.group = Group((key,), 0)
