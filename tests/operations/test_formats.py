@@ -22,6 +22,7 @@ from ticketing.locks.table.restore import BadSnapshot
 from ticketing.locks.table.snapshot_header import SNAPSHOT_FORMAT, SnapshotHeader
 from ticketing.node.bootstrap import messages as bootstrap_messages
 from ticketing.node.clock import messages as clock_messages
+from ticketing.node.clock.messages import ClockReply
 from ticketing.node.leader.summaries import QueueSummary, decode_summary, encode_summary
 from ticketing.node.membership import messages as membership_messages
 from ticketing.node.membership.stopped_peers import SaveNotice
@@ -280,7 +281,18 @@ def test_queue_summary_matches_its_golden_file() -> None:
     frame = bytes.fromhex(json.loads((FORMATS / "queues.json").read_text())["frame"])
     summary = QueueSummary(DOMAIN, 8, True, True, {b"seat": [1_000, 1 << 63], "ключ".encode(): []})
     assert decode_summary(frame[HEADER.size :]) == summary
-    assert encode_frame(PeerKind.QUEUES, encode_summary(summary)) == frame
+    released_fields = msgspec.msgpack.decode(encode_summary(summary))[:-1]
+    assert encode_frame(PeerKind.QUEUES, msgspec.msgpack.encode(released_fields)) == frame
+
+
+@pytest.mark.parametrize(
+    "message", [QueueSummary(DOMAIN, 8, True, True, {}, True), ClockReply(1, 2, 3, 4, 5, True)]
+)
+def test_version_1_2_skips_the_last_field(message) -> None:
+    fields, tag = message.__struct_fields__[:-1], message.__struct_config__.tag
+    released = msgspec.defstruct("Released", fields, array_like=True, tag=tag)
+    read = msgspec.msgpack.decode(msgspec.msgpack.encode(message), type=released)
+    assert msgspec.structs.astuple(read) == msgspec.structs.astuple(message)[:-1]
 
 
 def test_the_state_files_of_format_1_are_read() -> None:

@@ -14,7 +14,7 @@ class ClockProbe(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """Whether the sender's clock gate is open, or None if it does not know yet."""
 
 
-class ClockReply(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, tag=2):
+class ClockReply(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """The peer's clock readings after it read the probe and before it sent this reply."""
 
     sent_ns: int
@@ -36,6 +36,9 @@ _decoder: msgspec.msgpack.Decoder[ClockMessage] = msgspec.msgpack.Decoder(ClockM
 
 def encode(message: ClockMessage) -> bytes:
     """Return the payload of a clock frame."""
+    if isinstance(message, ClockReply) and not message.synchronised:
+        # Without chrony, a reply keeps its released bytes. msgspec omits no default from an array.
+        return _encoder.encode(msgspec.to_builtins(message)[:-1])
     return _encoder.encode(message)
 
 

@@ -25,7 +25,7 @@ This is enough for the election after a transfer or an exit, and less than the e
 """
 
 
-class QueueSummary(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+class QueueSummary(msgspec.Struct, frozen=True, array_like=True):
     """Keys that have waiters at the leader of one term. The field order is a released format."""
 
     domain_id: str
