@@ -22,7 +22,7 @@ class CertificateCheck(NamedTuple):
     error: str
     """Why some peer or client would reject the certificate. Empty if all accept it."""
     expires_ms: int | None = None
-    """Expiry in Unix milliseconds. None unless the certificate passes ordinary, non-strict verification."""
+    """The chain's earliest expiry in Unix milliseconds. None unless it passes ordinary, non-strict verification."""
 
     def is_worse_than(self, other: CertificateCheck) -> bool:
         """Whether replacing `other` with this certificate would lock out peers or clients."""
@@ -61,15 +61,15 @@ class NodeCertificate:
         if self._load_error:
             return CertificateCheck(self._load_error)
         try:
-            certificate, *_ = (self._handshake(self._client, host) for host in dict.fromkeys(hosts))
+            connection, *_ = (self._handshake(self._client, host) for host in dict.fromkeys(hosts))
         except ssl.SSLError as error:
             return CertificateCheck(f"peers and clients would reject the certificate: {_reason(error)}")
-        if not names_match_host(subject_names(certificate), hosts[0]):
+        if not names_match_host(subject_names(connection.getpeercert() or {}), hosts[0]):
             return CertificateCheck(
                 f"peers would reject the certificate: subjectAltName must list {hosts[0]} exactly;"
                 " wildcards and the common name do not count"
             )
-        expires_ms = ssl.cert_time_to_seconds(certificate["notAfter"]) * 1000
+        expires_ms = chain_expiry_ms(connection)
         try:
             self._handshake(self._strict_client, hosts[0])
         except ssl.SSLError as error:
@@ -77,7 +77,7 @@ class NodeCertificate:
             return CertificateCheck(message, expires_ms)
         return CertificateCheck("", expires_ms)
 
-    def _handshake(self, context: ssl.SSLContext, host: str) -> dict[str, Any]:
+    def _handshake(self, context: ssl.SSLContext, host: str) -> ssl.SSLObject:
         to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
         client = context.wrap_bio(to_client, to_server, server_hostname=host)
         server = self._server.wrap_bio(to_server, to_client, server_side=True)
@@ -85,7 +85,19 @@ class NodeCertificate:
             with contextlib.suppress(ssl.SSLWantReadError):
                 side.do_handshake()
         server.do_handshake()  # Raises if the handshake is incomplete.
-        return client.getpeercert() or {}
+        return client
+
+
+def chain_expiry_ms(connection: ssl.SSLObject | ssl.SSLSocket) -> int | None:
+    """Return when the peer's verified chain expires, in Unix milliseconds, or None if it was not verified.
+
+    A CA can expire before a certificate that it has signed. Trusted CAs outside the chain do not count.
+    """
+    if not connection.getpeercert():
+        return None
+    # The public method needs Python 3.13, and does not decode the certificates.
+    chain = connection._sslobj.get_verified_chain()  # type: ignore[union-attr]
+    return min(ssl.cert_time_to_seconds(each.get_info()["notAfter"]) for each in chain) * 1000
 
 
 def subject_names(certificate: dict[str, Any]) -> tuple[str, ...]:

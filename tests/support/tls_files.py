@@ -40,9 +40,11 @@ def issue(name, issuer, *extensions, days=90):
     return builder.sign(issuer_key, hashes.SHA256()), key
 
 
-def write_tls_files(directory, case):
-    root = issue("root", None, CA, *([] if case == "no key usage" else [CA_USAGE]))
-    issuer = issue("intermediate", root, CA, CA_USAGE) if "intermediate" in case else root
+def write_tls_files(directory, case, *, root_days=90, intermediate_days=90):
+    root = issue("root", None, CA, *([] if case == "no key usage" else [CA_USAGE]), days=root_days)
+    issuer = (
+        issue("intermediate", root, CA, CA_USAGE, days=intermediate_days) if "intermediate" in case else root
+    )
     name = {"wildcard": "*.locks.example", "other host": "b.locks.example"}.get(case, HOST)
     extensions = [] if case == "common name only" else [x509.SubjectAlternativeName([x509.DNSName(name)])]
     if case == "server only":

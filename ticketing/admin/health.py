@@ -19,6 +19,7 @@ from ticketing.inputs.platforms import Platform
 from ticketing.node.state import features
 
 AHEAD_NOTICE_S = 120
+RENEWAL_HINT = "run `ticketing cert rotate`, with `--ca` if `ticketing cert show` says that the CA expires"
 CERTIFICATE_WARNING_DAYS = 30
 DAY_MS = 86_400_000
 
@@ -427,7 +428,7 @@ def _process_findings(status: NodeStatus) -> Iterator[Finding]:
             "certificate_invalid", f"{name} has an invalid certificate: {process.certificate_fault}"
         )
     elif days is not None and days < CERTIFICATE_WARNING_DAYS:
-        message = f"the certificate of {name} expires in {int(days)} days; run `ticketing cert rotate`"
+        message = f"the certificate of {name} expires in {int(days)} days; {RENEWAL_HINT}"
         yield Finding("certificate_expiring", message, "warning")
     if status.disk_fault:
         message = (

@@ -357,7 +357,7 @@ class Service:
             self.log(
                 "warning",
                 "certificate ends soon",
-                message="This node's certificate expires soon. Run `ticketing cert rotate`.",
+                message="This node's certificate or its CA expires soon. Run `ticketing cert show` for the remedy.",
                 hours_left=left_ms // 3_600_000,
             )
 

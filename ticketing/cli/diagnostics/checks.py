@@ -12,7 +12,13 @@ from typing import NamedTuple
 from ticketing.admin import old_nodes, power_cut
 from ticketing.admin.client import Reply, platform_of, statuses_of
 from ticketing.admin.errors import DNS_HINT, AdminError
-from ticketing.admin.health import CERTIFICATE_WARNING_DAYS, DAY_MS, clock_report, cluster_health
+from ticketing.admin.health import (
+    CERTIFICATE_WARNING_DAYS,
+    DAY_MS,
+    RENEWAL_HINT,
+    clock_report,
+    cluster_health,
+)
 from ticketing.admin.models import NodeStatus
 from ticketing.admin.names import connect, resolve, run_blocking
 from ticketing.cli.diagnostics.down_nodes import down_addresses, down_nodes, remedy
@@ -168,7 +174,7 @@ def _expiry(subject: str, expires_ms: float) -> Finding:
     if days >= CERTIFICATE_WARNING_DAYS:
         return Finding("certificates", subject, OK, f"verified, expires in {days} days")
     verdict = WARN if days >= 0 else FAIL
-    return Finding("certificates", subject, verdict, f"expires in {days} days", "run `ticketing cert rotate`")
+    return Finding("certificates", subject, verdict, f"expires in {days} days", RENEWAL_HINT)
 
 
 def certificates(nodes: Sequence[LoadedNode]) -> Iterator[Finding]:

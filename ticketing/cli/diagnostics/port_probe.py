@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from ticketing.admin.errors import tls_reason
 from ticketing.admin.names import connect
+from ticketing.certificates import chain_expiry_ms
 from ticketing.client.net.resolver import ResolveError
 from ticketing.inputs.addresses import parse_address
 from ticketing.protocol.handshake import READY, ClientHandshake
@@ -27,7 +28,7 @@ class Probe(NamedTuple):
     """The client address of the leader that the node names."""
     domain: str | None = None
     expires_ms: int | None = None
-    """Expiry of the node's certificate in Unix milliseconds, if it was verified."""
+    """Expiry of the node's certificate chain in Unix milliseconds, if it was verified."""
 
 
 def probe(address: str, token: str, context: ssl.SSLContext | None, *, within_s: float = TIMEOUT_S) -> Probe:
@@ -43,8 +44,7 @@ def probe(address: str, token: str, context: ssl.SSLContext | None, *, within_s:
         if context is not None:
             secured = context.wrap_socket(connection, server_hostname=host)
             connection = secured
-            expiry = (secured.getpeercert() or {}).get("notAfter")
-            expires_ms = int(ssl.cert_time_to_seconds(expiry)) * 1000 if isinstance(expiry, str) else None
+            expires_ms = chain_expiry_ms(secured)
         return _handshake(connection, token, deadline_s)._replace(expires_ms=expires_ms)
     except ssl.SSLError as error:
         return Probe("tls", tls_reason(error))

@@ -41,11 +41,17 @@ def host_names(certificate: x509.Certificate) -> list[str]:
 
 
 def describe_certificates(node: LoadedNode) -> list[dict[str, Any]]:
-    """Return the rows of `cert show` for a node: its own certificate, then the CAs that it trusts."""
-    own = _describe(node.tls.certificate, load_certificates(node.tls.certificate)[0])
-    error = check_certificate(node).error
+    """Return the rows of `cert show` for a node: its own certificate, then the CAs that it trusts.
+
+    An intermediate CA has a row if it is the first of the chain to expire.
+    """
+    own, *intermediates = (
+        _describe(node.tls.certificate, each) for each in load_certificates(node.tls.certificate)
+    )
+    error, expires_ms = check_certificate(node)
+    limiting = [row for row in intermediates if expires_ms == row["ends_ms"] < own["ends_ms"]]
     own |= {"place": node.name, "faults": [error] if error else []}
-    return [own, *(_describe(node.tls.ca, ca) for ca in load_certificates(node.tls.ca))]
+    return [own, *limiting, *(_describe(node.tls.ca, ca) for ca in load_certificates(node.tls.ca))]
 
 
 def _describe(path: Path, certificate: x509.Certificate) -> dict[str, Any]:

@@ -102,9 +102,9 @@ METRICS = {
     "client_connections": MetricSpec("Client connections, authenticated or not"),
     "client_connections_max": MetricSpec("Client connections that this node's descriptor limit allows"),
     "clients_turned_away": MetricSpec("Connections rejected or evicted before authentication", "counter"),
-    "certificate_days_left": MetricSpec("Days until the node's certificate expires (TLS only)"),
+    "certificate_days_left": MetricSpec("Days until the node's certificate or its CA expires (TLS only)"),
     "certificate_expiry_timestamp_seconds": MetricSpec(
-        "Unix time at which the certificate expires (TLS only)"
+        "Unix time at which the certificate or its CA expires (TLS only)"
     ),
     "certificate_fault": MetricSpec("1 while peers or clients would reject the node's certificate"),
     "disk_fault": MetricSpec("1 while a write to the state directory fails or hangs"),
