@@ -14,7 +14,9 @@
 #define TWO(bits) (((bits) & ((bits) - 1)) != 0)
 
 typedef List { byte gen, third = 2 }      /* A node list: its generation, and the slot that it lists as node-3. */
-typedef Bound { byte dom, members, id; bit busy }  /* An epoch, a lineage of node ids, and whether a lease may be alive. */
+/* An epoch, a lineage, the domain that a recovery has proposed since, and whether a lease may be alive. */
+typedef Bound { short members, id; byte dom, next; bit busy }
+#define OF(n, ids) ((ids) << 5 * (n) >> 5)  /* In a bound, each domain has five bits for its node ids. */
 typedef Slot {
     byte gen, mark; List list; Bound bound;  /* a node directory */
     bit promised; byte dom, id;              /* its process; a node id is one bit, so 7 is the three initial voters */
@@ -28,13 +30,13 @@ typedef Domain {
     byte token; List list
 }
 mtype = { PERMIT, OPERATOR, RECOVERY, DISCARD }
-typedef Attempt { mtype cause; bit abandoned, wait; byte dom, recorded, ids; Bound epoch }
+typedef Attempt { mtype cause; bit abandoned, wait; byte dom, recorded; short ids; Bound epoch }
 
 Slot s[SLOTS]; Domain d[DOMAINS + 1]; Attempt a;  /* Domain 0 means none. */
 byte ids_of[3], domains, newest, joins, grants, faults;
 byte prepared = 2, open = NONE, spent_gen;        /* the operator's cluster directory */
-byte last_token, retired; bit state_lost, wasted; /* only for the properties */
-hidden byte i, j;                                 /* scratch, within one step */
+byte last_token, retired; bit state_lost, wasted, aided;  /* only for the properties */
+hidden short i, j;                                /* scratch, within one step */
 
 #define QUORUM(n) (d[n].formed && TWO(d[n].alive & ~d[n].saved & d[n].voters))
 #define SURVIVES(n) (d[n].formed && TWO(d[n].alive & d[n].voters))
@@ -43,7 +45,7 @@ hidden byte i, j;                                 /* scratch, within one step */
 #define MEMBER(p) (d[s[p].dom].formed && (d[s[p].dom].members & s[p].id))
 #define VOTER(p) (QUORUM(s[p].dom) && (d[s[p].dom].voters & s[p].id))
 #define UNREAD (newest == DOMAINS || !GRANTS)  /* Nothing depends on the bounds any more, so the search skips them. */
-#define STORED(p) (UNREAD || (s[p].bound.dom == s[p].dom && s[p].bound.members == d[s[p].dom].members))
+#define STORED(p) (UNREAD || (s[p].bound.dom == s[p].dom && s[p].bound.members == OF(s[p].dom, d[s[p].dom].members)))
 #define ANY_OTHER(p, test) \
     (test((p + 1) % SLOTS) || test((p + 2) % SLOTS) || test((p + 3) % SLOTS) || test((p + 4) % SLOTS))
 
@@ -53,7 +55,8 @@ hidden byte i, j;                                 /* scratch, within one step */
     (s[p].gen == s[l.third].gen && s[p].list.gen < s[p].gen)))
 
 #define adopt(to, from) if :: from.gen > to.gen -> to.gen = from.gen; to.third = from.third :: else fi
-#define set(to, n, m, k, b) to.busy = b; to.dom = n; to.members = m; to.id = k
+#define set(to, n, m, k, b) to.busy = b; to.dom = n; to.members = OF(n, m); to.id = k; to.next = 0
+#define KNOWS(p, n) (s[p].bound.dom == n || s[p].bound.next == n)
 
 inline leave(p) {
     j = s[p].dom; d[j].alive = d[j].alive & ~s[p].id; d[j].saved = d[j].saved & ~s[p].id; s[p].dom = 0; s[p].id = 0;
@@ -68,7 +71,7 @@ inline leave(p) {
 #define keep_stale(p, test) if :: test -> s[p].stale_dom = s[p].dom; s[p].stale_id = s[p].id :: else fi
 inline restart(p) {
     keep_stale(p, !RUNS(p) && !SAVED_VOIDED);
-    if :: s[p].dom && s[p].bound.dom != s[p].dom -> set(s[p].bound, 0, 0, 0, 0) :: else fi;  /* a newer record.json */
+    if :: s[p].dom && !KNOWS(p, s[p].dom) -> set(s[p].bound, 0, 0, 0, 0) :: else fi;  /* a newer record.json */
     exit(p); leave(p)
 }
 #define enter(p, n, k) leave(p); s[p].dom = n; s[p].id = k; d[n].alive = d[n].alive | k
@@ -83,8 +86,10 @@ inline restart(p) {
 #define HAS_PERMIT(p) (!s[p].dom && !PERMIT_USED_ONCE)
 #define NAMED (s[0].bound.members | s[1].bound.members | s[THIRD].bound.members)
 #define LINEAGES (s[0].bound.id | s[1].bound.id | s[THIRD].bound.id)
-#define AGREES(p, epoch) (s[p].bound.dom && s[p].bound.dom == epoch.dom && !(s[p].bound.members & ~epoch.members))
-#define SAME_DOMAIN(p) (s[p].bound.dom && s[p].bound.dom == s[0].bound.dom)
+#define SETTLED (!s[0].bound.next -> s[0].bound.dom : (!s[1].bound.next -> s[1].bound.dom : s[THIRD].bound.dom))
+#define FITS(p, n) (s[p].bound.dom && (s[p].bound.dom == n || s[p].bound.next))
+#define AGREES(p, epoch) (FITS(p, epoch.dom) && !(s[p].bound.members & ~epoch.members))
+#define SAME_DOMAIN(p) FITS(p, SETTLED)
 #define ACCOUNTED(named, ids) (!((named) & ~(ids)) || !ALL_ACCOUNTED)
 #define PROVEN (ALL(SAME_DOMAIN) && ACCOUNTED(NAMED, LINEAGES))
 #define COUNTS(p) (MEMBER(p) && (!VOTERS_ONLY || (d[s[p].dom].voters & s[p].id)))
@@ -97,10 +102,16 @@ inline end_attempt() {
 inline record(p) {
     a.wait = a.wait || !AGREES(p, a.epoch) || (s[p].bound.busy && BOUND_AT_RECORD); a.ids = a.ids | s[p].bound.id;
     a.recorded = a.recorded | 1 << NAME(p); s[p].promised = 0; s[p].mark = MAX(s[p].mark, d[a.dom].token);
-    enter(p, a.dom, 1 << NAME(p))
+    enter(p, a.dom, 1 << NAME(p));
+    if  /* Nothing reads the bounds after the last domain. */
+    :: a.cause == RECOVERY && RECOVERY_ANNOUNCED && a.dom < DOMAINS ->
+       s[p].bound.next = a.dom; s[p].bound.id = s[p].bound.id | OF(a.dom, s[p].id)
+    :: else -> skip
+    fi
 }
 inline propose(why) {
-    end_attempt(); domains++; a.dom = domains; a.cause = why; set(a.epoch, s[0].bound.dom, NAMED, 0, 0);
+    end_attempt(); domains++; a.dom = domains; a.cause = why; a.epoch.dom = SETTLED; a.epoch.members = NAMED;
+    aided = aided || why != RECOVERY || domains == DOMAINS;
     d[a.dom].members = 7; d[a.dom].voters = 7; adopt(d[a.dom].list, s[0].list);
     j = MAX(s[0].mark, s[1].mark); j = MAX(j, s[THIRD].mark);
     d[a.dom].token = (state_lost && CLOCK_OR_STATE -> MAX(j, last_token) : j);  /* The clock helps only if it must. */
@@ -162,7 +173,8 @@ end: do
 
     /* A member writes its bound. */
     :: d_step { MEMBER(me) && RUNS(me) && !STORED(me) ->
-                j = s[me].id | (s[me].bound.dom == s[me].dom -> s[me].bound.id : 0);
+                j = (s[me].bound.dom == s[me].dom || (KNOWS(me, s[me].dom) && LINEAGE_SPANS) -> s[me].bound.id : 0);
+                j = j | OF(s[me].dom, s[me].id);
                 set(s[me].bound, s[me].dom, home.members, j,
                     (s[me].bound.dom == s[me].dom && s[me].bound.busy) ||
                     (home.inherited && BOUND_COVERS_REMOVED) || (home.quarantine && BOUND_COVERS_QUARANTINE)) }
@@ -181,8 +193,8 @@ end: do
                 enter(me, newest, 8 << joins); joins++; ids_of[NAME(me)] = ids_of[NAME(me)] | s[me].id;
                 home.members = home.voters | s[me].id; s[me].mark = MAX(s[me].mark, home.token);
                 if
-                :: s[me].bound.dom == newest && EPOCH_CARRIED ->
-                   s[me].bound.id = s[me].bound.id | s[me].id * JOIN_ANNOUNCED;
+                :: KNOWS(me, newest) && EPOCH_CARRIED ->
+                   s[me].bound.id = s[me].bound.id | OF(newest, s[me].id) * JOIN_ANNOUNCED;
                    s[me].bound.busy = s[me].bound.busy && BOUND_CARRIED
                 :: else -> set(s[me].bound, 0, 0, 0, 0)
                 fi }
@@ -246,6 +258,9 @@ end: do
                 faults = FAULTS; state_lost = 1; for (i : 0 .. 2) { s[i].mark = 0 };
                 d[1].token = 0; d[1].reverted = TOKENS_RAISED }
     :: d_step { d[1].reverted && QUORUM(1) -> d[1].token = last_token * CLOCK_OR_STATE; d[1].reverted = 0 }
+    /* The same snapshot has expired, so no node resumes. It was taken between two leases of the same length. */
+    :: d_step { FAULTS && domains == 1 && d[1].saved == 7 && d[1].members == 7 && !faults ->
+                for (i : 0 .. 2) { restart(i); s[i].bound.busy = s[i].bound.busy && RECENT_LEASE_COUNTS }; skip }
 
     /* One tick: every lease expires, and so does every wait that has begun. */
     :: d_step { for (i : 1 .. DOMAINS) { d[i].lease = 0; d[i].inherited = 0; d[i].quarantine = 0 };
@@ -265,7 +280,7 @@ end: if
     :: ANY_EARLIER(SURVIVES) || (SERVES(newest) && ANY_EARLIER(LEASE)) -> assert(TWO_DOMAINS_GRANT)
     :: SERVES(newest) && d[newest].token < last_token -> assert(TOKENS_FALL)
     :: ANY_OTHER(0, RETIRED_VOTES) -> assert(RETIRED_NODE_VOTES)
-    :: domains == 1 && !faults && prepared == 2 && ALL(RUNS) && !SURVIVES(1) && !MAY_RECOVER -> assert(NEEDS_OPERATOR)
+    :: newest && !aided && !faults && prepared == 2 && ALL(RUNS) && !SURVIVES(newest) && !MAY_RECOVER -> assert(NEEDS_OPERATOR)
     :: wasted -> assert(RECOVERY_DISCARDS_LOCKS)
     fi
 }

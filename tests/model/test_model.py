@@ -33,6 +33,7 @@ class Limits(NamedTuple):
 SEARCHES = {
     "faults": Limits(joins=1, grants=2, faults=3),
     "three-domains": Limits(domains=3, grants=2, faults=1),
+    "interrupted-recovery": Limits(domains=3, joins=1, grants=1),
     "leases-and-replacement": Limits(joins=1, grants=1, prepares=1),
     "generations": Limits(joins=2, faults=1, prepares=2),
     "resuming": Limits(joins=1, grants=1, faults=2, resumes=1),
@@ -52,6 +53,7 @@ ASSUMPTIONS = {
     "EPOCH_BEFORE_PROMOTION": ("TWO_DOMAINS_GRANT", Limits(joins=1, grants=1, prepares=1)),
     "BOUND_AT_RECORD": ("TWO_DOMAINS_GRANT", Limits(grants=1, resumes=1)),
     "BOUND_COVERS_RESUMED": ("TWO_DOMAINS_GRANT", Limits(grants=1, resumes=1)),
+    "RECENT_LEASE_COUNTS": ("TWO_DOMAINS_GRANT", Limits(grants=1, faults=1, resumes=1)),
     "SAVED_VOIDED": ("TWO_DOMAINS_GRANT", Limits(resumes=1)),
     "SAVED_COPY_DETECTED": ("TWO_DOMAINS_GRANT", Limits(resumes=1)),
     "OLD_HOSTS_STAY_OFF": ("TWO_DOMAINS_GRANT", Limits(grants=1, faults=2, resumes=1)),
@@ -66,6 +68,8 @@ ASSUMPTIONS = {
     "NO_CLONES": ("RECOVERY_DISCARDS_LOCKS", Limits(grants=1, faults=2, resumes=1)),
     "JOIN_ANNOUNCED": ("NEEDS_OPERATOR", Limits(joins=1, grants=1)),
     "EPOCH_CARRIED": ("NEEDS_OPERATOR", Limits(joins=1, grants=1)),
+    "RECOVERY_ANNOUNCED": ("NEEDS_OPERATOR", Limits(domains=3, grants=1)),
+    "LINEAGE_SPANS": ("NEEDS_OPERATOR", Limits(domains=3, grants=1)),
     "VOTERS_ONLY": ("NEEDS_OPERATOR", Limits(joins=1, grants=1)),
     "CLEAN_STOP_TRUSTED": ("NEEDS_OPERATOR", Limits(grants=1, resumes=1)),
 }

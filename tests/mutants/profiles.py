@@ -6,7 +6,7 @@ Drawing a seed's mix costs far less than running it, so the search runs only the
 from collections.abc import Callable
 from random import Random
 
-from tests.sim.restarts import has_auto_recover, has_restarts
+from tests.sim.restarts import LONG_STOP_NS, has_auto_recover, has_restarts
 from tests.sim.run import VARIANT
 from tests.sim.scenario import Scenario
 from tests.sim.swarm import Swarm, Theme
@@ -51,13 +51,17 @@ def automatic_restarts(seed: int, swarm: Swarm) -> bool:
     return has_auto_recover(seed) and restarts(seed, swarm)
 
 
-def crashes_in_a_rejoin(seed: int, swarm: Swarm) -> bool:
-    """Few clients keep the run cheap, because only one step of the rejoin may expose the mutant."""
+def second_crashes(seed: int, swarm: Swarm) -> bool:
+    """Few clients keep the run cheap, because only one step of a rejoin or a recovery may expose the mutant."""
     return swarm.clients <= 2 and not swarm.older_versions and automatic_restarts(seed, swarm)
 
 
 def resumed_restarts(seed: int, swarm: Swarm) -> bool:
     return swarm.resume_ns > 2 * S and not swarm.older_versions and restarts(seed, swarm)
+
+
+def expired_restarts(seed: int, swarm: Swarm) -> bool:
+    return 0 < swarm.resume_ns < LONG_STOP_NS and restarts(seed, swarm)
 
 
 def resumes_and_kills(_seed: int, swarm: Swarm) -> bool:
@@ -77,10 +81,15 @@ PROFILES: dict[str, Profile] = {
     "grant-before-its-bound": empty_restarts,
     "oldest-exact-bound-wins": restarts,
     "recovery-from-outdated-state": automatic_restarts,
-    "join-not-announced": crashes_in_a_rejoin,
-    "epoch-not-inherited": crashes_in_a_rejoin,
-    "bound-not-inherited": crashes_in_a_rejoin,
-    "learner-blocks-recovery": crashes_in_a_rejoin,
+    "join-not-announced": second_crashes,
+    "epoch-not-inherited": second_crashes,
+    "bound-not-inherited": second_crashes,
+    "learner-blocks-recovery": second_crashes,
+    "recovery-not-announced": second_crashes,
+    "lineage-ends-with-its-domain": second_crashes,
+    "recovery-ignores-chrony": second_crashes,
+    "expired-stop-trusted": expired_restarts,
+    "tokens-raised-again": resumed_restarts,
     "tokens-not-raised": resumed_restarts,
     "saved-state-used-twice": resumes_and_kills,
     "saved-beside-older-members": resumes_among_older,

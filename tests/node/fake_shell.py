@@ -156,6 +156,7 @@ class Machine:
             found["stored_nodes"] = msgspec.json.decode(self.disk[NODES], type=NodeList)
         bound, written_ns, record = self.lease_bound or (None, None, None)
         if bound is not None and belongs_to(bound, record, self.disk.get("record.json")):
+            bound = bound if self.rebooted else msgspec.structs.replace(bound, stopped_ms=0)
             found["lease_bound"] = bound.after(0 if written_ns is None else self.world.now_ns - written_ns)
         return msgspec.structs.replace(self.settings, **found)
 

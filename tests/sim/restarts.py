@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from tests.sim.clients.behaviour import Behaviour
 from tests.sim.world import MS, S, Violation
+from ticketing.node.state import features
 from ticketing.node.state.initial import clock_token
 from ticketing.node.state_files import RECORD
 
@@ -20,8 +21,9 @@ ENDINGS = (["stop"], ["stop"], ["kill"], ["kill"], ["stop", "kill"], ["stop", "k
 DOUBTS = ("", "", "", "paused", "copied", "outdated")
 DOUBT_LASTS_NS = 4 * S
 """Long enough for a wrong recovery, which takes less than a second after the clock wait."""
-REJOIN_STEPS = 24
-"""About as many changes of a log, a configuration or a disk as one rejoin makes."""
+STEPS = 24
+"""About as many changes of a log, a configuration or a disk as one rejoin or one recovery makes."""
+LONG_STOP_NS = 4 * S
 
 
 def has_restarts(seed: int) -> bool:
@@ -41,6 +43,12 @@ def restart_cluster(scenario) -> None:
     automatic = scenario.auto_recover
     if automatic and not scenario.swarm.older_versions and _states_agree(scenario) and world.chance(0.5):
         _crash_during_a_rejoin(scenario)
+        return
+    if automatic and not scenario.swarm.older_versions and _states_agree(scenario) and world.chance(0.4):
+        _crash_during_a_recovery(scenario)
+        return
+    if 0 < scenario.swarm.resume_ns < LONG_STOP_NS and scenario.leader() and world.chance(0.3):
+        _stop_beyond_the_resume_limit(scenario)
         return
     doubt = world.rng.choice(DOUBTS) if automatic else ""
     outdated = _restart_one(scenario) if doubt == "outdated" else None
@@ -83,7 +91,7 @@ def restart_cluster(scenario) -> None:
 def _crash_during_a_rejoin(scenario) -> None:
     """Crash some or all nodes at a random step of the former leader's rejoin. Nobody runs `form`."""
     world, earlier = scenario.world, set(scenario.invariants.domains)
-    first, steps = scenario.leader() or scenario.running()[0], world.rng.randrange(REJOIN_STEPS)
+    first, steps = scenario.leader() or scenario.running()[0], world.rng.randrange(STEPS)
     if world.chance(0.3):  # Only the leader's directory will know of the longest lease.
         for process in scenario.running():
             if process is not first:
@@ -93,16 +101,67 @@ def _crash_during_a_rejoin(scenario) -> None:
     first.kill(power=False)
     scenario.until(scenario.leader, RESUMES_WITHIN_NS)
     _start_all(scenario)
-    until_ns, seen = world.now + RESUMES_WITHIN_NS, _rejoin_progress(scenario)
+    _crash_after(scenario, steps)
+    _check_unaided(scenario, earlier)
+
+
+def _crash_during_a_recovery(scenario) -> None:
+    """Crash all nodes, and then some or all at random steps of their recovery. Nobody runs `form`."""
+    world, earlier = scenario.world, set(scenario.invariants.domains)
+    for process in scenario.running():
+        process.kill(power=False)
+    _start_all(scenario)
+    _report_chrony(scenario, synchronised=False)
+    world.run(world.now + 2 * S)
+    if set(scenario.invariants.domains) != earlier:
+        raise Violation("tokens need an approved clock", "a domain formed while every chrony check failed")
+    _report_chrony(scenario, synchronised=True)
+    for _ in range(world.rng.randint(1, 2)):
+        _crash_after(scenario, world.rng.randrange(STEPS))
+    _check_unaided(scenario, earlier)
+
+
+def _report_chrony(scenario, *, synchronised: bool) -> None:
+    for process in scenario.running():
+        process.node.clock.set_source_status(synchronised)
+
+
+def _stop_beyond_the_resume_limit(scenario) -> None:
+    """Stop and reboot all hosts. Their disks could be an old snapshot, so the longest recent lease may be alive."""
+    world, earlier = scenario.world, set(scenario.invariants.domains)
+    lease_ns = scenario.leader().node.state.table.longest_lease * S
+    for process in scenario.running():
+        scenario.machines[process.machine].retired = True
+        process.clock.set_wall(0)
+        process.stop(force=True)
+    world.run(world.now + LONG_STOP_NS)
+    for machine in scenario.machines.values():
+        machine.disk.boots += 1
+    expiry_ns = world.now + lease_ns
+    _start_all(scenario)
+    _form_domain(scenario, earlier, by_operator=not scenario.auto_recover or not _states_agree(scenario))
+    world.run(world.now + 50 * MS)
+    if any(_quarantine_end_ns(process) < expiry_ns for process in scenario.running()):
+        raise Violation("an expired stop proves nothing", f"the wait is shorter than {lease_ns // S} s")
+
+
+def _crash_after(scenario, steps: int) -> None:
+    """Crash some or all nodes after this many changes, and start them again."""
+    world = scenario.world
+    until_ns, seen = world.now + RESUMES_WITHIN_NS, _progress(scenario)
     while steps and world.now < until_ns:
         world.run(world.now + MS // 2)
-        before, seen = seen, _rejoin_progress(scenario)
+        before, seen = seen, _progress(scenario)
         steps -= seen != before
     running = scenario.running()
     for process in world.rng.sample(running, world.rng.choice((len(running) // 2, len(running)))):
         process.kill(power=world.chance(0.5))
     world.run(world.now + 3 * S)
     _start_all(scenario)
+
+
+def _check_unaided(scenario, earlier) -> None:
+    world = scenario.world
 
     def all_follow_a_leader() -> bool:
         members = [process.node.local.member for process in scenario.running()]
@@ -118,7 +177,7 @@ def _crash_during_a_rejoin(scenario) -> None:
         _check_quarantine(scenario)
 
 
-def _rejoin_progress(scenario) -> list:
+def _progress(scenario) -> list:
     found = []
     for process in scenario.running():
         raft, disk = process.node.raft, process.shell.disk
@@ -222,12 +281,19 @@ def _check_tokens_raised(scenario, started_ns: int) -> None:
         started_ms = (leader.clock.wall_ns() - (world.now - started_ns) - S) // MS
         if leader.node.state.table.next_token < clock_token(started_ms):
             raise Violation("tokens catch up with the clock", f"{leader.name} grants from before the outage")
+        world.run(world.now + 1500 * MS)  # The leader repeats its queue summary every second.
+        for process in scenario.running():
+            member = process.node.local.member
+            follows = member and member.raft.leader == leader.node.member and process is not leader
+            if follows and member.token_floor:
+                raise Violation("one raise for each outage", f"{process.name} has not heard of the raise")
 
 
 def _states_agree(scenario) -> bool:
     """Return whether every process has a bound, all for one membership that consists of them."""
     bounds = [process.node.bootstrap.lease_bound() for process in scenario.running()]
-    if not all(bounds) or any(process.node.incarnation % 2 for process in scenario.running()):
+    levels = [features.level_of(process.node.incarnation) for process in scenario.running()]
+    if not all(bounds) or 0 in levels:
         return False
     node_ids = tuple(sorted(bound.node_id for bound in bounds))
     return all(bound.epoch == bounds[0].epoch and bound.epoch.node_ids == node_ids for bound in bounds)
@@ -253,11 +319,15 @@ def _form_domain(scenario, earlier, *, by_operator: bool, discard: bool = False)
         raise Violation("progress", "the restarted cluster did not form exactly one domain")
 
 
+def _quarantine_end_ns(process) -> int:
+    state = process.node.state
+    return process.clock.true_ns(state.quarantine_stamp_ns + state.domain.quarantine_s * S)
+
+
 def _check_quarantine(scenario) -> None:
     history = scenario.history
     for process in scenario.running():
-        state = process.node.state
-        end_ns = process.clock.true_ns(state.quarantine_stamp_ns + state.domain.quarantine_s * S)
+        state, end_ns = process.node.state, _quarantine_end_ns(process)
         ends = [(hold, history.end_ns(hold)) for hold in history.holds]
         ends += [(call, call.until_ns) for call in history.calls if call.token not in history.revoked]
         for hold, until_ns in ends:

@@ -5,8 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from tests.sim.world import MS, S, Violation
+from ticketing.node.peers.rollback_detection import resume_count
 from ticketing.node.snapshots import saved_state
 from ticketing.node.snapshots.saved_state import CannotResumeError, Resumed
+from ticketing.node.state import features
 from ticketing.node.state_files import SAVED
 
 if TYPE_CHECKING:
@@ -92,7 +94,10 @@ class Resumes:
 
     def _check(self, process: Process, previous: Process) -> None:
         """The previous process's objects still show the state in which it ended."""
-        if previous.alive or process.node.local.resumes >> 32 != (previous.node.local.resumes >> 32) + 1:
+        if (
+            previous.alive
+            or resume_count(process.node.local.resumes) != resume_count(previous.node.local.resumes) + 1
+        ):
             raise Violation("a saved state is used once", f"{process.name} does not follow {previous.name}")
         now, before = _promises(process), _promises(previous)
         if now != before:
@@ -100,7 +105,7 @@ class Resumes:
                 "a member never goes back", f"{process.name} has {now}, {previous.name} had {before}"
             )
         members = process.node.raft.configuration.members()
-        if any(member.incarnation % 8 for member in members):
+        if not all(features.supports(member.incarnation, features.RESUME) for member in members):
             raise Violation("no resume among older versions", f"{process.name} resumes among {members}")
 
 

@@ -62,7 +62,9 @@ class Disk:
         bound, final, boots, written_ns, record = msgspec.msgpack.decode(self.files[LEASES], type=layout)
         if not belongs_to(bound, record, self.files.get(RECORD)):
             return None
-        return bound.after(now_ns - written_ns) if final and boots == self.boots else bound.on_another_clock()
+        if final and boots == self.boots:
+            return msgspec.structs.replace(bound, stopped_ms=0).after(now_ns - written_ns)
+        return bound.on_another_clock()
 
     def saved(self) -> tuple[list[bytes], bool] | None:
         """Return the parts of the saved state and whether this boot wrote them, unless the file is void."""

@@ -31,6 +31,22 @@ MUTANTS = (
         "tokens catch up with the clock",
     ),
     Mutant(
+        "tokens-raised-again",
+        "ticketing/node/leader/summaries.py",
+        "current = not self._token_raise.pending",
+        "current = False",
+        "a member that resumed late raises the tokens whenever it becomes the leader",
+        "one raise for each outage",
+    ),
+    Mutant(
+        "expired-stop-trusted",
+        "ticketing/node/bootstrap/journal.py",
+        "bound.possibly_restored() if expired else bound",
+        "bound",
+        "an old disk snapshot waits only for the leases that it holds",
+        "an expired stop proves nothing",
+    ),
+    Mutant(
         "vote-not-saved",
         "ticketing/raft/replica.py",
         "SavedLog(self.term, self.vote,",
