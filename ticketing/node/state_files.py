@@ -7,7 +7,7 @@ from typing import Annotated
 
 import msgspec
 
-from ticketing.units import RATE_PER_MILLE
+from ticketing.units import RATE_PER_MILLE, SECOND
 
 PERMIT = "permit.json"
 RECORD = "record.json"
@@ -15,6 +15,9 @@ FLOOR = "floor.json"
 REPLACE = "replace.json"
 LEASES = "leases.json"
 SAVED = "saved"
+
+CLOCK_BEHIND_NS = 60 * SECOND
+"""After a reboot, a wall clock that is further behind a clean stop than this cannot tell how long ago that was."""
 
 Duration = Annotated[int, msgspec.Meta(ge=0)]
 

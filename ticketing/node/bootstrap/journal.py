@@ -13,11 +13,10 @@ from msgspec.structs import replace
 
 from ticketing.node.settings import NodeSettings
 from ticketing.node.shell import Shell
-from ticketing.node.snapshots.saved_state import CLOCK_BEHIND_NS
 from ticketing.node.state.initial import QUARANTINE_S, InitialState
 from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.node.state.replicated import ReplicatedState
-from ticketing.node.state_files import Epoch, LeaseBound
+from ticketing.node.state_files import CLOCK_BEHIND_NS, Epoch, LeaseBound
 from ticketing.protocol.fields import LEASE_MAX, WAIT_MAX
 from ticketing.units import MS, SECOND
 

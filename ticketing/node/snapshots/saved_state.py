@@ -22,13 +22,11 @@ from ticketing.node.state import features
 from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.node.state.members import Members
 from ticketing.node.state.replicated import ReplicatedState
-from ticketing.node.state_files import Epoch
+from ticketing.node.state_files import CLOCK_BEHIND_NS, Epoch
 from ticketing.raft.types import Member, SavedEntry, SavedLog
 from ticketing.units import MS, RATE_PER_MILLE, SECOND
 
 FORMAT = 1
-CLOCK_BEHIND_NS = 60 * SECOND
-"""After a reboot, a wall clock that is further behind the stop than this cannot tell the state's age."""
 
 
 class CannotResumeError(Exception):
