@@ -139,12 +139,14 @@ func (b *Broker) handshake(c *connection, config *tls.Config, host, token string
 		return g, newError(ErrProtocol, "its fencing tokens are dated %s, more than 60 days ahead; check the clocks, "+
 			"or use AllowFutureDomain", date.UTC().Format(time.DateOnly))
 	}
+	sentAt := elapsed()
 	if _, err := c.stream.Write(wire.Response(token, g.Nonce)); err != nil {
 		return g, newError(ErrNotConnected, "cannot send the handshake: %v", rootCause(err))
 	}
 	if line, failure = c.readLine("reply to the handshake", ""); failure != nil {
 		return g, failure
 	}
+	g.roundTrip = elapsed() - sentAt
 	switch first, _, _ := wire.Decode([]byte(line + "\n")); first.Op {
 	case wire.KeepAlive, wire.Leader:
 		g.leader = first.Text

@@ -78,6 +78,7 @@ func (e *engine) start(now instant, addresses []string) {
 	e.now, e.wokeAt = now, now-commandTimeout
 	e.tickets, e.held = map[*Ticket]struct{}{}, map[*Ticket]struct{}{}
 	e.unconfirmed = map[string][]*command{}
+	e.explanations = map[string]*inspection{}
 	e.failures = map[string]*Error{}
 	e.idle, e.noTickets = make(chan struct{}), make(chan struct{})
 	e.windowTimer.run = e.flush

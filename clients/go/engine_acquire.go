@@ -27,6 +27,10 @@ type acquire struct {
 	check   *inspection // the leader check for the latest request
 	verdict *inspection // the check that explains the call's error, if it passed
 
+	roundTrip   time.Duration // of the latest request's session
+	margin      time.Duration // by which that request's wait ends before the context's deadline
+	overtimeEnd instant       // see park
+
 	queue     *list.List
 	element   *list.Element
 	parkedAt  instant
@@ -52,7 +56,7 @@ func (e *engine) acquire(values context.Context, r request) *acquire {
 	err := e.admit(e.calls)
 	if e.draining {
 		err = closedError()
-	} else if err == nil && e.sheds(a) {
+	} else if err == nil && a.deadline != never && e.saturated() {
 		err = a.overloaded()
 	}
 	e.calls++
@@ -70,56 +74,62 @@ func (e *engine) dispatch(a *acquire) {
 		return
 	}
 	s := e.current
-	if s == nil && e.leader == "" && a.refusals == 0 && !a.try() {
+	if s == nil && e.leader == "" && a.refusals == 0 && !a.try() && !e.tooLate(a) {
 		s = e.anyMember()
 	}
-	switch late := !a.try() && e.now >= a.deadline; {
-	case late && (a.everSent() || s == nil && !e.windowOpen()):
-		e.abandon(a, e.expired(a))
+	switch {
 	case s == nil && a.try() && !e.windowOpen():
 		e.conclude(a, nil, e.notConnected(a))
+	case s == nil && e.now >= a.deadline && !e.windowOpen():
+		e.abandon(a, e.expired(a))
 	case s == nil || e.now < a.notBefore || a.blocker != nil || e.holdBack(a, s):
-		e.park(a, &e.unsent)
-	case e.mustThrottle(a, s):
-		e.park(a, &e.throttled)
+		e.park(a)
+	case e.mustThrottle(a, s) && (!e.tooLate(a) || e.now >= s.stallsAt()):
+		e.throttle(a, s)
 	case !e.tooLate(a):
 		e.sendAcquire(a, s)
-	case a.queue == &e.throttled || e.current == nil:
-		e.abandon(a, e.overdue(a, s))
+	case a.everSent():
+		e.abandon(a, a.timeout())
+	case a.queue == &e.backlog:
+		e.abandon(a, a.outOfTime())
 	default:
 		e.abandon(a, newError(ErrTimeout, "cannot lock %s: the context's deadline passed before the request could be "+
 			"sent; allow more than %v, or call WaitReady at start-up", quoted(a.frame.Keys), a.shownWait()))
 	}
 }
 
-// park keeps a call in a list of unsent ones until it is dispatched again, or fails it if its time is up.
-func (e *engine) park(a *acquire, queue *list.List) {
+func (e *engine) enlist(a *acquire, queue *list.List) {
 	if a.queue != queue {
 		e.unlist(a)
 		a.queue, a.element, a.parkedAt = queue, queue.PushBack(a), e.now
 	}
-	// A call that has sent nothing gets more time, because a short wait may be over before the first handshake is.
-	last := a.deadline + checkTimeout
-	if a.try() {
-		last = a.parkedAt + commandTimeout
-	} else if a.byContext {
-		last = a.deadline + holderTimeout
+}
+
+// park keeps a call unsent until it is dispatched again, or fails it if its time is up. A call whose wait has ended
+// gets a little overtime, because neither the first handshake nor a planned leader change is an outage.
+func (e *engine) park(a *acquire) {
+	if e.enlist(a, &e.unsent); a.try() {
+		return
+	}
+	due := a.deadline
+	if e.now >= due {
+		if a.overtimeEnd == 0 {
+			a.overtimeEnd = e.now + max(a.grace(), holderTimeout)
+		}
+		due = a.overtimeEnd
 	}
 	switch {
-	case a.notBefore > e.now:
-		e.timers.set(&a.timer, min(a.notBefore, a.deadline))
-	case a.try() && queue == &e.unsent:
-	case a.everSent() || e.now < a.deadline:
-		e.timers.set(&a.timer, a.deadline)
-	case e.now < last:
-		e.timers.set(&a.timer, last)
+	case e.now >= due:
+		e.abandon(a, e.expired(a))
+	case e.now < a.notBefore:
+		e.timers.set(&a.timer, min(a.notBefore, due))
 	default:
-		e.abandon(a, e.overdue(a, e.current))
+		e.timers.set(&a.timer, due)
 	}
 }
 
 func (e *engine) parked() []*acquire {
-	return append(snapshot[*acquire](&e.throttled), snapshot[*acquire](&e.unsent)...)
+	return append(snapshot[*acquire](&e.backlog), snapshot[*acquire](&e.unsent)...)
 }
 
 // holdBack makes a call wait for an unconfirmed release or cancel of one of its keys, which could get it refused.
@@ -144,7 +154,7 @@ func (e *engine) sendAcquire(a *acquire, s *session) {
 	e.unlist(a)
 	const longest = wire.MaxWaitSeconds * time.Second
 	left := max(a.deadline-e.now, 0)
-	a.session, a.sentAt, a.last = s, e.now, left <= longest
+	a.session, a.sentAt, a.last, a.roundTrip = s, e.now, left <= longest, s.roundTrip
 	counts := a.usesWindow()
 	s.requests++
 	a.number = s.requests
@@ -152,7 +162,9 @@ func (e *engine) sendAcquire(a *acquire, s *session) {
 	if f.WaitMS = 0; !a.try() {
 		if a.byContext && a.last && s.ExactWaits {
 			// The head of an overloaded queue is always about to leave, and its grant would come too late.
-			left -= min(left/10, grantMargin)
+			// The limit of a half is for a slow handshake, which overstates the round trip.
+			a.margin = min(min(left/10, grantMargin)+s.roundTrip, left/2)
+			left -= a.margin
 		}
 		if left = min(max(left, time.Millisecond), longest); s.ExactWaits {
 			f.WaitMS = uint32((left + time.Millisecond - 1) / time.Millisecond)
@@ -225,6 +237,9 @@ func (e *engine) acquireAnswered(a *acquire, r *wire.Reply) error {
 		return e.granted(a, r)
 	case wire.NotLeading:
 		e.unlist(a)
+		if a.sentAt < a.deadline && e.now >= a.sentAt+s.patience() {
+			a.refusals = 0 // The request was queued, so this is a new event and no reason to back off.
+		}
 		a.refusals++
 		a.notBefore = e.now + retryDelay(a.refusals)
 		e.notLeading(s)
@@ -247,6 +262,8 @@ func (e *engine) acquireAnswered(a *acquire, r *wire.Reply) error {
 		} else {
 			e.conclude(a, nil, a.busy())
 		}
+	case wire.QueueFull:
+		e.conclude(a, nil, a.queueFull())
 	case wire.Denied:
 		e.conclude(a, nil, deniedError(keys...))
 	case wire.Unsupported:
@@ -315,7 +332,7 @@ func (e *engine) withdraw(a *acquire) *command {
 func (e *engine) askAgain(a *acquire) {
 	c := e.withdraw(a)
 	c.deadline, a.blocker = never, c
-	e.park(a, &e.unsent)
+	e.park(a)
 	c.then(func(_ bool, err *Error) {
 		a.blocker = nil
 		if err != nil {
@@ -371,8 +388,8 @@ func (e *engine) abandon(a *acquire, err *Error) {
 	}
 	if s := a.session; s != nil {
 		c := e.withdraw(a)
-		if due := a.timeoutDue(); a.exact() && !s.ended && due <= e.now && e.now < due+checkTimeout {
-			e.postpone(c, s, due+checkTimeout)
+		if due := a.timeoutDue(); a.exact() && !s.ended && due <= e.now && e.now < due+s.patience() {
+			e.postpone(c, s, due+s.patience())
 		} else if e.submit(c); a.try() {
 			// The next try-acquire must not mistake this one's unseen grant for another holder.
 			e.markUnconfirmed(c, a.frame.Keys)
@@ -391,13 +408,16 @@ func (e *engine) interrupt(a *acquire, deadline bool) {
 		e.abandon(a, nil)
 	case !a.try():
 		if e.now < a.deadline || !a.byContext { // Otherwise the call's timer is already at work.
-			a.deadline, a.byContext, a.last = e.now, true, true
+			a.deadline, a.byContext, a.last, a.overtimeEnd = e.now, true, true, 0
 			e.acquireDue(a)
 		}
 	case a.check != nil:
 		e.timers.set(&a.timer, e.now+holderTimeout)
 	case a.session != nil:
 		e.abandon(a, a.indeterminate("the context's deadline passed").because(context.DeadlineExceeded))
+	case a.queue == &e.backlog && e.current != nil && e.now < e.current.stallsAt():
+		// A timeout would claim that the key is held.
+		e.abandon(a, a.overloaded().because(context.DeadlineExceeded))
 	default:
 		e.abandon(a, e.overdue(a, e.current).because(context.DeadlineExceeded))
 	}
@@ -412,10 +432,7 @@ func (e *engine) expired(a *acquire) *Error {
 	if a.cancelling() {
 		return a.indeterminate("its session was lost, and the wait ended before a leader confirmed the cancel")
 	}
-	if a.queue == &e.throttled {
-		return e.overdue(a, e.current)
-	}
-	return e.unanswered(a)
+	return e.overdue(a, e.current)
 }
 
 func (e *engine) unanswered(a *acquire) *Error {
@@ -434,6 +451,11 @@ func (a *acquire) timeout() *Error {
 		return newError(ErrTimeout, "%s is not free", quoted(a.frame.Keys))
 	}
 	return newError(ErrTimeout, "%s was not granted within %v", quoted(a.frame.Keys), a.shownWait())
+}
+
+func (a *acquire) outOfTime() *Error {
+	return newError(ErrTimeout, "%s was not granted within %v, which was too short for a busy or distant leader to "+
+		"answer; allow more time", quoted(a.frame.Keys), a.shownWait())
 }
 
 func (a *acquire) indeterminate(reason string) *Error {

@@ -10,15 +10,15 @@ import (
 // older one counts whole seconds, so it gets a leader check: an inspection on the session of the call's request,
 // which passes if the node answers as a serving leader.
 //
-// Invariant: a call fails with ErrTimeout, and without the mark ErrUnavailable, only after the leader's reply or a
-// check that passed, or if the context's deadline passed while the broker was connecting to a serving leader.
+// Invariant: a call fails with ErrTimeout, and without the mark ErrUnavailable, only if a leader has served during the
+// call, or if a context's deadline passed before the leader's reply could be due.
 
 // grace returns how long a call may outlast its deadline to learn its outcome.
 func (a *acquire) grace() time.Duration {
 	if a.byContext {
 		return holderTimeout - drainTime
 	}
-	return checkTimeout
+	return checkTimeout + a.roundTrip
 }
 
 // tooLate reports whether the caller can no longer use a grant.
@@ -62,9 +62,21 @@ func (e *engine) endWait(a *acquire) {
 	default:
 		e.afterDrain(s, func() {
 			if s.acquires[owner] == a {
-				e.abandon(a, e.overdue(a, s))
+				e.replyMissing(a, s)
 			}
 		})
+	}
+}
+
+// replyMissing handles a request that is still unanswered after its wait and the grace.
+func (e *engine) replyMissing(a *acquire, s *session) {
+	switch due := a.timeoutDue() + s.roundTrip; {
+	case a.byContext && a.exact() && a.deadline+a.grace() < due && a.timeoutDue() <= a.deadline:
+		e.abandon(a, a.outOfTime()) // The leader is too far away for so short a deadline.
+	case !a.byContext && e.serves(s) && e.now < due+replyGrace:
+		e.timers.set(&a.timer, s.servedAt+s.patience()) // The leader is still working through earlier requests.
+	default:
+		e.abandon(a, e.overdue(a, s))
 	}
 }
 
@@ -75,7 +87,7 @@ func (e *engine) startCheck(a *acquire, s *session) {
 		q.deadline.run = func() {
 			e.afterDrain(s, func() { e.endInspection(q, nil, errCheckFailed) })
 		}
-		e.timers.set(&q.deadline, e.now+checkTimeout)
+		e.timers.set(&q.deadline, e.now+s.patience())
 		s.check, s.checkFollows = q, s.requests
 	}
 	q := s.check
@@ -112,6 +124,8 @@ func (e *engine) judge(a *acquire) {
 		err = q.err
 	case a.try() && !e.serves(e.current):
 		err = outage(ErrBusy, "cannot try %s: the cluster has no serving leader: %s", quoted(a.frame.Keys), e.whyNoLeader())
+	case a.try():
+		err = a.busy()
 	default:
 		err = e.overdue(a, e.current)
 	}

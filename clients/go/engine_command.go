@@ -183,6 +183,7 @@ func (e *engine) commandAnswered(s *session, r *wire.Reply) error {
 	if r.Text != c.key {
 		return errWrongKey
 	}
+	s.measure(e.now - sentAt)
 	if r.Op == wire.Extended {
 		// The reply may belong to any unanswered extension, so it proves only the earliest and the shortest.
 		lease := c.lease

@@ -21,6 +21,7 @@ type inspection struct {
 	element  *list.Element
 	session  *session
 	id       uint64
+	sentAt   instant
 	refusals int
 	pause    timer
 	deadline timer
@@ -52,7 +53,7 @@ func (e *engine) sendInspection(q *inspection) {
 
 func (e *engine) writeInspection(q *inspection, s *session) {
 	e.leaveSession(q)
-	q.session, q.id = s, e.newID()
+	q.session, q.id, q.sentAt = s, e.newID(), e.now
 	s.inspections[q.id] = q
 	e.write(s, wire.AppendInspect(s.output, q.id, q.version, q.token, q.key))
 }

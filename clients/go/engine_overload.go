@@ -13,34 +13,31 @@ import (
 // probeEvery acquires are open on a session, an inspection follows each further probeEvery. Its reply proves that the
 // leader has read them.
 const (
-	probeEvery    = 256
-	sendWindow    = 2 * probeEvery
-	queueDelayMin = 100 * time.Millisecond // that makes the engine refuse a new call
+	probeEvery      = 256
+	windowCalls     = 4 * probeEvery // for each windowRoundTrip, so that distance does not limit the throughput
+	windowRoundTrip = 10 * time.Millisecond
 
-	explainPeriod    = 500 * time.Millisecond
-	explainPerKey    = 4
-	explainPerPeriod = 64
+	// See saturated.
+	burstSpan       = 2 * time.Second
+	backlogDelayMax = time.Second
+
+	explanationAge  = 500 * time.Millisecond
+	explanationsMax = 1000 // The leader keeps this many of a session's inspections free of watches.
 )
 
 // overload is the part of the engine that limits the cost of a rush.
 type overload struct {
-	throttled  list.List     // of *acquire: calls that wait for the send window, oldest first
-	queueDelay time.Duration // how long the oldest of them had waited when the window last opened
+	backlog      list.List // of *acquire: calls that wait for the send window, oldest first
+	backlogSince instant   // when it was last empty
+	refilledAt   instant   // when the window last took calls from it
 
-	explanations map[string]explanation // of this period, by key
-	periodEnd    instant
-	explained    int // inspections in this period
-	explaining   int // unanswered ones
-}
-
-type explanation struct {
-	latest *inspection
-	count  int
+	explanations map[string]*inspection // the latest that a timeout has sent, by key
+	explaining   int                    // unanswered ones
 }
 
 // serves reports whether a session has just proved that its node leads a majority.
 func (e *engine) serves(s *session) bool {
-	return s != nil && s.ExactWaits && e.leads(s) && e.now < s.servesUntil
+	return s != nil && s.ExactWaits && e.leads(s) && e.now < s.servedAt+s.patience()
 }
 
 // provesMajority reports whether only a leader with a majority can have sent a reply.
@@ -58,28 +55,34 @@ func (s *session) provesMajority(r *wire.Reply) bool {
 // overdue returns the error of a call that cannot wait any longer for a session's node.
 func (e *engine) overdue(a *acquire, s *session) *Error {
 	switch {
-	case e.serves(s):
-		return a.overloaded()
 	case a.try():
 		return e.notConnected(a)
+	case e.serves(s) && s.servedAt > a.began:
+		return a.outOfTime()
 	}
 	return e.unanswered(a)
 }
 
 func (a *acquire) overloaded() *Error {
-	return newError(ErrBusy, "cannot lock %s: this program or the leader is overloaded with requests; try again later",
-		quoted(a.frame.Keys))
+	return newError(ErrBusy, "cannot lock %s: this program asks for locks faster than the leader answers; "+
+		"try again later, or make fewer calls at once", quoted(a.frame.Keys))
 }
 
-// sheds reports whether a new call would spend too much of its wait before the send window.
-func (e *engine) sheds(a *acquire) bool {
-	if e.throttled.Len() == 0 {
-		e.queueDelay = 0
+func (a *acquire) queueFull() *Error {
+	err := newError(ErrBusy, "cannot lock %s: the queue is too long to reach this call within its wait of %v; "+
+		"try again later, or wait longer", quoted(a.frame.Keys), a.shownWait())
+	err.alsoTimeout = true
+	return err
+}
+
+// saturated reports whether calls have long been arriving faster than the leader reads them. The calls of a single
+// burst arrive within burstSpan, so they never count, however long they wait. Nor do a few that follow it.
+func (e *engine) saturated() bool {
+	if e.backlog.Len() <= windowCalls || !e.serves(e.current) {
+		return false
 	}
-	if a.try() {
-		return e.queueDelay > checkTimeout && e.serves(e.current)
-	}
-	return e.queueDelay > max(a.wait/4, queueDelayMin) && e.serves(e.current)
+	arrived := e.backlog.Front().Value.(*acquire).parkedAt
+	return arrived-e.backlogSince > burstSpan && e.refilledAt-arrived > backlogDelayMax
 }
 
 // usesWindow reports whether a call's next request must pass the send window. A repeated one usually need not. But
@@ -87,9 +90,40 @@ func (e *engine) sheds(a *acquire) bool {
 // every grant missed its context's deadline.
 func (a *acquire) usesWindow() bool { return !a.everSent() || a.byContext }
 
+func (s *session) windowFull() bool {
+	return probeEvery+s.unread >= windowCalls*max(1, int(s.roundTrip/windowRoundTrip))
+}
+
+// stallsAt returns from when a full window means that the leader does not answer.
+func (s *session) stallsAt() instant { return max(s.servedAt, s.probedAt) + s.patience() }
+
 func (e *engine) mustThrottle(a *acquire, s *session) bool {
-	first := e.throttled.Front()
-	return a.usesWindow() && (s.unread >= sendWindow || first != nil && first != a.element)
+	first := e.backlog.Front()
+	return a.usesWindow() && (s.windowFull() || first != nil && first != a.element)
+}
+
+// throttle keeps a call in the backlog. It stays beyond its wait while the leader answers, because its key may be free.
+func (e *engine) throttle(a *acquire, s *session) {
+	if e.backlog.Len() == 0 {
+		e.backlogSince = e.now
+	}
+	e.enlist(a, &e.backlog)
+	a.overtimeEnd = 0
+	due := a.deadline
+	if a.try() {
+		due = max(a.parkedAt+replyGrace, s.stallsAt())
+	} else if !a.byContext && e.now >= a.deadline {
+		due = max(a.deadline+s.patience(), s.stallsAt())
+	}
+	if e.now >= due {
+		due = e.now + holderTimeout
+		e.afterDrain(s, func() {
+			if a.queue == &e.backlog && e.now >= s.stallsAt() {
+				e.abandon(a, e.overdue(a, s))
+			}
+		})
+	}
+	e.timers.set(&a.timer, due)
 }
 
 // countUnread follows each request that has passed the send window.
@@ -99,19 +133,18 @@ func (e *engine) countUnread(s *session, key string) {
 	}
 	if s.unread++; s.unread%probeEvery == 0 {
 		probe := e.askSession(s, key)
+		s.probedAt = e.now
 		probe.then = append(probe.then, func() {
 			s.unread -= probeEvery
-			if first := e.throttled.Front(); first != nil {
-				e.queueDelay = e.now - first.Value.(*acquire).parkedAt
-			}
-			e.sendThrottled()
+			e.refilledAt = e.now
+			e.sendBacklog()
 		})
 	}
 }
 
-func (e *engine) sendThrottled() {
-	for first := e.throttled.Front(); first != nil; first = e.throttled.Front() {
-		if e.dispatch(first.Value.(*acquire)); e.throttled.Front() == first {
+func (e *engine) sendBacklog() {
+	for first := e.backlog.Front(); first != nil; first = e.backlog.Front() {
+		if e.dispatch(first.Value.(*acquire)); e.backlog.Front() == first {
 			return
 		}
 	}
@@ -141,28 +174,29 @@ func (s *session) submitPostponed() {
 	}
 }
 
-// explain returns an inspection that says who holds a key, or nil. In a rush, timeouts share recent ones.
-func (e *engine) explain(key string) *inspection {
-	known := e.explanations[key]
-	if e.current == nil {
+// explain returns an inspection that says who holds a key, or nil. Timeouts share a recent one, unless it is older
+// than their call and so may name a holder that was never in the way.
+func (e *engine) explain(key string, began instant) *inspection {
+	latest := e.explanations[key]
+	if latest != nil && latest.sentAt > began {
+		return latest
+	}
+	if e.current == nil || e.explaining >= explanationsMax {
 		return nil
 	}
-	if known.latest != nil && !isClosed(known.latest.done) {
-		return known.latest
+	q := e.inspect(key, wire.AtOnce, 0, holderTimeout+e.current.roundTrip)
+	if isClosed(q.done) {
+		return nil
 	}
-	if e.now >= e.periodEnd {
-		e.explanations, e.explained, e.periodEnd = map[string]explanation{}, 0, e.now+explainPeriod
-		known = explanation{}
-	}
-	if known.count >= explainPerKey || e.explained >= explainPerPeriod && e.explaining > 0 {
-		return known.latest
-	}
-	q := e.inspect(key, wire.AtOnce, 0, holderTimeout)
-	if !isClosed(q.done) {
-		e.explanations[key] = explanation{q, known.count + 1}
-		e.explained++
-		e.explaining++
-		q.then = append(q.then, func() { e.explaining-- })
+	e.explaining++
+	q.then = append(q.then, func() { e.explaining-- })
+	if latest != nil || len(e.explanations) < explanationsMax {
+		e.explanations[key] = q
+		e.timers.set(&timer{run: func() {
+			if e.explanations[key] == q {
+				delete(e.explanations, key)
+			}
+		}}, e.now+explanationAge)
 	}
 	return q
 }

@@ -2,6 +2,7 @@ package ticketing
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -26,11 +27,11 @@ func TestATimeoutCostsNoCancelAndSharesItsInspection(t *testing.T) {
 			if a.err.Kind != ErrTimeout || a.err.Unavailable || (a.frame.WaitMS == 630) != byContext {
 				t.Fatalf("a wait of %d ms ended with %#v", a.frame.WaitMS, a.err)
 			}
-			if m.engine().explain("key"); i%5 == 0 {
+			if m.engine().explain("key", a.began); i%5 == 0 {
 				m.step()
 			}
 		}
-		if m.frames['C'] > 0 || m.frames['I'] != explainPerKey {
+		if m.frames['C'] > 0 || m.frames['I'] != 1 {
 			t.Errorf("%d cancels and %d inspections", m.frames['C'], m.frames['I'])
 		}
 	}
@@ -65,7 +66,7 @@ func TestABurstKeepsItsOrderAndDelaysNoRelease(t *testing.T) {
 		}
 		m.engine().release(noCall, ticket, true)
 		output := m.engine().current.output
-		if written := bytes.Count(output, []byte("\rw255000")); written != probeEvery+sendWindow || !bytes.HasSuffix(output, []byte("key\n")) {
+		if written := bytes.Count(output, []byte("\rw255000")); written != windowCalls || !bytes.HasSuffix(output, []byte("key\n")) {
 			t.Fatalf("%d acquires precede the release", written)
 		}
 		if changeLeader {
@@ -89,7 +90,7 @@ func TestRepeatedRequestsWithAContextsDeadlinePassTheWindow(t *testing.T) {
 	m.elect(modelNodes[1])
 	for range 25 {
 		before := m.frames['W']
-		if m.step(); m.frames['W']-before > probeEvery+sendWindow {
+		if m.step(); m.frames['W']-before > windowCalls {
 			t.Fatalf("%d requests were written at once", m.frames['W']-before)
 		}
 	}
@@ -98,34 +99,144 @@ func TestRepeatedRequestsWithAContextsDeadlinePassTheWindow(t *testing.T) {
 	}
 }
 
-func TestOverloadRefusesOnlyImpatientCallsAndPasses(t *testing.T) {
+// burst asks for so many free keys.
+func (m *model) burst(count int, wait time.Duration, byContext bool) (calls []*acquire) {
+	for range count {
+		calls = append(calls, m.lockWithin(fmt.Sprint("seat", m.random.Uint64()), wait, byContext))
+	}
+	return calls
+}
+
+func (m *model) wantGrants(calls ...*acquire) {
+	m.Helper()
+	for i, a := range calls {
+		if a.value == nil {
+			m.Fatalf("call %d got %v", i, a.err)
+		}
+	}
+}
+
+func (m *model) wantTimeout(a *acquire, unavailable bool) {
+	m.Helper()
+	if a.err == nil || a.err.Kind != ErrTimeout || a.err.Unavailable != unavailable {
+		m.Fatalf("a wait of %v (by context: %v) got %#v", a.wait, a.byContext, a.err)
+	}
+}
+
+func TestABurstAndTheCallsBesideItOutlastTheirWaits(t *testing.T) {
 	m, _ := newRush(t)
-	for i := range 5000 {
-		m.lock(fmt.Sprint("seat", i))
+	m.delay = 400 * time.Millisecond
+	calls := m.burst(8000, 100*time.Millisecond, false)
+	m.run(2500 * time.Millisecond)
+	calls = append(calls, m.lock("try", MaxWait(0)), m.lock("hasty", MaxWait(time.Millisecond)))
+	held, hard := m.lock("key", MaxWait(time.Millisecond)), m.lockWithin("hard", modelStep, true)
+	m.step()
+	m.wantTimeout(hard, false)
+	m.run(3 * time.Second)
+	m.wantGrants(calls...)
+	m.wantTimeout(held, false)
+}
+
+func TestOnlyLastingSaturationRefusesCalls(t *testing.T) {
+	m, _ := newRush(t)
+	m.delay = 400 * time.Millisecond
+	began := m.now
+	for m.burst(70, time.Second, false)[0].err == nil && m.now < began+10*time.Second {
+		m.step()
 	}
-	m.run(200 * time.Millisecond)
-	hasty, patient := m.lockWithin("a", 200*time.Millisecond, false), m.lock("b")
-	if hasty.err == nil || hasty.err.Kind != ErrBusy || hasty.err.Unavailable {
-		t.Errorf("the short wait got %v", hasty.err)
+	limited, patient := m.lock("a", MaxWait(time.Minute)), m.lock("b")
+	if err := limited.err; m.now < began+3*time.Second || err == nil || err.Kind != ErrBusy || err.Unavailable {
+		t.Fatalf("after %v, a call got %v", m.now-began, err)
 	}
+	m.run(6 * time.Second)
+	m.wantGrants(patient)
+	m.held("a", MaxWait(time.Millisecond))
+}
+
+func TestADistantClientHasALargerWindowAndPlainTimeouts(t *testing.T) {
+	m := newModel(t, 2)
+	m.prompt, m.delay = true, 700*time.Millisecond
+	m.held("key")
+	free := m.burst(3000, time.Second, true)
+	waits := []*acquire{
+		m.lockWithin("key", time.Second, false), m.lockWithin("key", 2*time.Second, true), m.lockWithin("key", modelStep, true),
+	}
+	m.run(2 * time.Second)
+	m.wantGrants(free...)
+	for _, a := range waits {
+		m.wantTimeout(a, false)
+	}
+}
+
+func TestAnOverdueReplyIsAwaitedWhileTheLeaderServes(t *testing.T) {
+	for _, answers := range []bool{true, false} {
+		m, ticket := newRush(t)
+		a, s := m.lock("free", MaxWait(modelStep)), m.engine().current
+		request := s.output
+		s.output = nil
+		for range 10 {
+			m.engine().extend(noCall, ticket, 60)
+			m.run(200 * time.Millisecond)
+		}
+		if answers {
+			s.output = append(s.output, request...)
+		}
+		if m.run(checkTimeout); answers {
+			m.wantGrants(a)
+		} else {
+			m.wantTimeout(a, true)
+		}
+	}
+}
+
+func TestAWaitThatEndsBetweenLeadersIsAnOutageOnlyIfNoneFollows(t *testing.T) {
+	for _, next := range []string{modelNodes[0], modelNodes[1], ""} {
+		for _, byContext := range []bool{false, true} {
+			m, _ := newRush(t)
+			a := m.lockWithin("key", time.Second, byContext)
+			m.run(800 * time.Millisecond)
+			m.leader = ""
+			if m.run(240 * time.Millisecond); next != "" {
+				m.elect(next)
+			}
+			m.run(checkTimeout)
+			m.wantTimeout(a, next == "")
+		}
+	}
+}
+
+func TestARefusalFromALongQueueIsBusyAndATimeout(t *testing.T) {
+	m, _ := newRush(t)
+	a := m.lock("key", MaxWait(time.Minute))
+	m.pipes[0].reply('F', a.frame.Owner, "key")
 	m.run(time.Second)
-	if m.held("a", MaxWait(time.Millisecond)); patient.value == nil {
-		t.Errorf("the long wait got %v", patient.err)
+	if a.err.Kind != ErrBusy || !errors.Is(a.err, ErrTimeout) || a.err.Unavailable || errors.Is(a.busy(), ErrTimeout) {
+		t.Errorf("got %#v", a.err)
+	}
+}
+
+func TestAnExplanationIsRecentAndNeverOlderThanItsCall(t *testing.T) {
+	m, _ := newRush(t)
+	began := m.now - time.Second
+	first := m.engine().explain("key", began)
+	if m.engine().explain("key", began) != first || m.engine().explain("key", m.now) == first {
+		t.Error("the wrong calls share an inspection")
+	}
+	for i := range 2 * explanationsMax {
+		m.engine().explain(fmt.Sprint(i), began)
+	}
+	if m.run(explanationAge); m.frames['I'] != explanationsMax || len(m.engine().explanations) > 0 {
+		t.Errorf("%d inspections were sent, and %d are kept", m.frames['I'], len(m.engine().explanations))
 	}
 }
 
 func TestEveryCallOfABurstEndsInAnOutage(t *testing.T) {
 	m, _ := newRush(t)
 	m.pipes[0].dead = true
-	var calls []*acquire
-	for i := range 1000 {
-		calls = append(calls, m.lockWithin("key", 200*time.Millisecond, i%2 == 0))
-	}
+	calls := append(m.burst(1100, 200*time.Millisecond, false), m.burst(100, 600*time.Millisecond, true)...)
 	m.run(800 * time.Millisecond)
-	for i, a := range calls {
-		if a.err == nil || a.err.Kind != ErrTimeout || !a.err.Unavailable {
-			t.Fatalf("call %d got %#v", i, a.err)
-		}
+	for _, a := range calls {
+		m.wantTimeout(a, true)
 	}
 }
 

@@ -137,6 +137,8 @@ type greeting struct {
 	wire.Banner
 	leader   string // according to this node
 	verified bool   // TLS verified the node's certificate
+
+	roundTrip time.Duration // that of the handshake, until the session measures a shorter one
 }
 
 // opened turns a dial into a session. It returns nil if the connection is not wanted.

@@ -184,7 +184,7 @@ func (e *engine) reroute() {
 
 // flush offers the route to every acquire and inspection that waits for it.
 func (e *engine) flush() {
-	e.sendThrottled()
+	e.sendBacklog()
 	for _, a := range snapshot[*acquire](&e.unsent) {
 		e.dispatch(a)
 	}

@@ -43,7 +43,8 @@ type session struct {
 	check        *inspection // the latest leader check
 	checkFollows uint64      // how many acquires were written before it
 	unread       int         // the used part of the send window
-	servesUntil  instant     // see serves
+	probedAt     instant     // when the latest probe of the send window was written
+	servedAt     instant     // when the node last proved that it leads a majority
 
 	// The reasons for doubt.
 	silent    bool // a keep-alive is missing
@@ -82,6 +83,12 @@ func (s *session) inDoubt() bool  { return s.silent || s.stale || s.overdue }
 func (s *session) replaced() bool { return s.slot.session != s }
 func (s *session) healthy() bool  { return !s.inDoubt() && !s.replaced() }
 
+// measure takes the time that a reply took, which is at least one round trip.
+func (s *session) measure(took time.Duration) { s.roundTrip = min(s.roundTrip, took) }
+
+// patience returns how long a serving leader may take over a reply that is due.
+func (s *session) patience() time.Duration { return checkTimeout + s.roundTrip }
+
 // waiting returns the session's acquires, oldest call first.
 func (s *session) waiting() []*acquire {
 	return slices.SortedFunc(maps.Values(s.acquires), func(a, b *acquire) int { return cmp.Compare(a.began, b.began) })
@@ -89,7 +96,7 @@ func (s *session) waiting() []*acquire {
 
 func (e *engine) newSession(sl *slot, g greeting, l link) *session {
 	s := &session{
-		greeting: g, link: l, slot: sl, openedAt: e.now, readAt: e.now, postponed: map[uint64]*command{},
+		greeting: g, link: l, slot: sl, openedAt: e.now, readAt: e.now, servedAt: -never, postponed: map[uint64]*command{},
 		acquires: map[uint64]*acquire{}, inspections: map[uint64]*inspection{}, commands: map[uint64][]attempt{},
 	}
 	s.silence.run = func() { e.checkSilence(s) }
@@ -102,7 +109,11 @@ func (e *engine) newSession(sl *slot, g greeting, l link) *session {
 	e.timers.set(&s.silence, e.now+doubtAfter)
 	e.sessions = append(e.sessions, s)
 	e.report.event(noCall, nil, Event{Kind: EventSessionOpened, Detail: sl.address})
-	e.write(s, wire.AppendClockSample(wire.AppendHello(nil, e.name), microseconds(e.now)))
+	hello := wire.AppendHello(nil, e.name)
+	if s.QueueFull {
+		hello = wire.AppendReadsQueueFull(hello)
+	}
+	e.write(s, wire.AppendClockSample(hello, microseconds(e.now)))
 	return s
 }
 
@@ -168,7 +179,7 @@ func (e *engine) handle(s *session, r *wire.Reply) error {
 	default:
 		s.overdue = false
 		if !s.stale && s.provesMajority(r) {
-			s.servesUntil = e.now + checkTimeout
+			s.servedAt = e.now
 		}
 		return e.match(s, r)
 	}
@@ -192,9 +203,11 @@ func (e *engine) match(s *session, r *wire.Reply) error {
 		return e.commandAnswered(s, r)
 	}
 	if a := s.acquires[r.ID]; a != nil {
+		s.measure(e.now - a.sentAt)
 		return e.acquireAnswered(a, r)
 	}
 	if q := s.inspections[r.ID]; q != nil {
+		s.measure(e.now - q.sentAt)
 		return e.inspectionAnswered(q, r)
 	}
 	if !s.abandoned.take(r.ID) {

@@ -157,15 +157,24 @@ func (b *Broker) explainTimeout(a *acquire) {
 	if a.verdict != nil {
 		asked = append(asked, a.verdict) // It has inspected the first key.
 	}
+	var tooLate <-chan time.Time
 	b.do(func(e *engine) {
+		if a.byContext {
+			tooLate = time.After(max(a.deadline-e.now, 0) + holderTimeout)
+		}
 		for _, key := range r.frame.Keys[len(asked):] {
-			if q := e.explain(key); q != nil {
+			if q := e.explain(key, a.began); q != nil {
 				asked = append(asked, q)
 			}
 		}
 	})
+answers:
 	for _, q := range asked {
-		<-q.done
+		select {
+		case <-q.done:
+		case <-tooLate:
+			break answers
+		}
 		if s := q.value; s != nil && (len(s.Holders) > 0 || s.BlockedBy != "" && err.State == nil) {
 			if err.State = s; len(s.Holders) > 0 {
 				break

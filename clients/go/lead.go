@@ -49,8 +49,8 @@ func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context
 			b.do(func(*engine) { again = t.lost != nil || t.unproven && err != nil })
 		} else if _, own := err.(*Error); own && !errors.Is(err, context.DeadlineExceeded) {
 			// Any other error wraps the context's cause, which may be another call's outage, as in an errgroup.
-			again = errors.Is(err, ErrUnavailable) || errors.Is(err, ErrBusy) || errors.Is(err, ErrInsufficientLease) ||
-				errors.Is(err, ErrClosed)
+			again = errors.Is(err, ErrUnavailable) || errors.Is(err, ErrBusy) && !errors.Is(err, ErrTimeout) ||
+				errors.Is(err, ErrInsufficientLease) || errors.Is(err, ErrClosed)
 		}
 		switch stopped := ctx.Err() != nil; {
 		case !stopped && b.accepting.Err() != nil:

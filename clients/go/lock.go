@@ -13,8 +13,9 @@ import (
 // [context.DeadlineExceeded], and the call may take 100 ms more to name the holder. If no leader confirmed that
 // the key was held, the error is also [ErrUnavailable]. After any error the caller holds nothing.
 //
-// The request leaves the queue a tenth of the wait before the deadline, but 100 ms at most, so that no grant arrives
-// too late to be used. If this program or the leader cannot keep up with its requests, the error is [ErrBusy].
+// The request leaves the queue shortly before the deadline, so that no grant arrives too late to be used. In a heavy
+// rush, the leader refuses a call at once if the queue cannot reach it in time. That error is [ErrBusy], and also
+// matches what the timeout would have matched.
 //
 // Locks are not re-entrant: a second call for the same key waits for the first ticket.
 func (b *Broker) Lock(ctx context.Context, key string, options ...Option) (*Ticket, error) {
@@ -76,12 +77,12 @@ func (b *Broker) LockAll(ctx context.Context, keys []string, options ...Option) 
 			// The leader has ended the wait early, but callers expect an ended context with this error.
 			select {
 			case <-ctx.Done():
-			case <-time.After(2 * grantMargin): // Only a context that misses its own deadline gets here.
+			case <-time.After(a.margin + grantMargin): // Only a context that misses its own deadline gets here.
 			}
 		}
 	}
 	// The engine may see the deadline pass a moment before the context does.
-	late := ctx.Err() == context.DeadlineExceeded || r.byContext && a.err.Kind != ErrBusy
+	late := ctx.Err() == context.DeadlineExceeded || r.byContext && (a.err.Kind != ErrBusy || a.err.alsoTimeout)
 	if kind := a.err.Kind; late && a.err.cause == nil && (kind == ErrTimeout || kind == ErrIndeterminate || kind == ErrBusy) {
 		a.err.cause = context.DeadlineExceeded
 	}

@@ -22,6 +22,8 @@ type model struct {
 	now    instant
 	frozen instant // until when the client does not run
 
+	delay time.Duration // of everything that a node sends
+
 	prompt bool         // no bytes are delayed
 	exact  bool         // the nodes accept waits in milliseconds
 	frames map[byte]int // how many they have read, by opcode
@@ -53,6 +55,7 @@ type pipe struct {
 	session               *session
 	node                  string
 	toNode, toClient      []byte
+	inFlight              [][]byte // what the node sent in each step of the delay
 	dead, closed, drained bool
 }
 
@@ -109,7 +112,7 @@ func (m *model) step() {
 		m.dials = m.dials[1:]
 		p := &pipe{node: sl.address, drained: true}
 		banner := wire.Banner{Node: p.node, ExactWaits: m.exact, Domain: wire.Domain{Name: "1.0", FirstToken: 1}}
-		if p.session = e.opened(sl, greeting{Banner: banner, leader: m.leader}, p); p.session != nil {
+		if p.session = e.opened(sl, greeting{Banner: banner, leader: m.leader, roundTrip: m.delay}, p); p.session != nil {
 			m.pipes = append(m.pipes, p)
 		}
 	}
@@ -117,6 +120,9 @@ func (m *model) step() {
 		s := p.session
 		if p.toNode, s.output = append(p.toNode, s.output...), nil; p.dead {
 			p.toNode, p.toClient = nil, nil
+		}
+		if p.inFlight, p.toClient = append(p.inFlight, p.toClient), nil; len(p.inFlight) > int(m.delay/modelStep) {
+			p.toClient, p.inFlight = p.inFlight[0], p.inFlight[1:]
 		}
 		if len(p.toClient) > 0 && (m.prompt || m.random.IntN(4) > 0 || !p.drained || p.closed) {
 			e.received(s, p.toClient)

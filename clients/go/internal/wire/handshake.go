@@ -30,6 +30,7 @@ type Banner struct {
 	Current bool // the node has every feature of version 0.2.0
 
 	ExactWaits bool // the node accepts Acquire.WaitMS
+	QueueFull  bool // the node accepts AppendReadsQueueFull
 }
 
 // ParseBanner parses a banner without its line break.
@@ -59,7 +60,7 @@ func ParseBanner(line string) (Banner, error) {
 	}
 	b.Domain.Standalone = has["s"] && b.Domain.Name != ""
 	b.Current = has["x"] && has["w"] && has["r"] && has["i"]
-	b.ExactWaits = has["m"]
+	b.ExactWaits, b.QueueFull = has["m"], has["f"]
 	return b, nil
 }
 

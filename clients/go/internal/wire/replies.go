@@ -22,6 +22,7 @@ const (
 	Unsupported   Op = 'U'
 	Timeout       Op = 'T'
 	Busy          Op = 'B'
+	QueueFull     Op = 'F'
 	NotLeading    Op = 'V'
 	Released      Op = 'R'
 	Extended      Op = 'X'
@@ -71,7 +72,7 @@ func layout(op Op) (header, text int) {
 		return 25, MaxKeyBytes
 	case ConflictLimit:
 		return 11, MaxKeyBytes
-	case Conflict, Unsupported, Timeout, Busy, NotLeading, Released, Extended, NotHeld, Denied:
+	case Conflict, Unsupported, Timeout, Busy, QueueFull, NotLeading, Released, Extended, NotHeld, Denied:
 		return 9, MaxKeyBytes
 	case Inspected:
 		return 9, MaxStateBytes

@@ -109,6 +109,9 @@ func AppendHello(b []byte, name string) []byte {
 	return append(b, '\n')
 }
 
+// AppendReadsQueueFull appends the F frame, which asks a node to answer QueueFull where it would answer Busy.
+func AppendReadsQueueFull(b []byte) []byte { return append(b, 'F', '\n') }
+
 func appendLine(b []byte, text string) []byte {
 	return append(append(b, text...), '\n')
 }
