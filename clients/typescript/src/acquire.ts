@@ -1,12 +1,12 @@
 import type { Client } from "./client.js";
 import { Backoff } from "./core/backoff.js";
 import type { Answer, Grant } from "./core/decoder.js";
-import { brokerClosed, denied, LockTimeoutError, quote, TicketError } from "./core/errors.js";
+import { brokerClosed, denied, LockTimeoutError, QueueFullError, quote, TicketError } from "./core/errors.js";
 import { type AcquireFields, encodeAcquire, WAIT_S_MAX } from "./core/frames.js";
 import { grantEnd } from "./core/lease.js";
 import type { Stamp } from "./core/table.js";
-import { CHECK_MS, checkLeader } from "./leader-check.js";
-import type { AcquireCaller, Session } from "./net/session.js";
+import { checkLeader } from "./leader-check.js";
+import { type AcquireCaller, CHECK_MS, type Session } from "./net/session.js";
 import { RETRY_MS, type Retry } from "./retrier.js";
 import { Alarm, keepProcessAlive, letProcessExit, noticeFreeze } from "./runtime/alarms.js";
 import { now } from "./runtime/clock.js";
@@ -95,6 +95,7 @@ class Acquisition implements AcquireCaller {
   /** The caller has left, but its request awaits a reply that is about to come. */
   #left = false;
   #overtimeEnd: number | undefined;
+  #patienceMs = CHECK_MS;
   #backoff: Backoff | undefined;
   #unsubscribe: (() => void) | undefined;
 
@@ -119,7 +120,9 @@ class Acquisition implements AcquireCaller {
     const { cluster } = client;
     if (
       cluster.backlog.full ||
-      (cluster.backlog.isTooSlowFor(demand.waitMs) && cluster.leaderSession(this.#began)?.serves(this.#began))
+      (cluster.backlog.saturated &&
+        demand.waitMs < Infinity &&
+        cluster.leaderSession(this.#began)?.serves(this.#began))
     ) {
       // A caller that retries at once must not keep the event loop from reading the replies that end the overload.
       setImmediate(() => this.#fail(this.#overloaded()));
@@ -171,7 +174,7 @@ class Acquisition implements AcquireCaller {
     if (phase.name === "unsent") observers.add(this.#clusterChanged);
     else if (this.#phase.name === "unsent") observers.delete(this.#clusterChanged);
     if (phase.name !== this.#phase.name) {
-      if (phase.name === "throttled") backlog.add(this.#clusterChanged);
+      if (phase.name === "throttled") backlog.add(this.#clusterChanged, now());
       else if (this.#phase.name === "throttled") backlog.delete(this.#clusterChanged);
     }
     if ("stopCheck" in this.#phase) this.#phase.stopCheck?.();
@@ -184,7 +187,8 @@ class Acquisition implements AcquireCaller {
     if (this.#phase.name === "unsent" || this.#phase.name === "throttled") this.#ask(now());
   };
 
-  #ask(time: number): void {
+  /** @param readSince The sockets have been read since this time, so only silence until then proves anything. */
+  #ask(time: number, readSince = -Infinity): void {
     const { client, demand } = this;
     const { cluster } = client;
     const before = this.#phase;
@@ -198,21 +202,31 @@ class Acquisition implements AcquireCaller {
       session !== undefined &&
       !this.#everSent &&
       (session.windowFull || cluster.backlog.precedes(this.#clusterChanged));
-    const deadline = this.#sendBy(time, session, throttled);
-    const late = time >= deadline;
     const release = session && client.releaseInTheWay(demand.keys, demand.limit, !this.isTry, session);
-    if (cluster.refusal) {
-      this.#fail(cluster.refusal);
-    } else if (session && !release && !throttled && !(late && this.#everSent)) {
-      // If a blocked event loop has used up the whole wait, the call still tries once.
-      this.#send(session, time);
-    } else if (late) {
-      this.#fail(this.#overdue(this.#everSent ? undefined : session));
-    } else if (release) {
-      this.#holdBack(release.ended, deadline);
-    } else if (throttled) {
-      this.#enter({ name: "throttled" }, deadline);
-    } else if (before.name !== "unsent" && cluster.observers.size > UNSENT_MAX) {
+    if (cluster.refusal) this.#fail(cluster.refusal);
+    else if (!session || release) this.#park(time, session, release?.ended);
+    else if (throttled) this.#throttle(session, readSince);
+    else this.#send(session, time);
+  }
+
+  /** A call stays in the backlog beyond its wait while the leader answers, because its key may be free. */
+  #throttle(session: Session, readSince: number): void {
+    const giveUpAt = session.giveUpOnWindowAt(this.isTry ? this.#began + REPLY_MS : this.#deadline);
+    this.#overtimeEnd = undefined;
+    if (readSince >= giveUpAt) this.#fail(this.#unreachable());
+    else this.#enter({ name: "throttled" }, giveUpAt);
+  }
+
+  /** Waits for a session, or for the caller's own release. */
+  #park(time: number, session: Session | undefined, released: Promise<unknown> | undefined): void {
+    const { cluster } = this.client;
+    const searchEnd = session || time < this.#deadline ? Infinity : cluster.graceEnd(time);
+    const deadline = this.isTry ? searchEnd : Math.min(this.#sendBy(time), searchEnd);
+    if (time >= deadline) {
+      this.#fail(this.#overdue(session));
+    } else if (released) {
+      this.#holdBack(released, deadline);
+    } else if (this.#phase.name !== "unsent" && cluster.observers.size > UNSENT_MAX) {
       const message = `${UNSENT_MAX} calls already wait for a connection: ${cluster.explain()}`;
       this.#fail(new TicketError("busy", message, { unavailable: true }));
     } else {
@@ -220,15 +234,11 @@ class Acquisition implements AcquireCaller {
     }
   }
 
-  /** When an unsent call gives up. */
-  #sendBy(time: number, session: Session | undefined, throttled: boolean): number {
-    const { cluster } = this.client;
-    if (this.isTry && throttled) return this.#began + REPLY_MS;
-    if (this.isTry) return session ? Infinity : cluster.graceEnd(time);
-    if (this.#everSent || time < this.#deadline) return this.#deadline;
-    // A short wait can be over before the first handshake is, and a blocked event loop delays that further.
-    this.#overtimeEnd ??= time + CHECK_MS;
-    return Math.min(this.#overtimeEnd, session ? Infinity : cluster.graceEnd(time));
+  /** A call whose wait has ended gets overtime, because neither a first handshake nor a planned leader change is an outage. */
+  #sendBy(time: number): number {
+    if (time < this.#deadline) return this.#deadline;
+    this.#overtimeEnd ??= time + this.#patienceMs;
+    return this.#overtimeEnd;
   }
 
   #holdBack(released: Promise<unknown>, deadline: number): void {
@@ -257,20 +267,22 @@ class Acquisition implements AcquireCaller {
     };
     if (!this.#everSent) session.countUnread(demand.keys[0], time);
     this.#everSent = true;
+    this.#patienceMs = session.patienceMs;
     this.#enter(sent, this.#nextLook(sent));
   }
 
   #askAgain(refusedAtOnce: boolean): void {
+    const time = now();
     if (this.#repeats++ === 0) {
-      this.#ask(now());
-    } else if (this.isTry) {
+      this.#ask(time);
+    } else if (this.isTry || time >= this.#sendBy(time)) {
       this.#fail(this.#unreachable());
     } else if (refusedAtOnce) {
       this.#backoff ??= new Backoff(10, 200);
-      this.#enter(PAUSED, Math.min(this.#deadline, now() + this.#backoff.next()));
+      this.#enter(PAUSED, Math.min(this.#sendBy(time), time + this.#backoff.next()));
     } else {
       this.#backoff?.reset();
-      this.#ask(now());
+      this.#ask(time);
     }
   }
 
@@ -278,10 +290,10 @@ class Acquisition implements AcquireCaller {
     const phase = this.#phase;
     if (this.#left) this.#end();
     else if (phase.name === "cancelling") this.#fail(this.#indeterminate(phase.reason));
-    else if (phase.name !== "sent") this.#ask(now());
+    else if (phase.name !== "sent") this.#ask(now(), time);
     else if (time < this.#nextLook(phase)) this.#alarm.set(this.#nextLook(phase));
-    else if (time >= this.#deadline && !this.isTry) this.#waitEnded(phase);
     else if (time >= phase.leaveAt && !this.isTry) this.#recover(phase, "another node became the leader");
+    else if (time >= this.#deadline && !this.isTry) this.#waitEnded(phase);
     else phase.session.fail("the reply to an acquire is overdue");
   }
 
@@ -289,7 +301,10 @@ class Acquisition implements AcquireCaller {
   #nextLook(sent: Sent): number {
     const replyDue = Math.min(timeoutDue(sent) + REPLY_MS, sent.leaveAt);
     if (this.isTry) return replyDue;
-    return Math.min(replyDue, this.#awaitsTimeout(sent) ? timeoutDue(sent) + CHECK_MS : this.#deadline);
+    return Math.min(
+      replyDue,
+      this.#awaitsTimeout(sent) ? sent.session.giveUpAt(timeoutDue(sent)) : this.#deadline,
+    );
   }
 
   /** An older leader counts whole seconds, so its timeout can come up to a second after the deadline. */
@@ -343,13 +358,14 @@ class Acquisition implements AcquireCaller {
       return;
     }
     this.#enter(PAUSED);
-    const cancel = this.#cancel(sent, undefined, Math.max(this.#deadline, now() + RETRY_MS), (error) => {
+    const giveUpAt = Math.max(this.#deadline, now()) + this.#patienceMs;
+    const cancel = this.#cancel(sent, undefined, Math.max(giveUpAt, now() + RETRY_MS), (error) => {
       if (this.#phase.name !== "cancelling") return;
       this.#enter(PAUSED);
       if (error) this.#fail(error.kind === "io" ? this.#indeterminate(reason) : error);
       else this.#askAgain(false);
     });
-    if (this.#phase === PAUSED) this.#enter({ name: "cancelling", cancel, reason }, this.#deadline);
+    if (this.#phase === PAUSED) this.#enter({ name: "cancelling", cancel, reason }, giveUpAt);
     else cancel.limit(now() + RETRY_MS);
   }
 
@@ -415,7 +431,7 @@ class Acquisition implements AcquireCaller {
     }
     // The leader has ended the wait, so a cancel would cost a log entry. It is sent only if no reply comes.
     this.#left = true;
-    this.#alarm.set(timeoutDue(sent) + CHECK_MS);
+    this.#alarm.set(timeoutDue(sent) + this.#patienceMs);
     this.#reporter.emit("failed", "cancelled", now() - this.#began);
     this.reject(reason);
   }
@@ -447,12 +463,15 @@ class Acquisition implements AcquireCaller {
   }
 
   #overdue(session: Session | undefined): TicketError {
-    return session?.serves(now()) ? this.#overloaded() : this.#unreachable();
+    if (!session?.serves(now())) return this.#unreachable();
+    const cause = "the leader is behind with its requests; try again, or raise waitMs";
+    return new LockTimeoutError(`cannot lock ${quote(this.demand.keys[0])} within the wait: ${cause}`);
   }
 
   #overloaded(): TicketError {
-    const cause = "this process or the leader is overloaded with requests";
-    return new TicketError("busy", `cannot lock ${quote(this.demand.keys[0])}: ${cause}; try again later`);
+    const cause = "this process asks for locks faster than the leader answers";
+    const remedy = "try again later, or make fewer calls at once";
+    return new TicketError("busy", `cannot lock ${quote(this.demand.keys[0])}: ${cause}; ${remedy}`);
   }
 
   #unreachable(): TicketError {
@@ -478,6 +497,11 @@ function timeoutDue({ stamp, waitMs }: Sent): number {
 function refusalError(answer: Answer, { keys }: Demand): TicketError {
   const refused = `cannot lock ${keys.map(quote).join(", ")}`;
   if (answer.type === "denied") return denied(keys);
+  if (answer.type === "queueFull") {
+    return new QueueFullError(
+      `${refused}: the queue is too long to reach this call within its wait; try again later, or raise waitMs`,
+    );
+  }
   if (answer.type === "unsupported") {
     return new TicketError(
       "unsupported",

@@ -57,7 +57,10 @@ const sources = new WeakMap<BrokerOptions, () => Promise<ConnectionSettings>>();
  */
 export class TicketBroker {
   readonly #client: Client;
-  readonly #holders = new HolderLookups((key, withinMs) => inspect(this.#client, key, { withinMs }));
+  readonly #holders = new HolderLookups((key, graceMs) => {
+    const roundTripMs = this.#client.cluster.lastResort(now())?.roundTripMs ?? 0;
+    return inspect(this.#client, key, { withinMs: graceMs + roundTripMs });
+  });
 
   /**
    * Starts to connect in the background.
@@ -107,11 +110,10 @@ export class TicketBroker {
    * The ticket is extended until it is released, so use `await using`, `withLock` or `finally`.
    *
    * @throws LockTimeoutError The wait ran out. Its `unavailable` tells an outage from a key in use.
-   * @throws TicketError `busy` if this process or the leader cannot keep up with its requests.
+   * @throws TicketError `busy` under lasting overload. It is also a `LockTimeoutError` if the key's queue is too long.
    */
   async lock(keys: Keys, options: LockOptions = {}): Promise<Ticket> {
-    const demand = lockDemand(keys, options);
-    return (await acquire(this.#client, demand)) ?? this.#timedOut(demand, options.inside);
+    return this.#waitFor(lockDemand(keys, options), options.inside);
   }
 
   /** Like `lock` with `waitMs: 0`, but resolves to null if a key is in use. An unreachable cluster is still an error. */
@@ -134,8 +136,7 @@ export class TicketBroker {
 
   /** Like `lock`, for one of the `limit` permits of a semaphore. */
   async semaphore(name: string, options: SemaphoreOptions): Promise<Ticket> {
-    const demand = semaphoreDemand(name, options);
-    return (await acquire(this.#client, demand)) ?? this.#timedOut(demand, options.inside);
+    return this.#waitFor(semaphoreDemand(name, options), options.inside);
   }
 
   /** Like `withLock`, for one of the `limit` permits of a semaphore. */
@@ -266,8 +267,11 @@ export class TicketBroker {
     return this.close();
   }
 
-  async #timedOut({ keys }: Demand, inside: unknown): Promise<never> {
-    throw await explainTimeout(this.#holders, keys, heldTickets(inside));
+  async #waitFor(demand: Demand, inside: unknown): Promise<Ticket> {
+    const began = now();
+    const ticket = await acquire(this.#client, demand);
+    if (ticket) return ticket;
+    throw await explainTimeout(this.#holders, demand.keys, heldTickets(inside), began);
   }
 }
 

@@ -4,36 +4,36 @@ import { now } from "./runtime/clock.js";
 import type { Ticket } from "./ticket.js";
 
 const EXPLAIN_MS = 100;
-const PERIOD_MS = 500;
-const PER_KEY = 4;
-const PER_PERIOD = 64;
+const AGE_MS_MAX = 500;
+/** The leader keeps this many of a session's inspections free of watches. */
+const LOOKUPS_MAX = 1000;
 
 type Lookup = Promise<KeyState | undefined>;
 
-/** Finds the holders that timeouts name. A lone timeout gets a fresh answer, and those of a rush share recent ones. */
+/** Finds the holders that timeouts name. */
 export class HolderLookups {
-  readonly #open = new Map<string, Lookup>();
-  readonly #recent = new Map<string, { readonly lookup: Lookup; readonly count: number }>();
-  #periodEnd = 0;
-  #sent = 0;
+  /** By key, oldest first. */
+  readonly #latest = new Map<string, { readonly lookup: Lookup; readonly sentAt: number }>();
+  #open = 0;
 
-  constructor(private readonly inspect: (key: string, withinMs: number) => Promise<KeyState>) {}
+  /** @param inspect Fails after `graceMs` and one round trip. */
+  constructor(private readonly inspect: (key: string, graceMs: number) => Promise<KeyState>) {}
 
-  get(key: string): Lookup | undefined {
-    if (this.#open.has(key)) return this.#open.get(key);
-    if (now() >= this.#periodEnd) {
-      this.#periodEnd = now() + PERIOD_MS;
-      this.#sent = 0;
-      this.#recent.clear();
+  /** Shares a recent look-up, unless it is older than the call and so may name a holder that was never in the way. */
+  get(key: string, began: number, time: number): Lookup | undefined {
+    const latest = this.#latest.get(key);
+    if (latest && latest.sentAt > Math.max(began, time - AGE_MS_MAX)) return latest.lookup;
+    if (this.#open >= LOOKUPS_MAX) return undefined;
+    this.#latest.delete(key);
+    for (const [oldest, { sentAt }] of this.#latest) {
+      if (sentAt > time - AGE_MS_MAX && this.#latest.size < LOOKUPS_MAX) break;
+      this.#latest.delete(oldest);
     }
-    const { lookup: last, count = 0 } = this.#recent.get(key) ?? {};
-    if (count >= PER_KEY || (this.#sent >= PER_PERIOD && this.#open.size > 0)) return last;
+    this.#open++;
     const lookup = this.inspect(key, EXPLAIN_MS)
       .catch(() => undefined)
-      .finally(() => this.#open.delete(key));
-    this.#sent++;
-    this.#open.set(key, lookup);
-    this.#recent.set(key, { lookup, count: count + 1 });
+      .finally(() => this.#open--);
+    this.#latest.set(key, { lookup, sentAt: time });
     return lookup;
   }
 }
@@ -48,6 +48,7 @@ export async function explainTimeout(
   holders: HolderLookups,
   keys: readonly string[],
   held: readonly Ticket[],
+  began: number,
 ): Promise<Error> {
   const own = keys.find((key) =>
     held.some((ticket) => ticket.slot === undefined && ticket.keys.includes(key)),
@@ -57,7 +58,7 @@ export async function explainTimeout(
       `cannot lock ${quote(own)}: the caller already holds it; release that ticket first`,
     );
   }
-  const states = await Promise.all(keys.map((key) => holders.get(key)));
+  const states = await Promise.all(keys.map((key) => holders.get(key, began, now())));
   for (const state of states) {
     const holder = state?.holders[0];
     if (!state || !holder) continue;

@@ -6,8 +6,6 @@ import { Alarm } from "./runtime/alarms.js";
 import { now } from "./runtime/clock.js";
 import { randomId } from "./runtime/ids.js";
 
-export const CHECK_MS = 500;
-
 type Settle = (serves: boolean) => void;
 
 const latest = new WeakMap<Session, LeaderCheck>();
@@ -29,22 +27,24 @@ class LeaderCheck implements RepeatableCaller {
   readonly follows: number;
   done = false;
   readonly #stamp: Stamp;
+  readonly #patienceMs: number;
   // The time counts from the write, so that a blocked event loop does not look like an outage.
   readonly #alarm = new Alarm((time) => {
-    if (time < this.#stamp.at + CHECK_MS) this.#alarm.set(this.#stamp.at + CHECK_MS);
+    if (time < this.#stamp.at + this.#patienceMs) this.#alarm.set(this.#stamp.at + this.#patienceMs);
     else this.#finish(false);
   });
   readonly #subscribers = new Set<Settle>();
 
   constructor(session: Session, key: string) {
     const time = now();
+    this.#patienceMs = session.patienceMs;
     this.follows = session.acquiresSent;
     this.#stamp = session.sendRepeatable(
       { op: "inspect", id: randomId(), key, version: AT_ONCE, token: 0n },
       this,
       time,
     );
-    this.#alarm.set(time + CHECK_MS);
+    this.#alarm.set(time + this.#patienceMs);
   }
 
   answered(answer: Answer): void {

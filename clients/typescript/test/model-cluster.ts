@@ -11,7 +11,7 @@ interface Request {
   readonly key: string;
 }
 
-const FIELD_BYTES: Record<string, number> = { W: 30, R: 8, C: 8, X: 10, I: 24, H: 0 };
+const FIELD_BYTES: Record<string, number> = { W: 30, R: 8, C: 8, X: 10, I: 24, H: 0, F: 0 };
 
 function reply(socket: Socket, opcode: string, ids: bigint[], key: string): void {
   const fields = Buffer.alloc(8 * ids.length + (opcode === "G" ? 4 : 0));
@@ -50,12 +50,12 @@ export class ModelCluster {
   }
 
   /** Ends every wait, which the model never does by itself. */
-  timeOut(): void {
-    for (const { socket, owner, key } of this.waiters.splice(0)) reply(socket, "T", [owner], key);
+  timeOut(opcode: "T" | "F" | "V" = "T"): void {
+    for (const { socket, owner, key } of this.waiters.splice(0)) reply(socket, opcode, [owner], key);
   }
 
-  /** Makes another node the leader. The old one refuses its waiters, or drops their connections. */
-  changeLeader(step: 1 | 2, planned: boolean): void {
+  /** Announces the leader that is `step` nodes on. The old one refuses its waiters, or drops their connections. */
+  changeLeader(step: 0 | 1 | 2, planned: boolean): void {
     this.#leader = (this.#leader + step) % 3;
     for (const { socket, owner, key } of this.waiters.splice(0)) {
       if (planned) reply(socket, "V", [owner], key);
@@ -72,7 +72,7 @@ export class ModelCluster {
       () => socket.writable && this.sockets.has(socket) && socket.write("\n"),
       1000,
     );
-    socket.write(`TICKETING/1+x+w+r+i+m+d=1.0000000000000000+n=${this.addresses[node]} 0123456789abcdef\n`);
+    socket.write(`TICKETING/1+x+w+r+i+m+f+d=1.0000000000000000+n=${this.addresses[node]} 0123456789abcdef\n`);
     socket.on("error", () => {});
     socket.on("close", () => {
       clearInterval(keepAlive);
@@ -89,7 +89,7 @@ export class ModelCluster {
         if (opcode === "") {
           this.sockets.set(socket, node);
           socket.write(`L${this.addresses[this.#leader]}\n`);
-        } else if (opcode !== "H") {
+        } else if (!"HF".includes(opcode)) {
           const request = {
             socket,
             owner: bytes.readBigUInt64BE(opcode === "W" ? 5 : 1),

@@ -3,7 +3,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
-import { TicketBroker } from "../src/index.js";
+import { HolderLookups } from "../src/explanation.js";
+import { LockTimeoutError, TicketBroker } from "../src/index.js";
+import { Backlog } from "../src/net/backlog.js";
 import { Session } from "../src/net/session.js";
 import { connect } from "./model-cluster.js";
 
@@ -17,17 +19,101 @@ test("a broker's first call gets a free key with the shortest wait", async (cont
   assert.ok(await broker.withLock("key", { waitMs: 0.1 }, (ticket) => ticket.held));
 });
 
-test("a burst is served in order, and only impatient calls are refused meanwhile", async (context) => {
+test("a burst and the calls beside it are served in order, although their waits end in the backlog", async (context) => {
   const { cluster, broker } = await connect(context);
+  context.mock.getter(Session.prototype, "roundTripMs", () => 0);
   cluster.inspectionDelayMs = 150;
-  const burst = Array.from({ length: 3000 }, (_, index) => broker.lock(`seat/${index}`));
-  await burst[800];
-  const hasty = broker.lock("hasty", { waitMs: 100 });
-  burst.push(broker.lock("patient", { waitMs: Infinity }));
-  await assert.rejects(hasty, { kind: "busy", unavailable: false });
-  cluster.inspectionDelayMs = 0;
+  const burst = Array.from({ length: 4200 }, (_, index) =>
+    broker.lock(`seat/${index}`, { waitMs: index < 1024 ? 30_000 : 1 }),
+  );
+  await burst[1100];
+  for (const waitMs of [0, 1, Infinity]) burst.push(broker.lock(`beside/${waitMs}`, { waitMs }));
   assert.ok((await Promise.all(burst)).every(({ token }, index) => token === BigInt(index + 1)));
-  assert.ok(await broker.tryLock("hasty"));
+});
+
+test("calls in the backlog report an outage if the leader falls silent", async (context) => {
+  const { cluster, broker } = await connect(context);
+  context.mock.getter(Session.prototype, "windowFull", () => true);
+  await assert.rejects(broker.lock("key", { waitMs: 1 }), { kind: "timeout", unavailable: true });
+  assert.equal(cluster.served, "");
+});
+
+test("the send window grows with the round trip", async (context) => {
+  for (const [roundTripMs, size] of [
+    [1, 1024],
+    [25, 2048],
+  ] as const) {
+    const { broker } = await connect(context);
+    context.mock.getter(Session.prototype, "roundTripMs", () => roundTripMs);
+    const send = context.mock.method(Session.prototype, "sendAcquire");
+    const burst = Array.from({ length: size + 1 }, (_, index) => broker.lock(`seat/${index}`));
+    assert.equal(send.mock.callCount(), size);
+    context.mock.reset();
+    await Promise.all(burst);
+  }
+});
+
+test("only many late arrivals that wait for long saturate the backlog", () => {
+  for (const [count, arrived, waited, saturated] of [
+    [2000, 2100, 1100, true],
+    [2000, 1900, 60_000, false],
+    [2000, 2100, 900, false],
+    [10, 2100, 1100, false],
+  ] as const) {
+    const backlog = new Backlog();
+    const sent = () => backlog.delete(sent);
+    backlog.add(sent, 0);
+    const calls = Array.from({ length: count }, () => () => {});
+    for (const call of calls) backlog.add(call, arrived);
+    backlog.windowOpened(arrived + waited);
+    assert.equal(backlog.saturated, saturated);
+    for (const call of calls) backlog.delete(call);
+    for (const call of calls) backlog.add(call, arrived + waited);
+    assert.equal(backlog.saturated, false);
+  }
+});
+
+test("a refusal from a long queue is busy and a timeout, and costs no inspection", async (context) => {
+  const { cluster, broker } = await connect(context);
+  await broker.lock("key");
+  const refused = broker.lock("key").catch((error) => error);
+  await until(() => cluster.waiters.length);
+  cluster.timeOut("F");
+  const error = await refused;
+  assert.ok(error instanceof LockTimeoutError);
+  assert.deepEqual([error.kind, error.unavailable, cluster.served], ["busy", false, "WW"]);
+});
+
+for (const step of [0, 1] as const) {
+  test(`a wait that ends just before node ${step} announces itself is no outage`, async (context) => {
+    const { cluster, broker, warnings } = await connect(context);
+    context.mock.getter(Session.prototype, "patienceMs", () => 5000);
+    await broker.lock("key");
+    let ended = false;
+    const waiting = broker.lock("key", { waitMs: 0.1 }).finally(() => {
+      ended = true;
+    });
+    const verdict = assert.rejects(waiting, { kind: "timeout", unavailable: false });
+    await until(() => cluster.waiters.length);
+    cluster.timeOut("V");
+    await setTimeout(20);
+    cluster.changeLeader(step, true);
+    await until(() => ended || cluster.waiters.length);
+    cluster.timeOut();
+    await verdict;
+    assert.deepEqual(warnings, []);
+  });
+}
+
+test("timeouts share a look-up only if it is recent and followed the start of their call", () => {
+  const lookups = new HolderLookups(() => new Promise(() => {}));
+  const first = lookups.get("key", 0, 100);
+  assert.equal(lookups.get("key", 99, 599), first);
+  const second = lookups.get("key", 101, 599);
+  assert.notEqual(second, first);
+  assert.notEqual(lookups.get("key", 0, 1100), second);
+  const others = Array.from({ length: 2000 }, (_, index) => lookups.get(`${index}`, 0, 1100));
+  assert.equal(others.filter(Boolean).length, 997);
 });
 
 for (const planned of [true, false]) {

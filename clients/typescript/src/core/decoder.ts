@@ -18,7 +18,15 @@ export interface Grant extends Echo {
 }
 
 type Plain =
-  "timeout" | "busy" | "notLeader" | "unsupported" | "denied" | "released" | "extended" | "notHeld";
+  | "timeout"
+  | "busy"
+  | "queueFull"
+  | "notLeader"
+  | "unsupported"
+  | "denied"
+  | "released"
+  | "extended"
+  | "notHeld";
 
 /** A reply to one request. */
 export type Answer =
@@ -151,6 +159,7 @@ const LAYOUTS: Readonly<Record<string, Layout>> = {
   J: conflict(true),
   T: plain("timeout"),
   B: plain("busy"),
+  F: plain("queueFull"),
   V: plain("notLeader"),
   U: plain("unsupported"),
   D: plain("denied"),

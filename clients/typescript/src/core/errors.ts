@@ -52,7 +52,10 @@ export class InvalidInputError extends TicketError {
   }
 }
 
-/** The wait ran out. `state` describes the key that was in the way, if the leader reported it in time. */
+/**
+ * The wait ran out. `state` describes the key that was in the way, if the leader reported it in time.
+ * The `kind` is `busy` instead of `timeout` if the leader refused the call because its wait would have run out.
+ */
 export class LockTimeoutError extends TicketError {
   override readonly name = "LockTimeoutError";
 
@@ -63,6 +66,10 @@ export class LockTimeoutError extends TicketError {
   ) {
     super("timeout", message, options);
   }
+}
+
+export class QueueFullError extends LockTimeoutError {
+  override readonly kind = "busy";
 }
 
 /** The lease ended while the ticket was in use, so another caller may hold the key. */

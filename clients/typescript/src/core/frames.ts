@@ -93,3 +93,8 @@ export function encodeHello(name: string): Buffer {
   const { read } = new TextEncoder().encodeInto(text, new Uint8Array(HELLO_BYTES_MAX));
   return frame("H", 0, text.slice(0, read));
 }
+
+/** Asks the node to answer `F` instead of `B` when a queue is too long. */
+export function encodeReadsQueueFull(): Buffer {
+  return frame("F", 0, "");
+}

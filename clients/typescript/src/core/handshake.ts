@@ -12,6 +12,8 @@ export interface Banner {
   readonly supported: boolean;
   /** Whether it accepts a wait in milliseconds. */
   readonly exactWaits: boolean;
+  /** Whether it can say that a refusal is due to the length of a queue. */
+  readonly queueFull: boolean;
   /** Absent until the node is a member. */
   readonly domain: Domain | undefined;
   /** The address that the node advertises, which leader hints use. */
@@ -41,6 +43,7 @@ export function parseBanner(line: string): Banner {
   return {
     supported: ["x", "w", "r", "i"].every((flag) => fields.includes(flag)),
     exactWaits: fields.includes("m"),
+    queueFull: fields.includes("f"),
     domain,
     node,
     nonce,

@@ -29,7 +29,7 @@ export type Match<A, R> =
 
 type AnswerType = Answer["type"];
 const ANSWERS: Record<Repeatable["op"] | "acquire", readonly AnswerType[]> = {
-  acquire: ["granted", "timeout", "busy", "notLeader", "conflict", "unsupported", "denied"],
+  acquire: ["granted", "timeout", "busy", "queueFull", "notLeader", "conflict", "unsupported", "denied"],
   release: ["released", "notHeld", "denied"],
   cancel: ["released", "notHeld", "denied"],
   extend: ["extended", "notHeld", "denied"],
@@ -48,6 +48,9 @@ export class RequestTable<A, R> {
   #abandoned = new Map<bigint, string>();
   #abandonedEarlier = new Map<bigint, string>();
   #generationAt = 0;
+
+  /** @param roundTripMs The shortest time that a reply has taken. */
+  constructor(public roundTripMs = Infinity) {}
 
   get repeatableCount(): number {
     return this.#repeatableCount;
@@ -100,6 +103,7 @@ export class RequestTable<A, R> {
       if (sent?.key === key) {
         if (answer.type === "granted") checkGrant(answer, sent, now);
         this.#acquires.delete(id);
+        this.#measure(sent.stamp, now);
         return { to: "acquire", caller: sent.caller };
       }
       for (const abandoned of [this.#abandoned, this.#abandonedEarlier]) {
@@ -117,7 +121,12 @@ export class RequestTable<A, R> {
     else queue.splice(index, 1);
     this.#repeatableCount--;
     const leaseEnd = type === "extended" ? extensionEnd(sent.stamp.at, leaseS * 1000) : 0;
+    this.#measure(sent.stamp, now);
     return { to: "repeatable", caller: sent.caller, leaseEnd };
+  }
+
+  #measure(sent: Stamp, now: number): void {
+    this.roundTripMs = Math.min(this.roundTripMs, now - sent.at);
   }
 }
 

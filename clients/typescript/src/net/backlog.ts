@@ -1,27 +1,34 @@
-import { now } from "../runtime/clock.js";
+import { WINDOW_CALLS } from "./session.js";
 
-const DELAY_MS_MIN = 100;
-const TRY_DELAY_MS = 500;
+/** Calls that arrive within this time count as a single burst, which is accepted however long it takes. */
+const BURST_MS = 2000;
+const DELAY_MS_MAX = 1000;
 const CALLS_MAX = 100_000;
 
 /** The new acquires that wait for the leader's send window, oldest first. Each is the function that tries again. */
 export class Backlog {
   readonly #since = new Map<() => void, number>();
   #resumed: (() => void) | undefined;
-  /** How long the oldest call had waited when the window last opened. */
-  #delayMs = 0;
+  #emptyAt = 0;
+  #saturated = false;
+
+  /** Whether calls have long been arriving faster than the leader reads them. A few behind a burst do not count. */
+  get saturated(): boolean {
+    return this.#saturated && this.#since.size > WINDOW_CALLS;
+  }
 
   get full(): boolean {
     return this.#since.size >= CALLS_MAX;
   }
 
-  add(call: () => void): void {
-    this.#since.set(call, now());
+  add(call: () => void, time: number): void {
+    if (this.#since.size === 0) this.#emptyAt = time;
+    this.#since.set(call, time);
   }
 
   delete(call: () => void): void {
     this.#since.delete(call);
-    if (this.#since.size === 0) this.#delayMs = 0;
+    if (this.#since.size === 0) this.#saturated = false;
   }
 
   /** Whether sending a call now would overtake another. */
@@ -29,15 +36,11 @@ export class Backlog {
     return this.#since.size > 0 && this.#resumed !== call;
   }
 
-  /** Whether a new call would spend too much of its wait here. */
-  isTooSlowFor(waitMs: number): boolean {
-    return this.#delayMs > (waitMs === 0 ? TRY_DELAY_MS : Math.max(waitMs / 4, DELAY_MS_MIN));
-  }
-
-  windowOpened(): void {
-    const [oldest] = this.#since.values();
-    if (oldest !== undefined) this.#delayMs = now() - oldest;
+  windowOpened(time: number): void {
     this.resume();
+    const [arrived] = this.#since.values();
+    this.#saturated =
+      arrived !== undefined && arrived - this.#emptyAt > BURST_MS && time - arrived > DELAY_MS_MAX;
   }
 
   /** Lets the calls try again, up to the first that stays. */

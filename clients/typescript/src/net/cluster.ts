@@ -33,6 +33,7 @@ export class Cluster {
   readonly #sessionEvents: SessionEvents;
   #domain: Domain | undefined;
   #leader: string | undefined;
+  #loggedLeader: string | undefined;
   /** The session with the leader. It changes rarely, so that a caller's requests stay in order. */
   #route: Session | undefined;
   #refusal: TicketError | undefined;
@@ -54,7 +55,7 @@ export class Cluster {
         if (led) this.#update();
       },
       orphaned: (session, grant) => options.orphaned(grant, session.domain?.text),
-      windowOpened: () => this.backlog.windowOpened(),
+      windowOpened: () => this.backlog.windowOpened(now()),
       doubtChanged: () => this.#update(),
       closed: (session, reason) => this.#closed(session, reason),
     };
@@ -270,7 +271,8 @@ export class Cluster {
   #setLeader(leader: string, source: Session): void {
     if (leader === this.#leader) return;
     this.#leader = leader;
-    this.options.telemetry.log("info", `the leader is ${leader}`);
+    if (leader !== this.#loggedLeader) this.options.telemetry.log("info", `the leader is ${leader}`);
+    this.#loggedLeader = leader;
     const link = this.#sessions.get(source);
     if (link && source.node !== leader) this.#pool.follow(leader, link);
     this.#update();

@@ -19,6 +19,7 @@ export interface Connection {
   readonly socket: Socket;
   readonly banner: Banner;
   readonly leader: string | undefined;
+  readonly roundTripMs: number;
 }
 
 const STEP_MS = 3000;
@@ -50,12 +51,10 @@ export async function dial(
         "the node is older than 0.2.0, which this library needs; upgrade it",
       );
     }
+    const sentAt = now();
     socket.write(respond(token, banner.nonce));
-    return {
-      socket,
-      banner,
-      leader: parseVerdict(await step("answer to the client token", readLine(socket))),
-    };
+    const leader = parseVerdict(await step("answer to the client token", readLine(socket)));
+    return { socket, banner, leader, roundTripMs: now() - sentAt };
   } catch (cause) {
     socket?.destroy();
     race.stop();

@@ -5,6 +5,7 @@ import { messageOf, TicketError } from "../core/errors.js";
 import {
   AT_ONCE,
   encodeClockSample,
+  encodeReadsQueueFull,
   encodeRepeatable,
   type Repeatable,
   TOKEN_LIMIT,
@@ -50,7 +51,11 @@ const RETIRED_CHECK_MS = 100;
 const BATCH_FRAMES = 32;
 const UNANSWERED_MAX = 500_000;
 const PROBE_EVERY = 256;
-const PROOF_MS = 500;
+/** The send window has this many acquires for each such round trip, so that distance does not limit the throughput. */
+export const WINDOW_CALLS = 4 * PROBE_EVERY;
+const WINDOW_ROUND_TRIP_MS = 10;
+/** How long a serving leader nearby may take over a reply that is due. */
+export const CHECK_MS = 500;
 
 /** One authenticated connection. */
 export class Session {
@@ -65,7 +70,7 @@ export class Session {
   open = true;
   readonly #socket: Socket;
   readonly #decoder = new Decoder();
-  readonly #table = new RequestTable<AcquireCaller, RepeatableCaller>();
+  readonly #table: RequestTable<AcquireCaller, RepeatableCaller>;
   readonly #watchdog = new Alarm((time) => this.#checkSilence(time));
   readonly #retirement = new Alarm(() => this.retire());
   #batch: Buffer[] = [];
@@ -75,10 +80,13 @@ export class Session {
   #freezesSurvived = freezes.count;
   #overdueAt: number | undefined;
   #servedAt = -Infinity;
+  /** Whether the node has said since then that it does not lead. */
+  #deposed = false;
   #unread = 0;
+  #lastProbe: Stamp = { at: this.openedAt };
 
   constructor(
-    { socket, banner }: Connection,
+    { socket, banner, roundTripMs }: Connection,
     hello: Buffer,
     private readonly events: SessionEvents,
   ) {
@@ -86,7 +94,9 @@ export class Session {
     this.domain = banner.domain;
     this.exactWaits = banner.exactWaits;
     this.#socket = socket;
+    this.#table = new RequestTable(roundTripMs);
     this.#write(hello, this.openedAt);
+    if (banner.queueFull) this.#write(encodeReadsQueueFull(), this.openedAt);
     this.#write(encodeClockSample(this.openedAt), this.openedAt);
     this.#watchdog.set(this.openedAt + DOUBT_MS);
     const closed = () => this.fail(socket.errored?.message ?? "the node closed the connection");
@@ -115,12 +125,32 @@ export class Session {
 
   /** Whether the node has just proved that it leads a majority. A missing reply then means overload, not an outage. */
   serves(time: number): boolean {
-    return this.exactWaits && this.open && time - this.#servedAt < PROOF_MS;
+    return this.exactWaits && this.open && !this.#deposed && time < this.#servedAt + this.patienceMs;
+  }
+
+  get roundTripMs(): number {
+    return this.#table.roundTripMs;
+  }
+
+  /** How long this node may take over a reply that is due. */
+  get patienceMs(): number {
+    return CHECK_MS + this.roundTripMs;
+  }
+
+  /** When to give up on a reply that is due at `due`. That moves on while the leader works through other requests. */
+  giveUpAt(due: number): number {
+    return Math.max(due, this.#servedAt) + this.patienceMs;
+  }
+
+  /** The same for a call that waits for the send window. */
+  giveUpOnWindowAt(due: number): number {
+    return this.giveUpAt(Math.max(due, this.#lastProbe.at));
   }
 
   /** Whether new acquires must wait, so that a release never follows thousands of them in the socket. */
   get windowFull(): boolean {
-    return this.#unread >= 2 * PROBE_EVERY;
+    const size = WINDOW_CALLS * Math.max(1, Math.floor(this.roundTripMs / WINDOW_ROUND_TRIP_MS));
+    return PROBE_EVERY + this.#unread >= size;
   }
 
   /** Counts a call's first request against the send window. The reply to a later inspection proves that it was read. */
@@ -131,7 +161,7 @@ export class Session {
       this.#unread -= PROBE_EVERY;
       this.events.windowOpened();
     };
-    this.sendRepeatable(
+    this.#lastProbe = this.sendRepeatable(
       { op: "inspect", id: randomId(), key, version: AT_ONCE, token: 0n },
       { done: true, answered },
       time,
@@ -245,9 +275,10 @@ export class Session {
     const recent = this.#freezesSurvived === freezes.count;
     if (recent && provesMajority(answer, match.to === "acquire" && !match.caller.isTry)) {
       this.#servedAt = time;
+      this.#deposed = false;
     }
     if (answer.type === "notLeader") {
-      this.#servedAt = -Infinity;
+      this.#deposed = true;
       this.events.notLeader(this);
     }
     if (match.to === "acquire") match.caller.answered(answer, time);
