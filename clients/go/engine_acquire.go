@@ -56,7 +56,7 @@ func (e *engine) acquire(values context.Context, r request) *acquire {
 	err := e.admit(e.calls)
 	if e.draining {
 		err = closedError()
-	} else if err == nil && a.deadline != never && e.saturated() {
+	} else if err == nil && e.saturated(a.wait) {
 		err = a.overloaded()
 	}
 	e.calls++

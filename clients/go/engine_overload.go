@@ -75,14 +75,15 @@ func (a *acquire) queueFull() *Error {
 	return err
 }
 
-// saturated reports whether calls have long been arriving faster than the leader reads them. The calls of a single
-// burst arrive within burstSpan, so they never count, however long they wait. Nor do a few that follow it.
-func (e *engine) saturated() bool {
+// saturated reports whether a new call with this wait is refused, because calls have long been arriving faster than
+// the leader reads them. The calls of a single burst arrive within burstSpan, so they never count, however long they
+// wait. Nor do a few that follow it.
+func (e *engine) saturated(wait time.Duration) bool {
 	if e.backlog.Len() <= windowCalls || !e.serves(e.current) {
 		return false
 	}
 	arrived := e.backlog.Front().Value.(*acquire).parkedAt
-	return arrived-e.backlogSince > burstSpan && e.refilledAt-arrived > backlogDelayMax
+	return arrived-e.backlogSince > burstSpan && e.refilledAt-arrived > max(backlogDelayMax, wait/2)
 }
 
 // usesWindow reports whether a call's next request must pass the send window. A repeated one usually need not. But

@@ -144,12 +144,12 @@ func TestOnlyLastingSaturationRefusesCalls(t *testing.T) {
 	for m.burst(70, time.Second, false)[0].err == nil && m.now < began+10*time.Second {
 		m.step()
 	}
-	limited, patient := m.lock("a", MaxWait(time.Minute)), m.lock("b")
+	limited, patient := m.lock("a", MaxWait(time.Second)), []*acquire{m.lock("b"), m.lock("c", MaxWait(time.Minute))}
 	if err := limited.err; m.now < began+3*time.Second || err == nil || err.Kind != ErrBusy || err.Unavailable {
 		t.Fatalf("after %v, a call got %v", m.now-began, err)
 	}
 	m.run(6 * time.Second)
-	m.wantGrants(patient)
+	m.wantGrants(patient...)
 	m.held("a", MaxWait(time.Millisecond))
 }
 

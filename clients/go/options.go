@@ -34,7 +34,7 @@ type options struct {
 func Lease(d time.Duration) Option { return func(o *options) { o.lease = d } }
 
 // MaxWait bounds the wait without a deadline in the context, for when that context also governs the work. The call
-// ends with the leader's reply, or 0.5 s after d if the leader is silent.
+// ends with the leader's reply, or 0.5 s and a round trip after d if the leader is silent.
 // MaxWait(0) tries once, like [Broker.TryLock].
 func MaxWait(d time.Duration) Option { return func(o *options) { o.wait = d } }
 

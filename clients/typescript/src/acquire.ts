@@ -120,9 +120,7 @@ class Acquisition implements AcquireCaller {
     const { cluster } = client;
     if (
       cluster.backlog.full ||
-      (cluster.backlog.saturated &&
-        demand.waitMs < Infinity &&
-        cluster.leaderSession(this.#began)?.serves(this.#began))
+      (cluster.backlog.isTooSlowFor(demand.waitMs) && cluster.leaderSession(this.#began)?.serves(this.#began))
     ) {
       // A caller that retries at once must not keep the event loop from reading the replies that end the overload.
       setImmediate(() => this.#fail(this.#overloaded()));

@@ -66,10 +66,11 @@ test("only many late arrivals that wait for long saturate the backlog", () => {
     const calls = Array.from({ length: count }, () => () => {});
     for (const call of calls) backlog.add(call, arrived);
     backlog.windowOpened(arrived + waited);
-    assert.equal(backlog.saturated, saturated);
+    assert.equal(backlog.isTooSlowFor(1000), saturated);
+    assert.equal(backlog.isTooSlowFor(30_000), false);
     for (const call of calls) backlog.delete(call);
     for (const call of calls) backlog.add(call, arrived + waited);
-    assert.equal(backlog.saturated, false);
+    assert.equal(backlog.isTooSlowFor(1000), false);
   }
 });
 

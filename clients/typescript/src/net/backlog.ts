@@ -10,12 +10,8 @@ export class Backlog {
   readonly #since = new Map<() => void, number>();
   #resumed: (() => void) | undefined;
   #emptyAt = 0;
-  #saturated = false;
-
-  /** Whether calls have long been arriving faster than the leader reads them. A few behind a burst do not count. */
-  get saturated(): boolean {
-    return this.#saturated && this.#since.size > WINDOW_CALLS;
-  }
+  /** How long the first call had waited when the window was last refilled, or 0 if it belongs to a burst. */
+  #delayMs = 0;
 
   get full(): boolean {
     return this.#since.size >= CALLS_MAX;
@@ -28,7 +24,7 @@ export class Backlog {
 
   delete(call: () => void): void {
     this.#since.delete(call);
-    if (this.#since.size === 0) this.#saturated = false;
+    if (this.#since.size === 0) this.#delayMs = 0;
   }
 
   /** Whether sending a call now would overtake another. */
@@ -36,11 +32,18 @@ export class Backlog {
     return this.#since.size > 0 && this.#resumed !== call;
   }
 
+  /**
+   * Whether a new call is refused, because calls have long been arriving faster than the leader reads them.
+   * A few calls behind a burst do not count.
+   */
+  isTooSlowFor(waitMs: number): boolean {
+    return this.#since.size > WINDOW_CALLS && this.#delayMs > Math.max(DELAY_MS_MAX, waitMs / 2);
+  }
+
   windowOpened(time: number): void {
     this.resume();
-    const [arrived] = this.#since.values();
-    this.#saturated =
-      arrived !== undefined && arrived - this.#emptyAt > BURST_MS && time - arrived > DELAY_MS_MAX;
+    const [arrived = time] = this.#since.values();
+    this.#delayMs = arrived - this.#emptyAt > BURST_MS ? time - arrived : 0;
   }
 
   /** Lets the calls try again, up to the first that stays. */

@@ -33,7 +33,6 @@ export class Cluster {
   readonly #sessionEvents: SessionEvents;
   #domain: Domain | undefined;
   #leader: string | undefined;
-  #loggedLeader: string | undefined;
   /** The session with the leader. It changes rarely, so that a caller's requests stay in order. */
   #route: Session | undefined;
   #refusal: TicketError | undefined;
@@ -271,8 +270,7 @@ export class Cluster {
   #setLeader(leader: string, source: Session): void {
     if (leader === this.#leader) return;
     this.#leader = leader;
-    if (leader !== this.#loggedLeader) this.options.telemetry.log("info", `the leader is ${leader}`);
-    this.#loggedLeader = leader;
+    this.options.telemetry.log("info", `the leader is ${leader}`);
     const link = this.#sessions.get(source);
     if (link && source.node !== leader) this.#pool.follow(leader, link);
     this.#update();
