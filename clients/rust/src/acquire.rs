@@ -49,6 +49,19 @@ fn retry_pause(number: u32) -> Nanos {
     if number < 2 { 0 } else { (RETRY_MIN << (number - 2).min(10)).min(RETRY_MAX) }
 }
 
+/// The time that a call gets after its wait to follow a change of leader. A call gets it once.
+#[derive(Default)]
+pub(crate) struct Overtime(Option<Nanos>);
+
+impl Overtime {
+    /// When the call must give up. It may have left the backlog long after its `deadline`.
+    pub(crate) fn limit(&mut self, handle: &Handle, deadline: Nanos) -> Nanos {
+        let now = handle.now();
+        let from = if now < deadline { deadline } else { *self.0.get_or_insert(now) };
+        from + handle.with(|core| core.pool.grace())
+    }
+}
+
 /// Cancels the request if the future is dropped before it takes the outcome.
 struct PendingAcquire<'a> {
     handle: &'a Handle,
@@ -75,28 +88,23 @@ impl Drop for PendingAcquire<'_> {
 
 pub(crate) async fn acquire(handle: &Arc<Handle>, args: AcquireArgs) -> Result<Ticket, TicketError> {
     let call = handle.call(&args.claim.keys).map(Call::asked);
-    let outcome = request(handle, &args, args.claim.deadline, false).await;
+    let outcome = request(handle, &args, false).await;
     match finish(handle, &args, outcome, call) {
         Ok(ticket) => Ok(ticket.with_upkeep(false)),
-        Err(error) => Err(explain(handle, &args.claim.keys, error).await),
+        Err(error) => Err(explain(handle, &args.claim, error).await),
     }
 }
 
 /// Sends requests until one gets an outcome other than `V`. `repeat` says that the call has sent one before.
-pub(crate) async fn request(
-    handle: &Handle,
-    args: &AcquireArgs,
-    wait_end: Nanos,
-    repeat: bool,
-) -> Result<Outcome, TicketError> {
-    let wait_end = if args.wait == 0 { 0 } else { wait_end };
+pub(crate) async fn request(handle: &Handle, args: &AcquireArgs, repeat: bool) -> Result<Outcome, TicketError> {
+    let wait_end = if args.wait == 0 { 0 } else { args.claim.deadline };
     // A try-acquire would find its key still held by a release that no caller waited for.
     if args.wait == 0 {
         if let Some(watch) = handle.with(|core| core.dispatcher.retries.watch_releases(&args.claim.keys)) {
             handle.confirmed(watch, OWN_RELEASE).await;
         }
     }
-    let mut retries = 0;
+    let (mut retries, mut overtime) = (0, Overtime::default());
     loop {
         handle.bind()?;
         let now = handle.now();
@@ -110,14 +118,15 @@ pub(crate) async fn request(
         });
         let mut pending = PendingAcquire { handle, id: Some(submitted?) };
         let outcome = pending.outcome().await;
-        if outcome == Outcome::Overloaded {
+        if outcome == Outcome::Saturated {
             // A refusal is immediate, so a caller that retries at once would never let the backlog drain.
             tokio::task::yield_now().await;
         }
         if outcome != Outcome::NotLeading {
             return Ok(outcome);
         }
-        if wait_end != 0 && handle.now() >= wait_end {
+        let limit = overtime.limit(handle, wait_end);
+        if wait_end != 0 && handle.now() >= limit {
             return Ok(Outcome::WaitExpired);
         }
         // A `V` after a long wait is a new leader change. Backing off would risk the queue position.
@@ -129,7 +138,7 @@ pub(crate) async fn request(
                 });
             }
             let pause = handle.with(|core| core.pool.jittered(retry_pause(retries)));
-            let left = wait_end.saturating_sub(handle.now());
+            let left = limit.saturating_sub(handle.now());
             tokio::time::sleep(Duration::from_nanos(pause.min(left))).await;
         }
     }
@@ -210,10 +219,11 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, problems: String, open: bool) 
                  at a limit, or the nodes' clocks disagree or their disks have failed; retry later"
             ),
         },
-        Outcome::Overloaded => TicketError::Busy {
+        Outcome::QueueFull => TicketError::queue_full(&key, wait),
+        Outcome::Saturated => TicketError::Busy {
             detail: format!(
-                "cannot acquire '{key}' in time: the cluster is overloaded, because requests arrive faster than \
-                 its leader reads them; retry later"
+                "cannot acquire '{key}': this broker is overloaded, because its calls have arrived faster than the \
+                 leader reads them for seconds; retry later, or make fewer calls at once"
             ),
         },
         Outcome::NoSession | Outcome::NotLeading => TicketError::NotConnected {

@@ -6,6 +6,8 @@ use crate::protocol::fields::escaped;
 /// a new field would stop released programs from compiling, and a new variant would escape their `Timeout` arms. No
 /// key can forge it, because keys contain no spaces and no detail starts with a note.
 const UNAVAILABLE: &str = "the cluster is unavailable: ";
+/// Likewise starts the detail of the `Timeout` whose kind is `Busy`.
+const QUEUE_FULL: &str = "the queue is too long: ";
 
 /// The category of a [`TicketError`]. Its text form is the same in every Ticketing library.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -13,7 +15,8 @@ const UNAVAILABLE: &str = "the cluster is unavailable: ";
 pub enum TicketErrorKind {
     /// Not acquired: the wait ran out, or it was 0 and the key was not free.
     Timeout,
-    /// Not acquired: a quota or limit was reached, the cluster is overloaded, or its clocks disagree.
+    /// Not acquired: a quota or limit was reached, the broker is overloaded, the cluster's clocks disagree, or the
+    /// key's queue is too long for the wait. The last of these has the variant [`TicketError::Timeout`].
     Busy,
     /// The request got no reply. A grant may exist until it is cancelled or its lease expires.
     Indeterminate,
@@ -77,13 +80,16 @@ impl std::fmt::Display for TicketErrorKind {
 pub enum TicketError {
     /// Not acquired: the wait ran out, or it was 0 and the key was not free. Someone else holds the key, unless the
     /// error [is unavailable](Self::is_unavailable).
+    ///
+    /// In a heavy rush, the leader ends a call at once if the key's queue cannot reach it within its wait. That
+    /// error has this variant too, and its [`kind`](Self::kind) is `Busy`.
     #[error("{detail}")]
     Timeout {
         /// A one-line description.
         detail: String,
     },
-    /// Not acquired: the client token is at its quota, the server is overloaded or at a limit, its clocks
-    /// disagree, or this broker has 100,000 unsent acquires. The broker does not retry.
+    /// Not acquired: the client token is at its quota, the server is at a limit, its clocks disagree, or this
+    /// broker has been overloaded for seconds or has 100,000 unsent acquires. The broker does not retry.
     #[error("{detail}")]
     Busy {
         /// A one-line description.
@@ -192,6 +198,16 @@ impl TicketError {
         }
     }
 
+    /// `keys` must be escaped, and `wait` is in seconds.
+    pub(crate) fn queue_full(keys: &str, wait: f64) -> Self {
+        Self::Timeout {
+            detail: format!(
+                "{QUEUE_FULL}so many callers wait for '{keys}' that this one would not get it within its wait of \
+                 {wait} s; retry later, or wait longer"
+            ),
+        }
+    }
+
     /// The error for an extension of a released ticket.
     pub(crate) fn released(key: &str) -> Self {
         Self::InvalidInput {
@@ -220,6 +236,7 @@ impl TicketError {
     #[must_use]
     pub fn kind(&self) -> TicketErrorKind {
         match self {
+            Self::Timeout { detail } if detail.starts_with(QUEUE_FULL) => TicketErrorKind::Busy,
             Self::Timeout { .. } => TicketErrorKind::Timeout,
             Self::Busy { .. } => TicketErrorKind::Busy,
             Self::Indeterminate { .. } => TicketErrorKind::Indeterminate,

@@ -4,28 +4,30 @@ use std::time::Duration;
 
 use crate::clock::timeout;
 use crate::core::inspections::Answer;
-use crate::error::TicketError;
+use crate::core::requests::Claim;
+use crate::error::{TicketError, TicketErrorKind};
 use crate::protocol::fields::escaped;
 use crate::protocol::key_state::KeyState;
 use crate::shared::Handle;
 
-/// The longest that a timeout waits for the name of the holder.
+/// The longest that a timeout waits for the name of the holder, beyond a round trip.
 const EXPLAIN: Duration = Duration::from_millis(100);
 
 /// Adds the holder or the blocking key to a timeout, if the leader names it at once.
-pub(crate) async fn explain(handle: &Handle, keys: &str, mut error: TicketError) -> TicketError {
-    if error.is_unavailable() {
+pub(crate) async fn explain(handle: &Handle, claim: &Claim, mut error: TicketError) -> TicketError {
+    if error.is_unavailable() || error.kind() != TicketErrorKind::Timeout {
         return error;
     }
     let TicketError::Timeout { detail } = &mut error else { return error };
-    let send = |key: &str| handle.with(|core| core.explain(key, handle.now()));
+    let keys = &*claim.keys;
+    let send = |key: &str| handle.with(|core| core.explain(key, claim.since, handle.now()));
     let inspections: Vec<_> = keys.split(' ').filter_map(send).collect();
     let all_answered = async {
         for inspection in &inspections {
             inspection.wait().await;
         }
     };
-    timeout(EXPLAIN, all_answered).await;
+    timeout(EXPLAIN + Duration::from_nanos(handle.with(|core| core.pool.round_trip())), all_answered).await;
     let states = inspections.iter().filter_map(|one| match one.answer.get() {
         Some(Answer::State(state)) if !state.holders.is_empty() || state.blocked_by.is_some() => Some(state),
         _ => None,

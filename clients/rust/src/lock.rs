@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::acquire::{AcquireArgs, finish, request};
+use crate::acquire::{AcquireArgs, Overtime, finish, request};
 use crate::arguments;
 use crate::clock::{Nanos, SECOND, nanos};
 use crate::core::RETRY_TIMEOUT;
@@ -77,8 +77,8 @@ impl Lock {
     /// Sets how long to wait. The default is 30 s. Zero makes one attempt, and `Duration::MAX` has no limit.
     ///
     /// When the wait is over, the call takes one more round trip to tell a held key from an outage, and 0.5 s if the
-    /// leader is silent. A call also gets up to 0.5 s more while the broker is still connecting, so that even the
-    /// shortest wait gets a free key.
+    /// leader is silent. A call also gets up to 0.5 s more while the broker is connecting or the leader changes.
+    /// In a burst of thousands of calls it waits until it can be sent, so even the shortest wait gets a free key.
     pub fn wait(self, wait: Duration) -> Self {
         Self { wait, ..self }
     }
@@ -168,7 +168,7 @@ impl Lock {
                     *detail += &format!("; {nested}; {NESTED_HINT}");
                     return Err(error);
                 }
-                return Err(explain(handle, &args.claim.keys, error).await);
+                return Err(explain(handle, &args.claim, error).await);
             }
         };
         ticket.confirm_release = self.confirm_release;
@@ -180,13 +180,14 @@ impl Lock {
 /// Repeats the request when the server's longest wait is over, and when the request is lost.
 async fn request_until_deadline(handle: &Handle, args: &AcquireArgs) -> Result<Outcome, TicketError> {
     let deadline = args.claim.deadline;
-    let mut repeat = false;
+    let (mut repeat, mut overtime) = (false, Overtime::default());
     loop {
         let wait_end = deadline.min(handle.now() + WAIT_MAX * SECOND);
-        match request(handle, args, wait_end, repeat).await? {
-            Outcome::Timeout | Outcome::WaitExpired if wait_end < deadline && handle.now() < deadline => {}
+        match request(handle, args, repeat).await? {
+            Outcome::Timeout if wait_end < deadline && handle.now() < deadline => {}
             Outcome::Interrupted { owner, domain } => {
-                if let Err(outcome) = confirm_cancel(handle, &args.claim, owner, domain, deadline).await {
+                let limit = overtime.limit(handle, deadline);
+                if let Err(outcome) = confirm_cancel(handle, &args.claim, owner, domain, limit).await {
                     return Ok(outcome);
                 }
             }

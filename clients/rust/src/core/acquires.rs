@@ -3,13 +3,12 @@
 use std::collections::{BTreeSet, HashMap};
 use std::task::{Context, Poll};
 
-use super::checks::CHECK_TIMEOUT;
 use super::effects::{Deferred, Effects};
 use super::env::Env;
 use super::requests::{Acquire, Outcome, State};
 use super::session::Item;
 use super::types::{CloseKind, RequestId, SessionId};
-use crate::clock::SECOND;
+use crate::clock::{MILLISECOND, NEVER, Nanos, SECOND};
 use crate::protocol::fields::{OWNER_TOP_BIT, WAIT_MAX};
 use crate::random;
 
@@ -17,6 +16,8 @@ use crate::random;
 pub(crate) const UNSENT_MAX: usize = 100_000;
 /// Owners generated per system call.
 const OWNERS: usize = 64;
+/// How often overdue calls in a backlog are looked at. A timer that is later than this shows a blocked runtime.
+const TICK: Nanos = 100 * MILLISECOND;
 
 #[derive(Default)]
 pub(super) struct Acquires {
@@ -26,6 +27,8 @@ pub(super) struct Acquires {
     unsent: usize,
     owners: Vec<u64>,
     next_id: RequestId,
+    /// When the broker last had a leader, or `NEVER` while it has one.
+    led_until: Nanos,
 }
 
 impl Acquires {
@@ -34,20 +37,31 @@ impl Acquires {
         self.unsent
     }
 
+    pub(super) fn note_leader(&mut self, env: &Env) {
+        self.led_until = if env.pool.is_ready() { NEVER } else { self.led_until.min(env.now) };
+    }
+
+    /// Returns the function that gives an unsent request's deadline in the pool's present state.
+    fn deadlines(&self, env: &Env) -> impl Fn(&Acquire) -> Nanos + use<> {
+        let grace = env.pool.grace();
+        let leader_due = if env.pool.is_searching() { NEVER } else { self.led_until + grace };
+        move |request| request.deadline(leader_due, grace)
+    }
+
     /// Adds a request, and routes or refuses it. Returns `None` if too many are unsent.
     pub(super) fn submit(&mut self, env: &mut Env, request: Acquire) -> Option<RequestId> {
         if self.unsent >= UNSENT_MAX {
             return None;
         }
         self.next_id += 1;
-        let wait = request.wait_end.saturating_sub(request.claim.since);
         let leader = env.pool.leader_session().and_then(|id| env.pool.sessions.get(&id));
         let refuse = !request.leader_only
-            && leader.is_some_and(|one| one.window.is_too_slow_for(wait) && one.is_serving(env.now));
+            && request.wait_end < NEVER
+            && leader.is_some_and(|one| one.window.saturated && one.is_serving(env.now));
         self.requests.insert(self.next_id, request);
         self.unsent += 1;
         if refuse {
-            self.complete(env.effects, self.next_id, Outcome::Overloaded);
+            self.complete(env.effects, self.next_id, Outcome::Saturated);
         } else {
             self.route(env, self.next_id);
         }
@@ -58,6 +72,7 @@ impl Acquires {
     ///
     /// A try-acquire goes only to the leader and waits for a session only while the pool is searching for it.
     pub(super) fn route(&mut self, env: &mut Env, id: RequestId) {
+        let deadline = self.deadlines(env);
         let Some(request) = self.requests.get_mut(&id).filter(|one| matches!(one.state, State::Queued(_))) else {
             return;
         };
@@ -65,11 +80,14 @@ impl Acquires {
             .pool
             .leader
             .choose(request.leader_only || request.wait_end == 0 || request.claim.needs_scheduling());
+        if request.held_back && matches!(request.state, State::Queued(Some(_))) {
+            (request.grace_from, request.prolonged) = (env.now, false);
+        }
         request.state = State::Queued(session);
         request.delayed |= request.held_back;
         if let Some(session) = session {
             env.pool.enqueue(session, Item::Acquire(id));
-            env.effects.wake_by(request.deadline(env.pool.is_searching()));
+            env.effects.wake_by(deadline(request));
         } else if env.pool.closing || !env.pool.is_running() {
             self.complete(env.effects, id, Outcome::Closed);
         } else if let Some(reason) = env.pool.refusal() {
@@ -79,7 +97,7 @@ impl Acquires {
         } else {
             request.delayed = true;
             self.waiting.insert(id);
-            env.effects.wake_by(request.deadline(env.pool.is_searching()));
+            env.effects.wake_by(deadline(request));
         }
     }
 
@@ -153,6 +171,7 @@ impl Acquires {
         id: RequestId,
         out: &mut Vec<u8>,
     ) {
+        let deadline = self.deadlines(env);
         let (Some(request), Some(session)) = (self.requests.get_mut(&id), env.pool.sessions.get_mut(&session_id))
         else {
             return;
@@ -161,9 +180,12 @@ impl Acquires {
             return self.write(env, session_id, id, out);
         }
         request.held_back = true;
-        env.effects.wake_by(request.deadline(false));
+        env.effects.wake_by(deadline(request));
+        session.window.hold_back(id, env.now);
+        if !session.stalled {
+            session.wake_by(session.stalls_at());
+        }
         let backlog = &mut session.window.backlog;
-        backlog.push_back((id, env.now));
         if backlog.len() > 2 * self.unsent {
             backlog
                 .retain(|(id, _)| self.requests.get(id).is_some_and(|one| matches!(one.state, State::Queued(_))));
@@ -178,14 +200,12 @@ impl Acquires {
         }
         let Some(session) = env.pool.sessions.get_mut(&session_id) else { return };
         // The leader decides even a call whose wait is over, so that the shortest wait gets a free key.
-        let first = !request.leader_only && session.inspection();
         let wait = match request.wait_end {
             0 => 0,
-            end if end > env.now => end - env.now,
-            end if first && env.now < end + CHECK_TIMEOUT => 1,
+            end if end > env.now => (end - env.now).min(WAIT_MAX * SECOND),
+            _ if session.inspection() => 1,
             _ => return self.give_up(env, id),
         };
-        debug_assert!(wait <= WAIT_MAX * SECOND, "a wait of {wait} ns");
         if session.in_doubt {
             return self.route(env, id);
         }
@@ -206,27 +226,33 @@ impl Acquires {
         }
     }
 
-    /// Fails the requests whose wait ended before they were sent.
+    /// Fails the requests that reached no leader in time.
     pub(super) fn expire(&mut self, env: &mut Env) {
-        let searching = env.pool.is_searching();
-        let expired = self.requests.iter().filter(|(_, request)| env.now >= request.deadline(searching));
-        for id in expired.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.give_up(env, id);
+        let (deadline, now) = (self.deadlines(env), env.now);
+        let mut expired = Vec::new();
+        for (id, request) in self.requests.iter_mut().filter(|(_, request)| now >= deadline(request)) {
+            let backlog_of = match request.state {
+                State::Queued(Some(session)) if request.held_back => env.pool.sessions.get(&session),
+                _ => None,
+            };
+            if let Some(session) = backlog_of.filter(|one| !one.window.backlog.is_empty()) {
+                expired.extend(session.stalled.then_some(*id));
+                continue;
+            }
+            if now > deadline(request) + TICK && !std::mem::replace(&mut request.prolonged, true) {
+                // The connection tasks could not run either.
+                request.grace_from = now;
+            }
+            expired.extend((now >= deadline(request)).then_some(*id));
         }
-        env.effects.schedule_scan(self.requests.values().map(|request| request.deadline(searching)), env.now);
+        expired.into_iter().for_each(|id| self.give_up(env, id));
+        let next = self.requests.values().map(deadline).map(|due| if due > now { due } else { now + TICK });
+        env.effects.schedule_scan(next, now);
     }
 
-    /// Fails an unsent request, as an outage unless the leader serves others.
+    /// Fails an unsent request as an outage.
     fn give_up(&mut self, env: &mut Env, id: RequestId) {
-        let outcome = match self.requests[&id] {
-            Acquire { state: State::Queued(Some(session)), .. }
-                if env.pool.sessions.get(&session).is_some_and(|one| one.is_serving(env.now)) =>
-            {
-                Outcome::Overloaded
-            }
-            Acquire { wait_end: 0, .. } => Outcome::NoSession,
-            _ => Outcome::WaitExpired,
-        };
+        let outcome = if self.requests[&id].wait_end == 0 { Outcome::NoSession } else { Outcome::WaitExpired };
         self.complete(env.effects, id, outcome);
     }
 }

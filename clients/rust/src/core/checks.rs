@@ -7,7 +7,7 @@
 use super::types::{Key, RequestId};
 use crate::clock::{MILLISECOND, NEVER, Nanos};
 
-/// How long a check waits for its reply.
+/// How long a check waits for its reply, beyond a round trip.
 pub(crate) const CHECK_TIMEOUT: Nanos = 500 * MILLISECOND;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,12 +34,10 @@ pub(crate) struct Check {
     /// False if no `I` is sent, because the leader's `T` is due and says as much.
     pub(super) asked: bool,
     pub(super) reply_by: Nanos,
-}
-
-impl Check {
-    pub(super) fn new(request: RequestId, reason: Reason, asked: bool, now: Nanos) -> Self {
-        Self { request, reason, asked, reply_by: now + CHECK_TIMEOUT }
-    }
+    /// The request's number in the window. An earlier `I` says nothing about it, because it precedes its grant.
+    pub(super) written: u64,
+    /// Until then the check goes on while a serving leader has yet to read the request.
+    pub(super) limit: Nanos,
 }
 
 /// An unanswered `I`.

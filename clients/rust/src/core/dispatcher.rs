@@ -26,8 +26,6 @@ pub(crate) struct Dispatcher {
 
 impl Dispatcher {
     /// Encodes a batch of a session's queue into `out`.
-    ///
-    /// `env.now` must be later than every queued call, or a wait of 255 s could round up to 256.
     pub(super) fn write(&mut self, env: &mut Env, id: SessionId, out: &mut Vec<u8>) {
         let Some(session) = env.pool.sessions.get_mut(&id) else { return };
         session.write_control(out, env.now);
@@ -82,9 +80,8 @@ impl Dispatcher {
         let outcome = match (reason, finding) {
             (Reason::Busy, Finding::Leads | Finding::Behind) => Outcome::Busy,
             (Reason::Busy, _) => Outcome::BusyInOutage,
-            (Reason::WaitOver, Finding::Leads) => Outcome::Timeout,
-            (Reason::WaitOver, Finding::Behind) => Outcome::Overloaded,
-            (Reason::WaitOver, Finding::Silent) if !request.claim.resumable => Outcome::Lost,
+            (Reason::WaitOver, Finding::Silent | Finding::Behind) if !request.claim.resumable => Outcome::Lost,
+            (Reason::WaitOver, Finding::Leads | Finding::Behind) => Outcome::Timeout,
             (Reason::WaitOver, _) => Outcome::WaitExpired,
         };
         if reason == Reason::WaitOver {
@@ -94,6 +91,7 @@ impl Dispatcher {
     }
 
     pub(super) fn on_routes_changed(&mut self, env: &mut Env) {
+        self.acquires.note_leader(env);
         // Releases go first, so that an acquire does not find its key held by an earlier ticket. They do not wait for
         // a session that is free of doubt, because a process that keeps freezing never has one.
         if env.pool.is_ready() || env.pool.leader_session().is_some() {

@@ -14,6 +14,8 @@ pub(super) type Sessions = BTreeMap<SessionId, Session>;
 #[derive(Default)]
 pub(super) struct LeaderTracker {
     address: Option<String>,
+    /// A `V` has withdrawn the hint in `address`.
+    withdrawn: bool,
     /// The session to the leader.
     session: Option<SessionId>,
     /// Like `session`, but possibly in doubt.
@@ -28,7 +30,7 @@ pub(super) struct LeaderTracker {
 impl LeaderTracker {
     /// The address in the latest hint.
     pub(super) fn address(&self) -> Option<&str> {
-        self.address.as_deref()
+        self.address.as_deref().filter(|_| !self.withdrawn)
     }
 
     /// The best session to the node that a hint names, even if it is in doubt.
@@ -49,6 +51,7 @@ impl LeaderTracker {
         address: &str,
         now: Nanos,
     ) -> bool {
+        self.withdrawn = false;
         if self.address() != Some(address) {
             log!(Info, "the leader is {address}");
             self.address = Some(address.to_owned());
@@ -76,7 +79,7 @@ impl LeaderTracker {
         let Some(session) = sessions.get_mut(&source) else { return };
         session.role = Role::Follower;
         if self.address() == Some(session.node()) {
-            self.address = None;
+            self.withdrawn = true;
             sessions.values_mut().filter(|other| other.role == Role::Leader).for_each(Session::clear_deposed);
         }
     }

@@ -165,6 +165,8 @@ impl Core {
             claim,
             delayed: false,
             held_back: false,
+            grace_from: now,
+            prolonged: false,
             wait_end,
             lease,
             leader_only,
@@ -203,14 +205,17 @@ impl Core {
         Some(inspection)
     }
 
-    /// Returns a new or a recent inspection of `key`, for the message of a timeout.
-    pub(crate) fn explain(&mut self, key: &str, now: Nanos) -> Option<Arc<Inspection>> {
+    /// Returns a new or a shared inspection of `key`, for the timeout of a call that `began` then.
+    pub(crate) fn explain(&mut self, key: &str, began: Nanos, now: Nanos) -> Option<Arc<Inspection>> {
         let leader = self.pool.leader_session()?;
-        if self.pool.sessions.get_mut(&leader)?.explanations.may_ask(key, now) {
-            let inspection = self.inspect(&key.into(), frames::AT_ONCE, 0, now)?;
-            self.pool.sessions.get_mut(&leader)?.explanations.asked(key.into(), inspection);
+        let explanations = &mut self.pool.sessions.get_mut(&leader)?.explanations;
+        let shared = explanations.reusable(key, began, now);
+        if shared.is_some() || !explanations.has_room() {
+            return shared;
         }
-        self.pool.sessions.get(&leader)?.explanations.latest(key)
+        let inspection = self.inspect(&key.into(), frames::AT_ONCE, 0, now)?;
+        self.pool.sessions.get_mut(&leader)?.explanations.asked(key.into(), &inspection, now);
+        Some(inspection)
     }
 
     /// Releases a grant that no caller holds. `keys` are separated by spaces.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
+use super::checks::CHECK_TIMEOUT;
 use super::domain::{Domains, Verdict};
 use super::endpoint::Endpoint;
 use super::leader::{LeaderTracker, Sessions};
@@ -140,6 +141,19 @@ impl Pool {
     /// that are safe to repeat.
     pub(crate) fn leader_session(&self) -> Option<SessionId> {
         self.leader.last_resort()
+    }
+
+    /// The round trip to the leader, or without one, to the nearest node.
+    pub(crate) fn round_trip(&self) -> Nanos {
+        let leader = self.leader_session();
+        let sessions =
+            self.sessions.iter().filter(|(id, one)| one.open && leader.is_none_or(|leader| leader == **id));
+        sessions.map(|(_, one)| one.window.round_trip).min().unwrap_or(0)
+    }
+
+    /// How long a call may outlast its wait to reach a leader.
+    pub(crate) fn grace(&self) -> Nanos {
+        CHECK_TIMEOUT + self.round_trip()
     }
 
     /// Whether this connection's task should keep running.

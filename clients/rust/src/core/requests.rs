@@ -5,7 +5,6 @@ use std::task::Waker;
 
 use tokio::sync::oneshot;
 
-use super::checks::CHECK_TIMEOUT;
 use super::lease::LeaseState;
 use super::types::{CloseReason, DomainName, Key, Response, SessionId};
 use crate::clock::{MILLISECOND, NEVER, Nanos, SECOND};
@@ -113,8 +112,10 @@ pub(crate) enum Outcome {
     Busy,
     /// `B` from a node that then failed a leader check.
     BusyInOutage,
-    /// The leader serves, but is too far behind to decide this request in time.
-    Overloaded,
+    /// `F`
+    QueueFull,
+    /// Not sent: calls have arrived faster than the leader reads them for seconds.
+    Saturated,
     /// `V`: the node proposed nothing, so the caller may retry under a new owner.
     NotLeading,
     /// The request may have been sent, and got no reply.
@@ -160,7 +161,11 @@ pub(crate) struct Acquire {
     pub(crate) delayed: bool,
     /// The request had to wait for a session's window.
     pub(crate) held_back: bool,
-    /// 0 for a try-acquire.
+    /// The time allowed for reaching a leader counts from here, if that is after the wait.
+    pub(crate) grace_from: Nanos,
+    /// `grace_from` was moved after a freeze.
+    pub(crate) prolonged: bool,
+    /// 0 for a try-acquire. One request waits for at most `WAIT_MAX` of it.
     pub(crate) wait_end: Nanos,
     /// Seconds.
     pub(crate) lease: u16,
@@ -171,15 +176,18 @@ pub(crate) struct Acquire {
 }
 
 impl Acquire {
-    /// When to give up a request that is still unsent. `searching` says that the pool expects to find the leader.
-    pub(crate) fn deadline(&self, searching: bool) -> Nanos {
+    /// When to give up a request that is still unsent, unless it is in the backlog of a healthy session.
+    /// A leader is expected soon if the wait ends before `leader_due`.
+    pub(crate) fn deadline(&self, leader_due: Nanos, grace: Nanos) -> Nanos {
         match self.state {
-            State::Queued(_) if self.wait_end == 0 && self.held_back => self.claim.since + RETRY_TIMEOUT,
+            State::Queued(_) if self.wait_end == 0 && self.held_back => {
+                (self.claim.since + RETRY_TIMEOUT).max(self.grace_from + grace)
+            }
             // The end of the pool's search limits any other try-acquire.
             State::Queued(_) if self.wait_end == 0 => NEVER,
-            State::Queued(None) if !searching || self.leader_only => self.wait_end,
-            // A short wait must not report an outage only because a handshake or a write took longer.
-            State::Queued(_) => self.wait_end + CHECK_TIMEOUT,
+            State::Queued(None) if self.wait_end >= leader_due && !self.leader_only => self.wait_end,
+            // A wait must not report an outage only because it ended during a handshake, a write or a leader change.
+            State::Queued(_) => self.wait_end.max(self.grace_from) + grace,
             _ => NEVER,
         }
     }

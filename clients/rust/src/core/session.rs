@@ -160,6 +160,8 @@ pub(crate) struct Session {
     pub(crate) inspections: Inspections,
     pub(super) explanations: Explanations,
     pub(super) window: Window,
+    /// The node owes the window a reply and serves nobody, so the calls of the backlog may end as an outage.
+    pub(super) stalled: bool,
     /// When a reply last proved that this node serves as the leader.
     proven: Option<Nanos>,
     /// The pool's latest verdict: the connection may be dead.
@@ -216,6 +218,7 @@ impl Session {
             inspections: Inspections::default(),
             explanations: Explanations::default(),
             window: Window::default(),
+            stalled: false,
             proven: None,
             in_doubt: false,
             close_by: None,
@@ -266,7 +269,17 @@ impl Session {
 
     /// Whether the node has just served a request, so that a late one shows overload and not an outage.
     pub(super) fn is_serving(&self, now: Nanos) -> bool {
-        self.milliseconds() && self.proven.is_some_and(|proven| now <= proven + CHECK_TIMEOUT)
+        self.milliseconds() && self.proven.is_some_and(|proven| now <= proven + self.grace())
+    }
+
+    /// How long a reply may take that the leader owes at once.
+    fn grace(&self) -> Nanos {
+        CHECK_TIMEOUT + self.window.round_trip
+    }
+
+    /// When a backlog counts as stalled, unless a reply comes first.
+    pub(super) fn stalls_at(&self) -> Nanos {
+        self.window.last_write.max(self.proven.unwrap_or(0)) + self.grace()
     }
 
     pub(crate) fn supports(&self, claim: &Claim) -> bool {
@@ -335,13 +348,18 @@ impl Session {
                 };
                 self.extended = banner.extended;
                 self.domain = banner.domain.as_deref().map(Arc::from);
-                self.banner = Some(banner);
+                self.window.round_trip =
+                    HANDSHAKE_TIMEOUT.saturating_sub(self.handshake_deadline.saturating_sub(now));
                 self.leader = leader;
                 self.open = true;
                 self.opened = Some(now);
                 if self.extended && !self.hello.is_empty() {
                     frames::encode_hello(&mut self.out, &self.hello);
                 }
+                if banner.queue_full {
+                    self.out.extend(frames::READS_QUEUE_FULL);
+                }
+                self.banner = Some(banner);
                 self.wake_at = now + DOUBT_TIMEOUT;
                 self.status(StatusEvent::Ready);
                 let rest = self.handshake.take_rest();
@@ -386,8 +404,11 @@ impl Session {
         self.unanswered_attempt.take_if(|_| !matches!(reply, Reply::Leader(_)));
         if !self.stale_input && self.proves_leadership(&reply) {
             self.proven = Some(now);
+            if std::mem::take(&mut self.stalled) {
+                self.wake_by(self.stalls_at());
+            }
         }
-        if self.answers_probe(&reply) {
+        if self.answers_probe(&reply, now) {
             return;
         }
         match reply {
@@ -416,7 +437,7 @@ impl Session {
             Reply::Echoed { opcode: DENIED, number, key } if self.acquires.contains_key(&number) => {
                 self.not_granted(DENIED, number, None, key, now)
             }
-            Reply::Echoed { opcode, number, key } => self.echoed(opcode, number, key),
+            Reply::Echoed { opcode, number, key } => self.echoed(opcode, number, key, now),
             Reply::Leader(address) => {
                 self.leader = Some(address.to_owned());
                 self.status(StatusEvent::LeaderHint(address.to_owned()));
@@ -447,7 +468,7 @@ impl Session {
     }
 
     /// If this is the reply to the probe, opens the window and finishes the leader checks.
-    fn answers_probe(&mut self, reply: &Reply<'_>) -> bool {
+    fn answers_probe(&mut self, reply: &Reply<'_>, now: Nanos) -> bool {
         let (id, key, finding) = match *reply {
             Reply::State { id, text } => {
                 (id, text.split(|byte| *byte == b'\r').next().unwrap_or_default(), Finding::Leads)
@@ -460,9 +481,13 @@ impl Session {
         let Some(probe) = self.checks.probe.take_if(|probe| probe.id == id && probe.key.as_bytes() == key) else {
             return false;
         };
-        self.window.answered(probe.written);
+        self.window.answered(probe.written, now.saturating_sub(probe.sent));
         for check in self.checks.take(|check| check.asked) {
-            self.reply(ReplyEvent::Checked(check.request, check.reason, finding));
+            if check.written <= probe.written {
+                self.reply(ReplyEvent::Checked(check.request, check.reason, finding));
+            } else {
+                self.start_check(Check { reply_by: now + self.grace(), ..check }, probe.key.clone(), now);
+            }
         }
         if finding == Finding::NotLeading {
             self.status(StatusEvent::NotLeader);
@@ -471,7 +496,9 @@ impl Session {
     }
 
     fn start_check(&mut self, check: Check, key: Key, now: Nanos) {
-        if check.asked && self.checks.probe.as_ref().is_none_or(|probe| now >= probe.sent + CHECK_TIMEOUT) {
+        // A slow leader's probe must stay, or its reply would never open the window.
+        let lost = |probe: &Probe| now >= probe.sent + self.grace() && !self.is_serving(now);
+        if check.asked && self.checks.probe.as_ref().is_none_or(lost) {
             self.start_probe(key, now);
         }
         self.wake_by(check.reply_by);
@@ -488,8 +515,10 @@ impl Session {
     }
 
     /// Removes an acquire that the node has answered.
-    fn take_answered(&mut self, owner: u64) -> Option<Sent> {
-        self.acquires.remove(&owner).inspect(|sent| self.window.answered(sent.written))
+    fn take_answered(&mut self, owner: u64, now: Nanos) -> Option<Sent> {
+        self.acquires
+            .remove(&owner)
+            .inspect(|sent| self.window.answered(sent.written, now.saturating_sub(sent.sent)))
     }
 
     fn granted(
@@ -521,7 +550,7 @@ impl Session {
                 format!("malformed reply: a grant reports an impossible wait of {} ms", waited_ms.unwrap_or(0));
             return self.fail(CloseKind::Protocol, detail);
         }
-        let Some(sent) = self.take_answered(owner) else { return };
+        let Some(sent) = self.take_answered(owner, now) else { return };
         self.reply(match sent.request {
             None => ReplyEvent::Orphaned(token, sent.key, sent.lease),
             Some(request) => ReplyEvent::Acquire(
@@ -564,14 +593,17 @@ impl Session {
         if opcode == NOT_LEADING && !self.extended {
             return self.unknown(opcode, key);
         }
-        let Some(sent) = self.take_answered(owner) else { return };
+        let Some(sent) = self.take_answered(owner, now) else { return };
         if let Some(request) = sent.request {
             if opcode == BUSY && sent.try_acquire && self.inspection() {
-                return self.start_check(Check::new(request, Reason::Busy, true, now), sent.key, now);
+                let reply_by = now + self.grace();
+                let check = Check { request, reason: Reason::Busy, asked: true, reply_by, written: 0, limit: 0 };
+                return self.start_check(check, sent.key, now);
             }
             let outcome = match opcode {
                 TIMEOUT => Outcome::Timeout,
                 BUSY => Outcome::Busy,
+                frames::QUEUE_FULL => Outcome::QueueFull,
                 DENIED => Outcome::Denied,
                 frames::CONFLICT | frames::CONFLICT_LIMIT => Outcome::Conflict(limit),
                 frames::UNSUPPORTED => Outcome::Unsupported,
@@ -584,7 +616,7 @@ impl Session {
         }
     }
 
-    fn echoed(&mut self, opcode: u8, number: u64, key: &[u8]) {
+    fn echoed(&mut self, opcode: u8, number: u64, key: &[u8], now: Nanos) {
         let text = std::str::from_utf8(key).unwrap_or_default();
         let response = match opcode {
             RELEASED => Response::Released,
@@ -601,7 +633,7 @@ impl Session {
             }
         }
         if number & OWNER_TOP_BIT != 0 {
-            if let Some(sent) = self.take_answered(number) {
+            if let Some(sent) = self.take_answered(number, now) {
                 // The server sends no separate reply for an acquire that its cancel dequeued.
                 self.pending.abandon((number, sent.key));
             }
@@ -671,7 +703,7 @@ impl Session {
             frames::encode_acquire(out, opcode, wait, lease, owner, claim.key.as_bytes());
         }
         if self.milliseconds() && !request.leader_only {
-            self.window.wrote(&claim.key);
+            self.window.wrote(&claim.key, now);
         }
         let wait_end = now + u64::from(wait) * SECOND;
         let sent = Sent {
@@ -837,14 +869,24 @@ impl Session {
         }
         self.wake_at = next.min(due.next);
         self.run_checks(now);
+        // Only this timer may decide, because it runs after the socket was read.
+        self.stalled = !self.window.backlog.is_empty() && now >= self.stalls_at();
+        if !self.stalled && !self.window.backlog.is_empty() {
+            self.wake_by(self.stalls_at());
+        }
         due.late
     }
 
     /// Fails the overdue leader checks, and starts those of the acquires whose wait is over.
     fn run_checks(&mut self, now: Nanos) {
         let finding = if self.is_serving(now) { Finding::Behind } else { Finding::Silent };
+        let reply_by = now + self.grace();
         for check in self.checks.take(|check| now >= check.reply_by) {
-            self.reply(ReplyEvent::Checked(check.request, check.reason, finding));
+            if finding == Finding::Behind && check.written > self.window.read && reply_by < check.limit {
+                self.checks.add(Check { reply_by, ..check });
+            } else {
+                self.reply(ReplyEvent::Checked(check.request, check.reason, finding));
+            }
         }
         let mut next = self.checks.next_deadline();
         let mut due = Vec::new();
@@ -856,7 +898,11 @@ impl Session {
             }
             let deadline = std::mem::replace(&mut sent.check_at, NEVER);
             let asked = !sent.precise && sent.wait_end > deadline + TIMEOUT_DUE;
-            due.push((Check::new(request, Reason::WaitOver, asked, now), sent.key.clone()));
+            let (written, limit) = (sent.written, sent.reply_by);
+            due.push((
+                Check { request, reason: Reason::WaitOver, asked, reply_by, written, limit },
+                sent.key.clone(),
+            ));
         }
         due.into_iter().for_each(|(check, key)| self.start_check(check, key, now));
         self.wake_by(next.max(now + SCAN * self.acquires.len() as Nanos));

@@ -2,16 +2,20 @@
 //!
 //! A node reads a session in order, so without a limit a release would wait behind every acquire of a rush.
 //!
-//! Invariant: new acquires are written in call order, and at most `WINDOW` of them are not known to be read.
+//! Invariant: new acquires are written in call order, and only while fewer than `size` are not known to be read.
 
 use std::collections::VecDeque;
 
 use super::types::{Key, RequestId};
-use crate::clock::{MILLISECOND, Nanos};
+use crate::clock::{MILLISECOND, Nanos, SECOND};
 
-pub(super) const WINDOW: u64 = 512;
-const DELAY_MIN: Nanos = 100 * MILLISECOND;
-const DELAY_OF_A_TRY: Nanos = 500 * MILLISECOND;
+/// The window holds this many acquires for each `PER_ROUND_TRIP`, so that distance does not limit throughput.
+pub(super) const WINDOW: u64 = 1024;
+const PER_ROUND_TRIP: Nanos = 10 * MILLISECOND;
+/// Calls that arrive this soon after the backlog began count as one burst.
+const BURST: Nanos = 2 * SECOND;
+/// A later call that waits this long shows saturation.
+const DELAY_MAX: Nanos = SECOND;
 
 #[derive(Default)]
 pub(super) struct Window {
@@ -19,15 +23,24 @@ pub(super) struct Window {
     pub(super) backlog: VecDeque<(RequestId, Nanos)>,
     /// The number of new acquires so far.
     pub(super) written: u64,
-    read: u64,
+    pub(super) last_write: Nanos,
+    /// How many of them the leader has provably read.
+    pub(super) read: u64,
+    /// The shortest one measured.
+    pub(super) round_trip: Nanos,
+    /// Calls have long arrived faster than they leave. Only a refill decides this, so a stall alone refuses nobody.
+    pub(super) saturated: bool,
     last_key: Key,
-    /// How long the acquire that last left the backlog had waited there.
-    delay: Nanos,
+    last_empty: Nanos,
 }
 
 impl Window {
+    fn size(&self) -> u64 {
+        WINDOW * (self.round_trip / PER_ROUND_TRIP).max(1)
+    }
+
     fn has_room(&self) -> bool {
-        self.written - self.read < WINDOW
+        self.written - self.read < self.size()
     }
 
     /// Whether a new acquire must join the backlog.
@@ -35,35 +48,44 @@ impl Window {
         !self.has_room() || !self.backlog.is_empty()
     }
 
-    pub(super) fn wrote(&mut self, key: &Key) {
+    pub(super) fn wrote(&mut self, key: &Key, now: Nanos) {
+        self.last_write = now;
         self.written += 1;
         self.last_key = key.clone();
     }
 
     /// Records a reply to a request that followed `written` new acquires.
-    pub(super) fn answered(&mut self, written: u64) {
+    pub(super) fn answered(&mut self, written: u64, round_trip: Nanos) {
+        self.round_trip = self.round_trip.min(round_trip);
         self.read = self.read.max(written);
     }
 
     /// Queued acquires get no reply, so a half-full window needs an inspection of this key to learn what was read.
     pub(super) fn key_to_probe(&self) -> Option<Key> {
-        (self.written - self.read >= WINDOW / 2).then(|| self.last_key.clone())
+        (self.written - self.read >= self.size() / 2).then(|| self.last_key.clone())
+    }
+
+    pub(super) fn hold_back(&mut self, id: RequestId, now: Nanos) {
+        if self.backlog.is_empty() {
+            self.last_empty = now;
+        }
+        self.backlog.push_back((id, now));
     }
 
     /// Takes the head of the backlog, if there is room for it.
     pub(super) fn admit(&mut self, now: Nanos) -> Option<RequestId> {
-        let (id, since) = self.has_room().then(|| self.backlog.pop_front())??;
-        self.delay = if self.backlog.is_empty() { 0 } else { now.saturating_sub(since) };
+        let (id, _) = self.has_room().then(|| self.backlog.pop_front())??;
+        // A short backlog may hold only the few calls that arrived beside a long burst.
+        self.saturated = self.backlog.len() as u64 > WINDOW
+            && self
+                .backlog
+                .front()
+                .is_some_and(|&(_, since)| since > self.last_empty + BURST && now > since + DELAY_MAX);
         Some(id)
     }
 
     pub(super) fn take_backlog(&mut self) -> Vec<RequestId> {
-        self.delay = 0;
+        self.saturated = false;
         self.backlog.drain(..).map(|(id, _)| id).collect()
-    }
-
-    /// Whether a new call would spend too much of this wait in the backlog.
-    pub(super) fn is_too_slow_for(&self, wait: Nanos) -> bool {
-        self.delay > if wait == 0 { DELAY_OF_A_TRY } else { (wait / 4).max(DELAY_MIN) }
     }
 }

@@ -9,7 +9,7 @@ use super::fields::{
 };
 use super::frames::{
     BUSY, CONFLICT, CONFLICT_LIMIT, DENIED, ERROR, EXTENDED, GRANTED, GRANTED_WAITED, LEADER, MOVED, NEWLINE,
-    NOT_HELD, NOT_LEADING, PERMIT, RELEASED, STATE, TIMEOUT, UNSUPPORTED,
+    NOT_HELD, NOT_LEADING, PERMIT, QUEUE_FULL, RELEASED, STATE, TIMEOUT, UNSUPPORTED,
 };
 
 /// A server reply. Keys and texts are validated, and texts are ASCII.
@@ -112,9 +112,8 @@ fn sizes(opcode: u8) -> Option<(usize, usize)> {
         CONFLICT_LIMIT => Some((11, KEY_LINE_MAX)),
         STATE => Some((9, STATE_BYTES_MAX)),
         PERMIT => Some((25, KEY_LINE_MAX)),
-        CONFLICT | UNSUPPORTED | TIMEOUT | BUSY | NOT_LEADING | RELEASED | NOT_HELD | EXTENDED | DENIED => {
-            Some((9, KEY_LINE_MAX))
-        }
+        CONFLICT | UNSUPPORTED | TIMEOUT | BUSY | QUEUE_FULL | NOT_LEADING | RELEASED | NOT_HELD | EXTENDED
+        | DENIED => Some((9, KEY_LINE_MAX)),
         LEADER | MOVED => Some((1, ADDRESS_BYTES_MAX)),
         ERROR => Some((1, REASON_BYTES_MAX)),
         _ => None,

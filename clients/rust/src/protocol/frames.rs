@@ -20,6 +20,8 @@ pub(crate) const INSPECT: u8 = b'I';
 pub(crate) const AT_ONCE: u64 = u64::MAX;
 /// Describes the client to operators.
 pub(crate) const HELLO: u8 = b'H';
+/// Asks for `QUEUE_FULL` where it applies, instead of `BUSY`. Only for servers that announce `+f`.
+pub(crate) const READS_QUEUE_FULL: &[u8] = b"F\n";
 
 /// Server to client.
 pub(crate) const GRANTED: u8 = b'A';
@@ -32,6 +34,8 @@ pub(crate) const UNSUPPORTED: u8 = b'U';
 pub(crate) const DENIED: u8 = b'D';
 pub(crate) const TIMEOUT: u8 = b'T';
 pub(crate) const BUSY: u8 = b'B';
+/// The key's queue cannot reach the request within its wait.
+pub(crate) const QUEUE_FULL: u8 = b'F';
 pub(crate) const NOT_LEADING: u8 = b'V';
 pub(crate) const RELEASED: u8 = b'R';
 pub(crate) const NOT_HELD: u8 = b'N';

@@ -29,6 +29,8 @@ pub(crate) struct Banner {
     pub(crate) inspection: bool,
     /// `+m`: `W` can give its wait in milliseconds, and the leader then sends `T` only while it has a majority.
     pub(crate) milliseconds: bool,
+    /// `+f`: the server can reply with `F`.
+    pub(crate) queue_full: bool,
     /// `+s`
     pub(crate) standalone: bool,
     /// `<first token>.<16 lower-case hex digits>`; `None` without membership.
@@ -83,6 +85,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
         readers: false,
         inspection: false,
         milliseconds: false,
+        queue_full: false,
         standalone: false,
         domain: None,
         first_token: 0,
@@ -100,6 +103,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
             "r" => banner.readers = true,
             "i" => banner.inspection = true,
             "m" => banner.milliseconds = true,
+            "f" => banner.queue_full = true,
             "s" => banner.standalone = true,
             "d" => {
                 let (first_token, _) = parse_domain(content)

@@ -8,11 +8,12 @@ use super::super::window::WINDOW;
 use super::checks::{lock, only, state};
 use super::harness::{FIRST_TOKEN, Harness, Request, banner, domain, parse};
 use crate::clock::{MILLISECOND, NEVER, Nanos, SECOND};
+use crate::{TicketError, TicketErrorKind};
 
 const WAIT: Nanos = 100 * MILLISECOND;
 
 fn open(harness: &mut Harness, number: usize, node: &str) -> SessionId {
-    let banner = banner(&domain(FIRST_TOKEN, 1), node).replace("+x", "+x+w+r+i+m");
+    let banner = banner(&domain(FIRST_TOKEN, 1), node).replace("+x", "+x+w+r+i+m+f");
     harness.open(number, &banner, &format!("L{node}\n"))
 }
 
@@ -46,13 +47,15 @@ fn a_timeout_costs_one_request() {
 }
 
 #[test]
-fn a_late_reply_is_an_outage_only_if_the_leader_serves_nobody() {
-    for (reply, expected) in [(b'T', Outcome::Overloaded), (b'B', Outcome::WaitExpired)] {
+fn an_unanswered_request_is_never_busy() {
+    let cases = [(b'T', true, Outcome::Timeout), (b'B', true, Outcome::WaitExpired), (b'T', false, Outcome::Lost)];
+    for (reply, resumable, expected) in cases {
         let (mut harness, session) = leading();
-        let [_, late] = [(); 2].map(|()| lock(&mut harness, WAIT, true));
+        let [late, _] = [resumable, true].map(|resumable| lock(&mut harness, WAIT, resumable));
         let sent = harness.written(session);
         harness.advance(2 * WAIT);
-        harness.send(session, &sent[0].answered(reply));
+        harness.written(session);
+        harness.send(session, &sent[1].answered(reply));
         harness.advance(CHECK_TIMEOUT);
         assert_eq!(harness.outcome(late), Some(expected));
         only(&mut harness, session, b'C');
@@ -87,19 +90,128 @@ fn releases_and_repeats_pass_the_backlog_but_new_calls_do_not() {
     assert_eq!(Vec::from_iter(acquires.map(|one| one.key)), ["k", "later"]);
 }
 
+/// Grants each acquire and answers each probe, in order.
+fn serve(harness: &mut Harness, session: SessionId, requests: &[Request]) {
+    for request in requests {
+        harness.send(
+            session,
+            &if request.opcode == b'I' { state(request) } else { request.granted(FIRST_TOKEN + 1) },
+        );
+    }
+}
+
+#[track_caller]
+fn assert_granted(harness: &mut Harness, calls: &[RequestId]) {
+    for call in calls {
+        let outcome = harness.outcome(*call);
+        assert!(matches!(outcome, Some(Outcome::Granted(_))), "{outcome:?}");
+    }
+}
+
 #[test]
-fn a_slow_backlog_refuses_only_impatient_calls_and_only_while_it_lasts() {
+fn a_batch_with_blocking_work_and_the_calls_beside_it_get_their_free_keys() {
+    for (wait, resumable, blocked) in [(WAIT, true, 2), (WAIT, false, 2), (0, true, 2), (WAIT, true, 5)] {
+        let (mut harness, session) = leading();
+        let mut calls: Vec<_> = (0..4 * WINDOW).map(|_| lock(&mut harness, wait, resumable)).collect();
+        for _ in 0..8 {
+            calls.push(lock(&mut harness, wait, resumable));
+            let sent = harness.written(session);
+            // The timer task runs before the socket is read.
+            harness.now += blocked * SECOND;
+            harness.core.check_deadlines(harness.now);
+            serve(&mut harness, session, &sent);
+            harness.send(session, b"\n");
+        }
+        assert_granted(&mut harness, &calls);
+    }
+}
+
+#[test]
+fn a_request_waits_for_a_leader_that_is_still_serving_earlier_ones() {
     let (mut harness, session) = leading();
-    let (_, probe) = fill(&mut harness, session, WINDOW);
-    harness.advance(3 * WAIT);
-    harness.send(session, &state(&probe));
+    let calls = [(); 5].map(|()| lock(&mut harness, WAIT, true));
+    for request in harness.written(session) {
+        harness.advance(4 * WAIT);
+        serve(&mut harness, session, &[request]);
+    }
+    assert_granted(&mut harness, &calls);
+}
+
+#[test]
+fn a_probe_does_not_end_an_acquire_that_was_written_after_it() {
+    let (mut harness, session) = leading();
+    let calls: Vec<_> = (0..WINDOW).map(|_| lock(&mut harness, WAIT, false)).collect();
     let sent = harness.written(session);
-    let calls = [SECOND, 2 * SECOND, 0].map(|wait| lock(&mut harness, wait, true));
-    assert_eq!(calls.map(|id| harness.outcome(id)), [Some(Outcome::Overloaded), None, None]);
-    harness.send(session, &sent.last().unwrap().granted(FIRST_TOKEN + 1));
-    harness.written(session);
+    harness.advance(2 * WAIT);
+    serve(&mut harness, session, &sent);
+    assert_granted(&mut harness, &calls);
+}
+
+#[test]
+fn lasting_saturation_refuses_only_limited_waits_and_only_while_it_lasts() {
+    let (mut harness, session) = leading();
+    let mut refused = Vec::new();
+    for round in 0..13 {
+        let sent = harness.written(session);
+        let [limited, patient] = [SECOND, NEVER].map(|wait| lock(&mut harness, wait, true));
+        refused.extend((harness.outcome(limited) == Some(Outcome::Saturated)).then_some(round));
+        assert_eq!(harness.outcome(patient), None);
+        for _ in 0..if round < 5 { 2 * WINDOW } else { 0 } {
+            lock(&mut harness, NEVER, true);
+        }
+        harness.now += SECOND;
+        serve(&mut harness, session, &sent);
+    }
+    assert_eq!(refused, [7, 8, 9]);
+}
+
+#[test]
+fn a_call_without_a_limit_sends_the_longest_wait_however_late() {
+    let (mut harness, session) = leading();
+    let (_, mut out) = (lock(&mut harness, NEVER, true), Vec::new());
+    harness.core.poll_session(session, true, &mut out, harness.now + 2 * SECOND);
+    assert!(out.ends_with(b"k\rw255000\n"));
+}
+
+#[test]
+fn the_window_and_the_grace_grow_with_the_round_trip() {
+    let mut harness = Harness::new(&["a:1"]);
+    let session = harness.connect(0);
+    harness.send(session, banner(&domain(FIRST_TOKEN, 1), "a:1").replace("+x", "+x+w+r+i+m").as_bytes());
+    harness.core.poll_session(session, true, &mut Vec::new(), harness.now);
+    harness.advance(7 * WAIT);
+    harness.send(session, b"La:1\n");
+    let calls: Vec<_> = (0..3 * WINDOW).map(|_| lock(&mut harness, WAIT, true)).collect();
+    let sent = harness.written(session);
+    harness.advance(8 * WAIT);
+    serve(&mut harness, session, &sent);
+    assert_granted(&mut harness, &calls);
+}
+
+#[test]
+fn a_wait_that_ends_during_a_leader_change_goes_to_the_new_leader() {
+    let (mut harness, old) = leading();
     lock(&mut harness, WAIT, true);
-    only(&mut harness, session, b'W');
+    let sent = only(&mut harness, old, b'W');
+    harness.send(old, &sent.answered(b'V'));
+    let new_call = lock(&mut harness, WAIT, true);
+    let repeat = harness.core.acquire("k".into(), harness.now, 30, true, harness.now).unwrap();
+    harness.advance(3 * WAIT);
+    let new = open(&mut harness, 1, "b:1");
+    harness.written(new).iter().for_each(|one| harness.send(new, &one.answered(b'T')));
+    assert_eq!([new_call, repeat].map(|id| harness.outcome(id)), [const { Some(Outcome::Timeout) }; 2]);
+}
+
+#[test]
+fn a_hopeless_queue_matches_handlers_for_timeouts_and_for_busy() {
+    let (mut harness, session) = leading();
+    let request = lock(&mut harness, WAIT, true);
+    let sent = only(&mut harness, session, b'W');
+    harness.send(session, &sent.answered(b'F'));
+    assert_eq!(harness.outcome(request), Some(Outcome::QueueFull));
+    let error = TicketError::queue_full("k", 0.1);
+    assert!(matches!(error, TicketError::Timeout { .. }));
+    assert_eq!((error.kind(), error.is_unavailable()), (TicketErrorKind::Busy, false));
 }
 
 #[test]
@@ -139,20 +251,16 @@ fn cancels_neither_refuse_nor_precede_a_release() {
 }
 
 #[test]
-fn timeouts_share_their_explanations() {
+fn timeouts_share_an_explanation_that_is_recent_and_newer_than_their_calls() {
     let (mut harness, session) = leading();
-    for _ in 0..4 {
-        let joined = [(); 2].map(|()| harness.core.explain("k", harness.now).unwrap());
-        let sent = only(&mut harness, session, b'I');
-        harness.send(session, &state(&sent));
-        assert!(joined.iter().all(|one| one.answer.get().is_some()));
+    let start = harness.now;
+    for (began, ended, inspections) in [(0, 2, 1), (1, 3, 0), (3, 4, 1), (0, 9, 0), (0, 10, 1)] {
+        harness.core.explain("k", start + began * WAIT, start + ended * WAIT).unwrap();
+        let sent = harness.written(session);
+        assert_eq!(sent.len(), inspections);
+        serve(&mut harness, session, &sent);
     }
-    assert!(harness.core.explain("k", harness.now).unwrap().answer.get().is_some());
-    let explained = (0..100).filter_map(|key| harness.core.explain(&key.to_string(), harness.now)).count();
-    assert_eq!((explained, harness.written(session).len()), (60, 60));
-    harness.advance(SECOND);
-    harness.core.explain("k", harness.now);
-    only(&mut harness, session, b'I');
+    assert_eq!((0..2000).filter_map(|key| harness.core.explain(&key.to_string(), 0, start)).count(), 1000);
 }
 
 #[test]
