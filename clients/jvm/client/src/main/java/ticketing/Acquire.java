@@ -47,6 +47,15 @@ final class Acquire extends Request {
   /** The open request's number in its session's window. */
   private long number;
 
+  /** The time allowed for reaching a leader counts from here, if that is after the wait. */
+  private long graceFrom;
+
+  /** Whether the call has lost a request after its wait. Only the first loss earns more time. */
+  private boolean overtime;
+
+  /** Whether the call had to wait for a leader, and so has an age to claim. */
+  private boolean delayed;
+
   private long owner;
   private long sentAt;
   private long replyDue;
@@ -87,7 +96,8 @@ final class Acquire extends Request {
 
   /** A backlog in front of a silent leader may be an outage, which must not look like overload. */
   private boolean isOverloaded() {
-    Session leader = engine.backlog.isTooSlowFor(wait) ? engine.pool.leaderSession() : null;
+    Session leader =
+        wait < Time.NEVER && engine.backlog.isSaturated() ? engine.pool.leaderSession() : null;
     return engine.backlog.isFull() || leader != null && leader.isServing(timers.now);
   }
 
@@ -106,9 +116,9 @@ final class Acquire extends Request {
     }
     earlier.removeIf(release -> release.done || timers.now >= deadline);
     boolean blocked = cancel != null || !earlier.isEmpty() || timers.now < retryAt;
-    Session target =
-        blocked || owner != 0 && timers.now >= deadline ? null : engine.pool.route(!redirected);
+    Session target = blocked || owner != 0 && isOutOfTime() ? null : engine.pool.route(!redirected);
     if (target == null) {
+      delayed |= !blocked;
       awaitSession();
       return;
     }
@@ -125,7 +135,10 @@ final class Acquire extends Request {
   }
 
   private void awaitSession() {
-    engine.backlog.remove(this);
+    if (engine.backlog.contains(this)) {
+      engine.backlog.remove(this);
+      graceFrom = timers.now;
+    }
     if (wait == 0 && !engine.pool.searching()) {
       fail(notConnected(engine.pool.trouble()));
       return;
@@ -138,20 +151,41 @@ final class Acquire extends Request {
     }
   }
 
-  /** A short wait must get a free key whenever a try-lock would, also while the broker connects. */
-  private boolean mayOutlastWait() {
-    return owner == 0
-        && (engine.pool.leaderSession() != null
-            || engine.pool.searching()
-                && (timers.now < deadline + LeaderCheck.PATIENCE || engine.pool.warmingUp()));
+  private boolean isOutOfTime() {
+    return timers.now >= deadline && !mayOutlastWait();
   }
 
+  /**
+   * A wait must not report an outage only because it ended in the backlog, during a dial or during
+   * a leader change.
+   */
+  private boolean mayOutlastWait() {
+    Pool pool = engine.pool;
+    if (owner == 0
+        && (engine.backlog.contains(this) || pool.leaderSession() != null || pool.warmingUp())) {
+      return true;
+    }
+    return (owner != 0 || pool.searching())
+        && timers.now < Math.max(deadline, graceFrom) + LeaderCheck.PATIENCE + pool.roundTrip();
+  }
+
+  private void noteLostRequest() {
+    if (timers.now >= deadline && !overtime) {
+      overtime = true;
+      graceFrom = timers.now;
+    }
+  }
+
+  /** A call stays in the backlog for as long as the leader answers. */
   private void awaitWindow(Session target) {
-    long limit = wait == 0 ? began + REPLY_GRACE : deadline + LeaderCheck.PATIENCE;
+    long limit =
+        Math.max(
+            wait == 0 ? began + REPLY_GRACE : deadline + target.grace(),
+            target.window.isFull() ? target.stallsAt() : timers.now + ON_TIME);
     if (timers.now < limit) {
       timers.set(this, limit);
     } else {
-      fail(silence(target));
+      fail(silence());
     }
   }
 
@@ -161,7 +195,9 @@ final class Acquire extends Request {
     partial = leftMs > WAIT_MAX_MS;
     long waitMs = Math.min(leftMs, WAIT_MAX_MS);
     int wireWait = (int) Time.secondsRoundedUp(waitMs * Time.MS);
-    number = ++target.window.written;
+    // Equal times mark a newcomer, which the leader may refuse in a rush.
+    long first = delayed || owner != 0 ? began : now;
+    number = target.window.write(now);
     session = target;
     owner = engine.newId();
     sentAt = now;
@@ -178,13 +214,13 @@ final class Acquire extends Request {
             request.leaseSeconds,
             owner,
             request.limit,
-            began / 1000,
+            first / 1000,
             now / 1000,
             Wire.acquireText(request, target.timesWaits ? waitMs : 0, holds)));
     // An older leader counts whole seconds. If its timeout comes on time, no leader check is
     // needed.
     boolean onTime = target.timesWaits || now + wireWait * Time.SECOND - deadline <= ON_TIME;
-    verdictDue = onTime ? Math.max(now, deadline) + LeaderCheck.PATIENCE : Time.NEVER;
+    verdictDue = onTime ? Math.max(now, deadline) + target.grace() : Time.NEVER;
     timers.set(this, Math.min(replyDue, onTime ? verdictDue : deadline));
   }
 
@@ -195,11 +231,13 @@ final class Acquire extends Request {
 
   @Override
   void onTimer() {
-    if (session != null && timers.now >= replyDue) {
+    if (timedOut) {
+      fail(timeout("it was taken; wait longer or try again"));
+    } else if (session != null && timers.now >= replyDue) {
       engine.close(session, "an acquire got no reply");
     } else if (session != null) {
       awaitVerdict();
-    } else if (timers.now < deadline || mayOutlastWait()) {
+    } else if (!isOutOfTime()) {
       dispatch();
     } else if (cancel != null) {
       fail(indeterminate("the cluster has not confirmed its cancel"));
@@ -215,15 +253,17 @@ final class Acquire extends Request {
   /** The wait is over. The request stays open until it is clear whether a leader is serving it. */
   private void awaitVerdict() {
     if (timers.now >= verdictDue && timers.now - verdictDue < LeaderCheck.PATIENCE) {
-      TicketException error = silence(session);
-      withdraw();
-      fail(error);
+      verdictOverdue();
       return;
     }
     // A timer that is this late shows a pause of this process, which proves no outage.
     inspect(
         LeaderCheck.shared(engine, session, request.key(), number),
         (state, error) -> {
+          if (error != null && session.isServing(timers.now)) {
+            verdictOverdue();
+            return;
+          }
           withdraw();
           if (error == null) {
             timeOut(state != null && state.key().equals(request.key()) ? state : null);
@@ -231,6 +271,18 @@ final class Acquire extends Request {
             fail(outage(error.getMessage()));
           }
         });
+  }
+
+  /** A leader that serves others is slow, which is no outage. */
+  private void verdictOverdue() {
+    boolean serving = session.isServing(timers.now);
+    verdictDue = timers.now + session.grace();
+    if (serving && !session.window.hasRead(number) && verdictDue < replyDue) {
+      timers.set(this, verdictDue);
+    } else {
+      withdraw();
+      fail(serving ? timeout("the leader is slow to answer; wait longer or try again") : silence());
+    }
   }
 
   /** A leader that has just lost its majority refuses a try-lock as a quota would. */
@@ -283,7 +335,7 @@ final class Acquire extends Request {
       throw new ProtocolException("a reply does not fit its acquire");
     }
     from.acquires.remove(owner);
-    from.window.readUpTo(number);
+    from.window.readUpTo(number, timers.now - sentAt);
     session = null;
     stopInspecting();
     switch (reply.opcode()) {
@@ -300,6 +352,7 @@ final class Acquire extends Request {
       }
       case 'V' -> redirect();
       case 'B' -> busy(from);
+      case 'F' -> fail(TicketException.queueFull(name()));
       case 'D' -> fail(TicketException.denied(name()));
       case 'U' ->
           fail(
@@ -364,6 +417,11 @@ final class Acquire extends Request {
       return;
     }
     redirected = true;
+    noteLostRequest();
+    // A V after a long wait is a new event. Backing off would risk the queue position.
+    if (timers.now - sentAt > BACK_OFF_MAX) {
+      resetBackOff();
+    }
     retryAt = timers.now + backOff();
     dispatch();
   }
@@ -380,6 +438,7 @@ final class Acquire extends Request {
     boolean sameDomain = engine.pool.domain == null || engine.pool.domain.equals(session.domain);
     stopInspecting();
     detach();
+    noteLostRequest();
     if (sameDomain) {
       cancel = engine.newCancel(owner, request.keys, this::cancelled);
       if (wait != 0) {
@@ -387,7 +446,7 @@ final class Acquire extends Request {
       }
       engine.submit(cancel);
     }
-    if (wait == 0 || timers.now >= deadline) {
+    if (wait == 0 || isOutOfTime()) {
       fail(indeterminate(reason));
     } else if (!done) {
       dispatch();
@@ -468,34 +527,30 @@ final class Acquire extends Request {
 
   /** Ends the call with a leader's verdict. The state, if it is known, is the first key's. */
   private void timeOut(@Nullable KeyState state) {
-    timers.clear(this);
     timedOut = true;
-    long until = timers.now + Explanations.PATIENCE;
+    timers.set(this, timers.now + Explanations.PATIENCE + engine.pool.roundTrip());
     if (outer().anyMatch(lease -> !Collections.disjoint(lease.request.keys, request.keys))) {
       fail(timeout("the caller already holds it; release it first"));
     } else if (!explain) {
       fail(timeout("it is taken; wait longer"));
     } else if (state == null) {
-      explain(0, until);
+      explain(0);
     } else {
-      explained(0, state, until);
+      explained(0, state);
     }
   }
 
   /** Inspects one key after another until one shows who is in the way. */
-  private void explain(int index, long until) {
+  private void explain(int index) {
     inspect(
-        engine.explanations.stateOf(request.keys.get(index)),
-        (state, error) -> explained(index, state, until));
+        engine.explanations.stateOf(request.keys.get(index), began),
+        (state, error) -> explained(index, state));
   }
 
-  private void explained(int index, @Nullable KeyState state, long until) {
+  private void explained(int index, @Nullable KeyState state) {
     String obstacle = state == null ? null : Explanations.obstacle(request, state);
-    if (obstacle == null
-        && state != null
-        && index + 1 < request.keys.size()
-        && timers.now < until) {
-      explain(index + 1, until);
+    if (obstacle == null && state != null && index + 1 < request.keys.size()) {
+      explain(index + 1);
     } else {
       fail(timeout((obstacle == null ? "it was taken" : obstacle) + "; wait longer or try again"));
     }
@@ -509,11 +564,7 @@ final class Acquire extends Request {
     return new TicketException(Kind.TIMEOUT, "timed out waiting for '" + name() + "': " + reason);
   }
 
-  /** Returns the error of a call that the leader has not got to in time. */
-  private TicketException silence(Session leader) {
-    if (leader.isServing(timers.now)) {
-      return TicketException.overloaded(name());
-    }
+  private TicketException silence() {
     String reason = "the leader does not answer; check the cluster with `ticketing status`";
     return wait == 0 ? notConnected(reason) : outage(reason);
   }

@@ -7,20 +7,31 @@ import java.util.Map;
 final class Backlog {
   private static final int SIZE_MAX = 1 << 18;
 
+  /** Calls that arrive this soon after the backlog began count as one burst. */
+  private static final long BURST = 2 * Time.SECOND;
+
+  /** A later call that waits this long shows saturation. */
+  private static final long DELAY_MAX = Time.SECOND;
+
   private final Timers timers;
   private final Map<Acquire, Long> enteredAt = new LinkedHashMap<>();
-
-  /** How long the call that was sent last had waited here. */
-  private long delay;
+  private long emptyAt;
+  private boolean saturated;
 
   Backlog(Timers timers) {
     this.timers = timers;
   }
 
-  /** Judges by delay and not by length, so that one burst or a patient caller is accepted. */
-  boolean isTooSlowFor(long wait) {
-    long tolerated = wait == 0 ? 500 * Time.MS : Math.max(wait / 4, 100 * Time.MS);
-    return delay > tolerated;
+  /**
+   * Returns whether calls have long arrived faster than they leave. A short backlog may hold only
+   * the few calls that arrived beside a long burst.
+   */
+  boolean isSaturated() {
+    return saturated && enteredAt.size() > Window.SIZE;
+  }
+
+  boolean contains(Acquire call) {
+    return enteredAt.containsKey(call);
   }
 
   boolean isFull() {
@@ -30,19 +41,24 @@ final class Backlog {
   /** Returns whether the call may be sent now. Otherwise it keeps or takes its position here. */
   boolean admit(Acquire call, Session target) {
     if (target.timesWaits && target.window.isFull() || !enteredAt.isEmpty() && head() != call) {
+      if (enteredAt.isEmpty()) {
+        emptyAt = timers.now;
+        saturated = false;
+      }
       enteredAt.putIfAbsent(call, timers.now);
       return false;
     }
-    delay = timers.now - enteredAt.getOrDefault(call, timers.now);
     remove(call);
+    // Only a refill decides, so a stall alone refuses nobody.
+    if (!enteredAt.isEmpty()) {
+      long since = enteredAt.get(head());
+      saturated = since - emptyAt > BURST && timers.now - since > DELAY_MAX;
+    }
     return true;
   }
 
   void remove(Request call) {
     enteredAt.remove(call);
-    if (enteredAt.isEmpty()) {
-      delay = 0;
-    }
   }
 
   /** Dispatches calls until one has to stay. */

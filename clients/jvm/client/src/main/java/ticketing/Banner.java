@@ -9,10 +9,16 @@ import org.jspecify.annotations.Nullable;
  *
  * @param current whether the server has all the features of 0.2.0
  * @param timesWaits whether the server ends a wait to the millisecond
+ * @param queueFull whether the server can reply with {@code F}
  * @param node the node's own client address
  */
 record Banner(
-    boolean current, boolean timesWaits, @Nullable Domain domain, String node, String nonce) {
+    boolean current,
+    boolean timesWaits,
+    boolean queueFull,
+    @Nullable Domain domain,
+    String node,
+    String nonce) {
   /** One lifetime of a cluster, from its bootstrap to its loss of quorum. */
   record Domain(String name, long firstToken, boolean standalone) {
     boolean supersedes(Domain other) {
@@ -65,6 +71,7 @@ record Banner(
     return new Banner(
         fields.containsAll(List.of("x", "w", "r", "i")),
         fields.contains("m"),
+        fields.contains("f"),
         domain,
         node,
         line.substring(space + 1));

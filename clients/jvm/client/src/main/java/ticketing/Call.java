@@ -81,8 +81,7 @@ record Call<T>(Executor callbacks, CompletableFuture<T> result, Runnable start, 
       return new InvalidInputException(invalid.field(), invalid.value(), invalid.range());
     }
     if (cause instanceof TicketException error) {
-      return new TicketException(
-          error.kind(), error.getMessage(), error.getCause(), error.isUnavailable());
+      return error.copy();
     }
     throw new IllegalStateException("the broker failed internally", cause);
   }

@@ -86,7 +86,7 @@ final class Control extends Request {
                 .findFirst()
                 .orElse(null);
       }
-      if (target != null && opcode == 'C' && target.attempts.size() >= Window.SIZE) {
+      if (target != null && opcode == 'C' && target.attempts.size() >= target.window.size()) {
         // A new leader gets a cancel for each waiter, and releases must not wait behind them all.
         engine.cancelsDeferred = true;
       } else if (target != null) {

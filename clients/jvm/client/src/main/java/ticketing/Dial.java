@@ -32,7 +32,7 @@ final class Dial {
   private static final long NEXT_ADDRESS = 250 * Time.MS;
   private static final Duration FUTURE_MAX = Duration.ofDays(60);
 
-  record Opened(Link link, Banner banner, @Nullable String leader) {}
+  record Opened(Link link, Banner banner, @Nullable String leader, long roundTrip) {}
 
   private final String address;
   private final Access.Target target;
@@ -182,6 +182,7 @@ final class Dial {
               + " build the broker with allowFutureDomain(true)");
     }
     link.queue((Wire.response(token, banner.nonce()) + "\n").getBytes(UTF_8));
+    long sentAt = Time.now();
     String last = line(link, "reply to the client token");
     if ("Eauth_failed".equals(last)) {
       return null;
@@ -189,7 +190,11 @@ final class Dial {
     if (!last.isEmpty() && !(last.startsWith("L") && Wire.isAddress(last.substring(1)))) {
       throw new IOException("the node sent " + last);
     }
-    return new Opened(link, banner, last.isEmpty() ? null : last.substring(1));
+    return new Opened(
+        link,
+        banner,
+        last.isEmpty() ? null : last.substring(1),
+        Math.min(STEP, Time.now() - sentAt));
   }
 
   private String line(Link link, String expected) throws IOException {

@@ -151,6 +151,9 @@ final class Engine {
   void opened(Session session, @Nullable String leader) {
     pool.opened(session);
     shell.write(session, Wire.hello(name));
+    if (session.queueFull) {
+      shell.write(session, Wire.readsQueueFull());
+    }
     shell.write(session, Wire.clockSample(timers.now / 1000));
     shell.event(Event.Type.CONNECTED, session.slot.address, 0, Origin.NONE, "");
     // A restarting standalone node names itself before it has a domain, and never sends a hint.

@@ -10,51 +10,50 @@ import org.jspecify.annotations.Nullable;
  * that a lone one names its holder and thousands cost the leader little.
  */
 final class Explanations {
+  /** How long a timeout waits for its explanation, beyond a round trip. */
   static final long PATIENCE = 100 * Time.MS;
-  private static final long PERIOD = 500 * Time.MS;
-  private static final int PER_KEY = 4;
-  private static final int PER_PERIOD = 64;
 
-  private static final class Asked {
-    CompletableFuture<@Nullable KeyState> latest = CompletableFuture.completedFuture(null);
-    int times;
-  }
+  private static final long AGE_MAX = 500 * Time.MS;
+
+  /**
+   * Limit on open inspections, and on remembered keys. A leader keeps this many of a session's free
+   * of watches.
+   */
+  private static final int INSPECTIONS_MAX = 1000;
+
+  private record Asked(CompletableFuture<KeyState> state, long at) {}
 
   private final Engine engine;
   private final Map<String, Asked> keys = new HashMap<>();
-  private long periodEnd;
-  private int sent;
   private int inFlight;
 
   Explanations(Engine engine) {
     this.engine = engine;
   }
 
-  /** Returns a recent state of the key, or null if there is none. */
-  CompletableFuture<@Nullable KeyState> stateOf(String key) {
+  /**
+   * Returns a recent state of the key that is newer than a call that began then. It is null if too
+   * many inspections are open.
+   */
+  CompletableFuture<@Nullable KeyState> stateOf(String key, long began) {
     long now = engine.timers.now;
-    if (now >= periodEnd) {
-      periodEnd = now + PERIOD;
-      sent = 0;
-      keys.values().removeIf(each -> each.latest.isDone());
-      keys.values().forEach(each -> each.times = 0);
+    Asked latest = keys.get(key);
+    if (latest != null && latest.at > began && now - latest.at <= AGE_MAX) {
+      return latest.state;
     }
-    Asked asked = keys.getOrDefault(key, new Asked());
-    if (asked.latest.isDone() && asked.times < PER_KEY && (sent < PER_PERIOD || inFlight == 0)) {
-      Inspection inspection = new Inspection(engine, key, Wire.AT_ONCE, 0, now + PATIENCE);
-      asked.times++;
-      sent++;
-      inFlight++;
-      asked.latest =
-          inspection.result.handle(
-              (state, error) -> {
-                inFlight--;
-                return state;
-              });
-      keys.put(key, asked);
-      engine.submit(inspection);
+    if (inFlight >= INSPECTIONS_MAX) {
+      return CompletableFuture.completedFuture(null);
     }
-    return asked.latest;
+    if (keys.size() >= INSPECTIONS_MAX) {
+      keys.clear();
+    }
+    Inspection inspection =
+        new Inspection(engine, key, Wire.AT_ONCE, 0, now + AGE_MAX + engine.pool.roundTrip());
+    inFlight++;
+    inspection.result.whenComplete((state, error) -> inFlight--);
+    keys.put(key, new Asked(inspection.result, now));
+    engine.submit(inspection);
+    return inspection.result;
   }
 
   /** Says what keeps a request from this key, or returns null if nothing does. */

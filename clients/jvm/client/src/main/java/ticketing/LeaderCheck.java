@@ -30,7 +30,7 @@ final class LeaderCheck extends Inspection {
       Engine engine, Session target, String key, long acquire) {
     LeaderCheck check = target.check;
     if (check == null || check.done || check.behind < acquire) {
-      check = new LeaderCheck(engine, target, key, engine.timers.now + PATIENCE);
+      check = new LeaderCheck(engine, target, key, engine.timers.now + target.grace());
       target.check = check;
       engine.submit(check);
     }

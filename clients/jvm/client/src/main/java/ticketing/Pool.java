@@ -101,6 +101,14 @@ final class Pool {
     return found;
   }
 
+  /** Returns the round trip to the leader, or without one, to the nearest node. */
+  long roundTrip() {
+    Session session = leaderSession();
+    return session != null
+        ? session.window.roundTrip
+        : sessions.stream().mapToLong(each -> each.window.roundTrip).min().orElse(0);
+  }
+
   boolean leads(Session session) {
     return session.node.equals(leader) && follows(session);
   }

@@ -36,7 +36,7 @@ record Reply(char opcode, long id, long token, long detail, long waitedMs, Strin
     int header =
         switch (opcode) {
           case 'L', 'M', 'E' -> 0;
-          case 'T', 'B', 'V', 'K', 'U', 'R', 'X', 'N', 'D', 'S' -> 8;
+          case 'T', 'B', 'F', 'V', 'K', 'U', 'R', 'X', 'N', 'D', 'S' -> 8;
           case 'J' -> 10;
           case 'G' -> 20;
           case 'P' -> 24;

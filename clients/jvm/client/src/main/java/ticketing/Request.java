@@ -4,6 +4,8 @@ package ticketing;
  * A call that needs a session. It waits in the engine's queue of unsent requests until it has one.
  */
 abstract class Request extends Timers.Task {
+  static final long BACK_OFF_MAX = 200 * Time.MS;
+
   final Engine engine;
   final Timers timers;
   boolean done;
@@ -22,7 +24,11 @@ abstract class Request extends Timers.Task {
   /** Returns the delay before the next repeat: none at first, and then 10 ms to 200 ms. */
   final long backOff() {
     int count = retries++;
-    return count == 0 ? 0 : Math.min(200, 10L << Math.min(count - 1, 5)) * Time.MS;
+    return count == 0 ? 0 : Math.min(BACK_OFF_MAX, 10 * Time.MS << Math.min(count - 1, 5));
+  }
+
+  final void resetBackOff() {
+    retries = 0;
   }
 
   final void end() {

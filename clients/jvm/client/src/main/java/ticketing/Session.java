@@ -23,8 +23,9 @@ final class Session {
   final String node;
   final Banner.@Nullable Domain domain;
   final boolean timesWaits;
+  final boolean queueFull;
   final long openedAt;
-  final Window window = new Window();
+  final Window window;
   final Map<Long, Acquire> acquires = new LinkedHashMap<>();
   final Map<Long, Inspection> inspections = new LinkedHashMap<>();
   final Map<Long, Abandoned> abandoned = new LinkedHashMap<>();
@@ -56,11 +57,13 @@ final class Session {
   boolean replaced;
   boolean closed;
 
-  Session(Pool.Slot slot, Banner banner, long now) {
+  Session(Pool.Slot slot, Banner banner, long roundTrip, long now) {
     this.slot = slot;
     node = banner.node();
     domain = banner.domain();
     timesWaits = banner.timesWaits();
+    queueFull = banner.queueFull();
+    window = new Window(roundTrip);
     openedAt = now;
     heardAt = now;
   }
@@ -74,7 +77,17 @@ final class Session {
 
   /** Returns whether a missing reply means overload, and not an outage. */
   boolean isServing(long now) {
-    return timesWaits && now - servedAt <= LeaderCheck.PATIENCE;
+    return timesWaits && now - servedAt <= grace();
+  }
+
+  /** Returns how long a reply may take that the leader owes at once. */
+  long grace() {
+    return LeaderCheck.PATIENCE + window.roundTrip;
+  }
+
+  /** Returns when a full window shows an outage, unless a reply comes first. */
+  long stallsAt() {
+    return Math.max(window.writtenAt, servedAt) + grace();
   }
 
   boolean inDoubt(long now) {

@@ -68,7 +68,8 @@ public final class TicketBroker implements AutoCloseable {
   /**
    * Waits for a lock.
    *
-   * @throws TicketException of kind {@code TIMEOUT} if the request's wait ends first
+   * @throws TicketException of kind {@code TIMEOUT} if the request's wait ends first, or {@code
+   *     BUSY} if a heavy rush has made the key's queue too long for that wait
    */
   public Ticket lock(LockRequest request) throws InterruptedException {
     return take(request, true);
@@ -81,7 +82,7 @@ public final class TicketBroker implements AutoCloseable {
 
   /**
    * Like {@link #lock(LockRequest)}, but the default wait is zero, and the result is empty if the
-   * leader says that the key is taken.
+   * leader says that the key is taken, or that its queue is too long for the wait.
    *
    * @throws TicketException that {@link TicketException#isUnavailable} if no leader answers
    */

@@ -11,7 +11,11 @@ public class TicketException extends RuntimeException {
   public enum Kind {
     /** The wait ended. The key stayed held, unless the error {@link #isUnavailable}. */
     TIMEOUT,
-    /** Overload, a quota, a capacity limit or a clock check refused the call. */
+    /**
+     * The call was refused, and nothing was granted. In a heavy rush, the key's queue was too long
+     * for the wait. Other causes are an overloaded broker, a quota, a capacity limit and a clock
+     * check.
+     */
     BUSY,
     /** A call that does not queue found no leader. */
     NOT_CONNECTED,
@@ -41,6 +45,9 @@ public class TicketException extends RuntimeException {
 
   private final Kind kind;
   private final boolean unavailable;
+
+  /** Whether the leader refused the call because it would have timed out. */
+  private boolean queueFull;
 
   /** Creates an error, for example in a test. */
   public TicketException(Kind kind, String message) {
@@ -78,9 +85,15 @@ public class TicketException extends RuntimeException {
 
   /** Only a leader's verdict on the key may become false or an empty result. */
   void rethrowUnlessTaken() {
-    if (kind != Kind.TIMEOUT || unavailable) {
+    if (kind != Kind.TIMEOUT && !queueFull || unavailable) {
       throw this;
     }
+  }
+
+  TicketException copy() {
+    TicketException copy = new TicketException(kind, getMessage(), getCause(), unavailable);
+    copy.queueFull = queueFull;
+    return copy;
   }
 
   /** Returns the name of this failure in metrics and traces. */
@@ -108,12 +121,23 @@ public class TicketException extends RuntimeException {
             + "' because of overload, a quota, a capacity limit or unsafe clocks; try again later, or run `ticketing doctor`");
   }
 
+  static TicketException queueFull(String key) {
+    TicketException error =
+        new TicketException(
+            Kind.BUSY,
+            "cannot lock '"
+                + key
+                + "': its queue is too long to reach this call within its wait; try again later, or wait longer");
+    error.queueFull = true;
+    return error;
+  }
+
   static TicketException overloaded(String key) {
     return new TicketException(
         Kind.BUSY,
         "cannot lock '"
             + key
-            + "' in time because of overload: requests arrive faster than the leader answers them; try again later");
+            + "': this broker is overloaded, because its calls keep arriving faster than the leader reads them; try again later, or make fewer calls at once");
   }
 
   static TicketException lost(String key) {

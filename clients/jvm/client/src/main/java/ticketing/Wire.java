@@ -72,6 +72,11 @@ final class Wire {
     return end(begin('H', 0, name));
   }
 
+  /** Asks for {@code F} instead of {@code B} when a key's queue is too long. */
+  static byte[] readsQueueFull() {
+    return end(begin('F', 0, ""));
+  }
+
   /** Returns the handshake response, without its newline. */
   static String response(String token, String nonce) {
     try {

@@ -1,8 +1,10 @@
 package ticketing;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.lang.System.Logger.Level;
@@ -27,7 +29,7 @@ import org.junit.jupiter.params.provider.CsvSource;
 /** Drives the engine with a simulated clock and a model of one leader. */
 class EngineTest {
   private static final Banner BANNER =
-      new Banner(true, true, new Banner.Domain("1.a", 1, false), "a:1", "");
+      new Banner(true, true, true, new Banner.Domain("1.a", 1, false), "a:1", "");
 
   private record Frame(Session session, ByteBuffer bytes) {}
 
@@ -42,6 +44,7 @@ class EngineTest {
     final Set<Long> firsts = new HashSet<>();
     String lastText = "";
     long tokens;
+    long roundTrip;
 
     World(int seed) {
       random = new Random(seed);
@@ -78,7 +81,8 @@ class EngineTest {
 
     void step() {
       engine.advance(engine.timers.now + Time.MS);
-      dials.forEach(slot -> engine.opened(new Session(slot, BANNER, engine.timers.now), "a:1"));
+      dials.forEach(
+          slot -> engine.opened(new Session(slot, BANNER, roundTrip, engine.timers.now), "a:1"));
       dials.clear();
       for (int count = random.nextInt(4); count > 0 && !requests.isEmpty(); count--) {
         serve(requests.remove());
@@ -109,6 +113,32 @@ class EngineTest {
       return Stream.generate(() -> acquire(request)).limit(buyers).toList();
     }
 
+    /** Answers all open acquires or inspections alike. */
+    void answerAll(char opcode) {
+      List<Frame> open = List.copyOf(requests);
+      requests.clear();
+      open.forEach(
+          frame -> reply(frame, opcode, frame.bytes.getLong(frame.bytes.get(0) == 'W' ? 5 : 1)));
+      deliver();
+    }
+
+    /** Serves all open requests, whose replies are read after this time. */
+    void serveAfter(long ms) {
+      engine.advance(engine.timers.now + ms * Time.MS);
+      while (!requests.isEmpty()) {
+        serve(requests.remove());
+      }
+      deliver();
+    }
+
+    private void deliver() {
+      while (!replies.isEmpty()) {
+        Frame reply = replies.remove();
+        engine.received(reply.session, reply.bytes);
+      }
+      pause(0);
+    }
+
     void run(int steps) {
       for (int step = 0; step < steps; step++) {
         step();
@@ -121,7 +151,9 @@ class EngineTest {
       char opcode = (char) bytes.get(0);
       if (opcode == 'W' && bytes.getLong(5) != 0) {
         long owner = bytes.getLong(5);
-        firsts.add(bytes.getLong(15));
+        if (bytes.getLong(15) != bytes.getLong(23)) {
+          firsts.add(bytes.getLong(15));
+        }
         lastText = new String(bytes.array(), 31, bytes.limit() - 32, UTF_8);
         if (cancelled.contains(owner)) {
           reply(frame, 'T', owner);
@@ -192,7 +224,7 @@ class EngineTest {
     Acquire call = world.acquire(LockRequest.of("k"));
     call.result.cancel(false);
     world.run(30);
-    assertEquals(Set.of(), world.firsts);
+    assertEquals(0, world.tokens);
     assertTrue(call.done);
   }
 
@@ -252,7 +284,8 @@ class EngineTest {
     World world = new World(1);
     world.engine.settle();
     Session early =
-        new Session(world.dials.remove(0), new Banner(true, true, null, "a:1", ""), Time.SECOND);
+        new Session(
+            world.dials.remove(0), new Banner(true, true, true, null, "a:1", ""), 0, Time.SECOND);
     world.engine.opened(early, "a:1");
     assertTrue(early.closed);
     world.run(200);
@@ -310,34 +343,102 @@ class EngineTest {
   }
 
   @Test
-  void aSlowLeaderGetsABurstInOrderWhileImpatientCallsAreRefused() {
+  void aTimeoutReusesNoInspectionFromBeforeItsCall() {
+    World world = new World(1);
+    world.run(30);
+    for (int round = 0; round < 10; round++) {
+      world.rush(1, 0);
+      world.pause(1);
+      world.answerAll('T');
+      assertEquals(1, world.unread('I'));
+      world.answerAll('B');
+    }
+  }
+
+  @Test
+  void aSlowLeaderGrantsABurstInOrderAndTheCallsBesideIt() {
     World world = new World(1);
     Acquire holder = world.acquire(LockRequest.of("k"));
     world.run(30);
-    List<Acquire> burst = world.rush(2000, 60_000);
+    world.firsts.clear();
+    List<Acquire> calls = new ArrayList<>(world.rush(8000, 100));
     holder.result.join().release(true);
     assertEquals(Window.SIZE, world.unread('W'));
     assertEquals(1, world.unread('R'));
-    Acquire early = world.rush(1, 100).get(0);
-    world.run(200);
-    assertEquals("busy", outcome(world.rush(1, 100).get(0)));
-    assertEquals("open", outcome(early));
-    Acquire patient = world.rush(1, 60_000).get(0);
-    world.run(2000);
-    assertEquals("busy", outcome(early));
-    for (int at = 0; at < burst.size(); at++) {
-      assertEquals(at + 2, burst.get(at).result.getNow(null).token);
+    for (int step = 0; step < 7000; step += 10) {
+      calls.addAll(world.rush(1, step % 20));
+      world.run(10);
     }
-    Acquire later = world.rush(1, 100).get(0);
+    world.run(500);
+    for (int at = 0; at < calls.size(); at++) {
+      assertEquals(at + 2, calls.get(at).result.getNow(null).token);
+    }
+    assertEquals(Set.of(), world.firsts, "a call from the backlog is a newcomer");
+  }
+
+  @Test
+  void lastingSaturationRefusesOnlyLimitedWaitsAndOnlyWhileItLasts() {
+    World world = new World(1);
     world.run(30);
-    assertEquals(List.of("granted", "granted"), List.of(outcome(patient), outcome(later)));
+    List<Integer> refused = new ArrayList<>();
+    for (int round = 0; round < 13; round++) {
+      if ("busy".equals(outcome(world.rush(1, 1000).get(0)))) {
+        refused.add(round);
+      }
+      for (int count = round < 5 ? 2 * Window.SIZE : 1; count > 0; count--) {
+        assertEquals("open", outcome(world.acquire(LockRequest.of("k").withAutoExtend(false))));
+      }
+      world.serveAfter(1000);
+    }
+    assertEquals(List.of(6, 7, 8), refused);
+  }
+
+  @Test
+  void theWindowAndTheGraceGrowWithTheRoundTrip() {
+    World world = new World(1);
+    world.roundTrip = 700 * Time.MS;
+    world.run(30);
+    List<Acquire> calls = world.rush(3000, 100);
+    world.pause(700);
+    world.serveAfter(0);
+    calls.forEach(call -> assertEquals("granted", outcome(call)));
+  }
+
+  @ParameterizedTest
+  @CsvSource({"300, timeout", "600, unavailable"})
+  void aWaitThatEndsDuringAShortLeaderChangeIsATimeout(long ms, String expected) {
+    World world = new World(1);
+    world.run(30);
+    Session session = world.engine.pool.leaderSession();
+    Acquire call = world.rush(1, 100).get(0);
+    world.pause(110);
+    world.answerAll('V');
+    world.pause(ms);
+    world.engine.pool.hinted(session, "a:1");
+    world.pause(0);
+    world.answerAll('T');
+    world.pause(100);
+    assertEquals(expected, outcome(call));
+  }
+
+  @Test
+  void aFullQueueIsBusyAndCountsAsTakenForATryLock() {
+    World world = new World(1);
+    world.run(30);
+    Acquire call = world.rush(1, 100).get(0);
+    world.answerAll('F');
+    assertEquals("busy", outcome(call));
+    assertTrue(world.requests.isEmpty());
+    TicketException error = assertThrows(TicketException.class, Call.of(call.result)::await);
+    assertDoesNotThrow(error::rethrowUnlessTaken);
+    assertThrows(TicketException.class, TicketException.busy("k")::rethrowUnlessTaken);
   }
 
   @Test
   void aSilentLeaderIsAnOutageAlsoForTheBacklog() {
     World world = new World(1);
     world.run(30);
-    List<Acquire> calls = world.rush(1000, 100);
+    List<Acquire> calls = world.rush(2000, 100);
     world.pause(600);
     calls.forEach(call -> assertEquals("unavailable", outcome(call)));
   }
@@ -350,15 +451,15 @@ class EngineTest {
     Session session = world.engine.pool.leaderSession();
     List<Acquire> waiters = new ArrayList<>();
     for (int round = 0; round < 10; round++) {
-      waiters.addAll(world.rush(100, 60_000));
-      session.window.readUpTo(session.window.written);
+      waiters.addAll(world.rush(200, 60_000));
+      session.window.readUpTo(session.window.written, 0);
     }
     world.requests.clear();
     world.engine.close(session, "cut");
     holder.result.join().release(true);
     assertEquals(Window.SIZE, world.unread('C'));
     assertEquals(1, world.unread('R'));
-    world.run(2000);
+    world.run(4000);
     waiters.forEach(call -> assertEquals("granted", outcome(call)));
   }
 

@@ -215,6 +215,7 @@ class WireTest {
           new Banner(
               false,
               false,
+              false,
               domain,
               fields.getString("node_address", ""),
               fields.getString("nonce")),
