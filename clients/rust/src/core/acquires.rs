@@ -54,10 +54,10 @@ impl Acquires {
             return None;
         }
         self.next_id += 1;
+        let wait = request.wait_end.saturating_sub(request.claim.since);
         let leader = env.pool.leader_session().and_then(|id| env.pool.sessions.get(&id));
         let refuse = !request.leader_only
-            && request.wait_end < NEVER
-            && leader.is_some_and(|one| one.window.saturated && one.is_serving(env.now));
+            && leader.is_some_and(|one| one.window.is_saturated_for(wait) && one.is_serving(env.now));
         self.requests.insert(self.next_id, request);
         self.unsent += 1;
         if refuse {

@@ -28,8 +28,8 @@ pub(super) struct Window {
     pub(super) read: u64,
     /// The shortest one measured.
     pub(super) round_trip: Nanos,
-    /// Calls have long arrived faster than they leave. Only a refill decides this, so a stall alone refuses nobody.
-    pub(super) saturated: bool,
+    /// How long the first call had waited at the last refill, or 0 during a burst. A stall alone refuses nobody.
+    delay: Nanos,
     last_key: Key,
     last_empty: Nanos,
 }
@@ -76,16 +76,21 @@ impl Window {
     pub(super) fn admit(&mut self, now: Nanos) -> Option<RequestId> {
         let (id, _) = self.has_room().then(|| self.backlog.pop_front())??;
         // A short backlog may hold only the few calls that arrived beside a long burst.
-        self.saturated = self.backlog.len() as u64 > WINDOW
-            && self
-                .backlog
-                .front()
-                .is_some_and(|&(_, since)| since > self.last_empty + BURST && now > since + DELAY_MAX);
+        let first = self.backlog.front().filter(|_| self.backlog.len() as u64 > WINDOW);
+        self.delay = match first {
+            Some(&(_, since)) if since > self.last_empty + BURST => now.saturating_sub(since),
+            _ => 0,
+        };
         Some(id)
     }
 
+    /// Whether a new call with this wait must be refused, because calls have long arrived faster than they leave.
+    pub(super) fn is_saturated_for(&self, wait: Nanos) -> bool {
+        self.delay > DELAY_MAX.max(wait / 2)
+    }
+
     pub(super) fn take_backlog(&mut self) -> Vec<RequestId> {
-        self.saturated = false;
+        self.delay = 0;
         self.backlog.drain(..).map(|(id, _)| id).collect()
     }
 }

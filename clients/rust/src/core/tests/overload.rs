@@ -148,13 +148,13 @@ fn a_probe_does_not_end_an_acquire_that_was_written_after_it() {
 }
 
 #[test]
-fn lasting_saturation_refuses_only_limited_waits_and_only_while_it_lasts() {
+fn lasting_saturation_refuses_only_short_waits_and_only_while_it_lasts() {
     let (mut harness, session) = leading();
     let mut refused = Vec::new();
     for round in 0..13 {
         let sent = harness.written(session);
-        let [limited, patient] = [SECOND, NEVER].map(|wait| lock(&mut harness, wait, true));
-        refused.extend((harness.outcome(limited) == Some(Outcome::Saturated)).then_some(round));
+        let [short, patient] = [SECOND, 30 * SECOND].map(|wait| lock(&mut harness, wait, true));
+        refused.extend((harness.outcome(short) == Some(Outcome::Saturated)).then_some(round));
         assert_eq!(harness.outcome(patient), None);
         for _ in 0..if round < 5 { 2 * WINDOW } else { 0 } {
             lock(&mut harness, NEVER, true);

@@ -96,8 +96,7 @@ final class Acquire extends Request {
 
   /** A backlog in front of a silent leader may be an outage, which must not look like overload. */
   private boolean isOverloaded() {
-    Session leader =
-        wait < Time.NEVER && engine.backlog.isSaturated() ? engine.pool.leaderSession() : null;
+    Session leader = engine.backlog.isSaturatedFor(wait) ? engine.pool.leaderSession() : null;
     return engine.backlog.isFull() || leader != null && leader.isServing(timers.now);
   }
 

@@ -16,18 +16,20 @@ final class Backlog {
   private final Timers timers;
   private final Map<Acquire, Long> enteredAt = new LinkedHashMap<>();
   private long emptyAt;
-  private boolean saturated;
+
+  /** How long the first call had waited at the last refill, or 0 during a burst. */
+  private long delay;
 
   Backlog(Timers timers) {
     this.timers = timers;
   }
 
   /**
-   * Returns whether calls have long arrived faster than they leave. A short backlog may hold only
-   * the few calls that arrived beside a long burst.
+   * Returns whether to refuse a new call, because calls have long arrived faster than they leave. A
+   * short backlog may hold only the few calls that arrived beside a long burst.
    */
-  boolean isSaturated() {
-    return saturated && enteredAt.size() > Window.SIZE;
+  boolean isSaturatedFor(long wait) {
+    return delay > Math.max(DELAY_MAX, wait / 2) && enteredAt.size() > Window.SIZE;
   }
 
   boolean contains(Acquire call) {
@@ -43,7 +45,7 @@ final class Backlog {
     if (target.timesWaits && target.window.isFull() || !enteredAt.isEmpty() && head() != call) {
       if (enteredAt.isEmpty()) {
         emptyAt = timers.now;
-        saturated = false;
+        delay = 0;
       }
       enteredAt.putIfAbsent(call, timers.now);
       return false;
@@ -52,7 +54,7 @@ final class Backlog {
     // Only a refill decides, so a stall alone refuses nobody.
     if (!enteredAt.isEmpty()) {
       long since = enteredAt.get(head());
-      saturated = since - emptyAt > BURST && timers.now - since > DELAY_MAX;
+      delay = since - emptyAt > BURST ? timers.now - since : 0;
     }
     return true;
   }

@@ -377,16 +377,18 @@ class EngineTest {
   }
 
   @Test
-  void lastingSaturationRefusesOnlyLimitedWaitsAndOnlyWhileItLasts() {
+  void lastingSaturationRefusesOnlyShortWaitsAndOnlyWhileItLasts() {
     World world = new World(1);
     world.run(30);
+    LockRequest patient =
+        LockRequest.of("k").withWait(Duration.ofSeconds(30)).withAutoExtend(false);
     List<Integer> refused = new ArrayList<>();
     for (int round = 0; round < 13; round++) {
       if ("busy".equals(outcome(world.rush(1, 1000).get(0)))) {
         refused.add(round);
       }
       for (int count = round < 5 ? 2 * Window.SIZE : 1; count > 0; count--) {
-        assertEquals("open", outcome(world.acquire(LockRequest.of("k").withAutoExtend(false))));
+        assertEquals("open", outcome(world.acquire(patient)));
       }
       world.serveAfter(1000);
     }
