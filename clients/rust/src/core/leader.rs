@@ -14,8 +14,6 @@ pub(super) type Sessions = BTreeMap<SessionId, Session>;
 #[derive(Default)]
 pub(super) struct LeaderTracker {
     address: Option<String>,
-    /// A `V` has withdrawn the hint in `address`.
-    withdrawn: bool,
     /// The session to the leader.
     session: Option<SessionId>,
     /// Like `session`, but possibly in doubt.
@@ -30,7 +28,7 @@ pub(super) struct LeaderTracker {
 impl LeaderTracker {
     /// The address in the latest hint.
     pub(super) fn address(&self) -> Option<&str> {
-        self.address.as_deref().filter(|_| !self.withdrawn)
+        self.address.as_deref()
     }
 
     /// The best session to the node that a hint names, even if it is in doubt.
@@ -51,7 +49,6 @@ impl LeaderTracker {
         address: &str,
         now: Nanos,
     ) -> bool {
-        self.withdrawn = false;
         if self.address() != Some(address) {
             log!(Info, "the leader is {address}");
             self.address = Some(address.to_owned());
@@ -79,7 +76,7 @@ impl LeaderTracker {
         let Some(session) = sessions.get_mut(&source) else { return };
         session.role = Role::Follower;
         if self.address() == Some(session.node()) {
-            self.withdrawn = true;
+            self.address = None;
             sessions.values_mut().filter(|other| other.role == Role::Leader).for_each(Session::clear_deposed);
         }
     }
