@@ -192,7 +192,10 @@ impl Retries {
     /// Fails the overdue requests. If this process was frozen, a ticket's request gets more time, once, because its
     /// reply may be waiting in the socket.
     pub(super) fn expire(&mut self, env: &mut Env) {
-        for retry in self.open.values_mut().filter(|one| one.ticket.is_some() && env.now >= one.deadline + FROZEN)
+        // One late deadline shows the freeze, which also hit the requests that fall due near its end.
+        let frozen = self.open.values().any(|one| env.now >= one.deadline + FROZEN);
+        for retry in
+            self.open.values_mut().filter(|one| frozen && one.ticket.is_some() && one.deadline < env.now + FROZEN)
         {
             if !std::mem::replace(&mut retry.prolonged, true) {
                 retry.deadline = env.now + AFTER_FREEZE;

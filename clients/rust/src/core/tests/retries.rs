@@ -131,6 +131,21 @@ fn a_reply_that_waited_in_the_socket_during_one_freeze_still_counts() {
 }
 
 #[test]
+fn a_freeze_also_excuses_the_release_that_falls_due_at_its_end() {
+    let (mut harness, session) = Harness::leading();
+    let answers = [(TOKEN, 1), (TOKEN + 1, 5)].map(|(token, work)| {
+        let ticket = Some(harness.ticket("k", token, &domain(FIRST_TOKEN, 1)));
+        let retry = Retry { ticket, ..harness.retry("k", token) };
+        let answer = run(&mut harness, retry);
+        harness.now += work * SECOND;
+        answer
+    });
+    harness.core.check_deadlines(harness.now);
+    harness.written(session).iter().for_each(|sent| harness.send(session, &sent.answered(b'R')));
+    assert!(answers.into_iter().all(|mut answer| answer.try_recv() == Ok(Response::Released)));
+}
+
+#[test]
 fn closing_gives_a_leader_half_a_second_to_release() {
     for releases in [true, false] {
         let (mut harness, session) = Harness::leading();
