@@ -219,7 +219,9 @@ async def a_burst_delays_other_acquires_but_fails_none_and_lets_upkeep_pass(ctx:
         assert await ticket.extended()
         await asyncio.sleep(0.05)
     assert await ticket.released()
-    assert 256 <= sum(request.frame.opcode == "W" for request in unread) <= window
+    # Each session has its own window, and an overdue extension makes the library open another.
+    written = Counter(request.session for request in unread if request.frame.opcode == "W")
+    assert 256 <= max(written.values()) <= window
     catch_up(server, unread)
     assert [(await call.ticket()).token for call in (free, patient)] == [9, 9]
     assert {await verdict(lock) for lock in (*locks, held)} == {("timeout", False)}
