@@ -69,11 +69,11 @@ def environment(**more: str) -> dict[str, str]:
 
 
 @functools.cache
-def checkout(revision: str) -> Path:
-    """Return the package at a git revision, for use as a node's `program`. Tests share it, and so its bytecode."""
+def checkout(revision: str, folder: str = "ticketing") -> Path:
+    """Return a tree with one folder of a revision, such as a node's `program`. Tests share it, and so its bytecode."""
     directory = Path(tempfile.mkdtemp(prefix=f"ticketing-{revision}-"))
     atexit.register(shutil.rmtree, directory)
-    command = ["git", "-c", "safe.directory=*", "archive", "--format=zip", revision, "ticketing"]
+    command = ["git", "-c", "safe.directory=*", "archive", "--format=zip", revision, folder]
     with zipfile.ZipFile(io.BytesIO(subprocess.check_output(command, cwd=PROJECT, timeout=30))) as archive:
         archive.extractall(directory)
     return directory

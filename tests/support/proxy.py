@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 
 from tests.support.fake_server import stop_listening
 
@@ -15,6 +16,7 @@ class _End(asyncio.Protocol):
         self.transport: asyncio.Transport | None = None
         self.other: _End | None = None
         self._early: list[bytes] = []
+        self._delayed: deque[bytes] = deque()
 
     def connection_made(self, transport):
         assert isinstance(transport, asyncio.Transport)
@@ -22,6 +24,17 @@ class _End(asyncio.Protocol):
         self.pair.made(self)
 
     def data_received(self, data):
+        if self.pair.delay_s:
+            self._delayed.append(data)  # Timers that are due together can run in any order.
+            asyncio.get_running_loop().call_later(self.pair.delay_s, self._forward_oldest)
+        else:
+            self._forward(data)
+
+    def _forward_oldest(self):
+        if not self.transport.is_closing():
+            self._forward(self._delayed.popleft())
+
+    def _forward(self, data):
         if self.other is not None and self.other.transport is not None:
             self.other.transport.write(data)
         else:
@@ -41,6 +54,7 @@ class _End(asyncio.Protocol):
 class _Pair:
     def __init__(self, proxy):
         self._proxy = proxy
+        self.delay_s = proxy.delay_s
         self._ends: list[_End] = []
         self._over = False
 
@@ -70,9 +84,10 @@ class _Pair:
 
 
 class Proxy:
-    """Forwards to one address."""
+    """Forwards to one address, after `delay_s` in each direction."""
 
-    def __init__(self, target):
+    def __init__(self, target, delay_s=0):
+        self.delay_s = delay_s
         self._host, _, port = target.rpartition(":")
         self._port = int(port)
         self._server: asyncio.Server | None = None
