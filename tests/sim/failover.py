@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.sim.history.calls import Call
+from tests.sim.lost_clients import freeze_waiting_clients
 from tests.sim.world import MS, S, Violation
 from ticketing.node.leader.summaries import ReceivedSummary
 from ticketing.protocol.fields import SHARED
@@ -15,6 +16,7 @@ def change_leader_under_a_queue(scenario) -> None:
     clients = [scenario.new_lock_client() for _ in range(3)]
     # The fault phase may have left dead links and stale clock samples.
     world.run(world.now + 4 * S)
+    freeze_waiting_clients(scenario, clients)
     if not _all_nodes_vote(scenario):
         return  # A late stop is in progress, so losing the leader too could lose the majority.
     limit = rng.choice((0, 0, 1))

@@ -167,6 +167,9 @@ def describe_local(event: StreamEvent, node: str) -> str:
             return f"replacing {event.place}: {event.stage.replace('_', ' ')}, {event.text}".removesuffix(
                 ", "
             )
+        case "lock", "skipped":
+            client = with_token_name(event.name or "an unnamed client", event.token_name)
+            return f"{event.key}: skipped the waiters of {client}, which does not answer"
         case "audit", _:
             # Elsewhere `command` is an id, but here it is the route.
             route = event.facts.get("command") if event.event.startswith("admin command") else None

@@ -186,6 +186,9 @@ class Iteration:
             for session in manager.probes:
                 self._clients.sliced.probe(session)  # type: ignore[arg-type]
             manager.probes.clear()
+            if manager.liveness.to_probe:
+                self._clients.sliced.request_answers(manager.liveness.to_probe)  # type: ignore[arg-type]
+                manager.liveness.to_probe.clear()
         if output.snapshots_wanted or output.given_up or output.rolled_back:
             self._handle_lagging(member, output, now_ns)
         return again

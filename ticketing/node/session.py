@@ -17,13 +17,14 @@ class ClientSession(ManagerSession):
         "closing",
         "decoder",
         "domain",
+        "first_probed_ns",
         "handshake",
-        "heard_ns",
         "io",
         "legacy",
         "probed_ns",
         "reads_denied",
         "remote",
+        "unanswered_bytes",
         "unreachable",
         "was_denied",
         "written_ns",
@@ -47,6 +48,10 @@ class ClientSession(ManagerSession):
         self.heard_ns = now_ns
         self.written_ns = now_ns
         self.probed_ns = 0
+        self.first_probed_ns = 0
+        """The first liveness probe since the client was last heard from, if this is later than `heard_ns`."""
+        self.unanswered_bytes = 0
+        """The output since the client was last heard from."""
         self.legacy = False
         """The session has sent the legacy `A` frame; see docs/reference/clients.md."""
         self.unreachable = False

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import random
 
 from tests.conformance.context import Acquire, Broker, Context, Ticket, now, scenario
-from tests.conformance.library import CallError
+from tests.conformance.library import CallError, Driver
 from tests.conformance.scenarios.inspection import holder_tokens
 from tests.support.cluster import Cluster, run_ticketing, until_queued
 
 
-async def connected(ctx: Context, cluster: Cluster) -> Broker:
+async def connected(ctx: Context, cluster: Cluster, driver: Driver | None = None) -> Broker:
     """Return a ready broker that uses TLS if the cluster does."""
     issuer = cluster.folder / "ca" / "ca.pem"
     tls = str(issuer) if issuer.exists() else "off"
-    broker = await ctx.broker(addrs=cluster.addresses, token=cluster.token, tls=tls)
+    broker = await ctx.broker(addrs=cluster.addresses, token=cluster.token, tls=tls, driver=driver)
     assert await broker.ready(30)
     return broker
 
@@ -62,6 +63,35 @@ async def a_queue_is_served_in_order_with_growing_tokens(ctx: Context) -> None:
         assert ticket.token > token
         token = ticket.token
     assert await ticket.released()
+
+
+@scenario("overview")
+async def a_frozen_clients_waiters_are_skipped_and_keep_their_positions(ctx: Context) -> None:
+    cluster, driver = await ctx.cluster(), await ctx.own_driver()
+    healthy, paused = await connected(ctx, cluster), await connected(ctx, cluster, driver)
+    holder = await healthy.ticket("frozen", lease=120)
+    waiting: list[Acquire] = []
+    for start in (
+        lambda: paused.lock("frozen", lease=1),
+        lambda: paused.acquire("frozen", lease=120),
+        lambda: paused.lock("frozen", "frozen-too"),
+        lambda: paused.lock("frozen", shared=True),
+        lambda: healthy.lock("frozen"),
+        lambda: healthy.lock("frozen"),
+    ):
+        waiting.append(start())
+        await until_queued(cluster, "frozen", len(waiting))
+    expired, *skipped, passing, last = waiting
+    with driver.frozen():
+        assert await holder.released()
+        ticket = await passing.ticket()  # Any further grant to the frozen client would last two minutes.
+    with contextlib.suppress(CallError):
+        await expired.dropped_or_granted()
+    await paused.ticket("frozen-awake")
+    for acquire in (*skipped, last):
+        assert not acquire.done
+        assert await ticket.released()
+        ticket = await acquire.ticket()
 
 
 @scenario("overview")

@@ -200,3 +200,5 @@ async def a_clock_sample_follows_the_handshake_and_each_keep_alive(ctx: Context)
     await server.until(lambda: len(samples) == 2, "the second sample")
     assert {(frame.wait, frame.lease, frame.key, frame.age_s) for frame in samples} == {(0, 0, b"-", 0)}
     assert samples[0].raw < samples[1].raw
+    server.broadcast(wire.KEEP_ALIVE * 2)
+    await server.until(lambda: len(samples) > 2, "a sample for keep-alives that arrive together")

@@ -130,3 +130,14 @@ def test_large_retry_loops_do_not_spin_on_refusals():
     seen = shop.run(8)
     assert 0 < seen["F"] < seen["T"]
     assert seen["G"] == 8 * STEPS_PER_S
+
+
+def test_skipped_waiters_of_a_lost_client_do_not_fill_the_queue():
+    shop, lost = Shop(), Client("lost")
+    lost.answers_probes = True
+    for owner in range(10**6, 10**6 + 200):
+        shop.harness.want(lost, owner, wait=60, lease=1)
+    shop.run(2)
+    shop.run(5, 1500)
+    seen = shop.run(1, 1500)
+    assert (set(seen), seen["G"]) == ({"G", "F"}, 50)

@@ -116,6 +116,22 @@ MUTANTS = (
         "leases expire",
     ),
     Mutant(
+        "lost-waiters-granted",
+        "ticketing/locks/manager/expiry.py",
+        "self._lost.lease_expired(held, now_ns)",
+        "pass",
+        "each waiter of a frozen client is granted the key in turn",
+        "lost clients cost one lease",
+    ),
+    Mutant(
+        "skipped-waiters-stay-last",
+        "ticketing/locks/manager/lost_clients.py",
+        "self._returning[session] = None",
+        "pass",
+        "a client that was only paused does not get its queue position back",
+        "a paused client keeps its position",
+    ),
+    Mutant(
         "undeliverable-kept",
         "ticketing/locks/manager/key_commands.py",
         "state.undelivered = token",

@@ -38,7 +38,7 @@ class LockClient:
         self.name = name
         self.pending: list[Attempt] = []
         self.generating = False
-        self._frozen = False
+        self._frozen = self._suspended = False
         self._addresses, self._next_session = addresses, next_session
         self._sessions: dict[str, Session] = {}
         self._leader = None
@@ -68,6 +68,19 @@ class LockClient:
     def thaw(self) -> None:
         self._frozen = False
         self._send_pending()
+
+    def suspend(self) -> None:
+        """Neither read nor send until `resume`, like a stopped process."""
+        self._frozen = self._suspended = True
+        for session in self._sessions.values():
+            self.network.stop_reading(session.end)
+
+    def resume(self) -> None:
+        self._suspended = False
+        for session in self._sessions.values():
+            session.heard_ns = self.world.now
+            self.network.resume_reading(session.end)
+        self.thaw()
 
     def _end_outer(self, call: Call) -> None:
         if call in self._outer:
@@ -187,6 +200,8 @@ class LockClient:
 
     def _maintain(self) -> None:
         self.world.after(500 * MS, self._maintain)
+        if self._suspended:
+            return
         for address, machine in self._addresses.items():
             session = self._sessions.get(address)
             if session is None:
@@ -231,6 +246,9 @@ class LockClient:
             session.handshake, session.leader, session.own = None, handshake.leader, session.address
             self._leader = self._leader or session.leader
             data = handshake.rest
+        if handshake is not None or data == frames.KEEPALIVE:  # Older libraries answer only a lone one.
+            now_us = self.clock.elapsed_ns() // 1000
+            self.network.send(end, frames.encode_w(0, 0, 0, (b"-",), 0, now_us, now_us))
         for opcode, *fields in session.decoder.feed(data):
             self._reply(session, chr(opcode), *fields)
         if session.decoder.problem is not None:

@@ -229,7 +229,9 @@ class ManagerChecks:
                 and waiter.owner_id not in manager.proposals.cancelling
                 and waiter.owner_id not in manager._table.cancelled
             ):
-                return waiter
+                # `sim.lost_clients` checks how long a key waits for a sign of life.
+                doubted = waiter.session.owes_answer and manager.keys.doubts(state, waiter.session)
+                return None if doubted else waiter
             waiter = state.first if waiter is state.try_waiter else waiter.behind
         return None
 

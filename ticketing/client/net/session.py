@@ -275,7 +275,7 @@ class Session(asyncio.BufferedProtocol):
 
     def _handle(self, data: bytes, now: int) -> None:
         decoder = self._decoder
-        if data == frames.KEEPALIVE:
+        if data[:1] == frames.KEEPALIVE or data[-2:] == b"\n\n":  # After a pause, it does not arrive alone.
             self._send_clock_sample()
         replies = decoder.feed(data)
         self._alone = len(replies) == 1
@@ -344,7 +344,7 @@ class Session(asyncio.BufferedProtocol):
             self.data_received(handshake.rest)
 
     def _send_clock_sample(self) -> None:
-        """Tell the node this client's clock while the session is quiet, so that it can rank delayed repeats."""
+        """Tell the node this client's clock, so that it can rank delayed repeats and knows that the client runs."""
         if self.banner.scheduling and self._transport is not None and not self.paused:
             now_us = self._clock() // 1000
             self._transport.write(frames.encode_w(0, 0, 0, (b"-",), 0, now_us, now_us))

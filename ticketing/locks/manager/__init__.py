@@ -6,6 +6,7 @@
 - `cancellations`, `expiry`, `step_down`: handle cancels, expired leases and the end of leadership.
 - `scheduler`: decides the next command for a key. `KeyScheduler.settle` is the one decision point.
 - `pauses`, `awaited`: keep queue order across leaders, by pausing keys and by listing them for the next leader.
+- `lost_clients`, `liveness`: after an expiry, probe the waiting clients and skip those that do not answer.
 - `active_keys`, `wait_queue`, `groups`, `ends`, `quotas`, `resend`: hold the working state, in `keystate` records.
 - `proposals`, `barriers`, `replies`: collect the output of one event-loop iteration.
 

@@ -8,6 +8,18 @@ from ticketing.locks.manager.keystate import ActiveKey
 from ticketing.locks.manager.session import ManagerSession
 
 
+class Doubt:
+    """A lease on a key has expired, so some of its waiters may be lost too. See `lost_clients`."""
+
+    __slots__ = ("checked_ns", "since_ns")
+
+    def __init__(self) -> None:
+        self.since_ns = 0
+        """The key goes only to sessions that were heard from since this time."""
+        self.checked_ns = 0
+        """When the last check of its whole queue began."""
+
+
 class ActiveKeys:
     """Creates, indexes and drops `ActiveKey` records. Other parts only read the public attributes."""
 
@@ -19,6 +31,8 @@ class ActiveKeys:
         """Keys whose release, revocation or extension waits for budget, oldest first."""
         self.deferred_grants: dict[ActiveKey, None] = OrderedDict()
         """Free keys whose grant waits for budget or for the clock gate, oldest first."""
+        self.in_doubt: dict[ActiveKey, Doubt] = {}
+        """Few keys have one, so it is not a field of `ActiveKey`."""
         self._watchers: dict[ManagerSession, dict[ActiveKey, None]] = {}
 
     def activate(self, key: bytes, free: bool = False) -> ActiveKey:
@@ -45,7 +59,20 @@ class ActiveKeys:
             self.defer(state, None)
         if state.watched is not None:
             self.watch(state, None)
+        if self.in_doubt:
+            self.in_doubt.pop(state, None)
         return True
+
+    def doubt(self, state: ActiveKey) -> Doubt:
+        """Return the key's doubt, creating it if necessary."""
+        if state not in self.in_doubt:
+            self.in_doubt[state] = Doubt()
+        return self.in_doubt[state]
+
+    def doubts(self, state: ActiveKey, session: ManagerSession) -> bool:
+        """Return whether a session must show life before it is granted this key."""
+        doubt = self.in_doubt.get(state)
+        return doubt is not None and session.heard_ns < doubt.since_ns and session.answers_probes
 
     def defer(self, state: ActiveKey, queue: dict[ActiveKey, None] | None) -> None:
         """Move a key to `deferred_ends`, `deferred_grants` or neither. A key already there keeps its position."""

@@ -52,10 +52,10 @@ class Crowd:
         """Keep the evidence valid. While refusals keep the queue short, nobody gives up to renew it."""
         self.lost_ns, self._oversubscribed_until_ns = now_ns, now_ns + SECOND
 
-    def is_hopeless(self, state: ActiveKey, wait_ms: int, now_ns: int) -> bool:
-        """Return whether the queue is too long for a newcomer with this wait."""
+    def is_hopeless(self, state: ActiveKey, waiting: int, wait_ms: int, now_ns: int) -> bool:
+        """Return whether the queue is too long for a newcomer with this wait, who has `waiting` ahead of it."""
         # Without a hand-over, nothing shows how fast the queue will move once the holder leaves.
-        if now_ns >= self._oversubscribed_until_ns or not self._grants_per_ms or state.waiting < QUEUE_MIN:
+        if now_ns >= self._oversubscribed_until_ns or not self._grants_per_ms or waiting < QUEUE_MIN:
             return False
         # A more patient caller outlasts the losers ahead of it. Waits that come from deadlines differ a little.
         if wait_ms > self._losing_wait_ms * 5 // 4:
@@ -66,7 +66,7 @@ class Crowd:
         if now_ns - state.first.read_ns > patience_ms * MS * 3 // 4:
             return True
         # Half of the wait leaves a margin, so that the admitted callers are served even if the key slows down.
-        return state.waiting > self._grants_per_ms * patience_ms / 2
+        return waiting > self._grants_per_ms * patience_ms / 2
 
     def _advance(self, now_ns: int) -> None:
         elapsed_ns = now_ns - self._since_ns

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ticketing.locks.manager.active_keys import ActiveKeys
+from ticketing.locks.manager.lost_clients import LostClients
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.scheduler import KeyScheduler
 from ticketing.locks.table.table import LockTable
@@ -18,7 +19,12 @@ class LeaseExpiry:
     """Scans the table's expiry order in slices. Callers may set only `rate_ok`."""
 
     def __init__(
-        self, table: LockTable, keys: ActiveKeys, proposals: ProposalBuffer, scheduler: KeyScheduler
+        self,
+        table: LockTable,
+        keys: ActiveKeys,
+        proposals: ProposalBuffer,
+        scheduler: KeyScheduler,
+        lost: LostClients,
     ) -> None:
         self.rate_ok = True
         """False while a majority proves this node's clock rate wrong. No lease expires during that time."""
@@ -34,6 +40,7 @@ class LeaseExpiry:
         self._keys = keys
         self._proposals = proposals
         self._scheduler = scheduler
+        self._lost = lost
 
     def applied(self, key: bytes) -> None:
         """Record that the command of a key in `in_flight` was applied. The key may still be overdue."""
@@ -51,6 +58,8 @@ class LeaseExpiry:
         overdue = self._table.overdue(now_ns, limit, self.in_flight) if limit > 0 else []
         for held in overdue:
             state = self._keys.activate(held.key)
+            if not state.in_flight:
+                self._lost.lease_expired(held, now_ns)
             if state.in_flight or self._scheduler.propose_end(state, held, None, now_ns, held.renewal):
                 self.in_flight.add(held.key)
                 self._scheduler.settle(state, now_ns)

@@ -6,6 +6,7 @@ from typing import Final
 
 from ticketing.locks.manager.barriers import BarrierQueue
 from ticketing.locks.manager.keystate import TIMEOUT, ActiveKey, Request, Waiter
+from ticketing.locks.manager.lost_clients import LostClients
 from ticketing.locks.manager.pauses import Pauses
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.quotas import HeldQuotas
@@ -21,7 +22,7 @@ from ticketing.units import MS
 CONFIRMED_NS: Final = 50 * MS
 """A majority's answer vouches for the timeouts of this long, so that a rush needs no barriers."""
 SKIPS_PER_SLICE = 1_000
-"""How many waiters (disconnected, timed out, cancelled or over quota) one slice passes over, across all queues."""
+"""How many waiters (disconnected, timed out, cancelled, silent or over quota) one slice passes over, in all queues."""
 
 UNDECIDED: Final = Waiter(NO_SESSION, 0, 0, 0, 0, 0)
 """Returned by `head` when the slice has no skips left. A release then waits, since it must go straight to the head."""
@@ -39,6 +40,7 @@ class QueueFronts:
         replies: Replies,
         barriers: BarrierQueue,
         rush: Rush,
+        lost: LostClients,
     ) -> None:
         self._pauses = pauses
         self._waiters = waiters
@@ -47,6 +49,7 @@ class QueueFronts:
         self._replies = replies
         self._barriers = barriers
         self._rush = rush
+        self._lost = lost
         self._skips_left = SKIPS_PER_SLICE
 
     def begin_slice(self) -> None:
@@ -56,21 +59,27 @@ class QueueFronts:
     def head(self, state: ActiveKey, now_ns: int, ending: LockRecord | None = None) -> Waiter | None:
         """Return the first live waiter of the queue; or None, or UNDECIDED.
 
-        Waiters that are disconnected, timed out or over quota are removed on the way, and cancelled ones are skipped.
-        `ending` is the grant that would be handed over.
+        Waiters that are disconnected, timed out or over quota are removed on the way, and cancelled ones are ignored.
+        Those of a silent client move to the back. `ending` is the grant that would be handed over.
         """
         waiter = state.first
         while waiter is not None:
             session = waiter.session
             # `_is_waiting`, without the call.
             live = not session.ended and waiter.due_ns > now_ns and waiter.owner_id not in self._cancelling
-            if live and (session.rights.max_held is None or self._quotas.allows(waiter, ending)):
+            silent = live and session.owes_answer and self._lost.must_skip(waiter, state)
+            if silent:
+                if self._waiters.is_skipped(waiter):
+                    return None
+            elif live and (session.rights.max_held is None or self._quotas.allows(waiter, ending)):
                 return waiter
             if not self._skips_left:
                 return UNDECIDED
             self._skips_left -= 1
             behind = waiter.behind
-            if live:
+            if silent:
+                self._lost.skip(waiter, state, now_ns)
+            elif live:
                 self._refuse_over_quota(waiter)
             elif session.ended:
                 self._waiters.remove(waiter)
@@ -123,7 +132,7 @@ class QueueFronts:
         self._rush.gave_up(waiter, now_ns)
         if waiter.op == frames.W and waiter.wait_ms > (WAIT_MAX - 1) * 1000 and not waiter.session.ended:
             for each in waiter.entries:
-                if each.ahead is None and each.state is not None:
+                if each.ahead is None and each.state is not None and not self._waiters.is_skipped(each):
                     self._pauses.pause_for_renewal(each.state.key, now_ns)
         if waiter.holds is None or now_ns - self._barriers.confirmed_ns <= CONFIRMED_NS:
             return self.time_out(waiter, "timeout")

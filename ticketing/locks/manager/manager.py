@@ -40,6 +40,8 @@ from ticketing.locks.manager.keystate import (
     Request,
     Waiter,
 )
+from ticketing.locks.manager.liveness import Liveness
+from ticketing.locks.manager.lost_clients import LostClients
 from ticketing.locks.manager.passing import Passing
 from ticketing.locks.manager.pauses import Pauses
 from ticketing.locks.manager.postponed import Postponed
@@ -109,13 +111,15 @@ class LockManager:
         self.groups = groups = GroupGrants(table.held, keys, proposals, quotas, ends, limits.keys)
         self.pauses = pauses = Pauses(keys, waiters, groups)
         self.awaited = AwaitedKeys(keys, waiters, groups, pauses.keys)
-        self._fronts = fronts = QueueFronts(pauses, waiters, proposals, quotas, replies, barriers, rush)
+        self.liveness = Liveness(waiters)
+        self.lost_clients = lost = LostClients(table, keys, waiters, self.liveness, stats)
+        self._fronts = fronts = QueueFronts(pauses, waiters, proposals, quotas, replies, barriers, rush, lost)
         self._backlogs = backlogs = Backlogs(table.held, keys, waiters, barriers, replies)
         self._commands = commands = KeyCommands(
             table, keys, waiters, proposals, backlogs, replies, resends, groups, quotas, ends, rush, stats
         )
         self._passing = Passing(table, waiters)
-        rule = GrantRule(pauses, fronts, groups, self._passing)
+        rule = GrantRule(pauses, fronts, groups, self._passing, lost)
         self._scheduler = scheduler = KeyScheduler(
             table.held, keys, fronts, rule, groups, backlogs, commands, resends, pauses, ends
         )
@@ -132,7 +136,7 @@ class LockManager:
         self._admission = Admission(
             table, keys, groups, pauses, self._cancellations, postponed, refusals, free, contended, grouped
         )
-        self.expiry = LeaseExpiry(table, keys, proposals, scheduler)
+        self.expiry = LeaseExpiry(table, keys, proposals, scheduler, lost)
         self._inspections = Inspections(table.held, keys, barriers, replies)
         self.probes = repeats.probes
         """Sessions that may be dead. The node sends each a keep-alive and clears the list."""
@@ -471,7 +475,9 @@ class LockManager:
         if self._step_down is not None:
             return 0 if self._step_down.more else NEVER_NS
         keys, proposals, expiry = self.keys, self.proposals, self.expiry
-        due_ns = self._waiters.deadlines.next_due_ns if self._waiters.count else NEVER_NS
+        due_ns = NEVER_NS
+        if self._waiters.count:
+            due_ns = min(self._waiters.deadlines.next_due_ns, self.lost_clients.next_due_ns())
         ends_deferred = keys.deferred_ends or proposals.deferred_cancels or expiry.deferred
         if (
             due_ns <= self._now_ns
@@ -524,6 +530,7 @@ class LockManager:
         for waiter in self._waiters.deadlines.overdue(now_ns, TIMEOUTS_PER_SLICE):
             self.keys.drop_if_idle(self._fronts.wait_over(waiter, now_ns))
         self._settle_touched(self.pauses.end_due(now_ns, KEYS_PER_SLICE), now_ns)
+        self.lost_clients.run_due(now_ns)
         self._settle_unblocked(now_ns)
         if self._inspections.open:
             self._inspections.run_due(now_ns, self.proposals.wall_ms)

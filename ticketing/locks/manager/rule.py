@@ -7,6 +7,7 @@ from typing import Final
 from ticketing.locks.manager.fronts import UNDECIDED, QueueFronts
 from ticketing.locks.manager.groups import GroupGrants
 from ticketing.locks.manager.keystate import ActiveKey, Waiter
+from ticketing.locks.manager.lost_clients import LostClients
 from ticketing.locks.manager.passing import Passing
 from ticketing.locks.manager.pauses import Pauses
 from ticketing.locks.table.record import LockRecord
@@ -22,22 +23,28 @@ LATER: Final = 2
 class GrantRule:
     """Decides who is granted a key. It proposes nothing."""
 
-    def __init__(self, pauses: Pauses, fronts: QueueFronts, groups: GroupGrants, passing: Passing) -> None:
+    def __init__(
+        self, pauses: Pauses, fronts: QueueFronts, groups: GroupGrants, passing: Passing, lost: LostClients
+    ) -> None:
         self._paused = pauses.keys
         self._fronts = fronts
         self._groups = groups
         self._passing = passing
+        self._lost = lost
 
     def decide(self, waiter: Waiter, now_ns: int, ending: LockRecord | None = None) -> int:
         """Apply the grant rule to a live waiter. `ending` is a grant that the same command would end.
 
         A request is granted when, on each of its keys:
         1. the key has fewer holders than the smallest limit among the request and those holders;
-        2. the key is not paused; and
+        2. the key is not paused, and does not doubt that the request's client is alive; and
         3. the request is first in the queue, or the first waiter is waiting for the request's caller.
         """
         limit = waiter.limit or 1
         entries = [(entry, entry.state) for entry in waiter.entries if entry.state is not None]
+        for _, state in entries:
+            if state in self._lost.in_doubt and self._lost.holds_back(waiter, state, now_ns):
+                return WAIT
         for _, state in entries:
             holders, smallest = self._groups.occupancy(state)
             if holders - (ending is not None) >= min(limit, smallest) or state.key in self._paused:

@@ -47,7 +47,7 @@ class Rush:
 
     def gave_up(self, waiter: Waiter, now_ns: int) -> None:
         """Count a waiter that times out or cancels. It must still be queued."""
-        if not self._enabled or not waiter.has_limited_wait:
+        if not self._enabled or not waiter.has_limited_wait or self._waiters.is_skipped(waiter):
             return
         self._advance(now_ns)
         self._losses[-1] += 1
@@ -77,7 +77,8 @@ class Rush:
         for state in states:
             if (crowd := self.crowds.get(state.key)) is not None:
                 crowd.arrived(now_ns)
-                if self._onset_arrivals and crowd.is_hopeless(state, waiter.wait_ms, now_ns):
+                ahead = state.waiting - self._waiters.skipped_on.get(state, 0)
+                if self._onset_arrivals and crowd.is_hopeless(state, ahead, waiter.wait_ms, now_ns):
                     crowd.refused(now_ns)
                     found = state.key
         if found is not None:

@@ -182,7 +182,11 @@ class KeyScheduler:
             if (
                 waiter is not None
                 and waiter is not UNDECIDED
-                and (waiter.group or state.key in self._pauses.keys)
+                and (
+                    waiter.group
+                    or state.key in self._pauses.keys
+                    or (state in self._keys.in_doubt and self._keys.doubts(state, waiter.session))
+                )
             ):
                 waiter = None
         return waiter is not UNDECIDED and self._commands.propose_end(

@@ -16,9 +16,12 @@ class ManagerSession:
     __slots__ = (
         "_offset_ns",
         "_offset_read_ns",
+        "answers_probes",
         "ended",
+        "heard_ns",
         "name",
         "out",
+        "owes_answer",
         "queued",
         "reads_queue_full",
         "releases",
@@ -33,6 +36,12 @@ class ManagerSession:
         """The name from the client's `H` frame, at most 64 bytes; empty until then."""
         self.reads_queue_full = False
         """The client has said that it understands the reply `F`."""
+        self.answers_probes = False
+        """The client has sent a clock sample, so it will answer a keep-alive with another."""
+        self.heard_ns = 0
+        """When the node last read input from it."""
+        self.owes_answer = False
+        """The node must report its next input to `LostClients.answered`."""
         self.rights = FULL_RIGHTS
         """The rights of the session's client token. A reload may replace them, but never changes their name."""
         self.out: list[bytes] = []

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections import deque
 from itertools import accumulate
 from typing import Final
 
+from ticketing.locks.manager.session import ManagerSession
 from ticketing.units import SECOND
 
 COUNTERS = (
@@ -38,11 +40,15 @@ COUNTERS = (
     "busy_max_held",
     "busy_max_waiting",
     "dropped",  # the session ended while the request waited
+    "skipped",  # a waiter's client was silent after a lease expired
+    "restored",  # that client answered, and the waiter has its position back
     "not_leading",
     "sessions_closed",  # by either side
     "sessions_timed_out",
 )
 
+SILENT_CLIENTS_MAX: Final = 32
+"""Bounds the events of one poll, so that a lost rack does not flush the event log."""
 FIRST_BOUND_NS: Final = 125_000
 BUCKETS: Final = 22
 """Each bucket's bound is twice the previous one. The last bucket has no bound."""
@@ -88,6 +94,8 @@ class LockStats:
         self.key_timeouts: dict[bytes, int] = {}
         self.key_refusals: dict[bytes, int] = {}
         """The waiting time, timeouts and refusals of each key since the node's housekeeping last emptied them."""
+        self.silent_clients: deque[tuple[ManagerSession, bytes]] = deque(maxlen=SILENT_CLIENTS_MAX)
+        """The sessions that no event has reported yet, each with the key that first skipped one of its waiters."""
         self.waits = Durations()
         """Time from reading an acquire to proposing its grant."""
         self.holds = Durations()

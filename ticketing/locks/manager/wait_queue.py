@@ -26,6 +26,9 @@ OWNER_SEARCH_MAX = 64
 CARRIED_MAX = 4_096
 """The most calls whose rounds of passing are remembered between two of their requests."""
 
+_SKIPPED = 1 << (SERIAL_BITS + 80)
+"""Added to a rank, this sorts behind any arrival time, even for the greatest age that a client can claim."""
+
 _rank_of = attrgetter("rank")
 
 
@@ -60,6 +63,10 @@ class WaitQueues:
         """The number of nested requests in each queue that has any."""
         self.passed: dict[Waiter, tuple[int, int]] = {}
         """For `Passing`: how many rounds a request has been passed for, and the first fencing token of the last."""
+        self.skipped: dict[ManagerSession, dict[Waiter, None]] = {}
+        """The requests that `skip` has moved to the back, by session."""
+        self.skipped_on: dict[ActiveKey, int] = {}
+        """Their number in each queue that has any."""
         self._carried: OrderedDict[tuple[bytes, int], tuple[int, int]] = OrderedDict()
         """The `passed` entries of calls that may ask again, by first key and `first_us`."""
         # A searchable copy of the front of each queue that has needed an insertion before its end. Waiters that
@@ -153,6 +160,8 @@ class WaitQueues:
 
     def remove(self, waiter: Waiter) -> ActiveKey:
         """Remove a waiter from all indexes, and return the state of its first key."""
+        if self.skipped and self.is_skipped(waiter):
+            self.restore(waiter.entries[0])
         if waiter.group is not None:
             waiter = self._unlink_copies(waiter.group)
         state = waiter.state
@@ -163,8 +172,15 @@ class WaitQueues:
         else:
             state.try_waiter = None
             del self.try_keys[state]
-        if not state.in_flight and state.free and state.first is not None and state.first.group is not None:
-            self.unblocked[state] = None  # A writer may have been all that stopped the readers behind it.
+        first = state.first
+        if (
+            not state.in_flight
+            and state.free
+            and first is not None
+            and (first.group or waiter.session.owes_answer)
+        ):
+            # A writer may have been all that stopped the readers behind it, or a doubted client a lock.
+            self.unblocked[state] = None
         if waiter.holds:
             self._forget_holds(state, waiter, waiter.holds)
         if self.passed and waiter in self.passed:
@@ -242,6 +258,36 @@ class WaitQueues:
             del self.by_length[count.bit_length()][state]
             if count > 1:
                 self.by_length[count.bit_length() - 1][state] = None
+
+    # --- skipping; a skipped request stays in every index, so timeouts, cancels and limits treat it like any other
+
+    def skip(self, waiter: Waiter) -> None:
+        """Move a request behind all that are not skipped, including later arrivals."""
+        waiter = waiter.entries[0]
+        self.skipped.setdefault(waiter.session, {})[waiter] = None
+        self._move(waiter, +1)
+
+    def restore(self, waiter: Waiter) -> None:
+        """Return a request from `skipped` to its position."""
+        del self.skipped[waiter.session][waiter]
+        if not self.skipped[waiter.session]:
+            del self.skipped[waiter.session]
+        self._move(waiter, -1)
+
+    def is_skipped(self, waiter: Waiter) -> bool:
+        """Return whether a queued waiter is skipped. If so, everybody behind it is too."""
+        return waiter.entries[0] in self.skipped.get(waiter.session, ())
+
+    def _move(self, waiter: Waiter, direction: int) -> None:
+        rank = waiter.ensure_rank() + direction * _SKIPPED
+        for entry in waiter.entries:
+            state = entry.state
+            assert state is not None
+            self._unlink_key(state, entry)
+            entry.rank = rank
+            self._link_key(state, entry)
+            add_count(self.skipped_on, state, direction)
+            self.unblocked[state] = None
 
     # --- lookups; each returned list is a copy, so the caller may remove its waiters
 

@@ -15,6 +15,7 @@ from ticketing.node.events import EventLog
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.membership.replacement import ReplacementView
 from ticketing.node.peers.links import Peers
+from ticketing.node.session import ClientSession
 from ticketing.node.shell import Shell
 from ticketing.node.state.local import LocalProcess
 from ticketing.raft.core import Raft
@@ -28,6 +29,10 @@ _GATE_MESSAGES = {
     "closed": "This node cannot confirm that its clock agrees with a majority. If this lasts, run `ticketing clock`.",
     "unknown": "Clock checks pause until this node joins a cluster.",
 }
+_SKIPPED_MESSAGE = (
+    "A waiting client did not answer after a lease expired, so others go first until it does."
+    " Check whether its process is frozen or its host is down."
+)
 _COUNTERS = {
     "lock": ("granted", "handed_over", "released", "extended", "expired", "cancelled", "timeout", "not_free"),
     "overload": (
@@ -80,6 +85,7 @@ class EventSource:
         self._poll_ns = now_ns + POLL_NS
         self._poll_leader()
         self._poll_clock()
+        self._poll_silent_clients()
         self._peer_log.poll(self._local.settings.names, self._peers.reachable())
         if self._local.member is not None:
             self._poll_members(self._local.member.raft)
@@ -132,6 +138,20 @@ class EventSource:
                 outside=outside,
             )
         self._events.add("gate", what="gate", gate=gate, source=source or None, outside=outside)
+
+    def _poll_silent_clients(self) -> None:
+        silent = self._leadership.stats.silent_clients
+        while silent:
+            session, key = silent.popleft()
+            assert isinstance(session, ClientSession)
+            fields = {
+                "key": key.decode(),
+                "name": session.name,
+                "remote": session.remote,
+                "token_name": session.rights.name or None,
+            }
+            self._shell.log("warning", "waiters skipped", message=_SKIPPED_MESSAGE, **fields)
+            self._events.add("lock", what="skipped", **fields)
 
     def _poll_members(self, raft: Raft) -> None:
         before, configuration = self._members, raft.configuration

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Iterator
 
 from ticketing.node.clients.output import SessionOutput
@@ -10,10 +10,12 @@ from ticketing.node.clients.sessions import SessionTable
 from ticketing.node.session import ClientSession
 from ticketing.node.shell import Shell
 from ticketing.protocol import frames
-from ticketing.units import SECOND
+from ticketing.units import MS, SECOND
 
 KEEPALIVE_NS = 3 * SECOND
 """A session gets a keep-alive after this long without output."""
+PROBE_GAP_NS = 150 * MS
+"""The shortest time between two liveness probes of one session."""
 SCAN_TICKS = 10
 """The keep-alive scan visits every session once in this many housekeeping ticks."""
 SCAN_NS = SECOND // 2
@@ -54,11 +56,17 @@ class BackgroundWork:
         """The sessions that have yet to get the announcement, the next one last."""
         self._probing: deque[Iterator[ClientSession]] = deque()
         """Sessions to probe, grouped by a host that may be down. A host is added at most once in 3 s."""
+        self._to_answer: OrderedDict[ClientSession, None] = OrderedDict()
+        """The sessions that are due for a liveness probe."""
 
     def run(self, now_ns: int) -> bool:
         """Run one slice of each kind of work. Return whether more remains."""
         self.pending = (
-            self._run_closing() | self._run_announcement() | self._run_probes(now_ns) | self._run_scan(now_ns)
+            self._run_closing()
+            | self._run_announcement()
+            | self._run_probes(now_ns)
+            | self._run_liveness_probes(now_ns)
+            | self._run_scan(now_ns)
         )
         return self.pending
 
@@ -164,3 +172,25 @@ class BackgroundWork:
                 if now_ns - session.heard_ns >= KEEPALIVE_NS:
                     self.probe(session)
         return bool(probing)
+
+    def request_answers(self, sessions: list[ClientSession]) -> None:
+        """Send each session a keep-alive, which its client answers if it is running."""
+        self._to_answer.update(dict.fromkeys(sessions))
+        self.pending = True
+
+    def _run_liveness_probes(self, now_ns: int) -> bool:
+        """Probe one batch of sessions. Return whether more remain.
+
+        Up to 1.2.0, the Python and Rust libraries answer only a keep-alive that they read alone. So none is added to
+        a lone one, and the gaps grow until even a client that seldom reads finds just one.
+        """
+        for _ in range(min(ANNOUNCE_SLICE, len(self._to_answer))):
+            session = self._to_answer.popitem(last=False)[0]
+            if session.first_probed_ns <= session.heard_ns:
+                session.first_probed_ns = now_ns
+            gap_ns = max(PROBE_GAP_NS, (now_ns - session.first_probed_ns) // 4)
+            alone = session.unanswered_bytes == len(frames.KEEPALIVE)
+            if not (session.ended or alone) and now_ns - session.probed_ns >= gap_ns:
+                session.probed_ns = now_ns
+                self._output.append(session, frames.KEEPALIVE)
+        return bool(self._to_answer)

@@ -160,7 +160,9 @@ class Clients:
             if not rest:
                 return
             data = rest
-        session.heard_ns = now_ns
+        session.heard_ns, session.unanswered_bytes = now_ns, 0
+        if session.owes_answer and self.sessions.term_manager is not None:
+            self.sessions.term_manager.lost_clients.answered(session)
         requests = session.decoder.feed(data)
         refused = False
         for request in requests:

@@ -49,10 +49,12 @@ class SessionOutput:
                 self.replace_stale_grants(session)
             out = session.out
             if out and not session.ended:
-                write(session, out[0] if len(out) == 1 else b"".join(out))
+                data = out[0] if len(out) == 1 else b"".join(out)
+                write(session, data)
                 if session.unreachable:
                     continue
                 session.written_ns = now_ns
+                session.unanswered_bytes += len(data)
             out.clear()
         dirty.clear()
         self.verify_grants_against = None

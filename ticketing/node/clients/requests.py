@@ -269,7 +269,7 @@ def _sample_clock(session: ClientSession, tail: bytes, read_ns: int) -> None:
     Followers need it too. After a leader change, a burst delays every repeated request, so the repeats alone
     would give each session a different error and mix up the queue.
     """
-    session.reads_denied = True
+    session.reads_denied = session.answers_probes = True
     client_us = frames.split_w(tail)[3]
     session.age_ns(client_us, client_us, read_ns)
 

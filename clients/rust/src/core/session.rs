@@ -324,7 +324,8 @@ impl Session {
         // Otherwise a session whose replacement is refused would never be used again.
         self.unanswered_attempt.take_if(|since| now >= *since + DOUBT_TIMEOUT);
         if self.open {
-            self.sample_due |= data == [frames::NEWLINE];
+            // The leader skips waiters that ignore a keep-alive. After a pause, it does not arrive alone.
+            self.sample_due |= data.starts_with(&[frames::NEWLINE]) || data.ends_with(&[frames::NEWLINE; 2]);
             self.decoder.feed(data);
             self.wake_by(now + DOUBT_TIMEOUT);
         } else {

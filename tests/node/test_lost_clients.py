@@ -1,0 +1,282 @@
+"""What lost, paused and distant clients cost a queue after a lease expires, on a whole node."""
+
+from itertools import count, pairwise
+
+import pytest
+
+from tests.node.fake_shell import OWNER, formed
+from ticketing.admin.events import describe_local
+from ticketing.admin.models import StreamEvent, parse
+from ticketing.protocol import frames
+from ticketing.protocol.fields import SHARED
+from ticketing.units import MS, SECOND
+
+KINDS = {"lock": {}, "key set": {"keys": b"j k"}, "permit": {"limit": 1}}
+
+
+class Shop:
+    def __init__(self):
+        self.cluster = formed(1)
+        self.cluster.cover_all_leases()
+        self.world, self.node = self.cluster.world, self.cluster.leader
+        self.owners = count(OWNER + 1)
+        self.granted_ns, self.tokens = {}, {}
+        self.run(1)
+
+    def run(self, seconds):
+        self.world.run(round(seconds * SECOND))
+
+    def counted(self, name):
+        return self.node.up.leadership.stats.counters[name]
+
+
+class Worker:
+    """Like the oldest libraries, it answers only a keep-alive that it reads alone."""
+
+    def __init__(self, shop, *, round_trip_ms=0, legacy=False):
+        self.shop, self.legacy = shop, legacy
+        self.frozen, self.unread = False, b""
+        self.client = client = shop.cluster.connect(shop.node)
+        self._decode = client.received
+        client.received = lambda data: shop.world.after(round_trip_ms * MS, lambda: self._arrived(data))
+        self._send_sample()
+
+    def ask(self, keys=b"k", *, limit=0, lease=1, wait=60, times=1):
+        now_us, owners = self.shop.world.now_ns // 1000, [next(self.shop.owners) for _ in range(times)]
+        requests = (
+            frames.encode_w(wait, lease, owner, keys.split(), limit, now_us, now_us) for owner in owners
+        )
+        self.client.send(b"".join(requests))
+        self.shop.run(0.002)
+        return owners[0]
+
+    def release(self, owner):
+        self.client.send(frames.encode_release(self.shop.tokens[owner], b"k"))
+        self.shop.run(0.005)
+
+    def wake(self):
+        self.frozen = False
+        self.read()
+
+    def read(self):
+        data, self.unread, seen = self.unread, b"", len(self.client.replies)
+        if data == frames.KEEPALIVE:
+            self._send_sample()
+        self._decode(data)
+        for _, token, owner, _, _ in self.client.replies[seen:]:
+            if token and owner:
+                self.shop.granted_ns[owner], self.shop.tokens[owner] = self.shop.world.now_ns, token
+
+    def _arrived(self, data):
+        self.unread += data
+        if not self.frozen:
+            self.read()
+
+    def _send_sample(self):
+        if not self.legacy:
+            now_us = self.shop.world.now_ns // 1000
+            self.client.send(frames.encode_w(0, 0, 0, (b"-",), 0, now_us, now_us))
+
+
+@pytest.fixture
+def shop():
+    return Shop()
+
+
+def frozen_worker(shop, **options):
+    worker = Worker(shop, **options)
+    worker.frozen = True
+    return worker
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(("workers", "waiters"), [(1, 9), (10, 3), (1, 2_500)])
+def test_lost_workers_cost_one_lease(shop, kind, workers, waiters):
+    for _ in range(workers):
+        frozen_worker(shop).ask(times=waiters, **KINDS[kind])
+    healthy = Worker(shop).ask(**KINDS[kind])
+    shop.run(1.6)
+    assert list(shop.tokens) == [healthy]
+    assert (shop.counted("expired"), shop.counted("skipped")) == (1, workers * waiters - 1)
+
+
+@pytest.mark.parametrize("lost_after_ms", range(0, 1000, 130))
+def test_bound_holds_whenever_the_worker_is_lost(shop, lost_after_ms):
+    lost = Worker(shop)
+    lost.ask(times=5)
+    healthy = Worker(shop).ask()
+    shop.run(lost_after_ms / 1000)
+    lost.frozen = True
+    shop.run(2)
+    assert healthy in shop.tokens
+
+
+def test_lost_readers_between_healthy_writers_cost_one_lease(shop):
+    healthy, writers = Worker(shop), []
+    for _ in range(10):
+        writers.append(healthy.ask())
+        frozen_worker(shop).ask(limit=SHARED)
+    began_ns = shop.world.now_ns
+    for owner in writers:
+        shop.world.until(lambda owner=owner: owner in shop.tokens)
+        healthy.release(owner)
+    assert SECOND < shop.world.now_ns - began_ns < 2 * SECOND
+
+
+def test_keys_behind_a_lost_key_set_are_checked_at_the_same_time(shop):
+    for keys in (b"a", b"a b", b"b c", b"c k", b"k"):
+        frozen_worker(shop).ask(keys)
+    healthy = Worker(shop).ask()
+    shop.run(1.6)
+    assert healthy in shop.tokens
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("wait", [0, 5])
+def test_key_with_only_lost_waiters_is_free_for_a_newcomer(shop, kind, wait):
+    frozen_worker(shop).ask(times=5, **KINDS[kind])
+    shop.run(2.5)
+    assert Worker(shop).ask(wait=wait, **KINDS[kind]) in shop.tokens
+
+
+def test_silent_client_keeps_its_leases_and_its_turn_on_other_keys(shop):
+    paused, healthy = frozen_worker(shop), Worker(shop)
+    holder = healthy.ask(lease=30)
+    paused.ask(b"held", lease=30)
+    paused.ask(b"expires", times=2)
+    paused.ask(lease=30)
+    healthy.ask(b"held")
+    healthy.ask()
+    shop.run(2)
+    healthy.release(holder)
+    shop.run(2)
+    assert (list(shop.tokens), shop.counted("skipped")) == ([holder], 1)
+
+
+@pytest.mark.parametrize(("pause_s", "return_s"), [(2, 0.01), (4, 1), (20, 3)])
+def test_paused_client_returns_to_its_position_without_an_error(shop, pause_s, return_s):
+    paused, healthy = frozen_worker(shop), Worker(shop)
+    healthy.ask()
+    first, passing, *others = [worker.ask(lease=30) for worker in (paused, healthy, healthy, paused, healthy)]
+    shop.run(pause_s)
+    paused.wake()
+    shop.run(return_s)
+    for owner in (passing, first, *others):
+        assert list(shop.tokens)[-1] == owner
+        healthy.release(owner)
+    assert paused.client.opcodes() == "GG"
+    assert shop.counted("skipped") == shop.counted("restored") == 1
+
+
+def test_long_queue_returns_in_order(shop):
+    Worker(shop).ask()
+    paused = frozen_worker(shop)
+    first = paused.ask(limit=SHARED, times=2_500)
+    shop.run(2)
+    paused.wake()
+    shop.run(0.1)
+    assert list(shop.tokens)[1:] == list(range(first, first + 2_500))
+
+
+@pytest.mark.parametrize("other_output", [False, True])
+def test_client_whose_event_loop_is_always_blocked_is_served(shop, other_output):
+    Worker(shop).ask()
+    blocked = frozen_worker(shop)
+    owner = blocked.ask()
+    if other_output:
+        blocked.ask(wait=0)
+    for _ in range(6 if other_output else 2):
+        shop.run(1)
+        blocked.read()
+    assert owner in shop.tokens
+
+
+@pytest.mark.parametrize(
+    ("round_trip_ms", "apart_s"), [(0, 1.02), (150, 1.02), (280, 1.02), (600, 1.5), (1000, 1.5)]
+)
+def test_distant_clients_keep_their_order_and_pace(shop, round_trip_ms, apart_s):
+    owners = [Worker(shop, round_trip_ms=each).ask() for each in [0, round_trip_ms] * 4]
+    shop.run(12)
+    assert sorted(shop.tokens, key=shop.tokens.get) == owners
+    times = [shop.granted_ns[owner] for owner in owners[::2]]
+    assert max(later - earlier for earlier, later in pairwise(times)) < (1 + apart_s) * SECOND
+
+
+def test_expiring_leases_probe_only_the_front_of_a_long_queue(shop):
+    workers = [Worker(shop) for _ in range(50)]
+    owners = [worker.ask() for worker in workers]
+    workers[-1].ask(times=10_000)
+    shop.run(5)
+    assert list(shop.tokens) == owners[:6]
+    assert shop.granted_ns[owners[5]] - shop.granted_ns[owners[0]] < 5.02 * SECOND
+    assert not any(worker.client.session.probed_ns for worker in workers[10:])
+
+
+def test_hand_overs_by_release_send_no_probe(shop):
+    workers = [Worker(shop) for _ in range(12)]
+    for worker, owner in [(worker, worker.ask()) for worker in workers]:
+        shop.run(0.1)
+        worker.release(owner)
+    assert not any(worker.client.keepalives for worker in workers)
+
+
+def test_client_that_sends_no_clock_samples_is_never_skipped(shop):
+    legacy = frozen_worker(shop, legacy=True)
+    legacy.client.send(b"".join(frames.encode_acquire(60, 1, owner, b"k") for owner in (1, 2, 3)))
+    Worker(shop).ask()
+    shop.run(2.1)
+    legacy.wake()
+    assert list(shop.tokens) == [1, 2, 3]
+
+
+def test_next_waiter_is_served_when_the_doubted_one_leaves(shop):
+    lost = frozen_worker(shop)
+    lost.ask(times=2)
+    healthy = Worker(shop).ask()
+    shop.run(1.01)
+    lost.client.close()
+    shop.run(0.01)
+    assert healthy in shop.tokens
+
+
+def test_stalled_leader_does_not_take_its_clients_for_silent(shop):
+    slow = frozen_worker(shop)
+    slow.ask(times=2)
+    shop.run(1.05)
+    shop.node.pause()
+    shop.run(1)
+    shop.node.resume()
+    shop.run(0.1)
+    assert shop.counted("skipped") == 0
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(("end", "reply"), [("timeout", "T"), ("cancel", "R"), ("close", "")])
+def test_skipped_waiter_ends_like_any_other_and_leaves_nothing(shop, kind, end, reply):
+    Worker(shop).ask(**KINDS[kind])
+    lost = frozen_worker(shop)
+    owner = lost.ask(wait=3, **KINDS[kind])
+    shop.run(2)
+    if end == "cancel":
+        lost.client.send(frames.encode_cancel(owner, b"j" if kind == "key set" else b"k"))
+    elif end == "close":
+        lost.client.close()
+    shop.run(2)
+    lost.read()
+    manager = shop.node.up.lead.lock_manager
+    assert (shop.counted("skipped"), lost.client.opcodes()) == (1, reply)
+    assert manager.keys.states == manager.keys.in_doubt == manager.liveness.checks == {}
+    assert manager._waiters.skipped == manager._waiters.skipped_on == {}
+
+
+def test_one_event_names_the_silent_client(shop):
+    lost = frozen_worker(shop)
+    lost.client.send(frames.encode_hello(b"web-2"))
+    lost.ask(times=4)
+    shop.run(3)
+    (event,) = [each for each in shop.node.up.events.read(0, 100).events if each.get("what") == "skipped"]
+    assert (
+        describe_local(parse(StreamEvent, event), "a")
+        == "k: skipped the waiters of web-2, which does not answer"
+    )
+    assert (shop.node.logged("waiters skipped"), shop.counted("not_leading")) == (1, 0)

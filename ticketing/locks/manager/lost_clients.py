@@ -1,0 +1,162 @@
+"""Keeps a lost client from costing one lease for each of its waiters. See docs/internals/scheduling.md#lost-clients.
+
+Invariants:
+
+1. After a lease on a key has expired, the key goes only to sessions that were heard from since shortly before that.
+   Sessions that do not answer keep-alives are exempt.
+2. A waiter is skipped only on such a key, and only once its session is silent.
+3. A skipped waiter stays queued and gets no reply. Its session's next input restores its exact rank.
+4. Nothing here ends a grant, so no mistake can affect safety.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from itertools import islice
+from typing import Final
+
+from ticketing.locks.manager.active_keys import ActiveKeys
+from ticketing.locks.manager.keystate import ActiveKey, Waiter
+from ticketing.locks.manager.liveness import TICK_NS, Liveness
+from ticketing.locks.manager.session import ManagerSession
+from ticketing.locks.manager.stats import LockStats
+from ticketing.locks.manager.wait_queue import WaitQueues, queue_from
+from ticketing.locks.table.record import LockRecord
+from ticketing.locks.table.table import LockTable
+from ticketing.protocol.fields import SHARED
+from ticketing.units import MS
+
+RECENT_NS: Final = 400 * MS
+"""Input from this long before an expiry counts. With the time for an answer, it must stay below guarantee 5's 1 s."""
+AHEAD_NS: Final = 800 * MS
+"""The next waiters are probed this long before an expiry. A short hold of the shortest lease never gets that far."""
+AHEAD_LEASES_MAX: Final = 1_000
+"""Bounds the work of one tick. The waiters for further leases are probed at the expiry."""
+AHEAD_WAITERS: Final = 4
+"""The waiters probed for each of those leases."""
+AHEAD_READERS: Final = 64
+"""The same if a reader is next, because readers are granted together."""
+VISITS_PER_SLICE = 10_000
+"""A slice begins no further queue once it has looked at this many waiters."""
+RESTORES_PER_SLICE = 1_024
+
+
+class LostClients:
+    """Decides which waiters must show life, skips the silent ones, and restores those that return."""
+
+    def __init__(
+        self, table: LockTable, keys: ActiveKeys, waiters: WaitQueues, liveness: Liveness, stats: LockStats
+    ) -> None:
+        self.in_doubt = keys.in_doubt
+        self._table = table
+        self._keys = keys
+        self._states = keys.states
+        self._waiters = waiters
+        self._liveness = liveness
+        self._stats = stats
+        self._unchecked: OrderedDict[ActiveKey, None] = OrderedDict()
+        """The keys whose whole queue is about to be checked."""
+        self._returning: OrderedDict[ManagerSession, None] = OrderedDict()
+        self._restores_left = RESTORES_PER_SLICE
+        self._look_ahead_ns = 0
+
+    def lease_expired(self, held: LockRecord, now_ns: int) -> None:
+        """Require a sign of life from everybody who now waits for the keys of `held`."""
+        for key in held.keys:
+            if (state := self._states.get(key)) is not None and state.first is not None:
+                self._keys.doubt(state).since_ns = now_ns - RECENT_NS
+
+    def holds_back(self, waiter: Waiter, state: ActiveKey, now_ns: int) -> bool:
+        """Return whether a waiter must answer before it is granted this key. If so, start the check."""
+        if not self._keys.doubts(state, waiter.session):
+            return False
+        self._liveness.check(waiter.session, now_ns, state)
+        self._doubt_on_all_keys(waiter, state, now_ns)
+        return True
+
+    def must_skip(self, waiter: Waiter, state: ActiveKey) -> bool:
+        """Return whether the key has waited long enough for this waiter's answer."""
+        return self._keys.doubts(state, waiter.session) and self._liveness.is_silent(waiter.session)
+
+    def skip(self, waiter: Waiter, state: ActiveKey, now_ns: int) -> None:
+        """Move a request behind all other waiters, on each of its keys."""
+        self._doubt_on_all_keys(waiter, state, now_ns)
+        if waiter.session not in self._waiters.skipped:
+            self._stats.silent_clients.append((waiter.session, state.key))
+        self._stats.counters["skipped"] += 1
+        self._waiters.skip(waiter)
+
+    def answered(self, session: ManagerSession) -> None:
+        """Handle input from a session that owes an answer, before its requests."""
+        self._liveness.end_check(session)
+        if session in self._waiters.skipped:
+            self._returning[session] = None
+            self._restore()
+
+    def next_due_ns(self) -> int:
+        """Return when to call `run_due`, provided that any request waits."""
+        if self._unchecked or self._returning:
+            return 0
+        due_ns = self._liveness.next_due_ns
+        if self._table.held.count:
+            return min(due_ns, max(self._look_ahead_ns, self._table.due_floor_ns - AHEAD_NS))
+        return due_ns
+
+    def run_due(self, now_ns: int) -> None:
+        """Run one slice of each kind of work."""
+        self._restores_left = RESTORES_PER_SLICE
+        self._restore()
+        self._liveness.run_due(now_ns)
+        visits = 0
+        while self._unchecked and visits < VISITS_PER_SLICE:
+            state = self._unchecked.popitem(last=False)[0]
+            visits += state.waiting + 1
+            self._check_queue(state, now_ns)
+        if self._waiters.count and now_ns >= max(self._look_ahead_ns, self._table.due_floor_ns - AHEAD_NS):
+            self._look_ahead_ns = now_ns + TICK_NS
+            self._probe_ahead(now_ns)
+
+    def _doubt_on_all_keys(self, waiter: Waiter, doubting: ActiveKey, now_ns: int) -> None:
+        """Have each queue of a request checked. A lost key set has blocked its other keys for the lease too."""
+        since_ns = self.in_doubt[doubting].since_ns
+        for entry in waiter.entries:
+            state = entry.state
+            assert state is not None
+            doubt = self._keys.doubt(state)
+            if doubt.since_ns < since_ns:
+                doubt.since_ns = since_ns
+                self._waiters.unblocked[state] = None
+            if doubt.checked_ns < doubt.since_ns:
+                doubt.checked_ns = now_ns
+                self._unchecked[state] = None
+
+    def _check_queue(self, state: ActiveKey, now_ns: int) -> None:
+        """Check all of a queue's sessions at once, so that ten lost clients take no longer than one."""
+        for waiter in queue_from(state.first):
+            if waiter.session.answers_probes:
+                self._liveness.check(waiter.session, now_ns)
+                if waiter.group is not None and self._keys.doubts(state, waiter.session):
+                    self._doubt_on_all_keys(waiter, state, now_ns)
+
+    def _probe_ahead(self, now_ns: int) -> None:
+        """Probe the next waiters for the leases that expire soon, so that the hand-over needs no round trip."""
+        unprobed: dict[bytes, Waiter | None] = {}
+        for held in self._table.overdue(now_ns + AHEAD_NS, AHEAD_LEASES_MAX):
+            for key in held.keys:
+                waiter = unprobed.get(key, self._states[key].first) if key in self._states else None
+                for _ in range(AHEAD_READERS if waiter and waiter.limit == SHARED else AHEAD_WAITERS):
+                    if waiter is None:
+                        break
+                    if waiter.session.answers_probes:
+                        self._liveness.to_probe.append(waiter.session)
+                    unprobed[key] = waiter = waiter.behind
+
+    def _restore(self) -> None:
+        while self._returning and self._restores_left:
+            session = next(iter(self._returning))
+            for waiter in list(islice(self._waiters.skipped.get(session, ()), self._restores_left)):
+                self._restores_left -= 1
+                self._stats.counters["restored"] += 1
+                self._waiters.restore(waiter)
+            if session not in self._waiters.skipped:
+                del self._returning[session]
