@@ -32,6 +32,8 @@ STALE_NS = 6 * S
 It steps down about a second after last hearing a majority, but those messages may have been delayed by a pause or a
 retransmission.
 """
+SKIPPED_AFTER_NS = 900 * MS
+"""The leader skips a client that is silent from 400 ms before an expiry until 500 ms after it."""
 
 MIXED = ("seat-", "pool-")
 """Prefixes of the keys that key sets share with plain locks, and of the semaphores."""
@@ -120,6 +122,7 @@ class ClientRecords:
     def __init__(self) -> None:
         self.history = History()
         self.history.stale_ns = STALE_NS
+        self.history.skipped_after_ns = SKIPPED_AFTER_NS
         self.mixed = History()
         """Calls on the keys that sets, semaphores and readers use. `check` splits them by key and by resource."""
         self._mixed_grants: list[tuple[Call, tuple[str, ...]]] = []
@@ -182,6 +185,7 @@ class ClientRecords:
         not_held_is_true(self.mixed)
         # Each key of a set and each semaphore slot must behave like a lock of its own.
         by_resource, by_queue, readers = History(), History(), []
+        by_queue.skipped_after_ns = SKIPPED_AFTER_NS
         by_queue.read_upto, by_queue.ended_sessions = self.mixed.read_upto, self.mixed.ended_sessions
         for call, resources in self._mixed_grants:
             by_resource.holds += _parts(call.hold, resources)

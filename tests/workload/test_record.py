@@ -144,6 +144,19 @@ def test_detects_reordering(one: Events) -> None:
     breaks("first come, first served", one)
 
 
+def test_another_client_may_pass_only_a_waiter_that_could_have_been_silent() -> None:
+    def passed(granted: float) -> tuple[Events, Events]:
+        one, other = Events("one"), Events("other")
+        one.holds(1, 1, granted, 102, 5)
+        one.holds(2, 1.1, 1.2, 100, 5, key="proof that the first was read")
+        other.holds(1, 1.3, 1.4, 101, 1.5)
+        one.lines.sort(key=lambda line: line.at)
+        return one, other
+
+    breaks("first come, first served", *passed(1.8))
+    seen(*passed(2)).history.check()
+
+
 def test_order_is_unknown_across_epochs(one: Events) -> None:
     one.say(1, "asked", 1, key="seat", wait=10, lease=5, epoch=0)
     one.say(4, "granted", 1, key="seat", token=101, until=_ns(8), epoch=1)

@@ -27,7 +27,9 @@ def first_come_first_served(history: Observations) -> None:
             request = hold.request
             while read[position][0] < request.sent_ns:
                 earlier = read[position][1]
-                if highest is None or earlier.token > highest.token:
+                if (highest is None or earlier.token > highest.token) and not _may_be_skipped(
+                    history, earlier
+                ):
                     highest = earlier
                 position += 1
             former = last.get(request.session)
@@ -36,6 +38,12 @@ def first_come_first_served(history: Observations) -> None:
                     raise Violation("first come, first served", f"{before!r} after {hold!r}")
             if former is None or hold.token > former.token:
                 last[request.session] = hold
+
+
+def _may_be_skipped(history: Observations, hold: Hold) -> bool:
+    """Clients see neither every expiry nor their own silence, so only the length of the wait rules a skip out."""
+    limit_ns = history.skipped_after_ns
+    return limit_ns is not None and hold.from_ns - hold.request.sent_ns >= limit_ns
 
 
 def _granted(history: Observations) -> dict[bytes, list[Hold]]:
