@@ -76,7 +76,9 @@ async def test_read_only_user_sees_token_names_and_changes_nothing(node, root, t
     assert (await session.acquire_group([b"other"], 5, 5)).what == "D"
 
     run(home, "status --check")
-    assert "only admin access" in run(home, "doctor --config .", 2)
+    findings = run(home, "doctor --config . -o json")["findings"]
+    verdicts = {each["subject"]: each["verdict"] for each in findings}
+    assert (verdicts["client ports"], verdicts["nodes"]) == ("skip", "ok")
     assert run(home, "locks show billing/1").count("[billing]") == 2
     assert run(home, "locks list -o json")["locks"][0]["token_name"] == "billing"
     ones = ("held", "waiting", "max_waiting", "sessions", "quota_refusals_total", "denied_total")

@@ -48,7 +48,7 @@ async def test_bundle_has_every_part_and_no_secret(make_cluster, tmp_path):
         return files, result["missing"]
 
     files, missing = await bundle(root / "tokens/support")
-    assert (set(missing), node_files(1, 2, 3) <= set(files)) == ({"doctor.json"}, True)
+    assert (set(missing), node_files(1, 2, 3) <= set(files)) == (set(), True)
 
     async with TicketBroker.from_config(root) as broker:
         ticket = await broker.lock("seat", lease=200).acquire()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from collections import Counter
 from pathlib import Path
 from typing import Annotated
 
@@ -11,7 +12,7 @@ import typer
 
 from ticketing.admin.client import AdminAccess, fetch_statuses
 from ticketing.cli.diagnostics import checks
-from ticketing.cli.diagnostics.checks import FAIL, OK, WARN, Finding
+from ticketing.cli.diagnostics.checks import FAIL, OK, SKIP, WARN, Finding
 from ticketing.cli.diagnostics.replicas import replicas
 from ticketing.cli.errors import ExitCode
 from ticketing.cli.options import (
@@ -29,6 +30,13 @@ from ticketing.inputs.layout import NODE_FILE
 from ticketing.inputs.problems import ConfigError
 from ticketing.units import MS
 
+_NEED_CLIENT_FILE = (
+    ("ports", "client ports"),
+    ("tokens", "client tokens and peer secrets"),
+    ("certificates", "certificate files"),
+    ("config", "node.toml files"),
+)
+
 app = new_app()
 
 
@@ -44,20 +52,27 @@ def doctor(
     Checks files, DNS, ports, certificates, tokens, clocks, versions and limits, and says whether the cluster would
     recover by itself from a power cut. Exits with 9 if a check fails.
     On a node's host, it uses the node.toml in the current directory if there is no client.toml.
+    With only an admin.toml, such as that of a read-only token, it names the checks that it skips.
     """
     found = examine(*find_target(context.flags), allow_future_domain=allow_future_domain)
     return report(found, show_all=show_all)
 
 
-def find_target(flags: ConnectionFlags) -> tuple[Access, AdminSettings | None, list[Finding], Path | None]:
-    """Return the arguments of `examine`, from `client.toml` or else from this host's `node.toml`."""
+def find_target(
+    flags: ConnectionFlags,
+) -> tuple[Access | None, AdminSettings | None, list[Finding], Path | None]:
+    """Return the arguments of `examine`, from `client.toml`, this host's `node.toml`, or else `admin.toml` alone."""
     try:
         access = find_access(flags, os.environ, Path.cwd())
-    except ConfigError:
+    except ConfigError as error:
         node = _local_node() if flags == ConnectionFlags() else None
-        if node is None:
+        if node is not None:
+            return *_access_from_node(node), [], node.file.absolute().parent
+        admin, _ = _admin(flags)
+        # An invalid client.toml or environment variable remains an error.
+        if admin is None or any(each.file.exists() if each.file else each.key for each in error.problems):
             raise
-        return *_access_from_node(node), [], node.file.absolute().parent
+        return None, admin, [], admin.file.absolute().parent
     return access, *_admin(flags), None if access.file is None else access.file.absolute().parent
 
 
@@ -72,7 +87,7 @@ def report(found: list[Finding], *, show_all: bool = False) -> Result:
 
 
 def examine(
-    access: Access,
+    access: Access | None,
     admin: AdminSettings | None,
     problems: list[Finding],
     folder: Path | None,
@@ -87,14 +102,22 @@ def examine(
         found += checks.unfinished_operations(folder)
         if nodes := _nodes(folder):
             found += checks.exports(folder, nodes[0])
-    addresses = [*access.addrs, *(address for _, address in (admin.nodes if admin else ()))]
+    addresses = [
+        *(access.addrs if access else ()),
+        *(address for _, address in (admin.nodes if admin else ())),
+    ]
     found += (names := checks.names(addresses))
-    # Each further lookup of these would fail just as slowly.
-    unknown = {finding.subject for finding in names if finding.verdict == FAIL}
-    known = tuple(address for address in access.addrs if parse_address(address).host not in unknown)
-    found += checks.client_ports(access._replace(addrs=known))
-    found += checks.certificates(nodes)
-    found += checks.secrets(nodes, access, admin)
+    if access is None:
+        detail = "skipped, because there is no client.toml"
+        hint = "run `ticketing doctor` in the cluster directory for the skipped checks"
+        found += [Finding(check, subject, SKIP, detail, hint) for check, subject in _NEED_CLIENT_FILE]
+    else:
+        # Each further lookup of these would fail just as slowly.
+        unknown = {finding.subject for finding in names if finding.verdict == FAIL}
+        known = tuple(address for address in access.addrs if parse_address(address).host not in unknown)
+        found += checks.client_ports(access._replace(addrs=known))
+        found += checks.certificates(nodes)
+        found += checks.secrets(nodes, access, admin)
     if admin is None:
         return found
     api = AdminAccess(admin.nodes, admin.token, admin.tls)
@@ -168,5 +191,6 @@ def _show(found: list[Finding], *, show_all: bool) -> Lines:
         yield Note(f"hint: {hint}")
     if answer := next((finding for finding in found if finding.check == "recovery"), None):
         yield (f"After a power cut now, {answer.detail}.")
-    counts = {verdict: sum(finding.verdict == verdict for finding in found) for verdict in (OK, WARN, FAIL)}
-    yield (f"{counts[OK]} passed, {counts[WARN]} with warnings, {counts[FAIL]} failed")
+    counts = Counter(finding.verdict for finding in found)
+    skipped = f", {counts[SKIP]} skipped" if counts[SKIP] else ""
+    yield f"{counts[OK]} passed, {counts[WARN]} with warnings, {counts[FAIL]} failed{skipped}"

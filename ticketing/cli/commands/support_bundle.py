@@ -56,11 +56,11 @@ def _collect(context: AdminContext) -> Bundle:
     try:
         access, admin, problems, folder = find_target(context.flags)
     except ConfigError as error:
-        # admin.toml is enough for the rest, as in the directory of a read-only token.
+        # admin.toml is enough for the rest.
         admin, folder = None, context.root
         bundle.missing["doctor.json"] = str(error)
     else:
-        bundle.hide([access.token])
+        bundle.hide([access.token] if access else [])
         with bundle.part("doctor.json"):
             bundle.files["doctor.json"] = report(examine(access, admin, problems, folder)).json
     with bundle.part("status.json"):

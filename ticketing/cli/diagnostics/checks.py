@@ -41,7 +41,7 @@ from ticketing.node.settings import NodeLimits
 from ticketing.server.fingerprints import loaded_secrets
 from ticketing.units import MS
 
-OK, WARN, FAIL = "ok", "warn", "fail"
+OK, WARN, FAIL, SKIP = "ok", "warn", "fail", "skip"
 
 _REPORTED_ELSEWHERE = (
     "unreachable",
