@@ -39,6 +39,8 @@ ROUTES = {
     "GET /v1/locks": (READERS, 200),
     "GET /v1/locks/{key}": (READERS, 200),
     "GET /v1/history": (READERS, 200),
+    "GET /v1/history/grants": (READERS, 200),
+    "GET /v1/history/events": (READERS, 200),
     "GET /v1/clients": (READERS, 200),
     "GET /v1/hot": (READERS, 200),
     "GET /v1/members": (READERS, 200),

@@ -35,10 +35,11 @@ sys.meta_path.insert(0, Blocked())
 
 
 def modules(requirements: list[str]) -> set[str]:
-    """The import names of requirements; they are the distributions' but for the hyphens."""
+    """The import names of requirements; they are the distributions' but for hyphens and `python-`."""
     names: set[str] = set()
     for requirement in requirements:
         name = "".join(char if char.isalnum() or char in "-_" else " " for char in requirement).split()[0]
+        name = name.removeprefix("python-")
         names.add(name.replace("-", "_"))
     return names - {"ticketing_server"}
 

@@ -5,7 +5,7 @@ from itertools import count, pairwise
 import pytest
 
 from tests.node.fake_shell import OWNER, formed
-from ticketing.admin.events import describe_local
+from ticketing.admin.events import describe
 from ticketing.admin.models import StreamEvent, parse
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
@@ -276,7 +276,6 @@ def test_one_event_names_the_silent_client(shop):
     shop.run(3)
     (event,) = [each for each in shop.node.up.events.read(0, 100).events if each.get("what") == "skipped"]
     assert (
-        describe_local(parse(StreamEvent, event), "a")
-        == "k: skipped the waiters of web-2, which does not answer"
+        describe(parse(StreamEvent, event), "a") == "k: skipped the waiters of web-2, which does not answer"
     )
     assert (shop.node.logged("waiters skipped"), shop.counted("not_leading")) == (1, 0)

@@ -1,5 +1,6 @@
 """The history on disk: its bounds, and that none of its faults reaches locks or the saved state."""
 
+import sqlite3
 import sys
 import threading
 from contextlib import closing
@@ -8,33 +9,38 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.support.raw_http import request
+from tests.support.raw_http import request, request_raw
 from tests.support.standalone import standalone
 from tests.support.waiting import until
+from ticketing.admin.client import Reply
+from ticketing.admin.health import cluster_health
+from ticketing.admin.models import mentions
+from ticketing.locks.commands import ChangeOwner
 from ticketing.locks.table.record import LockRecord
+from ticketing.locks.token_names import holder_label
 from ticketing.node.admin.history import Search
-from ticketing.node.admin.recorder import RELEASED, REVOKED, Batch, rows_of
+from ticketing.node.admin.recorder import RELEASED, REVOKED, Batch, Cause
 from ticketing.raft.types import MIB
 from ticketing.server.history import store as store_module
 from ticketing.server.history import worker
-from ticketing.server.history.store import FILE, FOLDER, HistoryStore
+from ticketing.server.history.store import DAMAGED_FILE, FILE, FOLDER, HistoryError, HistoryStore
 from ticketing.server.settings import HistorySettings
 from ticketing.units import SECOND
 
 START_MS = 1_800_000_000_000
 
 
-def write(store, first, count=1, outcome=RELEASED, key=None):
+def write(store, first, count=1, outcome=RELEASED, key=None, note=""):
     """Write grants number `first` and up, which end ten to the second, with the longest keys and names."""
-    rng, rows = Random(first), []
-    for number in range(first, first + count):
-        held = LockRecord(
-            key or rng.randbytes(64).hex().encode(), (1 << 51) + number, 0, 1, "n" * 64, 30, at(number), 0
-        )
-        rows += rows_of(held, at(number), outcome, 1)
-    store.write(
-        [Batch(str(first), at(first), str(first + count), at(first + count), rows)], at(first + count)
-    )
+    rng, end = Random(first), first + count
+    batch = Batch(str(first), at(first), str(end), at(end), reached_ms=at(end))
+    for number in range(first, end):
+        name, token = key or rng.randbytes(64).hex().encode(), (1 << 51) + number
+        held = LockRecord(name, token, 0, 1, holder_label("n" * 64, "", note), 30, at(number), 0)
+        batch.ends.append((held, 0, token + 1, ChangeOwner(name, token, wall_ms=at(number))))
+        if outcome == REVOKED:
+            batch.revocations[token] = Cause("operator", "stuck")
+    store.write([batch], at(end))
 
 
 def at(number):
@@ -70,7 +76,7 @@ def test_full_history_drops_old_releases_before_a_revocation(store):
     kept = found(store, limit=10_000)
     revoked, *released = sorted(row.last_ms for row in kept.rows)
     assert (revoked, len(released) > 2_000) == (at(0), True)
-    assert released == [at(number) for number in range(8_001) if at(number) >= kept.since_ms]
+    assert released == [at(number) for number in range(8_001) if at(number) >= kept.coverage.since_ms]
     store.close()
     assert store.path.stat().st_size <= MIB
 
@@ -89,28 +95,76 @@ def test_any_key_is_found_as_it_was_written(store, key):
         assert [row.key for row in found(store, **filters).rows] == [key]
 
 
+def test_key_is_found_in_every_block_before_and_after_its_index_is_upgraded(store, tmp_path):
+    numbers = [900_000, 20_001, 20_000, 0]
+    for number in reversed(numbers):
+        write(store, number, key=b"k")
+    store.close()
+    with closing(sqlite3.connect(store.path)) as db:
+        db.executescript("DROP INDEX by_key; CREATE INDEX by_key ON grants (key_crc)")
+    with closing(HistoryStore(tmp_path, HistorySettings())) as upgraded:
+        for _ in range(2):
+            assert [row.last_ms for row in found(upgraded, key=b"k").rows] == list(map(at, numbers))
+            upgraded.write([], at(900_001))
+    with closing(sqlite3.connect(store.path)) as db:
+        assert len(db.execute("PRAGMA index_info(by_key)").fetchall()) == 2
+
+
 def test_full_disk_pauses_the_history_and_leaves_a_gap(store, monkeypatch):
     write(store, 0)
     set_free(monkeypatch, MIB)
     write(store, 1)
-    assert "MiB free" in found(store).fault
-    assert [gap.from_ms for gap in found(store).gaps] == [at(1)]
+    assert "MiB free" in found(store).coverage.fault
+    assert [gap.from_ms for gap in found(store).coverage.gaps] == [at(1)]
     monkeypatch.undo()
     write(store, 2)
-    rows, _, (gap,), fault = found(store)
-    assert (len(rows), gap.from_ms, gap.to_ms, fault) == (2, at(1), at(2), None)
+    rows, coverage = found(store)
+    (gap,) = coverage.gaps
+    assert (len(rows), gap.from_ms, gap.to_ms, coverage.fault) == (2, at(1), at(2), None)
 
 
 @pytest.mark.parametrize("intact_bytes", [0, 8_192])
-def test_damaged_file_is_replaced(store, intact_bytes):
-    write(store, 0, 100)
+@pytest.mark.parametrize("store", [{"max_bytes": MIB, "max_age_ms": 1 << 50}], indirect=True)
+def test_damaged_file_is_set_aside_within_the_size_limit(store, intact_bytes):
+    write(store, 0, 2_000)
     store.close()
     content = store.path.read_bytes()
-    store.path.write_bytes(content[:intact_bytes].ljust(len(content), b"x"))
-    write(store, 100)
-    assert "damaged" in store.fault
-    write(store, 101)
-    assert (len(found(store).rows), found(store).since_ms, store.fault) == (1, at(101), None)
+    store.path.write_bytes(damaged := content[:intact_bytes].ljust(len(content), b"x"))
+    with pytest.raises(HistoryError, match="moved the file"):
+        found(store)
+    write(store, 2_000)
+    assert (len(found(store).rows), found(store).coverage.since_ms, store.fault) == (1, at(2_000), None)
+    aside = store.path.with_name(DAMAGED_FILE)
+    assert aside.read_bytes().endswith(damaged[100:])  # Opening the file changes a counter in its header.
+    assert [loss.event for loss in store.losses] == ["history damaged"]
+    write(store, 2_001, 2_000)
+    assert len(found(store, limit=9_999).rows) == 2_001
+    store.close()
+    assert aside.stat().st_size + store.path.stat().st_size == MIB
+    store.erase()
+    assert list(aside.parent.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [("17", ["order 17", "order-17,vip", "주문17"]), ("order 17", ["order 17"]), ("[*]", ["a [*]"])],
+)
+def test_note_matches_whole_words_on_disk_and_in_memory(store, text, expected):
+    notes = ["order 17", "order 170", "order-17,vip", "a17", "a [*]", "주문17", ""]
+    for number, note in enumerate(notes):
+        write(store, number, note=note)
+    assert sorted(row.note for row in found(store, note=text).rows) == expected
+    assert [note for note in notes if mentions(note, text)] == expected
+
+
+def test_events_come_in_pages_and_end_with_the_age_limit(store):
+    write(store, 0)
+    events = [{"number": number, "time_ms": at(number)} for number in range(1_500)]
+    store.write([], at(1_500), events)
+    newest = store.events(1 << 62)
+    assert store.events(int(newest.next)).events + newest.events == events
+    store.write([], at(1_499) + HistorySettings().max_age_ms)
+    assert store.events(1 << 62) == (events[-1:], None)
 
 
 def test_only_a_members_first_batch_changes_the_times_that_the_seal_checks(store, tmp_path):
@@ -136,6 +190,7 @@ async def test_hung_history_delays_neither_grants_nor_the_saved_state(tmp_path, 
     monkeypatch.setattr(HistoryStore, "write", lambda *_: repaired.wait())
     monkeypatch.setattr(worker, "WRITE_S", 0.001)
     monkeypatch.setattr(worker, "CLOSE_S", 0.01)
+    monkeypatch.setattr(worker, "ANSWER_S", 0.01)
     try:
         async with standalone(tmp_path, resume_ns=60 * SECOND) as server:
             await until(lambda: "too slow" in server.output.getvalue(), "the warning")
@@ -150,6 +205,7 @@ async def test_hung_history_delays_neither_grants_nor_the_saved_state(tmp_path, 
 
 @pytest.mark.parametrize("fault", ["a file in its place", "no SQLite"])
 async def test_node_serves_without_a_usable_history(tmp_path, monkeypatch, fault):
+    monkeypatch.setattr(worker, "WRITE_S", 0.01)
     if fault == "no SQLite":
         monkeypatch.setitem(sys.modules, "ticketing.server.history.database", None)
     else:
@@ -157,6 +213,29 @@ async def test_node_serves_without_a_usable_history(tmp_path, monkeypatch, fault
     async with standalone(tmp_path) as server:
         await server.hold("k")
         assert FILE in (await server.get("/v1/history"))["fault"]
+        await until(lambda: "Cannot keep the history" in server.output.getvalue(), "the warning")
+        health = cluster_health([Reply("node-1", server.admin, await server.get("/v1/status"))])
+        assert [each.level for each in health.findings if each.code == "history_failed"] == ["notice"]
+        assert b"ticketing_history_fault 1" in (await request_raw(server.admin, "GET", "/metrics"))[-1]
+
+
+async def test_history_yields_a_full_disk_only_when_a_state_file_needs_it(tmp_path, monkeypatch):
+    async with standalone(tmp_path) as server:
+        await server.get("/v1/history")
+        set_free(monkeypatch, 0)
+        await server.get("/v1/history")
+        assert (tmp_path / FOLDER / FILE).exists()
+
+        def write_unless_full(*_):
+            if any((tmp_path / FOLDER).iterdir()):
+                raise OSError("No space left on device")
+
+        monkeypatch.setattr("ticketing.server.shell.write_atomically", write_unless_full)
+        stored = threading.Event()
+        server.service.shell.store("record", b"", stored.set)
+        await until(
+            lambda: stored.is_set() and "no room for a state file" in server.output.getvalue(), "the write"
+        )
 
 
 async def test_history_makes_room_for_the_saved_state(tmp_path, monkeypatch):

@@ -122,6 +122,11 @@ class FakeCluster:
         match [unquote(part) for part in request.path.split("/")[2:]]:
             case ["status"]:
                 return self.status(node)
+            case ["events"] if request.query.get("follow") == "false":
+                elected = {"kind": "leader", "leader": {"place": self.leader}, "term": str(self.term)}
+                return {"events": [elected | {"number": 1, "time_ms": 1_796_051_045_000}]}
+            case ["events"]:
+                return node.stream()
             case _ if self.leader != node.name:
                 leader = self.nodes.get(self.leader or "")
                 named = leader and {"place": leader.name, "client": "", "admin": leader.address}
@@ -133,8 +138,6 @@ class FakeCluster:
             case ["locks", key, "revoke"]:
                 held = key in self.locks and str(self.locks[key].token) == request.body["token"]
                 return {"revoked": held and bool(self.locks.pop(key))}
-            case ["events"]:
-                return node.stream()
             case ["members"]:
                 return {"members": [], "changes": self.changes, "highest_node_id": "3"}
             case ["members", _, "replace"]:

@@ -44,7 +44,7 @@ async def test_overview_shows_health_nodes_locks_and_events() -> None:
                 "5 waiting",
             ):
                 assert top.shows(text)
-            assert top.shows("node-1 is the leader in term 4")
+            await top.until_shown("node-1 is the leader in term 4")
 
 
 async def test_failover_is_logged_and_followed() -> None:
@@ -52,9 +52,10 @@ async def test_failover_is_logged_and_followed() -> None:
         some_locks(cluster)
         async with run_dashboard(cluster) as top:
             await top.until_shown("seat/A-12")
+            await top.until(lambda: cluster.nodes["node-1"].readers)
             await cluster.kill("node-1")
             await top.until_shown("ELECTING")
-            assert top.shows("node-1 is no longer the leader")
+            await top.until_shown("node-1 is unreachable")
             assert top.shows("connection refused")
             assert top.shows("seat/A-12"), "the last list stays visible"
             cluster.elect("node-3")
@@ -79,7 +80,15 @@ async def test_replacement_progress_and_new_id_are_shown() -> None:
         cluster.admin.requests.clear()
         cluster.restart("node-2", node_id=4)
         cluster.changes = []
-        await top.until_shown("node-2 was replaced: id 2 became 4")
+        await top.until(
+            lambda: any(
+                (each.place, each.path) == ("node-2", "/v1/events") for each in cluster.admin.requests
+            )
+        )
+        cluster.nodes["node-1"].events.put_nowait(
+            {"kind": "member", "what": "voter", "place": "node-2", "node_id": "4", "time_ms": 1 << 41}
+        )
+        await top.until_shown("node-2 (id 4) is a voter")
         await top.until(lambda: not top.shows("replacing"))
         # The dashboard learned the node's new port from the leader.
         assert any(request.place == "node-2" for request in cluster.admin.requests)
@@ -98,13 +107,14 @@ async def test_growing_queue_rises_to_the_top() -> None:
 
 async def test_hanging_node_does_not_block_refreshes() -> None:
     async with FakeCluster() as cluster, run_dashboard(cluster, status_wait_s=0.05) as top:
+        await top.until(lambda: cluster.nodes["node-3"].readers)
         cluster.nodes["node-3"].responsive.clear()
         await top.until(lambda: cluster.nodes["node-3"].stalled and top.shows("no answer"))
         snapshot = top.app.state.snapshot
         await top.until(lambda: top.app.state.snapshot is not snapshot)
         assert cluster.nodes["node-3"].stalled == 1, "only one request is in flight"
         cluster.nodes["node-3"].responsive.set()
-        await top.until_shown("node-3 is reachable again")
+        await top.until_shown("3/3 nodes up")
 
 
 async def test_streamed_events_are_logged() -> None:
@@ -124,9 +134,6 @@ async def test_streamed_event_triggers_a_refresh() -> None:
         cluster.elect("node-2")
         leader.events.put_nowait({"kind": "leader", "term": "5", "leader": None})
         await top.until(lambda: top.shows("leader node-2 term 5"), refresh=False)
-        leader.events.put_nowait({"kind": "gap", "lost": 3})
-        await top.until(lambda: cluster.nodes["node-2"].readers == 1, refresh=False)
-        assert cluster.nodes["node-3"].readers == 0
 
 
 async def test_wrong_token_is_not_diagnosed_as_an_outage() -> None:

@@ -105,7 +105,7 @@ async def test_killed_leader_is_replaced(cluster: DevCluster) -> None:
         assert not top.shows(f"leader {place}")
         await asyncio.to_thread(former.start)
         # The steps of the replacement can push this line out of the panel before the next frame.
-        replaced = f"{place} was replaced: id {number} became"
+        replaced = f"{place} (id {number}) left the cluster"
         await top.until(lambda: any(replaced in event.text for event in top.app.state.log.events))
         await top.until_shown("3/3 nodes up  1 may fail")
 

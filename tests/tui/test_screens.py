@@ -9,6 +9,7 @@ import pytest
 
 from tests.tui.fake_cluster import FIRST_TOKEN, FakeCluster, Lock, contended
 from tests.tui.harness import WALL_MS, run_dashboard
+from ticketing.admin.events import EventFeed
 from ticketing.tui.reader import Reader
 from ticketing.tui.render.frame import frame
 from ticketing.tui.state import DashboardState
@@ -52,6 +53,7 @@ async def cluster():
 async def test_screen(cluster, name, size, keys):
     glyphs = ASCII if "ascii" in name else UNICODE
     async with run_dashboard(cluster, size=size, glyphs=glyphs, frozen=True) as top:
+        await top.until(lambda: top.app.state.log.events, refresh=False)
         await top.press(*keys)
         await top.until(lambda: name != "key" or top.app.state.snapshot.key, refresh=False)
         await top.settle()
@@ -69,4 +71,5 @@ async def test_plain_frame(cluster, name, width, glyphs):
             now_ns += 1_000_000_000
             cluster.counters["lock_granted"] += 40
             state.update(await reader.read(state.query))
+        state.log.add((await EventFeed(reader.client).recent(10)).events)
     assert_golden(name, frame(state, state.snapshot, width))

@@ -57,7 +57,7 @@ async def test_a_key_set_is_found_and_revoked_by_any_of_its_keys(cluster, broker
         locks(f"revoke seat/b {held.token} --reason test --yes")
         successor = await waiting
         locks("show seat/a", code=10)
-        await top.until(lambda: top.shows(str(successor.token)) and not top.shows("seat/a"))
+        await top.until(lambda: top.shows(str(successor.token)) and not top.shows("│seat/a"))
         await top.press("enter")
         await top.until_shown("key set seat/b, seat/c")
         await top.press("X", "r", "enter")

@@ -1,8 +1,9 @@
-"""Read the event streams of all nodes as one feed, and describe events for people."""
+"""Read the events of all nodes as one feed, for `events`, the dashboard and the support bundle."""
 
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing, suppress
 from time import time_ns
@@ -11,26 +12,32 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ticketing.admin import old_nodes
-from ticketing.admin.client import AdminClient, Reply, require_any
+from ticketing.admin.client import AdminClient, Reply, require_any, with_query
 from ticketing.admin.errors import AdminError
 from ticketing.admin.keys import with_token_name
-from ticketing.admin.models import StreamEvent, objects, parse
+from ticketing.admin.models import PAGE_MAX, StreamEvent, objects, parse
 from ticketing.units import MS
 
 PATH = "/v1/events?kinds=leader,gate,member,overload,lock,audit&after=0"
 RETRY_S = 1.0
+RETRY_BUSY_S = 10.0
+"""The pause after a node refuses the stream, because it has too many readers."""
+STORED_PER_SHOWN = 4
+"""One line of the feed stands for up to this many events of one node."""
 OLD_NODE_READ_S = 1.0
 """A node up to 1.1 does not mark the end of its stored events, so it is read for this long."""
 SAME_EVENT_MS = 5_000
 """Equal messages from different nodes within this time describe one event."""
 REMEMBERED_MAX = 4_096
-"""More than the events that a node stores."""
+"""More than the events that a node keeps in memory."""
 
 _AUDIT_FIRST = ("key", "token", "place", "of", "why", "reason", "who")
 _AUDIT_HIDDEN = ("command", "id", "owner", "incarnation", "domain", "message")
 """Identifiers that would crowd the line. The node's own log has them."""
 _ROLES = {"voter": "is a voter", "not_voting": "is a member without a vote", "removed": "left the cluster"}
 
+Node = tuple[str, str]
+"""A name and an admin address."""
 Entry = dict[str, Any]
 """An event of `GET /v1/events`, with the reporting `node` and an unescaped `message` added."""
 
@@ -45,32 +52,41 @@ class Recent(NamedTuple):
 class EventFeed:
     """Merges the nodes' events. One that several nodes report, such as an election, appears once."""
 
-    def __init__(self, client: AdminClient) -> None:
+    def __init__(self, client: AdminClient, nodes: Callable[[], Iterable[Node]] | None = None) -> None:
+        """`nodes` returns the nodes to read, which may change. The default is those of admin.toml."""
         self._client = client
-        self._read: dict[str, dict[object, None]] = {name: {} for name, _ in client.access.nodes}
+        self._nodes = nodes or (lambda: client.access.nodes)
+        self._read: defaultdict[str, dict[object, None]] = defaultdict(dict)
         """Each node's events so far. Numbers restart with the process, so a reconnection reads all again."""
+        self._ended: dict[str | None, None] = {}
+        """The fencing tokens whose expiry or revocation has been shown."""
         self._shown: dict[str, tuple[str, float]] = {}
         """The node and time of recent messages."""
 
-    async def recent(self) -> Recent:
-        """Return the stored events. This needs no leader, but raises `AdminError` if no node responds."""
-        replies = require_any(
-            await asyncio.gather(*(self._stored(*node) for node in self._client.access.nodes))
-        )
+    async def recent(self, wanted: int) -> Recent:
+        """Return the newest `wanted` events. This needs no leader, but raises `AdminError` if no node responds."""
+        replies = require_any(await asyncio.gather(*(self._stored(*node, wanted) for node in self._nodes())))
         found = [(reply.name, raw) for reply in replies if reply.body for raw in reply.body["events"]]
+        # The stream's own event has more fields than the copy from the grants, which has no number.
+        streamed = {raw.get("token") for _, raw in found if raw.get("number")}
+        found = [
+            (name, raw) for name, raw in found if raw.get("number") != 0 or raw.get("token") not in streamed
+        ]
         found.sort(key=lambda pair: parse(StreamEvent, pair[1]).time_ms)
-        return Recent([entry for name, raw in found if (entry := self._entry(name, raw))], replies)
+        return Recent([entry for name, raw in found if (entry := self._entry(name, raw))][-wanted:], replies)
 
     async def follow(self, replies: Iterable[Reply], emit: Callable[[Entry], None]) -> None:
         """Emit the events that follow `recent` until cancelled. Raises `AdminError` if all nodes refuse the token."""
-        errors = {reply.name: reply.error for reply in replies}
+        errors = {reply.name: None if reply.body else reply.error for reply in replies}
 
         def reached(name: str, error: AdminError | None) -> None:
-            if (error is None) != (errors[name] is None):
+            if (error is None) != (errors.get(name) is None):
                 what = "reachable" if error is None else "unreachable"
                 message = (
                     f"{name} is reachable again" if error is None else f"{name} is unreachable ({error})"
                 )
+                if error is not None and error.code == "too_many_readers":
+                    message = f"the events of {name} are missing until another reader closes ({error})"
                 emit(
                     {
                         "time_ms": time_ns() // MS,
@@ -94,17 +110,28 @@ class EventFeed:
                                 emit(entry)
                 except AdminError as error:
                     reached(name, error)
+                    if error.code == "too_many_readers":
+                        await asyncio.sleep(RETRY_BUSY_S)
                 await asyncio.sleep(RETRY_S)
 
-        tasks = [asyncio.create_task(follow_node(*node)) for node in self._client.access.nodes]
+        tasks: dict[Node, asyncio.Task[None]] = {}
         try:
-            await asyncio.gather(*tasks)
+            while True:
+                nodes = set(self._nodes())
+                for node in tasks.keys() - nodes:
+                    tasks.pop(node).cancel()
+                for node in nodes - tasks.keys():
+                    tasks[node] = asyncio.create_task(follow_node(*node))
+                failed, _ = await asyncio.wait(
+                    tasks.values(), timeout=RETRY_S, return_when=asyncio.FIRST_EXCEPTION
+                )
+                await asyncio.gather(*failed)
         finally:
-            for task in tasks:
+            for task in tasks.values():
                 task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await asyncio.gather(*tasks.values(), return_exceptions=True)
 
-    async def _stored(self, name: str, address: str) -> Reply:
+    async def _stored(self, name: str, address: str, wanted: int) -> Reply:
         try:
             try:
                 body = await self._client.call(address, "GET", f"{PATH}&follow=false")
@@ -119,7 +146,28 @@ class EventFeed:
                             events.append(raw)
         except AdminError as error:
             return Reply(name, address, None, error)
-        return Reply(name, address, {"events": events})
+        failure = None
+        try:
+            async for page in self._from_history(address, wanted):
+                events += page
+        except AdminError as error:
+            if not (old_nodes.lacks_route(error) or error.code == "history_off"):
+                failure = AdminError("no_history", str(error))
+        return Reply(name, address, {"events": events}, failure)
+
+    async def _from_history(self, address: str, wanted: int) -> AsyncGenerator[list[Entry], None]:
+        """Yield the events that a node has on disk. Nodes up to 1.2 have only expiries and revocations there."""
+        query = {"kinds": "expired,revoked", "limit": min(wanted, PAGE_MAX)}
+        body = await self._client.call(address, "GET", with_query("/v1/history", query))
+        yield [{"number": 0, "kind": "lock", **raw} for raw in reversed(objects(body.get("events")))]
+        before = None
+        for _ in range(0, wanted * STORED_PER_SHOWN, PAGE_MAX):
+            body = await self._client.call(
+                address, "GET", with_query("/v1/history/events", {"before": before})
+            )
+            yield objects(body.get("events"))
+            if not (before := body.get("next")):
+                return
 
     async def _stream(self, address: str) -> AsyncGenerator[Entry, None]:
         first = True
@@ -137,17 +185,28 @@ class EventFeed:
                 first = False
 
     def _entry(self, node: str, raw: Entry) -> Entry | None:
-        event, read = parse(StreamEvent, raw), self._read[node]
-        message = describe_local(event, node) or _describe_state(event, node)
-        # A revocation is also a `lock` event, which reads the same on every node.
-        if not message or event.event == "lock revoked" or (event.number, event.time_ms) in read:
+        event = parse(StreamEvent, raw)
+        message = describe(event, node)
+        if not message or self._is_repeat(event, node, message):
             return None
-        _remember(read, (event.number, event.time_ms), None)
+        return raw | {"time_ms": event.time_ms, "node": node, "message": message}
+
+    def _is_repeat(self, event: StreamEvent, node: str, message: str) -> bool:
+        if event.number and not _first_time(self._read[node], (event.number, event.time_ms)):
+            return True
+        if event.what in ("expired", "revoked"):
+            return not _first_time(self._ended, event.token)
         reporter, shown_ms = self._shown.get(message, ("", -SAME_EVENT_MS))
         if abs(event.time_ms - shown_ms) < SAME_EVENT_MS and (reporter != node or event.kind == "leader"):
-            return None
+            return True
         _remember(self._shown, message, (node, event.time_ms))
-        return raw | {"time_ms": event.time_ms, "node": node, "message": message}
+        return False
+
+
+def _first_time(seen: dict[Any, None], key: object) -> bool:
+    first = key not in seen
+    _remember(seen, key, None)
+    return first
 
 
 def _remember(recent: dict[Any, Any], key: object, value: object) -> None:
@@ -156,48 +215,20 @@ def _remember(recent: dict[Any, Any], key: object, value: object) -> None:
         del recent[next(iter(recent))]
 
 
-def describe_local(event: StreamEvent, node: str) -> str:
-    """Describe an event that only the stream of `node` reveals. Return "" for any other."""
-    match event.kind, event.what:
-        case "gate", "step":
-            return f"{node}: the wall clock jumped by {event.step_ms:+.0f} ms"
-        case "overload", "loop":
-            return f"{node}: the event loop stalled"
-        case "member", "change":
-            return f"replacing {event.place}: {event.stage.replace('_', ' ')}, {event.text}".removesuffix(
-                ", "
-            )
-        case "lock", "skipped":
-            client = with_token_name(event.name or "an unnamed client", event.token_name)
-            return f"{event.key}: skipped the waiters of {client}, which does not answer"
-        case "audit", _:
-            # Elsewhere `command` is an id, but here it is the route.
-            route = event.facts.get("command") if event.event.startswith("admin command") else None
-            subject = f"{event.event} {route}" if route else event.facts.get("message") or event.event
-            fields = (dict.fromkeys(_AUDIT_FIRST) | event.facts).items()
-            shown = [
-                f"{name} {value}"
-                for name, value in fields
-                if name not in _AUDIT_HIDDEN and value not in (None, "")
-            ]
-            return f"{node}: {subject} ({', '.join(shown)})".removesuffix(" ()")
-    return ""
-
-
-def _describe_state(event: StreamEvent, node: str) -> str:
-    """Describe a change that the dashboard learns from statuses and the history instead."""
+def describe(event: StreamEvent, node: str) -> str:
+    """Describe an event of `node` for people. Return "" for one that the feed leaves out."""
     match event.kind, event.what:
         case "leader", _:
             leader = event.leader.place
             return f"{leader} is the leader in term {event.term}" if leader else f"{node} knows no leader"
         case "gate", "gate" if event.gate in ("open", "closed"):
             return f"{node}: the clock check {'passes' if event.gate == 'open' else 'fails'}"
-        case "member", "redundancy" if event.redundancy is not None:
-            if event.redundancy < 0:
-                return f"{node} cannot reach a majority"
-            return f"{node}: failures tolerated {event.redundancy}"
-        case "member", role if role in _ROLES:
-            return f"{event.place} (id {event.node_id}) {_ROLES[role]}"
+        case "gate", "step":
+            return f"{node}: the wall clock jumped by {event.step_ms:+.0f} ms"
+        case "member", _:
+            return _describe_member(event, node)
+        case "overload", "loop":
+            return f"{node}: the event loop stalled"
         case "overload", "counts":
             counts = ", ".join(f"{name} {count}" for name, count in event.counts.items())
             return f"{node} refused requests ({counts})"
@@ -205,6 +236,45 @@ def _describe_state(event: StreamEvent, node: str) -> str:
             holder = with_token_name(event.name or "an unnamed client", event.token_name)
             cause = f", by {event.who}, reason: {event.why}" if event.who else ""
             return f"{event.key} {event.what}: {holder}{cause}, token {event.token}"
+        case "lock", "skipped":
+            client = with_token_name(event.name or "an unnamed client", event.token_name)
+            return f"{event.key}: skipped the waiters of {client}, which does not answer"
+        case "audit", _ if event.event != "lock revoked":  # That is also a `lock` event.
+            return _describe_audit(event, node)
         case "gap", _:
             return f"{node}: events were lost, because this reader was too slow"
     return ""
+
+
+def _describe_member(event: StreamEvent, node: str) -> str:
+    match event.what:
+        case "change":
+            return f"replacing {event.place}: {event.stage.replace('_', ' ')}, {event.text}".removesuffix(
+                ", "
+            )
+        case "redundancy" if event.redundancy is not None:
+            if event.redundancy < 0:
+                return f"{node} cannot reach a majority"
+            return f"{node}: failures tolerated {event.redundancy}"
+        case "lost":
+            return f"{node} lost contact with {event.place}"
+        case "returned":
+            return f"{node} has contact with {event.place} again"
+        case "domain" if event.recovered:
+            return f"the cluster recovered from an outage, as domain {event.domain}"
+        case "domain":
+            return f"{node} is in domain {event.domain}"
+        case role if role in _ROLES:
+            return f"{event.place} (id {event.node_id}) {_ROLES[role]}"
+    return ""
+
+
+def _describe_audit(event: StreamEvent, node: str) -> str:
+    # Elsewhere `command` is an id, but here it is the route.
+    route = event.facts.get("command") if event.event.startswith("admin command") else None
+    subject = f"{event.event} {route}" if route else event.facts.get("message") or event.event
+    fields = (dict.fromkeys(_AUDIT_FIRST) | event.facts).items()
+    shown = [
+        f"{name} {value}" for name, value in fields if name not in _AUDIT_HIDDEN and value not in (None, "")
+    ]
+    return f"{node}: {subject} ({', '.join(shown)})".removesuffix(" ()")

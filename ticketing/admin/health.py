@@ -437,6 +437,12 @@ def _process_findings(status: NodeStatus) -> Iterator[Finding]:
             " the disk, or replace the node"
         )
         yield Finding("disk_failed", message)
+    if process.history_fault:
+        message = (
+            f"{name} cannot write its history ({process.history_fault}); locks are not affected; check the free"
+            " space and the permissions of its state directory"
+        )
+        yield Finding("history_failed", message, "notice")
     if process.reload_fault:
         yield Finding(
             "reload_failed", f"{name} could not reload its files: {process.reload_fault}", "warning"

@@ -4,24 +4,37 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 import msgspec
 
-from ticketing.admin.client import AdminClient, Reply
+from ticketing.admin import old_history, old_nodes, timeline
+from ticketing.admin.client import AdminClient, Reply, with_query
+from ticketing.admin.errors import AdminError
 from ticketing.admin.keys import with_token_name
 from ticketing.admin.leader import SCAN_S
-from ticketing.admin.models import History, HistoryEvent, HistoryGap, objects, parse
+from ticketing.admin.models import Coverage, HistoryEvent, HistoryGap, objects, parse, to_int
 
 
-async def read_histories(client: AdminClient, target: str) -> list[Reply]:
+async def read_histories(client: AdminClient, query: Mapping[str, Any]) -> list[Reply]:
     """Send a search to every node. Only one that has just proved to be alive gets the time for a long search."""
 
+    async def search(address: str) -> dict[str, Any]:
+        await client.call(address, "GET", "/v1/status")
+        try:
+            return await client.call(address, "GET", with_query("/v1/history", query), timeout_s=SCAN_S)
+        except AdminError as error:
+            if old_nodes.lacks_parameter(error) and (query.get("note") or query.get("token")):
+                return await old_history.search(client, address, query)
+            raise
+
     async def read(name: str, address: str) -> Reply:
-        alive = await client.reply(name, address, "/v1/status")
-        return alive if alive.error else await client.reply(name, address, target, timeout_s=SCAN_S)
+        try:
+            return Reply(name, address, await search(address))
+        except AdminError as error:
+            return Reply(name, address, None, error)
 
     return await asyncio.gather(*(read(*node) for node in client.access.nodes))
 
@@ -34,29 +47,29 @@ def merged_history(replies: Iterable[Reply], limit: int) -> dict[str, Any] | Non
     bodies = [reply.body for reply in replies if reply.body is not None]
     if not bodies:
         return None
-    bodies.sort(key=lambda body: parse(History, body).since_ms or math.inf)
+    bodies.sort(key=lambda body: parse(Coverage, body).since_ms or math.inf)
     merged: dict[tuple[object, ...], _Merged] = {}
     for node, body in enumerate(bodies):
         newest_grant = 0
         for raw in reversed(objects(body.get("events"))):
             event = parse(HistoryEvent, raw)
-            token = int(event.token) if event.token and event.token.isdecimal() else 0
+            token = to_int(event.token) or 0
             newest_grant = max(newest_grant, token)
-            known = merged.setdefault((event.what, event.key, token), _Merged(raw, event, token, set()))
-            known.after = max(known.after, newest_grant)
+            known = merged.setdefault(event.identity, _Merged(raw, event, set()))
+            known.newest_token = max(known.newest_token, newest_grant)
             known.nodes.add(node)
             if event.who and not known.event.who:  # Nodes up to 1.1 do not record who released a grant.
                 known.raw, known.event = raw, event
     # Nodes up to 1.1 do not report their gaps, so they cannot fill another node's.
-    reporting = [parse(History, body) for body in bodies if "gaps" in body]
+    reporting = [parse(Coverage, body) for body in bodies if "gaps" in body]
     return {name: value for name, value in bodies[0].items() if name != "fault"} | {
-        "events": _without_overlaps(merged.values())[:limit],
+        "events": _newest_first(merged)[:limit],
         "gaps": msgspec.to_builtins(_common_gaps(reporting)),
         "stale": all(body.get("stale") for body in bodies),
     }
 
 
-def _common_gaps(histories: Sequence[History]) -> list[HistoryGap]:
+def _common_gaps(histories: Sequence[Coverage]) -> list[HistoryGap]:
     """Return the periods that no node has recorded in full. The first history must be the one that begins first."""
     common = list(histories[0].gaps) if histories else []
     for history in histories[1:]:
@@ -90,45 +103,47 @@ class _Merged:
 
     raw: dict[str, Any]
     event: HistoryEvent
-    token: int
     nodes: set[int]
-    after: int = 0
+    newest_token: int = 0
     """The highest fencing token that is known to have been granted by then."""
 
 
-def _without_overlaps(merged: Collection[_Merged]) -> list[dict[str, Any]]:
-    """Return the events newest first, such that each hold ends before the next that excludes it.
-
-    Fencing tokens give each key's order. The times yield to it, because they can come from different clocks.
-    """
-    ended = {(one.event.key, one.token) for one in merged if one.event.what != "granted"}
-    later_ms: dict[str, float] = {}
-    later_grants: dict[str, list[_Merged]] = {}
-    events = []
-    for one in sorted(merged, key=_position)[::-1]:
-        event = one.event
-        if event.what == "granted":
-            later = later_grants.setdefault(event.key, [])
-            if ended and (event.key, one.token) not in ended and any(_outdates(each, one) for each in later):
-                continue
-            later.append(one)
-        time_ms = later_ms[event.key] = min(event.time_ms, later_ms.get(event.key, event.time_ms))
-        changes = {"time_ms": time_ms} if time_ms < event.time_ms else {}
-        if changes and event.held_ms:
-            changes["held_ms"] = max(0, event.held_ms - (event.time_ms - time_ms))
-        events.append(one.raw | changes)
-    return sorted(events, key=lambda event: event.get("time_ms") or 0, reverse=True)
+def _newest_first(merged: Mapping[tuple[object, ...], _Merged]) -> list[dict[str, Any]]:
+    """Order and date the events. They keep the fields that only newer nodes know."""
+    outdated = _outdated_grants(merged.values())
+    events = timeline.interleaved(
+        timeline.Occurrence(one.event, one.newest_token)
+        for one in merged.values()
+        if one.event not in outdated
+    )
+    return [
+        merged[event.identity].raw
+        | {"time_ms": event.time_ms}
+        | ({} if event.held_ms is None else {"held_ms": event.held_ms})
+        for event in events
+    ]
 
 
-def _position(one: _Merged) -> tuple[int, bool, float]:
-    return one.after, one.event.what != "granted", one.event.time_ms
+def _outdated_grants(merged: Collection[_Merged]) -> set[HistoryEvent]:
+    """Return the grants that would wrongly look as if they were still held."""
+    ended = {one.event.token for one in merged if one.event.what != "granted"}
+    grants: dict[str, list[_Merged]] = {}
+    for one in merged:
+        if one.event.what == "granted":
+            grants.setdefault(one.event.key, []).append(one)
+    return {
+        one.event
+        for same_key in grants.values()
+        for one in same_key
+        if ended and one.event.token not in ended and any(_outdates(each, one) for each in same_key)
+    }
 
 
 def _outdates(later: _Merged, running: _Merged) -> bool:
     """Return whether only lagging nodes list a grant as running, and the others have not kept its end."""
     new, old = later.event, running.event
     excludes = not (new.shared and old.shared) and new.slot == old.slot
-    return excludes and later.nodes.isdisjoint(running.nodes)
+    return excludes and later.newest_token > running.newest_token and later.nodes.isdisjoint(running.nodes)
 
 
 def event_holder(event: HistoryEvent) -> str:

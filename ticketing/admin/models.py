@@ -5,6 +5,7 @@ a node may be older or newer than its caller. Every field therefore has a defaul
 `old_nodes` has the cases in which a default is not enough.
 """
 
+import re
 from typing import Annotated, Any, TypeVar, get_args, get_origin
 
 import msgspec
@@ -317,6 +318,8 @@ class ProcessStatus(Model, frozen=True):
     """Why the state directory would not allow automatic recovery, or "". Older nodes do not report it."""
     not_resumed: str | None = None
     """Why this process discarded the state that its predecessor saved."""
+    history_fault: str | None = None
+    """Why the node cannot write its history now."""
 
 
 class NodeStatus(Model, frozen=True):
@@ -529,6 +532,11 @@ class HistoryEvent(Model, frozen=True):
     why: str | None = None
     who_token_name: str | None = None
 
+    @property
+    def identity(self) -> tuple[str, str, str | None]:
+        """What is equal in every node's copy of this event."""
+        return self.what, self.key, self.token
+
 
 class HistoryGap(Model, frozen=True):
     """A period from which events may be missing."""
@@ -536,13 +544,12 @@ class HistoryGap(Model, frozen=True):
     from_ms: Number = 0
     to_ms: Number = 0
     why: str = ""
-    """`sampled` or `not_recorded`."""
+    """`sampled` if the node's queue was full, or else `not_recorded`."""
 
 
-class History(Model, frozen=True):
-    """The response of `GET /v1/history`, newest event first."""
+class Coverage(Model, frozen=True):
+    """What a response from the history may lack."""
 
-    events: tuple[HistoryEvent, ...] = ()
     since_ms: Number | None = None
     """When the responding node's history begins."""
     gaps: tuple[HistoryGap, ...] = ()
@@ -550,6 +557,43 @@ class History(Model, frozen=True):
     """The responding node is not the serving leader, so it may lack the newest events."""
     fault: str | None = None
     """Why the node cannot write its history now."""
+
+
+class History(Coverage, frozen=True):
+    """The response of `GET /v1/history`, newest event first."""
+
+    events: tuple[HistoryEvent, ...] = ()
+
+
+class Grant(Model, frozen=True):
+    """One key of one grant, from its start to its end. `HistoryEvent` describes the fields that both have."""
+
+    token: str = ""
+    key: str = ""
+    name: str | None = None
+    token_name: str | None = None
+    note: str | None = None
+    granted_ms: Number = 0
+    ended_ms: Number | None = None
+    outcome: str | None = None
+    """`released`, `expired` or `revoked`. None if no end is recorded."""
+    lease_s: Number | None = None
+    slot: Count | None = None
+    shared: bool = False
+    set_size: Count | None = None
+    who: str | None = None
+    who_token_name: str | None = None
+    why: str | None = None
+
+
+class GrantPage(Coverage, frozen=True):
+    """The response of `GET /v1/history/grants`, in the order of the fencing tokens."""
+
+    grants: tuple[Grant, ...] = ()
+    next: str | None = None
+    """The node has searched up to this fencing token. None on the last page."""
+    newest_token: str | None = None
+    """The highest fencing token in the node's history."""
 
 
 class HotKey(Model, frozen=True):
@@ -658,8 +702,10 @@ class StreamEvent(Model, frozen=True):
     token: str | None = None
     name: str | None = None
     token_name: str | None = None
-    who: str = ""
-    why: str = ""
+    who: str | None = None
+    why: str | None = None
+    domain: str = ""
+    recovered: bool = False
 
 
 class ErrorBody(Model, frozen=True):
@@ -710,6 +756,11 @@ def objects(value: object) -> list[dict[str, Any]]:
 def is_named(name: str | None, holder: str) -> bool:
     """Return whether a client's name has `holder` as whole words, so that `web-1` does not select `web-10`."""
     return not holder or f" {holder} " in f" {name or ''} "
+
+
+def mentions(note: str | None, text: str) -> bool:
+    """Return whether a note has `text` with no ASCII letter or digit beside it: `17` finds `order-17`, not `170`."""
+    return not text or bool(re.search(f"(?<![0-9A-Za-z]){re.escape(text)}(?![0-9A-Za-z])", note or ""))
 
 
 def to_int(text: str | None) -> int | None:

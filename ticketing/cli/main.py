@@ -18,6 +18,7 @@ _UNSUPPORTED_SYSTEM = (
 _DEPENDENCIES = (
     "aiohttp",
     "cryptography",
+    "dateutil",
     "msgspec",
     "prometheus_client",
     "rich",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import io
 import os
 import sys
 from pathlib import Path
@@ -31,6 +32,12 @@ def write_line(text: str = "") -> None:
         if error.errno == errno.EPIPE:
             raise OutputClosed from None
         raise CommandFailed(f"cannot write the result: {(error.strerror or str(error)).lower()}") from None
+
+
+def use_utf8() -> None:
+    """Write UTF-8 from now on, whatever the locale, because the output is a file format."""
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(encoding="utf-8")
 
 
 def write_json(value: Any) -> None:

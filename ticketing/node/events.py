@@ -16,6 +16,11 @@ KINDS = ("leader", "gate", "member", "overload", "session", "lock", "audit")
 EVENTS_MAX = 2_048
 
 
+def is_lasting(event: dict[str, Any]) -> bool:
+    """Return whether the history stores an event. The others describe the load, and can occur every second."""
+    return event["kind"] in ("leader", "gate", "member", "audit") or event.get("what") == "revoked"
+
+
 class Read(NamedTuple):
     """A reader's unseen events."""
 

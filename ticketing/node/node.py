@@ -283,7 +283,9 @@ class Node:
             self.leadership.sync(local.member, now_ns)
             self.leadership.transfer_if_unfit(local.member.raft, self._disk_faults, now_ns)
         self._disk_faults.tick(now_ns)
-        self.event_source.poll(self.clients, self.iteration.stalls, now_ns)
+        self.event_source.poll(
+            self.clients, self.iteration.stalls, now_ns, recovered=self.bootstrap.protocol.recovered
+        )
         if self.leadership.leader is not None:
             self.leadership.leader.due_ns = 0
 

@@ -151,7 +151,9 @@ class Service:
         resumed = self._load_saved(resume=resume)
         self._resuming = resumed is not None
         self.node = make_node(self.settings.node, self.shell, resumed)
-        self._history = HistoryWorker(self.node, settings.state_dir, settings.history, log)
+        self._history = HistoryWorker(
+            self.node, settings.state_dir, settings.history, log, self.shell.disk_fault
+        )
         log.on_audit = self._publish_audit
         self.shell.attach(
             self.node,
@@ -418,6 +420,7 @@ class Service:
             moved_here=self.shell.moved_here,
             recovery_obstacle=self.shell.leases.recovery_obstacle,
             not_resumed=self._not_resumed,
+            history_fault=self._history.fault,
         )
 
     def loaded(self) -> Loaded:

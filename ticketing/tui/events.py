@@ -1,15 +1,15 @@
-"""The dashboard's event logs, built from the differences between refreshes, the event stream and the history."""
+"""The dashboard's two logs: the cluster's event feed, and the history of one key."""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable
 from typing import NamedTuple
 
-from ticketing.admin.events import describe_local
+from ticketing.admin.events import Entry
 from ticketing.admin.history import event_details, event_holder
-from ticketing.admin.models import HistoryEvent, Lock, NodeStatus, StreamEvent
-from ticketing.tui.model import ClusterView, KeyView, NodeView, holder_name
+from ticketing.admin.models import HistoryEvent, Lock, StreamEvent, parse
+from ticketing.tui.model import KeyView, holder_name
 from ticketing.tui.text import Tone
 
 EVENTS_MAX = 200
@@ -29,88 +29,42 @@ class EventLog:
 
     def __init__(self) -> None:
         self.events: deque[Event] = deque(maxlen=EVENTS_MAX)
-        self._before: ClusterView | None = None
-        self._node_ids: dict[str, str | None] = {}
-        """The last known id of each node. A restarted node has none until it rejoins."""
-        self._ended: deque[str | None] = deque(maxlen=EVENTS_MAX)
-        """The fencing tokens whose end is in the log."""
 
-    def add_ended(self, ended: Sequence[HistoryEvent]) -> None:
-        """Log new expiries and revocations at their real times. A key set gets one line."""
-        events = list(self.events)
-        for event in reversed(ended):
-            if event.token not in self._ended:
-                self._ended.append(event.token)
-                events.append(history_line(event, f"{event.key} "))
-        if len(events) > len(self.events):
-            self.events = deque(sorted(events, key=lambda event: event.wall_ms), maxlen=EVENTS_MAX)
-
-    def add(self, cluster: ClusterView, wall_ms: int) -> None:
-        """Log the differences from the previous refresh."""
-        before = self._before
-        found = list(_leader_changes(before.leader if before else None, cluster.leader))
-        if before is not None:
-            old_nodes = {node.name: node for node in before.nodes}
-            for node in cluster.nodes:
-                found += _node_changes(old_nodes.pop(node.name, None), node, self._node_ids.get(node.name))
-            found += [(f"{name} left the cluster", Tone.WARN) for name in old_nodes]
-        self.events.extend(Event(wall_ms, text, tone) for text, tone in found)
-        self._before = cluster
-        self._node_ids = {
-            node.name: node.status.node_id or self._node_ids.get(node.name) for node in cluster.nodes
-        }
-
-    def add_streamed(self, event: StreamEvent, node: str) -> None:
-        """Log an event from the stream of `node`, unless the next refresh shows it anyway."""
-        if text := describe_local(event, node):
-            tone = Tone.NAME if event.kind == "audit" else Tone.WARN
-            self.events.append(Event(event.time_ms, text[:EVENT_CHARS_MAX], tone))
+    def add(self, entries: Iterable[Entry]) -> None:
+        """Log entries of the feed. A node that was unreachable can deliver old ones."""
+        new = (Event(entry["time_ms"], entry["message"][:EVENT_CHARS_MAX], _tone(entry)) for entry in entries)
+        self.events = deque(sorted((*self.events, *new), key=lambda event: event.wall_ms), maxlen=EVENTS_MAX)
 
 
-def history_line(event: HistoryEvent, subject: str = "") -> Event:
+def _tone(entry: Entry) -> Tone:
+    event = parse(StreamEvent, entry)
+    leaderless = event.kind == "leader" and not event.leader.place
+    if (
+        leaderless
+        or event.what in ("lost", "unreachable")
+        or event.gate == "closed"
+        or (event.redundancy or 0) < 0
+    ):
+        return Tone.BAD
+    if event.what in ("returned", "reachable"):
+        return Tone.GOOD
+    if (
+        event.kind in ("lock", "overload", "gap")
+        or event.what in ("step", "change", "removed")
+        or event.recovered
+    ):
+        return Tone.WARN
+    return Tone.NAME if event.kind == "audit" else Tone.PLAIN
+
+
+def history_line(event: HistoryEvent) -> Event:
     """Describe the start or the end of a grant."""
-    text = ", ".join(
-        (f"{subject}{event.what}: {event_holder(event)}", *event_details(event), f"token {event.token}")
-    )
+    text = ", ".join((f"{event.what}: {event_holder(event)}", *event_details(event), f"token {event.token}"))
     return Event(
         event.time_ms,
         text[:EVENT_CHARS_MAX],
         Tone.WARN if event.what in ("expired", "revoked") else Tone.PLAIN,
     )
-
-
-def _leader_changes(before: NodeStatus | None, after: NodeStatus) -> Iterator[tuple[str, Tone]]:
-    leads = f"{after.place} is the leader in term {after.raft.term}"
-    if before is None:
-        yield (leads, Tone.PLAIN) if after.serving else ("no leader", Tone.BAD)
-    elif before.serving != after.serving:
-        yield (leads, Tone.GOOD) if after.serving else (f"{before.place} is no longer the leader", Tone.BAD)
-    elif after.serving:
-        if (before.node_id, before.raft.term) != (after.node_id, after.raft.term):
-            yield f"{leads} (was {before.place} in term {before.raft.term})", Tone.WARN
-        if before.clock.gate != after.clock.gate:
-            yield (
-                ("clocks agree again", Tone.GOOD)
-                if after.clock.gate == "open"
-                else ("clock check fails", Tone.BAD)
-            )
-        if before.domain != after.domain:
-            yield f"new domain {after.domain} (was {before.domain})", Tone.BAD
-
-
-def _node_changes(before: NodeView | None, after: NodeView, old_id: str | None) -> Iterator[tuple[str, Tone]]:
-    if before is None:
-        yield f"{after.name} was discovered", Tone.WARN
-        return
-    if after.error and not before.error:
-        yield f"{after.name} is unreachable", Tone.BAD
-    elif before.error and not after.error and before.status_ns:
-        yield f"{after.name} is reachable again", Tone.GOOD
-    if old_id and after.status.node_id not in (None, old_id):
-        yield f"{after.name} was replaced: id {old_id} became {after.status.node_id}", Tone.WARN
-    old_role, role = before.status.role, after.status.role
-    if old_role and old_role != role and {old_role, role} & {"learner", "waiting"}:
-        yield f"{after.name} changed from {old_role} to {role}", Tone.WARN
 
 
 class KeyHistory:

@@ -140,8 +140,6 @@ class Snapshot:
     key: KeyView | None = None
     changes: tuple[Change, ...] = ()
     hot: HotList | None = None
-    ended: tuple[HistoryEvent, ...] = ()
-    """Recent expiries and revocations, newest first. Earlier snapshots may have had the same."""
     clients: ClientsView | None = None
 
 

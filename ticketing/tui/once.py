@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 
 from ticketing.admin.client import AdminAccess
+from ticketing.admin.errors import AdminError
+from ticketing.admin.events import EventFeed
+from ticketing.tui.events import EVENTS_MAX
 from ticketing.tui.model import Snapshot
 from ticketing.tui.reader import Reader
 from ticketing.tui.state import DashboardState
@@ -20,4 +23,8 @@ async def read_once(access: AdminAccess, state: DashboardState) -> Snapshot:
         if state.leader is not None:
             await asyncio.sleep(RATE_WINDOW_S)
             state.update(snapshot := await reader.read(state.query, force=True))
+        responding = [(node.name, node.reply.address) for node in snapshot.cluster.responding]
+        if responding:
+            with suppress(AdminError):
+                state.log.add((await EventFeed(reader.client, lambda: responding).recent(EVENTS_MAX)).events)
     return snapshot

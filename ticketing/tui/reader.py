@@ -109,8 +109,10 @@ class Reader:
         self._key: KeyView | None = None
         self._clients: ClientsView | None = None
         self._changes: tuple[Change, ...] = ()
-        self._expiries: tuple[str | None, object] | None = None
-        """The leader's term and its count of expiries when the history was last read."""
+
+    def nodes(self) -> list[tuple[str, str]]:
+        """Return the name and the current admin address of each node."""
+        return [(name, poll.address) for name, poll in self._polls.items()]
 
     async def aclose(self) -> None:
         """Cancel pending requests and close all connections."""
@@ -122,12 +124,11 @@ class Reader:
         """Refresh once. Failures are part of the snapshot. `force` ignores the spacing of expensive lists."""
         cluster = await self._read_statuses()
         await self._follow_members(cluster.leader)
-        self._locks, self._key, self._changes, hot, ended, self._clients = await asyncio.gather(
+        self._locks, self._key, self._changes, hot, self._clients = await asyncio.gather(
             self._read_locks(cluster, query, force),
             self._read_key(cluster, query),
             self._read_changes(cluster),
             self._read_hot(cluster, query),
-            self._read_ended(cluster),
             self._read_clients(cluster, query, force),
         )
         return Snapshot(
@@ -138,7 +139,6 @@ class Reader:
             self._key,
             self._changes,
             hot,
-            ended,
             self._clients,
         )
 
@@ -270,19 +270,8 @@ class Reader:
         except AdminError as error:
             return replace(last, error=_view_error(error))
 
-    async def _read_ended(self, cluster: ClusterView) -> tuple[HistoryEvent, ...]:
-        """Read expiries and revocations once, and later each new expiry. The event stream reports revocations."""
-        last, expiries = (
-            self._expiries,
-            (cluster.leader.raft.term, cluster.leader.counters.get("lock_expired")),
-        )
-        if last == expiries or not cluster.responding:
-            return ()
-        self._expiries = expiries
-        return await self._read_history(cluster, kinds="expired" if last else "expired,revoked") or ()
-
-    async def _read_history(self, cluster: ClusterView, **query: str) -> tuple[HistoryEvent, ...] | None:
-        target = with_query("/v1/history", {**query, "limit": HISTORY_EVENTS})
+    async def _read_history(self, cluster: ClusterView, key: str) -> tuple[HistoryEvent, ...] | None:
+        target = with_query("/v1/history", {"key": key, "limit": HISTORY_EVENTS})
         requests = (
             self.client.reply(node.name, node.reply.address, target, timeout_s=LIST_TIMEOUT_S)
             for node in cluster.responding

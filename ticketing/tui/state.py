@@ -44,8 +44,6 @@ class DashboardState:
         if self.leader is not None:
             self.leader_seen_ns = self.leader.status_ns
         self.rates.add(self.leader)
-        self.log.add(snapshot.cluster, snapshot.wall_ms)
-        self.log.add_ended(snapshot.ended)
         if snapshot.key is not None and snapshot.key.key == self.query.key:
             self.key_history.add(snapshot.key, snapshot.wall_ms)
 

@@ -3,15 +3,12 @@ from __future__ import annotations
 import io
 import json
 import unicodedata
-from datetime import UTC, datetime
 from typing import Any
 
 import pytest
 
 from tests.support.cli_in_process import RunCli
 from tests.support.fake_admin import FakeAdmin, Reply, Request, error, lock
-from ticketing.cli.cells import utc
-from ticketing.cli.commands.locks.history import parse_time
 
 TOKEN = 1883295816089600
 LIST = """\
@@ -85,6 +82,10 @@ def test_sort_order_is_sent_to_the_node(fake_admin: FakeAdmin, run_cli: RunCli) 
         (["list", "--sort", "age", "--limit", "0"], "--limit"),
         (["list", "--interval", "0"], "--interval"),
         (["list", "--holder", "a", "--sort", "hot"], "--holder"),
+        (["history", "--note", " "], "must not be empty"),
+        (["history", "--token", "x"], "whole number"),
+        (["history", "--export", "xls"], "csv, jsonl"),
+        (["history", "--export", "csv", "--limit", "5"], "takes no --limit"),
         (["history", "--since", "3"], "--since must be a time"),
         (["history", "--until", "2027-13-01"], "--until must be a time"),
         (["history", "--since", "1h", "--until", "2h"], "is after --until"),
@@ -334,19 +335,3 @@ def test_history_includes_what_the_oldest_node_missed(fake_admin: FakeAdmin, run
 def test_free_key_with_a_hidden_blocker_is_shown_as_reserved(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     fake_admin.on("GET", "/v1/locks/k", {"lock": None, "waiters": [], "waiting": 1, "next": None})
     assert run_cli("locks", "show", "k")[1].startswith("k is free, but reserved for a waiting request\n")
-
-
-@pytest.mark.parametrize(
-    ("given", "expected"),
-    [
-        ("12h", "2027-01-14 21:00:00"),
-        ("3:00", "2027-01-15 03:00:00"),
-        ("23:30", "2027-01-14 23:30:00"),
-        ("03:00+09:00", "2027-01-14 18:00:00"),
-        ("2027-01-02", "2027-01-02 00:00:00"),
-        ("2027-01-02 03:04:05 UTC", "2027-01-02 03:04:05"),
-        ("2027-01-02t03:04z", "2027-01-02 03:04:00"),
-    ],
-)
-def test_times_of_the_history(given: str, expected: str) -> None:
-    assert utc(parse_time(given, "--since", datetime(2027, 1, 15, 9, tzinfo=UTC))) == expected

@@ -10,6 +10,7 @@ from tests.cli.inspect.virtual_admin import VIEWER, VirtualAdmin
 from tests.support.waiting import until
 from ticketing.admin.client import AdminClient
 from ticketing.admin.events import EventFeed
+from ticketing.node.events import EVENTS_MAX
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
 
@@ -80,7 +81,7 @@ async def test_without_a_leader_answers_say_that_they_may_be_stale(cluster):
 
 
 async def test_sorted_lists_search_beyond_the_head_of_their_order(cluster, monkeypatch):
-    for name in ("queries.HEAD_MAX", "queries.SLICE", "scans.SLICE"):
+    for name in ("lock_search.HEAD_MAX", "lock_search.SLICE", "scans.SLICE"):
         monkeypatch.setattr(f"ticketing.node.admin.{name}", 2)
     shop, billing = cluster.client("shop"), cluster.client("billing")
     for number in range(15):
@@ -173,7 +174,7 @@ async def test_following_events_survives_the_leader_and_repeats_nothing(cluster,
     cluster.world.run(2 * SECOND)
     async with AdminClient(cluster.access) as client:
         feed = EventFeed(client)
-        following = asyncio.create_task(feed.follow((await feed.recent()).replies, seen.append))
+        following = asyncio.create_task(feed.follow((await feed.recent(50)).replies, seen.append))
         await cluster.crash(leader)
         await until(lambda: any(event.get("what") == "unreachable" for event in seen), "the outage")
         await cluster.boot(leader)
@@ -185,3 +186,51 @@ async def test_following_events_survives_the_leader_and_repeats_nothing(cluster,
         with contextlib.suppress(asyncio.CancelledError):
             await following
     assert [event["key"] for event in seen if event["kind"] == "lock"] == ["after"]
+
+
+async def test_election_and_failure_outlast_the_memory_of_every_node(cluster):
+    failed = cluster.leader
+    cluster.ask(cluster.client("job"), "forgotten", lease=1)
+    cluster.world.run(2 * SECOND)
+    await cluster.crash(failed)
+    cluster.world.run(5 * SECOND)
+    before = await cluster.cli("events --limit 0")
+    for machine in (cluster.leader, *cluster.followers):
+        for _ in range(EVENTS_MAX):
+            machine.up.events.add("session")
+    after = await cluster.cli("events --limit 0")
+    for text in (
+        f"{cluster.leader.spec.name} is the leader",
+        f"lost contact with {failed.spec.name}",
+        "forgotten expired",
+    ):
+        assert after.count(text) == before.count(text) > 0
+
+
+async def test_unknown_holder_gets_similar_names(cluster):
+    for name in ("billing web-1 7", "report db-2 9"):
+        cluster.ask(cluster.client(name), name[0])
+    assert "similar names: 'billing web-1 7'\n" in await cluster.cli("locks history --holder Biling")
+
+
+async def test_export_has_each_key_of_a_set_and_who_ended_it(cluster, monkeypatch):
+    monkeypatch.setattr("ticketing.server.history.database.PAGE_MAX", 2)
+    shop = cluster.client("shop")
+    cluster.ask(cluster.client("worker"), "pool", limit=2)
+    cluster.ask(shop, "a", "b", "c")
+    cluster.client("support").send(frames.encode_release(shop.token(), b"a"))
+    cluster.ask(shop, "last", lease=1)
+    cluster.world.run(2 * SECOND)
+
+    async def exported(options=""):
+        lines = (await cluster.cli(f"locks history --export jsonl {options}")).splitlines()
+        rows = [json.loads(line) for line in lines if line.startswith("{")]
+        return [(row["key"], row["outcome"], row["slot"], row["who"]) for row in rows]
+
+    expired = ("last", "expired", None, None)
+    assert await exported() == [
+        ("pool", None, 0, None),
+        *((key, "released", None, "support at 10.0.0.9") for key in "abc"),
+        expired,
+    ]
+    assert await exported("--kind expired") == await exported("last") == [expired]

@@ -57,7 +57,9 @@ class VirtualAdmin(VirtualCluster):
             read_only_tokens=((VIEWER, Rights("viewer")),),
         )
         # The virtual wall clock has a fixed date, so nothing may count as old.
-        history = HistoryWorker(node, state, HistorySettings(max_age_ms=1 << 50), self._log)
+        history = HistoryWorker(
+            node, state, HistorySettings(max_age_ms=1 << 50), self._log, machine.disk_fault
+        )
         server = AdminServer(
             node,
             self._log,

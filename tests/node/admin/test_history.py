@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 
-import msgspec
 import pytest
 
 from tests.node.admin.scans import finish
@@ -14,7 +13,7 @@ from ticketing.admin.history import merged_history
 from ticketing.locks.commands import ChangeOwner
 from ticketing.node.admin import activity, recorder
 from ticketing.node.admin.activity import KeyTotals
-from ticketing.node.admin.history import Search
+from ticketing.node.admin.history import Search, Stored
 from ticketing.protocol import frames
 from ticketing.server.history.database import HistoryDatabase
 from ticketing.units import MS, SECOND
@@ -53,11 +52,8 @@ def write(machine, node=None):
 def answer(machine, key=b"", **filters):
     write(machine)
     search, queries = Search(key, **filters), machine.up.history
-    return msgspec.json.decode(
-        msgspec.json.encode(
-            queries.events(search, finish(queries.running(search)), machine.database.search(search))
-        )
-    )
+    stored = Stored(machine.database.search(search), machine.database.coverage(search, 0, None))
+    return queries.events(search, finish(queries.running(search)), stored)
 
 
 def history(machine, key=b"", **filters):
@@ -242,33 +238,71 @@ def test_hot_keys_rank_by_grants_waits_and_timeouts_and_then_cool_down(cluster):
     assert hottest("grants") == []
 
 
-def test_sample_keeps_long_holds_and_expiries_and_says_when_it_was_taken(cluster, monkeypatch):
-    monkeypatch.setattr(recorder, "BURST", 10)
+def churn(machine, count):
+    """Grant and release straight in one node's table, which is much cheaper than requests."""
+    table, wall_ms = machine.up.state.table, machine.wall_ns() // MS
+    for _ in range(count):
+        (token,) = table.apply([ChangeOwner(b"hot", 0, OWNER, 9, wall_ms=wall_ms)], 0)
+        table.apply([ChangeOwner(b"hot", token, wall_ms=wall_ms)], 0)
+
+
+def test_queue_keeps_up_with_the_planning_figure_although_each_grant_needs_two_rows(cluster, monkeypatch):
+    monkeypatch.setattr(recorder, "QUEUE_MAX", 2_400)
+    node, held = cluster.followers[0].up, {}
+    for _ in range(4):
+        keys = [b"%d" % number for number in range(2_400)]
+        changes = [ChangeOwner(key, held.get(key, 0), OWNER, 9) for key in keys]
+        ends, held = len(held), dict(zip(keys, node.state.table.apply(changes, 0), strict=True))
+        cluster.world.run(SECOND)
+        (batch,) = node.history.take()
+        assert (len(batch.ends), len(set(batch.running)), batch.dropped_from_ms) == (ends, 2_400, None)
+
+
+def test_full_queue_drops_all_but_revocations_and_records_the_gap(cluster, monkeypatch):
+    monkeypatch.setattr(recorder, "QUEUE_MAX", 10)
     leader = cluster.leader
-    client = cluster.connect(leader)
-    held = {
-        key: acquire(cluster, client, key) for key in (b"nightly", *(b"%d" % number for number in range(50)))
-    }
-    acquire(cluster, client, b"expires", lease=1)
-    client.send(b"".join(frames.encode_release(token, key) for key, token in reversed(held.items())))
+    token = acquire(cluster, cluster.connect(leader), b"stuck")
+    write(leader)
     rush_ms = now_ms(cluster)
-    cluster.world.run(2 * SECOND)
-    found = answer(leader, kinds=("released", "expired"))
-    keys = {event["key"] for event in found["events"]}
-    assert (len(keys), keys > {"nightly", "expires"}) == (11, True)
+    churn(leader, 50)
+    revoke = {"command_id": "id", "who": "kim", "why": "stuck", "done": lambda _result: None}
+    leader.call(lambda: leader.up.operations.revoke(b"stuck", token, **revoke))
+    cluster.world.run(SECOND)
+    found = answer(leader, kinds=("released", "revoked"))
+    assert [event["key"] for event in found["events"]] == ["stuck"] + 10 * ["hot"]
     ((from_ms, to_ms, why),) = (gap.values() for gap in found["gaps"])
     assert (why, from_ms <= rush_ms < to_ms) == ("sampled", True)
-    assert answer(leader, since_ms=to_ms + 1)["gaps"] == []
-    assert sum(row["grants"] for row in leader.up.history.hot("grants", b"", 100, None)["keys"]) == 52
+    cluster.world.run(SECOND)
+    churn(leader, 10)
+    later = answer(leader, since_ms=to_ms + 1)
+    assert (len(later["events"]), later["gaps"]) == (20, [])
 
 
-def test_sample_of_a_hot_key_leaves_room_for_a_quiet_one(cluster, monkeypatch):
-    monkeypatch.setattr(recorder, "BURST", 3)
-    table = cluster.leader.up.state.table
-    for key in [b"hot"] * 20 + [b"quiet"]:
-        (token,) = table.apply([ChangeOwner(key, 0, OWNER, 9)], 0)
-        table.apply([ChangeOwner(key, token)], 0)
-    assert [event["key"] for event in history(cluster.leader, kinds=("released",))] == ["quiet", "hot"]
+def test_grant_without_an_end_counts_as_held_until_the_next_gap(cluster):
+    leader = cluster.leader
+    token = acquire(cluster, cluster.connect(leader), b"nightly")
+    for _ in range(8):
+        cluster.world.run(SECOND)
+        write(leader)
+    crashed_ms = now_ms(cluster)
+    leader.kill()
+    cluster.settle()
+    cluster.request(cluster.connect(cluster.leader), frames.encode_release(token, b"nightly"), b"R")
+    released_ms = now_ms(cluster)
+    leader.start().history.record()
+
+    def holders(moment_ms):
+        return [
+            int(event["token"])
+            for event in history(leader, b"nightly", since_ms=moment_ms, until_ms=moment_ms)
+        ]
+
+    for _ in ("before it rejoins", "with the gap recorded"):
+        assert (holders(crashed_ms - 4_000), holders(released_ms)) == ([token], [])
+        cluster.world.run(5 * SECOND)
+        cycle(cluster, cluster.connect(cluster.leader), b"other")
+        cluster.world.run(SECOND)
+    assert holders(released_ms + 8_000) == []
 
 
 def test_totals_stay_bounded_and_keep_the_busiest_key():

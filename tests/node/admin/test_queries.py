@@ -9,7 +9,7 @@ import pytest
 
 from tests.node.admin.scans import finish
 from tests.node.fake_shell import OWNER, START_WALL_NS, Machine, VirtualCluster, formed
-from ticketing.node.admin.queries import Selection
+from ticketing.node.admin.lock_search import Selection
 from ticketing.node.errors import CannotError
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
@@ -71,7 +71,7 @@ def test_pages_cover_each_matching_key_once() -> None:
 
 
 def test_listing_restarts_after_a_snapshot(monkeypatch) -> None:
-    monkeypatch.setattr("ticketing.node.admin.queries.SLICE", 1)
+    monkeypatch.setattr("ticketing.node.admin.lock_search.SLICE", 1)
     cluster = formed()
     hold(cluster, [b"k", b"l"])
     node = cluster.leader.up
@@ -301,12 +301,12 @@ def test_filter_can_match_holders() -> None:
     hold(cluster, [b"a"])
     reports = cluster.leader.up.reports
     for text, expected in ((b"sho", ["a"]), (b"a", ["a"]), (b"x", [])):
-        matches = reports.or_holder(lambda name, text=text: text in name)
+        matches = reports.search.or_holder(lambda name, text=text: text in name)
         assert keys_of(ordered(reports, "age", b"", 9, matches)) == expected
 
 
 def test_listing_by_holder_drops_a_key_that_is_handed_over_meanwhile(monkeypatch) -> None:
-    monkeypatch.setattr("ticketing.node.admin.queries.SLICE", 1)
+    monkeypatch.setattr("ticketing.node.admin.lock_search.SLICE", 1)
     cluster = formed()
     hold(cluster, [b"passes"], lease=1)
     hold(cluster, [b"stays"])

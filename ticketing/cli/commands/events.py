@@ -39,12 +39,14 @@ def events(
 
     async def read(client: AdminClient) -> None:
         feed = EventFeed(client)
-        recent = await feed.recent()
-        for entry in recent.events[-count:]:
+        recent = await feed.recent(count or LIMIT_MAX)
+        for entry in recent.events:
             emit(entry)
         for reply in recent.replies:
             if reply.error:
-                warn(f"the events of {reply.name} are missing: {text(reply.error)}")
+                warn(
+                    f"the {'older ' * bool(reply.body)}events of {reply.name} are missing: {text(reply.error)}"
+                )
         if follow:
             await feed.follow(recent.replies, emit)
         elif not recent.events:

@@ -28,6 +28,8 @@ from ticketing.inputs.problems import ConfigError
 from ticketing.inputs.values import token_spellings
 from ticketing.server.fingerprints import FINGERPRINT_CHARS, fingerprint
 
+EVENTS_MAX = 10_000
+
 _FINGERPRINT = re.compile(rf"\b[0-9a-f]{{{FINGERPRINT_CHARS}}}\b")
 _LIBRARIES = ("aiohttp", "cryptography", "msgspec", "textual", "typer", "uvloop")
 
@@ -91,7 +93,7 @@ class Bundle:
 
     async def _add_events(self, client: AdminClient) -> None:
         with self.part("events.json"):
-            self.files["events.json"], replies = await EventFeed(client).recent()
+            self.files["events.json"], replies = await EventFeed(client).recent(EVENTS_MAX)
             for reply in replies:
                 if reply.error is not None and reply.name not in self.missing:
                     self.missing[f"events of {reply.name}"] = str(reply.error)

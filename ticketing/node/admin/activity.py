@@ -1,4 +1,4 @@
-"""Sort the ended grants for the history and the log, and count which keys are busy.
+"""Pass the ended grants to the history and the log, and count which keys are busy.
 
 The request path only appends to a queue. Housekeeping files the queued items in bulk.
 """
@@ -11,7 +11,7 @@ from ticketing.locks.commands import ANY_RENEWAL
 from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import LockTable, Revocation
-from ticketing.node.admin.recorder import EXPIRED, RELEASED, REVOKED, TAKEN, Ended, Recorder
+from ticketing.node.admin.recorder import Cause, Ended, Recorder
 from ticketing.node.events import EventLog
 from ticketing.node.shell import Shell
 from ticketing.units import MS, SECOND
@@ -61,7 +61,7 @@ class Activity:
         """Grants count when they end."""
         self.refusals = KeyTotals()
         self.window_since_ns = self._current_since_ns = shell.elapsed_ns()
-        self._revocations: dict[int, tuple[str, str]] = {}
+        self._revocations: dict[int, Cause] = {}
         self._second_ends_ns = 0
         self._expiries = 0
 
@@ -69,7 +69,7 @@ class Activity:
         """Note the causes of ends that `collect` has yet to file."""
         for revocation in revocations:
             command = revocation.command
-            self._revocations[command.change.expect] = command.who, command.why
+            self._revocations[command.change.expect] = Cause(command.who, command.why)
 
     def collect(self, table: LockTable, now_ns: int, *, leading: bool) -> None:
         """File everything that has happened since the previous call. Only a leader keeps totals."""
@@ -104,37 +104,21 @@ class Activity:
     def _file_ends(self, ended: deque[Ended], now_ns: int) -> list[bytes]:
         """Empty the table's queue, and return the key of each end."""
         if len(ended) == ended.maxlen:
-            self.recorder.mark_sampled()
+            self.recorder.mark_dropped()
+        self.recorder.add(ended, self._revocations)
         # Plain releases take one pass. Anything else makes `keys` shorter.
-        keys = [
-            held.key
-            for held, _, _, change in ended
-            if change.renewal == ANY_RENEWAL and not change.by and held.plain
-        ]
-        if self._revocations or len(keys) < len(ended):
-            keys = [key for end in ended for key in end[0].keys]
-            self._file_by_outcome(ended, now_ns)
-        else:
-            self.recorder.add(RELEASED, ended)
+        keys = [held.key for held, _, _, change in ended if change.renewal == ANY_RENEWAL and held.plain]
+        if len(keys) < len(ended):
+            keys = []
+            for held, _, _, change in ended:
+                keys += held.keys
+                if change.renewal != ANY_RENEWAL and held.token not in self._revocations:
+                    self._report_expiry(
+                        held, held.keys[0], change.wall_ms or self._shell.wall_ns() // MS, now_ns
+                    )
         ended.clear()
         self._revocations.clear()
         return keys
-
-    def _file_by_outcome(self, ended: deque[Ended], now_ns: int) -> None:
-        ends: dict[int, list[Ended]] = {RELEASED: [], EXPIRED: [], REVOKED: [], TAKEN: []}
-        for end in ended:
-            held, _, _, change = end
-            if held.token in self._revocations:
-                ends[REVOKED].append(end)
-            elif change.renewal != ANY_RENEWAL:
-                ends[EXPIRED].append(end)
-                self._report_expiry(held, held.keys[0], change.wall_ms or self._shell.wall_ns() // MS, now_ns)
-            else:
-                ends[TAKEN if change.by else RELEASED].append(end)
-        for outcome, found in ends.items():
-            self.recorder.add(
-                outcome, found, lambda end: self._revocations.get(end[0].token, (end[3].by, ""))
-            )
 
     def _report_expiry(self, held: LockRecord, key: bytes, ended_ms: int, now_ns: int) -> None:
         if not self._expiries:

@@ -6,6 +6,7 @@ A grant outlives its session, so only the client's name and its token's name tie
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import closing
 from heapq import merge
 from itertools import islice
 from typing import Any
@@ -16,7 +17,7 @@ from ticketing.admin.models import CLIENTS_MAX, Client, is_named
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.token_names import split_label
 from ticketing.node.admin.preconditions import require_leader, require_same_term
-from ticketing.node.admin.scans import SLICE, Scan, visit_grants
+from ticketing.node.admin.scans import SLICE, Scan, grant_slices
 from ticketing.node.admin.status import as_json
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.session import ClientSession
@@ -66,7 +67,10 @@ def list_clients(
             if not session.ended:
                 totals.add_session(session, manager.waiting_of(session))
         yield
-    yield from visit_grants(local, totals.add_grants)
+    with closing(grant_slices(local)) as slices:
+        for records in slices:
+            totals.add_grants(records)
+            yield
     require_same_term(local, leadership, manager)
     rows, runs = iter(totals.rows.values()), []
     while run := sorted(islice(rows, SLICE), key=_rank):

@@ -69,7 +69,7 @@ class EventSource:
         self._clock = clock
         self._leadership = leadership
         self._status = status
-        self._peer_log = PeerLog(shell)
+        self._peer_log = PeerLog(shell, events)
         self._poll_ns = self._totals_ns = 0
         self._seen: dict[str, object] = {"stalls": 0, "sessions": (0, 0)}
         self._members: dict[tuple[str, str], str] = {}
@@ -78,8 +78,8 @@ class EventSource:
         self.leader_changes = 0
         self.gate_closings = 0
 
-    def poll(self, clients: Clients, stalls: int, now_ns: int) -> None:
-        """Emit events for whatever has changed, if a poll is due."""
+    def poll(self, clients: Clients, stalls: int, now_ns: int, *, recovered: bool) -> None:
+        """Emit events for whatever has changed, if a poll is due. `recovered` says how the domain formed."""
         if now_ns < self._poll_ns:
             return
         self._poll_ns = now_ns + POLL_NS
@@ -88,6 +88,8 @@ class EventSource:
         self._poll_silent_clients()
         self._peer_log.poll(self._local.settings.names, self._peers.reachable())
         if self._local.member is not None:
+            if self._changed("domain", domain := self._local.member.state.domain.label):
+                self._events.add("member", what="domain", domain=domain, recovered=recovered)
             self._poll_members(self._local.member.raft)
             self._poll_replacements(now_ns)
         if now_ns >= self._totals_ns:

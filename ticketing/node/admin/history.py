@@ -4,18 +4,21 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import closing
 from dataclasses import dataclass
 from heapq import nlargest
 from itertools import islice
 from typing import Any, NamedTuple
 
-from ticketing.admin import models
+import msgspec
+
+from ticketing.admin import models, timeline
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.token_names import split_label
 from ticketing.node.admin.activity import Activity
 from ticketing.node.admin.preconditions import require_leader, require_member
-from ticketing.node.admin.recorder import HELD, KIND_OF, Batch, GrantRow, rows_of
-from ticketing.node.admin.scans import Scan, visit_grants
+from ticketing.node.admin.recorder import HELD, KIND_OF, Batch, GrantRow, newest_grants, rows_of
+from ticketing.node.admin.scans import Scan, grant_slices
 from ticketing.node.admin.status import as_json
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.shell import Shell
@@ -35,15 +38,37 @@ class Search(NamedTuple):
     since_ms: int = 0
     until_ms: int = TIME_LIMIT_MS
     limit: int = 100
+    note: str = ""
+    token: int = 0
+
+    def running_among(self, records: Iterable[LockRecord]) -> Iterator[tuple[LockRecord, bytes]]:
+        """Yield each selected key of these running grants. With `key`, they must all be grants of that key."""
+        holder, note = self.holder, self.note
+        return (
+            (held, key)
+            for held in records
+            if held.granted_wall_ms <= self.until_ms
+            and self.token in (0, held.token)
+            and (not holder or (holder in held.label and models.is_named(held.name, holder)))
+            and (not note or (note in held.label and models.mentions(held.note, note)))
+            for key in ((self.key,) if self.key else held.keys)
+            if key.startswith(self.prefix)
+        )
 
 
 class Stored(NamedTuple):
     """What the disk has for a search. `rows` may have more than it selects."""
 
     rows: list[GrantRow]
-    since_ms: int | None
-    gaps: tuple[models.HistoryGap, ...]
-    fault: str | None = None
+    coverage: models.Coverage
+
+
+class StoredEvents(NamedTuple):
+    """A page of the node's lasting events, oldest first."""
+
+    events: list[dict[str, Any]]
+    next: str | None = None
+    """Where the next older page begins."""
 
 
 @dataclass(eq=False)
@@ -60,6 +85,11 @@ class HistoryQueries:
         """The number of grants that are held now."""
         return 0 if self._local.member is None else self._local.member.state.table.held.count
 
+    @property
+    def stale(self) -> bool:
+        """Whether this node may lack the newest events, because it is not the serving leader."""
+        return self._leadership.serving is None
+
     def record(self) -> None:
         """Enable recording. Call this before the node starts, and then `take` about once a second."""
         self._activity.recorder.enabled = True
@@ -70,58 +100,41 @@ class HistoryQueries:
         if member is not None:
             table = member.state.table
             activity.collect(table, self._shell.elapsed_ns(), leading=self._leadership.leader is not None)
-            activity.recorder.finish(table, current=member.raft.leader is not None)
+            activity.recorder.finish(table, current=member.raft.leader is not None, serving=not self.stale)
         return activity.recorder.take()
 
     def running(self, search: Search) -> Scan[list[GrantRow]]:
-        """Find the newest grants that are held now. The disk may have only a sample of them."""
+        """Find the newest grants that are held now. The disk lacks those that began in a gap."""
         member, now_ms = self._local.member, self._shell.wall_ns() // MS
         if member is None or member.raft.leader is None or "granted" not in search.kinds:
             return []
-        key, prefix, holder, _, _, until_ms, limit = search
-        index = member.state.table.held
+        if search.since_ms > now_ms or not self._activity.recorder.enabled:
+            return []
+        table, key, limit = member.state.table, search.key, search.limit
         found: deque[tuple[LockRecord, bytes]] = deque(maxlen=limit)
-
-        def passing(records: Iterable[LockRecord]) -> Iterator[tuple[LockRecord, bytes]]:
-            return (
-                (held, each)
-                for held in records
-                if held.granted_wall_ms <= until_ms
-                and (not holder or (holder in held.label and models.is_named(held.name, holder)))
-                for each in ((key,) if key else held.keys)
-                if each.startswith(prefix)
-            )
-
-        if key in index.semaphores:
-            found += islice(passing(reversed(index.semaphores[key].permits.values())), limit)
+        if semaphore := table.held.semaphores.get(key):
+            found += islice(search.running_among(reversed(semaphore.permits.values())), limit)
         elif key:
-            found += passing([index[key]] if key in index else [])
-        elif prefix or holder or until_ms < now_ms:
-            yield from visit_grants(self._local, lambda records: found.extend(passing(records)))
+            found += search.running_among([table.held[key]] if key in table.held else [])
+        elif search.prefix or search.holder or search.note or search.token or search.until_ms < now_ms:
+            with closing(grant_slices(self._local)) as slices:
+                for records in slices:
+                    found += search.running_among(records)
+                    yield
         else:
-            found += islice(passing(_newest_first(index.tokens)), limit)
+            found += islice(search.running_among(newest_grants(table)), limit)
         return [row for held, each in found for row in rows_of(held, now_ms, only=each)]
 
     def events(self, search: Search, running: list[GrantRow], stored: Stored) -> dict[str, Any]:
         """Return the response to a search."""
-        items: dict[tuple[int, ...], GrantRow] = {}
-        # Fencing tokens give the order, because wall clocks can step back. An end precedes the next grant.
-        for row in (*running, *stored.rows):
-            if row.last_ms < search.since_ms or row.granted_ms > search.until_ms:
-                continue
-            if "granted" in search.kinds:
-                items[row.token, 1, row.part] = row._replace(
-                    outcome=HELD, last_ms=row.granted_ms, who="", why=""
-                )
-            if (
-                row.outcome != HELD
-                and KIND_OF[row.outcome] in search.kinds
-                and row.last_ms <= search.until_ms
-            ):
-                items[row.token + row.grants_later, 0, row.last_ms, row.token, row.part] = row
-        events = tuple(_render_all(items[order] for order in nlargest(search.limit, items)))
-        stale = self._leadership.serving is None
-        return as_json(models.History(events, stored.since_ms, stored.gaps, stale, stored.fault))
+        rows = {(row.token, row.part): row for row in (*running, *stored.rows)}
+        events = timeline.newest_first(
+            each
+            for row in rows.values()
+            for each in _occurrences(row)
+            if each.event.what in search.kinds and each.event.time_ms <= search.until_ms
+        )
+        return as_json({"events": events[: search.limit]}) | as_json(stored.coverage) | {"stale": self.stale}
 
     def hot(
         self, order: str, prefix: bytes, limit: int, matches: Callable[[bytes], object] | None
@@ -155,33 +168,31 @@ class HistoryQueries:
         return as_json(models.HotKeys(rows, round((now_ns - activity.window_since_ns) / SECOND, 1)))
 
 
-def _newest_first(end: LockRecord) -> Iterator[LockRecord]:
-    held = end.older
-    while held is not end:
-        yield held
-        held = held.older
-
-
-def _render_all(newest: Iterable[GrantRow]) -> Iterator[models.HistoryEvent]:
-    """Date no event after a later one of its key. Leaders' clocks differ, and that must not look like an overlap."""
-    later_ms: dict[str, int] = {}
-    for row in newest:
-        time_ms = later_ms[row.key] = min(row.last_ms, later_ms.get(row.key, row.last_ms))
+def _occurrences(row: GrantRow) -> Iterator[timeline.Occurrence]:
+    """Yield a grant's start, and its end if that is known."""
+    start = models.HistoryEvent(
+        time_ms=row.granted_ms,
+        what="granted",
+        key=row.key,
+        token=str(row.token),
+        name=row.name,
+        note=row.note or None,
+        token_name=row.token_name or None,
+        lease_s=row.lease,
+        slot=None if row.shared else row.slot,
+        shared=bool(row.shared),
+        set_size=row.set_size,
+    )
+    yield timeline.Occurrence(start, newest_token=row.token)
+    if row.outcome != HELD:
         who, _, who_token_name = split_label(row.who)
-        yield models.HistoryEvent(
-            time_ms=time_ms,
+        end = msgspec.structs.replace(
+            start,
+            time_ms=row.last_ms,
             what=KIND_OF[row.outcome],
-            key=row.key,
-            token=str(row.token),
-            name=row.name,
-            note=row.note or None,
-            token_name=row.token_name or None,
-            held_ms=None if row.outcome == HELD else max(0, time_ms - row.granted_ms),
-            lease_s=row.lease,
-            slot=None if row.shared else row.slot,
-            shared=bool(row.shared),
-            set_size=row.set_size,
+            held_ms=row.last_ms - row.granted_ms,
             who=who or None,
             who_token_name=who_token_name or None,
             why=row.why or None,
         )
+        yield timeline.Occurrence(end, newest_token=row.token + row.grants_later - 1)

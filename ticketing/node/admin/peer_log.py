@@ -1,10 +1,11 @@
-"""Log once when a peer is lost and once when it returns."""
+"""Report once when a peer is lost and once when it returns."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
 
+from ticketing.node.events import EventLog
 from ticketing.node.peers.handshake import LinkPeer
 from ticketing.node.shell import Shell
 
@@ -15,7 +16,8 @@ LOST_AFTER_POLLS = 3
 class PeerLog:
     """Tracks the reachability of each configured node."""
 
-    def __init__(self, shell: Shell) -> None:
+    def __init__(self, shell: Shell, events: EventLog) -> None:
+        self._events = events
         self._shell = shell
         self._last_seen: dict[str, set[int]] = {}
         self._absent_polls: Counter[str] = Counter()
@@ -35,6 +37,8 @@ class PeerLog:
             if not was_lost and (restarted or self._absent_polls[name] == LOST_AFTER_POLLS):
                 message = f"Lost contact with {name}. Run `ticketing status` to check the cluster."
                 self._shell.log("warning", "peer lost", message=message, peer=name)
+                self._events.add("member", what="lost", place=name)
             if restarted or (was_lost and now):
                 message = f"{name} is reachable again."
                 self._shell.log("info", "peer returned", message=message, peer=name, restarted=restarted)
+                self._events.add("member", what="returned", place=name)

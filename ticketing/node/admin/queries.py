@@ -1,27 +1,24 @@
 """Read-only admin requests: locks, queues, members and statistics. See docs/reference/admin-api.md.
 
-Every member knows the holders, but only the leader knows the queues. No query sorts or scans the table in one step.
+Every member knows the holders, but only the leader knows the queues. `lock_search` chooses the locks of a
+listing, and this module describes them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import closing
 from dataclasses import dataclass
 from itertools import islice
-from operator import attrgetter
 from typing import Any
 
 import msgspec
 
 from ticketing.admin import models
-from ticketing.admin.models import is_named
 from ticketing.locks.table.record import LockRecord
-from ticketing.locks.table.table import LockTable
 from ticketing.node.admin.client_list import REMOTES_MAX, list_clients
 from ticketing.node.admin.event_source import EventSource
-from ticketing.node.admin.preconditions import require_leader, require_member, require_same_term
-from ticketing.node.admin.scans import SLICE, Scan, visit_grants
+from ticketing.node.admin.lock_search import LockSearch, Page, Selection, any_grant
+from ticketing.node.admin.preconditions import require_leader, require_member
+from ticketing.node.admin.scans import Scan
 from ticketing.node.admin.status import Statistics, StatusReporter, as_json, describe_nodes, describe_resize
 from ticketing.node.clients import Clients
 from ticketing.node.leader.transitions import Leadership
@@ -36,57 +33,6 @@ from ticketing.raft.core import Raft
 from ticketing.raft.types import Member
 from ticketing.units import MS, SECOND
 
-ORDERS = ("age", "lease_left", "queue")
-HEAD_MAX = 2_000
-"""An ordered query first examines this many locks. Only one with a filter goes on to scan the rest."""
-HOLDERS_MAX = 64
-"""A filter examines only this many holders of a semaphore."""
-
-KeyFilter = Callable[[bytes], object] | None
-_Row = tuple[bytes, LockRecord | None]
-
-
-@dataclass(frozen=True)
-class Selection:
-    """Which locks a listing shows."""
-
-    prefix: bytes = b""
-    matches: KeyFilter = None
-    holder: str = ""
-    """Whole words of the holder's name."""
-    grouped: bool = False
-    """Each key set, semaphore and shared lock has one row."""
-
-    @property
-    def filtered(self) -> bool:
-        """Whether some locks are excluded."""
-        return bool(self.prefix or self.matches or self.holder)
-
-    def has(self, key: bytes, held: LockRecord | None) -> bool:
-        """Return whether a key and its grant pass the filters."""
-        return (
-            key.startswith(self.prefix)
-            and (
-                not self.holder
-                or (held is not None and self.holder in held.label and is_named(held.name, self.holder))
-            )
-            and (self.matches is None or bool(self.matches(key)))
-        )
-
-    def first(self, rows: Iterable[_Row], limit: int) -> list[_Row]:
-        """Return the first `limit` rows that pass."""
-        found: list[_Row] = []
-        groups: set[bytes] = set()
-        for key, held in rows:
-            group = held.keys[0] if self.grouped and held is not None else key
-            if group not in groups and self.has(key, held):
-                found.append((key, held))
-                if len(found) == limit:
-                    break
-                if self.grouped:
-                    groups.add(group)
-        return found
-
 
 @dataclass(eq=False)
 class Queries:
@@ -100,106 +46,31 @@ class Queries:
     _status: StatusReporter
     _event_source: EventSource
 
+    def __post_init__(self) -> None:
+        self.search = LockSearch(self._local, self._leadership)
+
     def keys(self, wanted: Selection, after: bytes, limit: int) -> Scan[dict[str, Any]]:
-        """List a page in key order. The search starts over if a snapshot replaces the table."""
-        while True:
-            table = require_member(self._local).state.table
-            with closing(table.page(after, wanted.prefix, limit, _key_filter(table, wanted, after))) as page:
-                while require_member(self._local).state.table is table:
-                    if page.step(SLICE):
-                        # A key may have passed to another holder since its slice.
-                        rows: list[_Row] = [
-                            row for row in zip(page.keys, page.result, strict=True) if wanted.has(*row)
-                        ]
-                        return self._lock_page(rows, page.last_key, more=page.last_key is not None)
-                    yield
-
-    def or_holder(self, matches: Callable[[bytes], object]) -> Callable[[bytes], object]:
-        """Widen a filter, so that a key also passes if the name of a holder does."""
-
-        def matches_either(key: bytes) -> object:
-            index = require_member(self._local).state.table.held
-            semaphore = index.semaphores.get(key)
-            holders = (
-                [index.get(key)] if semaphore is None else islice(semaphore.permits.values(), HOLDERS_MAX)
-            )
-            return matches(key) or any(held is not None and matches(held.name.encode()) for held in holders)
-
-        return matches_either
+        """List the page of locks that follows a key."""
+        return self._lock_page((yield from self.search.by_key(wanted, after, limit)))
 
     def first(self, order: str, wanted: Selection, limit: int) -> Scan[dict[str, Any]]:
-        """List the first page in one of `ORDERS`. The order `queue` needs the leader."""
-        assert order in ORDERS, order
-        if order == "queue":
-            return (yield from self._longest_queues(wanted, limit))
-        table = require_member(self._local).state.table
-        count = HEAD_MAX if wanted.filtered or (wanted.grouped and table.held.groups) else limit + 1
-        head = table.oldest(count) if order == "age" else table.least_left(count)
-        found = wanted.first(self._rows(head, wanted), limit + 1)
-        if len(found) > limit or len(head) == table.held.count:
-            return self._lock_page(found[:limit], None, more=len(found) > limit)
-        if not wanted.filtered:
-            return self._lock_page(found, None, more=None)
-        best: list[LockRecord] = []
-
-        def visit(records: list[LockRecord]) -> bool:
-            if passing := [held for held in records for key in held.keys if wanted.has(key, held)]:
-                ranked = sorted(
-                    dict.fromkeys(best + passing), key=attrgetter("token" if order == "age" else "due_ns")
-                )
-                found[:] = wanted.first(self._rows(ranked, wanted), limit + 1)
-                best[:] = (held for _, held in found if held is not None)
-            return order == "age" and len(found) > limit
-
-        yield from visit_grants(self._local, visit)
-        still_held: list[_Row] = [
-            (key, held) for key, held in found if held and table.held.find(key, held.token)
-        ]
-        return self._lock_page(still_held[:limit], None, more=len(found) > limit)
-
-    def _rows(self, records: list[LockRecord], wanted: Selection) -> Iterable[_Row]:
-        return (
-            (key, held)
-            for held in records
-            for key in (self._busiest_first(held) if wanted.grouped else held.keys)
+        """List the first page by `age`, `lease_left` or `queue`. The last of these needs the leader."""
+        scan = (
+            self.search.by_queue(wanted, limit)
+            if order == "queue"
+            else self.search.by_time(order, wanted, limit)
         )
-
-    def _longest_queues(self, wanted: Selection, limit: int) -> Scan[dict[str, Any]]:
-        manager = require_leader(self._local, self._leadership).lock_manager
-        table = require_member(self._local).state.table
-        if wanted.filtered:
-            states = list(manager.keys.states.values())
-            longest: list[tuple[int, bytes]] = []
-            for start in range(0, len(states), SLICE):
-                longest += (
-                    (-state.waiting, state.key)
-                    for state in states[start : start + SLICE]
-                    if state.first and wanted.has(state.key, _any_grant(table, state.key, wanted.holder))
-                )
-                longest = sorted(longest)[: limit + 1]
-                yield
-                require_same_term(self._local, self._leadership, manager)
-            keys = [key for _, key in longest]
-        else:
-            keys = [queue.key for queue in manager.longest_queues(limit + 1)]
-        rows = [(key, _any_grant(table, key, wanted.holder)) for key in keys[:limit]]
-        return self._lock_page([row for row in rows if wanted.has(*row)], None, more=len(keys) > limit)
+        return self._lock_page((yield from scan))
 
     def clients(self, holder: str, limit: int) -> Scan[dict[str, Any]]:
         """List the clients that are connected or hold locks, busiest first. This needs the leader."""
         return list_clients(self._local, self._leadership, list(self._clients.sessions.ready), holder, limit)
 
-    def _busiest_first(self, held: LockRecord) -> Sequence[bytes]:
-        keys, leader = held.keys, self._leadership.serving
-        if leader is None or len(keys) == 1:
-            return keys
-        return sorted(keys, key=leader.lock_manager.waiting_for, reverse=True)
-
     def key(self, key: bytes, after: tuple[int, int] | None, limit: int) -> dict[str, Any]:
         """Return a key's holder, or up to `limit` of a semaphore's permits, and a page of its queue."""
         manager, now_ns = require_leader(self._local, self._leadership).lock_manager, self._shell.elapsed_ns()
         table = require_member(self._local).state.table
-        held, lock, semaphore = _any_grant(table, key), None, table.held.semaphores.get(key)
+        held, lock, semaphore = any_grant(table, key), None, table.held.semaphores.get(key)
         records = () if semaphore is None else islice(semaphore.permits.values(), limit)
         permits = tuple(self._lock(key, record, {}) for record in records)
         if held is not None:
@@ -233,13 +104,20 @@ class Queries:
         blocking = None if leader is None else leader.lock_manager.blocked_by(key)
         return None if blocking is None else blocking.decode()
 
-    def _lock_page(self, rows: list[_Row], last_key: bytes | None, *, more: bool | None) -> dict[str, Any]:
+    def _lock_page(self, page: Page) -> dict[str, Any]:
+        stale = self._leadership.serving is None
         # The table stores client names, not connections. One pass over 20,000 sessions takes about 1 ms.
-        names = {held.name for _, held in rows if held is not None and held.name}
-        remotes = {} if self._leadership.serving is None else self._clients.sessions.remotes_by_name(names)
-        locks = tuple(self._lock(key, held, remotes) for key, held in rows)
-        after = None if last_key is None else last_key.decode()
-        return as_json(models.LockPage(locks, after, self._leadership.serving is None, more))
+        names = {held.name for _, held in page.rows if held is not None and held.name}
+        remotes = {} if stale else self._clients.sessions.remotes_by_name(names)
+        return as_json(
+            models.LockPage(
+                locks=tuple(self._lock(key, held, remotes) for key, held in page.rows),
+                next=None if page.last_key is None else page.last_key.decode(),
+                stale=stale,
+                # Released dashboards take null as the sign to search by key instead.
+                more=None if page.head_only else page.more,
+            )
+        )
 
     def _lock(self, key: bytes, held: LockRecord | None, remotes: dict[str, str]) -> models.Lock:
         leader, now_ns = self._leadership.serving, self._shell.elapsed_ns()
@@ -345,37 +223,6 @@ class Queries:
     def clock(self) -> dict[str, Any]:
         """Return this node's view of all clocks."""
         return as_json(self._status.all_clocks())
-
-
-def _any_grant(table: LockTable, key: bytes, holder: str = "") -> LockRecord | None:
-    semaphore = table.held.semaphores.get(key)
-    if semaphore is None:
-        return table.held.get(key)
-    return next(
-        (held for held in semaphore.permits.values() if holder in held.label and is_named(held.name, holder)),
-        None,
-    )
-
-
-def _key_filter(table: LockTable, wanted: Selection, after: bytes) -> KeyFilter:
-    matches = (lambda key: wanted.has(key, table.held.get(key))) if wanted.holder else wanted.matches
-    return _once_per_group(table, after, matches) if wanted.grouped else matches
-
-
-def _once_per_group(table: LockTable, after: bytes, matches: KeyFilter) -> KeyFilter:
-    """Narrow a filter of stored keys, so that it passes only one for each key set, semaphore and shared lock."""
-    groups = {after.partition(b" ")[0]}  # The previous page may have ended with a permit.
-
-    def passes(key: bytes) -> bool:
-        held = table.held.get(key)
-        group = None if held is None or held.plain else held.keys[0]
-        if group in groups or (matches is not None and not matches(key)):
-            return False
-        if group is not None:
-            groups.add(group)
-        return True
-
-    return passes
 
 
 def _set_keys(keys: tuple[bytes, ...]) -> tuple[str, ...]:

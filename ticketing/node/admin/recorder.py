@@ -1,21 +1,21 @@
-"""Choose the grants that go into the history, at a bounded rate. The shell takes them and writes them to disk.
+"""Queue the grants for the history. The shell takes them in batches and writes them to disk.
 
-Invariant: if a grant ended and no batch has it, then its batch is marked as sampled, or the positions of two batches
-do not join. An answer can therefore always say where it is incomplete.
+Invariant: if a grant ended and no batch has it, then its batch says that it dropped grants, or the positions of two
+batches do not join. An answer can therefore always say where it is incomplete.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import NamedTuple
 
 from ticketing.admin.models import HISTORY_KINDS
-from ticketing.locks.commands import ChangeOwner
+from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner
 from ticketing.locks.table.record import LockRecord
-from ticketing.locks.table.table import ENDED_MAX, LockTable
+from ticketing.locks.table.table import LockTable
 from ticketing.locks.token_names import split_label
 from ticketing.node.shell import Shell
 from ticketing.units import MS, SECOND
@@ -25,16 +25,24 @@ HELD, RELEASED, EXPIRED, REVOKED, TAKEN = OUTCOMES = range(5)
 KIND_OF = (*HISTORY_KINDS, "released")
 """The event kind of each outcome."""
 
-ROWS_PER_S = 100
-BURST = 2_000
-"""A row costs more than the lock itself, so each outcome is sampled beyond this rate and burst."""
+QUEUE_MAX = 25_000
+"""The grants that fit in the queue. This covers a burst, or ten seconds of a sale while the disk is busy."""
+GRANTS_PER_S = 2_600
+"""The queue regains room no faster than this. A row costs more than its lock, so this limits the history's CPU time."""
 REFRESH_NS = 30 * SECOND
 REFRESHED_MAX = 1_000
-"""The oldest running grants are written again, so that after a crash the history knows how long they lasted."""
+"""The oldest running grants are written again, so that they outlast a gap and the deletion of old rows."""
 BATCHES_MAX = 8
 
 Ended = tuple[LockRecord, int, int, ChangeOwner]
-"""An item of `LockTable.ended`."""
+"""An item of `LockTable.ended`: the grant, the elapsed time, the next fencing token and the command that ended it."""
+
+
+class Cause(NamedTuple):
+    """Who revoked a grant, and why."""
+
+    who: str
+    why: str
 
 
 class GrantRow(NamedTuple):
@@ -91,21 +99,51 @@ class Batch:
     from_ms: int
     after: str = ""
     to_ms: int = 0
-    rows: list[GrantRow] = field(default_factory=list)
-    sampled_from_ms: int | None = None
-    """Rows are missing from this time until `to_ms`."""
+    ends: list[Ended] = field(default_factory=list)
+    running: list[LockRecord] = field(default_factory=list)
+    """Grants that are still held. They get a row now, because a crash of the cluster would leave them no end."""
+    revocations: dict[int, Cause] = field(default_factory=dict)
+    """By fencing token."""
+    reached_ms: int = 0
+    """The table has every change until this time. On a node that lags, that is long before `to_ms`."""
+    dropped_from_ms: int | None = None
+    """The queue was full, so grants are missing from this time until `to_ms`."""
+    current: bool = True
+    """The node heard from a leader at `to_ms`."""
+    wall_offset_ns: int = 0
+    """The wall clock minus the elapsed clock."""
+
+    def rows(self) -> Iterator[GrantRow]:
+        """Yield the rows. The history's thread calls this, so that the event loop only collects references."""
+        for held, stamp_ns, next_token, change in self.ends:
+            if cause := self.revocations.get(held.token):
+                outcome, who, why = REVOKED, cause.who, cause.why
+            elif change.renewal != ANY_RENEWAL:
+                outcome, who, why = EXPIRED, "", ""
+            else:
+                outcome, who, why = TAKEN if change.by else RELEASED, change.by, ""
+            # Leaders up to 0.2.0 do not date a release.
+            ended_ms = change.wall_ms or self._wall_ms(stamp_ns)
+            yield from rows_of(held, ended_ms, outcome, next_token - held.token, who, why)
+        for held in self.running:
+            # Without a leader, a grant is only known to have lasted until its latest extension.
+            yield from rows_of(held, self.to_ms if self.current else self._wall_ms(held.stamp_ns))
+
+    def _wall_ms(self, elapsed_ns: int) -> int:
+        return min(self.to_ms, (elapsed_ns + self.wall_offset_ns) // MS)
 
 
 class Recorder:
-    """Collects batches for the shell. It does nothing unless the shell enables it before the node starts."""
+    """The history's bounded queue. It does nothing unless the shell enables it before the node starts."""
 
     def __init__(self, shell: Shell) -> None:
         self._shell = shell
         self.enabled = False
         self._batch = Batch("", 0)
         self._finished: deque[Batch] = deque(maxlen=BATCHES_MAX)
-        self._paid_until_ns = [shell.elapsed_ns() for _ in OUTCOMES]
-        """The rows so far use up each outcome's rate until this time."""
+        self._room = QUEUE_MAX
+        """How many grants the open batch may have. Each place holds one start and one end."""
+        self._taken_ns = shell.elapsed_ns()
         self._unseen_token = self._refresh_ns = 0
 
     def begin(self, table: LockTable) -> None:
@@ -113,92 +151,76 @@ class Recorder:
         self._batch = Batch(_position(table), self._shell.wall_ns() // MS)
         self._unseen_token = 0
 
-    def add(
-        self,
-        outcome: int,
-        ends: Sequence[Ended],
-        cause: Callable[[Ended], tuple[str, str]] = lambda _: ("", ""),
-    ) -> None:
-        """Record ended grants, or a sample of them. `cause` returns who ended one, and why."""
-        if not self.enabled or not ends:
+    def add(self, ends: Sequence[Ended], revocations: Mapping[int, Cause]) -> None:
+        """Queue at least one ended grant. Those that do not fit are dropped."""
+        if not self.enabled:
             return
-        offset_ns = self._shell.wall_ns() - self._shell.elapsed_ns()
-
-        def rows(end: Ended) -> list[GrantRow]:
-            held, stamp_ns, next_token, change = end
-            # Leaders up to 0.2.0 do not date a release.
-            ended_ms = change.wall_ms or (stamp_ns + offset_ns) // MS
-            return rows_of(held, ended_ms, outcome, next_token - held.token, *cause(end))
-
-        allowance = self._allowance(outcome)
-        chosen = ends if len(ends) <= allowance else _sample(ends, allowance)
-        if self._spend(outcome, map(rows, chosen)) < len(ends):
-            self.mark_sampled(ends[0][3].wall_ms)
-
-    def mark_sampled(self, from_ms: int = 0) -> None:
-        """Note that the current batch lacks rows, from its start or from an earlier time."""
         batch = self._batch
-        batch.sampled_from_ms = min(from_ms or batch.from_ms, batch.sampled_from_ms or batch.from_ms)
+        room = max(0, self._room - len(batch.ends))
+        batch.ends += islice(ends, room)
+        batch.reached_ms = _ended_ms(ends[-1])
+        if len(ends) > room:
+            self.mark_dropped(_ended_ms(ends[room]))
+        # Revocations are rare and matter most, so they may exceed the room.
+        if revocations and (room or len(batch.revocations) < QUEUE_MAX):
+            batch.revocations.update(revocations)
+            batch.ends += (end for end in islice(ends, room, None) if end[0].token in revocations)
 
-    def finish(self, table: LockTable, *, current: bool) -> None:
+    def mark_dropped(self, from_ms: int = 0) -> None:
+        """Note that the open batch lacks grants, from its start or from an earlier time."""
+        batch = self._batch
+        batch.dropped_from_ms = min(from_ms or batch.from_ms, batch.dropped_from_ms or batch.from_ms)
+
+    def finish(self, table: LockTable, *, current: bool, serving: bool = False) -> None:
         """Close the batch, once the table's ends are added. `current` means that this node hears from a leader."""
         if not self.enabled:
             return
-        batch, now_ns, now_ms = self._batch, self._shell.elapsed_ns(), self._shell.wall_ns() // MS
-        # A grant that is still held gets a row now, because a crash of the cluster would leave it without an end.
-        new, held = [], table.held.tokens.older
-        for _ in range(self._allowance(HELD) + 1):
-            if held is table.held.tokens or held.token < self._unseen_token:
-                break
-            new.append(held)
-            held = held.older
-        # Without a leader, a grant is only known to have lasted until its latest extension.
-        rows = (
-            rows_of(held, now_ms if current else now_ms - max(0, now_ns - held.stamp_ns) // MS)
-            for held in new
-        )
-        if self._spend(HELD, rows) < len(new):
-            self.mark_sampled()
+        batch, now_ns, wall_ns = self._batch, self._shell.elapsed_ns(), self._shell.wall_ns()
+        self._add_new_grants(table)
+        self._room = max(0, self._room - max(len(batch.ends), len(batch.running)))
         if current and now_ns >= self._refresh_ns:
             self._refresh_ns = now_ns + REFRESH_NS
-            batch.rows += islice(
-                (row for held in table.held.values() for row in rows_of(held, now_ms)), REFRESHED_MAX
-            )
-        batch.after, batch.to_ms = _position(table), now_ms
+            batch.running += islice(table.held.values(), REFRESHED_MAX)
+        if serving and table.held.count:  # Only the leader knows that silence means no change.
+            batch.reached_ms = max(batch.reached_ms, batch.from_ms)
+        batch.after, batch.to_ms = _position(table), wall_ns // MS
+        batch.current, batch.wall_offset_ns = current, wall_ns - now_ns
         self._finished.append(batch)
-        self._batch, self._unseen_token = Batch(batch.after, now_ms), table.next_token
+        self._batch, self._unseen_token = Batch(batch.after, batch.to_ms), table.next_token
+
+    def _add_new_grants(self, table: LockTable) -> None:
+        batch = self._batch
+        for held in newest_grants(table):
+            if held.token < self._unseen_token:
+                break
+            if len(batch.running) == self._room:
+                self.mark_dropped()
+                break
+            batch.running.append(held)
+        if batch.running:
+            batch.reached_ms = max(batch.reached_ms, batch.running[0].granted_wall_ms)
 
     def take(self) -> list[Batch]:
-        """Return the finished batches, oldest first, and forget them."""
-        batches = list(self._finished)
+        """Return the finished batches, oldest first. Call this only when the previous ones have been written."""
+        batches, now_ns = list(self._finished), self._shell.elapsed_ns()
         self._finished.clear()
+        self._room = min(QUEUE_MAX, self._room + (now_ns - self._taken_ns) * GRANTS_PER_S // SECOND)
+        self._taken_ns = now_ns
         return batches
 
-    def _allowance(self, outcome: int) -> int:
-        if outcome == REVOKED:  # Operators are slow, and their commands matter most.
-            return ENDED_MAX
-        ahead_ns = max(0, self._paid_until_ns[outcome] - self._shell.elapsed_ns())
-        return max(0, BURST - ahead_ns * ROWS_PER_S // SECOND)
 
-    def _spend(self, outcome: int, grants: Iterable[list[GrantRow]]) -> int:
-        """Add whole grants while the allowance lasts, and return their number."""
-        allowance, spent, count = self._allowance(outcome), 0, 0
-        for rows in grants:
-            if spent >= allowance:
-                break
-            self._batch.rows += rows
-            spent, count = spent + len(rows), count + 1
-        paid_until_ns = max(self._paid_until_ns[outcome], self._shell.elapsed_ns())
-        self._paid_until_ns[outcome] = paid_until_ns + spent * SECOND // ROWS_PER_S
-        return count
+def newest_grants(table: LockTable) -> Iterator[LockRecord]:
+    """Yield the running grants, newest first. The table must not change meanwhile."""
+    end = table.held.tokens
+    held = end.older
+    while held is not end:
+        yield held
+        held = held.older
 
 
-def _sample(ends: Sequence[Ended], count: int) -> list[Ended]:
-    """Choose the oldest grants, so that a rush does not hide the nightly job. A few hot keys get one end each."""
-    if len({end[0].key for end in islice(ends, 4 * count)}) < count:
-        ends = list({end[0].key: end for end in reversed(ends)}.values())
-    tokens = [end[0].token for end in ends]
-    return [ends[index] for index in sorted(range(len(tokens)), key=tokens.__getitem__)[:count]]
+def _ended_ms(end: Ended) -> int:
+    *_, change = end
+    return change.wall_ms
 
 
 def _position(table: LockTable) -> str:

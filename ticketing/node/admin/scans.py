@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 from typing import TypeVar
 
 from ticketing.locks.table.index import TokenCursor
@@ -19,8 +19,8 @@ Scan = Generator[None, None, T]
 """A query that yields between its slices and returns its answer. Close it if you abandon it."""
 
 
-def visit_grants(local: LocalProcess, visit: Callable[[list[LockRecord]], object]) -> Scan[None]:
-    """Pass every grant to `visit`, oldest first, or stop when it returns a true value."""
+def grant_slices(local: LocalProcess) -> Generator[list[LockRecord], None, None]:
+    """Yield all grants in slices, oldest first. The table may change between slices. Close the generator after use."""
     table = require_member(local).state.table
     cursor, end = TokenCursor(table.held, table), table.held.tokens
     try:
@@ -32,12 +32,12 @@ def visit_grants(local: LocalProcess, visit: Callable[[list[LockRecord]], object
                 records.append(held)
                 held = held.newer
             cursor.at = held
-            if visit(records) or held is end:
-                return
-            yield
+            yield records
             if require_member(local).state.table is not table:
                 raise CannotError(
                     "no_leader", "a snapshot replaced this node's locks during the search; retry"
                 )
+            if held is end:
+                return
     finally:
         cursor.close()

@@ -20,6 +20,7 @@ from ticketing.server.admin.commands import (
     await_callback,
 )
 from ticketing.server.admin.connections import AdminConnections, connection_of
+from ticketing.server.admin.history import HistoryRoutes
 from ticketing.server.admin.locks import LockRoutes
 from ticketing.server.admin.members import MemberRoutes
 from ticketing.server.admin.messages import (
@@ -32,6 +33,7 @@ from ticketing.server.admin.messages import (
 )
 from ticketing.server.admin.metrics import MetricsPage
 from ticketing.server.admin.readiness import Readiness
+from ticketing.server.admin.scans import ScanRunner
 from ticketing.server.admin.sessions import SessionRoutes
 from ticketing.server.admin.status_json import status_json
 from ticketing.server.admin.stream import EventStream
@@ -87,7 +89,7 @@ class AdminServer:
         self._open = _OPEN | {"/metrics"} if settings().metrics_open else _OPEN
         self._readiness = Readiness()
         self._commands = CommandRunner(log)
-        self._stream = EventStream(node, self._is_read_only)
+        self._stream = EventStream(node, history, self._is_read_only)
         self._connections = AdminConnections(log)
         app = web.Application(middlewares=[self._guard], client_max_size=BODY_BYTES_MAX)
         app.router.add_get("/livez", self._livez)
@@ -98,7 +100,9 @@ class AdminServer:
         app.router.add_post("/v1/form", self._form)
         app.router.add_post("/v1/reload", self._reload_all)
         SessionRoutes(node, self._commands, self._connections, settings).add_to(app.router)
-        LockRoutes(node, self._commands, history).add_to(app.router)
+        scans = ScanRunner()
+        LockRoutes(node, self._commands, scans).add_to(app.router)
+        HistoryRoutes(node, scans, history).add_to(app.router)
         MemberRoutes(node, self._commands).add_to(app.router)
         MetricsPage(node, process_status, settings).add_to(app.router)
         self._stream.add_to(app.router)

@@ -9,9 +9,11 @@ from typing import TypeVar
 import msgspec
 from aiohttp import web
 
+from ticketing.admin.models import PAGE_MAX
 from ticketing.node.errors import CannotError
 
 BODY_TIMEOUT_S = 10.0
+LIMIT_DEFAULT = 100
 
 _REDIRECT = (421, "send the request to the node in `error.leader`")
 _NODE_ERRORS = {
@@ -111,3 +113,16 @@ def check_text(name: str, text: str, chars_max: int) -> None:
     """Reject text that is too long or unprintable, because it goes into logs and replicated state."""
     if len(text) > chars_max or not text.isprintable():
         raise bad_request(f"{name} must be printable and at most {chars_max} characters long")
+
+
+def parse_limit(query: dict[str, str], most: int = PAGE_MAX) -> int:
+    """Return the `limit` parameter, or its default."""
+    return parse_number("limit", query["limit"] or LIMIT_DEFAULT, most + 1, minimum=1)
+
+
+def utf8(name: str, text: str) -> bytes:
+    """Encode a parameter, or reject it."""
+    try:
+        return text.encode()
+    except UnicodeEncodeError:
+        raise bad_request(f"{name} must be valid UTF-8") from None

@@ -108,6 +108,7 @@ METRICS = {
     ),
     "certificate_fault": MetricSpec("1 while peers or clients would reject the node's certificate"),
     "disk_fault": MetricSpec("1 while a write to the state directory fails or hangs"),
+    "history_fault": MetricSpec("1 while the node cannot write its history of grants"),
     "reload_fault": MetricSpec("1 from a failed reload until a successful one"),
 }
 
@@ -263,6 +264,7 @@ def _process_values(process: ProcessStatus, now_ms: float) -> Values:
         "certificate_days_left": expires_ms and (expires_ms - now_ms) / DAY_MS,
         "certificate_expiry_timestamp_seconds": _seconds(expires_ms),
         "certificate_fault": process.certificate_fault is not None,
+        "history_fault": process.history_fault is not None,
         "reload_fault": process.reload_fault is not None,
     }
 

@@ -1,4 +1,4 @@
-"""`GET /v1/events`: the node's events as JSON lines."""
+"""The node's events: `GET /v1/events` streams the recent ones, and `GET /v1/history/events` lists those on disk."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import msgspec
 from aiohttp import web
 
 from ticketing.node.events import EVENTS_MAX, KINDS
+from ticketing.server.admin.history import read_history
 from ticketing.server.admin.messages import (
     ApiError,
     bad_request,
@@ -20,6 +21,7 @@ from ticketing.server.admin.messages import (
     read_query,
 )
 from ticketing.server.fingerprints import FINGERPRINT_CHARS
+from ticketing.server.history.worker import HistoryWorker
 from ticketing.server.node_api import NodeApi
 
 READERS_MAX = 16
@@ -37,22 +39,33 @@ _FINGERPRINT = re.compile(rf"\b[0-9a-f]{{{FINGERPRINT_CHARS}}}\b")
 class EventStream:
     """Serves the event stream. Each reader has a position in the node's event log and no buffer of its own."""
 
-    def __init__(self, node: NodeApi, is_read_only: Callable[[web.Request], bool]) -> None:
+    def __init__(
+        self, node: NodeApi, history: HistoryWorker, is_read_only: Callable[[web.Request], bool]
+    ) -> None:
         self._is_read_only = is_read_only
         self._node = node
+        self._history = history
         self._closed = False
         self._readers: dict[asyncio.Event, bool] = {}
         """One flag per reader, set when there are new events or the stream closes, and whether it is read-only."""
 
     def add_to(self, router: web.UrlDispatcher) -> None:
-        """Register the route."""
+        """Register the routes."""
         router.add_get("/v1/events", self._follow, allow_head=False)
+        router.add_get("/v1/history/events", self._stored)
 
     def close(self) -> None:
         """Disconnect all readers."""
         self._closed = True
         for changed in self._readers:
             changed.set()
+
+    async def _stored(self, request: web.Request) -> web.Response:
+        query = read_query(request, "before")
+        before = parse_number("before", query["before"] or _NUMBER_LIMIT, _NUMBER_LIMIT + 1)
+        page = await read_history(self._history, lambda store: store.events(before))
+        events = _visible(page.events, frozenset(), read_only=self._is_read_only(request))
+        return json_response({"events": events, "next": page.next})
 
     async def _follow(self, request: web.Request) -> web.StreamResponse:
         query = read_query(request, "kinds", "after", "follow")

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import json
+import re
 import sqlite3
 import time
 import zlib
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from ticketing.admin.models import HistoryGap
-from ticketing.node.admin.history import Search, Stored
+from ticketing.admin.models import PAGE_MAX, Coverage, HistoryGap
+from ticketing.node.admin.history import TIME_LIMIT_MS, Search, StoredEvents
 from ticketing.node.admin.recorder import HELD, KIND_OF, OUTCOMES, RELEASED, Batch, GrantRow
 
 SEARCH_S = 10.0
@@ -20,14 +23,31 @@ INSERT_ROWS = 50
 """Rows per statement. Each statement takes the interpreter lock from the event loop, and binds under 999 values."""
 DELETE_ROWS = 500
 DELETES_MAX = 20
-"""One trim deletes at most this many slices, so that its transaction stays small."""
+"""One trim deletes at most this many slices more than were written, so that the next write need not wait long."""
 RARE_WEIGHT = 8
 """In a full file, expiries, revocations and releases by others get this many times as old as plain releases."""
 GAP_JOIN_MS = 10_000
 GAPS_MAX = 100
+PAGE_TOKENS = 20_000
+"""A page of an export examines this many fencing tokens at most, so that a write never waits long for it."""
+BYTES_PER_EVENT = 2_048
+"""The file keeps one event for this many bytes of its size limit. Events then fill about an eighth of it at most."""
+SORT_IN_MEMORY_BYTES = 512 << 20
+"""The index of a larger file is sorted in a temporary file. A container may have no place for one."""
+
+# The index of keys begins with a block of fencing tokens, so new rows share a few of its pages. Without the block,
+# each row would rewrite a page of its own. A search looks up its key in each block.
+_BLOCK_BITS = 14
+_BLOCK = f"token >> {_BLOCK_BITS}"
+_KEY_INDEX = f"CREATE INDEX IF NOT EXISTS by_key ON grants ({_BLOCK}, key_crc)"
+_ALL_BLOCKS = f"""WITH RECURSIVE blocks (block) AS (
+    SELECT max(token) >> {_BLOCK_BITS} FROM grants
+    UNION ALL SELECT (SELECT max(token) >> {_BLOCK_BITS} FROM grants WHERE token < block << {_BLOCK_BITS})
+    FROM blocks WHERE block IS NOT NULL
+) SELECT block FROM blocks"""  # noqa: S608
 
 # Exclusive mode needs no shared memory, whose mapping would kill the process if the disk failed.
-_SCHEMA = """
+_SCHEMA = f"""
 PRAGMA locking_mode = EXCLUSIVE;
 PRAGMA auto_vacuum = FULL;
 PRAGMA journal_mode = WAL;
@@ -40,14 +60,26 @@ CREATE TABLE IF NOT EXISTS grants (
     shared INTEGER, set_size INTEGER, granted_ms INTEGER, last_ms INTEGER, outcome INTEGER, grants_later INTEGER,
     who TEXT, why TEXT, key_crc INTEGER, PRIMARY KEY (token, part)
 ) WITHOUT ROWID;
-CREATE INDEX IF NOT EXISTS by_key ON grants (key_crc);
+{_KEY_INDEX};
 CREATE INDEX IF NOT EXISTS by_end ON grants (outcome, last_ms);
 CREATE INDEX IF NOT EXISTS permits_by_end ON grants (key_crc, last_ms) WHERE slot IS NOT NULL;
 CREATE TABLE IF NOT EXISTS gaps (from_ms INTEGER, to_ms INTEGER, why TEXT);
 CREATE INDEX IF NOT EXISTS gaps_by_end ON gaps (to_ms);
 CREATE TABLE IF NOT EXISTS progress (position TEXT, reached_ms INTEGER, since_ms INTEGER);
+CREATE TABLE IF NOT EXISTS events (id INTEGER PRIMARY KEY, time_ms INTEGER, event TEXT);
+CREATE INDEX IF NOT EXISTS events_by_time ON events (time_ms);
 """
 _VALUES = f"({', '.join('?' * (len(GrantRow._fields) + 1))})"
+_END_KINDS = " ".join(f"WHEN {outcome} THEN '{KIND_OF[outcome]}'" for outcome in OUTCOMES if outcome != HELD)
+_GRANT_JSON = f"""json_object(
+    'token', CAST(token AS TEXT), 'key', key, 'name', name, 'token_name', nullif(token_name, ''),
+    'note', nullif(note, ''), 'granted_ms', granted_ms, 'ended_ms', CASE WHEN outcome != {HELD} THEN last_ms END,
+    'outcome', CASE outcome {_END_KINDS} END, 'lease_s', lease, 'slot', CASE WHEN NOT shared THEN slot END,
+    'shared', json(CASE WHEN shared THEN 'true' ELSE 'false' END), 'set_size', set_size,
+    'who', nullif(substr(who, 1, instr(who || char(10), char(10)) - 1), ''),
+    'who_token_name', nullif(substr(who, instr(who || char(10), char(10)) + 1), ''), 'why', nullif(why, '')
+)"""
+"""A `models.Grant`. SQLite builds it, because it does so without the interpreter lock."""
 
 
 class HistoryDatabase:
@@ -55,6 +87,7 @@ class HistoryDatabase:
 
     def __init__(self, path: Path) -> None:
         self._db = sqlite3.connect(path, timeout=0)
+        self._rows_since_trim = 0
         try:
             self._db.executescript(_SCHEMA)
         except sqlite3.Error:
@@ -70,6 +103,22 @@ class HistoryDatabase:
         """The file's size in bytes, without the write-ahead log."""
         return int(self._value("PRAGMA page_count") * self._value("PRAGMA page_size"))
 
+    def upgrade(self) -> None:
+        """Rebuild the index of keys if version 1.2 made it. Both versions can read both forms."""
+        if _BLOCK not in self._value("SELECT sql FROM sqlite_master WHERE name = 'by_key'"):
+            self._db.executescript(f"""
+                PRAGMA temp_store = {"MEMORY" if self.size <= SORT_IN_MEMORY_BYTES else "FILE"};
+                BEGIN; DROP INDEX by_key; {_KEY_INDEX}; COMMIT;
+                PRAGMA temp_store = MEMORY;
+            """)
+        # After a rollback, this statistic lets a search of version 1.2 skip from block to block.
+        with self._db as db:
+            db.execute("ANALYZE sqlite_master")  # Creates the table of statistics.
+            db.execute("DELETE FROM sqlite_stat1")
+            db.execute(
+                "INSERT INTO sqlite_stat1 VALUES ('grants', 'by_key', ?)", (f"1000000 {1 << _BLOCK_BITS} 2",)
+            )
+
     def write(self, batch: Batch) -> None:
         """Add a batch, and a gap if it does not begin where the previous one ended. An idle batch writes nothing."""
         with self._db as db:
@@ -80,14 +129,27 @@ class HistoryDatabase:
             position, reached_ms = progress
             if position != batch.before:
                 self._add_gap(min(reached_ms, batch.from_ms), max(reached_ms, batch.from_ms), "not_recorded")
-            if batch.sampled_from_ms is not None:
-                self._add_gap(batch.sampled_from_ms, batch.to_ms, "sampled")
-            for start in range(0, len(batch.rows), INSERT_ROWS):
-                rows = batch.rows[start : start + INSERT_ROWS]
-                values = [value for row in rows for value in (*row, zlib.crc32(row.key.encode()))]
+                reached_ms = batch.from_ms
+            if batch.dropped_from_ms is not None:
+                self._add_gap(batch.dropped_from_ms, batch.to_ms, "sampled")
+            remaining = batch.rows()
+            while rows := list(islice(remaining, INSERT_ROWS)):
+                values: list[object] = []
+                for row in rows:
+                    values += row
+                    values.append(zlib.crc32(row.key.encode()))
                 db.execute(f"REPLACE INTO grants VALUES {', '.join([_VALUES] * len(rows))}", values)  # noqa: S608
-            if not position == batch.before == batch.after:
-                db.execute("UPDATE progress SET position = ?, reached_ms = ?", (batch.after, batch.to_ms))
+                self._rows_since_trim += len(rows)
+            # The bound corrects a time from a clock that has since stepped back.
+            reached = batch.after, min(max(reached_ms, batch.reached_ms), batch.to_ms)
+            if reached != progress:
+                db.execute("UPDATE progress SET position = ?, reached_ms = ?", reached)
+
+    def add_events(self, events: Sequence[dict[str, Any]]) -> None:
+        """Store events of the node's `EventLog`."""
+        with self._db as db:
+            rows = [(event["time_ms"], _lenient_json(event)) for event in events]
+            db.executemany("INSERT INTO events (time_ms, event) VALUES (?, ?)", rows)
 
     def _add_gap(self, from_ms: int, to_ms: int, why: str) -> None:
         joined = self._db.execute(
@@ -99,7 +161,14 @@ class HistoryDatabase:
 
     def trim(self, now_ms: int, max_age_ms: int, max_bytes: int) -> None:
         """Delete some of the rows that are too old, or that make the file too large."""
-        for _ in range(DELETES_MAX):
+        with self._db as db:
+            db.execute("DELETE FROM events WHERE time_ms < ?", (now_ms - max_age_ms,))
+            db.execute(
+                "DELETE FROM events WHERE id <= (SELECT max(id) FROM events) - ?",
+                (max_bytes // BYTES_PER_EVENT,),
+            )
+        slices, self._rows_since_trim = DELETES_MAX + self._rows_since_trim // DELETE_ROWS, 0
+        for _ in range(slices):
             oldest = {
                 each: self._value("SELECT min(last_ms) FROM grants WHERE outcome = ?", each)
                 for each in OUTCOMES
@@ -137,60 +206,126 @@ class HistoryDatabase:
                 db.execute("UPDATE progress SET since_ms = max(since_ms, ?)", (until_ms + 1,))
                 db.execute("DELETE FROM gaps WHERE to_ms <= ?", (until_ms,))
 
-    def search(self, search: Search, unwritten_until_ms: int = 0) -> Stored:
-        """Return the rows of a search's events, and the gaps in its period. This fails after `SEARCH_S`.
-
-        With `unwritten_until_ms`, the time from the last write until then is a gap too.
-        """
-        deadline_s = time.monotonic() + SEARCH_S
-        values = search._asdict() | {"crc": zlib.crc32(search.key)}
+    def search(self, search: Search) -> list[GrantRow]:
+        """Return the rows of a search's events. This fails after `SEARCH_S`."""
+        deadline_s, values = time.monotonic() + SEARCH_S, self._parameters(search)
         self._db.set_progress_handler(lambda: time.monotonic() > deadline_s, 1_000_000)
         try:
-            rows = [
+            return [
                 GrantRow(*row)
                 for source in _sources(search)
                 for row in self._all(GrantRow._fields, source, values)
             ]
         finally:
             self._db.set_progress_handler(None, 0)
-        source = "gaps WHERE to_ms >= :since_ms AND from_ms <= :until_ms"
-        columns = HistoryGap.__struct_fields__
-        gaps = self._all(columns, f"{source} ORDER BY to_ms DESC LIMIT {GAPS_MAX}", values)
-        reached_ms, since_ms = self._db.execute("SELECT reached_ms, since_ms FROM progress").fetchone() or (
-            0,
-            None,
+
+    def grants(self, search: Search, after: int) -> dict[str, Any]:
+        """Return the fields of the `GrantPage` that follows a fencing token. A page never splits a key set."""
+        newest = self._value("SELECT max(token) FROM grants") or 0
+        first = self._value("SELECT min(token) FROM grants WHERE token > ?", after) or after + 1
+        values = self._parameters(search) | {"first": first, "last": first + PAGE_TOKENS}
+        source = f"grants {_where(search)} AND granted_ms <= :until_ms AND token BETWEEN :first AND :last"
+        if "granted" not in search.kinds:
+            # The plus keeps SQLite from the index of outcomes, which it would read whole for each page.
+            source += f" AND +outcome IN ({', '.join(_end_outcomes(search))}) AND last_ms <= :until_ms"
+        source += " ORDER BY token, part"
+        if full := self._all(["token"], f"{source} LIMIT 1 OFFSET {PAGE_MAX - 1}", values):
+            [[values["last"]]] = full
+        return {
+            "grants": msgspec.Raw(self._json(_GRANT_JSON, source, values)),
+            "next": str(values["last"]) if values["last"] < newest else None,
+            "newest_token": str(newest),
+        }
+
+    def events(self, before: int) -> StoredEvents:
+        """Return the newest page of the events that precede a position."""
+        source = f"events WHERE id < :before ORDER BY id DESC LIMIT {PAGE_MAX}"
+        by_id = dict(self._all(["id", "json(event)"], source, {"before": before}))
+        events = [by_id[each] for each in sorted(by_id)]
+        return StoredEvents(events, str(min(by_id)) if len(events) == PAGE_MAX else None)
+
+    def coverage(self, search: Search, now_ms: int, fault: str | None) -> Coverage:
+        """Return what is missing in a search's period. With a `fault`, that includes the time since the last write."""
+        source = (
+            f"gaps WHERE to_ms >= :since_ms AND from_ms <= :until_ms ORDER BY to_ms DESC LIMIT {GAPS_MAX}"
         )
-        if len(gaps) == GAPS_MAX:
-            min(gaps)[0] = since_ms  # The oldest stands for all that do not fit.
-        if unwritten_until_ms and unwritten_until_ms >= search.since_ms and reached_ms <= search.until_ms:
-            gaps.append([reached_ms, unwritten_until_ms, "not_recorded"])
-        return Stored(rows, since_ms, tuple(HistoryGap(*gap) for gap in sorted(gaps)))
+        rows = self._all(HistoryGap.__struct_fields__, source, search._asdict())
+        gaps = [HistoryGap(*row) for row in sorted(rows)]
+        since_ms, reached_ms = self._recorded_period()
+        if len(gaps) == GAPS_MAX:  # The oldest stands for all that do not fit.
+            gaps[0] = msgspec.structs.replace(gaps[0], from_ms=since_ms)
+        if fault and now_ms >= search.since_ms and reached_ms <= search.until_ms:
+            gaps.append(HistoryGap(reached_ms, now_ms, "not_recorded"))
+        return Coverage(since_ms or None, tuple(gaps), fault=fault)
+
+    def _recorded_period(self) -> tuple[int, int]:
+        return self._db.execute("SELECT since_ms, reached_ms FROM progress").fetchone() or (0, 0)
+
+    def _parameters(self, search: Search) -> dict[str, Any]:
+        literal_note = re.sub(r"[*?[]", r"[\g<0>]", search.note)
+        return search._asdict() | {
+            "crc": zlib.crc32(search.key),
+            "note_pattern": f"*[^0-9A-Za-z]{literal_note}[^0-9A-Za-z]*",
+            "unbroken_ms": self._unbroken_since_ms(search.since_ms),
+        }
+
+    def _unbroken_since_ms(self, moment_ms: int) -> int:
+        """Return the time from which every end is recorded until a moment. It is later if the moment is in a gap."""
+        since_ms, reached_ms = self._recorded_period()
+        if moment_ms > reached_ms:
+            return TIME_LIMIT_MS
+        return max(since_ms, self._value("SELECT max(to_ms) FROM gaps WHERE from_ms < ?", moment_ms) or 0)
 
     def _all(self, columns: Sequence[str], source: str, values: dict[str, Any]) -> list[list[Any]]:
+        rows = self._json(f"json_array({', '.join(columns)})", source, values)
+        return msgspec.json.decode(rows, type=list[list[Any]])
+
+    def _json(self, item: str, source: str, values: dict[str, Any]) -> bytes:
         # One JSON text, because each fetched row would wait for the interpreter lock behind a busy event loop.
-        names = ", ".join(columns)
-        query = f"SELECT CAST(json_group_array(json_array({names})) AS BLOB) FROM (SELECT * FROM {source})"  # noqa: S608
-        return msgspec.json.decode(self._db.execute(query, values).fetchone()[0], type=list[list[Any]])
+        query = f"SELECT CAST(json_group_array({item}) AS BLOB) FROM (SELECT * FROM {source})"  # noqa: S608
+        return bytes(self._db.execute(query, values).fetchone()[0])
 
     def _value(self, query: str, *values: object) -> Any:
         return self._db.execute(query, values).fetchone()[0]
 
 
-def _sources(search: Search) -> Iterator[str]:
-    """Yield selections that together have the newest events. Each follows an index, so none sorts the table."""
+def _lenient_json(event: dict[str, Any]) -> str:
+    """The write of an event is repeated until it succeeds, so no value in it may make it fail."""
+    return json.dumps(event, ensure_ascii=False, default=str).encode(errors="replace").decode()
+
+
+def _where(search: Search) -> str:
     filters = {
-        "last_ms >= :since_ms": True,
+        # A grant without a recorded end counts as held until the next gap.
+        f"last_ms >= CASE outcome WHEN {HELD} THEN min(:since_ms, :unbroken_ms) ELSE :since_ms END": search.since_ms,
+        "token = :token": search.token,
+        "instr(note, :note) AND ' ' || note || ' ' GLOB :note_pattern": search.note,
         "key_crc = :crc AND CAST(key AS BLOB) = :key": search.key,
         "substr(CAST(key AS BLOB), 1, length(:prefix)) = :prefix": search.prefix,
         "instr(name, :holder) AND instr(' ' || name || ' ', ' ' || :holder || ' ')": search.holder,
     }
-    where = "WHERE " + " AND ".join(condition for condition, used in filters.items() if used)
+    return "WHERE " + (" AND ".join(condition for condition, used in filters.items() if used) or "1")
+
+
+def _end_outcomes(search: Search) -> list[str]:
+    return [str(outcome) for outcome in OUTCOMES if outcome != HELD and KIND_OF[outcome] in search.kinds]
+
+
+def _sources(search: Search) -> Iterator[str]:
+    """Yield selections that together have the newest events. Each follows an index, so none sorts the table."""
+    where = _where(search)
+    if search.token:
+        yield f"grants {where}"
+        return
     by_token, by_end = "ORDER BY token DESC LIMIT :limit", "ORDER BY last_ms DESC, token DESC LIMIT :limit"
-    table = "grants INDEXED BY by_key" if search.key else "grants NOT INDEXED"
+    table = "grants NOT INDEXED"
+    if search.key:
+        table = "grants INDEXED BY by_key"
+        by_token = f"AND {_BLOCK} IN ({_ALL_BLOCKS}) ORDER BY {_BLOCK} DESC, token DESC LIMIT :limit"
     if "granted" in search.kinds:
         yield f"{table} {where} AND granted_ms <= :until_ms {by_token}"
-    where += " AND last_ms <= :until_ms"
-    outcomes = [str(outcome) for outcome in OUTCOMES if outcome != HELD and KIND_OF[outcome] in search.kinds]
+    where += " AND last_ms BETWEEN :since_ms AND :until_ms"
+    outcomes = _end_outcomes(search)
     if not search.key:
         yield from (f"grants INDEXED BY by_end {where} AND outcome = {each} {by_end}" for each in outcomes)
     elif outcomes:

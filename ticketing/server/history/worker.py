@@ -12,7 +12,7 @@ from pathlib import Path
 from time import time_ns
 from typing import Any, TypeVar
 
-from ticketing.node.admin.history import Search, Stored
+from ticketing.node.events import EVENTS_MAX, is_lasting
 from ticketing.raft.types import MIB
 from ticketing.server.history.store import HistoryError, HistoryStore
 from ticketing.server.log import Log
@@ -21,11 +21,11 @@ from ticketing.server.settings import HistorySettings
 from ticketing.units import MS
 
 WRITE_S = 1.0
-JOBS_MAX = 32
-"""Behind a slow disk, further batches are dropped and become a gap."""
-SEARCHES_MAX = 8
 ANSWER_S = 12.0
+"""A read or a write that takes longer, with its wait for the thread, has failed."""
 CLOSE_S = 1.0
+STATE_FILES_BYTES = MIB
+"""If a state file cannot be written and less than this is free, the history makes room."""
 SAVED_LOG_BYTES = 32 * MIB
 SAVED_LOCK_BYTES = 512
 """Generous estimates of the saved state, which has the first claim on the disk."""
@@ -34,18 +34,28 @@ T = TypeVar("T")
 
 
 class HistoryWorker:
-    """Moves the node's batches to the store, and runs searches behind them."""
+    """Moves the node's batches and events to the store, and runs reads between the writes."""
 
-    def __init__(self, node: NodeApi, state_dir: Path, settings: HistorySettings, log: Log) -> None:
-        """Call this before the node starts. It does not touch the disk."""
+    def __init__(
+        self,
+        node: NodeApi,
+        state_dir: Path,
+        settings: HistorySettings,
+        log: Log,
+        disk_fault: Callable[[], str],
+    ) -> None:
+        """Call this before the node starts. `disk_fault` says why the state files cannot be written, if so."""
         self.enabled = settings.enabled
         self._node = node
         self._log = log
+        self._disk_fault = disk_fault
         self._store = HistoryStore(state_dir, settings)
         self._jobs: queue.SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = queue.SimpleQueue()
-        self._searches = asyncio.Semaphore(SEARCHES_MAX)
+        self._turn = asyncio.Lock()
+        """Held until the thread finishes a job. Grants meanwhile wait in the recorder's bounded queue."""
         self._running = False
-        self._logged: str | None = None
+        self.fault: str | None = None
+        """Why the history cannot be written now."""
         if self.enabled:
             node.history.record()
 
@@ -61,18 +71,33 @@ class HistoryWorker:
                 self._report(f"cannot delete {self._store.path}: {error.strerror}")
         while self.enabled:
             await asyncio.sleep(WRITE_S)
-            self._report(self._store.fault if self._jobs.qsize() < JOBS_MAX else self._too_slow)
-            self._flush()
+            try:
+                self._report(await self.read(lambda store: store.fault))
+            except HistoryError as error:
+                self._report(str(error))
 
-    async def search(self, search: Search) -> Stored:
-        """Search everything that has happened so far. Raises `HistoryError`."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(ANSWER_S), self._searches:
-                if self._flush():
-                    return await asyncio.wrap_future(
-                        self._submit(lambda: self._store.search(search, time_ns() // MS))
-                    )
-        raise HistoryError(self._too_slow)
+    async def read(self, read: Callable[[HistoryStore], T], *, flush: bool = True) -> T:
+        """Call `read` on the thread. With `flush`, first write what has happened so far. Raises `HistoryError`."""
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                await self._turn.acquire()
+                if flush:
+                    self._flush()
+                job = asyncio.wrap_future(self._submit(lambda: read(self._store)))
+                job.add_done_callback(self._end_turn)
+                await asyncio.wait([job])  # A timeout must not cancel the job, because the thread stays busy.
+        except TimeoutError:
+            reason = f"{self._store.path}: the disk is too slow, or too many searches are running"
+            raise HistoryError(reason) from None
+        if error := job.exception():
+            # A new error, because raising the job's own would form a reference cycle with this frame.
+            raise HistoryError(str(error))
+        return job.result()
+
+    def _end_turn(self, job: asyncio.Future[Any]) -> None:
+        job.exception()  # Otherwise asyncio reports the failure of a job whose caller has left.
+        self._turn.release()
+        self._log_losses()
 
     async def close(self, *, saving: bool) -> None:
         """Write the rest, for at most `CLOSE_S` seconds. With `saving`, leave room for the saved state."""
@@ -84,22 +109,23 @@ class HistoryWorker:
             if saving:
                 needed_bytes = SAVED_LOG_BYTES + SAVED_LOCK_BYTES * self._node.history.held
         self._submit(self._store.close)
-        erased = self._submit(lambda: self._store.make_room(needed_bytes))
+        last = self._submit(lambda: self._store.make_room(needed_bytes))
         self._jobs.put(None)
         with contextlib.suppress(TimeoutError):
-            if await asyncio.wait_for(asyncio.wrap_future(erased), CLOSE_S):
-                self._report("the node deleted it, because the disk had no room for the saved state")
+            await asyncio.wait_for(asyncio.wrap_future(last), CLOSE_S)
+        self._log_losses()
 
-    @property
-    def _too_slow(self) -> str:
-        return f"{self._store.path}: the disk is too slow, or too many searches are running"
-
-    def _flush(self) -> bool:
+    def _flush(self) -> None:
+        if self._disk_fault():
+            self._submit(lambda: self._store.make_room(STATE_FILES_BYTES))
         batches = self._node.history.take()
-        if self._jobs.qsize() >= JOBS_MAX:
-            return False
-        self._submit(lambda: self._store.write(batches, time_ns() // MS))
-        return True
+        events = list(filter(is_lasting, self._node.events.read(self._store.last_event, EVENTS_MAX).events))
+        self._submit(lambda: self._store.write(batches, time_ns() // MS, events))
+
+    def _log_losses(self) -> None:
+        while self._store.losses:
+            loss = self._store.losses.popleft()
+            self._log("warning", loss.event, message=loss.message)
 
     def _submit(self, job: Callable[[], T]) -> Future[T]:
         future: Future[T] = Future()
@@ -115,9 +141,9 @@ class HistoryWorker:
                     future.set_exception(error)
 
     def _report(self, fault: str | None) -> None:
-        if fault and fault != self._logged:
+        if fault and fault != self.fault:
             message = "Cannot keep the history of locks. Locks are not affected. Check the disk."
             self._log("warning", "history failed", message=message, reason=fault)
-        elif self._logged and not fault:
+        elif self.fault and not fault:
             self._log("info", "history recovered", message="This node records the history of locks again.")
-        self._logged = fault
+        self.fault = fault

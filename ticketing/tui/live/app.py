@@ -96,7 +96,7 @@ class TopApp(App[None]):
                 asyncio.get_running_loop().add_signal_handler(number, self.exit, None, 128 + number)
         self.run_worker(self._poll())
         self.run_worker(
-            follow_events(self.reader.client, self.state, redraw=self.redraw, refresh=self._refresh_soon)
+            follow_events(self.reader, self.state, redraw=self.redraw, refresh=self._refresh_soon)
         )
         self.set_interval(TICK_S, self._tick)
 

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
-from typing import Annotated
+import time
+from collections.abc import Iterable, Iterator
+from datetime import UTC, datetime
+from difflib import SequenceMatcher
+from functools import partial
+from heapq import nlargest
+from typing import Annotated, Any
 
 import typer
 
 from ticketing.admin import old_nodes
-from ticketing.admin.client import Reply, run_blocking, with_query
+from ticketing.admin.client import AdminAccess, Reply, run_blocking
 from ticketing.admin.history import event_details, event_holder, merged_history, read_histories
+from ticketing.admin.history_export import export_grants
 from ticketing.admin.keys import display_key
 from ticketing.admin.models import (
     HISTORY_AGO_MAX_S,
@@ -20,9 +24,11 @@ from ticketing.admin.models import (
     History,
     parse,
 )
-from ticketing.cli.arguments import parse_key, whole_number
+from ticketing.admin.old_history import NOT_SEARCHED
+from ticketing.cli.arguments import fencing_token, parse_key, whole_number
 from ticketing.cli.arguments import seconds as duration
 from ticketing.cli.cells import seconds, text, utc
+from ticketing.cli.commands.locks.export import FORMATS, GrantWriter, progress_line
 from ticketing.cli.commands.locks.options import (
     Holder,
     KeyOption,
@@ -30,11 +36,13 @@ from ticketing.cli.commands.locks.options import (
     explained,
     parse_holder,
 )
+from ticketing.cli.commands.locks.period import Period, parse_period
 from ticketing.cli.commands.locks.text import (
+    NAME_HINT,
     used_columns,
 )
 from ticketing.cli.completers import choices, complete_key
-from ticketing.cli.errors import CommandFailed, usage_error
+from ticketing.cli.errors import CommandFailed, usage_error, warn
 from ticketing.cli.options import (
     AdminContext,
     Interval,
@@ -45,11 +53,21 @@ from ticketing.cli.options import (
 from ticketing.cli.output import printable
 from ticketing.cli.result import Lines, Note, Result, warning
 from ticketing.cli.watch import interval, repeat
-from ticketing.inputs.values import parse_duration, trim
+from ticketing.inputs.values import trim
+from ticketing.units import MS
 
+LIMIT_DEFAULT = "50"
 GAPS_SHOWN = 5
-_NEEDS_UPGRADE = "--since, --until and --holder need nodes of version 1.2"
-_GAP_CAUSES = {"sampled": "the load was high, so the nodes kept a sample"}
+NAMES_SHOWN = 3
+SIMILAR = 0.6
+_NEEDS_UPGRADE = "--since, --until, --holder, --note, --token and --export need nodes of version 1.2"
+_GAP_CAUSES = {
+    "sampled": "grants came faster than the nodes could record them",
+    NOT_SEARCHED: "nodes of version 1.2 could not search all of it; add a KEY, a --prefix or a shorter period",
+}
+
+Query = dict[str, Any]
+"""The parameters of `/v1/history`."""
 
 app = new_app()
 
@@ -62,10 +80,17 @@ def history(
     key_option: KeyOption = None,
     prefix: Annotated[str, typer.Option(metavar="TEXT", help="List only keys with this prefix.")] = "",
     holder: Holder = None,
+    note: Annotated[
+        str | None, typer.Option(metavar="TEXT", help="Only grants with these whole words in their note.")
+    ] = None,
+    token: Annotated[
+        str | None, typer.Option("--token", metavar="N", help="Only the grant with this fencing token.")
+    ] = None,
     since: Annotated[
         str | None,
         typer.Option(
-            metavar="TIME", help="Begin at this time: 12h (ago), 03:00 or '2027-01-15 03:00', in UTC."
+            metavar="TIME",
+            help="Begin at this time: 12h (ago), yesterday, '2027-01-15 03:00' (UTC) or '20:00 KST'.",
         ),
     ] = None,
     until: Annotated[str | None, typer.Option(metavar="TIME", help="End at this time.")] = None,
@@ -79,8 +104,19 @@ def history(
         ),
     ] = "",
     limit: Annotated[
-        str, typer.Option(metavar="N", help=f"List the newest N events, at most {PAGE_MAX}.")
-    ] = "50",
+        str | None,
+        typer.Option(
+            metavar="N", help=f"List the newest N events, at most {PAGE_MAX}. Default: {LIMIT_DEFAULT}."
+        ),
+    ] = None,
+    export: Annotated[
+        str | None,
+        typer.Option(
+            metavar="FORMAT",
+            help="Print every grant of the period as csv or jsonl.",
+            autocompletion=choices(*FORMATS),
+        ),
+    ] = None,
     ago: Annotated[
         str,
         typer.Option(metavar="DURATION", help="List only events at least this old, such as 10m. Needs KEY."),
@@ -95,7 +131,8 @@ def history(
     A grant from before --since is listed if it was still held then. Each node keeps the history on disk, by default
     for up to a week. A warning names any period that is incomplete.
     """
-    interval_s, count = interval(every), whole_number(limit, "--limit", 1, PAGE_MAX)
+    interval_s = interval(every)
+    count = whole_number(LIMIT_DEFAULT if limit is None else limit, "--limit", 1, PAGE_MAX)
     name = "" if key is None and key_option is None else parse_key(key, key_option)
     if name and prefix:
         raise usage_error("give either KEY or --prefix")
@@ -104,78 +141,114 @@ def history(
         raise usage_error("--ago needs a KEY", hint="for example: ticketing locks history stock/42 --ago 10m")
     for kind in kinds.split(",") if kinds else ():
         check_choice("--kind", kind, HISTORY_KINDS)
-    now = datetime.now(UTC)
-    since_ms, until_ms = parse_time(since, "--since", now), parse_time(until, "--until", now)
-    if since_ms is not None and until_ms is not None and since_ms > until_ms:
+    if note is not None and not trim(note):
+        raise usage_error("--note must not be empty", hint="for example: --note 'order 8812'")
+    query = {
+        "key": name,
+        "prefix": prefix,
+        "kinds": kinds,
+        "ago_s": ago_s or None,
+        "holder": parse_holder(holder) or None,
+        "note": note and trim(note),
+        # A CSV export writes an apostrophe before it.
+        "token": None if token is None else fencing_token(token.removeprefix("'")),
+        **parse_period(since, until, datetime.now(UTC))._asdict(),
+    }
+    if export is None:
+        fetch = partial(_search, context.access, query | {"limit": count})
+        return repeat(context, fetch, interval_s) if watch else fetch()
+    check_choice("--export", export, FORMATS)
+    if watch or limit is not None or context.json:
         raise usage_error(
-            f"--since ({utc(since_ms)} UTC) is after --until ({utc(until_ms)} UTC)",
-            hint="swap them, or add the dates",
+            "--export writes the whole period once in its own format, so it takes no --limit, --watch or --json",
+            hint="choose the period with --since and --until",
         )
-    filters = {"holder": parse_holder(holder) or None, "since_ms": since_ms, "until_ms": until_ms}
-    filtered = any(value is not None for value in filters.values())
-    access = context.access
-    query = {"key": name, "prefix": prefix, "kinds": kinds, "limit": count, "ago_s": ago_s or None}
-    target = with_query("/v1/history", query | filters)
-
-    def fetch() -> Result:
-        replies = run_blocking(access, lambda client: read_histories(client, target))
-        if (merged := merged_history(replies, count)) is None:
-            raise _failure(replies, filtered=filtered)
-        recorded = parse(History, merged)
-        notes = [warning(doubt) for doubt in _doubts(recorded, replies, since_ms, count, filtered=filtered)]
-        return Result(merged, _show_history(recorded, limit=count, with_key=not name), notes=notes)
-
-    return repeat(context, fetch, interval_s) if watch else fetch()
+    return _export(context.access, query, export)
 
 
-def parse_time(given: str | None, option: str, now: datetime) -> int | None:
-    """Return the Unix milliseconds of a duration before `now`, a date and time, or the latest such time of day."""
-    if given is None:
-        return None
-    value = trim(given).upper().removesuffix("UTC").strip()
-    try:
-        if re.match(r"\d{4}-", value):
-            moment = datetime.fromisoformat(value)
-        elif re.match(r"\d\d?:", value):
-            moment = datetime.fromisoformat(f"{now.date()} {'0' * (value[1] == ':')}{value}")
-            moment = now - (now - moment.replace(tzinfo=moment.tzinfo or UTC)) % timedelta(days=1)
-        elif value[-1:].isalpha():  # A bare number could be seconds, an hour or a Unix time.
-            moment = now - timedelta(seconds=parse_duration(value))
-        else:
-            moment = None
-    except (ValueError, OverflowError):
-        moment = None
-    if moment is None:
-        hint = "write 12h for 12 hours ago, 03:00, or '2027-01-15 03:00'; times are UTC unless they end like +09:00"
-        raise usage_error(f"{option} must be a time or a duration with a unit, not {given!r}", hint=hint)
-    return max(0, round(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() * 1000))
+def _search(access: AdminAccess, query: Query) -> Result:
+    limit = query["limit"]
+    replies = run_blocking(access, lambda client: read_histories(client, query))
+    if (merged := merged_history(replies, limit)) is None:
+        raise _failure(replies)
+    recorded = parse(History, merged)
+    # A full page says nothing about the time before its oldest event.
+    from_ms = recorded.events[-1].time_ms if len(recorded.events) >= limit else query["since_ms"]
+    notes = [_searched(query), *map(warning, _doubts(recorded, replies, from_ms))]
+    if not recorded.events:
+        notes += _hints(access, query)
+    return Result(merged, _show_history(recorded, limit=limit, with_key=not query["key"]), notes=notes)
 
 
-def _failure(replies: list[Reply], *, filtered: bool) -> Exception:
+def _export(access: AdminAccess, query: Query, form: str) -> Result:
+    with progress_line() as show_progress:
+        writer = GrantWriter(form, show_progress)
+        replies = run_blocking(access, lambda client: export_grants(client, query, writer.write))
+    if (merged := merged_history(replies, 0)) is None:
+        if writer.count:
+            warn(f"the export is incomplete, because every node failed after {writer.count:,} rows")
+        raise _failure(replies)
+    writer.write_header()
+    recorded = parse(History, merged)
+    notes = [
+        Note(f"exported {writer.count:,} {'row' if writer.count == 1 else 'rows'}{_beginning(recorded)}"),
+        _searched(query),
+        *map(warning, _doubts(recorded, replies, query["since_ms"])),
+    ]
+    return Result({}, notes, notes=() if writer.count else list(_hints(access, query)))
+
+
+def _searched(query: Query) -> Note:
+    now_ms, until_ms = time.time_ns() // MS, query["until_ms"]
+    if query["ago_s"]:
+        until_ms = min(until_ms or now_ms, now_ms - 1000 * query["ago_s"])
+    return Note(Period(query["since_ms"], until_ms).describe(now_ms))
+
+
+def _hints(access: AdminAccess, query: Query) -> Iterator[Note]:
+    """Say why a filter may have matched nothing."""
+    if query["note"]:
+        yield Note("hint: --note matches whole words, and upper and lower case differ")
+    if holder := query["holder"]:
+        anyone = query | {"holder": None, "limit": PAGE_MAX}
+        replies = run_blocking(access, lambda client: read_histories(client, anyone))
+        names = {event.name for reply in replies for event in parse(History, reply.body).events if event.name}
+        near = ", ".join(f"'{text(name)}'" for name in _near_names(holder, names))
+        yield Note(
+            f"hint: --holder matches whole words; similar names: {near}" if near else f"hint: {NAME_HINT}"
+        )
+
+
+def _near_names(holder: str, names: Iterable[str]) -> list[str]:
+    def similarity(name: str) -> float:
+        wanted, known = holder.casefold(), name.casefold()
+        ratios = (SequenceMatcher(a=wanted, b=part).ratio() for part in (known, *known.split()))
+        return 1 if wanted in known else max(ratios)
+
+    return [name for name in nlargest(NAMES_SHOWN, sorted(names), similarity) if similarity(name) >= SIMILAR]
+
+
+def _failure(replies: list[Reply]) -> Exception:
     error = min(
         (reply.error for reply in replies if reply.error), key=lambda error: error.code == "unreachable"
     )
-    if filtered and old_nodes.lacks_parameter(error):
+    if old_nodes.lacks_parameter(error):
         return CommandFailed(
             f"cannot search the history: {_NEEDS_UPGRADE}", hint="upgrade the nodes, or use KEY and --ago"
         )
     return explained(error, "history")
 
 
-def _doubts(
-    recorded: History, replies: list[Reply], since_ms: int | None, limit: int, *, filtered: bool
-) -> Iterator[str]:
-    """Say where the answer may be incomplete."""
+def _doubts(recorded: History, replies: list[Reply], oldest_ms: float | None) -> Iterator[str]:
+    """Say where the answer may be incomplete from `oldest_ms` on."""
     for reply in replies:
         if reply.error:
-            old = filtered and old_nodes.lacks_parameter(reply.error)
+            old = old_nodes.lacks_parameter(reply.error)
             yield f"the history of {reply.name} is left out: {_NEEDS_UPGRADE if old else text(reply.error)}"
         elif fault := parse(History, reply.body).fault:
             yield f"{reply.name} cannot write its history: {text(fault)}"
     if recorded.stale:
         yield "no leader answered, so the newest events may be missing; run `ticketing status`"
-    # A full page says nothing about the time before its oldest event.
-    oldest_ms = recorded.events[-1].time_ms if len(recorded.events) >= limit else since_ms
     asked_from_ms = recorded.events[-1].time_ms if oldest_ms is None and recorded.events else oldest_ms
     if asked_from_ms is not None and asked_from_ms < (recorded.since_ms or 0):
         yield f"the history is incomplete before {utc(recorded.since_ms or 0)} UTC"
@@ -205,7 +278,10 @@ def _show_history(recorded: History, *, limit: int, with_key: bool) -> Lines:
             ],
         )
     if len(recorded.events) >= limit:
-        yield Note("older events may exist; raise --limit, or choose a KEY, --kind or --until")
+        yield Note("older events may exist; raise --limit, choose a KEY, --kind or --until, or use --export")
     elif not recorded.events:
-        begins = f"; the history begins at {utc(recorded.since_ms)} UTC" if recorded.since_ms else ""
-        yield Note(f"no events found{begins}")
+        yield Note(f"no events found{_beginning(recorded)}")
+
+
+def _beginning(recorded: History) -> str:
+    return f"; the history begins at {utc(recorded.since_ms)} UTC" if recorded.since_ms else ""

@@ -1,0 +1,98 @@
+"""`--since` and `--until` read a time as people mean it, or refuse it with the cause."""
+
+import time
+from datetime import UTC, datetime
+
+import pytest
+
+from ticketing.cli.cells import utc
+from ticketing.cli.commands.locks.period import parse_period, parse_time
+from ticketing.cli.errors import CommandFailed
+
+NOW = datetime(2027, 1, 15, 9, tzinfo=UTC)
+SPELLINGS = {
+    "2027-01-15 09:00:00": ["now", " Now ", "1800003600000", "1800003600", "9am", "18:00 KST"],
+    "2027-01-15 08:00:00": [
+        "1h",
+        "1h ago",
+        "1 hour ago",
+        "an hour ago",
+        "60 mins",
+        "8:00",
+        "08:00Z",
+        "today 8:00",
+    ],
+    "2027-01-15 07:30:00": ["1h30m", "1.5 hours ago", "1 hour 30 minutes ago", "13:00+05:30", "02:30-05"],
+    "2027-01-15 00:00:00": [
+        "today",
+        "2027-01-15",
+        "2027/1/15",
+        "2027.01.15",
+        "Jan 15",
+        "15/01/2027",
+        "2027-W02-5",
+    ],
+    "2027-01-14 00:00:00": ["yesterday", "2027-01-14-00:00"],
+    "2027-01-14 11:00:00": ["11:00", "20:00 KST", "20:00kst", "8 pm Asia/Seoul", "yesterday 20:00 UTC+9"],
+    "2026-12-26 15:00:00": ["2026-12-27+09:00", "2026-12-27 +0900", "2026-12-27 KST", "2026-12-26-15:00"],
+    "2026-12-27 05:00:00": [
+        "2026-12-27 -05:00",
+        "2026-12-27T00:00-05:00",
+        "2026-12-27 00-05",
+        "2026-12-27 EST",
+    ],
+    "2026-12-27 09:00:00": [
+        *(
+            "2026-12-27 9:00",
+            "2026-12-27t09:00z",
+            "2026-12-27 09:00:00 UTC",
+            "2026-12-27_09:00",
+            "Dec 27 9:00",
+        ),
+        *("Sun Dec 27 18:00:00 KST 2026", "Sun, 27 Dec 2026 18:00:00 +0900", "2026-12-27 09:00:00.000+00"),
+        *("2026-12-27 18:00:00 +0900 KST", "2026-12-27T18:00+09:00 UTC", "2026-12-27 18:00 Etc/GMT-9"),
+    ],
+    "2027-02-03 09:00:00": ["2027-02-03 9:00", "3 February 2027 9:00"],
+}
+
+
+@pytest.mark.parametrize("expected", SPELLINGS)
+def test_spellings_of_one_time(expected):
+    found = {given: utc(parse_time(given, "--since", NOW)) for given in SPELLINGS[expected]}
+    assert found == dict.fromkeys(found, expected)
+
+
+@pytest.mark.parametrize(
+    ("given", "cause"),
+    [
+        ("20:00 CST", "can mean UTC"),
+        ("20:00 XYZ", "XYZ is neither"),
+        ("01/02/2027", "order of day"),
+        ("2026-12-27-05:00", "offset or a time"),
+        ("2026-10-25 02:30 Europe/Berlin", "changed then"),
+        ("2026-03-29 02:30 Europe/Berlin", "changed then"),
+        ("1885765157156552", "bare number"),
+        ("December", "day is missing"),
+        *(
+            (given, "must be a time")
+            for given in ("", "25:00", "9" * 30 + "h", "03:00+99:00", "1 month ago", "-1h", "monday")
+        ),
+    ],
+)
+def test_unclear_time_is_refused(given, cause):
+    with pytest.raises(CommandFailed, match=cause):
+        parse_time(given, "--since", NOW)
+
+
+def test_hours_around_the_present_are_described_in_local_time_too(monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setenv("TZ", "KST-9")
+        time.tzset()
+        described = parse_period("08:00", "10:00", NOW).describe(NOW.timestamp() * 1000)
+    time.tzset()
+    assert described == (
+        "searched from 2027-01-15 08:00:00 to 2027-01-15 10:00:00 UTC"
+        " (2027-01-15 17:00:00 KST to 2027-01-15 19:00:00 KST)"
+    )
+    with pytest.raises(CommandFailed, match="is after"):
+        parse_period("08:00", "07:00", NOW)

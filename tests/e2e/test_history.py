@@ -1,0 +1,83 @@
+"""The history is a complete record of a sale, also through a crash and an upgrade."""
+
+import asyncio
+import json
+import time
+
+import pytest
+
+from tests.support.cluster import PROJECT, run_ticketing
+from tests.support.releases import restart
+from ticketing import TicketBroker
+
+PLANNED_PER_S = 2_400
+
+
+async def sell(cluster, seats, halfway=lambda: None):
+    """Return the buyers' own records: the fencing token, the key and the note of each sale."""
+    sales, unsold, began_s = [], iter(range(seats)), time.monotonic()
+
+    async def buyer(broker):
+        for seat in unsold:
+            await asyncio.sleep(began_s + seat / PLANNED_PER_S - time.monotonic())
+            key, note = f"seat/{seat}", f"order {seat}"
+            async with broker.lock(key, wait=60, lease=60, note=note) as ticket:
+                sales.append((ticket.token, key, note))
+                if seat == seats // 2:
+                    halfway()
+
+    async with TicketBroker(cluster.addresses, token=cluster.token, name="shop") as broker:
+        await asyncio.gather(*(buyer(broker) for _ in range(64)))
+    return sorted(sales)
+
+
+async def history(cluster, *options, program=PROJECT):
+    """Return the JSON lines and the remarks of `locks history`."""
+    code, out, err = await asyncio.to_thread(
+        run_ticketing,
+        "locks",
+        "history",
+        "--config",
+        ".",
+        *options,
+        folder=cluster.folder,
+        within_s=60,
+        program=program,
+    )
+    assert code == 0, err
+    return [json.loads(line) for line in out.splitlines()], err
+
+
+def as_sales(rows):
+    assert {(row["name"].split()[0], row["outcome"]) for row in rows} == {("shop", "released")}
+    return [(int(row["token"]), row["key"], row["note"]) for row in rows]
+
+
+async def test_export_matches_the_buyers_records_through_a_crash_of_the_leader(cluster):
+    leader = await cluster.wait_healthy()
+    sales = await sell(cluster, 20_000, leader.kill)
+    leader.start()
+    await cluster.wait_healthy()
+    rows, remarks = await history(cluster, "--export", "jsonl")
+    assert as_sales(rows) == sales
+    assert "warning" not in remarks
+
+
+@pytest.mark.parametrize("commit", ["f5aab883"])
+async def test_either_command_reads_either_node_and_the_file_opens_whole(make_cluster, previous):
+    cluster = make_cluster(1, program=previous)
+    cluster.start()
+    node = await cluster.leader()
+    sales = await sell(cluster, 1_200)
+    exported, _ = await history(cluster, "--export", "jsonl")
+    assert as_sales(exported) == sales
+    token, key, note = sales[17]
+    for program in (PROJECT, previous):
+        await restart(node, program)
+        await cluster.leader()
+        assert (await history(cluster, "--export", "jsonl"))[0] == exported
+        (by_key,), _ = await history(cluster, key, "--json", program=previous)
+        assert [event["what"] for event in by_key["events"]] == ["released", "granted"]
+        for search in (["--note", note], ["--token", str(token)]):
+            (found,), _ = await history(cluster, *search, "--json")
+            assert found["events"] == by_key["events"]

@@ -1,0 +1,106 @@
+"""The routes that search and export the history of grants."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+from aiohttp import web
+
+from ticketing.admin.models import HISTORY_AGO_MAX_S, HISTORY_KINDS
+from ticketing.node.admin.history import TIME_LIMIT_MS, Search
+from ticketing.protocol.fields import TOKEN_LIMIT, key_problem
+from ticketing.server.admin.messages import (
+    ApiError,
+    bad_request,
+    json_response,
+    parse_limit,
+    parse_number,
+    read_query,
+    utf8,
+)
+from ticketing.server.admin.scans import ScanRunner
+from ticketing.server.history.store import HistoryError, HistoryStore
+from ticketing.server.history.worker import HistoryWorker
+from ticketing.server.node_api import NodeApi
+from ticketing.units import MS
+
+EXPORT_PAUSE_S = 0.02
+"""The pause before each page of an export. All exports share it, so together they take a small part of a core."""
+
+_FILTERS = ("key", "prefix", "kinds", "holder", "note", "token", "since_ms", "until_ms", "ago_s")
+
+T = TypeVar("T")
+
+
+class HistoryRoutes:
+    """The handlers of `/v1/history` and `/v1/history/grants`."""
+
+    def __init__(self, node: NodeApi, scans: ScanRunner, history: HistoryWorker) -> None:
+        self._node = node
+        self._scans = scans
+        self._history = history
+        self._export_pause = asyncio.Lock()
+
+    def add_to(self, router: web.UrlDispatcher) -> None:
+        """Register the routes."""
+        router.add_get("/v1/history", self._search)
+        router.add_get("/v1/history/grants", self._export)
+
+    async def _search(self, request: web.Request) -> web.Response:
+        query = read_query(request, *_FILTERS, "limit")
+        search = _parse_search(query)._replace(limit=parse_limit(query))
+        scans_table = not search.key and "granted" in search.kinds
+        running = await self._scans.finish(self._node.history.running(search), long=scans_table)
+        stored = await read_history(self._history, lambda store: store.search(search, time.time_ns() // MS))
+        return json_response(self._node.history.events(search, running, stored))
+
+    async def _export(self, request: web.Request) -> web.Response:
+        query = read_query(request, *_FILTERS, "after")
+        search, after = _parse_search(query), parse_number("after", query["after"] or 0, TOKEN_LIMIT)
+        async with self._export_pause:
+            await asyncio.sleep(EXPORT_PAUSE_S)
+        page = await read_history(
+            self._history, lambda store: store.grants(search, after, time.time_ns() // MS), flush=not after
+        )
+        return json_response(page | {"stale": self._node.history.stale})
+
+
+async def read_history(history: HistoryWorker, read: Callable[[HistoryStore], T], *, flush: bool = True) -> T:
+    """Call `HistoryWorker.read`, and raise `ApiError` if the history is off or unreadable."""
+    if not history.enabled:
+        hint = "set history.enabled = true in node.toml, and restart the node"
+        raise ApiError(409, "history_off", "the history is turned off on this node", hint)
+    try:
+        return await history.read(read, flush=flush)
+    except HistoryError as error:
+        hint = "try again; if that fails too, check the node's disk"
+        raise ApiError(503, "no_history", f"cannot read the history: {error}", hint) from None
+
+
+def _parse_search(query: dict[str, str]) -> Search:
+    key, prefix = utf8("key", query["key"]), utf8("prefix", query["prefix"])
+    if key and (problem := "give either key or prefix" if prefix else key_problem(key)):
+        raise bad_request(problem)
+    kinds = query["kinds"].split(",") if query["kinds"] else HISTORY_KINDS
+    if not set(kinds) <= set(HISTORY_KINDS):
+        raise bad_request(f"kinds must be among {', '.join(HISTORY_KINDS)}")
+    ago_s = parse_number("ago_s", query["ago_s"] or 0, HISTORY_AGO_MAX_S + 1)
+    if ago_s and not key:
+        raise bad_request("ago_s needs a key")
+    since_ms = parse_number("since_ms", query["since_ms"] or 0, TIME_LIMIT_MS + 1)
+    until_ms = parse_number("until_ms", query["until_ms"] or TIME_LIMIT_MS, TIME_LIMIT_MS + 1)
+    if ago_s:
+        until_ms = min(until_ms, time.time_ns() // MS - ago_s * 1_000)
+    return Search(
+        key=key,
+        prefix=prefix,
+        holder=utf8("holder", query["holder"]).decode(),
+        note=utf8("note", query["note"]).decode(),
+        token=parse_number("token", query["token"], TOKEN_LIMIT, minimum=1) if query["token"] else 0,
+        kinds=kinds,
+        since_ms=since_ms,
+        until_ms=until_ms,
+    )
