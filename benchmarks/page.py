@@ -195,15 +195,10 @@ def heaps(results: Results) -> str:
 
 
 def run_facts(results: Results) -> str:
-    run = results.content["run"]
-    text = (
-        f"Run of {run['date']}, commit {run['commit']}: {run['cores']} cores ({run['cpu']}),"
-        f" Linux {run['kernel']}, Python {run['python']}."
-    )
-    for part, commit in results.content["finished"].items():
-        if commit != run["commit"]:
-            text += f" The `{part}` part ran at commit {commit}."
-    return text
+    parts: dict[str, list[str]] = {}
+    for part, run in results.content["finished"].items():
+        parts.setdefault(run, []).append(f"`{part}`")
+    return markdown(["Run", "Parts"], [[run, ", ".join(names)] for run, names in parts.items()])
 
 
 def versions(results: Results, *, native: bool) -> str:
@@ -247,7 +242,7 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     "sizing": lambda results: figures(results, "sizing"),
     SPEED: partial(throughput, part=SPEED),
     **rush.BY_PART,
-    "rush-cpu": rush.cpu,
+    "rush-headline": rush.headline,
     "rush-side-effects": rush.side_effects,
     "chart": partial(chart.link, path=str(chart.FILE.relative_to("docs"))),
     "headline-chart": partial(chart.link, path=str(chart.FILE)),

@@ -2,7 +2,7 @@
 
 Needs root, an idle machine and the tools for Go, Node, Rust and the JVM.
 A full run discards all earlier results. Each part runs in its own process, so a failed part loses nothing else.
-Name parts to repeat only those.
+Name parts to repeat only those. `rush` names all parts of the rush.
 """
 
 from __future__ import annotations
@@ -29,15 +29,8 @@ from benchmarks.systems.processes import PROJECT
 MODULES = ("sizing", "queue_failover", "resume", "gateway")
 """Each has a function `figures(quick)`."""
 PARTS = (*rush_plan.PARTS, plan.NETWORK, failover.PART, SPEED, *MODULES)
-ROUNDS = {
-    rush_plan.PEERS: 2,
-    rush_plan.CLIENTS: 2,
-    rush_plan.CRASH: 2,
-    plan.NETWORK: 2,
-    failover.PART: 3,
-    SPEED: 2,
-}
-"""The other parts run once, so that the whole report takes about a quarter of an hour."""
+ROUNDS = {rush_plan.PEERS: 3, rush_plan.LOST: 2, plan.NETWORK: 2, failover.PART: 3, SPEED: 2}
+"""The other parts run once, to keep the whole report short."""
 SECONDS, QUICK_S = 3.0, 0.5
 PART_S = 600.0
 CLEAN_UP_S = 10.0
@@ -95,11 +88,12 @@ def main() -> None:
         "--quick", action="store_true", help="only check that the parts run; write to .bench/quick"
     )
     options = parser.parse_args()
-    if unknown := set(options.parts) - set(PARTS):
+    if unknown := set(options.parts) - {*PARTS, "rush"}:
         parser.error(f"unknown part {min(unknown)!r}: choose from {', '.join(PARTS)}")
     if os.geteuid() != 0:
         parser.error("network namespaces need root: run this as root, or use `make bench`")
-    parts = options.parts or list(PARTS)
+    groups = {"rush": rush_plan.PARTS}
+    parts = [part for name in options.parts or PARTS for part in groups.get(name, [name])]
     peers.install()
     if {SPEED, rush_plan.CLIENTS} & set(parts):
         for client in rush_plan.ALL_CLIENTS:  # Now, so that a failed build does not end a long run.

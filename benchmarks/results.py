@@ -14,19 +14,20 @@ from typing import Any
 
 from benchmarks.figure import Figure
 from benchmarks.systems.processes import PROJECT
+from benchmarks.systems.system import first_line
 
 FILE = Path("docs/performance/results.json")
-KINDS = ("runs", "conditions", "failovers", "figures", "heaps", "rushes")
+KINDS = ("runs", "conditions", "failovers", "figures", "heaps", "rushes", "pauses")
 
 
 class Results:
     """Flat records, each marked with the part of the report that made it."""
 
     def __init__(self, content: dict[str, Any] | None = None) -> None:
-        self.content = content or {"run": machine(), "finished": {}}
+        self.content = content or {"versions": {}, "finished": {}}
         for kind in KINDS:
             self.content.setdefault(kind, [])
-        self.versions: dict[str, str] = self.content["run"].setdefault("versions", {})
+        self.versions: dict[str, str] = self.content["versions"]
         """Of third-party systems."""
 
     @classmethod
@@ -58,8 +59,8 @@ class Results:
         self.content["finished"].pop(part, None)
 
     def finish(self, part: str) -> None:
-        """Record that a part is complete, and at which commit."""
-        self.content["finished"][part] = _commit()
+        """Record that a part is complete, and when and where it ran."""
+        self.content["finished"][part] = machine()
 
 
 def _rows(content: Any) -> str:
@@ -69,21 +70,13 @@ def _rows(content: Any) -> str:
     return "[\n" + ",\n".join(json.dumps(one) for one in content) + "\n]"
 
 
-def machine() -> dict[str, Any]:
-    """Describe this machine and commit."""
+def machine() -> str:
+    """Describe the date, the commit and this machine."""
     model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
-    return {
-        "date": time.strftime("%Y-%m-%d", time.gmtime()),
-        "commit": _commit(),
-        "cores": os.cpu_count(),
-        "cpu": model[1] if model else platform.machine(),
-        "kernel": platform.release(),
-        "python": platform.python_version(),
-    }
-
-
-def _commit() -> str:
-    command = ["git", "-C", str(PROJECT), "rev-parse", "--short", "HEAD"]
+    cpu, commit = model[1] if model else platform.machine(), "unknown"
     with contextlib.suppress(OSError, subprocess.CalledProcessError):
-        return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
-    return ""
+        commit = first_line("git", "-C", str(PROJECT), "rev-parse", "--short", "HEAD")
+    return (
+        f"{time.strftime('%Y-%m-%d', time.gmtime())}, commit {commit}: {os.cpu_count()} cores ({cpu}),"
+        f" Linux {platform.release()}, Python {platform.python_version()}"
+    )

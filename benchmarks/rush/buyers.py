@@ -19,24 +19,14 @@ from typing import Any
 
 import uvloop
 
-from benchmarks.figure import percentile
 from benchmarks.gateway import HttpClient, HttpError
 from benchmarks.load import receive
 from benchmarks.systems.ours import ThreeNodes
 from benchmarks.systems.processes import die_with_parent
-from benchmarks.systems.system import LEASE_S, System
+from benchmarks.systems.system import LEASE_S, LockFactory, System
 from ticketing import TicketError
 from ticketing.cli.local.bench_rush import arrive, outcome
 
-FIRST_LOCK = {
-    "rate": 1,
-    "warm_up_s": 0,
-    "seconds": 1,
-    "prefix": "first-",
-    "seats": 1,
-    "wait_ms": 30_000,
-    "hold_ms": 0,
-}
 THREADS = 2_500
 """Of each process. A buyer who finds none idle does not count as arrived."""
 
@@ -47,7 +37,7 @@ class Sale:
     def __init__(self, command: dict[str, Any]) -> None:
         self._command = command
         self._begin = time.monotonic() + command["warm_up_s"]
-        self._ended: list[tuple[str, float, float]] = []
+        self._ended: list[tuple[str, float]] = []
 
     async def run(self, buyer: Callable[[], Awaitable[None]]) -> None:
         length_s = self._command["warm_up_s"] + self._command["seconds"]
@@ -59,17 +49,17 @@ class Sale:
         key = f"{command['prefix']}{random.randrange(command['seats'])}"
         return key, command["wait_ms"] / 1000, command["hold_ms"] / 1000
 
-    def record(self, asked: float, result: str) -> None:
+    def record(self, result: str) -> None:
         """`result` is `served`, or the reason why not. Any thread may call this."""
-        self._ended.append((result, asked, time.monotonic()))
+        self._ended.append((result, time.monotonic()))
 
     def counts(self) -> dict[str, float]:
         end = self._begin + self._command["seconds"]
-        refusals_s = [at - asked for result, asked, at in self._ended if result == "busy"]
+        sales = [at for result, at in self._ended if result == "served"]
         return {
-            **Counter(result for result, _, _ in self._ended),
-            "sales": sum(result == "served" and self._begin <= at < end for result, _, at in self._ended),
-            "busy_p99_ms": percentile(refusals_s or [0], 99) * 1000,
+            **Counter(result for result, _ in self._ended),
+            "sales": sum(self._begin <= at < end for at in sales),
+            "opening_sales": sum(at < self._begin for at in sales),
         }
 
 
@@ -77,25 +67,46 @@ Sell = Callable[[Sale], Awaitable[None]]
 Buyers = contextlib.AbstractAsyncContextManager[Sell]
 
 
-async def _sell_in_tasks(buy: Callable[[str, float, float], Awaitable[str]], sale: Sale) -> None:
+async def _sell_in_tasks(fleet: list[Callable[[str, float, float], Awaitable[str]]], sale: Sale) -> None:
     async def buyer() -> None:
-        sale.record(time.monotonic(), await buy(*sale.order()))
+        sale.record(await random.choice(fleet)(*sale.order()))
 
     await sale.run(buyer)
 
 
-@contextlib.asynccontextmanager
-async def in_tasks(system: ThreeNodes) -> AsyncIterator[Sell]:
-    async def buy(key: str, wait_s: float, hold_s: float) -> str:
-        try:
-            async with lock(key, wait=wait_s):
-                await asyncio.sleep(hold_s)
-        except TicketError as error:
-            return outcome(error)
-        return "served"
+async def _buy(lock: LockFactory, key: str, wait_s: float, hold_s: float) -> str:
+    try:
+        async with lock(key, wait=wait_s):
+            await asyncio.sleep(hold_s)
+    except TicketError as error:
+        return outcome(error)
+    return "served"
 
-    async with system.asynchronous("") as lock:
-        yield partial(_sell_in_tasks, buy)
+
+async def _buy_in_turn(turn: asyncio.Lock, lock: LockFactory, key: str, wait_s: float, hold_s: float) -> str:
+    """Only the wait for the worker's connection is limited, so the server never sees a buyer who gives up."""
+    try:
+        async with asyncio.timeout(wait_s):
+            await turn.acquire()
+    except TimeoutError:
+        return "timeout"
+    async with lock(key):
+        await asyncio.sleep(hold_s)
+    turn.release()
+    return "served"
+
+
+@contextlib.asynccontextmanager
+async def in_tasks(system: System, workers: int) -> AsyncIterator[Sell]:
+    async with contextlib.AsyncExitStack() as stack:
+        fleet = []
+        for _ in range(workers):
+            lock = await stack.enter_async_context(system.for_a_rush())
+            buy = _buy if isinstance(system, ThreeNodes) else partial(_buy_in_turn, asyncio.Lock())
+            fleet.append(partial(buy, lock))
+            async with lock(f"first-{os.getpid()}"):
+                pass  # Connects before the clock starts.
+        yield partial(_sell_in_tasks, fleet)
 
 
 @contextlib.asynccontextmanager
@@ -114,7 +125,7 @@ async def in_threads(system: ThreeNodes) -> AsyncIterator[Sell]:
     def work(sales: SimpleQueue[Sale]) -> None:
         while True:
             sale = sales.get()
-            sale.record(time.monotonic(), buy(*sale.order()))
+            sale.record(buy(*sale.order()))
             idle.append(sales)
 
     async def sell(sale: Sale) -> None:
@@ -154,33 +165,11 @@ async def over_http(port: int, token: str) -> AsyncIterator[Sell]:
         return "served"
 
     async with contextlib.AsyncExitStack() as connections:
-        yield partial(_sell_in_tasks, buy)
-
-
-@contextlib.asynccontextmanager
-async def behind_a_pool(system: System) -> AsyncIterator[Sell]:
-    """Only the wait for the pool is limited, so the server never sees a buyer who gives up."""
-    pool = asyncio.Semaphore(system.pool_size)
-
-    async def buy(key: str, wait_s: float, hold_s: float) -> str:
-        try:
-            async with asyncio.timeout(wait_s):
-                await pool.acquire()
-        except TimeoutError:
-            return "timeout"
-        async with lock(key):
-            await asyncio.sleep(hold_s)
-        pool.release()
-        return "served"
-
-    async with system.pooled() as lock:
-        # Opens the pool's connections before the clock starts.
-        await asyncio.gather(*(buy(f"first-{os.getpid()}-{n}", 1, 0) for n in range(system.pool_size)))
-        yield partial(_sell_in_tasks, buy)
+        yield partial(_sell_in_tasks, [buy])
 
 
 class Shop:
-    """A forked process whose buyers share one client."""
+    """A forked process in which buyers run."""
 
     def __init__(self, buyers: Buyers, ca: str) -> None:
         context = multiprocessing.get_context("fork")
@@ -189,8 +178,7 @@ class Shop:
         self._process.start()
         self.pid = self._process.pid
         child_end.close()
-        if "served" not in (counts := self.result()):
-            raise RuntimeError(f"the first lock failed ({counts}); check that the servers run")
+        self.result()  # Waits until it has connected.
 
     def begin(self, **command: object) -> None:
         self._pipe.send(command)
@@ -209,8 +197,7 @@ async def _serve(buyers: Buyers, ca: str, pipe: Connection) -> None:
     logging.disable(logging.WARNING)  # The results count what the client would warn of.
     os.environ["SSL_CERT_FILE"] = ca  # redis-py would load all public CAs for each connection.
     async with buyers as sell:
-        command = FIRST_LOCK
+        pipe.send({})
         while True:
-            await sell(sale := Sale(command))
+            await sell(sale := Sale(await asyncio.to_thread(pipe.recv)))
             pipe.send(sale.counts())
-            command = await asyncio.to_thread(pipe.recv)

@@ -17,7 +17,7 @@ from benchmarks.load import HOLD_S
 from benchmarks.native.measure import start
 from benchmarks.native.worker import Worker
 from benchmarks.rush import buyers
-from benchmarks.rush.plan import GATEWAY, PYTHON, THREADS, Client, Load
+from benchmarks.rush.plan import GATEWAY, PYTHON, SEATS, THREADS, Client, Load
 from benchmarks.systems.ours import ThreeNodes
 from benchmarks.systems.processes import cpu_ns
 from benchmarks.systems.system import System
@@ -38,16 +38,16 @@ def open_shops(system: System, client: Client = PYTHON) -> Iterator[Shops]:
         if client.build:
             program = client.build()
             shops = [stack.enter_context(start("ticketing", program, system, callers=1))]
-            sell(shops, Load(client.rate, 0.1), program.warm_up_s / 2)
+            sell(shops, Load(client.rate, 0.1, warm_up_s=0.4), program.warm_up_s / 2)
             yield shops
             return
-        if not isinstance(system, ThreeNodes):
-            connect = partial(buyers.behind_a_pool, system)
+        if client.name == THREADS.name:
+            connect = partial(buyers.in_threads, system)
         elif client.name == GATEWAY.name:
             port, _ = stack.enter_context(gateway(system.addresses, system.folder, tls=system.ca))
             connect = partial(buyers.over_http, port, system.token)
         else:
-            connect = partial(buyers.in_threads if client.name == THREADS.name else buyers.in_tasks, system)
+            connect = partial(buyers.in_tasks, system, client.workers // PYTHON_PROCESSES)
         yield [
             stack.enter_context(contextlib.closing(buyers.Shop(connect(), system.ca)))
             for _ in range(PYTHON_PROCESSES)
@@ -75,20 +75,18 @@ def sell(shops: Shops, load: Load, seconds: float) -> dict[str, float]:
             warm_up_s=load.warm_up_s,
             seconds=seconds,
             prefix=prefix,
-            seats=load.seats,
+            seats=SEATS,
             wait_ms=round(load.wait_s * 1000),
             hold_ms=round(HOLD_S * 1000),
         )
-    results = [shop.result() for shop in shops]
-    busy_p99_ms = max(result.pop("busy_p99_ms", 0) for result in results)
-    counts = sum(map(Counter, results), Counter())
-    sales, arrived = counts.pop("sales", 0), counts.total()
+    counts = sum((Counter(shop.result()) for shop in shops), Counter())
+    sales, opening_sales, arrived = counts.pop("sales", 0), counts.pop("opening_sales", 0), counts.total()
     return {
+        **({"opening_per_s": opening_sales / load.warm_up_s} if isinstance(shops[0], buyers.Shop) else {}),
         "sales_per_s": sales / seconds,
         "arrived_percent": 100 * arrived / load.rate / (load.warm_up_s + seconds),
         **{name: counts.pop(name, 0) for name in ("served", "timeout", "busy", "unavailable")},
         "other_errors": counts.total(),
-        "busy_p99_ms": busy_p99_ms,
         "last_answer_ms": (time.monotonic() - end) * 1000,
         "client_cpu_us": (cpu_ns(pids) - before_ns) / arrived / 1000,
     }

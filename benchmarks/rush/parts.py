@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from benchmarks.results import Results
-from benchmarks.rush import plan
+from benchmarks.rush import lost_worker, plan
 from benchmarks.rush.measure import Shops, measure, open_shops
 from benchmarks.systems.ours import ThreeNodes
 from benchmarks.systems.system import System
@@ -26,26 +26,24 @@ class Run(NamedTuple):
 
     def record(
         self, number: int, system: System, shops: Shops, load: plan.Load, client: plan.Client = plan.PYTHON
-    ) -> float:
-        """Measure a load for round `number`, and return its sales a second."""
+    ) -> None:
+        """Measure a load for round `number`."""
         stats = measure(system, shops, load, self.seconds, crash=self.part == plan.CRASH)
         labels = {"system": system.name, "client": client.name, "round": number, "seconds": self.seconds}
+        labels["workers"] = 1 if client.build else client.workers
         self.results.add("rushes", self.part, labels | load._asdict() | stats)
-        shown = ", ".join(
-            f"{name} {value:g}" for name, value in stats.items() if value or name == "sales_per_s"
-        )
+        shown = ", ".join(f"{name} {value:g}" for name, value in stats.items())
         print(f"{system.name}, {client.name}, {load.rate}/s, wait {load.wait_s:g} s: {shown}", flush=True)
-        return stats["sales_per_s"]
 
 
 def peers(run: Run) -> None:
     with contextlib.ExitStack() as stack:
         systems = [stack.enter_context(system()) for system in plan.CHART_SYSTEMS]
-        shops = {system: stack.enter_context(open_shops(system)) for system in systems}
+        shops = {system: stack.enter_context(open_shops(system, plan.FLEET)) for system in systems}
         for number in range(run.rounds):
             for load in plan.CHART:
                 for system in systems[:: -1 if number % 2 else 1]:
-                    run.record(number, system, shops[system], load)
+                    run.record(number, system, shops[system], load, plan.FLEET)
 
 
 def clients(run: Run) -> None:
@@ -53,32 +51,28 @@ def clients(run: Run) -> None:
         for client in run.clients:
             with open_shops(system, client) as shops:
                 for number in range(run.rounds):
-                    for load in (plan.CALM, *(plan.Load(client.rate, wait_s) for wait_s in run.waits_s)):
-                        run.record(number, system, shops, load, client)
+                    run.record(number, system, shops, plan.CALM, client)
+                    for wait_s in run.waits_s:
+                        warm_up_s = max(wait_s, 2) + 1 if wait_s else plan.CALM.warm_up_s
+                        run.record(number, system, shops, plan.Load(client.rate, wait_s, warm_up_s), client)
 
 
-def free_keys(run: Run) -> None:
-    """Raise the load until it is no longer sustainable, and then go well beyond the peak rate."""
-    with ThreeNodes() as system, open_shops(system) as shops:
-        for number in range(run.rounds):
-            peak = 1.0
-            for load in plan.FREE_STEPS:
-                peak = max(peak, run.record(number, system, shops, load))
-                if peak < plan.SUSTAINED * load.rate:
-                    break
-            for _ in range(plan.OVERLOADS_MAX):  # A slow step can hide the real peak.
-                overload = load._replace(rate=round(plan.OVERLOAD * peak), fills=True)
-                if (sales := run.record(number, system, shops, overload)) <= peak:
-                    break
-                peak = sales
+def lost(run: Run) -> None:
+    for make_system in plan.CHART_SYSTEMS:
+        with make_system() as system:
+            system.short_lease_s = plan.LOST_LEASE_S
+            for _ in range(run.rounds):
+                pause_s = lost_worker.pause_s(system)
+                run.results.add("pauses", run.part, {"system": system.name, "pause_s": pause_s})
+                print(f"{system.name}, a lost worker: {pause_s} s", flush=True)
 
 
 def crash(run: Run) -> None:
     for number in range(run.rounds):
         with ThreeNodes() as system, open_shops(system) as shops:
-            run.record(number, system, shops, plan.CRASH_LOAD)
+            run.record(number, system, shops, plan.HEADLINE)
 
 
 def run_part(run: Run) -> None:
     logging.getLogger("ticketing").setLevel(logging.ERROR)  # The bystander would report a lost leader.
-    {plan.PEERS: peers, plan.CLIENTS: clients, plan.FREE_KEYS: free_keys, plan.CRASH: crash}[run.part](run)
+    {plan.PEERS: peers, plan.CLIENTS: clients, plan.LOST: lost, plan.CRASH: crash}[run.part](run)

@@ -11,7 +11,7 @@ from benchmarks.systems.ours import ThreeNodes
 from benchmarks.systems.postgres import Postgres
 from benchmarks.systems.redis import Redis
 
-PEERS, CLIENTS, FREE_KEYS, CRASH = PARTS = "rush_peers", "rush_clients", "rush_free_keys", "rush_crash"
+PEERS, LOST, CLIENTS, CRASH = PARTS = "rush_peers", "rush_lost_worker", "rush_clients", "rush_crash"
 
 
 class Load(NamedTuple):
@@ -19,26 +19,18 @@ class Load(NamedTuple):
 
     rate: int
     wait_s: float
-    seats: int = 4
-    fills: bool = True
-    """Whether buyers will give up. The queues then need one wait to reach their full length."""
-
-    @property
-    def warm_up_s(self) -> float:
-        return 0.3 + self.wait_s * self.fills
+    warm_up_s: float = 3
+    """The queues need one wait to fill, and the leader needs over 2 s to recognise a rush."""
 
 
-CALM = Load(800, 30, fills=False)
+SEATS = 4
+CALM = Load(800, 30, warm_up_s=0.3)
 """Just enough buyers to keep the seats busy, and nobody gives up."""
-WAITS_S = (0, 0.5, 2)
-CHART = tuple(Load(rate, 0.5) for rate in (500, 2_000, 6_000, 10_000))
+WAITS_S = (0, 2)
+HEADLINE = Load(6_000, 0.5)
+CHART = (Load(500, 0.5, CALM.warm_up_s), Load(2_000, 0.5), HEADLINE, Load(10_000, 0.5))
 CHART_SYSTEMS = (ThreeNodes, Postgres, Redis, Etcd)
-FREE_STEPS = tuple(Load(rate, 2, 100_000, fills=False) for rate in range(4_000, 32_001, 4_000))
-SUSTAINED = 0.95
-"""A load is sustainable while this share of its buyers is served."""
-OVERLOAD = 1.5
-OVERLOADS_MAX = 3
-CRASH_LOAD = Load(6_000, 0.5)
+LOST_LEASE_S = 2
 
 
 class Client(NamedTuple):
@@ -49,9 +41,12 @@ class Client(NamedTuple):
     rate: int = 6_000
     build: Callable[[], Program] | None = None
     """Builds a native worker. Without one, the buyers run in Python."""
+    workers: int = 2
+    """Of the buyers in Python. Each has its own client."""
 
 
 PYTHON = Client("python", "Python, asyncio")
+FLEET = PYTHON._replace(workers=100)
 THREADS = Client("threads", "Python, a thread for each buyer", 2_000)
 GATEWAY = Client("gateway", "HTTP gateway", 2_000)
 ALL_CLIENTS = (

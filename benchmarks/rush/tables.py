@@ -2,104 +2,82 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from benchmarks.figure import markdown, number, with_range
 from benchmarks.results import Results
 from benchmarks.rush import plan
 from benchmarks.systems.ours import ThreeNodes
-from benchmarks.systems.postgres import Postgres
 
 Runs = list[dict[str, Any]]
 ON_SCHEDULE_PERCENT = 95
+TITLES = {system.name: system.title for system in plan.CHART_SYSTEMS}
+_hundredths = partial(with_range, show="{:.2f}".format)
 
 
 def grouped(results: Results, part: str, *fields: str) -> dict[tuple[Any, ...], Runs]:
-    return {
-        key[1:]: runs for key, runs in results.grouped("rushes", "part", *fields).items() if key[0] == part
-    }
-
-
-def _shortfall(runs: Runs) -> str:
-    """Say so if the load generator did not deliver the planned load."""
-    arrived = min(run["arrived_percent"] for run in runs)
-    return f"; only {arrived:.0f} % arrived" if arrived < ON_SCHEDULE_PERCENT else ""
+    groups = results.grouped("rushes", "part", *fields)
+    return {key[1:]: runs for key, runs in groups.items() if key[0] == part}
 
 
 def _sales(runs: Runs) -> str:
-    return with_range([run["sales_per_s"] for run in runs]) + _shortfall(runs)
+    """Also say if the load generator did not deliver the planned load."""
+    arrived = min(run["arrived_percent"] for run in runs)
+    shortfall = f"; only {arrived:.0f} % arrived" if arrived < ON_SCHEDULE_PERCENT else ""
+    return with_range([run["sales_per_s"] for run in runs]) + shortfall
 
 
-def _ratio(runs: Runs, baseline: Runs) -> str:
-    pairs = [(run["sales_per_s"], other["sales_per_s"]) for run, other in zip(runs, baseline, strict=True)]
-    if not all(other for _, other in pairs):
-        return "undefined"
-    return with_range([one / other for one, other in pairs], "{:.2f}".format)
+def _buyers_cores(runs: Runs) -> str:
+    return _hundredths([run["client_cpu_us"] * run["rate"] * run["arrived_percent"] / 1e8 for run in runs])
+
+
+def _pause(results: Results, system: str) -> str:
+    runs = results.grouped("pauses", "system").get((system,))
+    return with_range([run["pause_s"] for run in runs], "{:.1f}".format) if runs else ""
 
 
 def peers(results: Results) -> str:
-    runs = grouped(results, plan.PEERS, "rate", "system")
+    rows = []
+    for (rate, system, workers), runs in grouped(results, plan.PEERS, "rate", "system", "workers").items():
+        opening = [run["opening_per_s"] for run in runs if run["warm_up_s"] == plan.HEADLINE.warm_up_s]
+        cells = _sales(runs), with_range(opening) if opening else "", _buyers_cores(runs)
+        rows.append([f"{rate:,}", TITLES[system], str(workers), *cells])
+    titles = ["Buyers/s", "System", "Workers", "Sales/s", "Sales/s in the opening", "Cores for the buyers"]
+    return markdown(titles, rows)
+
+
+def lost(results: Results) -> str:
+    trials = results.grouped("pauses", "system")
+    rows = [[TITLES[system], str(len(runs)), _pause(results, system)] for (system,), runs in trials.items()]
+    return markdown(["System", "Trials", "Pause, s"], rows)
+
+
+def headline(results: Results) -> str:
+    """The README's table."""
     rows = [
-        [
-            f"{rate:,}",
-            *(_sales(runs[rate, system.name]) for system in plan.CHART_SYSTEMS),
-            _ratio(runs[rate, ThreeNodes.name], runs[rate, Postgres.name]),
-        ]
-        for (rate,) in grouped(results, plan.PEERS, "rate")
+        [TITLES[system], str(runs[0]["workers"]), _sales(runs), _buyers_cores(runs), _pause(results, system)]
+        for (rate, system), runs in grouped(results, plan.PEERS, "rate", "system").items()
+        if rate == plan.HEADLINE.rate
     ]
-    titles = (system.title for system in plan.CHART_SYSTEMS)
-    return markdown(["Buyers/s", *titles, "ticketing to PostgreSQL"], rows)
+    sales = f"Sales/s at {plan.HEADLINE.rate:,} buyers/s"
+    return markdown(["System", "Workers", sales, "Cores for the buyers", "Pause after a freeze, s"], rows)
 
 
 def clients(results: Results) -> str:
-    runs = grouped(results, plan.CLIENTS, "client", "wait_s")
-    waits_s = sorted({wait_s for _, wait_s in runs} - {plan.CALM.wait_s})
-    rows = []
-    for client in plan.ALL_CLIENTS:
-        if calm := runs.get((client.name, plan.CALM.wait_s)):
-            rushes = [runs[client.name, wait_s] for wait_s in waits_s]
-            unused = max(run["unused_percent"] for rush in rushes for run in rush)
-            shares = (_ratio(rush, calm) + _shortfall(rush) for rush in rushes)
-            rows.append([client.title, _sales(calm), f"{rushes[0][0]['rate']:,}", *shares, number(unused)])
-    titles = (f"Share, wait {wait_s:g} s" for wait_s in waits_s)
-    return markdown(["Client", "Calm sales/s", "Buyers/s", *titles, "Unused grants, %"], rows)
-
-
-def cpu(results: Results) -> str:
-    """Try-acquires leave no queue behind, so all their CPU time falls into the rush itself."""
-    runs = grouped(results, plan.CLIENTS, "client", "wait_s")
-    warm_up_s, cores = plan.Load(0, 0).warm_up_s, "{:.2f}".format
-    rows = [
-        [
-            client.title,
-            with_range([run["client_cpu_us"] for run in rush]),
-            with_range([run["client_cpu_us"] * run["rate"] / 1e6 for run in rush], cores),
-            with_range([run["server_cpu_s"] / (warm_up_s + run["seconds"]) for run in rush], cores),
-        ]
-        for client in plan.ALL_CLIENTS
-        if (rush := runs.get((client.name, 0)))
-    ]
-    return markdown(["Client", "CPU per buyer, µs", "Cores for the buyers", "Cores for the nodes"], rows)
-
-
-def free_keys(results: Results) -> str:
-    rows = []
-    for runs in grouped(results, plan.FREE_KEYS, "round").values():
-        peak = max(runs, key=lambda run: run["sales_per_s"])
-        rows += [
-            [
-                f"{run['rate']:,}",
-                _sales([run]),
-                _ratio([run], [peak]),
-                f"{run['timeout']:,}",
-                f"{run['busy']:,}",
-                number(run["busy_p99_ms"]) if run["busy"] else "",
-            ]
-            for run in sorted(runs, key=lambda run: run["rate"])
-        ]
-    titles = ["Buyers/s", "Sales/s", "Share of the peak", "Timed out", "Refused", "p99 time to a refusal, ms"]
-    return markdown(titles, rows)
+    groups, rows = grouped(results, plan.CLIENTS, "client", "wait_s"), []
+    titles = {client.name: client.title for client in plan.ALL_CLIENTS}
+    for (client, wait_s), runs in groups.items():
+        load = titles[client], f"{runs[0]['rate']:,}", f"{wait_s:g}"
+        pairs = zip(runs, groups[client, plan.CALM.wait_s], strict=True)
+        share = _hundredths([run["sales_per_s"] / (calm["sales_per_s"] or math.nan) for run, calm in pairs])
+        nodes = _hundredths([run["server_cpu_s"] / (run["warm_up_s"] + run["seconds"]) for run in runs])
+        unused = number(max(run["unused_percent"] for run in runs))
+        rows.append([*load, _sales(runs), share, _buyers_cores(runs), nodes, unused])
+    costs = "Cores for the buyers", "Cores for the nodes", "Unused grants, %"
+    return markdown(["Client", "Buyers/s", "Wait, s", "Sales/s", "Share", *costs], rows)
 
 
 def crash(results: Results) -> str:
@@ -110,17 +88,17 @@ def crash(results: Results) -> str:
 
 def side_effects(results: Results) -> str:
     """Add up all of ticketing's rushes of each kind."""
-    kinds = {plan.FREE_KEYS: "Free keys", plan.CRASH: "Leader killed"}
     columns: dict[str, Runs] = {}
     for (part, system), runs in results.grouped("rushes", "part", "system").items():
         if system == ThreeNodes.name:
-            columns.setdefault(kinds.get(part, "4 seats"), []).extend(runs)
+            columns.setdefault("Leader killed" if part == plan.CRASH else "No fault", []).extend(runs)
 
     def total(*names: str) -> Callable[[Runs], float]:
         return lambda runs: sum(run[name] for run in runs for name in names)
 
     lines = {
         "Buyers": total("served", "timeout", "busy", "unavailable", "other_errors"),
+        "Buyers refused as busy": total("busy"),
         "Buyers told of an outage": total("unavailable"),
         "Buyers with another error, such as a lost lease": total("other_errors"),
         "Elections": total("elections"),
@@ -135,4 +113,4 @@ def side_effects(results: Results) -> str:
     return markdown(["Measurement", *columns], rows if columns else [])
 
 
-BY_PART = {plan.PEERS: peers, plan.CLIENTS: clients, plan.FREE_KEYS: free_keys, plan.CRASH: crash}
+BY_PART = {plan.PEERS: peers, plan.CLIENTS: clients, plan.LOST: lost, plan.CRASH: crash}

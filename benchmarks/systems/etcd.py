@@ -4,11 +4,12 @@ Clients call the leader and reuse their leases. Its locks are re-entrant per lea
 concurrent caller needs its own. The few small messages are encoded here:
 
     LockRequest: name = 1, lease = 2    LockResponse: key = 2    UnlockRequest: key = 1
-    LeaseGrantRequest: TTL = 1          LeaseGrantResponse: ID = 2
+    LeaseGrantRequest: TTL = 1          LeaseGrantResponse: ID = 2    LeaseKeepAliveRequest: ID = 1
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
 import ssl
@@ -23,7 +24,7 @@ from benchmarks.systems.system import LockFactory, System, first_line
 
 TTL_S = 600
 METHODS = ("/v3lockpb.Lock/Lock", "/v3lockpb.Lock/Unlock", "/etcdserverpb.Lease/LeaseGrant")
-DIRECT = [("grpc.enable_http_proxy", 0)]
+DIRECT = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
 
 
 class Etcd(System):
@@ -89,13 +90,22 @@ class Etcd(System):
 
     @contextlib.asynccontextmanager
     async def asynchronous(self, client: str) -> AsyncIterator[LockFactory]:
-        async with self._channel(self._grpc.aio) as channel:
+        async with self._channel(self._grpc.aio) as channel, contextlib.AsyncExitStack() as renewals:
             acquire, release, grant = map(channel.unary_unary, METHODS)
             leases: list[int] = []
 
+            async def keep_alive(lease: int) -> None:
+                while True:
+                    await asyncio.sleep(self.short_lease_s / 3)
+                    await channel.unary_unary("/etcdserverpb.Lease/LeaseKeepAlive")(number_field(1, lease))
+
             @contextlib.asynccontextmanager
             async def lock(key: str) -> AsyncIterator[None]:
-                lease = leases.pop() if leases else fields(await grant(number_field(1, TTL_S)))[2]
+                if not leases:
+                    leases.append(fields(await grant(number_field(1, self.short_lease_s or TTL_S)))[2])
+                    if self.short_lease_s:
+                        renewals.callback(asyncio.create_task(keep_alive(leases[-1])).cancel)
+                lease = leases.pop()
                 held = fields(await acquire(text_field(1, key.encode()) + number_field(2, lease)))[2]
                 yield
                 await release(text_field(1, held))

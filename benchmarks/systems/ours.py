@@ -79,7 +79,8 @@ class ThreeNodes(System):
     @contextlib.asynccontextmanager
     async def asynchronous(self, client: str) -> AsyncIterator[LockFactory]:
         async with self._broker() as broker:
-            yield partial(broker.lock, lease=LEASE_S, confirm_release=client != UNCONFIRMED)
+            lease_s = self.short_lease_s or LEASE_S
+            yield partial(broker.lock, lease=lease_s, confirm_release=client != UNCONFIRMED)
 
 
 class Standalone(ThreeNodes):

@@ -1,4 +1,4 @@
-"""One PostgreSQL server with its default settings, used through session-level advisory locks.
+"""One PostgreSQL server with room for a fleet's connections, used through session-level advisory locks.
 
 Such a lock belongs to a connection, so each concurrent caller keeps its own. Both drivers prepare the two statements.
 """
@@ -31,7 +31,6 @@ class Postgres(System):
 
     name = "postgres"
     title = "PostgreSQL advisory locks, 1 server"
-    pool_size = 32
     stop_signal = signal.SIGQUIT  # SIGKILL would leave its shared memory behind.
 
     def start(self) -> None:
@@ -52,7 +51,7 @@ class Postgres(System):
         self.run(
             *(*AS_USER, str(binaries() / "postgres"), "-D", "data", "-h", host, "-p", str(port), "-k", ""),
             *("--ssl=on", f"--ssl_cert_file={certificate}", f"--ssl_key_file={key}"),
-            f"--hba_file={self.folder / 'hba.conf'}",
+            *(f"--hba_file={self.folder / 'hba.conf'}", "--max_connections=120"),
         )
         wait_until(self._answers, self.title, self.processes)
 
@@ -87,11 +86,12 @@ class Postgres(System):
     async def asynchronous(self, client: str) -> AsyncIterator[LockFactory]:
         acquire, release = LOCK.format("$1"), UNLOCK.format("$1")
         tls = ssl.create_default_context(cafile=self.ca)
+        login = self._login | {"server_settings": {"idle_session_timeout": f"{self.short_lease_s}s"}}
         idle: list[asyncpg.Connection] = []  # asyncpg's pool would add a query to each release.
 
         @contextlib.asynccontextmanager
         async def lock(key: str) -> AsyncIterator[None]:
-            connection = idle.pop() if idle else await asyncpg.connect(**self._login, ssl=tls)
+            connection = idle.pop() if idle else await asyncpg.connect(**login, ssl=tls)
             await connection.execute(acquire, key)
             yield
             await connection.execute(release, key)

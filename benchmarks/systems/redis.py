@@ -12,8 +12,8 @@ from benchmarks.systems.processes import HOST, free_ports, port_answers, wait_un
 from benchmarks.systems.system import LEASE_S, LockFactory, System, first_line
 
 WAIT_MS = 10_000
-RUSH_POLL_S = 0.01
-"""With the default of 0.1 s, a seat would be idle for most of a rush."""
+RUSH_POLL_S = 0.03
+"""The default of 0.1 s leaves the seats idle, and a fleet that polls much faster has no CPU left to sell."""
 
 
 class Redis(System):
@@ -53,9 +53,9 @@ class Redis(System):
             yield partial(redis.lock, timeout=LEASE_S, lock_class=self.asynchronous_lock())
 
     @contextlib.asynccontextmanager
-    async def pooled(self) -> AsyncIterator[LockFactory]:
+    async def for_a_rush(self) -> AsyncIterator[LockFactory]:
         async with self.asynchronous("") as lock:
-            yield partial(lock, sleep=RUSH_POLL_S)
+            yield partial(lock, sleep=RUSH_POLL_S, timeout=self.short_lease_s or LEASE_S)
 
     def blocking_lock(self) -> type:
         return client_library("redis.lock").Lock

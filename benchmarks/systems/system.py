@@ -31,8 +31,8 @@ class System:
     storage: ClassVar[Path] = Path("/dev/shm")
     """Where the servers keep their files."""
     stop_signal: ClassVar[int] = signal.SIGKILL
-    pool_size: ClassVar[int] = 16
-    """In a rush, how many buyers of one process may use a third-party system at once."""
+    short_lease_s = 0
+    """If set, the locks of an asynchronous client end this long after it falls silent."""
     ca: str
     """The certificate file that clients trust."""
 
@@ -92,8 +92,8 @@ class System:
         """Connect the named client, for use by tasks."""
         raise NotImplementedError
 
-    def pooled(self) -> AbstractAsyncContextManager[LockFactory]:
-        """Connect the client that suits a rush, for use by `pool_size` tasks."""
+    def for_a_rush(self) -> AbstractAsyncContextManager[LockFactory]:
+        """Connect the client that suits a rush, for use by tasks."""
         return self.asynchronous("")
 
     def version(self) -> str:

@@ -56,10 +56,10 @@ func outcome(err error) string {
 		return "served"
 	case errors.Is(err, ticketing.ErrUnavailable):
 		return "unavailable"
+	case errors.Is(err, ticketing.ErrBusy): // A refusal can match ErrTimeout too.
+		return "busy"
 	case errors.Is(err, ticketing.ErrTimeout), errors.Is(err, context.DeadlineExceeded):
 		return "timeout"
-	case errors.Is(err, ticketing.ErrBusy):
-		return "busy"
 	}
 	return "other"
 }
