@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"log/slog"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -31,8 +32,8 @@ type Broker struct {
 
 	mu        sync.Mutex
 	engine    engine
-	wakesAt   instant                // when the timer goroutine runs next
-	elections map[chan struct{}]bool // one for each running Lead, which closes it after its last release
+	wakesAt   instant // when the timer goroutine runs next
+	elections map[*election]bool
 }
 
 // A BrokerOption changes a setting of [New] or [FromConfig].
@@ -86,7 +87,7 @@ func FromConfig(path string, options ...BrokerOption) (*Broker, error) {
 }
 
 func start(read func() (Config, *Error), options []BrokerOption) (*Broker, error) {
-	b := &Broker{access: &access{read: read}, wake: make(chan struct{}, 1), elections: map[chan struct{}]bool{}}
+	b := &Broker{access: &access{read: read}, wake: make(chan struct{}, 1), elections: map[*election]bool{}}
 	for _, option := range options {
 		option(&b.settings)
 	}
@@ -220,28 +221,43 @@ func (b *Broker) WaitReady(ctx context.Context) error {
 // and their contexts end with their leases. The work of [Broker.Lead] is told to stop at once, and has 0.5 s to do
 // so and release its key. Use [Broker.Drain] to let all work finish under its locks.
 //
-// If a drain is running, Close waits for it, so a deferred Close cannot cut it short. Work that holds a ticket
-// should therefore not call Close: it would wait until the drain's context ends.
+// If a drain is running, Close waits for it as a second Drain does, so a deferred Close cannot cut it short.
 func (b *Broker) Close() error {
+	if b.accepting.Err() != nil && b.excuseCaller() {
+		b.awaitOtherTickets()
+		return nil
+	}
 	b.drain.Do(func() {})
 	return b.close()
 }
 
-// Drain closes the broker once its tickets and elections have ended. At once, it fails waiting and later lock calls with
+// Drain closes the broker once its tickets have ended. At once, it fails waiting and later lock calls with
 // [ErrClosed], and tells the work of [Broker.Lead] to stop. Held tickets are still extended, and can be released.
+// A leader that holds no lease gets 2 s more.
 //
 // When the last ticket is released, lost or detached, Drain returns the result of [Broker.Close]. If ctx ends
 // first, it closes the broker without releasing anything, and returns an [ErrTimeout] that wraps the context's error.
 // A second Drain waits for the first, whatever its own context does.
+//
+// Called by the work of Lead, Drain waits only for the other tickets, and the broker closes when that work ends.
 func (b *Broker) Drain(ctx context.Context) error {
+	if b.excuseCaller() {
+		// The drain outlives this call. From then on, only the context's deadline ends it.
+		rest, cancel := context.WithCancel(context.Background())
+		defer context.AfterFunc(ctx, cancel)()
+		if deadline, bounded := ctx.Deadline(); bounded {
+			time.AfterFunc(time.Until(deadline), cancel)
+		}
+		go b.Drain(rest)
+		if b.awaitOtherTickets() {
+			return nil
+		}
+	}
 	b.drain.Do(func() {
 		b.stopAccepting()
 		b.do((*engine).beginDraining)
-		b.awaitElections(ctx) // A leader that has lost its lease holds no ticket, but may still be working.
-		select {
-		case <-b.engine.noTickets:
-		case <-ctx.Done():
-		}
+		b.waitUntil(ctx, math.MaxInt64, func(e *engine) bool { return len(e.held) == 0 })
+		b.waitUntil(ctx, graceTimeout, func(*engine) bool { return len(b.elections) == 0 })
 	})
 	var open []string
 	b.do(func(e *engine) {
@@ -249,7 +265,7 @@ func (b *Broker) Drain(ctx context.Context) error {
 			open = append(open, t.Key())
 		}
 	})
-	err := b.Close()
+	err := b.close()
 	if len(open) == 0 {
 		return err
 	}
@@ -258,17 +274,33 @@ func (b *Broker) Drain(ctx context.Context) error {
 		because(ctx.Err())
 }
 
+// awaitOtherTickets waits until only leaders that wait for the drain hold keys. It returns false if the drain ends first.
+func (b *Broker) awaitOtherTickets() bool {
+	return b.waitUntil(b.running, math.MaxInt64, func(e *engine) bool {
+		for t := range e.held {
+			if !t.awaitsDrain {
+				return false
+			}
+		}
+		return e.draining && e.commands.Len() == 0
+	})
+}
+
+// waitUntil reports whether a step of the shutdown is done before ctx ends or the limit passes.
+func (b *Broker) waitUntil(ctx context.Context, limit time.Duration, isDone func(*engine) bool) (done bool) {
+	for began := time.Now(); ; sleep(ctx, 2*time.Millisecond) {
+		if b.do(func(e *engine) { done = isDone(e) }); done || ctx.Err() != nil || time.Since(began) >= limit {
+			return done
+		}
+	}
+}
+
 func (b *Broker) shutDown() (err error) {
 	b.stopAccepting()
 	b.do((*engine).beginDraining)
-	resigning, cancel := context.WithTimeout(context.Background(), resignTimeout)
-	defer cancel()
-	b.awaitElections(resigning)
+	b.waitUntil(b.running, resignTimeout, func(*engine) bool { return len(b.elections) == 0 })
 	b.do((*engine).beginClosing)
-	select {
-	case <-b.engine.idle:
-	case <-time.After(commandTimeout):
-	}
+	b.waitUntil(b.running, commandTimeout, func(e *engine) bool { return e.commands.Len() == 0 })
 	b.do(func(e *engine) {
 		e.stop()
 		if e.unconfirmedEnds > 0 {

@@ -27,6 +27,7 @@ const (
 	holderTimeout   = 100 * time.Millisecond
 	checkTimeout    = 500 * time.Millisecond // of a leader check
 	grantMargin     = 100 * time.Millisecond // for a grant to arrive before a context's deadline
+	graceTimeout    = 2 * time.Second        // for the work of Lead that holds no lease, when the broker drains
 	resignTimeout   = 500 * time.Millisecond // for the work of Lead, when the broker closes
 	futureDomainMax = 60 * 24 * time.Hour
 )
@@ -66,12 +67,10 @@ type engine struct {
 	held        map[*Ticket]struct{}  // those whose release has not begun, for which a drain waits
 	unconfirmed map[string][]*command // open releases and cancels for which nobody waits, by key
 
-	draining        bool          // no new ticket is accepted
-	noTickets       chan struct{} // closed once the engine is draining and holds no ticket
+	draining        bool // no new ticket is accepted
 	closing         bool
 	stopped         bool
-	idle            chan struct{} // closed once the engine is closing and has no command left
-	unconfirmedEnds int           // releases and cancels that failed, and may have left a key held
+	unconfirmedEnds int // releases and cancels that failed, and may have left a key held
 }
 
 func (e *engine) start(now instant, addresses []string) {
@@ -80,7 +79,6 @@ func (e *engine) start(now instant, addresses []string) {
 	e.unconfirmed = map[string][]*command{}
 	e.explanations = map[string]*inspection{}
 	e.failures = map[string]*Error{}
-	e.idle, e.noTickets = make(chan struct{}), make(chan struct{})
 	e.windowTimer.run = e.flush
 	e.huntTimer.run = e.hunt
 	e.openWindow()
@@ -132,16 +130,9 @@ func (e *engine) beginDraining() {
 	for _, a := range e.parked() {
 		e.abandon(a, closedError())
 	}
-	e.checkNoTickets()
 }
 
-func (e *engine) checkNoTickets() {
-	if e.draining && len(e.held) == 0 && !isClosed(e.noTickets) {
-		close(e.noTickets)
-	}
-}
-
-// beginClosing follows beginDraining, and fails all other open calls. Releases and cancels continue until idle is closed.
+// beginClosing follows beginDraining, and fails all other open calls. Releases and cancels continue.
 func (e *engine) beginClosing() {
 	e.closing = true
 	e.failInspections(closedError())
@@ -149,13 +140,6 @@ func (e *engine) beginClosing() {
 		e.stopExtending(t, closedError())
 	}
 	e.announce()
-	e.checkIdle()
-}
-
-func (e *engine) checkIdle() {
-	if e.closing && e.commands.Len() == 0 && !isClosed(e.idle) {
-		close(e.idle)
-	}
 }
 
 // stop ends all sessions and dials.

@@ -227,7 +227,6 @@ func (e *engine) finish(c *command, held bool, err *Error) {
 		callback(held, err)
 	}
 	c.callbacks = nil
-	e.checkIdle()
 }
 
 // outcome names a command's result for an event.

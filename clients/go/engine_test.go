@@ -140,7 +140,7 @@ func TestADrainDoesNotWaitForATicketWhoseReleaseFailed(t *testing.T) {
 	m.elect("unreachable:1")
 	released := m.engine().release(noCall, ticket, true)
 	m.run(commandTimeout + time.Second)
-	if m.engine().beginDraining(); released.err == nil || !isClosed(m.engine().noTickets) {
+	if m.engine().beginDraining(); released.err == nil || len(m.engine().held) > 0 {
 		t.Errorf("the release got %v, and %d tickets count as held", released.err, len(m.engine().held))
 	}
 }

@@ -155,7 +155,6 @@ func (e *engine) forget(t *Ticket) {
 
 func (e *engine) endHold(t *Ticket) {
 	delete(e.held, t)
-	e.checkNoTickets()
 }
 
 func (e *engine) countEnd(values context.Context, t *Ticket, how string) {

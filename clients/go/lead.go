@@ -4,8 +4,9 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"maps"
+	"runtime"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -18,7 +19,7 @@ import (
 // as [ErrDenied]. With [MaxWait], it gives up when the key stays held for that long.
 //
 // If lead fails while the broker drains or closes, [errors.Unwrap] of the ErrClosed returns that error. After a clean
-// stop it returns nil. An error that only repeats why the context ended is no failure.
+// stop it returns nil. Returning the context's own error or cause is a clean stop. If lead wraps that, it is logged.
 //
 // Use [Note] to publish the leader's address, and [Broker.Watch] to follow it.
 func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context, *Ticket) error, options ...Option) error {
@@ -27,12 +28,18 @@ func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context
 	term, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	defer context.AfterFunc(b.accepting, func() { stop(closedError()) })()
-	defer b.registerElection()()
+	self := &election{goroutine: goroutineID()}
+	b.do(func(*engine) { b.elections[self] = true })
+	defer b.do(func(*engine) { delete(b.elections, self) })
+	warn := func(message string, reason error) {
+		b.do(func(e *engine) { e.report.log(valuesOf(ctx), slog.LevelWarn, message, "key", key, "reason", reason) })
+	}
 	for {
 		var failure error // of the work
 		again := false
 		t, err := b.Lock(ctx, key, options...)
 		if err == nil {
+			b.do(func(*engine) { self.ticket = t })
 			err = t.Do(term, func(work context.Context, t *Ticket) error {
 				if b.accepting.Err() != nil {
 					stop(closedError()) // The function above runs on another goroutine, and may be late.
@@ -43,6 +50,8 @@ func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context
 				result := lead(work, t)
 				if result != nil && !repeatsStop(result, work) {
 					failure = result
+				} else if result != nil && result != work.Err() && result != context.Cause(work) {
+					warn("the leader's work was cut short", result)
 				}
 				return result
 			})
@@ -61,33 +70,35 @@ func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context
 		case !again || stopped && failure != nil:
 			return err
 		case !stopped: // Otherwise the next Lock returns the context's error.
-			b.do(func(e *engine) {
-				e.report.log(valuesOf(ctx), slog.LevelWarn, "standing for election again", "key", key, "reason", err)
-			})
+			warn("standing for election again", err)
 			sleep(term, time.Second)
 		}
 	}
 }
 
-func (b *Broker) registerElection() (end func()) {
-	ended := make(chan struct{})
-	b.do(func(*engine) { b.elections[ended] = true })
-	return func() {
-		b.do(func(*engine) { delete(b.elections, ended) })
-		close(ended)
-	}
+// An election is one running call of Lead.
+type election struct {
+	goroutine string
+	ticket    *Ticket // of the latest term
 }
 
-// awaitElections waits until every call of Lead has ended its work and released its key, or ctx ends.
-func (b *Broker) awaitElections(ctx context.Context) {
-	var elections []chan struct{}
-	b.do(func(*engine) { elections = slices.Collect(maps.Keys(b.elections)) })
-	for _, ended := range elections {
-		select {
-		case <-ended:
-		case <-ctx.Done():
+// excuseCaller reports whether the caller is the work of a leader that holds its key, and notes that on the ticket.
+func (b *Broker) excuseCaller() (leads bool) {
+	caller := goroutineID()
+	b.do(func(*engine) {
+		for each := range b.elections {
+			if t := each.ticket; each.goroutine == caller && t != nil && t.held() {
+				t.awaitsDrain, leads = true, true
+			}
 		}
-	}
+	})
+	return leads
+}
+
+// goroutineID tells `Drain(ctx)` from `go Drain(ctx)`, which no context can. A trace begins with "goroutine 7".
+func goroutineID() string {
+	trace := make([]byte, 64)
+	return strings.Fields(string(trace[:runtime.Stack(trace, false)]))[1]
 }
 
 // repeatsStop reports whether an error says only that the work was told to stop. errors.Is would also accept one
@@ -98,7 +109,7 @@ func repeatsStop(err error, work context.Context) bool {
 			return !slices.ContainsFunc(joined.Unwrap(), func(part error) bool { return !repeatsStop(part, work) })
 		}
 	}
-	return errors.Is(err, work.Err()) || errors.Is(err, context.Cause(work)) || errors.Is(err, ErrClosed)
+	return errors.Is(err, work.Err()) || errors.Is(err, context.Cause(work))
 }
 
 // endedByClose returns an ErrClosed that wraps the election's failure, if there was one.

@@ -182,3 +182,18 @@ func TestNodeDrainWaitsForALeaderThatHasLostItsLease(t *testing.T) {
 	})
 	must(t, errors.Unwrap(err))
 }
+
+func TestNodeALeadersDrainWaitsForOtherTicketsAndKeepsItsLease(t *testing.T) {
+	broker := connect(t)
+	other := lock(t, broker, t.Name()+"/other")
+	err := broker.Lead(t.Context(), t.Name(), func(_ context.Context, ticket *ticketing.Ticket) error {
+		time.AfterFunc(100*time.Millisecond, func() { other.ReleaseNoWait() })
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		must(t, broker.Drain(ctx))
+		cancel()
+		expectFree(t, connect(t), other.Key())
+		return errors.Join(broker.Close(), ticket.Extend(t.Context(), time.Minute))
+	})
+	must(t, errors.Unwrap(err))
+	expectFree(t, connect(t), t.Name())
+}

@@ -27,6 +27,7 @@ type Ticket struct {
 	end     atomic.Int64 // the instant until which the lease is certain to last
 
 	holding
+	awaitsDrain bool // its leader's work has called Drain
 }
 
 // Key returns the key, or the first key of a set.

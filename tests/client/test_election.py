@@ -156,6 +156,13 @@ async def test_a_drain_does_not_interrupt_the_cleanup_of_a_cancelled_leader(brok
     assert leader.task.cancelled()
 
 
+async def test_a_drain_cancels_work_that_has_carried_on_after_a_cancellation(broker, locks, leader):
+    leader.task.cancel()
+    await soon(lambda: leader.stopping)
+    assert await broker.drain(3)
+    assert locks.holder(b"key") is None
+
+
 async def test_a_cancellation_survives_a_failed_cleanup_and_a_lost_lease(locks, leader, caplog):
     locks.free(b"key")
     leader.cleanup.set_exception(OSError("stale token"))

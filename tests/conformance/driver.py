@@ -14,7 +14,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
-from ticketing.client import InvalidInputError, KeyState, Ticket, TicketBroker, TicketError
+from ticketing.client import BrokerClosed, InvalidInputError, KeyState, Ticket, TicketBroker, TicketError
 
 LINE_BYTES = 1024 * 1024
 SERVING = "call"
@@ -27,8 +27,8 @@ class UnknownCallError(Exception):
     """The driver does not understand the call."""
 
 
-class WorkError(Exception):
-    """The work of an election was asked to fail."""
+class WorkError(BrokerClosed):
+    """The work of an election was asked to fail. Its type is one that a shutdown causes too."""
 
 
 class Term:
@@ -46,7 +46,7 @@ class Term:
             except asyncio.CancelledError:
                 self.told_to_stop.set()
         if self.fails.result():
-            raise WorkError
+            raise WorkError("the work failed")
 
 
 def event_hook(kind: str) -> Callable[[object], None]:
@@ -182,8 +182,8 @@ class Driver:
             response = {"error": str(error.kind), "message": str(error), **given}
         except TicketError as error:
             response = {"error": str(error.kind), "message": str(error), "unavailable": error.unavailable}
-        except WorkError:
-            response = {"error": "work", "message": ""}
+            if isinstance(error.__cause__ or error, WorkError):
+                response["error"] = "work"
         except UnknownCallError as error:
             response = {"error": "driver", "message": str(error)}
         self._write({"id": number, **response})
@@ -321,6 +321,11 @@ class Driver:
 
     async def _lead(self, call: Call) -> dict[str, Any]:
         async def work(ticket: Ticket) -> None:
+            if call.get("drains") == "when_stopped":
+                with contextlib.suppress(asyncio.CancelledError):
+                    await asyncio.Event().wait()
+            if call.get("drains"):
+                await self._broker(call).drain(200)
             term = Term(ticket)
             self._new_terms[call["id"]].put_nowait(term)
             self._running_terms.add(term)

@@ -204,10 +204,17 @@ impl Driver {
         let (started, runs) = mpsc::unbounded_channel();
         locked(&self.elections).insert(number(call, "id")?, Arc::new(runs.into()));
         let lock = self.broker(call)?.lock(text(call, "key")?).lease(time(call, "lease_ms")?);
-        let result = lock.try_lead(|term| {
+        let (broker, started) = (&self.broker(call)?, &started);
+        let result = lock.try_lead(|term| async move {
+            if call["drains"] == "when_stopped" {
+                term.stopped().await;
+            }
+            if call["drains"].is_string() {
+                broker.drain(Duration::from_secs(200)).await;
+            }
             let (fail, finished) = oneshot::channel();
             started.send(Run { term, fail }).ok();
-            async { if finished.await == Ok(true) { Err("the work failed") } else { Ok(()) } }
+            if finished.await == Ok(true) { Err("the work failed") } else { Ok(()) }
         });
         result.await?.map(|()| json!({})).map_err(|_| Failure::Work)
     }

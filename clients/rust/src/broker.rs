@@ -17,6 +17,7 @@ use crate::config::{Connection, Source};
 use crate::core::requests::Claim;
 use crate::core::types::Key;
 use crate::core::{Core, Settings, Task};
+use crate::election::drained_but_for_caller;
 use crate::error::TicketError;
 use crate::events::{Event, Hooks};
 use crate::inspect::{self, KeyWatch};
@@ -254,8 +255,7 @@ impl TicketBroker {
     /// Repeated and concurrent calls are safe. A ticket that is still held afterwards stays locked until its lease
     /// expires. An election's work is told to stop, and has half a second to end so that its lock is released.
     ///
-    /// During a [`drain`](Self::drain), this only waits for the drain to end. Work that holds a ticket should
-    /// therefore not await it: the two would wait for each other until the drain's timeout.
+    /// During a [`drain`](Self::drain), this only waits, as a second drain does.
     pub fn close(&self) -> Closing {
         let now = self.handle.now();
         self.handle.with(|core| {
@@ -264,7 +264,7 @@ impl TicketBroker {
             }
         });
         let handle = self.handle.clone();
-        Closing(Box::pin(async move { closed(&handle).await }))
+        Closing(Box::pin(async move { _ = closed(&handle).await }))
     }
 
     /// Refuses new locks, lets the open tickets finish for up to `timeout`, and then closes the broker.
@@ -272,7 +272,8 @@ impl TicketBroker {
     /// Waiting acquires end as in [`close`](Self::close), and each election tells its work to stop. Open tickets are
     /// still extended and can be released. The future returns true if every ticket was released, dropped, detached or
     /// lost in time. Otherwise the remaining locks stay held until their leases expire, because their work may still run.
-    /// The drain also waits for an election's work that has lost its lease.
+    /// An election's work that holds no lease gets 2 s more. If a leader's own work awaits the drain, it waits only for
+    /// the other tickets, and the broker closes when that work ends.
     ///
     /// Draining starts immediately and continues while the runtime runs, even if you do not await the future.
     /// A second call waits for the first drain, whose timeout stays. A ticket whose release has failed counts as ended.
@@ -281,10 +282,7 @@ impl TicketBroker {
         let now = handle.now();
         handle.with(|core| core.drain(now + nanos(timeout), now));
         bind_or_close(&handle);
-        async move {
-            closed(&handle).await;
-            handle.with(|core| core.drained)
-        }
+        async move { closed(&handle).await }
     }
 }
 
@@ -296,7 +294,11 @@ fn bind_or_close(handle: &Handle) {
 }
 
 /// Waits until a draining or closing broker's tasks have stopped, and then briefly for its event hook.
-async fn closed(handle: &Handle) {
+/// Returns the result of the drain.
+async fn closed(handle: &Handle) -> bool {
+    if drained_but_for_caller(handle).await {
+        return true;
+    }
     let ended = |core: &Core| (core.pool.closing || !core.bound()).then_some(core.pool.closing);
     while !handle.until(|core| &core.effects.task_finished, ended).await {
         bind_or_close(handle);
@@ -314,6 +316,7 @@ async fn closed(handle: &Handle) {
         };
         timeout(HOOK_FLUSH, delivered).await;
     }
+    handle.with(|core| core.drained)
 }
 
 #[cfg(feature = "testing")]

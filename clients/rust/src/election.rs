@@ -12,7 +12,13 @@ use tokio::sync::watch;
 use crate::clock::{SECOND, timeout};
 use crate::error::{TicketError, TicketErrorKind};
 use crate::lock::Lock;
+use crate::shared::Handle;
 use crate::ticket::Ticket;
+
+tokio::task_local! {
+    /// The term whose work is being polled.
+    static TERM: Term;
+}
 
 /// One period of leadership. It dereferences to the leader's [`Ticket`], and clones share it.
 #[derive(Debug, Clone)]
@@ -24,7 +30,7 @@ pub struct Term {
 
 impl Term {
     pub(crate) fn new(ticket: Ticket, election: Option<watch::Receiver<()>>) -> Self {
-        ticket.mark_as_leader();
+        ticket.state().inner().leads = true;
         Self { ticket: Arc::new(ticket), election }
     }
 
@@ -120,7 +126,8 @@ impl Lock {
                     if term.is_stopped() {
                         continue;
                     }
-                    let mut ended = Unreturned { result: Some(work(term.clone()).await), discard };
+                    let running = TERM.scope(term.clone(), work(term.clone()));
+                    let mut ended = Unreturned { result: Some(running.await), discard };
                     let finished = end(term).await;
                     let wanted = |result: &mut T| finished || (is_error(result) && handle.is_shutting_down());
                     if let Some(result) = ended.result.take_if(wanted) {
@@ -150,6 +157,21 @@ impl<T> Drop for Unreturned<T> {
     fn drop(&mut self) {
         self.result.take().map(self.discard);
     }
+}
+
+/// A leader that awaits a drain cannot release its lock, so it waits only for the other tickets. Returns false for any
+/// other caller, and if the drain or the lease ends first.
+pub(crate) async fn drained_but_for_caller(handle: &Handle) -> bool {
+    let Ok(term) = TERM.try_with(Term::clone) else { return false };
+    while std::ptr::eq(term.handle(), handle) && term.held() && handle.with(|core| core.pool.draining.is_some()) {
+        term.state().inner().awaits_drain = true;
+        let (leases, now) = (handle.with(|core| core.leases()), handle.now());
+        if leases.iter().map(|lease| lease.inner()).all(|one| one.awaits_drain || !one.is_open(now)) {
+            return true;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    false
 }
 
 fn is_temporary(error: &TicketError) -> bool {

@@ -378,8 +378,8 @@ impl Ticket {
         Ok(Some(ticket.with_upkeep(true)))
     }
 
-    pub(crate) fn mark_as_leader(&self) {
-        self.state.inner().leads = true;
+    pub(crate) fn state(&self) -> &LeaseState {
+        &self.state
     }
 
     pub(crate) fn report_to(&self, call: Call) {

@@ -245,7 +245,8 @@ export class TicketBroker {
   /**
    * Shuts down without taking locks from running work. New lock calls fail as `closed`, waiting ones end, and the work
    * of `lead` is told to stop. Open tickets are still extended. The broker closes when the last one is released, lost or
-   * detached and every `lead` has ended, or after `timeoutMs` milliseconds. A second drain has the result of the first.
+   * detached, or after `timeoutMs` milliseconds. A leader that holds no lease gets 2 s more. A second drain has the result
+   * of the first. If the work of `lead` awaits the call, it waits only for the other tickets.
    *
    * @returns False if a ticket was still open. It is not released, because its work may still run.
    */
@@ -257,7 +258,7 @@ export class TicketBroker {
    * Ends all waits, tells the work of `lead` to stop, gives pending releases up to five seconds, and disconnects.
    * Held tickets are not released, because their work may still run. They are no longer extended, so prefer `drain`.
    *
-   * If a drain is running, this waits for it. Work that holds a ticket should therefore not await it.
+   * If a drain is running, this waits for it as a second `drain` does.
    */
   close(): Promise<void> {
     return this.#client.close();

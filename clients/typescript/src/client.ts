@@ -3,12 +3,16 @@ import { Cluster, type ClusterOptions } from "./net/cluster.js";
 import type { Session } from "./net/session.js";
 import { RETRY_MS, Retrier, type Retry } from "./retrier.js";
 import { keepProcessAlive, letProcessExit } from "./runtime/alarms.js";
+import { Awaiters } from "./runtime/awaiters.js";
 import { now } from "./runtime/clock.js";
 import { Reporter, type Telemetry } from "./runtime/telemetry.js";
 import { within } from "./runtime/waiting.js";
 
 /** How long `close` waits for the work of `lead` to stop, so that its key is released instead of expiring. */
 const RESIGN_MS = 500;
+/** How long a drain waits for work that holds no lease. Its successor may already be working. */
+const GRACE_MS = 2000;
+const POLL_MS = 20;
 
 /** A release that its caller does not wait for, or the cancel of a request that may have been granted. */
 export interface UnconfirmedRelease {
@@ -28,6 +32,9 @@ export class Client {
   readonly closeObservers = new Set<() => void>();
   /** The running calls of `lead`. Each settles after its last release. */
   readonly elections = new Set<Promise<unknown>>();
+  /** The running work of `lead` by ticket, and the tickets whose work has awaited the drain. */
+  readonly leaders = new Awaiters<object>();
+  readonly #excused = new Set<object>();
   /** The tickets that are not lost or detached, and whose release has not begun. */
   readonly #open = new Set<object>();
   readonly #unconfirmed = new Map<string, Set<UnconfirmedRelease>>();
@@ -112,7 +119,7 @@ export class Client {
    * Closes once no ticket is open, or after `timeoutMs`. Returns whether none was open.
    * The first call decides how long the work gets, and later ones wait for it.
    */
-  drain(timeoutMs: number): Promise<boolean> {
+  async drain(timeoutMs: number): Promise<boolean> {
     if (!this.#shutdown) {
       keepProcessAlive();
       this.#closed = timeoutMs === 0 || this.#open.size + this.elections.size === 0;
@@ -121,6 +128,14 @@ export class Client {
         .finally(letProcessExit);
       // The observers run application code, which may call this method again.
       for (const observer of [...this.closeObservers]) observer();
+    }
+    // A leader that awaits this call cannot release its key, so it waits only for the other tickets.
+    while (!this.#closed && this.elections.size > 0) {
+      await within<unknown>(POLL_MS, this.#shutdown, () => {});
+      const own = this.leaders.current().filter((ticket) => this.#open.has(ticket));
+      for (const ticket of own) this.#excused.add(ticket);
+      if (own.length === 0 || this.retrier.releasing) continue;
+      if ([...this.#open].every((ticket) => this.#excused.has(ticket))) return !this.#closed;
     }
     return this.#shutdown;
   }
@@ -135,8 +150,13 @@ export class Client {
         this.#endDrain = resolve;
         if (this.#open.size === 0) resolve();
       });
-      // A leader that has lost its lease holds no ticket, but may still be working.
-      await within<unknown>(timeoutMs, Promise.allSettled([ended, ...this.elections]), () => {});
+      const deadline = now() + timeoutMs;
+      await within(timeoutMs, ended, () => {});
+      await within<unknown>(
+        Math.min(GRACE_MS, deadline - now()),
+        Promise.allSettled(this.elections),
+        () => {},
+      );
     }
     const drained = this.#open.size === 0;
     this.#closed = true;

@@ -14,8 +14,6 @@ interface Term {
   readonly failure: { readonly error: unknown } | undefined;
 }
 
-/** Bounds the search through an error's causes, which may form a cycle. */
-const CAUSES_MAX = 8;
 /** Failures that pass without anyone changing the program or its settings. */
 const PASSING: readonly ErrorKind[] = ["busy", "indeterminate", "insufficient_lease"];
 
@@ -35,7 +33,7 @@ export async function lead(
       if (client.closing) throw brokerClosed();
       const ticket = await win(campaign, ending.signal);
       if (!ticket) continue;
-      const { complete, failure } = await serve(ticket, work, ending.signal);
+      const { complete, failure } = await serve(client, ticket, work, ending.signal);
       if (complete && failure) throw failure.error;
       if (complete) return;
       if (!failure) continue;
@@ -65,7 +63,7 @@ async function win(campaign: () => Promise<Ticket>, ending: AbortSignal): Promis
   return undefined;
 }
 
-async function serve(ticket: Ticket, work: LeaderWork, ending: AbortSignal): Promise<Term> {
+async function serve(client: Client, ticket: Ticket, work: LeaderWork, ending: AbortSignal): Promise<Term> {
   const term = checkingController(() => ticket.lost);
   const subscriptions = [ticket.signal, ending].map((signal) => {
     if (signal.aborted) term.abort(signal.reason);
@@ -73,10 +71,13 @@ async function serve(ticket: Ticket, work: LeaderWork, ending: AbortSignal): Pro
   });
   let failure: Term["failure"];
   try {
-    if (!term.signal.aborted) await work(ticket, term.signal);
+    if (!term.signal.aborted) await client.leaders.run(ticket, () => work(ticket, term.signal));
   } catch (error) {
-    if (!term.signal.aborted || !repeatsStop(error, [ending.reason, ticket.signal.reason]))
-      failure = { error };
+    // Only our own reason proves a clean stop. Node's functions wrap it in an `AbortError`.
+    const { name, cause } = Object(error);
+    const isOurs = (signal: AbortSignal) =>
+      signal.aborted && (error === signal.reason || (name === "AbortError" && cause === signal.reason));
+    if (![ending, ticket.signal].some(isOurs)) failure = { error };
   }
   const stopped = term.signal.aborted;
   for (const unsubscribe of subscriptions) unsubscribe();
@@ -84,22 +85,4 @@ async function serve(ticket: Ticket, work: LeaderWork, ending: AbortSignal): Pro
   // If the release fails, the successor waits for the lease to end. That is no reason to fail this process.
   const held = await ticket.release({ confirm: !ticket.lost }).catch(() => !(failure && ticket.lost));
   return { complete: held && !stopped, failure };
-}
-
-/** Work that is told to stop usually throws the signal's reason, which libraries wrap or replace with an `AbortError`. */
-function repeatsStop(error: unknown, reasons: readonly unknown[]): boolean {
-  let inner = error;
-  for (let depth = 0; inner !== undefined && depth < CAUSES_MAX; depth++) {
-    const { name, code, cause } = Object(inner);
-    if (reasons.includes(inner)) return true;
-    if (cause === undefined) {
-      return (
-        name === "AbortError" ||
-        code === "ERR_CANCELED" ||
-        (inner instanceof TicketError && inner.kind === "closed")
-      );
-    }
-    inner = cause;
-  }
-  return false;
 }

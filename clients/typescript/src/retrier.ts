@@ -227,6 +227,10 @@ export class Retrier {
     return retry;
   }
 
+  get releasing(): boolean {
+    return [...this.#open].some((retry) => retry.plan.request.op === "release");
+  }
+
   /** Fails the open inspections and extensions, and resolves when no release or cancel is open. */
   drain(): Promise<void> {
     for (const retry of this.#open) {

@@ -38,6 +38,7 @@ interface Call {
   lead: number;
   term: number;
   fail: boolean;
+  drains?: "at_once" | "when_stopped";
 }
 
 class Registry<T> extends Map<number, T> {
@@ -55,7 +56,8 @@ interface Term {
   finish(fail: boolean): void;
 }
 
-const WORK_FAILED = new Error("the work failed");
+/** Its type is one that a shutdown causes too. */
+const WORK_FAILED = new DOMException("the work failed", "AbortError");
 const DROPPED = new Error("the call was dropped");
 const FIELDS: Record<string, string> = {
   waitMs: "wait",
@@ -132,19 +134,20 @@ function hookOf(behaviour: Call["hook"]): (() => unknown) | undefined {
 function lead(call: Call, stop: AbortSignal): Promise<void> {
   const election = { started: new EventEmitter(), unreported: [] as Term[] };
   elections.set(call.id, election);
-  return brokers.at(call.broker).lead(
-    call.key,
-    { leaseMs: call.lease_ms ?? undefined, signal: stop },
-    ({ token }, signal) =>
-      new Promise<void>((resolve, reject) => {
+  return brokers
+    .at(call.broker)
+    .lead(call.key, { leaseMs: call.lease_ms ?? undefined, signal: stop }, async ({ token }, signal) => {
+      if (call.drains === "when_stopped") await once(signal, "abort");
+      if (call.drains) await brokers.at(call.broker).drain(200_000);
+      await new Promise<void>((resolve, reject) => {
         election.unreported.push({
           token,
           signal,
           finish: (fail) => (fail ? reject(WORK_FAILED) : resolve()),
         });
         election.started.emit("term");
-      }),
-  );
+      });
+    });
 }
 
 async function closeAll(): Promise<void> {
@@ -246,9 +249,9 @@ function failure(error: unknown): object {
       range: error.range,
     };
   }
+  if ([error, Object(error).cause].includes(WORK_FAILED)) return { error: "work", message: String(error) };
   if (error instanceof TicketError)
     return { error: error.kind, message: error.message, unavailable: error.unavailable };
-  if (error === WORK_FAILED) return { error: "work", message: String(error) };
   return { error: error === DROPPED ? "dropped" : "driver", message: String(error) };
 }
 

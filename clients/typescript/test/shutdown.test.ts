@@ -125,3 +125,32 @@ test("a drain waits for a leader that has lost its lease", async (context) => {
   });
   await assert.rejects(election, (error: Error) => error.cause === undefined);
 });
+
+test("a drain waits for a leader that has only started it", async (context) => {
+  const { broker } = await connect(context);
+  const steps: string[] = [];
+  let handler: unknown;
+  const election = broker.lead("key", {}, async () => {
+    handler = broker.drain(Infinity).then(() => steps.push("drained"));
+    steps.push(await setTimeout(100, "saved"));
+  });
+  await assert.rejects(election, { kind: "closed" });
+  await handler;
+  assert.deepEqual(steps, ["saved", "drained"]);
+});
+
+test("leaders that await a drain wait for other tickets, but not for each other", async (context) => {
+  const { cluster, broker } = await connect(context);
+  const other = await broker.lock("other");
+  const results: unknown[] = [];
+  let terms = 0;
+  const elections = ["a", "b"].map((key) =>
+    broker.lead(key, {}, async (ticket, signal) => {
+      if (++terms === 1) await once(signal, "abort");
+      else setTimeout(100).then(() => other.release());
+      results.push([await broker.drain(20_000), ticket.held, cluster.held.has("other")]);
+    }),
+  );
+  await Promise.allSettled(elections);
+  assert.deepEqual(results, Array(2).fill([true, true, false]));
+});

@@ -297,20 +297,6 @@ async def draining_gives_up_without_releasing(ctx: Context) -> None:
     assert not server.unread
 
 
-@scenario(SECTION)
-async def draining_stops_a_leader_and_releases_its_key(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx)
-    election = stand(broker)
-    term = await elected(server, election, broker, 7)
-    drain = broker.begin("drain", timeout_ms=200_000)
-    await broker.driver.begin("wait_stop", term=term).answer()
-    await server.expect_silence(0.3)  # the work still runs
-    await finish(broker, term, fail=False)
-    (await server.next("R")).answer("R")
-    assert await verdict(election) == ("closed", False)
-    assert await drain.answer() == {"drained": True}
-
-
 # --- Configuration
 
 

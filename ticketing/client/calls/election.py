@@ -1,5 +1,8 @@
 """`broker.lead()`: run the application's work whenever this process holds a key.
 
+A term has three steps. `_run` or `_run_sync` runs the work and returns its `_Outcome`, the ticket's block releases the
+key, and `_ends_election` decides what follows.
+
 Invariants, each tested in tests/client/test_election.py:
 
 1. Two terms of one election never overlap: the next request follows the end of the work and of its release.
@@ -16,8 +19,8 @@ import contextlib
 import sys
 import threading
 import time
-from collections.abc import Awaitable, Callable, Iterator
-from typing import Generic, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple, TypeVar, cast
 
 from ticketing.client.errors import BrokerClosed, TicketError, TicketErrorKind, caused_by_closing
 from ticketing.client.net.connection import jitter
@@ -30,8 +33,15 @@ T = TypeVar("T")
 
 PAUSE_S = 0.5
 """The pause after a refusal, before jitter."""
-_CLOSED = "the election ended, because the broker is closed"
 _TEMPORARY = (TicketErrorKind.BUSY, TicketErrorKind.INDETERMINATE, TicketErrorKind.INSUFFICIENT_LEASE)
+
+
+class _Outcome(NamedTuple):
+    """What the work returned or raised, and whether the broker had begun to drain or close by then."""
+
+    result: object = None
+    error: Exception | None = None
+    shutting_down: bool = False
 
 
 async def lead(
@@ -51,11 +61,15 @@ async def lead(
             except TicketError as error:
                 await asyncio.sleep(_pause_after(error, runtime))
                 continue
-            with (term := _Term[T](candidate, ticket)):
+            candidate.term, outcome = ticket._lease, _Outcome()
+            try:
                 async with ticket:
-                    await term.run(work, canceller)
-            if term.completed:
-                return term.result
+                    outcome = await _run(work, ticket, canceller)
+            except BaseException as error:
+                outcome = _after_block_error(ticket, outcome, error)
+            if _ends_election(ticket, outcome):
+                return cast("T", outcome.result)
+            candidate.term = None
         raise asyncio.CancelledError  # the work swallowed or replaced its caller's cancellation
     finally:
         runtime.work.candidates.discard(candidate)
@@ -76,10 +90,15 @@ def lead_sync(
             except TicketError as error:
                 time.sleep(_pause_after(error, runtime))
                 continue
-            with (term := _Term[T](candidate, ticket)), ticket:
-                term.run_sync(work)
-            if term.completed:
-                return term.result
+            candidate.term, outcome = ticket._lease, _Outcome()
+            try:
+                with ticket:
+                    outcome = _run_sync(work, ticket)
+            except BaseException as error:
+                outcome = _after_block_error(ticket, outcome, error)
+            if _ends_election(ticket, outcome):
+                return cast("T", outcome.result)
+            candidate.term = None
     finally:
         if ticket is not None and not ticket._lease.release_started:
             ticket.close()  # a signal handler raised between the grant and its block
@@ -93,145 +112,105 @@ def _pause_after(error: TicketError, runtime: Runtime) -> float:
     if error.kind not in _TEMPORARY:
         raise error
     if runtime.refusing or caused_by_closing(error):
-        raise BrokerClosed(_CLOSED) from None
+        raise BrokerClosed("the election ended, because the broker is closed") from None
     runtime.settings.logger.warning("standing for election again: %s", str(error))
     return jitter(PAUSE_S)
 
 
-class _Term(Generic[T]):
-    """One run of the work. Its block includes the release, and its exit decides how the election goes on."""
-
-    result: T
-
-    def __init__(self, candidate: Candidate, ticket: Ticket) -> None:
-        self.completed = False
-        """The work returned `result` with its lease intact and the broker open."""
-        self._candidate = candidate
-        self._ticket = ticket
-        self._lease = ticket._lease
-        self._runtime = ticket._runtime
-        self._failure: Exception | None = None
-        """The work's own error, as opposed to that of the release."""
-        self._closing = False
-        """The broker began to drain or close before the work ended."""
-        self._ended = False
-        self._callers_error = sys.exception()
-
-    # --- Running the work
-
-    async def run(self, work: Callable[[Ticket], Awaitable[T]], canceller: Canceller) -> None:
-        """Run the work in the calling task, and cancel it when it must stop."""
-        watcher = asyncio.create_task(self._cancel_when_over(canceller), name="ticketing election")
-        try:
-            with self._working():
-                self.result = await work(self._ticket)
-        except asyncio.CancelledError:
-            if not canceller.withdraw():
-                raise
-        finally:
-            canceller.withdraw()
-            if not watcher.get_loop().is_closed():
-                watcher.cancel()
-
-    def run_sync(self, work: Callable[[Ticket, threading.Event], T]) -> None:
-        """Run the work on the calling thread, and set its event when it must stop."""
-        stop = threading.Event()
-
-        # Setting the event takes a lock that the application can hold, so the background thread must not do it.
-        def watch() -> None:
-            with contextlib.suppress(BrokerClosed):
-                self._runtime.call_sync(lambda _: self._wait_until_over())
-            stop.set()
-
-        with self._working():
-            threading.Thread(target=watch, name="ticketing-election", daemon=True).start()
-            self.result = work(self._ticket, stop)
-
-    @contextlib.contextmanager
-    def _working(self) -> Iterator[None]:
-        """Record how the work ends."""
-        if self._runtime.refusing:  # the shutdown began while the grant was on its way
-            raise BrokerClosed(_CLOSED)
-        try:
-            yield
-            self.completed = True
-        except Exception as error:
-            self._failure = error
+async def _run(work: Callable[[Ticket], Awaitable[T]], ticket: Ticket, canceller: Canceller) -> _Outcome:
+    """Run the work in the calling task, and cancel it when it must stop."""
+    runtime = ticket._runtime
+    watcher = asyncio.create_task(_cancel_when_over(ticket, canceller), name="ticketing election")
+    try:
+        result = None if runtime.refusing else await work(ticket)  # a shutdown can overtake the grant
+        return _Outcome(result, shutting_down=runtime.refusing)
+    except Exception as error:
+        return _Outcome(error=error, shutting_down=runtime.refusing)
+    except asyncio.CancelledError:
+        if not canceller.withdraw():
             raise
-        finally:
-            self._closing, self._ended = self._runtime.refusing, True
-            self._lease.notify()
+        return _Outcome(shutting_down=runtime.refusing)
+    finally:
+        canceller.withdraw()
+        if not watcher.get_loop().is_closed():
+            watcher.cancel()
 
-    async def _wait_until_over(self) -> None:
-        """Wait until the work must stop, has ended or has released its ticket."""
-        await self._lease.wait_lost(lambda: self._ended or self._runtime.refusing)
 
-    async def _cancel_when_over(self, canceller: Canceller) -> None:
-        await self._wait_until_over()
-        # Work that has released its own ticket runs on until a shutdown. Work that is already handling a
-        # cancellation may finish its clean-up while its lease lasts.
-        while not (  # noqa: ASYNC110 - nothing announces a change in a task's count of cancellations
-            (self._lease.is_lost() and not self._lease.release_started)
-            or (self._runtime.refusing and not canceller.cancelled_by_others())
-        ):
-            await asyncio.sleep(POLL_S)
-        canceller.cancel()
+async def _cancel_when_over(ticket: Ticket, canceller: Canceller) -> None:
+    lease, runtime = ticket._lease, ticket._runtime
+    await lease.wait_lost(lambda: runtime.refusing)
+    while lease.release_started and not runtime.refusing:  # noqa: ASYNC110 - the work has released its own ticket
+        await asyncio.sleep(POLL_S)
+    # Work that somebody else has cancelled is either cleaning up or has carried on. Only time tells which.
+    patience_ends = time.monotonic() + runtime.work.clean_up_s(runtime.shared.loop.time())
+    while canceller.cancelled_by_others() and not lease.is_lost() and time.monotonic() < patience_ends:  # noqa: ASYNC110
+        await asyncio.sleep(POLL_S)
+    canceller.cancel()
 
-    # --- Deciding what follows
 
-    def __enter__(self) -> None:
-        self._candidate.term = self._lease
+def _run_sync(work: Callable[[Ticket, threading.Event], T], ticket: Ticket) -> _Outcome:
+    """Run the work on the calling thread, and set its event when it must stop."""
+    runtime, stop, ended = ticket._runtime, threading.Event(), False
 
-    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> bool:
-        try:
-            return self._absorbs(error)
-        finally:
-            self._candidate.term = None  # last, because a shutdown then flushes the log
+    # Setting the event takes a lock that the application can hold, so the background thread must not do it.
+    def watch() -> None:
+        with contextlib.suppress(BrokerClosed):
+            runtime.call_sync(lambda _: ticket._lease.wait_lost(lambda: ended or runtime.refusing))
+        stop.set()
 
-    def _absorbs(self, error: BaseException | None) -> bool:
-        """Return whether the election goes on despite `error`, or raise what ends it instead."""
-        lost = self._ticket.lost_while_held
-        self.completed &= error is None and not lost
-        if error is not None and not isinstance(error, Exception):
-            self._log(self._failure, "the work failed just before the election was interrupted")
-            return False
-        if self._closing:
-            raise self._closed(error)
-        # After a repeated release, "not held" is no proof of a loss. With failed work it is the likely cause.
-        if not lost and self._lease.released is not False:
-            return False
-        if (request := self._replaced_exit()) is not None:
-            self._log(error, "the work failed while the program was exiting")
-            raise request
-        self._log(error, "standing for election again after a lost lease")
-        return True
+    if runtime.refusing:  # a shutdown has overtaken the grant
+        return _Outcome(shutting_down=True)
+    try:
+        threading.Thread(target=watch, name="ticketing-election", daemon=True).start()
+        return _Outcome(work(ticket, stop), shutting_down=runtime.refusing)
+    except Exception as error:
+        return _Outcome(error=error, shutting_down=runtime.refusing)
+    finally:
+        ended = True
+        ticket._lease.notify()
 
-    def _closed(self, error: Exception | None) -> BrokerClosed:
-        """Build the error that ends the election. Programs suppress it, so whatever else failed is logged too."""
-        text, failure = f"stopped leading {self._ticket.key!r}, because the broker is closed", self._failure
-        if failure is None or caused_by_closing(failure):
-            self._log(error, text)  # the release failed, or the work was refused another lock
-            failure = None
-        else:
-            self._log(failure, "the work failed while the broker was closing")
-            text += f"; the work failed with {type(failure).__name__}: {failure}"
-        closed = BrokerClosed(text)
-        closed.__cause__ = failure
-        return closed
 
-    def _replaced_exit(self) -> BaseException | None:
-        """Return the Ctrl-C or `sys.exit` that the work was handling when it failed, if any."""
-        error: BaseException | None = self._failure
-        while error is not None and error is not self._callers_error:
-            if isinstance(error, KeyboardInterrupt | SystemExit):
-                return error
-            error = error.__context__
-        return None
+def _after_block_error(ticket: Ticket, outcome: _Outcome, error: BaseException) -> _Outcome:
+    """Raise a cancellation, Ctrl-C or exit. Add a failed release to the outcome, unless it would hide more."""
+    if not isinstance(error, TicketError):
+        _log(ticket, outcome.error, "the work failed just before the election was interrupted")
+        raise error
+    if outcome.error is None and not outcome.shutting_down:
+        return _Outcome(error=error)
+    _log(ticket, error, f"stopped leading {ticket.key!r}")
+    return outcome
 
-    def _log(self, error: Exception | None, text: str) -> None:
-        if error is not None:
-            # Only the application's own errors are worth a traceback.
-            trace = None if isinstance(error, TicketError) else error
-            self._runtime.settings.logger.warning(
-                "%s: %s", text, repr(trace) if trace else str(error), exc_info=trace
-            )
+
+def _ends_election(ticket: Ticket, outcome: _Outcome) -> bool:
+    """Return True to return the work's result or False to stand again, or raise the error that ends the election."""
+    error = outcome.error
+    if outcome.shutting_down:
+        _log(ticket, error, "the work failed while the broker was closing")  # programs suppress BrokerClosed
+        detail = "" if error is None else f"; the work failed with {type(error).__name__}: {error}"
+        raise BrokerClosed(f"stopped leading {ticket.key!r}, because the broker is closed{detail}") from error
+    if error is None:
+        return not ticket.lost_while_held
+    # After a repeated release, "not held" is no proof of a loss. With failed work it is the likely cause.
+    if not ticket.lost_while_held and ticket._lease.released is not False:
+        raise error
+    if (request := _replaced_exit(error)) is not None:
+        _log(ticket, error, "the work failed while the program was exiting")
+        raise request
+    _log(ticket, error, "standing for election again after a lost lease")
+    return False
+
+
+def _replaced_exit(error: BaseException | None) -> BaseException | None:
+    """Return the Ctrl-C or `sys.exit` that the work, and not the caller of `lead`, was handling when it failed."""
+    while error is not None and error is not sys.exception():
+        if isinstance(error, KeyboardInterrupt | SystemExit):
+            return error
+        error = error.__context__
+    return None
+
+
+def _log(ticket: Ticket, error: Exception | None, text: str) -> None:
+    if isinstance(error, TicketError):
+        ticket._runtime.settings.logger.warning("%s: %s", text, str(error))
+    elif error is not None:  # only the application's own errors are worth a traceback
+        ticket._runtime.settings.logger.warning("%s: %s", text, repr(error), exc_info=error)

@@ -9,6 +9,9 @@ from dataclasses import dataclass
 from ticketing.client.grants.lease import LeaseState
 from ticketing.client.system.futures import running_loop
 
+GRACE_S = 2.0
+"""How long a drain waits for work that holds no lease. Its successor may already be working."""
+
 
 @dataclass(eq=False)
 class Candidate:
@@ -32,6 +35,7 @@ class OpenWork:
         self.candidates: set[Candidate] = set()
         self.drain_deadlines: list[float] = []
         """One for each running drain, on the background loop's clock."""
+        self._grace_ends: float | None = None
 
     def holds_nothing(self) -> bool:
         """Return whether every ticket is released, lost or detached."""
@@ -51,8 +55,16 @@ class OpenWork:
 
     def is_draining(self, now: float) -> bool:
         """Return whether a drain has time left and something to wait for, such as a deposed leader's last steps."""
-        has_time = now < max(self.drain_deadlines.copy(), default=now)
-        return has_time and (self.has_leader() or not self.holds_nothing())
+        if now >= max(self.drain_deadlines.copy(), default=now):
+            return False
+        if not self.holds_nothing():
+            return True
+        self._grace_ends = self._grace_ends or now + GRACE_S
+        return self.has_leader() and now < self._grace_ends
+
+    def clean_up_s(self, now: float) -> float:
+        """Return how long cancelled work may run before a shutdown cancels it again: half of the drain's time."""
+        return min(max((max(self.drain_deadlines.copy(), default=now) - now) / 2, 0.5), 10)
 
     def callers_candidates(self) -> list[Candidate]:
         """Return the elections that the calling thread or task is inside."""

@@ -2,13 +2,14 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"time"
 
 	"ticketing"
 )
 
-var errWork = errors.New("the work failed")
+// errWork has a kind that a shutdown causes too.
+var errWork = fmt.Errorf("the work failed: %w", ticketing.ErrClosed)
 
 // A term is one run of an election's work.
 type term struct {
@@ -21,6 +22,14 @@ func lead(ctx context.Context, c *call, broker *ticketing.Broker) error {
 	terms := make(chan *term, 1)
 	objects.Store(c.ID, terms)
 	return broker.Lead(ctx, c.Key, func(work context.Context, ticket *ticketing.Ticket) error {
+		if c.Drains == "when_stopped" {
+			<-work.Done()
+		}
+		if c.Drains != "" {
+			limit, cancel := context.WithTimeout(context.Background(), 200*time.Second)
+			broker.Drain(limit)
+			cancel()
+		}
 		t := &term{work, ticket.Token(), make(chan error, 1)}
 		terms <- t
 		return <-t.result

@@ -24,7 +24,7 @@ type call struct {
 	Broker, Ticket, Watch, Call int
 	Lead, Term                  int
 	Fail                        bool
-	Hook                        string
+	Hook, Drains                string
 	CAPEM                       string `json:"ca_pem"`
 	Addrs                       []string
 	Token, TLS, Name, Config    string
@@ -132,7 +132,7 @@ func answer(id int, result object, err error) object {
 		return object{"id": id, "ok": result}
 	case errors.Is(err, context.Canceled):
 		return object{"id": id, "error": "dropped"}
-	case err == errWork:
+	case errors.Is(err, errWork):
 		return object{"id": id, "error": "work", "message": err.Error()}
 	case errors.As(err, &failure):
 		return object{
@@ -215,6 +215,7 @@ func runOnBroker(ctx watchedContext, c *call, broker *ticketing.Broker) (object,
 	case "lead":
 		return nil, lead(ctx, c, broker)
 	case "drain":
+		ctx.started() // A second drain waits without asking its context.
 		_, err := whether("", broker.Drain(ctx), ticketing.ErrIO)
 		return whether("drained", err, ticketing.ErrTimeout)
 	case "inspect":

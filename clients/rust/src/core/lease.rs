@@ -38,6 +38,8 @@ pub(crate) struct Inner {
     pub(crate) given_up: bool,
     /// An election's work holds the ticket, and is told to stop when the broker closes.
     pub(crate) leads: bool,
+    /// That work has awaited the drain.
+    pub(crate) awaits_drain: bool,
     /// A release got no reply, and may have taken effect.
     unanswered_release: bool,
     /// The result of the first answered release.
@@ -62,6 +64,7 @@ impl LeaseState {
             warn_of_loss: false,
             given_up: false,
             leads: false,
+            awaits_drain: false,
             unanswered_release: false,
             result: None,
             releasing: None,

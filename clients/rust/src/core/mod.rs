@@ -54,6 +54,8 @@ use crate::random::Random;
 const CLOSE_TIMEOUT: Nanos = 5 * SECOND;
 /// How long closing waits for an election's work to stop, so that the successor need not wait for the lease.
 const LEADER_TIMEOUT: Nanos = SECOND / 2;
+/// How long a drain waits for work that holds no lease. Its successor may already be working.
+const GRACE: Nanos = 2 * SECOND;
 
 /// What a connection task must do next with its session.
 #[derive(Debug, PartialEq, Eq)]
@@ -79,6 +81,7 @@ pub(crate) struct Core {
     leases: HashMap<usize, Arc<LeaseState>>,
     /// Whether no ticket was open when closing began.
     pub(crate) drained: bool,
+    grace_ends: Option<Nanos>,
     closing_since: Nanos,
     /// Whether a reply was outstanding when closing finished.
     expects_reply: bool,
@@ -95,6 +98,7 @@ impl Core {
             timer_task: 0,
             leases: HashMap::new(),
             drained: false,
+            grace_ends: None,
             closing_since: NEVER,
             expects_reply: false,
         }
@@ -257,10 +261,11 @@ impl Core {
         self.leases.values().cloned().collect()
     }
 
-    /// The expiry of some open ticket. A term counts until its work has ended, even if its lease has.
-    fn open_lease(&self, now: Nanos) -> Option<Nanos> {
-        let mut leases = self.leases.values().map(|lease| lease.inner());
-        leases.find_map(|one| if one.leads { Some(NEVER) } else { one.is_open(now).then_some(one.expiry) })
+    /// Until when a drain has a reason to wait: the expiry of some open ticket, or else the end of a term's grace.
+    fn busy_until(&mut self, now: Nanos) -> Option<Nanos> {
+        let leases = || self.leases.values().map(|lease| lease.inner());
+        let expiry = leases().find_map(|one| one.is_open(now).then_some(one.expiry));
+        expiry.or_else(|| leases().any(|one| one.leads).then(|| *self.grace_ends.get_or_insert(now + GRACE)))
     }
 
     // --- calls from connection tasks
@@ -354,8 +359,8 @@ impl Core {
             });
         }
         if let Some(deadline) = self.pool.draining {
-            match self.open_lease(now).filter(|_| now < deadline) {
-                Some(expiry) => self.effects.wake_by(expiry.min(deadline)),
+            match self.busy_until(now).filter(|&until| now < until.min(deadline)) {
+                Some(until) => self.effects.wake_by(until.min(deadline)),
                 None => self.close(now),
             }
         }

@@ -128,3 +128,20 @@ fn a_drain_waits_for_the_work_of_a_deposed_leader() {
         assert_eq!(election.await.unwrap_err().kind(), TicketErrorKind::Closed);
     });
 }
+
+#[test]
+fn a_leaders_drain_waits_for_other_tickets_and_keeps_its_lease() {
+    let server = &LockServer::start();
+    runtime().block_on(async {
+        let broker = &broker(&[server]);
+        let election = broker.lock("k").lead(|term| async move {
+            let other = acquire(broker, "other").await.unwrap();
+            let mut drain = pin!(broker.drain(LEASE));
+            assert!(drain.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            assert_eq!(other.release().await, Ok(true));
+            assert!(drain.await);
+            assert_eq!(term.extend(None).await, Ok(true));
+        });
+        assert_eq!(election.await.unwrap_err().kind(), TicketErrorKind::Closed);
+    });
+}

@@ -1,9 +1,7 @@
 package ticketing;
 
-import java.io.InterruptedIOException;
 import java.lang.System.Logger.Level;
-import java.net.SocketTimeoutException;
-import java.nio.channels.ClosedByInterruptException;
+import java.util.Arrays;
 import java.util.Set;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ThreadLocalRandom;
@@ -21,11 +19,22 @@ import ticketing.TicketException.Kind;
 final class Election {
   private static final Set<Kind> PASSING =
       Set.of(Kind.BUSY, Kind.INDETERMINATE, Kind.INSUFFICIENT_LEASE);
-  private static final int CAUSES_MAX = 16;
 
-  final CountDownLatch ended = new CountDownLatch(1);
+  /** How long a shutdown waits for a task that holds no lease. Its successor may be working. */
+  private static final long GRACE = 2 * Time.SECOND;
+
+  final Thread thread = Thread.currentThread();
+
+  /** The task has called {@code drain}. */
+  volatile boolean draining;
+
+  /** The task is in {@code System.exit}, which waits for the shutdown hooks. */
+  volatile boolean exiting;
+
+  /** The task has run for the whole grace period without a lease. */
+  volatile boolean overdue;
+
   private final CountDownLatch stopRequest;
-  private final Thread thread = Thread.currentThread();
   private final TicketBroker broker;
   private final Reports reports;
   private final LockRequest request;
@@ -34,15 +43,16 @@ final class Election {
   /** Ends the current wait or term. Each sets it first, and then checks for an earlier request. */
   private volatile Runnable onStop = () -> {};
 
-  Election(
-      TicketBroker broker,
-      Reports reports,
-      CountDownLatch stopRequest,
-      LockRequest request,
-      LeaderTask task) {
+  /** How long a task that the application has interrupted may clean up. 0 until a stop. */
+  private volatile long patience;
+
+  private volatile @Nullable Ticket term;
+  private long graceEnds;
+
+  Election(TicketBroker broker, EventLoop loop, LockRequest request, LeaderTask task) {
     this.broker = broker;
-    this.reports = reports;
-    this.stopRequest = stopRequest;
+    reports = loop.reports;
+    stopRequest = loop.elections.stopRequest;
     this.request = request.withInterruptOnLoss(true);
     this.task = task;
   }
@@ -55,8 +65,27 @@ final class Election {
   }
 
   /** A task that stops its own election needs no interrupt. */
-  void stop() {
-    if (!runsOnCurrentThread()) {
+  void stop(long deadline) {
+    if (!runsOnCurrentThread() && patience == 0) {
+      patience =
+          Math.max(Elections.RESIGN, Math.min((deadline - Time.now()) / 2, 10 * Time.SECOND));
+      onStop.run();
+    }
+  }
+
+  /** Runs repeatedly during a shutdown, on one thread. */
+  void supervise() {
+    Ticket ticket = term;
+    if (graceEnds == 0 || ticket != null && ticket.isHeld()) {
+      graceEnds = Time.now() + GRACE;
+    }
+    overdue = Time.now() > graceEnds;
+    exiting =
+        Arrays.stream(thread.getStackTrace())
+            .anyMatch(
+                at ->
+                    "java.lang.Runtime.exit".equals(at.getClassName() + "." + at.getMethodName()));
+    if (patience > 0 && !exiting) {
       onStop.run();
     }
   }
@@ -97,13 +126,14 @@ final class Election {
 
   /** Runs one term, and returns whether the election is over. */
   private boolean serve(Ticket ticket) throws InterruptedException {
+    term = ticket;
     Interrupter loss = ticket.interrupter();
     Interrupter shutdown = new Interrupter();
     OutsideInterrupts outside = new OutsideInterrupts(shutdown);
     onStop =
         () -> {
-          // A second interrupt would cut the task's clean-up short.
-          if (!outside.noticed() && !loss.disarm()) {
+          // An interrupted task is either cleaning up or has carried on. Only time tells which.
+          if (!outside.within(patience) && !loss.disarm()) {
             shutdown.fire();
           }
         };
@@ -121,7 +151,7 @@ final class Election {
       }
     } catch (Exception e) { // A Kotlin task can throw any checked exception.
       thrown = e;
-      failure = isReactionToInterrupt(e) ? null : e;
+      failure = isOnlyAnInterrupt(e) ? null : e;
     } finally {
       boolean fired = loss.disarm() | shutdown.disarm();
       brokerStopped = isStopped();
@@ -156,26 +186,12 @@ final class Election {
     return false;
   }
 
-  /** Returns whether an exception says only that the task was told to stop. */
-  private boolean isReactionToInterrupt(Exception thrown) {
-    Throwable each = thrown;
-    // A suppressed exception is a failure of its own, such as that of a final flush.
-    for (int depth = 0;
-        each != null && each.getSuppressed().length == 0 && depth < CAUSES_MAX;
-        depth++) {
-      if (each instanceof InterruptedException
-          || each instanceof ClosedByInterruptException
-          || each instanceof InterruptedIOException && !(each instanceof SocketTimeoutException)) {
-        return true;
-      }
-      // The drain can end a wait for another lock before the task sees its interrupt.
-      if (each instanceof TicketException error && thread.isInterrupted()) {
-        return error.kind() == Kind.CLOSED
-            || error.kind() == Kind.INDETERMINATE && !error.isUnavailable();
-      }
-      each = each.getCause();
-    }
-    return false;
+  /** A wrapper with its own message, or a suppressed exception, reports a failure. */
+  private static boolean isOnlyAnInterrupt(Throwable thrown) {
+    Throwable cause = thrown.getCause();
+    boolean wraps = cause != null && cause.toString().equals(thrown.getMessage());
+    return thrown.getSuppressed().length == 0
+        && (wraps ? isOnlyAnInterrupt(cause) : thrown instanceof InterruptedException);
   }
 
   /** Waits for the reply, because the work may have noticed a loss before the broker has. */

@@ -243,8 +243,8 @@ final class EventLoop implements Shell {
         reports.shutdown();
         workers.shutdown();
       } finally {
-        stopped.complete(drained || isDrained());
-        elections.stop();
+        stopped.complete((drained || isDrained()) && elections.ended(each -> !each.overdue));
+        elections.stop(0);
       }
     }
   }
@@ -296,16 +296,15 @@ final class EventLoop implements Shell {
     }
   }
 
-  /** A leader counts also after a lost lease, because an exit would cut its clean-up short. */
   private boolean isDrained() {
-    return elections.count() == 0 && !engine.holdsAnyBut(List.of());
+    return elections.drained(engine, each -> false);
   }
 
   private long closeTime() {
     if (engine.closing) {
       return Time.NEVER;
     }
-    return elections.count() == 0 ? closeAt : Math.max(closeAt, resignAt);
+    return elections.running.isEmpty() ? closeAt : Math.max(closeAt, resignAt);
   }
 
   private void closeIfDue() {

@@ -18,7 +18,7 @@ import java.util.Set;
 final class OutsideInterrupts extends AbstractSelector {
   private final Thread thread = Thread.currentThread();
   private final Interrupter own;
-  private volatile boolean noticed;
+  private long noticedAt = Time.NEVER;
 
   OutsideInterrupts(Interrupter own) {
     super(null);
@@ -26,22 +26,24 @@ final class OutsideInterrupts extends AbstractSelector {
     begin();
   }
 
-  boolean noticed() {
-    return noticed;
+  /** Returns whether there was an interrupt in this many nanoseconds, and forgets an older one. */
+  synchronized boolean within(long nanos) {
+    noticedAt = Time.now() - noticedAt < nanos ? noticedAt : Time.NEVER;
+    return noticedAt != Time.NEVER;
   }
 
-  /** Ends the registration, on the same thread, and returns whether there was an interrupt. */
+  /** Ends the registration, on the same thread. An interrupt of a minute ago counts as handled. */
   boolean finish() {
     end();
-    return noticed;
+    return within(60 * Time.SECOND);
   }
 
   /** Runs on the thread that interrupts. The library's threads pass on lost leases. */
   @Override
-  public Selector wakeup() {
+  public synchronized Selector wakeup() {
     Thread sender = Thread.currentThread();
     if (!sender.equals(thread) && !Thread.holdsLock(own) && !Workers.owns(sender)) {
-      noticed = true;
+      noticedAt = Time.now();
     }
     return this;
   }

@@ -13,8 +13,8 @@ import java.util.concurrent.ConcurrentHashMap;
 final class ThreadLeases {
   private final Map<Thread, Set<Lease>> leases = new ConcurrentHashMap<>();
 
-  List<Lease> ofCurrentThread() {
-    Set<Lease> held = leases.get(Thread.currentThread());
+  List<Lease> of(Thread thread) {
+    Set<Lease> held = leases.get(thread);
     if (held == null) {
       return List.of();
     }

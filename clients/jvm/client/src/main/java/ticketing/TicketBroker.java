@@ -33,7 +33,6 @@ public final class TicketBroker implements AutoCloseable {
   private static final long INSPECT = 5 * Time.SECOND;
 
   private final ThreadLocks threadLocks = new ThreadLocks();
-  private final ThreadLeases threadLeases = new ThreadLeases();
   private final EventLoop loop;
   private final Engine engine;
 
@@ -151,10 +150,12 @@ public final class TicketBroker implements AutoCloseable {
    *     Other kinds are those that waiting cannot cure, such as {@code AUTH}.
    */
   public void lead(LockRequest request, LeaderTask task) throws InterruptedException {
+    Election election = new Election(this, loop, request, task);
+    loop.elections.running.add(election);
     try {
-      loop.elections.run(
-          new Election(this, loop.reports, loop.elections.stopRequest, request, task));
+      election.run();
     } finally {
+      loop.elections.running.remove(election);
       loop.wake();
     }
   }
@@ -167,7 +168,7 @@ public final class TicketBroker implements AutoCloseable {
    */
   public boolean stopElections(Duration timeout) throws InterruptedException {
     long deadline = deadline(timeout);
-    loop.elections.stop();
+    loop.elections.stop(deadline);
     return loop.elections.awaitOthers(deadline);
   }
 
@@ -245,7 +246,7 @@ public final class TicketBroker implements AutoCloseable {
    * running, this call waits for it, and the first timeout applies.
    *
    * <p>In a task of {@link #lead}, the call waits for all other work, and the broker closes when
-   * the task has ended.
+   * the task has ended. A task that holds no lease gets 2 s, and one in {@code System.exit} none.
    *
    * @return false if a ticket was still held, or a task still running, when the time was up
    * @throws InterruptedException if the thread is interrupted, which closes the broker at once
@@ -253,13 +254,10 @@ public final class TicketBroker implements AutoCloseable {
    */
   public boolean drain(Duration timeout) throws InterruptedException {
     boolean first = beginClose(deadline(timeout));
-    int ownElections = loop.elections.countOnCurrentThread();
-    if (ownElections > 0) {
+    if (!loop.elections.own().isEmpty()) {
       // The broker stays open for this task's release, so the task would wait for itself.
-      List<Lease> own = threadLeases.ofCurrentThread();
-      return loop.when(
-              () -> loop.elections.count() <= ownElections && !engine.holdsAnyBut(own),
-              closeAt.get())
+      loop.elections.own().forEach(each -> each.draining = true);
+      return loop.when(() -> loop.elections.drained(engine, each -> each.draining), closeAt.get())
           .join();
     }
     try {
@@ -284,7 +282,7 @@ public final class TicketBroker implements AutoCloseable {
   @Override
   public void close() {
     beginClose(0);
-    if (loop.elections.countOnCurrentThread() == 0) {
+    if (loop.elections.own().isEmpty()) {
       awaitClose();
     }
   }
@@ -299,7 +297,7 @@ public final class TicketBroker implements AutoCloseable {
   /** Returns whether this call has set the deadline. */
   private boolean beginClose(long deadline) {
     boolean first = closeAt.compareAndSet(-1, deadline);
-    loop.elections.stop();
+    loop.elections.stop(closeAt.get());
     loop.stop(closeAt.get());
     return first;
   }
@@ -319,12 +317,13 @@ public final class TicketBroker implements AutoCloseable {
   }
 
   Call<Lease> acquireForThread(LockRequest request, boolean explain) {
-    return acquire(request.insideLeases(threadLeases.ofCurrentThread()), explain);
+    return acquire(
+        request.insideLeases(loop.elections.threadLeases.of(Thread.currentThread())), explain);
   }
 
   /** Makes the current thread the holder. */
   Ticket own(Lease lease) {
-    threadLeases.add(lease);
+    loop.elections.threadLeases.add(lease);
     return new Ticket(loop, lease);
   }
 

@@ -7,6 +7,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.junit.jupiter.api.Assertions.fail;
 
+import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.Callable;
@@ -183,6 +184,51 @@ class ShutdownTest extends OnANode {
     released.await();
     assertTrue(leaving.drain(LONG));
     assertNull(election.get().getCause());
+  }
+
+  @Test
+  void aDrainInterruptsALeaderThatHasHandledAnEarlierInterrupt() throws Exception {
+    CompletableFuture<Thread> leader = new CompletableFuture<>();
+    Future<TicketException> election =
+        lead(
+            LockRequest.of("shutdown/handled"),
+            ticket -> {
+              leader.complete(Thread.currentThread());
+              assertThrows(InterruptedException.class, () -> Thread.sleep(60_000));
+              Thread.sleep(LONG.toMillis());
+            });
+    leader.get().interrupt();
+    assertTrue(leaving.drain(Duration.ofSeconds(6)));
+    assertNull(election.get().getCause());
+  }
+
+  /** Its hook does what Spring's does. */
+  static final class ExitingLeader {
+    private ExitingLeader() {}
+
+    public static void main(String[] arguments) throws InterruptedException {
+      TicketBroker own = TicketBroker.fromConfig(Path.of(arguments[0]));
+      Duration hour = Duration.ofHours(1);
+      Runtime.getRuntime()
+          .addShutdownHook(
+              new Thread(new FutureTask<>(() -> own.stopElections(hour) && own.drain(hour))));
+      own.lead(LockRequest.of("shutdown/exit"), ticket -> System.exit(7));
+    }
+  }
+
+  @Test
+  void aShutdownHookDoesNotWaitForTheLeaderThatExits() throws Exception {
+    String java = ProcessHandle.current().info().command().orElseThrow();
+    String path = System.getProperty("java.class.path");
+    Process child =
+        new ProcessBuilder(java, "-cp", path, ExitingLeader.class.getName(), CONFIG.toString())
+            .start();
+    try {
+      assertTrue(child.waitFor(60, TimeUnit.SECONDS));
+      assertEquals(7, child.exitValue());
+    } finally {
+      child.destroyForcibly();
+    }
   }
 
   @Test

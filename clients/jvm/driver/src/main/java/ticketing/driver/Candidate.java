@@ -1,9 +1,12 @@
 package ticketing.driver;
 
+import java.io.InterruptedIOException;
+import java.time.Duration;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.locks.LockSupport;
 import ticketing.LockRequest;
 import ticketing.Ticket;
 import ticketing.TicketBroker;
@@ -15,16 +18,31 @@ final class Candidate {
 
   static final class WorkFailure extends RuntimeException {
     private static final long serialVersionUID = 1;
+
+    /** Its cause has a type that a shutdown causes too. */
+    WorkFailure() {
+      super(new InterruptedIOException("timeout"));
+    }
   }
 
   private final BlockingQueue<Term> unreported = new LinkedBlockingQueue<>();
   private final CompletableFuture<Thread> thread = new CompletableFuture<>();
   private volatile boolean ended;
 
-  void lead(TicketBroker broker, LockRequest request) throws InterruptedException {
+  void lead(TicketBroker broker, LockRequest request, String drains) throws InterruptedException {
     thread.complete(Thread.currentThread());
     try {
-      broker.lead(request, this::work);
+      broker.lead(
+          request,
+          ticket -> {
+            while ("when_stopped".equals(drains) && !Thread.interrupted()) {
+              LockSupport.park();
+            }
+            if (drains != null) {
+              broker.drain(Duration.ofSeconds(200));
+            }
+            work(ticket);
+          });
     } finally {
       ended = true;
     }

@@ -126,7 +126,7 @@ public final class Driver {
         LockRequest request = LockRequest.of(key).withLease(millis(call, "lease_ms"));
         yield onThread(
             () -> {
-              candidate.lead(broker, request);
+              candidate.lead(broker, request, call.getString("drains"));
               return EMPTY;
             });
       }
@@ -273,7 +273,10 @@ public final class Driver {
     Throwable error = thrown instanceof CompletionException ? thrown.getCause() : thrown;
     String kind = "driver";
     if (error instanceof TicketException known) {
-      kind = known.kind().name().toLowerCase(Locale.ROOT);
+      kind =
+          known.getCause() instanceof Candidate.WorkFailure
+              ? "work"
+              : known.kind().name().toLowerCase(Locale.ROOT);
     } else if (error instanceof CancellationException || error instanceof InterruptedException) {
       kind = "dropped";
     } else if (error instanceof Candidate.WorkFailure) {

@@ -12,6 +12,7 @@ import java.util.concurrent.CompletionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledExecutorService;
 import net.javacrumbs.shedlock.core.ClockProvider;
+import net.javacrumbs.shedlock.support.KeepAliveLockProvider;
 import org.jspecify.annotations.NullMarked;
 import org.jspecify.annotations.Nullable;
 import ticketing.KeyState;
@@ -58,6 +59,9 @@ final class Hold {
   private boolean interrupted;
   private boolean releasing;
   private boolean leaving;
+
+  /** Another thread extends the lock, so the job hears of no failure and expects no deadline. */
+  private volatile boolean keptAlive;
 
   /** Takes the current thread for the job's. */
   Hold(
@@ -119,11 +123,16 @@ final class Hold {
    *
    * @throws TicketException if the cluster does not answer. The old deadline then still applies.
    */
-  boolean extendUntil(Instant time) {
+  boolean extendUntil(Instant time, Instant previous) {
+    keptAlive = !runsOn(Thread.currentThread());
     long left = nanosUntil(time);
-    boolean confirmed;
+    // The clock decides, because the timer may be late.
+    boolean confirmed = nanosUntil(previous) > 0 && ticket.isHeld();
     try {
-      confirmed = ticket.isHeld() && confirm(left, leaseToReach(left)).join();
+      if (confirmed) {
+        CompletableFuture<Boolean> reply = confirm(left, leaseToReach(left));
+        confirmed = isKeepAliveProvider() || reply.join();
+      }
     } catch (CompletionException e) {
       if (ticket.isHeld()) {
         throw (TicketException) e.getCause();
@@ -132,7 +141,6 @@ final class Hold {
     }
     synchronized (this) {
       if (!confirmed || releasing) {
-        // KeepAliveLockProvider extends on its own thread, and does not tell the job of a failure.
         interrupt();
         return false;
       }
@@ -140,6 +148,16 @@ final class Hold {
       keepUntil(time);
       return true;
     }
+  }
+
+  /**
+   * That caller never extends again after an exception, and a wait would hold up its other jobs. So
+   * it waits for no reply, and the timer keeps trying while the lease lasts.
+   */
+  private static boolean isKeepAliveProvider() {
+    String name = KeepAliveLockProvider.class.getName();
+    return StackWalker.getInstance()
+        .walk(frames -> frames.anyMatch(frame -> frame.getClassName().startsWith(name)));
   }
 
   private synchronized Duration leaseToReach(long left) {
@@ -247,6 +265,7 @@ final class Hold {
     boolean overran = left <= 0 && !releasing && job != null;
     releasing |= left <= 0;
     if (releasing) {
+      interrupt();
       // An unanswered release is repeated, or the lease would block ticks long after the outage.
       ticket.releaseAsync();
     } else if (job != null || endsWithin(left)) {
@@ -289,9 +308,9 @@ final class Hold {
     }
   }
 
-  /** A job that outlives {@code lockAtMostFor} is left to finish, as with every other provider. */
+  /** A job that outlives {@code lockAtMostFor} is left to finish, unless it was kept alive. */
   private synchronized void interrupt() {
-    if (interruptOnLoss && !interrupted && job != null && left() > 0) {
+    if (interruptOnLoss && !interrupted && job != null && (left() > 0 || keptAlive)) {
       interrupted = true;
       job.interrupt();
     }

@@ -255,9 +255,7 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
       checkUnused();
       LockConfiguration next =
           new LockConfiguration(ClockProvider.now(), lockConfiguration.getName(), atMost, atLeast);
-      // The clock decides, because the timer may be late.
-      if (ClockProvider.now().isBefore(lockConfiguration.getLockAtMostUntil())
-          && extendHold(next)) {
+      if (extendHold(next)) {
         used = true;
         return Optional.of(new JobLock(next, hold));
       }
@@ -278,7 +276,7 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
 
     private boolean extendHold(LockConfiguration next) {
       try {
-        return hold.extendUntil(next.getLockAtMostUntil());
+        return hold.extendUntil(next.getLockAtMostUntil(), lockConfiguration.getLockAtMostUntil());
       } catch (TicketException e) {
         throw new LockException(
             "cannot extend the lock '"

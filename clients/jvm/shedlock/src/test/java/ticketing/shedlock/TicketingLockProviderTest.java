@@ -11,8 +11,12 @@ import java.time.Instant;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
+import java.util.concurrent.ScheduledFuture;
+import java.util.concurrent.ScheduledThreadPoolExecutor;
+import java.util.concurrent.TimeUnit;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.SimpleLock;
+import net.javacrumbs.shedlock.support.KeepAliveLockProvider;
 import net.javacrumbs.shedlock.support.LockException;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.BeforeEach;
@@ -289,6 +293,46 @@ class TicketingLockProviderTest {
       lock.unlock();
       awaitFree("cut" + seconds);
     }
+  }
+
+  @Test
+  void theKeepAliveProviderOutlastsAnOutage() throws Exception {
+    CompletableFuture<Runnable> extension = new CompletableFuture<>();
+    var byHand =
+        new ScheduledThreadPoolExecutor(1) {
+          @Override
+          public ScheduledFuture<?> scheduleAtFixedRate(
+              Runnable task, long first, long period, TimeUnit unit) {
+            extension.complete(task);
+            return schedule(() -> {}, 0, unit);
+          }
+        };
+    try (Relay path = new Relay(node)) {
+      TicketingLockProvider cutOff = new TicketingLockProvider(path.broker);
+      SimpleLock lock =
+          new KeepAliveLockProvider(cutOff, byHand).lock(job("alive", 60, 0)).orElseThrow();
+      Ticket ticket = cutOff.ticket("alive");
+      Instant firstEnd = Instant.now().plus(ticket.remaining());
+      path.cut = true;
+      Thread.sleep(1500);
+      CompletableFuture.runAsync(extension.get()).get();
+      Thread.sleep(5500); // The broker gives up an extension after 5 s.
+      path.cut = false;
+      while (Instant.now().plus(ticket.remaining()).isBefore(firstEnd.plusSeconds(1))) {
+        Thread.sleep(50);
+      }
+      assertTrue(ticket.isHeld());
+      lock.unlock();
+    } finally {
+      byHand.shutdown();
+    }
+  }
+
+  @Test
+  void aJobIsInterruptedWhenAnotherThreadStopsExtendingItsLock() {
+    SimpleLock lock = provider.lock(job("forsaken", 200, 0)).orElseThrow();
+    Relay.inBackground(() -> lock.extend(Duration.ofSeconds(1), Duration.ZERO));
+    assertThrows(InterruptedException.class, () -> Thread.sleep(60_000));
   }
 
   @Test

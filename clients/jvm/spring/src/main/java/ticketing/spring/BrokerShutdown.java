@@ -35,6 +35,9 @@ final class BrokerShutdown
         Ordered {
   private static final System.Logger LOG = System.getLogger("ticketing");
 
+  /** Short, because some tasks end only when a later step stops their bean. */
+  private static final Duration FIRST_WAIT = Duration.ofSeconds(5);
+
   private final List<TicketBroker> withElections = new CopyOnWriteArrayList<>();
   private final List<TicketBroker> toDrain = new CopyOnWriteArrayList<>();
   private final ApplicationContext context;
@@ -102,7 +105,8 @@ final class BrokerShutdown
     if (context.equals(event.getApplicationContext())) {
       forEach(
           withElections,
-          TicketBroker::stopElections,
+          (broker, left) ->
+              broker.stopElections(left.compareTo(FIRST_WAIT) < 0 ? left : FIRST_WAIT),
           "the shutdown goes on although a task of lead is still running; make the task end when it is interrupted");
     }
   }
@@ -112,7 +116,7 @@ final class BrokerShutdown
     forEach(
         toDrain,
         TicketBroker::drain,
-        "the broker closed with locks still held, which now end with their leases; release them before shutdown");
+        "the broker closed with locks still held or a task of lead still running, and the locks now end with their leases; end that work before shutdown, or raise ticketing.drain-timeout");
   }
 
   private interface Step {
@@ -124,7 +128,7 @@ final class BrokerShutdown
       long began = System.nanoTime();
       try {
         if (!step.run(broker, timeLeft.isNegative() ? Duration.ZERO : timeLeft)) {
-          LOG.log(Level.WARNING, warning + ", or raise ticketing.drain-timeout");
+          LOG.log(Level.WARNING, warning);
         }
       } catch (InterruptedException e) {
         // An interrupted step takes effect without waiting, and so will the remaining ones.

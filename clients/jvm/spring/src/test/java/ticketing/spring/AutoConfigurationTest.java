@@ -21,6 +21,7 @@ import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.beans.factory.support.DefaultSingletonBeanRegistry;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
 import org.springframework.boot.test.util.TestPropertyValues;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
@@ -174,6 +175,30 @@ class AutoConfigurationTest {
     assertTrue(ticket.isHeld());
     context.close();
     assertEquals(TicketException.Kind.CLOSED, election.get().kind());
+    assertNull(election.get().getCause());
+  }
+
+  @Test
+  void theShutdownReachesTheBeanThatEndsALeadersTask() throws Exception {
+    var context = start(Application.class, "ticketing.drain-timeout=1h");
+    TicketBroker broker = context.getBean(TicketBroker.class);
+    CompletableFuture<Ticket> term = new CompletableFuture<>();
+    CompletableFuture<Boolean> heldAtDestruction = new CompletableFuture<>();
+    ((DefaultSingletonBeanRegistry) context.getBeanFactory())
+        .registerDisposableBean("consumer", () -> heldAtDestruction.complete(term.get().isHeld()));
+    TicketBroker.LeaderTask task =
+        ticket -> {
+          term.complete(ticket);
+          heldAtDestruction.join();
+        };
+    var election =
+        CompletableFuture.supplyAsync(
+            () ->
+                assertThrows(
+                    TicketException.class, () -> broker.lead(LockRequest.of("deaf"), task)));
+    term.get();
+    context.close();
+    assertTrue(heldAtDestruction.get());
     assertNull(election.get().getCause());
   }
 
