@@ -4,6 +4,7 @@ A language's package tests subclass `ServiceChecks` and provide the fixture `ser
 overlaps, no key stays held, the exit is prompt and quiet, and no error or request to stop is lost.
 """
 
+import asyncio
 import contextlib
 import http.client
 import os
@@ -16,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.conformance.server import Server
 from tests.support.new_user import PROJECT
 from tests.support.waiting import until_sync
 from ticketing.testing import TemporaryNode
@@ -23,7 +25,7 @@ from ticketing.testing import TemporaryNode
 SERVICES = PROJECT / "examples/service"
 
 PROMPT_S = 15
-"""Generous for a busy machine, but below the drain's 20 s and the default lease, which a stuck service waits for."""
+"""Generous for a busy machine, but below the drain's 20 s and the fixture's lease, which a stuck service waits for."""
 SHORT_LEASE_S = 4
 _STACK_TRACE = re.compile(r"(?m)^Traceback|^\s+at \S|^goroutine \d|panic|Unhandled|never retrieved")
 
@@ -174,7 +176,7 @@ class ServiceChecks:
         inherited.pop("PYTHONUNBUFFERED", None)
 
         def start(**variables):
-            variables = {"TICKETING_CONFIG": shared_node.config, "PORT": 0} | variables
+            variables = {"TICKETING_CONFIG": shared_node.config, "PORT": 0, "LEASE_SECONDS": 30} | variables
             environment = inherited | {name: str(value) for name, value in variables.items()}
             folder = Path(tempfile.mkdtemp(dir=tmp_path))
             service = Service(service_command, folder, environment, self.sigterm_status)
@@ -186,7 +188,7 @@ class ServiceChecks:
     def test_a_standby_sells_seats_and_leaves_the_queue(self, start, other):
         with other.broker.lock("report"):
             service = start()
-            status, token = service.buy(1)()
+            status, token = service.buy("%31")()  # Every service must decode this to the same key.
             assert status == 200
             assert f"selling seat 1 with token {token}\nsold seat 1\n" in service.output
             assert service.buy("x" * 200)()[0] == 400
@@ -239,6 +241,30 @@ class ServiceChecks:
         service.assert_stops(may_warn=True)
         other.assert_free("report")
 
+    def test_a_payment_stops_with_its_lease_and_with_the_drain(self, start, other, shared_node):
+        service = start(LEASE_SECONDS=SHORT_LEASE_S, PAYMENT_MS=600_000, DRAIN_SECONDS=2)
+        sale = service.buy(4)
+        service.wait_for(r"selling seat 4 with token \d+")
+        shared_node.expire("seat/4")
+        assert sale()[0] == 503
+
+        service.buy(5)
+        service.wait_for(r"selling seat 5 with token \d+")
+        service.process.terminate()
+        service.assert_exits(1)
+        assert "drain" in service.errors
+        assert "sold" not in service.output
+
+    async def test_a_refused_buyer_is_told_to_slow_down(self, start, tmp_path):
+        server = Server(answers=lambda request: request.answer("B"))
+        await server.start()
+        try:
+            (tmp_path / "client.toml").write_text(f'addrs = ["{server.address}"]\n')
+            service = start(TICKETING_CONFIG=tmp_path / "client.toml")
+            assert await asyncio.to_thread(lambda: service.buy(6)()[0]) == 429
+        finally:
+            await server.stop()
+
     def test_a_failed_save_is_reported_and_frees_the_key(self, start, other):
         service = start(REPORT_FILE="absent/report.txt")
         service.wait_until_leading()
@@ -271,6 +297,6 @@ class ServiceChecks:
 
             for service in (leader, standby, latecomer):
                 service.assert_stops(may_warn=True)
-            assert sale()[0] in (200, 503)
+            assert sale()[0] == 200
             assert "sold seat 3\n" in leader.output
             assert not standby.terms

@@ -20,7 +20,8 @@ import (
 
 var (
 	port       = setting("PORT", 8080)
-	lease      = ticketing.Lease(time.Duration(setting("LEASE_SECONDS", 30)) * time.Second)
+	lease      = ticketing.Lease(time.Duration(setting("LEASE_SECONDS", 5)) * time.Second)
+	drainTime  = time.Duration(setting("DRAIN_SECONDS", 20)) * time.Second
 	payment    = time.Duration(setting("PAYMENT_MS", 200)) * time.Millisecond
 	reportFile = cmp.Or(os.Getenv("REPORT_FILE"), "report.txt")
 )
@@ -69,7 +70,7 @@ func run(signalled context.Context) error {
 	<-stopping.Done()
 
 	// The signal's context has ended, so the shutdown needs its own.
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), drainTime)
 	defer cancel()
 	// Both start now: the server waits for its requests, and the drain ends those that wait for a seat.
 	go func() { results <- server.Shutdown(ctx) }()
@@ -89,26 +90,38 @@ func except(expected, err error) error {
 
 func sellSeat(broker *ticketing.Broker) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		seat, token := r.PathValue("seat"), uint64(0)
-		// The request's context takes a buyer who disconnects out of the queue.
-		err := broker.WithLock(r.Context(), "seat/"+seat, func(_ context.Context, ticket *ticketing.Ticket) error {
-			token = ticket.Token()
-			fmt.Println("selling seat", seat, "with token", token)
-			time.Sleep(payment) // Take the payment here, and store the sale with the fencing token.
-			fmt.Println("sold seat", seat)
-			return nil
-		}, ticketing.MaxWait(10*time.Second), lease)
+		token, err := sell(r.Context(), broker, r.PathValue("seat"))
+		outage := errors.Is(err, ticketing.ErrUnavailable)
 		switch {
 		case err == nil:
 			fmt.Fprint(w, token)
 		case errors.Is(err, ticketing.ErrInvalidInput):
 			http.Error(w, "That is not a seat.", http.StatusBadRequest)
-		case errors.Is(err, ticketing.ErrTimeout) && !errors.Is(err, ticketing.ErrUnavailable):
+		case errors.Is(err, ticketing.ErrBusy) && !outage: // A refusal can also be an ErrTimeout.
+			http.Error(w, "Too many buyers are waiting. Try again later.", http.StatusTooManyRequests)
+		case errors.Is(err, ticketing.ErrTimeout) && !outage:
 			http.Error(w, "Another buyer has this seat. Choose another.", http.StatusLocked)
 		default:
 			http.Error(w, "The box office is not available. Try again.", http.StatusServiceUnavailable)
 		}
 	}
+}
+
+func sell(request context.Context, broker *ticketing.Broker, seat string) (token uint64, err error) {
+	// The request's context takes a buyer who disconnects out of the queue.
+	ticket, err := broker.Lock(request, "seat/"+seat, ticketing.MaxWait(10*time.Second), lease)
+	if err != nil {
+		return 0, err
+	}
+	defer ticket.ReleaseNoWait() // A completed sale stands, even if the release fails.
+	fmt.Println("selling seat", seat, "with token", ticket.Token())
+	select {
+	case <-ticket.Context().Done(): // The broker could not extend the lease.
+		return 0, ticket.Err()
+	case <-time.After(payment): // Take the payment with ticket.Context(), and store the sale with the fencing token.
+	}
+	fmt.Println("sold seat", seat)
+	return ticket.Token(), nil
 }
 
 func keepReport(broker *ticketing.Broker) error {

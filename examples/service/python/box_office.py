@@ -11,29 +11,48 @@ from pathlib import Path
 
 from aiohttp import web
 
-from ticketing import BrokerClosed, InvalidInputError, LockTimeout, Ticket, TicketBroker, TicketError
+from ticketing import (
+    BrokerClosed,
+    InvalidInputError,
+    LockTimeout,
+    ServerBusy,
+    Ticket,
+    TicketBroker,
+    TicketError,
+)
 
 PORT = int(os.environ.get("PORT", "8080"))
-LEASE_SECONDS = int(os.environ.get("LEASE_SECONDS", "30"))
+LEASE_SECONDS = int(os.environ.get("LEASE_SECONDS", "5"))
+DRAIN_SECONDS = int(os.environ.get("DRAIN_SECONDS", "20"))
 PAYMENT_MS = int(os.environ.get("PAYMENT_MS", "200"))
 REPORT_FILE = Path(os.environ.get("REPORT_FILE", "report.txt"))
 
 
+def status_of(error: TicketError) -> int:
+    """Choose the status of a failed sale. An outage or a refusal can also be a `LockTimeout`, so they come first."""
+    if error.unavailable:
+        return 503
+    if isinstance(error, ServerBusy):
+        return 429
+    if isinstance(error, LockTimeout):
+        return 423
+    return 400 if isinstance(error, InvalidInputError) else 503
+
+
 async def sell(broker: TicketBroker, request: web.Request) -> web.Response:
-    """Sell one seat under its lock."""
-    seat = request.match_info["seat"]
+    """Sell one seat under its lock. The broker extends the lease, and cancels the payment if that fails."""
+    seat, receipt = request.match_info["seat"], None
     try:
-        async with broker.lock(f"seat/{seat}", wait=10, lease=LEASE_SECONDS) as ticket:
+        async with broker.lock(f"seat/{seat}", wait=10, lease=LEASE_SECONDS, cancel_on_loss=True) as ticket:
             print(f"selling seat {seat} with token {ticket.token}", flush=True)
             await asyncio.sleep(PAYMENT_MS / 1000)  # stands for the payment
+            receipt = ticket.token
             print(f"sold seat {seat}", flush=True)
-    except InvalidInputError as error:
-        return web.Response(status=400, text=f"{error}\n")
     except TicketError as error:
-        if isinstance(error, LockTimeout) and not error.unavailable:
-            return web.Response(status=423, text="someone else is buying this seat\n")
-        return web.Response(status=503, text="try again later\n")
-    return web.Response(text=f"{ticket.token}\n")
+        if receipt is None:
+            return web.Response(status=status_of(error), text="the seat was not sold\n")
+        print(f"the sale stands, although its release failed: {error}", file=sys.stderr)
+    return web.Response(text=f"{receipt}\n")
 
 
 def save_report(token: int) -> None:
@@ -81,7 +100,7 @@ async def main() -> None:
     async with TicketBroker.from_config() as broker:
         app = web.Application()
         app.router.add_post("/seats/{seat}", partial(sell, broker))
-        server = web.AppRunner(app, shutdown_timeout=20)
+        server = web.AppRunner(app, shutdown_timeout=DRAIN_SECONDS)
         await server.setup()
         await web.TCPSite(server, "127.0.0.1", PORT).start()
 
@@ -94,9 +113,11 @@ async def main() -> None:
         await stop.wait()
 
         # Both start at once: the server waits for its requests, and the drain ends those that wait for a lock.
-        drained, _ = await asyncio.gather(broker.drain(20), server.cleanup())
-        if not drained:
-            print("work is still running, so its keys stay locked until their leases expire", file=sys.stderr)
+        answered = asyncio.create_task(server.cleanup())
+        if not await broker.drain(DRAIN_SECONDS):
+            # The leases are no longer extended. Leaving `asyncio.run` cancels the remaining work.
+            raise TimeoutError("work outlasted the drain and was stopped; raise DRAIN_SECONDS")
+        await answered
         await election
     print("stopped", flush=True)
 

@@ -8,14 +8,17 @@ import { setTimeout } from "node:timers/promises";
 import { TicketBroker, TicketError } from "ticketing-client";
 
 const port = Number(process.env.PORT ?? 8080);
-const leaseMs = Number(process.env.LEASE_SECONDS ?? 30) * 1000;
+const leaseMs = Number(process.env.LEASE_SECONDS ?? 5) * 1000;
+const drainMs = Number(process.env.DRAIN_SECONDS ?? 20) * 1000;
 const paymentMs = Number(process.env.PAYMENT_MS ?? 200);
 const reportFile = process.env.REPORT_FILE ?? "report.txt";
 
 function statusOf(error: unknown): number {
   if (error instanceof URIError) return 400;
+  if (error instanceof Error && error.name === "AbortError") return statusOf(error.cause);
   if (!(error instanceof TicketError)) return 500;
   if (error.unavailable) return 503;
+  if (error.kind === "busy") return 429;
   if (error.kind === "timeout") return 423;
   return error.kind === "invalid_input" ? 400 : 503;
 }
@@ -28,15 +31,15 @@ async function sellSeat(broker: TicketBroker, request: IncomingMessage, response
   try {
     const seat = decodeURIComponent(name);
     const options = { waitMs: 10_000, leaseMs, signal: disconnected.signal };
-    const token = await broker.withLock(`seat/${seat}`, options, async ({ token }) => {
+    await broker.withLock(`seat/${seat}`, options, async ({ token, signal }) => {
       console.log(`selling seat ${seat} with token ${token}`);
-      await setTimeout(paymentMs); // Take the payment here, and store the sale with the fencing token.
+      // This stands for the payment. The broker extends the lease, and aborts the signal if that fails.
+      await setTimeout(paymentMs, undefined, { signal });
       console.log(`sold seat ${seat}`);
-      return token;
+      response.end(String(token)); // A completed sale stands, even if the release fails.
     });
-    response.end(String(token));
   } catch (error) {
-    if (error === disconnected.signal.reason) return;
+    if (response.writableEnded || error === disconnected.signal.reason) return;
     response.writeHead(statusOf(error)).end();
     if (response.statusCode === 500) console.error(error);
   }
@@ -87,8 +90,8 @@ async function main() {
 
   server.close();
   // The drain ends the requests that wait for a seat, and keeps extending the locks of the others.
-  if (!(await broker.drain(20_000))) {
-    fail("Work was still running after 20 s. Its keys stay held until their leases expire.");
+  if (!(await broker.drain(drainMs))) {
+    fail("Work outlasted the drain and was stopped. Raise DRAIN_SECONDS.");
     process.exit(); // The leases are no longer extended, so the work must not go on.
   }
   // The locks are released, but the last responses may still be unsent.

@@ -1,18 +1,20 @@
 //! A box office. Every replica sells seats, and the elected one keeps the sales report. See ../../README.md.
 
-mod http;
-
 use std::error::Error;
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ticketing::{Term, TicketBroker, TicketError};
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::routing::post;
+use ticketing::{Term, Ticket, TicketBroker, TicketError, TicketErrorKind};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 #[derive(Clone)]
 struct BoxOffice {
@@ -22,28 +24,33 @@ struct BoxOffice {
     report_file: String,
 }
 
-impl BoxOffice {
-    async fn handle(self, request: String) -> http::Response {
-        let Some(seat) = request.strip_prefix("POST /seats/") else {
-            return (404, "use POST /seats/SEAT".to_owned());
-        };
-        match self.sell(seat).await {
-            Ok(Some(token)) => (200, token.to_string()),
-            Ok(None) => (503, "the seat's lock was lost; try again".to_owned()),
-            Err(error @ TicketError::Timeout { .. }) if !error.is_unavailable() => (423, error.to_string()),
-            Err(error @ TicketError::InvalidInput { .. }) => (400, error.to_string()),
-            Err(error) => (503, error.to_string()),
-        }
+fn status_of(error: TicketError) -> StatusCode {
+    match error.kind() {
+        _ if error.is_unavailable() => StatusCode::SERVICE_UNAVAILABLE,
+        TicketErrorKind::InvalidInput => StatusCode::BAD_REQUEST,
+        TicketErrorKind::Timeout => StatusCode::LOCKED,
+        TicketErrorKind::Busy => StatusCode::TOO_MANY_REQUESTS,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
     }
+}
 
-    /// Returns the fencing token of the sale, or `None` if the lease was lost.
-    async fn sell(&self, seat: &str) -> Result<Option<u64>, TicketError> {
-        let lock = self.broker.lock(format!("seat/{seat}"));
-        let ticket = lock.wait(Duration::from_secs(10)).lease(self.lease).await?;
+async fn sell(State(office): State<BoxOffice>, Path(seat): Path<String>) -> Result<String, StatusCode> {
+    let lock = office.broker.lock(format!("seat/{seat}"));
+    let ticket = lock.wait(Duration::from_secs(10)).lease(office.lease).await.map_err(status_of)?;
+    // axum drops this future if the buyer disconnects. That should end a wait, but not a payment.
+    tokio::spawn(office.pay(seat, ticket)).await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?
+}
+
+impl BoxOffice {
+    /// Dropping the ticket releases it in the background, so a failed release cannot fail a completed sale.
+    async fn pay(self, seat: String, ticket: Ticket) -> Result<String, StatusCode> {
         println!("selling seat {seat} with token {}", ticket.token());
-        sleep(self.payment).await; // Stands for the payment, and for a write that checks the token.
+        tokio::select! {
+            () = sleep(self.payment) => {} // Stands for the payment, and for a write that checks the token.
+            _ = ticket.wait_lost() => return Err(StatusCode::SERVICE_UNAVAILABLE),
+        }
         println!("sold seat {seat}");
-        Ok(ticket.release().await?.then_some(ticket.token()))
+        Ok(ticket.token().to_string())
     }
 
     async fn stand_for_election(&self) -> Result<(), Box<dyn Error>> {
@@ -76,22 +83,26 @@ async fn save_report(path: &str, token: u64) -> Result<(), String> {
 async fn run() -> Result<(), Box<dyn Error>> {
     let office = BoxOffice {
         broker: TicketBroker::from_config()?,
-        lease: Duration::from_secs(number("LEASE_SECONDS", 30)?),
+        lease: Duration::from_secs(number("LEASE_SECONDS", 5)?),
         payment: Duration::from_millis(number("PAYMENT_MS", 200)?),
         report_file: std::env::var("REPORT_FILE").unwrap_or_else(|_| "report.txt".to_owned()),
     };
+    let drain_time = Duration::from_secs(number("DRAIN_SECONDS", 20)?);
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let listener = TcpListener::bind(format!("127.0.0.1:{}", number("PORT", 8080)?)).await?;
     println!("listening on {}", listener.local_addr()?);
 
     let stop = watch::Sender::new(false);
-    let stopping = || async { drop(stop.subscribe().wait_for(|stop| *stop).await) };
-    let handler = office.clone();
-    let server = http::serve(listener, move |request| handler.clone().handle(request), stopping());
+    let stopping = || {
+        let mut stop = stop.subscribe();
+        async move { drop(stop.wait_for(|stop| *stop).await) }
+    };
+    let routes = Router::new().route("/seats/{seat}", post(sell)).with_state(office.clone());
+    let server = tokio::spawn(axum::serve(listener, routes).with_graceful_shutdown(stopping()).into_future());
     let election = async {
         let result = office.stand_for_election().await;
         stop.send_replace(true); // A failed election stops the service too.
-        result
+        Ok(result)
     };
     let shutdown = async {
         tokio::select! {
@@ -101,13 +112,12 @@ async fn run() -> Result<(), Box<dyn Error>> {
         }
         // Drain while the server stops, so that requests which wait for a lock end now.
         stop.send_replace(true);
-        office.broker.drain(Duration::from_secs(20)).await
+        let drained = office.broker.drain(drain_time).await;
+        drained.then_some(()).ok_or("work outlasted the drain and was stopped; raise DRAIN_SECONDS")
     };
-    // `select!` would drop the other two futures, and cut a payment or the report short.
-    let ((), result, drained) = tokio::join!(server, election, shutdown);
-    if !drained {
-        log::warn!("some work outlasted the drain; its locks stay held until their leases expire");
-    }
+    // After a failed drain the leases are no longer extended. Leaving `main` drops the remaining work.
+    let (result, ()) = tokio::try_join!(election, shutdown)?;
+    timeout(Duration::from_secs(2), server).await.ok(); // The last responses may still be unsent.
     println!("stopped");
     result
 }

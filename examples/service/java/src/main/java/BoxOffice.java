@@ -23,11 +23,11 @@ import ticketing.TicketException.Kind;
 /** Sells seats over HTTP, while the elected replica keeps a sales report. */
 public final class BoxOffice {
   private static final int PORT = number("PORT", 8080);
-  private static final Duration LEASE = Duration.ofSeconds(number("LEASE_SECONDS", 30));
+  private static final Duration LEASE = Duration.ofSeconds(number("LEASE_SECONDS", 5));
   private static final int PAYMENT_MS = number("PAYMENT_MS", 200);
   private static final Path REPORT =
       Path.of(System.getenv().getOrDefault("REPORT_FILE", "report.txt"));
-  private static final Duration DRAIN = Duration.ofSeconds(20);
+  private static final Duration DRAIN = Duration.ofSeconds(number("DRAIN_SECONDS", 20));
 
   private record Answer(int status, String text) {}
 
@@ -53,7 +53,8 @@ public final class BoxOffice {
       } finally {
         // This waits for the hook's drain, or starts one if the election has failed.
         if (!broker.drain(DRAIN)) {
-          System.err.println("some work did not finish in time; its keys stay locked for a lease");
+          office.requests.shutdownNow(); // The leases are no longer extended.
+          System.err.println("work outlasted the drain and was stopped; raise DRAIN_SECONDS");
         }
         office.stopServer();
       }
@@ -103,19 +104,31 @@ public final class BoxOffice {
     }
   }
 
-  private Answer sell(String seat) throws InterruptedException {
-    Duration wait = Duration.ofSeconds(10);
-    try (Ticket ticket =
-        broker.lock(LockRequest.of("seat/" + seat).withLease(LEASE).withWait(wait))) {
-      System.out.println("selling seat " + seat + " with token " + ticket.token());
-      Thread.sleep(PAYMENT_MS); // This stands for the payment.
-      System.out.println("sold seat " + seat);
-      return new Answer(200, String.valueOf(ticket.token()));
-    } catch (TicketException e) {
-      if (e.kind() == Kind.TIMEOUT && !e.isUnavailable()) {
-        return new Answer(423, "other buyers hold this seat");
+  private Answer sell(String seat) {
+    try {
+      LockRequest request = LockRequest.of("seat/" + seat).withWait(Duration.ofSeconds(10));
+      // The broker extends the lease, and interrupts the payment if that fails.
+      Ticket ticket = broker.lock(request.withLease(LEASE).withInterruptOnLoss(true));
+      try {
+        System.out.println("selling seat " + seat + " with token " + ticket.token());
+        Thread.sleep(PAYMENT_MS); // This stands for the payment.
+        System.out.println("sold seat " + seat);
+        return new Answer(200, String.valueOf(ticket.token()));
+      } finally {
+        ticket.releaseUnconfirmed(); // Unlike close(), this cannot fail a completed sale.
+        Thread.interrupted(); // A late interrupt would close the buyer's connection.
       }
-      return new Answer(e.kind() == Kind.INVALID_INPUT ? 400 : 503, e.getMessage());
+    } catch (InterruptedException e) {
+      return new Answer(503, "the payment was stopped; try again");
+    } catch (TicketException e) {
+      int status =
+          switch (e.kind()) {
+            case INVALID_INPUT -> 400;
+            case TIMEOUT -> 423;
+            case BUSY -> 429;
+            default -> 503;
+          };
+      return new Answer(e.isUnavailable() ? 503 : status, e.getMessage());
     }
   }
 
@@ -127,8 +140,6 @@ public final class BoxOffice {
       byte[] body = (answer.text + "\n").getBytes(UTF_8);
       exchange.sendResponseHeaders(answer.status, body.length);
       exchange.getResponseBody().write(body);
-    } catch (InterruptedException e) {
-      Thread.currentThread().interrupt();
     }
   }
 
