@@ -145,7 +145,7 @@ async def test_backlog_survives_work_that_blocks_the_loop(new_server, new_broker
     async def work():
         with pytest.raises(QueueFull):
             await broker.lock("seat", wait=1).acquire()
-        clock.time_ns += SECOND // 200  # A whole window of this puts the session in doubt.
+        clock.time_ns += SECOND // 125  # A whole window of this puts the session in doubt.
 
     broker = new_broker(await new_server(**CURRENT, answer=refuse))
     await broker.wait_ready(5)

@@ -81,11 +81,14 @@ class Dispatcher:
             if not session.supports_all and request.claim and not session.supports(request.claim):
                 request.settle(UNSUPPORTED)
             elif session.window.full and not request.first_ns:  # A repeat has a queue position to keep.
+                request.in_backlog = True
                 self._hold(request)
             else:
                 session.submit(request, now)
         elif pool.refusal is not None:
             request.settle(REFUSED)
+        elif request.in_backlog:  # It keeps its place and its patience while the session is replaced.
+            self._hold(request)
         elif request.wait_end_ns or pool.search.is_active():
             request.first_ns = request.first_ns or self.clock()
             self._hold(request)
@@ -99,7 +102,7 @@ class Dispatcher:
         self._timer.wake_by(self._held_until_ns(request))
 
     def _held_until_ns(self, request: Acquire) -> int:
-        if not request.first_ns:  # It waits for the window, for as long as the leader serves.
+        if request.in_backlog:  # It waits for the window, for as long as the leader serves.
             session = self.pool.leader_session
             stalls_at_ns = self._successor_due_ns if session is None else session.stalls_at_ns
             return max(request.send_by_ns or request.started_ns + RESPONSE_NS, stalls_at_ns)
@@ -123,7 +126,6 @@ class Dispatcher:
         if session is None:
             self._pool_changed()
             return
-        session.check_health(self.clock())  # If the loop was blocked, the backlog waits for the replacement.
         while waiting and session is self.pool.leader_session and not session.window.full:
             self.submit(waiting.popitem(last=False)[0])
         if waiting:
@@ -220,7 +222,7 @@ class Dispatcher:
         elif not pool.search.is_active():
             if self.waiting:
                 self._timer.wake_by(self.clock())  # Short waits lose their grace.
-            for request in [each for each in self.waiting if each.first_ns and not each.wait_end_ns]:
+            for request in [each for each in self.waiting if not (each.in_backlog or each.wait_end_ns)]:
                 del self.waiting[request]
                 request.settle(NO_SESSION)
 
@@ -252,14 +254,9 @@ class Dispatcher:
 
     def _expire(self, now: int) -> None:
         earliest = NEVER_NS
-        first = next(iter(self.waiting), None)
-        if (
-            first
-            and not first.first_ns
-            and self.pool.search.is_active()
-            and now > self._held_until_ns(first) + GRACE_NS
-        ):
-            # A blocked loop has put the session in doubt, and has had no time to replace it.
+        pool, blocked = self.pool, now > self._timer.read_ns
+        if blocked and not pool.is_ready and (pool.search.is_active() or pool.last_resort(repeat=False)):
+            # The loop has had no time to replace a session that it put in doubt.
             self._successor_due_ns = now + GRACE_NS
         for request in list(self.waiting):
             if self._timer.read_ns >= (until_ns := self._held_until_ns(request)):

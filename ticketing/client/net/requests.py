@@ -101,6 +101,7 @@ class Acquire:
         "domain",
         "first_ns",
         "future",
+        "in_backlog",
         "key",
         "leader_ends_wait",
         "leader_only",
@@ -163,6 +164,8 @@ class Acquire:
         """A request may be sent late, so that the leader decides even the shortest wait. 0 for a try-acquire."""
         self.leader_only = not wait_ns
         """Send only to a node that a leader hint names."""
+        self.in_backlog = False
+        """It has had to wait for a session's window."""
         self.state = QUEUED
         self.outcome = UNANSWERED
         self.session: Carrier | None = None
