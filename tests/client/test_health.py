@@ -207,6 +207,17 @@ async def test_release_whose_deadline_passes_in_a_freeze_gets_another_chance(ser
     assert await call is True
 
 
+async def test_release_that_falls_due_at_the_end_of_a_freeze_gets_another_chance(server, broker, clock):
+    tickets = [await broker.lock(key).acquire() for key in ("first", "last")]
+    server.cut()
+    calls = []
+    for ticket, seconds in zip(tickets, (1, 5), strict=True):
+        calls.append(asyncio.ensure_future(ticket.release()))
+        await run_pending()
+        freeze(clock, seconds)
+    assert await asyncio.gather(*calls) == [True, True]
+
+
 async def test_release_is_repeated_before_a_held_acquire_is_sent(server, broker, clock):
     ticket = await broker.lock("key").acquire()
     server.cut()

@@ -181,9 +181,11 @@ class RetryQueue:
 
     def _expire(self, now: int) -> None:
         earliest = NEVER_NS
+        # One late deadline shows the freeze, which also hit the requests that fall due near its end.
+        frozen = any(now >= request.deadline_ns + _FROZEN_NS for request in self.open)
         for request in list(self.open):
-            frozen = now >= request.deadline_ns + _FROZEN_NS
-            if frozen and not (request.prolonged or isinstance(request, Extension)):
+            excused = frozen and request.deadline_ns < now + _FROZEN_NS
+            if excused and not (request.prolonged or isinstance(request, Extension)):
                 # Giving up would leave the key held, although the cluster may be healthy.
                 request.deadline_ns, request.prolonged = now + _AFTER_FREEZE_NS, True
             if now >= request.deadline_ns:
