@@ -5,16 +5,18 @@ import datetime
 import json
 import tomllib
 import uuid
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 from cryptography import x509
 
 from ticketing.admin.client import Reply
+from ticketing.admin.diagnosis import ClusterState, Diagnosis
 from ticketing.admin.errors import AdminError
 from ticketing.cli.credentials.delivery import delivery_for
 from ticketing.cli.errors import CommandFailed
-from ticketing.cli.procedures import admin_pod, chart_directory
+from ticketing.cli.procedures import admin_plan, admin_pod, chart_directory
 from ticketing.config import replacement
 from ticketing.config.credentials.certificate_files import host_names, renew_certificates, signing_ca
 from ticketing.config.directory.cluster import ClusterDirectory
@@ -39,7 +41,7 @@ class Namespace:
         self.status = None
         """What every node responds."""
         self._directory, self._monkeypatch, self._pods = directory, monkeypatch, 0
-        monkeypatch.setattr(api, "get", lambda path: self.objects.get(path.rpartition("/")[2]))
+        monkeypatch.setattr(api, "get", lambda path, *_: self.objects.get(path.rpartition("/")[2]))
         monkeypatch.setattr(api, "apply", self._write)
         monkeypatch.setattr(api, "merge", self._merge)
         monkeypatch.setattr(api, "KUBELET_DELAY_S", 0)
@@ -146,16 +148,18 @@ def test_credentials_of_the_user_never_skip_the_wait(namespace, tmp_path, monkey
 def test_settings_are_applied_and_removed_and_a_bad_one_changes_nothing(namespace):
     def published():
         files = namespace.secret("nodes")
-        return tomllib.loads(files["node-3.toml"].decode())["log"], json.loads(files["settings"])
+        return tomllib.loads(files["node-3.toml"].decode()).get("log"), json.loads(files["settings"])
 
     debug = {"log": {"level": "debug"}}
     namespace.start_pod(debug)
     with pytest.raises(ConfigError, match=r"settings\.log\.level: must be one of"):
         namespace.start_pod({"log": {"level": "loud"}})
     assert published() == (debug["log"], debug)
+    assert b"loud" in namespace.secret("nodes")["invalid-settings"]
     namespace.objects["locks-nodes"]["data"]["node-3.tokens.toml"] = ""
     namespace.start_pod()
-    assert published() == ({}, None)
+    assert published() == (None, None)
+    assert "invalid-settings" not in namespace.secret("nodes")
     assert "node-3.tokens.toml" not in namespace.secret("nodes")
 
 
@@ -177,6 +181,38 @@ def test_an_outdated_pod_cannot_bring_old_credentials_back(namespace):
     with pytest.raises(AdminError, match="not saved"):
         renew(outdated)
     assert namespace.secret("nodes") == expected
+
+
+@pytest.mark.parametrize("is_current", [True, False])
+def test_a_pod_reloads_a_stale_directory_and_applies_only_current_values_again(namespace, is_current):
+    own, other = {"limits": {"sessions": 10}}, {"limits": {"sessions": 20}}
+    wanted = json.dumps(own if is_current else other)
+    template = {"spec": {"initContainers": [{"env": [{"name": "SETTINGS", "value": wanted}]}]}}
+    namespace.objects["locks-node"] = {
+        "metadata": {"generation": 1},
+        "spec": {"updateStrategy": {}, "template": template},
+        "status": {},
+    }
+    namespace.start_pod(own)
+    first = namespace.pod
+    renew(namespace.start_pod(other))
+    certificate = namespace.secret("nodes")["node-1.pem"]
+    del namespace.objects["locks-nodes"]
+    namespace.status = WAITING
+    assert [first.run_once(), first.run_once()] == [not is_current, True]
+    files = namespace.secret("nodes")
+    assert (files["node-1.pem"], files["settings"].decode(), namespace.skips) == (certificate, wanted, 0)
+
+
+def test_log_follows_the_cause_but_not_a_countdown(namespace, monkeypatch):
+    lines = []
+    namespace.start_pod()
+    monkeypatch.setattr(admin_pod, "say", lines.append)
+    for cause in ("recovers in 9 s", "recovers in 7 s", "needs an operator"):
+        diagnosis = Diagnosis(ClusterState.MAJORITY_LOST, cause)
+        monkeypatch.setattr(admin_plan, "diagnose_replies", lambda _, found=diagnosis: found)
+        namespace.run_once()
+    assert [line.partition(": ")[2] for line in lines] == ["recovers in 9 s.", "needs an operator."]
 
 
 def test_a_lost_or_damaged_directory_does_not_replace_the_credentials(namespace):
@@ -273,7 +309,7 @@ def test_secrets_trust_both_cas_until_every_node_has_changed_over(namespace, iss
     [([WAITING, WAITING], 200, 1), ([SERVING, WAITING], 200, 0), ([WAITING], 0, 0)],
 )
 def test_only_the_first_wait_is_ended_and_only_in_time(namespace, monkeypatch, statuses, within_s, ended):
-    monkeypatch.setattr(admin_pod, "SKIP_WITHIN_S", within_s)
+    monkeypatch.setattr(admin_plan, "SKIP_WITHIN_S", within_s)
     namespace.start_pod()
     for namespace.status in statuses:
         namespace.run_once()
@@ -284,7 +320,7 @@ def test_only_the_first_wait_is_ended_and_only_in_time(namespace, monkeypatch, s
 def test_a_pod_that_never_had_a_worker_proves_that_no_lease_exists(namespace, monkeypatch, same_pod):
     namespace.add_pod(3, worker=None)
     with monkeypatch.context() as late:
-        late.setattr(admin_pod, "SKIP_WITHIN_S", 0)
+        late.setattr(admin_pod, "time", SimpleNamespace(monotonic=lambda: -admin_plan.SKIP_WITHIN_S))
         namespace.start_pod()
     if not same_pod:
         namespace.add_pod(3, worker=None)
@@ -358,7 +394,8 @@ def test_a_secret_of_the_user_is_never_changed(namespace):
     [
         ({}, None, False, True),
         ({"running": True}, {"domain": None}, False, True),
-        ({"worker": None}, None, True, True),
+        ({"worker": None}, None, False, True),
+        ({"worker": None}, None, True, False),
         ({"revision": "new"}, None, False, False),
         ({"running": True}, {"domain": "1.a"}, False, False),
         ({"running": True}, None, False, False),

@@ -13,6 +13,7 @@ from tests.deploy.generate import init, manifests, pod_hosts
 from tests.support.needs import missing
 from tests.support.packages import dist
 from tests.support.source_tree import PROJECT
+from ticketing.cli.procedures.pre_stop import WAIT_MAX_S
 from ticketing.config.models import NodeFile
 from ticketing.deploy.files import render
 from ticketing.deploy.kubernetes.release import Release
@@ -79,6 +80,10 @@ def test_chart_is_valid_repeatable_and_restricted(values):
                     *(volume["name"] for volume in pod["volumes"]),
                 }
     assert all(rule["resourceNames"] for rule in found["Role", "ticketing-admin"]["rules"])
+    assert all(
+        rule["resourceNames"] and rule["verbs"] == ["get"]
+        for rule in found["Role", "ticketing-node"]["rules"]
+    )
     assert admin_values(found).host(1) == "ticketing-node-1.ticketing.shop.svc.cluster.local"
 
 
@@ -104,7 +109,7 @@ def test_nodes_restart_for_a_setting_but_not_for_a_resize_or_the_gateway():
     default = pod("")
     assert pod("nodes=5,gateway.enabled=true,monitoring.enabled=true") == default
     assert pod("settings.log.level=debug") != default
-    assert pod("settings.node.stop_wait_s=25")["spec"]["terminationGracePeriodSeconds"] == 60
+    assert pod("settings.node.stop_wait_s=25")["spec"]["terminationGracePeriodSeconds"] == WAIT_MAX_S + 60
 
 
 def test_optional_objects_have_the_values():
@@ -156,13 +161,17 @@ def test_schema_allows_every_setting_that_the_chart_does_not_manage():
 
 
 def test_chart_agrees_with_deploy_kubernetes(tmp_path):
-    """Only names differ, and how a pod learns that its settings have changed."""
+    """Only names differ, the pre-stop hook, and how a pod learns that its settings have changed."""
 
     def comparable(spec, labels):
         text = json.dumps(spec).replace(json.dumps(labels), '"LABELS"')
         return json.loads(text)
 
     plain, chart = manifests(init(tmp_path, pod_hosts(3, "ticketing.shop.svc"))), objects()
+    hooked = chart["StatefulSet", "ticketing-node"]["spec"]["template"]["spec"]
+    del hooked["serviceAccountName"], hooked["serviceAccount"], hooked["containers"][0]["lifecycle"]
+    grace_s = hooked["containers"][0]["livenessProbe"].pop("terminationGracePeriodSeconds")
+    hooked |= {"automountServiceAccountToken": False, "terminationGracePeriodSeconds": grace_s}
     specs = []
     for service, stateful_set in (
         (plain["Service"], plain["StatefulSet"]),

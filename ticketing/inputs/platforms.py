@@ -87,6 +87,12 @@ class Platform(Enum):
             return "run `ticketing node restart --rolling`"
         return "restart the nodes one at a time (see docs/operations/restart-and-upgrade.md)"
 
+    def restart_command(self, name: str) -> str:
+        """Return the command that restarts a node, quoted for a hint."""
+        if self is Platform.KUBERNETES:
+            return "`kubectl rollout restart` on the nodes' StatefulSet"
+        return f"`ticketing node restart {name}`"
+
     @property
     def update_files(self) -> str:
         """The advice that brings the cluster directory's files to the nodes."""

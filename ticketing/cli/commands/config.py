@@ -16,21 +16,17 @@ from ticketing.cli.credentials.delivery import delivery_for
 from ticketing.cli.credentials.options import DirectoryContext
 from ticketing.cli.credentials.reload import restart_needed, size_problems
 from ticketing.cli.credentials.rollout import Policy, roll_out
-from ticketing.cli.errors import ExitCode, say, usage_error, warn
+from ticketing.cli.errors import ExitCode, say, warn
 from ticketing.cli.options import ClientContext, Node, example, new_app
 from ticketing.cli.procedures import adopt
 from ticketing.cli.procedures.hosts import pushable
-from ticketing.cli.remote.push import plan_push, push, require_valid_certificates, ssh_targets
 from ticketing.cli.result import Lines, Note, Result, table, warning
 from ticketing.config.check import Checked, check_path, display_value, effective_values
-from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.find import is_running
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.inputs.client_file import find_access
-from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import NODE_FILE
-from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform
 from ticketing.inputs.problems import ConfigError, Problem
 
 app = new_app(no_args_is_help=True)
@@ -110,18 +106,12 @@ def push_files(
     Exits with 9 if a host's file was changed by someone else, or if a running node does not load the files.
     """
     cluster = context.cluster
+    delivery = delivery_for(cluster)
     with contextlib.nullcontext() if dry_run else cluster.lock():
         if not dry_run:
             adopt.adopt_newest_list(cluster)
         nodes = _nodes_to_push(cluster, node)
-        plans = plan_push(cluster, nodes, force=force)
-        if dry_run:
-            require_valid_certificates(plans)
-        else:
-            record_revision(cluster)  # Covers tokens that were edited by hand.
-            if any(read_bytes(plan.node.file) != plan.files[NODE_FILE] for plan in plans):
-                plans = plan_push(cluster, nodes, force=force)
-            push(cluster, plans)
+        plans = delivery.push_edits(nodes, force=force, dry_run=dry_run)
         reloads = (
             []
             if dry_run
@@ -148,7 +138,7 @@ def push_files(
         else:
             text, code = f"has not loaded the files: {result.detail}", ExitCode.UNHEALTHY
         if keys:
-            text += f"; {_restart_advice(plan.node.name, keys)}"
+            text += f"; {delivery.restart_advice(plan.node.name, keys)}"
         elif keys is None and NODE_FILE in plan.changed and result and result.outcome != "unreachable":
             text += "; if you changed more than credentials, restart the node"
         lines.append(f"{plan.node.name}: {text}")
@@ -162,11 +152,7 @@ def _nothing_to_push(cluster: ClusterDirectory, only: str | None) -> Lines:
     yield "All nodes are on this machine; there is nothing to push."
     for node in cluster.nodes(only):
         if is_running(node.file) and (keys := restart_needed(node)):
-            yield f"{node.name}: {_restart_advice(node.name, keys)}"
-
-
-def _restart_advice(name: str, keys: list[str]) -> str:
-    return f"needs a restart to apply {', '.join(keys)} (`ticketing node restart {name}`)"
+            yield f"{node.name}: {delivery_for(cluster).restart_advice(node.name, keys)}"
 
 
 @app.command(epilog=example("ticketing config rebuild --ssh-user root"))
@@ -186,19 +172,8 @@ def rebuild(ssh_user: SshUser = "", *, context: DirectoryContext) -> Result:
 
 
 def _nodes_to_push(cluster: ClusterDirectory, only: str | None) -> list[LoadedNode]:
-    targets, selected = ssh_targets(cluster.root), cluster.nodes(only)
-    nodes = [node for node in selected if node.name in targets]
-    if not nodes and delivery_for(cluster).platform is Platform.LOCAL:
+    if not (nodes := delivery_for(cluster).remote_nodes(only)):
         return []
-    if not nodes and delivery_for(cluster).platform is Platform.KUBERNETES:
-        hint = f"change the chart's values, or repeat `ticketing deploy kubernetes`; see {KUBERNETES_PAGE}"
-        raise usage_error("pods get their files from a Secret, not over SSH", hint=hint)
-    if skipped := [node.name for node in selected if node.name not in targets]:
-        message = f"admin.toml has no SSH target for {', '.join(skipped)}"
-        if not nodes:
-            hint = 'add ssh = "root@HOST" to each [[nodes]] table, or copy the node directories by hand, without state/'
-            raise usage_error(message, hint=hint)
-        warn(message)
     if problems := size_problems(nodes):
         raise ConfigError(problems)
     free = pushable(cluster, nodes)

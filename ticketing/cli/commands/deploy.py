@@ -10,9 +10,12 @@ import typer
 
 from ticketing.cli.context import Context
 from ticketing.cli.errors import usage_error, warn
-from ticketing.cli.options import example, new_app
+from ticketing.cli.options import AdminContext, admin_access, example, new_app
 from ticketing.cli.result import Note, Result
+from ticketing.inputs.addresses import parse_address
+from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.inputs.layout import CLIENT_FILE, CLUSTER_FOLDER
+from ticketing.inputs.platforms import in_pod, pod_at
 
 if TYPE_CHECKING:
     from ticketing.deploy.cluster import DeployedCluster
@@ -185,6 +188,30 @@ def admin_pod(*, context: Context) -> int:
     from ticketing.cli.procedures.admin_pod import run_admin_pod
 
     run_admin_pod(context.emit)
+
+
+@app.command("pre-stop", epilog=example("ticketing deploy pre-stop 2"))
+def pre_stop(
+    ordinal: Annotated[int, typer.Argument(metavar="ORDINAL", help="The number of this pod's node.")],
+    *,
+    context: AdminContext,
+) -> int:
+    """Run as the pre-stop hook of the Helm chart's nodes.
+
+    The chart runs this command. If a rollout has deleted the pod, it waits until the cluster can do without the node.
+    """
+    from ticketing.cli.procedures.pre_stop import wait_for_turn
+    from ticketing.deploy.kubernetes.pods import Workload
+
+    pod = pod_at(parse_address(context.access.nodes[0][1]).host)
+    if pod is None or not in_pod():
+        raise usage_error(
+            "this command runs only in a pod of the Helm chart", hint="use `ticketing node can-stop`"
+        )
+    # The credentials can be rotated during the wait.
+    flags = ConnectionFlags(config=str(context.root))
+    wait_for_turn(Workload(pod.namespace, pod.service), ordinal, lambda: admin_access(flags))
+    return 0
 
 
 def _read(directory: Path | None, out: Path | None, target: str) -> tuple[DeployedCluster, Path]:

@@ -11,13 +11,16 @@ from collections.abc import Sequence
 
 from ticketing.admin.port_forward import KUBECTL
 from ticketing.cli.credentials.reload import size_problems
-from ticketing.cli.remote.push import plan_push, push, ssh_targets
+from ticketing.cli.errors import usage_error, warn
+from ticketing.cli.remote.push import HostPlan, plan_push, push, require_valid_certificates, ssh_targets
+from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.journal import digest
 from ticketing.config.load import LoadedNode
 from ticketing.deploy.kubernetes import CHART_VALUES, SECRETS_FILE
+from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import NODE_FILE
-from ticketing.inputs.platforms import Platform
+from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform
 from ticketing.inputs.problems import ConfigError
 
 _APPLY_STEPS = {
@@ -34,6 +37,29 @@ class Delivery:
 
     def push(self, nodes: Sequence[LoadedNode]) -> None:
         """Check the hosts of all these nodes, and then copy their files."""
+
+    def remote_nodes(self, only: str | None) -> list[LoadedNode]:
+        """Return the nodes that `config push` can reach. Refuse if they run elsewhere and it can reach none."""
+        targets, selected = ssh_targets(self._cluster.root), self._cluster.nodes(only)
+        nodes = [node for node in selected if node.name in targets]
+        if not nodes and self.platform is Platform.LOCAL:
+            return []
+        if not nodes and self.platform is Platform.KUBERNETES:
+            hint = (
+                f"change the chart's values, or repeat `ticketing deploy kubernetes`; see {KUBERNETES_PAGE}"
+            )
+            raise usage_error("pods get their files from a Secret, not over SSH", hint=hint)
+        if skipped := [node.name for node in selected if node.name not in targets]:
+            message = f"admin.toml has no SSH target for {', '.join(skipped)}"
+            if not nodes:
+                hint = 'add ssh = "root@HOST" to each [[nodes]] table, or copy the node directories by hand'
+                raise usage_error(message, hint=f"{hint}, without state/")
+            warn(message)
+        return nodes
+
+    def push_edits(self, nodes: Sequence[LoadedNode], *, force: bool, dry_run: bool) -> list[HostPlan]:  # noqa: ARG002
+        """Like `push`, for files that the operator may have edited. Return what each host gets."""
+        return []
 
     def update(self, node: LoadedNode) -> None:
         """Copy a node's files, if its host already has an installation."""
@@ -57,6 +83,10 @@ class Delivery:
         """Return what to do about a node that lacks the current files. Outside Kubernetes, that is `on_hosts`."""
         return self.platform.update_files_or(on_hosts)
 
+    def restart_advice(self, name: str, keys: Sequence[str]) -> str:
+        """Return what to do about a node that has not applied these changed settings."""
+        return f"needs a restart to apply {', '.join(keys)} ({self.platform.restart_command(name)})"
+
     @property
     def apply_steps(self) -> str | None:
         """How to start the cluster's containers with the current files, or None if it has no container files."""
@@ -70,6 +100,18 @@ class HostDelivery(Delivery):
     def push(self, nodes: Sequence[LoadedNode]) -> None:
         """Include the bootstrap permit in a first installation."""
         push(self._cluster, plan_push(self._cluster, nodes))
+
+    def push_edits(self, nodes: Sequence[LoadedNode], *, force: bool, dry_run: bool) -> list[HostPlan]:
+        """`force` overwrites files that were not pushed from this directory."""
+        plans = plan_push(self._cluster, nodes, force=force)
+        if dry_run:
+            require_valid_certificates(plans)
+            return plans
+        record_revision(self._cluster)  # Covers tokens that were edited by hand.
+        if any(read_bytes(plan.node.file) != plan.files[NODE_FILE] for plan in plans):
+            plans = plan_push(self._cluster, nodes, force=force)
+        push(self._cluster, plans)
+        return plans
 
     def update(self, node: LoadedNode) -> None:
         """Leave installing to `push`, which checks every host before it sends a bootstrap permit."""

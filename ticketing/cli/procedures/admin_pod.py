@@ -2,26 +2,34 @@
 
 Every step can be repeated, and changes nothing if nothing is wrong. Changed values restart the pod. Operators run
 commands beside the loop, so it reads a copy of the stored directory, and takes the lock only to change something.
-
-Invariant: the pod never forms a domain. It ends a wait for old leases only if no lease can exist.
+`admin_plan` makes the decisions, and states their invariants.
 """
 
 from __future__ import annotations
 
-import contextlib
 import os
+import re
 import time
 from collections.abc import Callable, Sequence
+from enum import Enum, auto
 from functools import partial
 from pathlib import Path
-from typing import NoReturn, ParamSpec
+from typing import NoReturn, ParamSpec, TypeVar
 
-from ticketing.admin.client import AdminAccess, Reply, diagnose_replies, fetch_statuses, statuses_of
-from ticketing.admin.diagnosis import ClusterState
+from ticketing.admin.client import AdminAccess, Reply, fetch_statuses
 from ticketing.admin.errors import AdminError
 from ticketing.cli.errors import CommandFailed, report_error, say, warn
 from ticketing.cli.options import admin_access
 from ticketing.cli.procedures import chart_directory
+from ticketing.cli.procedures.admin_plan import (
+    Memory,
+    NewCredentials,
+    Observation,
+    Plan,
+    SizeStep,
+    decide,
+    decide_size,
+)
 from ticketing.cli.procedures.driver import Driver
 from ticketing.cli.procedures.form import end_quarantine
 from ticketing.cli.procedures.model import ResizeGoal
@@ -31,10 +39,11 @@ from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.journal import DirectoryBusy
 from ticketing.config.node_list import local_list
 from ticketing.deploy.kubernetes import api, store
-from ticketing.deploy.kubernetes.pods import read_pods, stuck_pods, wanted_revision
+from ticketing.deploy.kubernetes.pods import NodeSet, Workload
 from ticketing.deploy.kubernetes.release import (
     Release,
     ReleaseState,
+    applied_settings,
     read_state,
 )
 from ticketing.inputs.client_file import ConnectionFlags
@@ -43,16 +52,22 @@ from ticketing.inputs.problems import ConfigError
 from ticketing.node.state.initial import QUARANTINE_S
 
 P = ParamSpec("P")
+T = TypeVar("T")
 
 READY_FILE = Path("ready")
 IDLE_S, RETRY_S = 10.0, 2.0
 """The pause between two passes, and the pause while the pod waits for something."""
 
-SKIP_WITHIN_S = QUARANTINE_S - 50
-"""How long after making the credentials this process may end the wait for old leases.
+_COUNTDOWN = re.compile(r"\d+ s\b")
 
-No domain can have granted a lock with them before `QUARANTINE_S` has passed. The rest is a margin for the request.
-"""
+
+class Stage(Enum):
+    """How much of its values this process has applied."""
+
+    NOTHING = auto()
+    DIRECTORY = auto()
+    SETTINGS = auto()
+    EVERYTHING = auto()
 
 
 def run_admin_pod(emit: Callable[[Result], None]) -> NoReturn:
@@ -61,7 +76,9 @@ def run_admin_pod(emit: Callable[[Result], None]) -> NoReturn:
     os.umask(0o077)
     READY_FILE.unlink(missing_ok=True)
     while True:
-        if pod.run_once() and not READY_FILE.exists():
+        if not pod.run_once():
+            READY_FILE.unlink(missing_ok=True)
+        elif not READY_FILE.exists():
             READY_FILE.touch()
             say("The chart's values are applied. Run `ticketing` commands in this pod with `kubectl exec`.")
         time.sleep(RETRY_S if pod.problems else IDLE_S)
@@ -74,27 +91,22 @@ class AdminPod:
         self._release, self._root, self._emit = release, root, emit
         self.problems: dict[str, str] = {}
         """What the pod waits for, by subject. Each is logged when it changes."""
-        self._opened = self._configured = self._sized = False
-        self._freed_worker = False
-        self._repaired_s = 0.0
-        self._skip_until_s: float | None = None
-        """Set while this process may end the first domain's wait for old leases."""
-        self._first_pods: set[str] = set()
-        """The UIDs of the pods that existed before this process published its new credentials."""
+        self._workload = Workload(release.namespace, release.name)
+        self._stage, self._memory = Stage.NOTHING, Memory()
 
     def run_once(self) -> bool:
         """Make one pass, and return whether the values are applied."""
-        self._opened = self._opened or self._attempt(self._open)
-        if not self._opened:
+        release, root = self._release, self._root
+        if not self._attempt(self._open):
             return False
-        self._configured = self._configured or self._attempt(
-            chart_directory.apply_values, self._release, self._root
-        )
-        if store.is_stored(self._root):
+        if self._stage is Stage.DIRECTORY and self._attempt(chart_directory.apply_values, release, root):
+            self._stage = Stage.SETTINGS
+        if store.is_stored(root):
             self._repair()
-        # Only once, because an operator shrinks the cluster before lowering the chart's `nodes`.
-        self._sized = self._sized or (self._configured and self._attempt(self._resize))
-        return self._sized
+        # Only once, so that the loop does not take over a resize that an operator begins later.
+        if self._stage is Stage.SETTINGS and self._attempt(self._resize):
+            self._stage = Stage.EVERYTHING
+        return self._stage is Stage.EVERYTHING
 
     def _attempt(self, step: Callable[P, None], *arguments: P.args, **options: P.kwargs) -> bool:
         """Run a step, and return whether it succeeded. Exiting would keep the operator from repairing anything."""
@@ -104,25 +116,36 @@ class AdminPod:
             self._note(step.__name__, "Waiting for another command to release the cluster directory.")
             return False
         except (AdminError, CommandFailed, ConfigError) as error:
-            if str(error) not in self.problems.values():
-                report_error(error)
-            self.problems[step.__name__] = str(error)
+            self._failed(step.__name__, error)
             return False
         self.problems.pop(step.__name__, None)
         return True
 
+    def _failed(self, subject: str, error: AdminError | CommandFailed | ConfigError) -> None:
+        if str(error) not in self.problems.values():
+            report_error(error)
+        self.problems[subject] = str(error)
+
     def _note(self, subject: str, text: str) -> None:
-        if text not in self.problems.values():
+        if not text:
+            if self.problems.pop(subject, None) and subject == "cluster":
+                say("The cluster serves.")
+            return
+        if (lasting := _COUNTDOWN.sub("", text)) not in self.problems.values():
             say(text)
-        self.problems[subject] = text
+        self.problems[subject] = lasting
 
     def _open(self) -> None:
-        begun_s = time.monotonic()
-        if chart_directory.open_directory(self._release, self._root) and not self._release.own_credentials:
-            self._skip_until_s = begun_s + SKIP_WITHIN_S
-            with contextlib.suppress(AdminError):  # The Role of the 1.1.0 chart cannot read pods.
-                pods = read_pods(self._release)
-                self._first_pods = {pod.uid for pod in pods if pod.number <= self._release.nodes}
+        release, begun_s = self._release, time.monotonic()
+        if self._stage is not Stage.NOTHING:
+            if store.reload(release, self._root):
+                self._memory = Memory()  # The credentials may now be another pod's.
+                say(f"Reloaded the cluster directory, because the Secret {release.name}-cluster has changed.")
+            return
+        if chart_directory.open_directory(release, self._root) and not release.own_credentials:
+            pods = [pod.uid for pod in self._read(self._workload.pods, []) if pod.number <= release.nodes]
+            self._memory = Memory(NewCredentials(begun_s, frozenset(pods)))
+        self._stage = Stage.DIRECTORY
 
     # --- repairs
 
@@ -130,11 +153,6 @@ class AdminPod:
         self._attempt(self._repair_secrets)
         self._attempt(self._repair_budget)
         self._attempt(self._check_nodes)
-        self._repaired_s = time.monotonic()
-
-    def _repair_if_due(self) -> None:
-        if time.monotonic() >= self._repaired_s + IDLE_S:
-            self._repair()
 
     def _repair_secrets(self) -> None:
         for name in store.repair_secrets(self._release, self._root):
@@ -146,50 +164,54 @@ class AdminPod:
 
     def _check_nodes(self) -> None:
         with store.stored_copy(self._root) as copy:
-            access, state = admin_access(ConnectionFlags(config=str(copy))), read_state(copy)
-            replies = fetch_statuses(access)
-            self._attempt(self._replace_pods, state, replies)
-            self._report(replies)
+            access = admin_access(ConnectionFlags(config=str(copy)))
+            seen = self._observe(copy, access)
+            self._attempt(self._act, decide(self._release, seen, self._memory), access, seen.replies)
             if self._release.own_certificate:
-                self._attempt(self._follow_ca, state, replies)
+                self._attempt(self._follow_ca, seen.state, seen.replies)
             else:
                 self._attempt(self._renew_certificates, ClusterDirectory(copy))
-            if state.never_formed and any(status.domain for status in statuses_of(replies)):
-                with chart_directory.changing(self._release, self._root) as cluster:
-                    chart_directory.update_state(cluster, never_formed=False)
-            self._serve_at_once(access, replies)
 
-    def _report(self, replies: Sequence[Reply]) -> None:
-        diagnosis = diagnose_replies(replies)
-        if diagnosis.state is ClusterState.SERVING:
-            if self.problems.pop("cluster", None):
-                say("The cluster serves.")
-        elif diagnosis.state is ClusterState.NO_RESPONSE and "pods" in self.problems:
-            return  # Advice about the network would mislead.
-        elif self.problems.get("cluster") != diagnosis.title:  # The cause can contain a countdown.
-            self.problems["cluster"] = diagnosis.title
-            say(f"The cluster is not serving. Its state is {diagnosis}")
+    def _observe(self, stored: Path, access: AdminAccess) -> Observation:
+        begun_s, workload = time.monotonic(), self._workload
+        before = self._read(workload.pods, [])
+        replies = fetch_statuses(access)
+        pods, node_set = self._read(workload.pods, []), self._read(workload.node_set, NodeSet())
+        if [pod.uid for pod in pods] != [pod.uid for pod in before]:
+            node_set = node_set._replace(
+                revision=None
+            )  # A status may be from a pod's predecessor, so replace none.
+        claims = self._read(lambda: workload.unbound_claims(pods), {})
+        settings = applied_settings(stored).checksum
+        return Observation(begun_s, read_state(stored), settings, node_set, pods, claims, replies)
 
-    def _replace_pods(self, state: ReleaseState, replies: Sequence[Reply]) -> None:
-        release, read_s = self._release, time.monotonic()
-        pods = read_pods(release)
-        # A domain needs every node, so none can have formed while one of the first pods has no worker.
-        if self._skip_until_s and any(pod.uid in self._first_pods and not pod.scheduled for pod in pods):
-            self._skip_until_s = read_s + SKIP_WITHIN_S
-        if waiting := [f"{release.name}-{pod.node} ({pod.obstacle})" for pod in pods if pod.obstacle]:
-            self._note("pods", f"Waiting for pods to start: {'; '.join(waiting)}")
-        else:
-            self.problems.pop("pods", None)
-        without_domain = {status.place for status in statuses_of(replies) if not status.domain}
-        stuck = stuck_pods(pods, wanted_revision(release), without_domain)
-        stuck += [pod for pod in pods if pod.uid in state.obsolete_pods and not pod.terminating]
-        if self._freed_worker and not stuck and not any(pod.terminating for pod in pods):
-            # The scheduler takes five minutes to notice that a deleted pod's anti-affinity no longer applies.
-            self._freed_worker, stuck = False, [pod for pod in pods if not pod.scheduled]
-        for pod in dict.fromkeys(stuck):
+    def _read(self, read: Callable[[], T], unknown: T) -> T:
+        """The other repairs go on if a read fails, as it does with the Role of an older chart."""
+        try:
+            found = read()
+        except AdminError as error:
+            self._failed(read.__name__, error)
+            return unknown
+        self.problems.pop(read.__name__, None)
+        return found
+
+    def _act(self, plan: Plan, access: AdminAccess, replies: Sequence[Reply]) -> None:
+        release, self._memory = self._release, plan.memory
+        for subject, text in plan.notes.items():
+            self._note(subject, text)
+        if plan.apply_again:
+            self._stage = Stage.DIRECTORY
+        if time.monotonic() < plan.end_wait_before_s:
+            try:
+                end_quarantine(access, replies, 0)
+            except (AdminError, CommandFailed) as error:
+                warn(f"cannot end the wait for old leases, so it may last {QUARANTINE_S} s: {error}")
+        for pod in plan.delete:
             api.delete(release.pod_path(pod.node), pod.uid)
-            self._freed_worker |= pod.scheduled
             say(f"Deleted the pod {release.name}-{pod.node}, so that it starts with the current values.")
+        if plan.record_formed:
+            with chart_directory.changing(release, self._root) as cluster:
+                chart_directory.update_state(cluster, never_formed=False)
 
     def _renew_certificates(self, stored: ClusterDirectory) -> None:
         if chart_directory.needs_renewal(stored):
@@ -208,19 +230,6 @@ class AdminPod:
             earlier = ", and the previous one until every node has changed over" if wanted[1:] else " alone"
             say(f"The Secrets now trust the current ca.crt{earlier}.")
 
-    def _serve_at_once(self, access: AdminAccess, replies: Sequence[Reply]) -> None:
-        """End the first domain's wait for old leases. Nobody can hold one, because this process made the tokens."""
-        state, until_s = diagnose_replies(replies).state, self._skip_until_s
-        if until_s is None or state not in (ClusterState.SERVING, ClusterState.WAITING_FOR_LEASES):
-            return
-        # Never a second time: a request that seems to fail may have let the cluster grant a lock.
-        self._skip_until_s = None
-        if state is ClusterState.WAITING_FOR_LEASES and time.monotonic() < until_s:
-            try:
-                end_quarantine(access, replies, 0)
-            except (AdminError, CommandFailed) as error:
-                warn(f"cannot end the wait for old leases, so it may last {QUARANTINE_S} s: {error}")
-
     # --- the number of nodes
 
     def _resize(self) -> None:
@@ -231,15 +240,23 @@ class AdminPod:
             self._drive(goal(None, undo=bool(pending.add) and not pending.recorded and release.nodes == 3))
         with store.stored_copy(root) as copy:
             size, state = len(local_list(ClusterDirectory(copy)).nodes), read_state(copy)
-        if size != release.nodes and state.never_formed:
+        step = decide_size(release.nodes, size, state)
+        if step is SizeStep.RECREATE:
             self._recreate()
-        elif (size, release.nodes) == (3, 5):
+        elif step is SizeStep.GROW:
             hosts = [release.host(number + 1) for number in range(release.nodes)]
             if release.own_certificate:
                 chart_directory.require_certificate(hosts)
             self._drive(goal(release.nodes, hosts=tuple(hosts[size:])))
-        elif size != release.nodes:
+        elif step is SizeStep.KEEP_SHRINK:
+            say(
+                "An operator has shrunk the cluster to 3 nodes. Set nodes=3; to grow it again, set nodes=5 after that."
+            )
+        elif step is SizeStep.REFUSE:
             raise _wrong_size(release, size)
+        if state.applied_nodes != release.nodes:
+            with chart_directory.changing(release, root) as cluster:
+                chart_directory.update_state(cluster, applied_nodes=release.nodes)
         # An open resize keeps the first step from adding the token.
         if chart_directory.lacks_scrape_token(release, ClusterDirectory(root)):
             with chart_directory.changing(release, root) as cluster:
@@ -247,13 +264,21 @@ class AdminPod:
 
     def _drive(self, goal: ResizeGoal) -> None:
         access, cluster = admin_access(ConnectionFlags(config=str(self._root))), ClusterDirectory(self._root)
+        due_s = time.monotonic() + IDLE_S
+
+        def repair_if_due() -> None:
+            nonlocal due_s
+            if time.monotonic() >= due_s:
+                self._repair()
+                due_s = time.monotonic() + IDLE_S
+
         Driver(
-            access, cluster, goal, here=False, yes=True, emit=self._emit, while_waiting=self._repair_if_due
+            access, cluster, goal, here=False, yes=True, emit=self._emit, while_waiting=repair_if_due
         ).run()
 
     def _recreate(self) -> None:
         """The old nodes may have served unseen, so the surplus ones must be gone, and the new ones wait for leases."""
-        release, pods = self._release, read_pods(self._release)
+        release, pods = self._release, self._workload.pods()
         if names := [f"{release.name}-{pod.node}" for pod in pods if pod.ready or pod.number > release.nodes]:
             raise CommandFailed(
                 f"cannot recreate the cluster with nodes={release.nodes} while {', '.join(names)} may still serve",

@@ -6,6 +6,7 @@ import contextlib
 import datetime
 import shutil
 import time
+import tomllib
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -148,9 +149,23 @@ def require_certificate(hosts: list[str]) -> None:
 
 def apply_values(release: Release, root: Path) -> None:
     """Write the chart's settings to every node's file, remove those that the chart no longer has, and publish."""
-    _check_settings(ClusterDirectory(root).nodes()[0].file, _edits(release, root))
+    try:
+        _check_settings(ClusterDirectory(root).nodes()[0].file, _edits(release, root))
+    except ConfigError:
+        _keep_previous_settings(release, root)
+        raise
     with changing(release, root) as cluster:
         _write_values(release, cluster)
+
+
+def _keep_previous_settings(release: Release, root: Path) -> None:
+    """Let new pods start, because a second one that waited for these settings would cost the majority."""
+    if store.is_stored(root):
+        with store.stored_copy(root) as copy:
+            known = read_state(copy).invalid_settings == release.settings.checksum
+        if not known:
+            with changing(release, root) as cluster:
+                update_state(cluster, invalid_settings=release.settings.checksum)
 
 
 def _write_values(release: Release, cluster: ClusterDirectory) -> None:
@@ -158,13 +173,17 @@ def _write_values(release: Release, cluster: ClusterDirectory) -> None:
     files += [folder / NODE_FILE for folder in unfinished_replacements(cluster).values()]
     changes: Changes = {file: edited(file, _edits(release, cluster.root)) for file in files}
     cluster.commit(changes | {cluster.root / APPLIED: msgspec.json.encode(release.settings)})
+    update_state(cluster, invalid_settings="")
     if lacks_scrape_token(release, cluster) and not unfinished_changes(cluster):
         add_scrape_token(cluster)
 
 
 def _edits(release: Release, root: Path) -> dict[str, object]:
     removed = dict.fromkeys(_by_key(applied_settings(root)))
-    return removed | read_state(root).defaults | _by_key(release.settings)
+    edits = removed | read_state(root).defaults | _by_key(release.settings)
+    # An older version refuses a table that it does not know, even an empty one, which would block a rollback.
+    tables = tomllib.loads(edited(ClusterDirectory(root).nodes()[0].file, edits).decode())
+    return edits | {name: None for name, table in tables.items() if table == {}}
 
 
 def _by_key(settings: Settings) -> dict[str, object]:

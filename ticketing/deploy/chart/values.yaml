@@ -13,7 +13,7 @@ nodes: 3
 # A first install turns cluster.auto_recover on, unless you set it to false here.
 settings:
   node:
-    # How long a node whose pod is deleted waits while the others cannot do without it. Then it saves its state,
+    # How long a node waits, outside a rollout, while the others cannot do without it. Then it saves its state,
     # so keep this well below the shortest notice that a worker gives, which is 15 s on some spot workers.
     stop_wait_s: 5
 

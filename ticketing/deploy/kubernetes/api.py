@@ -1,4 +1,4 @@
-"""The few requests that the chart's admin pod sends to the Kubernetes API, as its ServiceAccount."""
+"""The few requests that the chart's pods send to the Kubernetes API, as their ServiceAccounts."""
 
 from __future__ import annotations
 
@@ -18,13 +18,17 @@ REFRESH_ANNOTATION = "ticketing/secret-updated"
 KUBELET_DELAY_S = 0.5
 """Lets a changed Secret reach the kubelets before the annotation does."""
 
-_TIMEOUT_S = 10.0
+TIMEOUT_S = 10.0
 _RIGHTS_HINT = "check that the chart's Role and RoleBinding exist, and that the chart has the image's version"
 
 
-def get(path: str) -> dict[str, Any] | None:
+class AccessRefusedError(AdminError):
+    """The pod's ServiceAccount is deleted or lacks a right."""
+
+
+def get(path: str, timeout_s: float = TIMEOUT_S) -> dict[str, Any] | None:
     """Return an object, or None if it does not exist."""
-    return _request("GET", path, None, "application/json")
+    return _request("GET", path, None, "application/json", timeout_s)
 
 
 def merge(path: str, fields: dict[str, Any]) -> None:
@@ -47,14 +51,16 @@ def delete(path: str, uid: str) -> None:
     _request("DELETE", path, {"preconditions": {"uid": uid}}, "application/json")
 
 
-def _request(method: str, path: str, body: object, content_type: str) -> dict[str, Any] | None:
+def _request(
+    method: str, path: str, body: object, content_type: str, timeout_s: float = TIMEOUT_S
+) -> dict[str, Any] | None:
     host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
     try:
         # Python's default context is strict about certificate extensions that the CAs of older clusters lack.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.load_verify_locations(ACCOUNT / "ca.crt")
         headers = {"Authorization": f"Bearer {(ACCOUNT / 'token').read_text()}", "Content-Type": content_type}
-        connection = http.client.HTTPSConnection(host, port, timeout=_TIMEOUT_S, context=context)
+        connection = http.client.HTTPSConnection(host, port, timeout=timeout_s, context=context)
         try:
             connection.request(method, path, None if body is None else json.dumps(body), headers)
             response = connection.getresponse()
@@ -62,11 +68,13 @@ def _request(method: str, path: str, body: object, content_type: str) -> dict[st
         finally:
             connection.close()
     except (OSError, http.client.HTTPException, ValueError) as error:
-        hint = "check that no NetworkPolicy blocks the admin pod's connections"
+        hint = "check that no NetworkPolicy blocks this pod's connections"
         raise AdminError("kubernetes", f"cannot reach the Kubernetes API at {host}: {error}", hint) from None
     if response.status == http.client.NOT_FOUND:
         return None
     if response.status >= 300:
-        hint = _RIGHTS_HINT if response.status in (401, 403) else ""
-        raise AdminError("kubernetes", f"the Kubernetes API refused a request: {answer.get('message')}", hint)
+        message = f"the Kubernetes API refused a request: {answer.get('message')}"
+        if response.status in (401, 403):
+            raise AccessRefusedError("kubernetes", message, _RIGHTS_HINT)
+        raise AdminError("kubernetes", message)
     return answer

@@ -1,87 +1,115 @@
-"""Read the nodes' pods, and find those that a StatefulSet would never replace.
-
-A rollout continues only when the last replaced pod is ready, and no node is ready without the others. Corrected
-values therefore reach only one pod of a cluster that cannot start.
-"""
+"""Read what Kubernetes reports about the nodes' StatefulSet, pods and volume claims."""
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from ticketing.deploy.kubernetes import api
-from ticketing.deploy.kubernetes.release import Release
 
-_NODES = [f"node-{number}" for number in range(1, 6)]
+_NUMBERS = range(1, 6)
 _CONTAINER = "ticketing"
 
 
 class NodePod(NamedTuple):
-    """What Kubernetes reports about a node's pod."""
+    """A node's pod."""
 
-    node: str
+    number: int
     uid: str
     revision: str
-    scheduled: bool
-    running: bool
+    scheduled: bool = True
+    running: bool = True
     """Whether the node's own container runs."""
-    ready: bool
-    terminating: bool
-    obstacle: str
-    """Why the pod cannot start, or ""."""
+    restarting: bool = False
+    """That container has run before and is not in a crash loop, as after its worker's reboot."""
+    ready: bool = True
+    terminating: bool = False
+    evicted: bool = False
+    hurried: bool = False
+    """It was deleted with less than its usual grace period."""
+    obstacle: str = ""
+    """Why the pod cannot start."""
 
     @property
-    def number(self) -> int:
-        """The pod's ordinal."""
-        return _NODES.index(self.node) + 1
+    def node(self) -> str:
+        """The node's name."""
+        return f"node-{self.number}"
 
 
-def read_pods(release: Release) -> list[NodePod]:
-    """Return the pods that exist. They are read one by one, because RBAC cannot limit a list by name."""
-    found = {node: api.get(release.pod_path(node)) for node in _NODES}
-    return [_parse(node, pod) for node, pod in found.items() if pod and "spec" in pod]
+class NodeSet(NamedTuple):
+    """The nodes' StatefulSet. The defaults stand for one that is deleted."""
+
+    replicas: int = 0
+    revision: str | None = None
+    """The newest revision, or None while the controller has not reported it."""
+    rolls_all: bool = False
+    """Every new pod gets that revision. An operator can prevent that with a partition or with OnDelete."""
+    settings: str | None = None
+    """The checksum of the chart's newest settings."""
 
 
-def wanted_revision(release: Release) -> str | None:
-    """Return the revision that every new pod gets, or None if that is not certain."""
-    found = api.get(f"/apis/apps/v1/namespaces/{release.namespace}/statefulsets/{release.name}-node")
-    if found is None or found["status"].get("observedGeneration") != found["metadata"]["generation"]:
-        return None
-    # An operator can hold pods back with a partition or with OnDelete.
-    rolls_all = found["spec"]["updateStrategy"].get("rollingUpdate", {}).get("partition") == 0
-    return found["status"].get("updateRevision") if rolls_all else None
+class Workload(NamedTuple):
+    """The objects of one release. They are read one by one, because RBAC cannot limit a list by name."""
+
+    namespace: str
+    name: str
+
+    def pod(self, number: int, timeout_s: float = api.TIMEOUT_S) -> NodePod | None:
+        """Return a node's pod, if it exists."""
+        found = api.get(f"/api/v1/namespaces/{self.namespace}/pods/{self.name}-node-{number}", timeout_s)
+        return _parse_pod(number, found) if found and "spec" in found else None
+
+    def pods(self) -> list[NodePod]:
+        """Return the pods that exist."""
+        return [pod for number in _NUMBERS if (pod := self.pod(number))]
+
+    def node_set(self) -> NodeSet:
+        """Return the StatefulSet."""
+        found = api.get(f"/apis/apps/v1/namespaces/{self.namespace}/statefulsets/{self.name}-node")
+        if found is None or "deletionTimestamp" in found["metadata"]:
+            return NodeSet()
+        spec, status = found["spec"], found["status"]
+        observed = status.get("observedGeneration") == found["metadata"]["generation"]
+        containers = spec.get("template", {}).get("spec", {}).get("initContainers", ())
+        variables = {each["name"]: each.get("value") for one in containers for each in one.get("env", ())}
+        return NodeSet(
+            replicas=spec.get("replicas", 1),
+            revision=status.get("updateRevision") if observed else None,
+            rolls_all=spec["updateStrategy"].get("rollingUpdate", {}).get("partition") == 0,
+            settings=variables.get("SETTINGS"),
+        )
+
+    def unbound_claims(self, pods: Sequence[NodePod]) -> dict[str, str]:
+        """Return the storage class of each claim that keeps its pod from a worker because it has no volume."""
+        claims = {}
+        for pod in pods:
+            if not pod.scheduled and any(word in pod.obstacle.lower() for word in ("volume", "storageclass")):
+                name = f"node-{self.name}-{pod.node}"
+                found = api.get(f"/api/v1/namespaces/{self.namespace}/persistentvolumeclaims/{name}")
+                if found and found["status"].get("phase") == "Pending":
+                    claims[name] = found["spec"].get("storageClassName", "")
+        return claims
 
 
-def stuck_pods(
-    pods: Sequence[NodePod], revision: str | None, without_domain: Container[str]
-) -> list[NodePod]:
-    """Return the outdated pods to delete, given the nodes that have just reported that they are in no domain.
-
-    Invariant: none of them runs a member. While any pod is ready, only unscheduled ones count, because the new
-    revision may be the broken one.
-    """
-    down = not any(pod.ready for pod in pods)
-    return [
-        pod
-        for pod in pods
-        if revision not in (None, pod.revision) and not pod.terminating
-        if not pod.scheduled or (down and (not pod.running or pod.node in without_domain))
-    ]
-
-
-def _parse(node: str, pod: dict[str, Any]) -> NodePod:
-    metadata, status = pod["metadata"], pod.get("status", {})
+def _parse_pod(number: int, pod: dict[str, Any]) -> NodePod:
+    metadata, spec, status = pod["metadata"], pod["spec"], pod.get("status", {})
     conditions = {each["type"]: each for each in status.get("conditions", ())}
     containers = (*status.get("initContainerStatuses", ()), *status.get("containerStatuses", ()))
-    states = {each["name"]: each.get("state", {}) for each in containers}
-    reasons = (state["waiting"].get("reason", "") for state in states.values() if "waiting" in state)
+    states = [each.get("state", {}) for each in containers]
+    reasons = [state["waiting"].get("reason", "") for state in states if "waiting" in state]
+    own: dict[str, Any] = next((each for each in containers if each["name"] == _CONTAINER), {})
+    has_run = "terminated" in own.get("state", {}) or "terminated" in own.get("lastState", {})
+    usual_grace_s = spec.get("terminationGracePeriodSeconds", 0)
     return NodePod(
-        node=node,
+        number=number,
         uid=metadata["uid"],
         revision=metadata.get("labels", {}).get("controller-revision-hash", ""),
-        scheduled=bool(pod["spec"].get("nodeName")),
-        running="running" in states.get(_CONTAINER, {}),
+        scheduled=bool(spec.get("nodeName")),
+        running="running" in own.get("state", {}),
+        restarting=has_run and "CrashLoopBackOff" not in reasons,
         ready=conditions.get("Ready", {}).get("status") == "True",
         terminating="deletionTimestamp" in metadata,
-        obstacle=conditions.get("PodScheduled", {}).get("message") or next(reasons, ""),
+        evicted=conditions.get("DisruptionTarget", {}).get("status") == "True",
+        hurried=metadata.get("deletionGracePeriodSeconds", usual_grace_s) < usual_grace_s,
+        obstacle=conditions.get("PodScheduled", {}).get("message") or next(iter(reasons), ""),
     )

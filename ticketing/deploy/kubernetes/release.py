@@ -83,6 +83,10 @@ class ReleaseState(msgspec.Struct):
     """The UIDs of the pods that may have started before the cluster was recreated with another size."""
     trusted_cas: list[str] = []
     """With `tls.existingSecret`, each `ca.crt` that a node may still need, newest first."""
+    applied_nodes: int = 0
+    """The last `nodes` value that the cluster reached. If it has fewer voters now, an operator has shrunk it."""
+    invalid_settings: str = ""
+    """The checksum of the chart's settings, if they are invalid. New pods then start with the previous ones."""
 
 
 def applied_settings(root: Path) -> Settings:

@@ -55,14 +55,38 @@ def load(release: Release, root: Path) -> bool:
     _seen_file(root).write_bytes(b"")
     if (archive := _archive_in(stored)) is None:
         return False
+    _unpack_checked(release, archive, root)
+    replace_file(_seen_file(root), archive)
+    return True
+
+
+def reload(release: Release, root: Path) -> bool:
+    """Replace the directory if another pod or a restore has written its Secret, and return whether one has."""
+    if _foreign_archive(release, root) is None:
+        return False
+    with lock_directory(root), tempfile.TemporaryDirectory(prefix=".", dir=root.parent) as folder:
+        # The first look can fall between a command's write and its record of that write.
+        if (archive := _foreign_archive(release, root)) is None:
+            return False
+        _unpack_checked(release, archive, Path(folder))
+        clear(root)
+        _unpack(archive, root)
+        replace_file(_seen_file(root), archive)
+    return True
+
+
+def _foreign_archive(release: Release, root: Path) -> bytes | None:
+    archive = _archive_in(api.get(release.secret_path("cluster")))
+    return None if archive == _seen_file(root).read_bytes() else archive
+
+
+def _unpack_checked(release: Release, archive: bytes, root: Path) -> None:
     try:
         _unpack(archive, root)
     except (tarfile.TarError, EOFError) as error:
         message = f"the Secret {release.name}-cluster has no valid {ARCHIVE}: {error}"
         hint = "restore it from a backup; if it is not the chart's, choose another release name"
         raise config_error(message, hint=hint) from None
-    replace_file(_seen_file(root), archive)
-    return True
 
 
 def publish(root: Path, refresh: bool) -> bool:
@@ -168,7 +192,7 @@ def _store(release: Release, root: Path, archive: bytes) -> None:
             raise AdminError(
                 "kubernetes",
                 f"the change was not saved, because something else has changed the Secret {release.name}-cluster",
-                f"run `kubectl rollout restart deployment/{release.name}-admin`, and repeat the change",
+                "repeat the change in 15 seconds, when the admin pod has reloaded the cluster directory",
             )
         secret = _secret(release, "cluster", {ARCHIVE: archive})
         # Both requests fail if another pod has written the Secret since it was read.
@@ -196,6 +220,8 @@ def _pack(root: Path) -> bytes:
 def _derived(release: Release, cluster: DeployedCluster) -> dict[str, SecretData]:
     root, secrets = cluster.path, mounted_secrets(cluster)
     secrets["nodes"]["settings"] = applied_settings(root).checksum.encode()
+    if invalid := read_state(root).invalid_settings:
+        secrets["nodes"]["invalid-settings"] = invalid.encode()
     if release.gateway:
         access = read_client_file(root / CLIENT_FILE)
         secrets["gateway"] = access_files("client", access.tls, addrs=access.addrs)

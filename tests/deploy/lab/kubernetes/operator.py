@@ -4,6 +4,7 @@ import contextlib
 import fcntl
 import json
 import secrets
+import time
 
 import yaml
 
@@ -15,6 +16,7 @@ from tests.support.runbook import PAGES, code_blocks
 CHART = "~/ticketing/ticketing/deploy/chart"
 SMALL = "--set resources.requests.cpu=100m"
 """Lets several releases share the workers, each of which has only the real machine's processors."""
+CHANGE = f"helm upgrade ticketing {CHART} --reset-then-reuse-values"
 ADMIN = "kubectl exec deploy/ticketing-admin -- ticketing"
 
 _ENTER = """
@@ -100,6 +102,24 @@ class KubernetesOperator(Operator):
             return len(pods) == count and all(map(is_ready, pods))
 
         wait_for(settled, f"{count} pods are ready", 300)
+
+    def wait_for_log(self, text):
+        def log():
+            return self.try_shell("kubectl logs deploy/ticketing-admin", quiet=True).stdout
+
+        wait_for(lambda: text in log(), f"the admin pod logs {text!r}")
+        print(log())
+
+    def wait_for_rollout(self):
+        self.shell("kubectl rollout status statefulset/ticketing-node")
+        self.wait_for_pods()
+
+    def assert_rollout_waits(self, pod):
+        """The deleted pod's node must outlast `stop_wait_s`, and the cluster must take new clients meanwhile."""
+        self.wait_for_log(f"Waiting for {pod} to stop")
+        time.sleep(15)
+        assert "deletionTimestamp" in self.pods()[pod]["metadata"]
+        self.shell(f"kubectl exec {pod} -- ticketing run probe --wait 20 -- true")
 
     def node_ids(self):
         return [node["node_id"] for node in self.healthy()["nodes"]]

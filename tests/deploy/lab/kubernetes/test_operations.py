@@ -3,6 +3,10 @@
 from tests.deploy.lab.kubernetes.operator import ADMIN
 from tests.deploy.lab.operator import REFUSED
 
+RESTART_ADMIN = (
+    "kubectl rollout restart deploy/ticketing-admin && kubectl rollout status deploy/ticketing-admin"
+)
+
 
 def assert_size(operator, nodes):
     """The voters, the pods and the disruption budget must agree."""
@@ -44,7 +48,8 @@ def test_resize_to_five_three_and_five_loses_no_lock(operator):
             ("Shrink with Helm", 3),
             ("Grow with Helm", 5),
         ):
-            operator.follow("resize", section)
+            # A new admin pod that still has nodes=5 must not undo the shrink.
+            operator.follow("resize", section, {"--yes": f"--yes && {RESTART_ADMIN}"} if nodes == 3 else {})
             assert_size(operator, nodes)
     # The removed nodes had the same addresses as the new ones, which the operator must not be told to delete.
     assert "delete" not in operator.shell(f"{ADMIN} status --check")

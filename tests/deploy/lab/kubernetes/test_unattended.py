@@ -7,13 +7,13 @@ import json
 import pytest
 
 from tests.deploy.lab import layers
-from tests.deploy.lab.kubernetes.operator import ADMIN, CHART, SMALL, is_ready, own_namespace
+from tests.deploy.lab.kubernetes.operator import ADMIN, CHANGE, CHART, SMALL, is_ready, own_namespace
 from tests.deploy.lab.machines import wait_for
 from ticketing.config.issuing import make_ca, make_node_certificate
 
-VERSION_1_1 = "0817268"
+RELEASES = {"1.1": "0817268", "1.2": "f5aab883"}
 INSTALL = f"helm install ticketing {CHART} --set image=registry.example/ticketing:1 {SMALL}"
-UPGRADE = f"helm upgrade ticketing {CHART} --reset-then-reuse-values --wait"
+UPGRADE = f"{CHANGE} --wait"
 ONE_WORKER = r"--set 'nodeSelector.kubernetes\.io/hostname=worker-5'"
 
 # It keeps the directory's lock, so that the admin pod cannot renew them.
@@ -36,14 +36,6 @@ def operator(lab):
         yield operator
 
 
-def wait_for_log(operator, text):
-    def log():
-        return operator.try_shell("kubectl logs deploy/ticketing-admin", quiet=True).stdout
-
-    wait_for(lambda: text in log(), f"the admin pod logs {text!r}")
-    print(log())
-
-
 def secret_file(operator, secret, key):
     return base64.b64decode(operator.get(f"secret ticketing-{secret}")["data"][key])
 
@@ -52,25 +44,25 @@ def test_corrected_image_reaches_every_pod(operator):
     operator.shell(f"{INSTALL} --set image=registry.example/ticketing:typo,imagePullPolicy=Never")
     wait_for(lambda: len(operator.pods()) == 3, "the pods exist")
     operator.shell(f"{UPGRADE} --set image=registry.example/ticketing:1 --timeout 200s")
-    wait_for_log(operator, "The cluster serves")
+    operator.wait_for_log("The cluster serves")
     assert operator.images() == {"1"}
     operator.shell("helm test ticketing")
 
 
 def test_one_worker_serves_once_the_nodes_may_share_it(operator):
     operator.shell(f"{INSTALL} {ONE_WORKER}")
-    wait_for_log(operator, "anti-affinity")
-    wait_for_log(operator, "waiting for nodes")
+    operator.wait_for_log("anti-affinity")
+    operator.wait_for_log("waiting for nodes")
     operator.shell(f"{UPGRADE} --set spread=none --timeout 200s")
     assert operator.healthy()["redundancy"] == 1
 
 
 def test_cluster_that_never_formed_is_installed_again_with_one_node(operator):
     operator.shell(f"{INSTALL} {ONE_WORKER}")
-    wait_for_log(operator, "waiting for nodes")
+    operator.wait_for_log("waiting for nodes")
     operator.shell("helm uninstall ticketing --wait")
     operator.shell(f"{INSTALL} {ONE_WORKER} --set nodes=1")
-    wait_for_log(operator, "form --first")
+    operator.wait_for_log("form --first")
     operator.shell(f"{ADMIN} form --first --yes")
     operator.shell("helm test ticketing")
 
@@ -108,7 +100,7 @@ def test_expired_certificates_are_named_and_renewed_and_deleted_secrets_come_bac
         operator.wait_for_pods()
 
         operator.shell("kubectl delete secrets --selector ticketing/cluster=ticketing")
-        wait_for_log(operator, "Restored the Secret ticketing-nodes")
+        operator.wait_for_log("Restored the Secret ticketing-nodes")
         operator.shell("helm test ticketing")
         wait_for(
             lambda: not operator.try_shell(f"{operator.ticketing} status --check").returncode, "all is well"
@@ -133,26 +125,45 @@ def test_applications_follow_a_new_ca_in_the_users_secret(operator):
     operator.shell(f"{INSTALL} --set tls.existingSecret=own --wait")
     with operator.client():
         ca = issue()
-        wait_for_log(operator, "and the previous one")
+        operator.wait_for_log("and the previous one")
         wait_for(lambda: secret_file(operator, "client", "client.ca.pem") == ca, "only the new CA is left")
         read = "kubectl exec client -- cat /etc/ticketing/client.ca.pem"
         wait_for(lambda: ca.decode() in operator.try_shell(read, quiet=True).stdout, "the mount follows")
         operator.shell("kubectl exec client -- ticketing acquire seat")
 
 
-def test_release_of_version_1_1_upgrades_with_its_locks_and_its_settings(operator):
-    operator.lab.load({"1.1": []}, VERSION_1_1)
-    layers.copy_source(operator.machine.path(f"{operator.home}/released"), VERSION_1_1)
+def test_wrong_storage_class_is_named_with_a_remedy_that_works(operator):
+    operator.shell(f"{INSTALL} --set storage.className=gp3")
+    remedy = "kubectl delete pvc node-ticketing-node-1 node-ticketing-node-2 node-ticketing-node-3"
+    operator.wait_for_log("The storage class gp3 has not provided a volume")
+    operator.wait_for_log(remedy)
+    operator.shell(f"helm uninstall ticketing --wait && {remedy} && {INSTALL}")
+    operator.wait_for_log("form --first")
+
+
+@pytest.mark.parametrize("version", RELEASES)
+def test_earlier_release_upgrades_and_rolls_back_with_its_locks_and_its_settings(operator, version):
+    operator.lab.load({version: []}, RELEASES[version])
+    layers.copy_source(operator.machine.path(f"{operator.home}/released"), RELEASES[version])
     operator.follow(
         "kubernetes",
         "Install",
-        {CHART: f"~/released/ticketing/deploy/chart {SMALL}", "ticketing:1 --wait": "ticketing:1.1 --wait"},
+        {
+            CHART: f"~/released/ticketing/deploy/chart {SMALL}",
+            "ticketing:1 --wait": f"ticketing:{version} --wait",
+        },
     )
     client = operator.get("secret ticketing-client")["data"]
     with operator.client():
-        operator.follow("kubernetes", "Upgrade")
+        operator.follow("kubernetes", "Upgrade", {"--wait": "--set settings.history.enabled=false --wait"})
     assert operator.images() == {"2"}
     assert operator.get("secret ticketing-client")["data"] == client
     settings = secret_file(operator, "nodes", "node-1.toml")
-    assert (b"auto_recover" in settings, b"stop_wait_s = 5\n" in settings) == (False, True)
+    assert (b"auto_recover" in settings, b"stop_wait_s = 5\n" in settings) == (version != "1.1", True)
     assert "error" not in operator.shell("kubectl logs deploy/ticketing-admin")
+    with operator.client():
+        operator.shell(
+            f"helm upgrade ticketing {CHART} --set image=registry.example/ticketing:2 {SMALL} --wait"
+        )
+        operator.shell("helm rollback ticketing 1 --wait")
+    assert operator.images() == {version}

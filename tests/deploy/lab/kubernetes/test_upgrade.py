@@ -2,7 +2,7 @@
 
 import contextlib
 
-from tests.deploy.lab.kubernetes.operator import is_ready
+from tests.deploy.lab.kubernetes.operator import CHANGE, is_ready
 from tests.deploy.lab.machines import wait_for
 
 
@@ -25,6 +25,21 @@ def test_upgrade_and_rollback_lose_no_lock(operator):
     with rollout(operator):
         operator.follow("kubernetes", "Roll back")
     assert operator.images() == {"1"}
+
+
+def test_rollback_during_a_rollout_stops_no_second_node(operator):
+    def is_replaced():
+        return operator.pod_ids().get("ticketing-node-2") != before
+
+    before, nodes = operator.pod_ids()["ticketing-node-2"], operator.node_ids()
+    with operator.client():
+        operator.shell(f"{CHANGE} --set image=registry.example/ticketing:2")
+        wait_for(is_replaced, "the rollout reaches the second pod")
+        log = operator.shell(
+            "kubectl logs --follow ticketing-node-3 & helm rollback ticketing --wait && wait"
+        )
+        assert "stop approved by" in log
+    assert (operator.images(), operator.node_ids()) == ({"1"}, nodes)
 
 
 def test_broken_image_stops_the_rollout_at_one_pod(operator):

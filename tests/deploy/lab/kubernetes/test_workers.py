@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.deploy.lab.kubernetes.operator import is_ready
+from tests.deploy.lab.kubernetes.lab import WORKERS
+from tests.deploy.lab.kubernetes.operator import CHANGE, is_ready
 from tests.deploy.lab.machines import wait_for
 from tests.support.runbook import read_page
 
@@ -54,6 +55,68 @@ def test_drain_waits_while_another_worker_is_dead(operator, roles):
         operator.shell(drain)
         operator.wait_for_pods()
     assert not {workers[leader], workers[follower]} & set(operator.workers().values())
+    assert operator.healthy()["redundancy"] == 1
+
+
+@pytest.mark.parametrize("value", ["settings.log.level=verbose", "resources.requests.cpu=100"])
+def test_bad_value_during_a_drain_keeps_the_values_that_work(operator, roles, value):
+    operator.pod, workers = "ticketing-node-2", operator.workers()
+    with operator.client():
+        operator.shell(f"kubectl cordon {' '.join(set(WORKERS) - set(workers.values()))}")
+        operator.shell(
+            f"kubectl drain {workers['ticketing-node-1']} --ignore-daemonsets --delete-emptydir-data"
+        )
+        pending = wait_for(lambda: operator.pod_ids().get("ticketing-node-1"), "the next pod exists")
+        operator.shell(f"{CHANGE} --set {value}")
+        operator.assert_rollout_waits("ticketing-node-3")
+        operator.wait_for_log("Keeping the previous values in ticketing-node-1")
+        assert operator.pod_ids()["ticketing-node-1"] == pending
+
+        last = operator.pod_ids()["ticketing-node-3"]
+        operator.shell(f"kubectl uncordon {' '.join(WORKERS)}")
+        wait_for(lambda: operator.pod_ids().get("ticketing-node-3", last) != last, "the rollout goes on")
+        if value.startswith("settings"):
+            operator.wait_for_log("settings.log.level")
+            wait_for(
+                lambda: is_ready(operator.pods()["ticketing-node-3"]),
+                "it starts with the last valid settings",
+            )
+        operator.follow("kubernetes", "Roll back")
+    assert operator.healthy()["redundancy"] == 1
+
+
+def test_node_resumes_after_a_reboot_during_a_stuck_rollout(operator, roles):
+    operator.pod, rebooted = "ticketing-node-1", "ticketing-node-2"
+    token, uid = operator.run("acquire reboot --lease 250")["token"], operator.pod_ids()[rebooted]
+    operator.shell(f"{CHANGE} --set resources.requests.cpu=100")
+    operator.wait_for_log("Insufficient cpu")
+    machine = operator.machines[operator.workers()[rebooted]]
+    operator.shell(f"kubectl exec {rebooted} -- sh -c 'kill 1'")
+    # The kubelet must not start the node again before the worker is off.
+    machine.check("kill -STOP $(pidof kubelet); sleep 9")
+    machine.power_off()
+    operator.lab.repair()
+    operator.wait_for(lambda status: status["served"], "two nodes serve")
+    assert operator.pod_ids()[rebooted] == uid
+    operator.run(f"release reboot {token}")
+    operator.follow("kubernetes", "Roll back")
+
+
+def test_change_after_the_death_of_the_admin_pods_worker_stops_nothing(operator, roles):
+    operator.pod, worker = "ticketing-node-1", operator.workers()["ticketing-node-2"]
+    others = " ".join(set(WORKERS) - {worker})
+    operator.shell(f"kubectl cordon {others} && kubectl rollout restart deploy/ticketing-admin")
+    operator.shell(f"kubectl rollout status deploy/ticketing-admin && kubectl uncordon {others}")
+    with operator.client():
+        operator.machines[worker].power_off()
+        wait_for(
+            lambda: not is_ready(operator.pods()["ticketing-node-2"]), "Kubernetes notices the dead worker"
+        )
+        operator.shell(f"{CHANGE} --set settings.limits.sessions=30000")
+        operator.shell("kubectl rollout status deploy/ticketing-admin")
+        operator.assert_rollout_waits("ticketing-node-3")
+        operator.lab.repair()
+        operator.wait_for_rollout()
     assert operator.healthy()["redundancy"] == 1
 
 

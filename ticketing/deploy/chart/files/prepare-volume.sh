@@ -6,8 +6,10 @@ cd /node
 note() { printf '%s\n' "$2" > "$1.new" && mv -f "$1.new" "$1"; }
 # With the chart, a pod can start before the admin pod has written its settings to the Secret. A pod that
 # has run before does not wait, because the Secret may have moved on to newer settings.
+# If the admin pod finds the settings invalid, the node starts with the last valid ones.
 has_settings() {
-  [ -z "${SETTINGS:-}" ] || [ "$(cat pod)" = "$POD_UID" ] || [ "$(cat /etc/ticketing/settings)" = "$SETTINGS" ]
+  [ -z "${SETTINGS:-}" ] || [ "$(cat pod)" = "$POD_UID" ] || [ "$(cat /etc/ticketing/settings)" = "$SETTINGS" ] ||
+    [ "$(cat /etc/ticketing/invalid-settings)" = "$SETTINGS" ]
 }
 is_configured() { [ -e "$files.toml" ] && has_settings 2>/dev/null; }
 is_configured || echo "Waiting for the files of node-$ORDINAL. With the Helm chart, the admin pod's log says why."

@@ -63,6 +63,13 @@ rules:
       {{- range untilStep 1 6 1 }}
       - {{ $name }}-node-{{ . }}
       {{- end }}
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [get]
+    resourceNames:
+      {{- range untilStep 1 6 1 }}
+      - node-{{ $name }}-node-{{ . }}
+      {{- end }}
   - apiGroups: [apps]
     resources: [statefulsets]
     verbs: [get]
@@ -88,7 +95,7 @@ metadata:
   {{- include "ticketing.metadata" $admin | nindent 2 }}
 spec:
   replicas: 1
-  # Only one pod may work on the cluster directory.
+  # With a single pod, `kubectl exec` and `kubectl logs` find the one that has the current values.
   strategy: {type: Recreate}
   selector:
     matchLabels:
@@ -99,6 +106,9 @@ spec:
       annotations: {{ include "ticketing.podAnnotations" (list . "admin") }}
     spec:
       {{- include "ticketing.pod" (list . .Values.admin) | nindent 6 }}
+      # Otherwise Recreate would wait for ever for a pod on a dead worker. Two admin processes at once are harmless,
+      # because a write to the stored directory fails unless its writer has seen the previous one.
+      terminationGracePeriodSeconds: 0
       serviceAccountName: {{ $name }}-admin
       containers:
         - name: admin

@@ -1,5 +1,6 @@
 {{- $name := include "ticketing.name" . }}
-{{- $node := list . "node" -}}
+{{- $node := list . "node" }}
+{{- $stop := add (dig "node" "stop_wait_s" 5 .Values.settings) 35 -}}
 apiVersion: v1
 kind: Service
 metadata:
@@ -30,6 +31,40 @@ spec:
     matchLabels:
       {{- include "ticketing.selector" $node | nindent 6 }}
 ---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}-node
+  {{- include "ticketing.metadata" $node | nindent 2 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $name }}-node
+  {{- include "ticketing.metadata" $node | nindent 2 }}
+# The pre-stop hook reads why its pod is stopping.
+rules:
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get]
+    resourceNames:
+      {{- range untilStep 1 6 1 }}
+      - {{ $name }}-node-{{ . }}
+      {{- end }}
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    verbs: [get]
+    resourceNames: [{{ $name }}-node]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $name }}-node
+  {{- include "ticketing.metadata" $node | nindent 2 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-node}
+subjects:
+  - {kind: ServiceAccount, name: {{ $name }}-node, namespace: {{ quote .Release.Namespace }}}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -53,9 +88,12 @@ spec:
       annotations: {{ include "ticketing.podAnnotations" (list . "ticketing") }}
     spec:
       {{- include "ticketing.pod" (list . .Values) | nindent 6 }}
-      # A stopping node waits up to node.stop_wait_s for the leader's approval, and then saves its state.
-      terminationGracePeriodSeconds: {{ add (dig "node" "stop_wait_s" 5 .Values.settings) 35 }}
-      automountServiceAccountToken: false
+      # In a rollout, the pre-stop hook keeps the node serving for up to 12 hours while the majority needs it.
+      # A stopping node then waits up to node.stop_wait_s for the leader's approval, and saves its state.
+      terminationGracePeriodSeconds: {{ add 43200 $stop }}
+      serviceAccountName: {{ $name }}-node
+      # Kubernetes fills in this alias by itself, and would then keep it in a rollback to a chart without the account.
+      serviceAccount: {{ $name }}-node
       {{- if ne .Values.spread "none" }}
       affinity:
         podAntiAffinity:
@@ -97,6 +135,8 @@ spec:
         - name: ticketing
           {{- include "ticketing.container" . | nindent 10 }}
           command: [ticketing, node, start, --config, "/etc/ticketing/node-$(ORDINAL).toml"]
+          lifecycle:
+            preStop: {exec: {command: [sh, -c, 'exec ticketing deploy pre-stop "$ORDINAL"']}}
           # Lets `kubectl exec POD -- ticketing ...` find client.toml and admin.toml.
           workingDir: /etc/ticketing
           env:
@@ -121,6 +161,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            terminationGracePeriodSeconds: {{ $stop }}
           readinessProbe:
             # The disruption budget counts ready pods, so a node that does not vote yet must not be ready.
             httpGet: {path: "/readyz?voter=true", port: admin, scheme: HTTPS}

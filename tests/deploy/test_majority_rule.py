@@ -1,0 +1,134 @@
+"""Nothing that Helm or the admin pod starts removes a node that the majority needs."""
+
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from ticketing.admin.client import Reply
+from ticketing.admin.errors import AdminError
+from ticketing.cli.procedures import pre_stop
+from ticketing.cli.procedures.admin_plan import Memory, Observation, SizeStep, decide, decide_size
+from ticketing.deploy.kubernetes import api
+from ticketing.deploy.kubernetes.pods import NodePod, NodeSet
+from ticketing.deploy.kubernetes.release import ReleaseState, Settings
+
+RELEASE = SimpleNamespace(name="locks", settings=Settings())
+MEMBER = {"domain": "1.a", "role": "leader", "serving": True}
+DOWN = {"running": False, "ready": False}
+
+# What is true of a node, how Kubernetes reports its pod, and what it responds.
+FATES = {
+    "votes": ({}, MEMBER),
+    "votes unseen": ({"ready": False}, None),
+    "votes unreported": (DOWN, MEMBER),
+    "dead unreported": ({}, None),
+    "resumes": (DOWN | {"restarting": True}, None),
+    "has no domain": ({"ready": False}, {"domain": None}),
+    "has no worker": (DOWN | {"scheduled": False}, None),
+    "cannot start": (DOWN, None),
+}
+
+
+def releases():
+    """Yield random releases, as the fates of their pods and their nodes' replies."""
+    draw = Random(1)
+    for _ in range(3_000):
+        fates, replies, health = {}, [], draw.random()
+        for number in range(1, draw.choice((4, 6))):
+            fate = "votes" if draw.random() < health else draw.choice(list(FATES))
+            (fields, status), deleted = FATES[fate], draw.random() < 0.3
+            fields = fields | {"terminating": deleted, "evicted": deleted and draw.random() < 0.2}
+            fates[pod := NodePod(number, str(number), draw.choice(("old", "new")), **fields)] = fate
+            replies.append(Reply(pod.node, "127.0.0.1:1", status and status | {"place": pod.node}))
+        yield draw, fates, replies
+
+
+def test_admin_pod_deletes_no_member_and_spreads_no_unproven_values():
+    deleted = set()
+    for draw, fates, replies in releases():
+        node_set = NodeSet(len(fates), draw.choice(("new", "new", None)), rolls_all=draw.random() < 0.9)
+        state = ReleaseState(never_formed=draw.random() < 0.3)
+        seen = Observation(0, state, "", node_set, list(fates), {}, replies)
+        proven = any(
+            pod.revision == "new" and fate in ("votes", "has no domain") for pod, fate in fates.items()
+        )
+        for pod in decide(RELEASE, seen, Memory(freed_worker=draw.random() < 0.3)).delete:
+            deleted.add(fates[pod])
+            assert (
+                pod.revision == "new" or proven or (state.never_formed and "votes" not in fates.values())
+            ), seen
+    assert deleted == {"has no domain", "has no worker", "cannot start"}
+
+
+def test_hooks_that_decide_at_once_leave_a_majority():
+    stops = 0
+    for _, fates, replies in releases():
+        voters, majority = (
+            {pod for pod, fate in fates.items() if fate.startswith("votes")},
+            len(fates) // 2 + 1,
+        )
+        waiting = {pod for pod in voters if pod.terminating and not pod.evicted}
+        agrees = len(voters) > majority
+        stopping = {
+            pod for pod in waiting if pre_stop.may_stop(pod, list(fates), replies, leader_agrees=agrees)
+        }
+        if stopping and "votes" in fates.values():
+            stops += 1
+            assert sum(not pod.evicted for pod in voters - stopping) >= majority, fates
+        if waiting and all(fate == "votes" and not pod.evicted for pod, fate in fates.items()):
+            assert stopping, "the hooks wait for each other"
+    assert stops > 100
+
+
+ROLLING = NodeSet(3, "new")
+
+
+@pytest.mark.parametrize(
+    ("own", "looks", "waits"),
+    [
+        pytest.param({}, [ROLLING], True, id="rollout"),
+        pytest.param({}, [NodeSet(3, None)], True, id="unreported rollout"),
+        pytest.param({}, [ROLLING, NodeSet(3, "old")], True, id="rolled back meanwhile"),
+        pytest.param({}, [NodeSet(1, "old")], True, id="too few replicas"),
+        pytest.param({}, [ROLLING, AdminError("kubernetes", "")], True, id="API is away"),
+        pytest.param({}, [NodeSet(3, "old")], False, id="deleted by hand"),
+        pytest.param({}, [ROLLING, NodeSet(0, "new")], False, id="scaled to zero"),
+        pytest.param({}, [ROLLING, api.AccessRefusedError("kubernetes", "")], False, id="uninstalled"),
+        pytest.param({"terminating": False}, [], False, id="worker shuts down"),
+        pytest.param({"evicted": True}, [], False, id="evicted"),
+        pytest.param({"hurried": True}, [], False, id="short grace period"),
+    ],
+)
+def test_only_a_change_of_the_stateful_set_waits(monkeypatch, own, looks, waits):
+    class StillWaitingError(Exception):
+        pass
+
+    def node_set():
+        if isinstance(found := next(remaining, StillWaitingError()), Exception):
+            raise found
+        return found
+
+    remaining, pods = (
+        iter(looks),
+        [NodePod(2, "2", "old"), NodePod(3, "3", "old", **{"terminating": True} | own)],
+    )
+    replies = [
+        Reply(f"node-{n}", "127.0.0.1:1", MEMBER | {"place": f"node-{n}"} if n > 1 else None)
+        for n in (1, 2, 3)
+    ]
+    monkeypatch.setattr(pre_stop, "POLL_S", 0)
+    monkeypatch.setattr(pre_stop, "fetch_statuses", lambda _: replies)
+    monkeypatch.setattr(pre_stop, "call", lambda *_: {"can_stop": False})
+    workload = SimpleNamespace(pod=lambda *_: pods[1], pods=lambda: pods, node_set=node_set)
+    try:
+        pre_stop.wait_for_turn(workload, 3, lambda: None)
+    except StillWaitingError:
+        assert waits
+    else:
+        assert not waits
+
+
+def test_only_a_raised_value_grows_the_cluster():
+    steps = [decide_size(5, 3, ReleaseState(applied_nodes=before)) for before in (0, 3, 5)]
+    assert steps == [SizeStep.GROW, SizeStep.GROW, SizeStep.KEEP_SHRINK]
