@@ -124,7 +124,7 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
         *_upgrade_findings(statuses, platform),
         *_credential_findings(statuses, platform),
         *_named_token_findings(statuses, platform),
-        *(finding for status in statuses for finding in _process_findings(status)),
+        *(finding for status in statuses for finding in _process_findings(status, platform)),
     ]
     # Passed through unparsed, so that the output keeps the keys of newer nodes.
     locks = next(
@@ -420,7 +420,7 @@ def _named_token_findings(statuses: Sequence[NodeStatus], platform: Platform) ->
         yield Finding("credentials_differ", message)
 
 
-def _process_findings(status: NodeStatus) -> Iterator[Finding]:
+def _process_findings(status: NodeStatus, platform: Platform) -> Iterator[Finding]:
     name, process, days = status.place, status.process, certificate_days(status)
     if process.certificate_fault:
         # Open links survive an invalid certificate but new ones fail, so this node must not be restarted.
@@ -448,7 +448,7 @@ def _process_findings(status: NodeStatus) -> Iterator[Finding]:
             "reload_failed", f"{name} could not reload its files: {process.reload_fault}", "warning"
         )
     if keys := ", ".join(process.restart_needed):
-        message = f"{name} needs a restart to apply {keys}; run `ticketing node restart {name}`"
+        message = f"{name} needs a restart to apply {keys}; run {platform.restart_command(name)}"
         yield Finding("restart_needed", message, "notice")
     if status.sessions.legacy:
         # Only a notice: supported clients use the legacy frame too, and the node cannot tell them from unsafe ones.
