@@ -129,6 +129,32 @@ def test_only_a_change_of_the_stateful_set_waits(monkeypatch, own, looks, waits)
         assert not waits
 
 
+DELETED = [NodePod(number, str(number), "old", terminating=True) for number in (1, 2, 3)]
+
+
+@pytest.mark.parametrize(
+    ("cycle", "waits"),
+    [
+        pytest.param([DELETED[1:]], False, id="namespace is deleted"),
+        pytest.param([DELETED], True, id="rollback beside a dead worker"),
+        pytest.param([DELETED[1:], DELETED], True, id="pod is missing briefly"),
+        pytest.param([[NodePod(2, "2", "old"), DELETED[2]]], True, id="quota refuses a pod"),
+    ],
+)
+def test_hook_waits_only_while_pods_can_come_back(monkeypatch, cycle, waits):
+    sleeps = []
+    monkeypatch.setattr(pre_stop, "time", SimpleNamespace(monotonic=lambda: sum(sleeps), sleep=sleeps.append))
+    monkeypatch.setattr(pre_stop, "WAIT_MAX_S", 100)
+    monkeypatch.setattr(
+        pre_stop, "fetch_statuses", lambda _: [Reply(pod.node, "127.0.0.1:1", None) for pod in DELETED]
+    )
+    workload = SimpleNamespace(
+        pod=lambda *_: DELETED[2], pods=lambda: cycle[len(sleeps) % len(cycle)], node_set=lambda: ROLLING
+    )
+    pre_stop.wait_for_turn(workload, 3, lambda: None)
+    assert (sum(sleeps) >= 100) == waits
+
+
 def test_only_a_raised_value_grows_the_cluster():
     steps = [decide_size(5, 3, ReleaseState(applied_nodes=before)) for before in (0, 3, 5)]
     assert steps == [SizeStep.GROW, SizeStep.GROW, SizeStep.KEEP_SHRINK]

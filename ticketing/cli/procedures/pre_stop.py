@@ -25,11 +25,18 @@ WAIT_MAX_S = 12 * 3600
 FIRST_LOOK_S = 3.0
 """With `stop_wait_s` and the save, this must fit the 15 s of notice that a worker may give."""
 POLL_S = 1.0
+TEARDOWN_POLLS = 15
+"""The controller replaces a missing pod much sooner than this, unless the namespace is being deleted."""
 
 
 def is_rolled(own: NodePod, pods: Sequence[NodePod], node_set: NodeSet) -> bool:
     """Return whether a pod was deleted for a change of the StatefulSet. A rollback can make it current again."""
     return own.number > node_set.replicas or any(pod.revision != node_set.revision for pod in pods)
+
+
+def _looks_torn_down(pods: Sequence[NodePod], node_set: NodeSet) -> bool:
+    """A deleted namespace admits no new pod, and keeps the StatefulSet and the Role until its pods are gone."""
+    return len(pods) < node_set.replicas and all(pod.terminating for pod in pods)
 
 
 def may_stop(own: NodePod, pods: Sequence[NodePod], replies: Sequence[Reply], *, leader_agrees: bool) -> bool:
@@ -50,7 +57,7 @@ def may_stop(own: NodePod, pods: Sequence[NodePod], replies: Sequence[Reply], *,
 
 def wait_for_turn(workload: Workload, number: int, read_access: Callable[[], AdminAccess]) -> None:
     """Return when the node may get its SIGTERM. If this raises, Kubernetes sends the signal too, and logs why."""
-    until_s, rolled = time.monotonic() + WAIT_MAX_S, False
+    until_s, rolled, teardown_polls = time.monotonic() + WAIT_MAX_S, False, 0
     first = workload.pod(number, FIRST_LOOK_S)
     # A worker's shutdown and a failed liveness probe stop the container without deleting its pod.
     if first is None or not first.terminating or first.evicted or first.hurried:
@@ -61,6 +68,9 @@ def wait_for_turn(workload: Workload, number: int, read_access: Callable[[], Adm
             own = next((pod for pod in pods if pod.uid == first.uid), None)
             rolled = rolled or is_rolled(first, pods, node_set)
             if own is None or own.hurried or not rolled or not node_set.replicas:
+                return
+            teardown_polls = teardown_polls + 1 if _looks_torn_down(pods, node_set) else 0
+            if teardown_polls >= TEARDOWN_POLLS:
                 return
             replies = fetch_statuses(access := read_access())
             # The statuses can take seconds, in which another pod may have been deleted.
