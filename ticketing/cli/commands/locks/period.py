@@ -168,14 +168,9 @@ def _split_zone(text: str, now: datetime) -> tuple[str, tzinfo]:
 
     if (found := _OFFSET.fullmatch(text)) and not found["rest"].endswith("/"):
         offset = timedelta(hours=int(found["h"]), minutes=int(found["m"] or 0))
+        # `2027-01-15-05:00` is read as 05:00 UTC, which is also midnight at that offset.
         if found["mark"] != "-" or re.search(r"\d[:Tt]\d", found["rest"]):
             return found["rest"], timezone(offset if found["sign"] == "+" else -offset)
-        if (
-            re.fullmatch(r"\d{4}-\d+-\d+", found["rest"])
-            and timedelta() < offset <= _DAY / 2
-            and found["m"] in ("00", "30")
-        ):
-            raise _UnclearTimeError("its end could be an offset or a time of day, so write a space before it")
     words = parserinfo()
     for found in _ZONE_NAME.finditer(text):
         name = found[0]
