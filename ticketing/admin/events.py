@@ -67,7 +67,7 @@ class EventFeed:
         """Return the newest `wanted` events. This needs no leader, but raises `AdminError` if no node responds."""
         replies = require_any(await asyncio.gather(*(self._stored(*node, wanted) for node in self._nodes())))
         found = [(reply.name, raw) for reply in replies if reply.body for raw in reply.body["events"]]
-        # The stream's own event has more fields than the copy from the grants, which has no number.
+        # The stream's own event says more than the copy from the grants, which has no number.
         streamed = {raw.get("token") for _, raw in found if raw.get("number")}
         found = [
             (name, raw) for name, raw in found if raw.get("number") != 0 or raw.get("token") not in streamed
@@ -159,7 +159,7 @@ class EventFeed:
         """Yield the events that a node has on disk. Nodes up to 1.2 have only expiries and revocations there."""
         query = {"kinds": "expired,revoked", "limit": min(wanted, PAGE_MAX)}
         body = await self._client.call(address, "GET", with_query("/v1/history", query))
-        yield [{"number": 0, "kind": "lock", **raw} for raw in reversed(objects(body.get("events")))]
+        yield [_as_streamed(raw) for raw in reversed(objects(body.get("events")))]
         before = None
         for _ in range(0, wanted * STORED_PER_SHOWN, PAGE_MAX):
             body = await self._client.call(
@@ -201,6 +201,13 @@ class EventFeed:
             return True
         _remember(self._shown, message, (node, event.time_ms))
         return False
+
+
+def _as_streamed(end: Entry) -> Entry:
+    """Give the end of a grant the keys that it has in the stream. This also keeps notes out of support bundles."""
+    details = ("owner", "next_token", "who", "why") if end.get("what") == "revoked" else ("held_ms",)
+    names = ("time_ms", "what", "key", "token", "name", "token_name", *details)
+    return {"number": 0, "kind": "lock"} | {name: end.get(name) for name in names}
 
 
 def _first_time(seen: dict[Any, None], key: object) -> bool:

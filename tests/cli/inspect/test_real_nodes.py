@@ -207,6 +207,27 @@ async def test_election_and_failure_outlast_the_memory_of_every_node(cluster):
         assert after.count(text) == before.count(text) > 0
 
 
+async def test_events_from_the_grants_have_the_keys_of_streamed_ones(cluster, monkeypatch):
+    # Nodes of version 1.2 store grants but no events.
+    monkeypatch.setattr("ticketing.server.history.worker.is_lasting", lambda _event: False)
+    job = cluster.client("job")
+    cluster.ask(job, "stuck")
+    await cluster.cli(f"locks revoke stuck {job.token()} --reason hung --yes")
+    cluster.ask(job, "forgotten", lease=1)
+    cluster.world.run(2 * SECOND)
+
+    async def ends():
+        events = map(json.loads, (await cluster.cli("events --json")).splitlines())
+        return {event["what"]: (set(event), event["message"]) for event in events if event["kind"] == "lock"}
+
+    streamed = await ends()
+    assert set(streamed) == {"expired", "revoked"}
+    for machine in (cluster.leader, *cluster.followers):
+        for _ in range(EVENTS_MAX):
+            machine.up.events.add("session")
+    assert await ends() == streamed
+
+
 async def test_unknown_holder_gets_similar_names(cluster):
     for name in ("billing web-1 7", "report db-2 9"):
         cluster.ask(cluster.client(name), name[0])
