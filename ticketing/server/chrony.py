@@ -13,6 +13,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
+from ticketing.node.clock.gate import SOURCE_PENDING
+
 POLL_S = 4.0
 TIMEOUT_S = 2.0
 STRATUM_MAX = 15
@@ -32,7 +34,7 @@ class ClockCheck(NamedTuple):
     detail: str
 
 
-NO_RESPONSE_YET = ClockCheck(False, "chrony: no response yet")
+NO_RESPONSE_YET = ClockCheck(False, SOURCE_PENDING)
 
 
 class _CheckError(Exception):

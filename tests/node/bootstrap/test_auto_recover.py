@@ -7,6 +7,7 @@ from tests.node.bootstrap.steps import acquire, end_all, form, kill, rejoin, sto
 from tests.node.fake_shell import OWNER, VirtualCluster
 from ticketing.admin.diagnosis import ClusterState, diagnose
 from ticketing.node.bootstrap.journal import LINEAGE_MAX
+from ticketing.node.clock.gate import SOURCE_PENDING
 from ticketing.node.state.initial import clock_token
 from ticketing.node.state_files import Epoch, LeaseBound, bounds_agree
 from ticketing.protocol import frames
@@ -308,3 +309,19 @@ def test_waiters_keep_their_order_through_a_recovery(size):
     first = wait(1, b"seat", crashed_ns - 200 * MS)
     cluster.world.run(SECOND)
     assert ("G" in first.opcodes(), "G" in second.opcodes()) == (True, False)
+
+
+@pytest.mark.parametrize("synchronised", [False, True])
+def test_a_starting_node_reports_a_closed_gate_only_if_chrony_fails(synchronised):
+    cluster = recovering(1)
+    end_all(cluster, kill)
+    (machine,) = cluster.machines
+    machine.start().clock_source(synchronised=False, detail=SOURCE_PENDING)
+    cluster.world.run(SECOND)
+    report_chrony(machine, synchronised)
+    cluster.world.run(SECOND)
+    warnings = [fields for _, _, fields in machine.lines if fields.get("gate") == "closed"]
+    events = [each for each in machine.up.events.read(0, 100).events if each.get("gate") == "closed"]
+    expected = [] if synchronised else ["chrony's verdict"]
+    assert [each["source"] for each in warnings] == [each["source"] for each in events] == expected
+    assert all("clock.chronyc" in each["message"] for each in warnings)

@@ -10,7 +10,7 @@ from collections import Counter
 from ticketing.node.admin.peer_log import PeerLog
 from ticketing.node.admin.status import StatusReporter, as_json, describe_replacement
 from ticketing.node.clients import Clients
-from ticketing.node.clock.gate import ClockGate, read_together
+from ticketing.node.clock.gate import SOURCE_PENDING, ClockGate, read_together
 from ticketing.node.events import EventLog
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.membership.replacement import ReplacementView
@@ -29,6 +29,10 @@ _GATE_MESSAGES = {
     "closed": "This node cannot confirm that its clock agrees with a majority. If this lasts, run `ticketing clock`.",
     "unknown": "Clock checks pause until this node joins a cluster.",
 }
+_CHRONY_MESSAGE = (
+    "This node cannot grant locks, because its chrony check fails."
+    " Fix chrony, or remove clock.chronyc from node.toml and restart the node."
+)
 _SKIPPED_MESSAGE = (
     "A waiting client did not answer after a lease expired, so others go first until it does."
     " Check whether its process is frozen or its host is down."
@@ -124,17 +128,18 @@ class EventSource:
             )
             self._events.add("gate", what="step", step_ms=step_ns // MS)
         gate, first, source = self._status.gate(), "gate" not in self._seen, self._clock.source_detail
-        if not self._changed("gate", gate):
+        if source == SOURCE_PENDING or not self._changed("gate", gate):
             return
         closed = gate == "closed"
         self.gate_closings += closed
         peers = [peer for peer in self._status.clock().peers if closed and peer.verdict != "inside"]
         outside = [f"{peer.place}: {peer.verdict}, {peer.difference_ms} ms" for peer in peers]
-        if not first:
+        chrony_fails = closed and self._clock.source_synchronised is False
+        if chrony_fails or not first:
             self._shell.log(
                 "warning" if closed else "info",
                 "clock gate",
-                message=_GATE_MESSAGES[gate],
+                message=_CHRONY_MESSAGE if chrony_fails else _GATE_MESSAGES[gate],
                 gate=gate,
                 source=source,
                 outside=outside,

@@ -33,6 +33,8 @@ STEP_MIN_NS = 1 * MS
 
 _READ_TOGETHER_TRIES = 10_000
 """At least a second of attempts. A machine that is interrupted in every one cannot tell the time."""
+SOURCE_PENDING = "chrony: no response yet"
+"""The source's detail until its first verdict."""
 
 
 class ClocksApartError(Exception):
