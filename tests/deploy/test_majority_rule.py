@@ -155,6 +155,24 @@ def test_hook_waits_only_while_pods_can_come_back(monkeypatch, cycle, waits):
     assert (sum(sleeps) >= 100) == waits
 
 
+@pytest.mark.parametrize("revision", ["typo", "old"])
+def test_corrected_values_replace_only_values_that_never_worked(revision):
+    pods = [NodePod(1, "1", revision, obstacle="ImagePullBackOff", **DOWN)]
+    node_set = NodeSet(3, "new", rolls_all=True, last_complete="old")
+    plan = decide(RELEASE, Observation(0, ReleaseState(), "", node_set, pods, {}, []), Memory())
+    assert plan.delete == (pods if revision == "typo" else [])
+
+
+@pytest.mark.parametrize(
+    ("fault", "spare", "agrees"), [("full", 0, True), ("full", -1, False), (None, 0, False)]
+)
+def test_failed_disk_holds_up_no_rollout(monkeypatch, fault, spare, agrees):
+    monkeypatch.setattr(pre_stop, "call", lambda *_: {"can_stop": False, "redundancy_after": spare})
+    status = SimpleNamespace(place="node-1", role="leader", disk_fault=fault)
+    replies = [SimpleNamespace(address="", status=status)]
+    assert pre_stop._leader_agrees(None, replies, NodePod(1, "1", "old")) == agrees
+
+
 def test_only_a_raised_value_grows_the_cluster():
     steps = [decide_size(5, 3, ReleaseState(applied_nodes=before)) for before in (0, 3, 5)]
     assert steps == [SizeStep.GROW, SizeStep.GROW, SizeStep.KEEP_SHRINK]

@@ -3,7 +3,8 @@
 Invariants:
 
 1. It deletes no pod that may run a member, or whose node is about to resume.
-2. Once the cluster has formed, it gives a pod other values only if a node already runs with them.
+2. Once the cluster has formed, it gives a pod other values only if a node already runs with them, or if its own
+   values have never worked.
 3. It never forms a domain, and ends a wait for old leases only if no lease can exist.
 """
 
@@ -25,6 +26,8 @@ SKIP_WITHIN_S = QUARANTINE_S - 50
 
 No domain can have granted a lock with them before `QUARANTINE_S` has passed. The rest is a margin for the request.
 """
+
+_START_FAILURES = ("CrashLoopBackOff", "ErrImageNeverPull", "ImagePullBackOff", "InvalidImageName")
 
 
 class Observation(NamedTuple):
@@ -121,6 +124,12 @@ def _stuck_pods(seen: Observation) -> list[NodePod]:
     return list(filter(is_stuck, outdated))
 
 
+def _has_broken_values(pod: NodePod, seen: Observation) -> bool:
+    """Return whether a pod fails with the values of an unfinished rollout, with which no other pod runs."""
+    working = {seen.node_set.last_complete, *(each.revision for each in seen.pods if each.running)}
+    return pod.obstacle in _START_FAILURES and pod.revision not in working
+
+
 def _pods_to_replace(seen: Observation) -> list[NodePod]:
     responding = {status.place for status in statuses_of(seen.replies)}
     values_work = any(
@@ -129,7 +138,9 @@ def _pods_to_replace(seen: Observation) -> list[NodePod]:
     nothing_to_lose = (
         seen.state.never_formed and not _has_domain(seen) and not any(pod.ready for pod in seen.pods)
     )
-    stuck = _stuck_pods(seen) if values_work or nothing_to_lose else []
+    stuck = [
+        pod for pod in _stuck_pods(seen) if values_work or nothing_to_lose or _has_broken_values(pod, seen)
+    ]
     # These may run a node of a cluster that never formed and was then recreated with another size.
     obsolete = [
         pod for pod in seen.pods if pod.uid in seen.state.obsolete_pods and not (pod.ready or pod.terminating)

@@ -143,7 +143,7 @@ class AdminPod:
                 say(f"Reloaded the cluster directory, because the Secret {release.name}-cluster has changed.")
             return
         if chart_directory.open_directory(release, self._root) and not release.own_credentials:
-            pods = [pod.uid for pod in self._read(self._workload.pods, []) if pod.number <= release.nodes]
+            pods = [pod.uid for pod in self._read(self._workload.pods) or [] if pod.number <= release.nodes]
             self._memory = Memory(NewCredentials(begun_s, frozenset(pods)))
         self._stage = Stage.DIRECTORY
 
@@ -174,24 +174,24 @@ class AdminPod:
 
     def _observe(self, stored: Path, access: AdminAccess) -> Observation:
         begun_s, workload = time.monotonic(), self._workload
-        before = self._read(workload.pods, [])
+        before = self._read(workload.pods) or []
         replies = fetch_statuses(access)
-        pods, node_set = self._read(workload.pods, []), self._read(workload.node_set, NodeSet())
+        pods, node_set = self._read(workload.pods) or [], self._read(workload.node_set) or NodeSet()
         if [pod.uid for pod in pods] != [pod.uid for pod in before]:
             node_set = node_set._replace(
                 revision=None
             )  # A status may be from a pod's predecessor, so replace none.
-        claims = self._read(lambda: workload.unbound_claims(pods), {})
+        claims = self._read(lambda: workload.unbound_claims(pods)) or {}
         settings = applied_settings(stored).checksum
         return Observation(begun_s, read_state(stored), settings, node_set, pods, claims, replies)
 
-    def _read(self, read: Callable[[], T], unknown: T) -> T:
+    def _read(self, read: Callable[[], T]) -> T | None:
         """The other repairs go on if a read fails, as it does with the Role of an older chart."""
         try:
             found = read()
         except AdminError as error:
             self._failed(read.__name__, error)
-            return unknown
+            return None
         self.problems.pop(read.__name__, None)
         return found
 

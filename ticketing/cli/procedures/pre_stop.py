@@ -4,7 +4,8 @@ The StatefulSet controller owns the order of a rollout. It deletes the outdated 
 a pod with a lower one is down. A node cannot tell that SIGTERM from its worker's shutdown, which allows only seconds.
 The hook runs before the signal, and asks Kubernetes for the cause.
 
-Invariant: a change of the StatefulSet stops no node that the majority needs. The hook delays no other stop.
+Invariant: a change of the StatefulSet stops no node that the majority needs. The hook does not delay
+an eviction or a worker's shutdown, and it delays a deletion by hand only during a rollout.
 """
 
 from __future__ import annotations
@@ -88,7 +89,8 @@ def _leader_agrees(access: AdminAccess, replies: Sequence[Reply], own: NodePod) 
     for reply in replies:
         if reply.status is not None and reply.status.role == "leader":
             with contextlib.suppress(AdminError):
-                return parse(
-                    CanStop, call(access, reply.address, "GET", f"/v1/can-stop?place={own.node}")
-                ).can_stop
+                answer = parse(CanStop, call(access, reply.address, "GET", f"/v1/can-stop?place={own.node}"))
+                # The leader also objects if the node's disk has failed, but that pod must go to get a new volume.
+                disk_failed = any(each.place == own.node and each.disk_fault for each in statuses_of(replies))
+                return answer.can_stop or (disk_failed and answer.redundancy_after not in (None, -1))
     return False

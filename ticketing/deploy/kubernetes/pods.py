@@ -46,6 +46,8 @@ class NodeSet(NamedTuple):
     """Every new pod gets that revision. An operator can prevent that with a partition or with OnDelete."""
     settings: str | None = None
     """The checksum of the chart's newest settings."""
+    last_complete: str | None = None
+    """The revision of the last rollout that finished."""
 
 
 class Workload(NamedTuple):
@@ -77,6 +79,7 @@ class Workload(NamedTuple):
             revision=status.get("updateRevision") if observed else None,
             rolls_all=spec["updateStrategy"].get("rollingUpdate", {}).get("partition") == 0,
             settings=variables.get("SETTINGS"),
+            last_complete=status.get("currentRevision"),
         )
 
     def unbound_claims(self, pods: Sequence[NodePod]) -> dict[str, str]:
