@@ -173,6 +173,14 @@ def test_failed_disk_holds_up_no_rollout(monkeypatch, fault, spare, agrees):
     assert pre_stop._leader_agrees(None, replies, NodePod(1, "1", "old")) == agrees
 
 
+def test_doubt_only_postpones_the_rescheduling_of_a_pod():
+    pods, memory = [NodePod(1, "1", "new", scheduled=False, **DOWN)], Memory(freed_worker=True)
+    for revision, deleted in ((None, []), ("new", pods), ("new", [])):
+        plan = decide(RELEASE, Observation(0, ReleaseState(), "", NodeSet(3, revision), pods, {}, []), memory)
+        assert plan.delete == deleted
+        memory = plan.memory
+
+
 def test_only_a_raised_value_grows_the_cluster():
     steps = [decide_size(5, 3, ReleaseState(applied_nodes=before)) for before in (0, 3, 5)]
     assert steps == [SizeStep.GROW, SizeStep.GROW, SizeStep.KEEP_SHRINK]

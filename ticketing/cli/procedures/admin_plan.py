@@ -78,7 +78,8 @@ class Plan(NamedTuple):
 def decide(release: Release, seen: Observation, memory: Memory) -> Plan:
     """Return the repairs that one observation calls for."""
     delete, freed_worker = _pods_to_replace(seen), memory.freed_worker
-    if freed_worker and not delete and not any(pod.terminating for pod in seen.pods):
+    settled = seen.node_set.revision is not None and not any(pod.terminating for pod in seen.pods)
+    if freed_worker and settled and not delete:
         # The scheduler takes five minutes to notice that a deleted pod's anti-affinity no longer applies.
         delete = [pod for pod in seen.pods if not pod.scheduled and pod.revision == seen.node_set.revision]
         freed_worker = False
