@@ -101,6 +101,17 @@ def test_refusals_end_with_the_rush(rate):
     assert set(shop.run(2, 300)) == {"G", "T"}
 
 
+def test_a_few_workers_who_retry_do_not_prolong_the_refusals():
+    shop = Shop()
+    shop.run(4, 1500)
+    workers, refused_steps = [shop.buy() for _ in range(45)], []
+    for _ in range(7 * STEPS_PER_S):
+        refused_steps.append(shop.run(1 / STEPS_PER_S)["F"])
+        workers = [shop.buy() if owner in shop.outcomes else owner for owner in workers]
+    assert any(refused_steps)
+    assert not any(refused_steps[5 * STEPS_PER_S :])
+
+
 def test_single_burst_and_the_calls_beside_it_are_not_refused():
     shop = Shop(wait_ms=300)
     assert set(shop.run(1, 5000) + shop.run(3, 100)) == {"G", "T"}

@@ -21,6 +21,8 @@ HEAVY: Final = 1_000
 """A rush begins with this many waiters, and as many arrivals and losses a second. Fewer timeouts slow no sale."""
 LASTING_S: Final = 2
 """Arrivals must have been heavy for this long, which a single burst is not."""
+RECHECK_NS: Final = 5 * SECOND
+"""This often, the leader admits everyone until `HEAVY` callers wait again."""
 CROWDS_MAX: Final = 4_096
 """Bounds the work of one period. Further keys refuse nobody."""
 
@@ -42,6 +44,8 @@ class Rush:
         """The newcomers who found a queue in each period. The current period is last."""
         self._losses = [0] * _PERIODS_KEPT
         """Likewise, those who gave up or were refused."""
+        self._proven_ns = 0
+        """When `HEAVY` callers last waited at once."""
         self._onset_arrivals = 0
         """The arrivals in the second before refusals began, or 0 outside a rush."""
 
@@ -74,11 +78,15 @@ class Rush:
         now_ns, found = waiter.read_ns, None
         self._advance(now_ns)
         self._arrivals[-1] += 1
+        if self._waiters.count >= HEAVY:
+            self._proven_ns = now_ns
+        # A few workers who retry look like a crowd while they are refused, but they cannot fill the queues.
+        refusing = self._onset_arrivals > 0 and now_ns - self._proven_ns < RECHECK_NS
         for state in states:
             if (crowd := self.crowds.get(state.key)) is not None:
                 crowd.arrived(now_ns)
                 ahead = state.waiting - self._waiters.skipped_on.get(state, 0)
-                if self._onset_arrivals and crowd.is_hopeless(state, ahead, waiter.wait_ms, now_ns):
+                if refusing and crowd.is_hopeless(state, ahead, waiter.wait_ms, now_ns):
                     crowd.refused(now_ns)
                     found = state.key
         if found is not None:
@@ -99,7 +107,7 @@ class Rush:
 
     def _judge(self) -> None:
         if self._onset_arrivals:
-            if _last_second(self._losses) < HEAVY // 2:
+            if _last_second(self._losses) < HEAVY * 3 // 4:
                 self._onset_arrivals = 0
             return
         lasting = sum(count >= _HEAVY_PERIOD for count in self._arrivals) >= LASTING_S * _PERIODS_PER_S
