@@ -156,6 +156,16 @@ async def test_a_drain_does_not_interrupt_the_cleanup_of_a_cancelled_leader(brok
     assert leader.task.cancelled()
 
 
+async def test_a_close_does_not_interrupt_the_cleanup_of_a_cancelled_leader(broker, leader):
+    leader.task.cancel()
+    await broker.aclose()
+    await asyncio.sleep(1)
+    assert not leader.cleanup.cancelled()
+    leader.cleanup.set_result(None)
+    await asyncio.wait([leader.task])
+    assert leader.task.cancelled()
+
+
 async def test_a_drain_cancels_work_that_has_carried_on_after_a_cancellation(broker, locks, leader):
     leader.task.cancel()
     await soon(lambda: leader.stopping)

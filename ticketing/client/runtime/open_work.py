@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from ticketing.client.grants.lease import LeaseState
 from ticketing.client.system.futures import running_loop
 
+CLEAN_UP_MAX_S = 10.0
 GRACE_S = 2.0
 """How long a drain waits for work that holds no lease. Its successor may already be working."""
 
@@ -64,7 +65,9 @@ class OpenWork:
 
     def clean_up_s(self, now: float) -> float:
         """Return how long cancelled work may run before a shutdown cancels it again: half of the drain's time."""
-        return min(max((max(self.drain_deadlines.copy(), default=now) - now) / 2, 0.5), 10)
+        left = max(self.drain_deadlines.copy(), default=now) - now
+        # A close does not wait for the work, so hurrying it would gain nothing.
+        return min(max(left / 2, 0.5), CLEAN_UP_MAX_S) if left > 0 else CLEAN_UP_MAX_S
 
     def callers_candidates(self) -> list[Candidate]:
         """Return the elections that the calling thread or task is inside."""

@@ -23,6 +23,8 @@ final class Election {
   /** How long a shutdown waits for a task that holds no lease. Its successor may be working. */
   private static final long GRACE = 2 * Time.SECOND;
 
+  private static final long CLEAN_UP_MAX = 10 * Time.SECOND;
+
   final Thread thread = Thread.currentThread();
 
   /** The task has called {@code drain}. */
@@ -67,8 +69,9 @@ final class Election {
   /** A task that stops its own election needs no interrupt. */
   void stop(long deadline) {
     if (!runsOnCurrentThread() && patience == 0) {
-      patience =
-          Math.max(Elections.RESIGN, Math.min((deadline - Time.now()) / 2, 10 * Time.SECOND));
+      long half = (deadline - Time.now()) / 2;
+      // A close does not wait for the task, so hurrying it would gain nothing.
+      patience = half > 0 ? Math.max(Elections.RESIGN, Math.min(half, CLEAN_UP_MAX)) : CLEAN_UP_MAX;
       onStop.run();
     }
   }

@@ -202,6 +202,25 @@ class ShutdownTest extends OnANode {
     assertNull(election.get().getCause());
   }
 
+  @Test
+  void aCloseDoesNotInterruptACancelledLeaderAgain() throws Exception {
+    CompletableFuture<Thread> leader = new CompletableFuture<>();
+    CountDownLatch saved = new CountDownLatch(1);
+    Future<TicketException> election =
+        lead(
+            LockRequest.of("shutdown/close-after-cancel"),
+            ticket -> {
+              leader.complete(Thread.currentThread());
+              assertThrows(InterruptedException.class, () -> Thread.sleep(60_000));
+              saved.await();
+            });
+    leader.get().interrupt();
+    leaving.close();
+    assertWaits(election);
+    saved.countDown();
+    assertNull(election.get().getCause());
+  }
+
   /** Its hook does what Spring's does. */
   static final class ExitingLeader {
     private ExitingLeader() {}

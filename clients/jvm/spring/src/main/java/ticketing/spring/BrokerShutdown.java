@@ -107,7 +107,7 @@ final class BrokerShutdown
           withElections,
           (broker, left) ->
               broker.stopElections(left.compareTo(FIRST_WAIT) < 0 ? left : FIRST_WAIT),
-          "the shutdown goes on although a task of lead is still running; make the task end when it is interrupted");
+          "the shutdown goes on although a task of lead is still running; make the task end when it is interrupted, or give it longer by calling stopElections in a ContextClosedEvent listener");
     }
   }
 
