@@ -185,7 +185,7 @@ class Service:
             message = "Discarded the saved state. This node starts without its locks."
             self.log("warning", "saved state discarded", message=message, reason=self._not_resumed)
         if self.settings.chronyc:
-            self._clock_source(chrony.NO_RESPONSE_YET)  # A standalone node reads its clock as it starts.
+            self._clock_source(chrony.NO_RESPONSE_YET)  # No cluster may form before the first verdict.
         self.node.start()
         self.shell.request_flush()
         self.shell.clients.listen(self._listeners.sockets["client"])

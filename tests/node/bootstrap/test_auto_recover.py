@@ -265,9 +265,9 @@ def report_chrony(machine, synchronised):
     machine.up.clock_source(synchronised=synchronised, detail="chrony's verdict")
 
 
-@pytest.mark.parametrize(("size", "approved"), [(1, "a"), (3, "abc"), (3, "bc")])
-def test_recovery_takes_no_token_from_a_clock_that_chrony_has_not_approved(size, approved):
-    cluster = recovering(size)
+@pytest.mark.parametrize("approved", ["abc", "bc"])
+def test_recovery_takes_no_token_from_a_clock_that_chrony_has_not_approved(approved):
+    cluster = recovering(3)
     _, token = acquire(cluster, 1)
     end_all(cluster, kill)
     for machine in cluster.machines:
@@ -311,11 +311,23 @@ def test_waiters_keep_their_order_through_a_recovery(size):
     assert ("G" in first.opcodes(), "G" in second.opcodes()) == (True, False)
 
 
-@pytest.mark.parametrize("synchronised", [False, True])
-def test_a_starting_node_reports_a_closed_gate_only_if_chrony_fails(synchronised):
+def test_a_standalone_node_recovers_although_chrony_fails():
     cluster = recovering(1)
+    _, token = acquire(cluster, 1)
     end_all(cluster, kill)
     (machine,) = cluster.machines
+    machine.start()
+    report_chrony(machine, False)
+    assert machine.up.status().clock.gate == "open"
+    cluster.settle()
+    assert acquire(cluster, 1)[1] > token
+
+
+@pytest.mark.parametrize("synchronised", [False, True])
+def test_a_starting_node_reports_a_closed_gate_only_if_chrony_fails(synchronised):
+    cluster = recovering(3)
+    end_all(cluster, kill)
+    machine = cluster.machines[0]
     machine.start().clock_source(synchronised=False, detail=SOURCE_PENDING)
     cluster.world.run(SECOND)
     report_chrony(machine, synchronised)

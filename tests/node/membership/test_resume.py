@@ -387,15 +387,12 @@ def test_fencing_tokens_are_raised_only_to_a_time_that_the_clocks_agree_on():
     assert token + 1 < acquire(cluster, 5, b"other")[1] <= clock_token(cluster.leader.wall_ns() // MS)
 
 
-def test_a_standalone_node_raises_its_tokens_only_when_chrony_approves():
+def test_a_standalone_node_raises_its_tokens_although_chrony_fails():
     cluster = resuming(1)
     _, token = acquire(cluster, 200)
     stop(cluster, *cluster.machines)
     node = cluster.machines[0].start()
     node.clock_source(synchronised=False, detail="")
-    cluster.world.run(3 * SECOND)
-    assert (node.state.table.next_token, diagnosis(cluster).state) == (token + 1, ClusterState.CLOCKS_APART)
-    node.clock_source(synchronised=True, detail="")
     cluster.settle()
     assert acquire(cluster, 5, b"other")[1] > token + 1
 

@@ -276,14 +276,14 @@ class StatusReporter:
     def gate(self) -> str:
         """Return whether this node could grant as leader: open, closed, or unknown for a non-member.
 
-        It is also closed while the node needs a fencing token from its clock, and waits for chrony.
+        It is also closed while a cluster's node needs a fencing token from its clock, and waits for chrony.
         """
+        if self._local.settings.standalone:
+            return "open"
         member = self._local.member
         needs_clock = member is None or member.state.table.next_token < member.token_floor
         if needs_clock and not self._clock.may_date_tokens(*self._now()):
             return "closed"
-        if self._local.settings.standalone:
-            return "open"
         if member is None:
             return "unknown"
         return "open" if gate_open(self._clock, member.raft, *self._now()) else "closed"

@@ -118,7 +118,7 @@ class BootstrapDriver:
     def form_standalone(self) -> None:
         """Record a standalone node's domain as soon as the clock allows it. Later calls do nothing."""
         local, wall_ms = self._local, self._shell.wall_ns() // MS
-        if self._standalone_recorded or not self.clock_approved():
+        if self._standalone_recorded:
             return
         token = first_token(wall_ms, self._records.mark, local.settings.first_token_floor)
         if token is not None:

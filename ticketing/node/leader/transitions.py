@@ -131,7 +131,7 @@ class Leadership:
         now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
         if leader.serving:
             leader.propose(now_ns)  # Commands that were already decided must not wait through a pause.
-        agree = gate_open(self._clock, leader.raft, now_ns, wall_ns)
+        agree = self._local.settings.standalone or gate_open(self._clock, leader.raft, now_ns, wall_ns)
         under_way = leader.token_raise.step(
             now_ns, wall_ns, leader.lock_manager.groups.level, clocks_agree=agree
         )
