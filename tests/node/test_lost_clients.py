@@ -261,12 +261,69 @@ def test_skipped_waiter_ends_like_any_other_and_leaves_nothing(shop, kind, end, 
         lost.client.send(frames.encode_cancel(owner, b"j" if kind == "key set" else b"k"))
     elif end == "close":
         lost.client.close()
+    else:
+        Worker(shop).ask(lease=30, **KINDS[kind])
     shop.run(2)
     lost.read()
     manager = shop.node.up.lead.lock_manager
     assert (shop.counted("skipped"), lost.client.opcodes()) == (1, reply)
     assert manager.keys.states == manager.keys.in_doubt == manager.liveness.checks == {}
     assert manager._waiters.skipped == manager._waiters.skipped_on == {}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("wait", [1, 3], ids=["during the check", "skipped"])
+def test_paused_client_gets_a_free_key_when_its_wait_ends(shop, kind, wait):
+    Worker(shop).ask(**KINDS[kind])
+    shop.run(0.2)
+    paused = frozen_worker(shop)
+    first = paused.ask(wait=wait, lease=30, times=2, **KINDS[kind])
+    shop.run(4)
+    paused.wake()
+    assert (list(shop.tokens)[1:], paused.client.opcodes().count("T")) == ([first], 1)
+
+
+def test_paused_client_gets_all_its_free_keys_and_shared_locks(shop):
+    Worker(shop).ask(b"j k")
+    paused = frozen_worker(shop)
+    paused.ask(b"j", wait=2, lease=30)
+    for _ in range(3):
+        paused.ask(limit=SHARED, wait=3, lease=30)
+    shop.run(4)
+    paused.wake()
+    assert paused.client.opcodes() == "GGGG"
+
+
+@pytest.mark.parametrize("wait", [1, 3], ids=["during the check", "skipped"])
+def test_silent_client_gets_no_key_that_an_answering_client_waits_for(shop, wait):
+    Worker(shop).ask(b"j", lease=4)
+    Worker(shop).ask()
+    shop.run(0.2)
+    frozen_worker(shop).ask(wait=wait, lease=30)
+    healthy = Worker(shop).ask(b"j k")
+    shop.run(4)
+    assert healthy in shop.tokens
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_lost_sessions_get_a_free_key_only_once(shop, kind):
+    Worker(shop).ask(**KINDS[kind])
+    for wait in (2, 4, 6):
+        frozen_worker(shop).ask(wait=wait, **KINDS[kind])
+    shop.run(6.5)
+    assert shop.counted("expired") == 2
+    assert Worker(shop).ask(wait=0, **KINDS[kind]) in shop.tokens
+
+
+def test_next_paused_client_gets_the_key_once_the_first_has_answered(shop):
+    Worker(shop).ask()
+    workers = [frozen_worker(shop), frozen_worker(shop)]
+    owners = [workers[0].ask(wait=2, lease=30), workers[1].ask(wait=4, lease=30)]
+    for worker, owner in zip(workers, owners, strict=True):
+        shop.run(2.5)
+        worker.wake()
+        assert owner in shop.tokens
+        worker.release(owner)
 
 
 def test_one_event_names_the_silent_client(shop):

@@ -327,8 +327,8 @@ MUTANTS = (
     Mutant(
         "writer-ignores-readers",
         "ticketing/locks/manager/rule.py",
-        "waiter.limit or 1",
-        "waiter.limit or 65_535",
+        "limit = waiter.limit or 1",
+        "limit = waiter.limit or 65_535",
         "a lock or key set is granted while readers hold the key",
         "assertion in the product",
     ),

@@ -5,19 +5,22 @@ from __future__ import annotations
 from collections import OrderedDict
 
 from ticketing.locks.manager.keystate import ActiveKey
-from ticketing.locks.manager.session import ManagerSession
+from ticketing.locks.manager.session import NO_SESSION, ManagerSession
 
 
 class Doubt:
     """A lease on a key has expired, so some of its waiters may be lost too. See `lost_clients`."""
 
-    __slots__ = ("checked_ns", "since_ns")
+    __slots__ = ("checked_ns", "granted_ns", "granted_to", "since_ns")
 
     def __init__(self) -> None:
         self.since_ns = 0
         """The key goes only to sessions that were heard from since this time."""
         self.checked_ns = 0
         """When the last check of its whole queue began."""
+        self.granted_ns = 0
+        """When the key last went to a session that had not answered, or 0."""
+        self.granted_to = NO_SESSION
 
 
 class ActiveKeys:

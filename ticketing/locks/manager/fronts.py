@@ -83,8 +83,8 @@ class QueueFronts:
                 self._refuse_over_quota(waiter)
             elif session.ended:
                 self._waiters.remove(waiter)
-            elif waiter.due_ns <= now_ns:
-                self.wait_over(waiter, now_ns)
+            elif waiter.due_ns <= now_ns and not (session.owes_answer and self._lost.is_doubted(waiter)):
+                self.wait_over(waiter, now_ns)  # A doubted waiter gets its last chance from the timer.
             waiter = behind
         return None
 

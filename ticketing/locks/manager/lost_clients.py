@@ -3,7 +3,7 @@
 Invariants:
 
 1. After a lease on a key has expired, the key goes only to sessions that were heard from since shortly before that.
-   Sessions that do not answer keep-alives are exempt.
+   Sessions that do not answer keep-alives are exempt, and so is a waiter that `has_last_chance`.
 2. A waiter is skipped only on such a key, and only once its session is silent.
 3. A skipped waiter stays queued and gets no reply. Its session's next input restores its exact rank.
 4. Nothing here ends a grant, so no mistake can affect safety.
@@ -36,6 +36,8 @@ AHEAD_WAITERS: Final = 4
 """The waiters probed for each of those leases."""
 AHEAD_READERS: Final = 64
 """The same if a reader is next, because readers are granted together."""
+LAST_CHANCE_VISITS: Final = 64
+"""Bounds the search for another client's waiter in a queue whose check has not finished."""
 VISITS_PER_SLICE = 10_000
 """A slice begins no further queue once it has looked at this many waiters."""
 RESTORES_PER_SLICE = 1_024
@@ -85,6 +87,37 @@ class LostClients:
             self._stats.silent_clients.append((waiter.session, state.key))
         self._stats.counters["skipped"] += 1
         self._waiters.skip(waiter)
+
+    def is_doubted(self, waiter: Waiter) -> bool:
+        """Return whether any key of a request needs a sign of life from its client."""
+        return any(each.state and self._keys.doubts(each.state, waiter.session) for each in waiter.entries)
+
+    def has_last_chance(self, waiter: Waiter, state: ActiveKey, now_ns: int) -> bool:
+        """Return whether a doubted waiter may have this key as its wait ends. Its client may only be paused."""
+        if state.first is not waiter or state.try_waiter is not None:
+            return False
+        # Readers and permits whose waits end together share one chance.
+        if self._chance_used(waiter, state) and now_ns - self.in_doubt[state].granted_ns > RECENT_NS:
+            return False
+        other = waiter.behind
+        for _ in range(LAST_CHANCE_VISITS):
+            if other is None or self._waiters.is_skipped(other):
+                return True
+            if other.session is not waiter.session:
+                break
+            other = other.behind
+        return False
+
+    def use_last_chance(self, waiter: Waiter, state: ActiveKey, now_ns: int) -> None:
+        """Record the grant on the key, not on the session, because a lost worker can have a session per thread."""
+        if not self._chance_used(waiter, state):
+            doubt = self._keys.doubt(state)
+            doubt.granted_ns, doubt.granted_to = now_ns, waiter.session
+
+    def _chance_used(self, waiter: Waiter, state: ActiveKey) -> bool:
+        doubt = self.in_doubt.get(state)
+        heard_ns = waiter.session.heard_ns
+        return doubt is not None and max(heard_ns, doubt.granted_to.heard_ns) < doubt.granted_ns
 
     def answered(self, session: ManagerSession) -> None:
         """Handle input from a session that owes an answer, before its requests."""

@@ -528,7 +528,7 @@ class LockManager:
         self._advance_cancels(touched)
         self._settle_touched(touched, now_ns)
         for waiter in self._waiters.deadlines.overdue(now_ns, TIMEOUTS_PER_SLICE):
-            self.keys.drop_if_idle(self._fronts.wait_over(waiter, now_ns))
+            self._scheduler.end_wait(waiter, now_ns)
         self._settle_touched(self.pauses.end_due(now_ns, KEYS_PER_SLICE), now_ns)
         self.lost_clients.run_due(now_ns)
         self._settle_unblocked(now_ns)

@@ -62,6 +62,22 @@ class GrantRule:
             self._passing.count_round(first)
         return GRANT
 
+    def claim_last_chance(self, waiter: Waiter, now_ns: int) -> bool:
+        """Return whether to grant a request whose wait is ending, and that only its client's silence holds back."""
+        if not self._lost.is_doubted(waiter):
+            return False
+        entries = [(entry, entry.state) for entry in waiter.entries if entry.state is not None]
+        for entry, state in entries:
+            holders, smallest = self._groups.occupancy(state)
+            blocked = holders >= min(waiter.limit or 1, smallest) or state.key in self._paused
+            if blocked or not self._lost.has_last_chance(entry, state, now_ns):
+                return False
+        if not self._fronts.check_live(waiter, waiter.due_ns - 1):
+            return False
+        for entry, state in entries:
+            self._lost.use_last_chance(entry, state, now_ns)
+        return True
+
     def choose(self, state: ActiveKey, now_ns: int) -> Waiter | None:
         """Return the waiter of this key that the rule grants now; or None, or UNDECIDED."""
         holders, smallest = self._groups.occupancy(state)

@@ -66,6 +66,19 @@ class KeyScheduler:
         if state.in_flight == FREEING:
             self._grant_behind(state, now_ns)
 
+    def end_wait(self, waiter: Waiter, now_ns: int) -> None:
+        """Time a waiter out, unless it can have a key that stayed free only because its client did not answer."""
+        state = waiter.state
+        assert state is not None
+        if waiter.session.owes_answer and self.gate_open and self._rule.claim_last_chance(waiter, now_ns):
+            if waiter.group is None:
+                self._commands.propose_grant(state, waiter)
+            else:
+                self._commands.propose_group(waiter.group)
+        if waiter.state is not None:
+            self._fronts.wait_over(waiter, now_ns)
+        self._keys.drop_if_idle(state)
+
     def _grant_behind(self, state: ActiveKey, now_ns: int) -> None:
         """Grant what an end in flight makes room for, on each name that it frees."""
         for name in self._ends.names.get(state.key) or (state.key,):
