@@ -35,9 +35,6 @@ final class BrokerShutdown
         Ordered {
   private static final System.Logger LOG = System.getLogger("ticketing");
 
-  /** Short, because some tasks end only when a later step stops their bean. */
-  private static final Duration FIRST_WAIT = Duration.ofSeconds(5);
-
   private final List<TicketBroker> withElections = new CopyOnWriteArrayList<>();
   private final List<TicketBroker> toDrain = new CopyOnWriteArrayList<>();
   private final ApplicationContext context;
@@ -105,9 +102,8 @@ final class BrokerShutdown
     if (context.equals(event.getApplicationContext())) {
       forEach(
           withElections,
-          (broker, left) ->
-              broker.stopElections(left.compareTo(FIRST_WAIT) < 0 ? left : FIRST_WAIT),
-          "the shutdown goes on although a task of lead is still running; make the task end when it is interrupted, or give it longer by calling stopElections in a ContextClosedEvent listener");
+          TicketBroker::stopElections,
+          "the shutdown goes on although a task of lead is still running; make the task end when it is interrupted");
     }
   }
 
@@ -116,7 +112,7 @@ final class BrokerShutdown
     forEach(
         toDrain,
         TicketBroker::drain,
-        "the broker closed with locks still held or a task of lead still running, and the locks now end with their leases; end that work before shutdown, or raise ticketing.drain-timeout");
+        "the broker closed with locks still held or a task of lead still running, and the locks now end with their leases; end that work before shutdown");
   }
 
   private interface Step {
@@ -128,7 +124,7 @@ final class BrokerShutdown
       long began = System.nanoTime();
       try {
         if (!step.run(broker, timeLeft.isNegative() ? Duration.ZERO : timeLeft)) {
-          LOG.log(Level.WARNING, warning);
+          LOG.log(Level.WARNING, warning + ", or raise ticketing.drain-timeout");
         }
       } catch (InterruptedException e) {
         // An interrupted step takes effect without waiting, and so will the remaining ones.

@@ -159,6 +159,7 @@ class AutoConfigurationTest {
         ticket -> {
           term.complete(ticket);
           assertThrows(InterruptedException.class, () -> Thread.sleep(100_000));
+          Thread.sleep(6_000); // A slow save may use the whole drain timeout.
           broker.lock("last-report").close();
           assertFalse(executor.getThreadPoolExecutor().isShutdown());
         };
@@ -180,7 +181,7 @@ class AutoConfigurationTest {
 
   @Test
   void theShutdownReachesTheBeanThatEndsALeadersTask() throws Exception {
-    var context = start(Application.class, "ticketing.drain-timeout=1h");
+    var context = start(Application.class, "ticketing.drain-timeout=1s");
     TicketBroker broker = context.getBean(TicketBroker.class);
     CompletableFuture<Ticket> term = new CompletableFuture<>();
     CompletableFuture<Boolean> heldAtDestruction = new CompletableFuture<>();
