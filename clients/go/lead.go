@@ -19,7 +19,8 @@ import (
 // as [ErrDenied]. With [MaxWait], it gives up when the key stays held for that long.
 //
 // If lead fails while the broker drains or closes, [errors.Unwrap] of the ErrClosed returns that error. After a clean
-// stop it returns nil. Returning the context's own error or cause is a clean stop. If lead wraps that, it is logged.
+// stop it returns nil. Returning the context's own error or cause is a clean stop. So is an error that wraps
+// either, or the unwrapped ErrClosed of a refused lock, but Lead logs those.
 //
 // Use [Note] to publish the leader's address, and [Broker.Watch] to follow it.
 func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context, *Ticket) error, options ...Option) error {
@@ -48,7 +49,9 @@ func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context
 					return interrupted(work, "waiting for "+quoted(t.keys))
 				}
 				result := lead(work, t)
-				if result != nil && !repeatsStop(result, work) {
+				own, _ := result.(*Error)
+				refused := own != nil && own.Kind == ErrClosed
+				if result != nil && !refused && !repeatsStop(result, work) {
 					failure = result
 				} else if result != nil && result != work.Err() && result != context.Cause(work) {
 					warn("the leader's work was cut short", result)

@@ -197,3 +197,20 @@ func TestNodeALeadersDrainWaitsForOtherTicketsAndKeepsItsLease(t *testing.T) {
 	must(t, errors.Unwrap(err))
 	expectFree(t, connect(t), t.Name())
 }
+
+func TestNodeARefusedLockIsAFailureOnlyIfTheLeaderWrapsIt(t *testing.T) {
+	for _, wrapped := range []bool{false, true} {
+		broker := connect(t)
+		err := broker.Lead(t.Context(), t.Name(), func(context.Context, *ticketing.Ticket) error {
+			must(t, broker.Drain(t.Context()))
+			_, err := broker.Lock(t.Context(), t.Name()+"/ledger")
+			if wrapped {
+				return fmt.Errorf("not saved: %w", err)
+			}
+			return err
+		})
+		if !errors.Is(err, ticketing.ErrClosed) || (errors.Unwrap(err) != nil) != wrapped {
+			t.Errorf("wrapped: %v, but Lead returned %v", wrapped, err)
+		}
+	}
+}

@@ -14,6 +14,8 @@ interface Term {
   readonly failure: { readonly error: unknown } | undefined;
 }
 
+/** Bounds the search through an error's causes, which may form a cycle. */
+const CAUSES_MAX = 8;
 /** Failures that pass without anyone changing the program or its settings. */
 const PASSING: readonly ErrorKind[] = ["busy", "indeterminate", "insufficient_lease"];
 
@@ -73,11 +75,8 @@ async function serve(client: Client, ticket: Ticket, work: LeaderWork, ending: A
   try {
     if (!term.signal.aborted) await client.leaders.run(ticket, () => work(ticket, term.signal));
   } catch (error) {
-    // Only our own reason proves a clean stop. Node's functions wrap it in an `AbortError`.
-    const { name, cause } = Object(error);
-    const isOurs = (signal: AbortSignal) =>
-      signal.aborted && (error === signal.reason || (name === "AbortError" && cause === signal.reason));
-    if (![ending, ticket.signal].some(isOurs)) failure = { error };
+    if (!term.signal.aborted || !repeatsStop(error, [ending.reason, ticket.signal.reason]))
+      failure = { error };
   }
   const stopped = term.signal.aborted;
   for (const unsubscribe of subscriptions) unsubscribe();
@@ -85,4 +84,16 @@ async function serve(client: Client, ticket: Ticket, work: LeaderWork, ending: A
   // If the release fails, the successor waits for the lease to end. That is no reason to fail this process.
   const held = await ticket.release({ confirm: !ticket.lost }).catch(() => !(failure && ticket.lost));
   return { complete: held && !stopped, failure };
+}
+
+/** Work that is told to stop usually throws the signal's reason, which libraries wrap or replace with their own error. */
+function repeatsStop(error: unknown, reasons: readonly unknown[], depth = 0): boolean {
+  if (error === undefined || depth === CAUSES_MAX) return false;
+  if (reasons.includes(error)) return true;
+  const { name, code, cause } = Object(error);
+  if (cause !== undefined) return repeatsStop(cause, reasons, depth + 1);
+  // Work that wraps a refused lock reports a step that it could not do.
+  if (error instanceof TicketError) return error.kind === "closed" && depth === 0;
+  // A `DOMException` is the reason of another signal, such as the timeout of a last save.
+  return code === "ERR_CANCELED" || (name === "AbortError" && !(error instanceof DOMException));
 }

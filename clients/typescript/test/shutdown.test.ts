@@ -12,6 +12,10 @@ const ENDINGS: Record<string, (signal: AbortSignal) => unknown> = {
   returns: () => {},
   "throws the reason": (signal) => signal.throwIfAborted(),
   "wraps the reason": (signal) => setTimeout(1, 0, { signal }),
+  "wraps the reason in its own error": ({ reason }) =>
+    Promise.reject(new Error("stopped", { cause: reason })),
+  "is cancelled in axios": () => Promise.reject(Object.assign(new Error(), { code: "ERR_CANCELED" })),
+  "is aborted in node-fetch": () => Promise.reject(Object.assign(new Error(), { name: "AbortError" })),
   fails: () => Promise.reject(failure),
 };
 
@@ -154,3 +158,16 @@ test("leaders that await a drain wait for other tickets, but not for each other"
   await Promise.allSettled(elections);
   assert.deepEqual(results, Array(2).fill([true, true, false]));
 });
+
+for (const wrapped of [false, true]) {
+  test(`a refused lock is ${wrapped ? "a failure if the work wraps it" : "a clean stop"}`, async (context) => {
+    const { broker } = await connect(context);
+    const election = broker.lead("key", {}, async () => {
+      broker.drain(Infinity);
+      await broker.lock("ledger").catch((cause) => {
+        throw wrapped ? new Error("not saved", { cause }) : cause;
+      });
+    });
+    await assert.rejects(election, (error: Error) => (error.cause !== undefined) === wrapped);
+  });
+}

@@ -1,11 +1,14 @@
 package ticketing;
 
+import java.io.InterruptedIOException;
 import java.lang.System.Logger.Level;
+import java.nio.channels.ClosedByInterruptException;
 import java.util.Arrays;
 import java.util.Set;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
+import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 import ticketing.TicketBroker.LeaderTask;
 import ticketing.TicketException.Kind;
@@ -19,6 +22,8 @@ import ticketing.TicketException.Kind;
 final class Election {
   private static final Set<Kind> PASSING =
       Set.of(Kind.BUSY, Kind.INDETERMINATE, Kind.INSUFFICIENT_LEASE);
+  private static final int CAUSES_MAX = 16;
+  private static final Pattern TIMEOUT = Pattern.compile("(?i)timeout|timed out|deadline");
 
   /** How long a shutdown waits for a task that holds no lease. Its successor may be working. */
   private static final long GRACE = 2 * Time.SECOND;
@@ -154,7 +159,7 @@ final class Election {
       }
     } catch (Exception e) { // A Kotlin task can throw any checked exception.
       thrown = e;
-      failure = isOnlyAnInterrupt(e) ? null : e;
+      failure = isCleanStop(e, 0) ? null : e;
     } finally {
       boolean fired = loss.disarm() | shutdown.disarm();
       brokerStopped = isStopped();
@@ -189,12 +194,21 @@ final class Election {
     return false;
   }
 
-  /** A wrapper with its own message, or a suppressed exception, reports a failure. */
-  private static boolean isOnlyAnInterrupt(Throwable thrown) {
-    Throwable cause = thrown.getCause();
-    boolean wraps = cause != null && cause.toString().equals(thrown.getMessage());
-    return thrown.getSuppressed().length == 0
-        && (wraps ? isOnlyAnInterrupt(cause) : thrown instanceof InterruptedException);
+  /** A suppressed exception is a failure of its own, such as that of a final flush. */
+  private boolean isCleanStop(@Nullable Throwable thrown, int depth) {
+    if (thrown == null || thrown.getSuppressed().length > 0 || depth == CAUSES_MAX) {
+      return false;
+    }
+    // The drain can end a wait for another lock before the task sees its interrupt.
+    if (depth == 0 && thrown instanceof TicketException error && thread.isInterrupted()) {
+      return error.kind() == Kind.CLOSED
+          || error.kind() == Kind.INDETERMINATE && !error.isUnavailable();
+    }
+    // HTTP clients also use InterruptedIOException for timeouts, and say so in its name or message.
+    return thrown instanceof InterruptedException
+        || thrown instanceof ClosedByInterruptException
+        || thrown instanceof InterruptedIOException && !TIMEOUT.matcher(thrown.toString()).find()
+        || isCleanStop(thrown.getCause(), depth + 1);
   }
 
   /** Waits for the reply, because the work may have noticed a loss before the broker has. */

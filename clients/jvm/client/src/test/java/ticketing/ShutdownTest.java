@@ -7,6 +7,9 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.junit.jupiter.api.Assertions.fail;
 
+import java.io.InterruptedIOException;
+import java.net.SocketTimeoutException;
+import java.nio.channels.ClosedByInterruptException;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
@@ -20,6 +23,8 @@ import java.util.concurrent.TimeoutException;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.Arguments;
+import org.junit.jupiter.params.provider.MethodSource;
 import org.junit.jupiter.params.provider.ValueSource;
 
 /** Combinations of {@code drain}, {@code close}, {@code lead}, hooks and lost leases. */
@@ -107,6 +112,33 @@ class ShutdownTest extends OnANode {
     saved.countDown();
     assertEquals(failure, election.get().getCause());
     assertTrue(drain.get() && isFree(ticket.key()));
+  }
+
+  static List<Arguments> endings() {
+    TicketException refused = new TicketException(TicketException.Kind.CLOSED, "refused");
+    return List.of(
+        Arguments.of(new RuntimeException("interrupted", new InterruptedException()), true),
+        Arguments.of(new RuntimeException(new ClosedByInterruptException()), true),
+        Arguments.of(new RuntimeException(new InterruptedIOException()), true),
+        Arguments.of(refused, true),
+        Arguments.of(new RuntimeException("not saved", refused), false),
+        Arguments.of(new RuntimeException(new InterruptedIOException("timeout")), false),
+        Arguments.of(new RuntimeException(new SocketTimeoutException()), false));
+  }
+
+  @ParameterizedTest
+  @MethodSource("endings")
+  void onlyAReactionToTheStopIsClean(RuntimeException thrown, boolean clean) throws Exception {
+    Future<TicketException> election =
+        lead(
+            LockRequest.of("shutdown/ending"),
+            ticket -> {
+              inBackground(() -> leaving.drain(LONG));
+              assertThrows(InterruptedException.class, () -> Thread.sleep(60_000));
+              Thread.currentThread().interrupt();
+              throw thrown;
+            });
+    assertEquals(clean ? null : thrown, election.get().getCause());
   }
 
   @Test
