@@ -60,7 +60,11 @@ ON_GRANTS = {
     "C": (lambda session, key, grant: session.cancel(grant.owner, key), "R", "DN"),
 }
 REQUESTS = ACQUIRES | READS | ON_GRANTS
-WITHOUT_KEY = {"H": frames.encode_hello(b"shop/a"), "\n": frames.KEEPALIVE}
+WITHOUT_KEY = {
+    "H": frames.encode_hello(b"shop/a"),
+    "F": frames.encode_reads_queue_full(),
+    "\n": frames.KEEPALIVE,
+}
 HOLDERS = [ACQUIRES[name][0] for name in ("Q", "W last of a set", "W permit", "W reader")]
 
 
