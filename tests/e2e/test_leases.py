@@ -70,10 +70,11 @@ async def test_leader_restored_from_a_snapshot_keeps_all_locks_and_expiry_times(
         # Every node now knows the grants only from a snapshot.
         replaced_s = time.monotonic() - sent_at
         assert replaced_s < lease, "the machine is too slow for this test"
-        await workload.assert_kept()
         granted = await queue_behind(await open_session(await cluster.leader()), b"seat", 60)
-        await workload.release_kept()
         response = await granted
+        # Afterwards, because thousands of calls could use up the rest of the seat's lease.
+        await workload.assert_kept()
+        await workload.release_kept()
     assert response.what == "G"
     assert response.token > held.token
     assert sent_at + lease <= response.at <= held.at + lease + LATE_S + replaced_s * 0.002

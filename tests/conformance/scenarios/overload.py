@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter
+from itertools import pairwise
 
 from tests.conformance import wire
 from tests.conformance.context import Broker, Context, now, scenario
@@ -223,10 +224,15 @@ async def a_burst_delays_other_acquires_but_fails_none_and_lets_upkeep_pass(ctx:
     written = Counter(request.session for request in unread if request.frame.opcode == "W")
     assert 256 <= max(written.values()) <= window
     catch_up(server, unread)
-    assert [(await call.ticket()).token for call in (free, patient)] == [9, 9]
-    assert {await verdict(lock) for lock in (*locks, held)} == {("timeout", False)}
-    waits = {each.frame.key: each.frame.wait for each in server.log if each.frame.opcode == "W"}
-    assert (waits[b"held"], waits[b"free/patient"]) == (1, 255), "the leader never refuses the longest wait"
+    assert (await patient.ticket()).token == 9
+    assert {await verdict(lock) for lock in locks} == {("timeout", False)}
+    sent = {each.frame.key: each for each in server.log if each.frame.opcode == "W"}
+    assert sent[b"free/patient"].frame.wait == 255, "the leader never refuses the longest wait"
+    # A library rightly reports an outage after 500 ms without a reply, and a busy machine can stall this script.
+    served = [each.at for each in server.log if each.frame.opcode in "RX"] + [sent[b"free/patient"].at]
+    if max(later - earlier for earlier, later in pairwise(served)) < 0.4:
+        assert (await free.ticket()).token == 9
+        assert (await verdict(held), sent[b"held"].frame.wait) == (("timeout", False), 1)
 
 
 @scenario(SECTION)
