@@ -146,8 +146,10 @@ async def test_backlog_survives_work_that_blocks_the_loop(new_server, new_broker
         with pytest.raises(QueueFull):
             await broker.lock("seat", wait=1).acquire()
         clock.time_ns += SECOND // 125  # A whole window of this puts the session in doubt.
+        server.read_now()
 
-    broker = new_broker(await new_server(**CURRENT, answer=refuse))
+    server = await new_server(**CURRENT, answer=refuse)
+    broker = new_broker(server)
     await broker.wait_ready(5)
     await asyncio.gather(*(work() for _ in range(3 * WINDOW)))
 

@@ -285,6 +285,11 @@ class Server:
     def quiet(self):
         return self._inbox.empty()
 
+    def read_now(self):
+        """Handle the requests that have arrived. A real node does that even while the client's loop is blocked."""
+        for session in self.open_sessions:
+            session._transport._read_ready()
+
     def broadcast(self, data):
         """Send to all open sessions."""
         for session in list(self.sessions):
