@@ -44,7 +44,7 @@ Files with secrets should have mode 0600, or 0640 if root owns them. Edits keep 
 
 ## Lookup
 
-Flags override variables, which override `client.toml`. `--dir` is another spelling of `--config`, except in
+Flags override non-empty variables, which override `client.toml`. `--dir` is another spelling of `--config`, except in
 `init` and `node replace`, where it names the directory to create.
 
 | Flag | Variable | Default |
@@ -55,6 +55,7 @@ Flags override variables, which override `client.toml`. `--dir` is another spell
 | `--token-file` | `TICKETING_TOKEN` (the token itself) | `token` or `token_file` |
 | `--tls` | `TICKETING_TLS` | `tls` |
 
+No flag takes a secret, because other users can read command lines.
 `XDG_CONFIG_HOME` defaults to `~/.config`. `TICKETING_KUBECTL` lets operator commands
 [reach pods through kubectl](../operations/kubernetes-manifests.md#run-commands).
 
@@ -76,7 +77,7 @@ An invalid file gives exit code 2, with up to {PROBLEMS_MAX} errors that name th
 def section(model, heading, path=""):
     body = ast.parse(inspect.getsource(model)).body[0].body
     descriptions = {
-        field.target.id: text.value.value
+        field.target.id: " ".join(text.value.value.split())
         for field, text in pairwise(body)
         if isinstance(field, ast.AnnAssign) and isinstance(text, ast.Expr)
     }
