@@ -67,7 +67,9 @@ def _mention(term, common):
 
 def _section(path, page, common):
     yield f"{'###' if path.count(' ') > 1 else '##'} {path}"
-    yield f"`{page.usage}`"
+    group = page.usage.endswith("COMMAND")
+    if not group and page.usage != f"{path} [OPTIONS]":
+        yield f"`{page.usage}`"
     for paragraph in page.paragraphs:
         yield textwrap.fill(_markdown(paragraph), 120, break_on_hyphens=False)
     for title, rows in page.sections.items():
@@ -81,7 +83,7 @@ def _section(path, page, common):
         if names := [_mention(term, common) for term in shared if term not in OUTPUT_OPTIONS]:
             yield f"[Common options](#common-options): {', '.join(names)}."
     # A group's example repeats that of one of its commands, and a bare command repeats the heading.
-    if not page.usage.endswith("COMMAND") and list(page.example) != [f"Example: {path}"]:
+    if not group and list(page.example) != [f"Example: {path}"]:
         yield "\n".join(("```text", *page.example, "```"))
 
 
