@@ -24,7 +24,6 @@ PLACES = {
     "docs/getting-started.md": r"^node-\d .* |^ticketing ",
     "docs/packages.md": r"`ticketing\S*-",
     "docs/guides/rust.md": r'path = "ticketing-',
-    "docs/operations/monitoring.md": r"^node-\d .* ",
 }
 """File patterns, each with a regular expression for the text before the version."""
 
