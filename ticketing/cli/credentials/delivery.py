@@ -7,7 +7,9 @@ that fails before that sends nothing.
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Sequence
+from pathlib import Path
 
 from ticketing.admin.port_forward import KUBECTL
 from ticketing.cli.credentials.reload import size_problems
@@ -17,11 +19,14 @@ from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.journal import digest
 from ticketing.config.load import LoadedNode
+from ticketing.config.node_list import local_list
 from ticketing.deploy.kubernetes import CHART_VALUES, SECRETS_FILE
+from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import NODE_FILE
-from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform
+from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform, pod_at
 from ticketing.inputs.problems import ConfigError
+from ticketing.node.settings import NodeSpec
 
 _APPLY_STEPS = {
     "compose": "run `ticketing deploy compose --force`, then deploy/compose/rollout.sh in the cluster directory",
@@ -87,11 +92,34 @@ class Delivery:
         """Return what to do about a node that has not applied these changed settings."""
         return f"needs a restart to apply {', '.join(keys)} ({self.platform.restart_command(name)})"
 
+    def prepare_start(self, spec: NodeSpec, directory: Path, *, pushed: bool) -> str:
+        """Return how the operator starts a new node. `pushed` means that its host got the files over SSH."""
+        name, host = spec.name, parse_address(spec.client).host
+        if pushed:
+            return f"start {name} on {host}: systemctl enable --now ticketing@{name}"
+        return self._prepare_container(name, host) or _start_by_hand(name, host, directory)
+
+    def _prepare_container(self, name: str, host: str) -> str | None:
+        pod = pod_at(host)
+        if pod is None or name not in local_list(self._cluster).names:
+            return f"to start {name}, {self.apply_steps}" if self.apply_steps else None
+        # A replacement reuses the old node's pod, which must find the new files when it restarts.
+        first = "" if self.publish() else "apply the output of `ticketing deploy kubernetes`, and then "
+        delete = f"kubectl --namespace {pod.namespace} delete pod {pod.name}"
+        return f"unless the new {name} has started, {first}run `{delete}`"
+
     @property
     def apply_steps(self) -> str | None:
         """How to start the cluster's containers with the current files, or None if it has no container files."""
         folder = self._cluster.root / "deploy"
         return next((text for name, text in _APPLY_STEPS.items() if os.access(folder / name, os.F_OK)), None)
+
+
+def _start_by_hand(name: str, host: str, directory: Path) -> str:
+    command = "ticketing node start --config"
+    if is_loopback(host):
+        return f"start {name} in another terminal: {command} {shlex.quote(str(directory))}"
+    return f"copy {directory} to {host} and run there: {command} {directory.name}"
 
 
 class HostDelivery(Delivery):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -23,7 +22,6 @@ from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE, STATE_FOLDER
-from ticketing.inputs.platforms import pod_at
 from ticketing.inputs.problems import ConfigError
 from ticketing.node.settings import NodeSpec
 from ticketing.node.state_files import PERMIT, RECORD, REPLACE
@@ -81,24 +79,11 @@ def start(cluster: ClusterDirectory, directory: Path, target: ssh.Target | None,
     """Start a new node on this machine, or tell the operator how to start it."""
     if node_pid(directory) is not None:
         return
-    spec, delivery = load_node(directory).spec, delivery_for(cluster)
-    host = parse_address(spec.client).host
+    spec = load_node(directory).spec
     if here:
         say(f"started {spec.name} as process {start_detached(directory)}; its log is {directory / LOG}")
-    elif target:
-        say(f"start {spec.name} on {host}: systemctl enable --now ticketing@{spec.name}")
-    elif (pod := pod_at(host)) and spec.name in local_list(cluster).names:
-        first = "" if delivery.publish() else "apply the output of `ticketing deploy kubernetes`, and then "
-        delete = f"kubectl --namespace {pod.namespace} delete pod {pod.name}"
-        say(f"unless the new {spec.name} has started, {first}run `{delete}`")
-    elif steps := delivery.apply_steps:
-        say(f"to start {spec.name}, {steps}")
-    elif is_loopback(host):
-        say(
-            f"start {spec.name} in another terminal: ticketing node start --config {shlex.quote(str(directory))}"
-        )
     else:
-        say(f"copy {directory} to {host} and run there: ticketing node start --config {directory.name}")
+        say(delivery_for(cluster).prepare_start(spec, directory, pushed=target is not None))
 
 
 def pushable(cluster: ClusterDirectory, nodes: Iterable[LoadedNode]) -> list[LoadedNode]:
