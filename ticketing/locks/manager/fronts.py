@@ -16,7 +16,6 @@ from ticketing.locks.manager.session import NO_SESSION
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.record import LockRecord
 from ticketing.protocol import frames
-from ticketing.protocol.fields import WAIT_MAX
 from ticketing.units import MS
 
 CONFIRMED_NS: Final = 50 * MS
@@ -130,7 +129,7 @@ class QueueFronts:
     def wait_over(self, waiter: Waiter, now_ns: int) -> ActiveKey:
         """Time a waiter out. After the longest wait it may ask again, so keys at whose front it stood pause for it."""
         self._rush.gave_up(waiter, now_ns)
-        if waiter.op == frames.W and waiter.wait_ms > (WAIT_MAX - 1) * 1000 and not waiter.session.ended:
+        if waiter.op == frames.W and waiter.has_longest_wait and not waiter.session.ended:
             for each in waiter.entries:
                 if each.ahead is None and each.state is not None and not self._waiters.is_skipped(each):
                     self._pauses.pause_for_renewal(each.state.key, now_ns)

@@ -15,6 +15,9 @@ from ticketing.units import MS, NEVER_NS
 SERIAL_BITS: Final = 48
 """A rank is an arrival time followed by a serial number of this width."""
 
+LIMITED_WAIT_MAX_MS: Final = (WAIT_MAX - 1) * 1000
+"""Any longer wait rounds up to the longest one that a request can carry."""
+
 # Values of `ActiveKey.in_flight`.
 NOTHING: Final = 0
 FREEING: Final = 1
@@ -116,9 +119,14 @@ class Waiter:
         return self.read_ns + self.wait_ms * MS if self.wait_ms else NEVER_NS
 
     @property
+    def has_longest_wait(self) -> bool:
+        """Whether the caller may ask again when this wait ends, as one without a limit does."""
+        return self.wait_ms > LIMITED_WAIT_MAX_MS
+
+    @property
     def has_limited_wait(self) -> bool:
-        """Whether the caller queues, but not for ever. One without a limit asks for the longest wait."""
-        return 0 < self.wait_ms <= (WAIT_MAX - 1) * 1000
+        """Whether the caller queues, and gives up when this wait ends."""
+        return self.wait_ms > 0 and not self.has_longest_wait
 
     @property
     def limit(self) -> int:

@@ -31,6 +31,7 @@ from ticketing.locks.manager.keystate import (
     EXTEND,
     FREEING,
     INSPECT,
+    LIMITED_WAIT_MAX_MS,
     RELEASE,
     RESEND,
     REVOKE,
@@ -615,7 +616,8 @@ class LockManager:
 
         `limited` skips those that asked for the longest possible wait, as the standbys of an election do.
         """
-        return now_ns - self._waiters.oldest_read_ns(now_ns, _WAITS_MS[WAIT_MAX - 1 if limited else WAIT_MAX])
+        wait_max_ms = LIMITED_WAIT_MAX_MS if limited else WAIT_MAX * 1000
+        return now_ns - self._waiters.oldest_read_ns(now_ns, wait_max_ms)
 
     def waiting_for(self, key: bytes) -> int:
         """Return the length of a key's queue."""

@@ -36,16 +36,24 @@ class TryAcquires:
 
     def admit(self, waiter: Waiter, state: ActiveKey, held: LockRecord | None) -> None:
         """Keep a try-acquire of one key only if the key is free or being freed, and no live request is ahead of it."""
-        fronts = self._fronts
-        available = state.in_flight == FREEING if state.in_flight else held is None
-        available = available and not self._groups.is_shared(state.key)
-        if not available or fronts.live_try_waiter(state) or fronts.head(state, waiter.read_ns):
+        if not self._is_available(state, held) or self._has_request_ahead(waiter, state):
             if not self._postponed.add(waiter, state.key):
                 self._replies.timeout(waiter, state.key, "not_free")
         elif not state.in_flight and not self._scheduler.gate_open:
             self._replies.busy(waiter, state.key, "busy_clock")
         else:
             self._limits.queue(waiter, state)
+
+    def _is_available(self, state: ActiveKey, held: LockRecord | None) -> bool:
+        """Return whether the key has no holder once its command in flight, if any, is applied."""
+        if self._groups.is_shared(state.key):
+            return False
+        if state.in_flight:
+            return state.in_flight == FREEING
+        return held is None
+
+    def _has_request_ahead(self, waiter: Waiter, state: ActiveKey) -> bool:
+        return bool(self._fronts.live_try_waiter(state) or self._fronts.head(state, waiter.read_ns))
 
     def give_up(self, waiter: Waiter, key: bytes, *, deferred: bool) -> None:
         """Dequeue a key set, permit or reader that joined the queue to try, and was not granted."""
