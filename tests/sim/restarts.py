@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from tests.sim.clients.behaviour import Behaviour
 from tests.sim.world import MS, S, Violation
-from ticketing.node.state import features
+from ticketing import features
 from ticketing.node.state.initial import clock_token
 from ticketing.node.state_files import RECORD
 

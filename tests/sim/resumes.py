@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from tests.sim.world import MS, S, Violation
+from ticketing import features
 from ticketing.node.peers.rollback_detection import resume_count
 from ticketing.node.snapshots import saved_state
 from ticketing.node.snapshots.saved_state import CannotResumeError, Resumed
-from ticketing.node.state import features
 from ticketing.node.state_files import SAVED
 
 if TYPE_CHECKING:

@@ -9,6 +9,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from ticketing import features
 from ticketing.admin import old_nodes
 from ticketing.admin.client import Reply, diagnose_replies, platform_of, statuses_of
 from ticketing.admin.diagnosis import ClusterState, Diagnosis, serving_leader
@@ -16,7 +17,6 @@ from ticketing.admin.models import NAMED_CREDENTIALS, ClockStatus, NodeList, Nod
 from ticketing.admin.power_cut import SET_AUTO_RECOVER, will_auto_recover
 from ticketing.client.net.domain import AHEAD_MAX_S
 from ticketing.inputs.platforms import Platform
-from ticketing.node.state import features
 
 AHEAD_NOTICE_S = 120
 RENEWAL_HINT = "run `ticketing cert rotate`, with `--ca` if `ticketing cert show` says that the CA expires"

@@ -13,10 +13,6 @@ FORMAT = 1
 
 ANY_RENEWAL = -1
 
-# The feature levels that a node needs for each kind of grant.
-GRANT_LEVEL = 1
-ANY_LIMIT_LEVEL = 2
-
 
 class ChangeOwner(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     """Atomically ends the current grant of a key and makes the next one.

@@ -7,6 +7,7 @@ from functools import partial
 from random import Random
 
 from ticketing.admin.models import LoopStatus, NodeStatus
+from ticketing.features import new_incarnation
 from ticketing.locks.table.table import LockTable
 from ticketing.native import mypyc_attr
 from ticketing.node.admin.activity import Activity
@@ -52,7 +53,6 @@ from ticketing.node.shell import Link, Shell
 from ticketing.node.snapshots.manager import SnapshotManager
 from ticketing.node.snapshots.saved_state import Resumed
 from ticketing.node.state.checksums import Checksums
-from ticketing.node.state.features import new_incarnation
 from ticketing.node.state.initial import InitialState, clock_token
 from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.node.state.members import Members

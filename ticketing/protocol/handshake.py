@@ -27,6 +27,9 @@ NONCE_BYTES = 32
 NONCE_CHARS_MIN = 16
 """Clients refuse a shorter nonce, because it could repeat and allow a replay."""
 
+REFUSAL_DELAY_S = 1.0
+"""Delay before the response to a wrong client token or admin token."""
+
 READY = "ready"
 PROTOCOL = "protocol"
 OK = "ok"

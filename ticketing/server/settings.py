@@ -8,10 +8,8 @@ from pathlib import Path
 import msgspec
 
 from ticketing.node.settings import NodeSettings
+from ticketing.protocol.handshake import REFUSAL_DELAY_S
 from ticketing.protocol.rights import Rights
-
-REFUSAL_DELAY_S = 1.0
-"""Delay before the response to a wrong client token or admin token."""
 
 Signatures = dict[Path, tuple[int, int, int] | None]
 """Inode, size and modification time by file. None means that the file is missing or inaccessible."""

@@ -31,7 +31,7 @@ from ticketing.admin.models import (
     NodeStatus,
     parse,
 )
-from ticketing.server.settings import REFUSAL_DELAY_S
+from ticketing.protocol.handshake import REFUSAL_DELAY_S
 from ticketing.tui.model import ClientsView, ClusterView, HotList, KeyView, LockList, NodeView, Snapshot
 from ticketing.tui.query import Query
 from ticketing.units import MS, SECOND

@@ -351,8 +351,8 @@ MUTANTS = (
     Mutant(
         "readers-for-older-members",
         "ticketing/locks/manager/groups.py",
-        "if self.level >= ANY_LIMIT_LEVEL:",
-        "if self.level >= GRANT_LEVEL:",
+        "if self.level >= features.READERS:",
+        "if self.level >= features.GROUPS:",
         "readers and mixed limits are granted although a member lacks them",
         "older versions see no new entry",
     ),

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections import deque
 from random import Random
 
+from ticketing import features
 from ticketing.node.bootstrap.messages import BootstrapMessage, decode_bootstrap, encode_bootstrap
 from ticketing.node.bootstrap.participant import Bootstrap
 from ticketing.node.bootstrap.state import BootstrapOutput
 from ticketing.node.peers.handshake import LinkIdentity, LinkPeer
 from ticketing.node.peers.rollback_detection import ReportedState
 from ticketing.node.settings import NodeSettings, NodeSpec
-from ticketing.node.state import features
 from ticketing.node.state.initial import InitialState
 from ticketing.units import MS, SECOND
 

@@ -8,11 +8,11 @@ import pytest
 from tests.node.bootstrap.steps import acquire, every_size, form
 from tests.node.fake_shell import OWNER, formed
 from tests.node.steps import SMALL_LOG, hold, moved, voter
+from ticketing import features
 from ticketing.admin.diagnosis import ClusterState, clock_time, diagnose
 from ticketing.node.membership.rejoin import START_OVER
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.settings import OperatorCommand
-from ticketing.node.state import features
 from ticketing.node.state.initial import clock_token
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND

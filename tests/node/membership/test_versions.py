@@ -3,7 +3,7 @@
 import pytest
 
 from tests.node.fake_shell import OWNER, formed
-from ticketing.node.state import features
+from ticketing import features
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
 from ticketing.units import SECOND

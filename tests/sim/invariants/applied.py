@@ -12,10 +12,10 @@ from tests.sim.clients.lock_client import KEYS
 from tests.sim.invariants.observations import Domain
 from tests.sim.invariants.quotas import check_held
 from tests.sim.world import Violation, World
+from ticketing import features
 from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import ChangeOwner, Extend, Revoke
 from ticketing.locks.table.record import GroupRecord
-from ticketing.node.state import features
 from ticketing.node.state.replicated import ReplicatedState
 from ticketing.protocol.fields import SHARED
 from ticketing.raft.messages import decode_change

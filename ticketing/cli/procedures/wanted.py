@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from ticketing import features
 from ticketing.admin.models import NodeStatus, Resize, to_int
 from ticketing.cli.errors import CommandFailed, usage_error
 from ticketing.cli.procedures.model import (
@@ -20,7 +21,6 @@ from ticketing.config.topology import size_error
 from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.platforms import pod_at
 from ticketing.node.settings import NodeList, NodeSpec
-from ticketing.node.state import features
 
 
 def new_change(goal: Goal, facts: Facts, *, form: bool) -> Change | CommandFailed | None:

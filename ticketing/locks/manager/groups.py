@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections import deque
 from itertools import islice
 
+from ticketing import features
 from ticketing.locks.codec import size_of
-from ticketing.locks.commands import ANY_LIMIT_LEVEL, GRANT_LEVEL, Grant, GrantAnyLimit
+from ticketing.locks.commands import Grant, GrantAnyLimit
 from ticketing.locks.counts import add_count
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.ends import Ends
@@ -51,14 +52,14 @@ class GroupGrants:
     def level_in_flight(self) -> int:
         """Return the feature level that a node needs to apply the grants in flight."""
         if self._any_limit_in_flight:
-            return ANY_LIMIT_LEVEL
-        return GRANT_LEVEL if self.in_flight else 0
+            return features.READERS
+        return features.GROUPS if self.in_flight else 0
 
     def supports(self, group: Group) -> bool:
         """Return whether every member can apply the grant that a request asks for."""
-        if self.level >= ANY_LIMIT_LEVEL:
+        if self.level >= features.READERS:
             return True
-        return self.level >= GRANT_LEVEL and not group.other_limits and not self._needs_any_limit(group)
+        return self.level >= features.GROUPS and not group.other_limits and not self._needs_any_limit(group)
 
     def _needs_any_limit(self, group: Group) -> bool:
         if group.limit in (0, SHARED):

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Iterator
 from typing import Final
 
-from ticketing.locks.commands import ANY_LIMIT_LEVEL, GRANT_LEVEL
+from ticketing import features
 from ticketing.locks.counts import add_count
 from ticketing.locks.table.record import DETACHED, GroupRecord, LockRecord, sentinel
 from ticketing.locks.table.semaphore import Semaphore
@@ -58,8 +58,8 @@ class HeldKeys:
     def level(self) -> int:
         """The feature level that a node needs to hold these records."""
         if self.readers or self._mixed:
-            return ANY_LIMIT_LEVEL
-        return GRANT_LEVEL if self.groups else 0
+            return features.READERS
+        return features.GROUPS if self.groups else 0
 
     def get(self, key: bytes) -> LockRecord | None:
         """Return the record of a held key, or None."""

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from ticketing import features
 from ticketing.admin import models
 from ticketing.locks.commands import ChangeOwner, Revoke
 from ticketing.locks.manager.step_down import LOST
@@ -29,7 +30,6 @@ from ticketing.node.membership.shutdown import Shutdown
 from ticketing.node.membership.stop_approval import FIRST_SECOND_NS
 from ticketing.node.settings import NodeSpec
 from ticketing.node.shell import Shell
-from ticketing.node.state import features
 from ticketing.node.state.checksums import ChecksumCallback, Checksums
 from ticketing.node.state.local import LocalProcess
 from ticketing.raft.types import Member

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from ticketing import features
 from ticketing.admin import models
 from ticketing.locks.manager.stats import BOUNDS_S, Durations
 from ticketing.locks.table.table import LockTable
@@ -35,7 +36,6 @@ from ticketing.node.peers.links import Peers
 from ticketing.node.peers.rollback_detection import resume_count
 from ticketing.node.settings import NodeList
 from ticketing.node.shell import Shell
-from ticketing.node.state import features
 from ticketing.node.state.local import LocalProcess
 from ticketing.node.state.members import MemberRecord
 from ticketing.raft.core import Raft

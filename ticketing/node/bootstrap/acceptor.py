@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from ticketing import features
 from ticketing.node.bootstrap.messages import (
     REASON_MAX,
     BootstrapMessage,
@@ -26,7 +27,6 @@ from ticketing.node.bootstrap.state import (
     Cause,
 )
 from ticketing.node.peers.handshake import LinkPeer
-from ticketing.node.state import features
 from ticketing.node.state.initial import (
     FIRST_TOKEN_MAX,
     QUARANTINE_S,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import NamedTuple
 
+from ticketing import features
 from ticketing.node.bootstrap.messages import (
     BootstrapMessage,
     Decline,
@@ -20,7 +21,6 @@ from ticketing.node.bootstrap.messages import (
 )
 from ticketing.node.bootstrap.state import RESEND_NS, BootstrapState, Cause
 from ticketing.node.peers.handshake import LinkPeer
-from ticketing.node.state import features
 from ticketing.node.state.initial import (
     FIRST_TOKEN_MAX,
     QUARANTINE_S,

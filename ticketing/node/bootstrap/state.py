@@ -6,10 +6,10 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Protocol
 
+from ticketing import features
 from ticketing.node.bootstrap.messages import BootstrapMessage
 from ticketing.node.peers.handshake import LinkPeer
 from ticketing.node.settings import NodeSettings
-from ticketing.node.state import features
 from ticketing.node.state.initial import InitialState
 from ticketing.node.state_files import LeaseBound
 from ticketing.units import MS, SECOND

@@ -6,10 +6,10 @@ Invariant: a leader proposes a raise only after it has synced a mark above it.
 
 from __future__ import annotations
 
+from ticketing import features
 from ticketing.locks.codec import encode_commands
 from ticketing.locks.commands import LockCommand, RaiseTokens
 from ticketing.node.bootstrap.records import DomainRecords
-from ticketing.node.state import features
 from ticketing.node.state.initial import clock_token
 from ticketing.node.state.local import MemberState
 from ticketing.units import MS

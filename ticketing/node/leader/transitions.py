@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ticketing import features
 from ticketing.locks.manager.manager import LockManager
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.stats import LockStats
@@ -18,7 +19,6 @@ from ticketing.node.membership.stop_approval import PendingStops
 from ticketing.node.peers.links import Peers
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots.manager import SnapshotManager
-from ticketing.node.state import features
 from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from ticketing import features
 from ticketing.node.membership.actions import Done, ProposeChange, SendAccepted, Transfer
 from ticketing.node.membership.liveness import ClusterView, MemberView
 from ticketing.node.membership.messages import JoinAccepted, JoinRequest, JoinResponse, StopRequest, encode
@@ -17,7 +18,6 @@ from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.links import Peers
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots.manager import SnapshotManager
-from ticketing.node.state import features
 from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.raft.membership import ChangeRefused
 from ticketing.raft.progress import Flow

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from ticketing import features
 from ticketing.node.errors import Refused
 from ticketing.node.membership.actions import (
     Action,
@@ -43,7 +44,6 @@ from ticketing.node.membership.resize import (
     replacing_learners,
 )
 from ticketing.node.settings import CLOCK_GENERATION_MAX, NodeList, NodeSpec
-from ticketing.node.state import features
 from ticketing.node.state.members import ListChange, MemberRecord, MembersChange
 from ticketing.raft.membership import moving_to, swapping, with_learner, without_learner
 from ticketing.raft.types import Configuration, Member

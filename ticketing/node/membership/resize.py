@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from ticketing import features
 from ticketing.node.errors import Refused
 from ticketing.node.membership.actions import ProposeChange, attribution, proposal
 from ticketing.node.membership.liveness import ClusterView
 from ticketing.node.membership.messages import TEXT_MAX
 from ticketing.node.membership.node_lists import list_problem
 from ticketing.node.settings import SIZES, NodeList, NodeSpec
-from ticketing.node.state import features
 from ticketing.node.state.members import ListChange
 from ticketing.raft.types import Configuration, Member
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
+from ticketing import features
 from ticketing.node.bootstrap.journal import LeaseJournal
 from ticketing.node.clients import Clients
 from ticketing.node.membership.messages import StopMessage, StopRequest, encode
@@ -24,7 +25,6 @@ from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.links import Peers
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots import saved_state
-from ticketing.node.state import features
 from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role

@@ -14,11 +14,11 @@ from typing import NamedTuple
 
 import msgspec
 
+from ticketing import features
 from ticketing.locks.table.restore import BadSnapshot
 from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots import stream
-from ticketing.node.state import features
 from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.node.state.members import Members
 from ticketing.node.state.replicated import ReplicatedState

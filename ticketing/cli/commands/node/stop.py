@@ -10,6 +10,7 @@ from typing import Annotated
 
 import typer
 
+from ticketing import features
 from ticketing.admin import old_nodes
 from ticketing.admin.client import (
     AdminAccess,
@@ -39,7 +40,6 @@ from ticketing.cli.options import (
 )
 from ticketing.cli.polling import attempts
 from ticketing.cli.result import Result
-from ticketing.node.state import features
 
 APPROVAL_S = 45.0
 """Longer than a node's `stop_wait_s` (25 s by default), within which it decides whether it may stop."""

@@ -7,15 +7,13 @@ odd incarnations, which is level 0.
 
 from __future__ import annotations
 
-from ticketing.locks.commands import ANY_LIMIT_LEVEL, GRANT_LEVEL
-
-GROUPS = GRANT_LEVEL
+GROUPS = 1
 """Key sets and semaphores."""
 PROMISE_WITH_BOUND = 1
 """Bootstrap promises that carry a lease bound."""
 RESIZE = 2
 """Versioned node lists, and changes between three and five voters."""
-READERS = ANY_LIMIT_LEVEL
+READERS = 2
 """Shared locks, and semaphores whose holders have different limits."""
 TOKEN_MARK = 2
 """Bootstrap promises that carry a fencing token mark, and proposals to recover automatically."""
