@@ -5,8 +5,7 @@ The loop therefore watches only the first few connections itself. The others sha
 as one descriptor. epoll rotates through its ready sockets when more are ready than a call asks for (epoll_wait(2)),
 so none starves. Writes still use the transport.
 
-Without this, the longest iteration of `benchmarks.session_close` is about 15 times as long when 10,000 sessions close
-at once, and takes half of the shortest election timeout.
+Without this, 10,000 sessions that close at once stall the loop for half of the shortest election timeout.
 """
 
 from __future__ import annotations
