@@ -28,11 +28,15 @@ _UNIT_S = {
 }
 _SPELLED_DURATION = re.compile(rf"(\d+(?:\.\d+)?|\ban?) *({'|'.join(_UNIT_S)})s?\b")
 _TIME_OF_DAY = re.compile(r"\d\d?(:\d\d){1,2}([.,]\d+)? ?([ap]m)?|\d\d? ?[ap]m", re.IGNORECASE)
+_DOTTED_TIME = re.compile(
+    r"(?P<day>[^:]+[ Tt_]|\d{4}-\d\d-\d\d-)(?P<time>\d\d?[.,]\d{1,3}(\.\d\d)?)(?P<zone>( ?[A-Za-z+-].*)?)"
+)
 _OFFSET = re.compile(
-    r"(?P<rest>.+?)(?P<mark> *(?:UTC|GMT)?(?P<sign>[+-]))(?P<h>\d\d?):?(?P<m>[0-5]\d)?( [A-Z]{3,4})?",
+    r"(?P<rest>.+?)(?P<mark> *(?:UTC|GMT)?(?P<sign>[+-]))"
+    r"(?P<h>\d\d?):?((?P<m>[0-5]\d)(:?(?P<s>[0-5]\d(\.\d+)?))?)?( [A-Z]{3,4}|UTC)?",
     re.IGNORECASE,
 )
-_ZONE_NAME = re.compile(r"[A-Za-z]+(/[A-Za-z][\w+-]*)+|(?<![A-Za-z])([A-Za-z]{3,5}|[Zz])\b")
+_ZONE_NAME = re.compile(r"[A-Za-z]+(/[A-Za-z][\w+-]*)+|(?<![A-Za-z])((?i:Z ?UTC)|[A-Za-z]{3,5}|[Zz])\b")
 
 
 class _UnclearTimeError(Exception):
@@ -120,7 +124,7 @@ def _before_now(text: str, now: datetime) -> datetime | None:
 def _calendar_time(text: str, now: datetime, ahead: timedelta) -> datetime:
     from dateutil import parser, tz
 
-    text, zone = _split_zone(text, now)
+    text, zone = _split_zone(_with_colons(text), now)
     local_now = now.astimezone(zone).replace(tzinfo=None)
     day, _, clock = text.lower().partition(" ")
     if day in _DAYS_AGO:
@@ -134,6 +138,16 @@ def _calendar_time(text: str, now: datetime, ahead: timedelta) -> datetime:
     if tz.datetime_ambiguous(moment) or not tz.datetime_exists(moment):
         raise _UnclearTimeError(f"the clocks of {zone} changed then, so give an offset such as +01:00")
     return moment
+
+
+def _with_colons(text: str) -> str:
+    """Turn `20.30` after a day into `20:30`. Python would read the minutes as a fraction of a second."""
+    if not (found := _DOTTED_TIME.fullmatch(text)):
+        return text
+    clock = re.sub(r"[.,]", ":", found["time"])
+    if not _TIME_OF_DAY.fullmatch(clock):
+        raise _UnclearTimeError(f"{found['time']} could give minutes or a fraction of an hour")
+    return found["day"] + clock + found["zone"]
 
 
 def _date_and_time(text: str, now: datetime) -> datetime:
@@ -167,7 +181,9 @@ def _split_zone(text: str, now: datetime) -> tuple[str, tzinfo]:
     from dateutil.parser import parserinfo
 
     if (found := _OFFSET.fullmatch(text)) and not found["rest"].endswith("/"):
-        offset = timedelta(hours=int(found["h"]), minutes=int(found["m"] or 0))
+        offset = timedelta(
+            hours=int(found["h"]), minutes=int(found["m"] or 0), seconds=float(found["s"] or 0)
+        )
         # `2027-01-15-05:00` is read as 05:00 UTC, which is also midnight at that offset.
         if found["mark"] != "-" or re.search(r"\d[:Tt]\d", found["rest"]):
             return found["rest"], timezone(offset if found["sign"] == "+" else -offset)
@@ -185,7 +201,7 @@ def _split_zone(text: str, now: datetime) -> tuple[str, tzinfo]:
 
 def _named_zone(name: str, now: datetime) -> tzinfo:
     """Look up a name such as Asia/Seoul, or an abbreviation in use this year, in the system's zone database."""
-    if name.upper() in ("Z", "UTC", "GMT"):
+    if re.fullmatch("Z|(Z ?)?UTC|GMT", name.upper()):
         return UTC
     zones = {key.lower(): zoneinfo.ZoneInfo(key) for key in zoneinfo.available_timezones() if "/" in key}
     if name.lower() in zones:
