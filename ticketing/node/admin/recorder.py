@@ -81,14 +81,15 @@ def rows_of(
     only: bytes = b"",
 ) -> list[GrantRow]:
     """Return a grant's row for each of its keys, or `only` for that one."""
-    slot, set_size = held.slot if held.limit else None, None if held.plain or held.limit else len(held.keys)
-    grant = (*split_label(held.label), held.lease, slot, held.shared, set_size, held.granted_wall_ms)
+    keys, (name, note, token_name) = held.keys, split_label(held.label)
+    slot, set_size = held.slot if held.limit else None, None if held.plain or held.limit else len(keys)
+    grant = (name, note, token_name, held.lease, slot, held.shared, set_size, held.granted_wall_ms)
     end = (max(last_ms, held.granted_wall_ms), outcome, grants_later, who, why)
-    return [
-        GrantRow(held.token, part, key.decode(), *grant, *end)
-        for part, key in enumerate(held.keys)
-        if only in (b"", key)
-    ]
+    rows = []
+    for part, key in enumerate(keys):
+        if not only or key == only:
+            rows.append(GrantRow._make((held.token, part, key.decode(), *grant, *end)))
+    return rows
 
 
 @dataclass

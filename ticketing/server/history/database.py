@@ -100,8 +100,9 @@ class HistoryDatabase:
 
     @property
     def size(self) -> int:
-        """The file's size in bytes, without the write-ahead log."""
-        return int(self._value("PRAGMA page_count") * self._value("PRAGMA page_size"))
+        """The file's size in bytes after the next commit, without the write-ahead log."""
+        pages = self._value("PRAGMA page_count") - self._value("PRAGMA freelist_count")
+        return int(pages * self._value("PRAGMA page_size"))
 
     def upgrade(self) -> None:
         """Rebuild the index of keys if version 1.2 made it. Both versions can read both forms."""
@@ -167,6 +168,10 @@ class HistoryDatabase:
                 "DELETE FROM events WHERE id <= (SELECT max(id) FROM events) - ?",
                 (max_bytes // BYTES_PER_EVENT,),
             )
+            # One transaction, because each commit moves pages to shrink the file.
+            self._trim_grants(now_ms, max_age_ms, max_bytes)
+
+    def _trim_grants(self, now_ms: int, max_age_ms: int, max_bytes: int) -> None:
         slices, self._rows_since_trim = DELETES_MAX + self._rows_since_trim // DELETE_ROWS, 0
         for _ in range(slices):
             oldest = {
@@ -199,12 +204,10 @@ class HistoryDatabase:
 
     def _delete(self, outcome: int, until_ms: int) -> None:
         until_ms = min(until_ms, self._slice_end_ms(outcome))
-        with self._db as db:
-            if db.execute(
-                "DELETE FROM grants WHERE outcome = ? AND last_ms <= ?", (outcome, until_ms)
-            ).rowcount:
-                db.execute("UPDATE progress SET since_ms = max(since_ms, ?)", (until_ms + 1,))
-                db.execute("DELETE FROM gaps WHERE to_ms <= ?", (until_ms,))
+        db = self._db
+        if db.execute("DELETE FROM grants WHERE outcome = ? AND last_ms <= ?", (outcome, until_ms)).rowcount:
+            db.execute("UPDATE progress SET since_ms = max(since_ms, ?)", (until_ms + 1,))
+            db.execute("DELETE FROM gaps WHERE to_ms <= ?", (until_ms,))
 
     def search(self, search: Search) -> list[GrantRow]:
         """Return the rows of a search's events. This fails after `SEARCH_S`."""
