@@ -12,7 +12,9 @@ import java.util.concurrent.CompletionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledExecutorService;
 import net.javacrumbs.shedlock.core.ClockProvider;
+import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.support.KeepAliveLockProvider;
+import net.javacrumbs.shedlock.support.LockException;
 import org.jspecify.annotations.NullMarked;
 import org.jspecify.annotations.Nullable;
 import ticketing.KeyState;
@@ -58,7 +60,7 @@ final class Hold {
   private Duration lease;
   private boolean interrupted;
   private boolean releasing;
-  private boolean leaving;
+  private volatile boolean leaving;
 
   /** Another thread extends the lock, so the job hears of no failure and expects no deadline. */
   private volatile boolean keptAlive;
@@ -121,13 +123,13 @@ final class Hold {
    * Sets any deadline once the cluster has confirmed the lock, and returns false if the ticket is
    * no longer held. It waits outside the monitor, which the shared timer needs.
    *
-   * @throws TicketException if the cluster does not answer. The old deadline then still applies.
+   * @throws LockException if the cluster does not answer. The old deadline then still applies.
    */
-  boolean extendUntil(Instant time, Instant previous) {
+  boolean extendUntil(Instant time, LockConfiguration previous) {
     keptAlive = !runsOn(Thread.currentThread());
     long left = nanosUntil(time);
     // The clock decides, because the timer may be late.
-    boolean confirmed = nanosUntil(previous) > 0 && ticket.isHeld();
+    boolean confirmed = nanosUntil(previous.getLockAtMostUntil()) > 0 && ticket.isHeld();
     try {
       if (confirmed) {
         CompletableFuture<Boolean> reply = confirm(left, leaseToReach(left));
@@ -135,7 +137,12 @@ final class Hold {
       }
     } catch (CompletionException e) {
       if (ticket.isHeld()) {
-        throw (TicketException) e.getCause();
+        throw new LockException(
+            "cannot extend the lock '"
+                + previous.getName()
+                + "', so its previous limits still apply: "
+                + e.getCause().getMessage(),
+            e.getCause());
       }
       confirmed = false;
     }
@@ -198,11 +205,11 @@ final class Hold {
     }
   }
 
-  /** Leaves the key held by a lease that ends at the deadline without the help of this process. */
-  void leaveToExpire() throws InterruptedException {
+  /** Leaves the key to a lease that ends at the deadline by itself. Returns false on a failure. */
+  boolean leaveToExpire() {
     synchronized (this) {
       if (leaving || !ticket.isHeld() || left() <= 0) {
-        return;
+        return true;
       }
       leaving = true;
     }
@@ -212,11 +219,18 @@ final class Hold {
       } else {
         ticket.abandon(leaseFor(left(), maxLease));
       }
+      return true;
+    } catch (InterruptedException e) {
+      Thread.currentThread().interrupt();
+    } catch (TicketException e) {
+      LOG.log(
+          Level.WARNING,
+          "cannot shorten the lease of a finished job, so its lock may outlast lockAtLeastFor: "
+              + e.getMessage());
     } finally {
-      synchronized (this) {
-        leaving = false;
-      }
+      leaving = false;
     }
+    return false;
   }
 
   /** Keeps a finished job from delaying a drain. Nobody closes a provider that is wrapped. */
@@ -232,19 +246,9 @@ final class Hold {
   }
 
   private void leaveOrAbandon() {
-    try {
-      leaveToExpire();
-    } catch (InterruptedException | TicketException e) {
-      warnOfLongLease(e);
+    if (!leaveToExpire()) {
       ticket.abandon();
     }
-  }
-
-  static void warnOfLongLease(Exception reason) {
-    LOG.log(
-        Level.WARNING,
-        "cannot shorten the lease of a finished job, so its lock may outlast lockAtLeastFor: "
-            + reason.getMessage());
   }
 
   static Thread daemon(Runnable task) {

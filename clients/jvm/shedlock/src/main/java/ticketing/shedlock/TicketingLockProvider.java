@@ -1,7 +1,6 @@
 package ticketing.shedlock;
 
 import java.time.Duration;
-import java.util.List;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
@@ -142,18 +141,10 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
   @Override
   public void close() {
     closed = true;
-    leaveToExpire(holds.stream().filter(Hold::hasFinished).toList());
-  }
-
-  private void leaveToExpire(List<Hold> finished) {
-    try {
-      for (Hold hold : finished) {
-        hold.leaveToExpire();
+    for (Hold hold : holds) {
+      if (hold.hasFinished() && !hold.leaveToExpire()) {
+        return; // In an outage, each further attempt would wait as long.
       }
-    } catch (InterruptedException e) {
-      Thread.currentThread().interrupt();
-    } catch (TicketException e) {
-      Hold.warnOfLongLease(e);
     }
   }
 
@@ -242,7 +233,7 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
           && lockConfiguration.getLockAtLeastUntil().isAfter(ClockProvider.now())) {
         hold.keepUntil(lockConfiguration.getLockAtLeastUntil());
         if (closed) {
-          leaveToExpire(List.of(hold));
+          hold.leaveToExpire();
         }
         hold.leaveAtDrain();
       } else {
@@ -255,7 +246,7 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
       checkUnused();
       LockConfiguration next =
           new LockConfiguration(ClockProvider.now(), lockConfiguration.getName(), atMost, atLeast);
-      if (extendHold(next)) {
+      if (hold.extendUntil(next.getLockAtMostUntil(), lockConfiguration)) {
         used = true;
         return Optional.of(new JobLock(next, hold));
       }
@@ -271,19 +262,6 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
             "the lock '"
                 + lockConfiguration.getName()
                 + "' was already unlocked or extended; use the lock that extend returned");
-      }
-    }
-
-    private boolean extendHold(LockConfiguration next) {
-      try {
-        return hold.extendUntil(next.getLockAtMostUntil(), lockConfiguration.getLockAtMostUntil());
-      } catch (TicketException e) {
-        throw new LockException(
-            "cannot extend the lock '"
-                + next.getName()
-                + "', so its previous limits still apply: "
-                + e.getMessage(),
-            e);
       }
     }
   }
