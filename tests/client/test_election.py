@@ -5,6 +5,7 @@ import contextlib
 import signal
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -156,9 +157,19 @@ async def test_a_drain_does_not_interrupt_the_cleanup_of_a_cancelled_leader(brok
     assert leader.task.cancelled()
 
 
-async def test_a_close_does_not_interrupt_the_cleanup_of_a_cancelled_leader(broker, leader):
+async def test_a_cancelled_leader_has_the_whole_drain_for_its_cleanup(broker, leader):
     leader.task.cancel()
-    await broker.aclose()
+    began = time.monotonic()
+    drain = asyncio.create_task(broker.drain(1.5))
+    await soon(leader.cleanup.cancelled)
+    assert time.monotonic() - began >= 1.5
+    await drain
+
+
+@pytest.mark.parametrize("drains", [False, True])
+async def test_a_close_does_not_interrupt_the_cleanup_of_a_cancelled_leader(broker, leader, drains):
+    leader.task.cancel()
+    await (broker.drain(0) if drains else broker.aclose())
     await asyncio.sleep(1)
     assert not leader.cleanup.cancelled()
     leader.cleanup.set_result(None)
@@ -166,10 +177,13 @@ async def test_a_close_does_not_interrupt_the_cleanup_of_a_cancelled_leader(brok
     assert leader.task.cancelled()
 
 
-async def test_a_drain_cancels_work_that_has_carried_on_after_a_cancellation(broker, locks, leader):
+async def test_a_drain_cancels_work_that_has_carried_on_after_a_cancellation(
+    broker, locks, leader, monkeypatch
+):
+    monkeypatch.setattr("ticketing.client.runtime.runtime.STEP_DOWN_S", 4)  # for a busy machine
     leader.task.cancel()
     await soon(lambda: leader.stopping)
-    assert await broker.drain(3)
+    assert await broker.drain(0.1)
     assert locks.holder(b"key") is None
 
 

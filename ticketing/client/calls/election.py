@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import sys
 import threading
 import time
@@ -139,11 +140,11 @@ async def _run(work: Callable[[Ticket], Awaitable[T]], ticket: Ticket, canceller
 async def _cancel_when_over(ticket: Ticket, canceller: Canceller) -> None:
     lease, runtime = ticket._lease, ticket._runtime
     await lease.wait_lost(lambda: runtime.refusing)
-    while lease.release_started and not runtime.refusing:  # noqa: ASYNC110 - the work has released its own ticket
-        await asyncio.sleep(POLL_S)
-    # Work that somebody else has cancelled is either cleaning up or has carried on. Only time tells which.
-    patience_ends = time.monotonic() + runtime.work.clean_up_s(runtime.shared.loop.time())
-    while canceller.cancelled_by_others() and not lease.is_lost() and time.monotonic() < patience_ends:  # noqa: ASYNC110
+    while not lease.is_lost() or lease.release_started:  # work that has released its own ticket runs on
+        # Work that somebody else has cancelled may be saving or may have carried on, so it gets the whole drain.
+        time_is_up = runtime.shared.loop.time() >= (runtime.work.time_up_at or math.inf)
+        if runtime.refusing and (time_is_up or not canceller.cancelled_by_others()):
+            break
         await asyncio.sleep(POLL_S)
     canceller.cancel()
 

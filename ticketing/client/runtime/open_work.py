@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from ticketing.client.grants.lease import LeaseState
 from ticketing.client.system.futures import running_loop
 
-CLEAN_UP_MAX_S = 10.0
 GRACE_S = 2.0
 """How long a drain waits for work that holds no lease. Its successor may already be working."""
 
@@ -36,15 +35,13 @@ class OpenWork:
         self.candidates: set[Candidate] = set()
         self.drain_deadlines: list[float] = []
         """One for each running drain, on the background loop's clock."""
+        self.time_up_at: float | None = None
+        """The latest deadline of any drain. A close sets none, and neither does a drain without time."""
         self._grace_ends: float | None = None
 
     def holds_nothing(self) -> bool:
         """Return whether every ticket is released, lost or detached."""
         return all(lease.is_lost() for lease in self.leases.copy())
-
-    def terms(self) -> list[LeaseState]:
-        """Return the grants whose work an election is running."""
-        return [term for candidate in self.candidates.copy() if (term := candidate.term)]
 
     def is_leading(self, candidate: Candidate) -> bool:
         """Return whether a candidate is in a term, or has a grant whose term has not begun yet."""
@@ -62,12 +59,6 @@ class OpenWork:
             return True
         self._grace_ends = self._grace_ends or now + GRACE_S
         return self.has_leader() and now < self._grace_ends
-
-    def clean_up_s(self, now: float) -> float:
-        """Return how long cancelled work may run before a shutdown cancels it again: half of the drain's time."""
-        left = max(self.drain_deadlines.copy(), default=now) - now
-        # A close does not wait for the work, so hurrying it would gain nothing.
-        return min(max(left / 2, 0.5), CLEAN_UP_MAX_S) if left > 0 else CLEAN_UP_MAX_S
 
     def callers_candidates(self) -> list[Candidate]:
         """Return the elections that the calling thread or task is inside."""

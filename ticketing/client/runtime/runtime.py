@@ -196,10 +196,11 @@ class Runtime:
             self.close_soon()
             return False
         try:
-            return await self._wait_for_drains()
+            drained = await self._wait_for_drains()
         finally:
             if self._end_drain(deadline):
                 await self.aclose()
+        return drained or not self.work.leases  # a leader can still step down during the close
 
     def drain_sync(self, timeout_s: float) -> bool:
         """Blocking form of `drain`."""
@@ -208,12 +209,13 @@ class Runtime:
             self.close_soon()
             return False
         try:
-            return self._background.call_sync(self._wait_for_drains)
+            drained = self._background.call_sync(self._wait_for_drains)
         except BrokerClosed:
-            return self.work.holds_nothing()
+            drained = self.work.holds_nothing()
         finally:
             if self._end_drain(deadline):
                 self.close()
+        return drained or not self.work.leases
 
     async def aclose(self) -> None:
         """Shut down and wait. If the caller is cancelled, the shutdown continues in the background."""
@@ -243,8 +245,8 @@ class Runtime:
 
     def close_soon(self) -> None:
         """Start shutting down without waiting. Safe in a finalizer."""
-        self.closing = self.refusing = True
-        self._stop_elections()
+        self.closing = True
+        self._refuse_new_work()
         post(self.shared.loop, self._start_shutdown)
 
     def _leave_close_to_election_sync(self) -> bool:
@@ -259,6 +261,8 @@ class Runtime:
     def _start_drain(self, timeout_s: float) -> float:
         """Return the drain's deadline. It is recorded first, because the end of an election often leads to a close."""
         self.work.drain_deadlines.append(deadline := self.shared.loop.time() + timeout_s)
+        if timeout_s:
+            self.work.time_up_at = max(self.work.drain_deadlines.copy())
         self._refuse_new_work()
         return deadline
 
@@ -284,11 +288,9 @@ class Runtime:
             dispatcher.closing = True  # at once, because its loop may be busy
             post(dispatcher.loop, dispatcher.refuse_acquires)
         post(self.shared.loop, self._close_direct_connections)
-        self._stop_elections()
-
-    def _stop_elections(self) -> None:
-        for lease in self.work.terms():
-            lease.notify()
+        for candidate in self.work.candidates.copy():
+            if term := candidate.term:
+                term.notify()
 
     def _close_direct_connections(self) -> None:
         for connection in self.direct.connections:
@@ -305,8 +307,6 @@ class Runtime:
     async def _shut_down(self) -> None:
         shared = self.shared
         try:
-            shared.refuse_acquires()
-            self._close_direct_connections()
             if self.work.drain_deadlines:
                 await self._wait_for_drains()
             deadline, stepped_down_by = shared.loop.time() + DRAIN_S, shared.loop.time() + STEP_DOWN_S

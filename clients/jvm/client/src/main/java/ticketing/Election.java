@@ -5,7 +5,6 @@ import java.lang.System.Logger.Level;
 import java.nio.channels.ClosedByInterruptException;
 import java.util.Arrays;
 import java.util.Set;
-import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.regex.Pattern;
@@ -28,20 +27,12 @@ final class Election {
   /** How long a shutdown waits for a task that holds no lease. Its successor may be working. */
   private static final long GRACE = 2 * Time.SECOND;
 
-  private static final long CLEAN_UP_MAX = 10 * Time.SECOND;
-
   final Thread thread = Thread.currentThread();
 
   /** The task has called {@code drain}. */
   volatile boolean draining;
 
-  /** The task is in {@code System.exit}, which waits for the shutdown hooks. */
-  volatile boolean exiting;
-
-  /** The task has run for the whole grace period without a lease. */
-  volatile boolean overdue;
-
-  private final CountDownLatch stopRequest;
+  private final Elections elections;
   private final TicketBroker broker;
   private final Reports reports;
   private final LockRequest request;
@@ -50,16 +41,15 @@ final class Election {
   /** Ends the current wait or term. Each sets it first, and then checks for an earlier request. */
   private volatile Runnable onStop = () -> {};
 
-  /** How long a task that the application has interrupted may clean up. 0 until a stop. */
-  private volatile long patience;
-
   private volatile @Nullable Ticket term;
-  private long graceEnds;
+  private volatile long graceEnds = Time.NEVER;
+  private volatile boolean told;
+  private volatile boolean interruptedAgain;
 
   Election(TicketBroker broker, EventLoop loop, LockRequest request, LeaderTask task) {
     this.broker = broker;
     reports = loop.reports;
-    stopRequest = loop.elections.stopRequest;
+    elections = loop.elections;
     this.request = request.withInterruptOnLoss(true);
     this.task = task;
   }
@@ -72,30 +62,27 @@ final class Election {
   }
 
   /** A task that stops its own election needs no interrupt. */
-  void stop(long deadline) {
-    if (!runsOnCurrentThread() && patience == 0) {
-      long half = (deadline - Time.now()) / 2;
-      // A close does not wait for the task, so hurrying it would gain nothing.
-      patience = half > 0 ? Math.max(Elections.RESIGN, Math.min(half, CLEAN_UP_MAX)) : CLEAN_UP_MAX;
+  void stop() {
+    if (!runsOnCurrentThread() && !told) {
+      told = true;
       onStop.run();
     }
   }
 
-  /** Runs repeatedly during a shutdown, on one thread. */
-  void supervise() {
+  /** Returns whether the grace period is over. It begins when a shutdown first finds no lease. */
+  boolean isOverdue() {
     Ticket ticket = term;
-    if (graceEnds == 0 || ticket != null && ticket.isHeld()) {
-      graceEnds = Time.now() + GRACE;
+    if (ticket == null || !ticket.isHeld()) {
+      graceEnds = Math.min(graceEnds, Time.now() + GRACE);
     }
-    overdue = Time.now() > graceEnds;
-    exiting =
-        Arrays.stream(thread.getStackTrace())
-            .anyMatch(
-                at ->
-                    "java.lang.Runtime.exit".equals(at.getClassName() + "." + at.getMethodName()));
-    if (patience > 0 && !exiting) {
-      onStop.run();
-    }
+    return Time.now() > graceEnds;
+  }
+
+  /** Returns whether the task is in {@code System.exit}, which waits for the shutdown hooks. */
+  boolean isExiting() {
+    return Arrays.stream(thread.getStackTrace())
+        .map(frame -> frame.getClassName() + "." + frame.getMethodName())
+        .anyMatch("java.lang.Runtime.exit"::equals);
   }
 
   boolean runsOnCurrentThread() {
@@ -103,7 +90,7 @@ final class Election {
   }
 
   private boolean isStopped() {
-    return stopRequest.getCount() == 0;
+    return elections.stopRequest.getCount() == 0;
   }
 
   private Ticket stand() throws InterruptedException {
@@ -115,9 +102,9 @@ final class Election {
           throw e;
         }
       }
-    } while (!stopRequest.await(
+    } while (!elections.stopRequest.await(
         ThreadLocalRandom.current().nextLong(250, 750), TimeUnit.MILLISECONDS));
-    throw stopped(null);
+    throw stopped(null, null);
   }
 
   private Ticket lock(LockRequest next) throws InterruptedException {
@@ -125,7 +112,7 @@ final class Election {
       throw new InterruptedException();
     }
     Call<Lease> call = broker.acquireForThread(next, true);
-    onStop = () -> call.fail(stopped(null));
+    onStop = () -> call.fail(stopped(null, null));
     if (isStopped()) {
       onStop.run();
     }
@@ -138,11 +125,20 @@ final class Election {
     Interrupter loss = ticket.interrupter();
     Interrupter shutdown = new Interrupter();
     OutsideInterrupts outside = new OutsideInterrupts(shutdown);
+    Runnable interrupt =
+        () -> {
+          interruptedAgain = outside.noticed();
+          if (!loss.disarm()) {
+            shutdown.fire();
+          }
+        };
+    // An interrupted task may be saving or may have carried on, so it gets the whole drain.
     onStop =
         () -> {
-          // An interrupted task is either cleaning up or has carried on. Only time tells which.
-          if (!outside.within(patience) && !loss.disarm()) {
-            shutdown.fire();
+          if (outside.noticed()) {
+            elections.whenTimeIsUp.add(interrupt);
+          } else {
+            interrupt.run();
           }
         };
     Exception thrown = null;
@@ -164,7 +160,8 @@ final class Election {
       boolean fired = loss.disarm() | shutdown.disarm();
       brokerStopped = isStopped();
       callerStopped =
-          outside.finish() || !fired && thrown instanceof InterruptedException && !ticket.isLost();
+          outside.finish() && !interruptedAgain
+              || !fired && thrown instanceof InterruptedException && !ticket.isLost();
       if (fired && !callerStopped) {
         Thread.interrupted();
       }
@@ -177,7 +174,7 @@ final class Election {
       return true;
     }
     if (isStopped()) {
-      throw stopped(failure);
+      throw stopped(thrown, failure);
     }
     if (callerStopped) {
       Thread.interrupted();
@@ -221,10 +218,10 @@ final class Election {
     }
   }
 
-  private static TicketException stopped(@Nullable Exception failure) {
+  private static TicketException stopped(@Nullable Exception thrown, @Nullable Exception failure) {
     String reason = "the election has ended, because the broker is shutting down";
     if (failure == null) {
-      return new TicketException(Kind.CLOSED, reason);
+      return new TicketException(Kind.CLOSED, thrown == null ? reason : reason + ": " + thrown);
     }
     TicketException error =
         new TicketException(Kind.CLOSED, reason + ", and its task failed: " + failure, failure);

@@ -1,10 +1,11 @@
 package ticketing;
 
 import java.util.List;
+import java.util.Queue;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.CountDownLatch;
-import java.util.concurrent.locks.LockSupport;
 import java.util.function.Predicate;
 
 /** The calls of {@link TicketBroker#lead} that have not ended. Any thread may use it. */
@@ -20,21 +21,13 @@ final class Elections {
   /** Shared, so that a standby knows of the stop before it can get a stopped leader's key. */
   final CountDownLatch stopRequest = new CountDownLatch(1);
 
-  /** Stops every election, and refuses new ones. */
-  synchronized void stop(long deadline) {
-    boolean first = stopRequest.getCount() > 0;
-    stopRequest.countDown();
-    running.forEach(election -> election.stop(deadline));
-    if (first && !running.isEmpty()) {
-      Workers.daemon("shutdown", this::supervise).start();
-    }
-  }
+  /** The interrupts that wait for a drain to run out, at most one for each election. */
+  final Queue<Runnable> whenTimeIsUp = new ConcurrentLinkedQueue<>();
 
-  private void supervise() {
-    while (running.stream().anyMatch(election -> !election.overdue)) {
-      running.forEach(Election::supervise);
-      LockSupport.parkNanos(POLL_MS * Time.MS);
-    }
+  /** Stops every election, and refuses new ones. */
+  synchronized void stop() {
+    stopRequest.countDown();
+    running.forEach(Election::stop);
   }
 
   /** Returns the tasks that this thread is inside. A thread must not wait for those. */
@@ -44,20 +37,22 @@ final class Elections {
 
   /** Returns whether every task has ended, is exiting the JVM, or is excused. */
   boolean ended(Predicate<Election> excused) {
-    return running.stream().allMatch(excused.or(each -> each.exiting));
+    // Every task is asked, so that their grace periods run together.
+    return running.stream().filter(excused.or(Election::isExiting).negate()).count() == 0;
   }
 
   /** Returns whether a drain has nothing to wait for but excused tasks and their leases. */
   boolean drained(Engine engine, Predicate<Election> excused) {
-    var blocked = running.stream().filter(excused.or(each -> each.exiting));
-    return ended(excused.or(each -> each.overdue))
+    var blocked = running.stream().filter(excused.or(Election::isExiting));
+    return ended(excused.or(Election::isOverdue))
         && !engine.holdsAnyBut(
             blocked.flatMap(each -> threadLeases.of(each.thread).stream()).toList());
   }
 
   /** Returns whether the elections of all other threads have ended in time. */
   boolean awaitOthers(long deadline) throws InterruptedException {
-    while (Time.now() < deadline && !ended(each -> each.overdue || each.runsOnCurrentThread())) {
+    while (Time.now() < deadline
+        && !ended(each -> each.isOverdue() || each.runsOnCurrentThread())) {
       Thread.sleep(POLL_MS);
     }
     return ended(Election::runsOnCurrentThread);

@@ -17,6 +17,7 @@ import java.util.Objects;
 import java.util.Queue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
@@ -37,6 +38,9 @@ final class EventLoop implements Shell {
   /** Completes when the I/O thread has finished its work, with true if all work had ended. */
   final CompletableFuture<Boolean> stopped = new CompletableFuture<>();
 
+  /** The deadline of the first drain or close: -1 before it, and 0 if it gives the work no time. */
+  final AtomicLong closeAt = new AtomicLong(-1);
+
   private final Access access;
   private final Resolver resolver = new Resolver(workers.dials);
   private final Selector selector;
@@ -55,7 +59,6 @@ final class EventLoop implements Shell {
   private boolean sleeping;
   private boolean drained;
   private WeakReference<Object> owner = new WeakReference<>(this);
-  private long closeAt = Time.NEVER;
   private long resignAt = Time.NEVER;
   private long stopAt = Time.NEVER;
   private long tickAt;
@@ -130,15 +133,17 @@ final class EventLoop implements Shell {
     return post(() -> waiters.add(waiter)) ? waiter.met : stopped;
   }
 
-  /** Refuses new locks, and closes when all work has ended, or at the deadline. */
-  void stop(long deadline) {
+  /** Drains until the deadline. Returns false if an earlier call has set one, which then stays. */
+  boolean stop(long deadline) {
+    boolean first = closeAt.compareAndSet(-1, deadline);
+    elections.stop();
     post(
         () -> {
-          closeAt = Math.min(closeAt, deadline);
           resignAt = Math.min(resignAt, engine.timers.now + Elections.RESIGN);
           engine.beginDrain();
           closeIfDue();
         });
+    return first;
   }
 
   /** Makes sure that the loss of a lease is reported even if the broker closes first. */
@@ -243,8 +248,8 @@ final class EventLoop implements Shell {
         reports.shutdown();
         workers.shutdown();
       } finally {
-        stopped.complete((drained || isDrained()) && elections.ended(each -> !each.overdue));
-        elections.stop(0);
+        stopped.complete((drained || isDrained()) && elections.ended(each -> !each.isOverdue()));
+        elections.stop();
       }
     }
   }
@@ -301,15 +306,20 @@ final class EventLoop implements Shell {
   }
 
   private long closeTime() {
-    if (engine.closing) {
+    if (engine.closing || resignAt == Time.NEVER) {
       return Time.NEVER;
     }
-    return elections.running.isEmpty() ? closeAt : Math.max(closeAt, resignAt);
+    return elections.running.isEmpty() ? closeAt.get() : Math.max(closeAt.get(), resignAt);
   }
 
   private void closeIfDue() {
     if (engine.draining && stopAt == Time.NEVER) {
       drained = isDrained();
+      boolean timeIsUp = closeAt.get() > 0 && engine.timers.now >= closeTime();
+      while (timeIsUp && !elections.whenTimeIsUp.isEmpty()) {
+        workers.losses.execute(elections.whenTimeIsUp.remove());
+        resignAt = engine.timers.now + Elections.RESIGN;
+      }
       if (drained || engine.timers.now >= closeTime()) {
         stopAt = engine.timers.now + DRAIN;
         engine.beginClose();

@@ -16,9 +16,12 @@ import java.util.Set;
  * that.
  */
 final class OutsideInterrupts extends AbstractSelector {
+  /** A task that still runs this long after an interrupt has handled it. */
+  private static final long HANDLED = 60 * Time.SECOND;
+
   private final Thread thread = Thread.currentThread();
   private final Interrupter own;
-  private long noticedAt = Time.NEVER;
+  private volatile long handledAt;
 
   OutsideInterrupts(Interrupter own) {
     super(null);
@@ -26,24 +29,22 @@ final class OutsideInterrupts extends AbstractSelector {
     begin();
   }
 
-  /** Returns whether there was an interrupt in this many nanoseconds, and forgets an older one. */
-  synchronized boolean within(long nanos) {
-    noticedAt = Time.now() - noticedAt < nanos ? noticedAt : Time.NEVER;
-    return noticedAt != Time.NEVER;
+  boolean noticed() {
+    return Time.now() < handledAt;
   }
 
-  /** Ends the registration, on the same thread. An interrupt of a minute ago counts as handled. */
+  /** Ends the registration, on the same thread, and returns whether there was an interrupt. */
   boolean finish() {
     end();
-    return within(60 * Time.SECOND);
+    return noticed();
   }
 
   /** Runs on the thread that interrupts. The library's threads pass on lost leases. */
   @Override
-  public synchronized Selector wakeup() {
+  public Selector wakeup() {
     Thread sender = Thread.currentThread();
     if (!sender.equals(thread) && !Thread.holdsLock(own) && !Workers.owns(sender)) {
-      noticedAt = Time.now();
+      handledAt = Time.now() + HANDLED;
     }
     return this;
   }

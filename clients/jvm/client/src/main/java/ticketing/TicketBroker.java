@@ -14,7 +14,6 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
-import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.ReadWriteLock;
 import java.util.function.Consumer;
@@ -35,9 +34,6 @@ public final class TicketBroker implements AutoCloseable {
   private final ThreadLocks threadLocks = new ThreadLocks();
   private final EventLoop loop;
   private final Engine engine;
-
-  /** When open tickets stop delaying the close. The first drain or close sets it, to 0 or more. */
-  private final AtomicLong closeAt = new AtomicLong(-1);
 
   private TicketBroker(EventLoop loop) {
     this.loop = loop;
@@ -168,7 +164,7 @@ public final class TicketBroker implements AutoCloseable {
    */
   public boolean stopElections(Duration timeout) throws InterruptedException {
     long deadline = deadline(timeout);
-    loop.elections.stop(deadline);
+    loop.elections.stop();
     return loop.elections.awaitOthers(deadline);
   }
 
@@ -236,7 +232,7 @@ public final class TicketBroker implements AutoCloseable {
 
   /** Returns whether the broker refuses new locks, because it is closed or draining. */
   public boolean isClosed() {
-    return closeAt.get() >= 0 || loop.stopped.isDone();
+    return loop.closeAt.get() >= 0 || loop.stopped.isDone();
   }
 
   /**
@@ -253,18 +249,19 @@ public final class TicketBroker implements AutoCloseable {
    *     unless another call began the drain
    */
   public boolean drain(Duration timeout) throws InterruptedException {
-    boolean first = beginClose(deadline(timeout));
+    boolean first = loop.stop(deadline(timeout));
     if (!loop.elections.own().isEmpty()) {
       // The broker stays open for this task's release, so the task would wait for itself.
       loop.elections.own().forEach(each -> each.draining = true);
-      return loop.when(() -> loop.elections.drained(engine, each -> each.draining), closeAt.get())
-          .join();
+      long end = loop.closeAt.get();
+      return loop.when(() -> loop.elections.drained(engine, each -> each.draining), end).join();
     }
     try {
       Call.of(loop.stopped).await();
     } catch (InterruptedException e) {
       if (first) {
-        loop.stop(0);
+        loop.closeAt.set(0);
+        loop.wake();
         awaitClose();
       }
       throw e;
@@ -281,7 +278,7 @@ public final class TicketBroker implements AutoCloseable {
    */
   @Override
   public void close() {
-    beginClose(0);
+    loop.stop(0);
     if (loop.elections.own().isEmpty()) {
       awaitClose();
     }
@@ -291,15 +288,7 @@ public final class TicketBroker implements AutoCloseable {
     if (timeout.isNegative()) {
       throw new InvalidInputException("timeout", timeout, "0 or more");
     }
-    return Time.now() + Time.nanos(timeout);
-  }
-
-  /** Returns whether this call has set the deadline. */
-  private boolean beginClose(long deadline) {
-    boolean first = closeAt.compareAndSet(-1, deadline);
-    loop.elections.stop(closeAt.get());
-    loop.stop(closeAt.get());
-    return first;
+    return timeout.isZero() ? 0 : Time.now() + Time.nanos(timeout);
   }
 
   /** Returns whether all work had ended. */

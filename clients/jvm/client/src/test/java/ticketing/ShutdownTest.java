@@ -139,6 +139,7 @@ class ShutdownTest extends OnANode {
               throw thrown;
             });
     assertEquals(clean ? null : thrown, election.get().getCause());
+    assertTrue(election.get().getMessage().endsWith(thrown.toString()));
   }
 
   @Test
@@ -220,6 +221,8 @@ class ShutdownTest extends OnANode {
 
   @Test
   void aDrainInterruptsALeaderThatHasHandledAnEarlierInterrupt() throws Exception {
+    CountDownLatch handled = new CountDownLatch(1);
+    CompletableFuture<Long> heldUntil = new CompletableFuture<>();
     CompletableFuture<Thread> leader = new CompletableFuture<>();
     Future<TicketException> election =
         lead(
@@ -227,10 +230,20 @@ class ShutdownTest extends OnANode {
             ticket -> {
               leader.complete(Thread.currentThread());
               assertThrows(InterruptedException.class, () -> Thread.sleep(60_000));
-              Thread.sleep(LONG.toMillis());
+              handled.countDown();
+              try {
+                Thread.sleep(LONG.toMillis());
+              } finally {
+                heldUntil.complete(ticket.isHeld() ? Time.now() : 0);
+              }
             });
     leader.get().interrupt();
-    assertTrue(leaving.drain(Duration.ofSeconds(6)));
+    handled.await();
+    assertFalse(leaving.stopElections(Duration.ofMillis(1)));
+    long deadline = Time.now() + 2 * Time.SECOND;
+    leaving.drain(Duration.ofSeconds(2));
+    // Until the deadline, the task may be in a last save. The end of its lease would be too late.
+    assertTrue(heldUntil.get() >= deadline);
     assertNull(election.get().getCause());
   }
 

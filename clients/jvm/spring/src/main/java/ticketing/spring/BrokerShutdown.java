@@ -123,7 +123,8 @@ final class BrokerShutdown
     for (TicketBroker broker : brokers) {
       long began = System.nanoTime();
       try {
-        if (!step.run(broker, timeLeft.isNegative() ? Duration.ZERO : timeLeft)) {
+        // A drain without any time is a close, which never repeats a leader's interrupt.
+        if (!step.run(broker, timeLeft.isNegative() ? Duration.ofNanos(1) : timeLeft)) {
           LOG.log(Level.WARNING, warning + ", or raise ticketing.drain-timeout");
         }
       } catch (InterruptedException e) {
