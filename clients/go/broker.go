@@ -33,7 +33,7 @@ type Broker struct {
 	mu        sync.Mutex
 	engine    engine
 	wakesAt   instant // when the timer goroutine runs next
-	elections map[*election]bool
+	elections int     // the running calls of Lead
 }
 
 // A BrokerOption changes a setting of [New] or [FromConfig].
@@ -87,7 +87,7 @@ func FromConfig(path string, options ...BrokerOption) (*Broker, error) {
 }
 
 func start(read func() (Config, *Error), options []BrokerOption) (*Broker, error) {
-	b := &Broker{access: &access{read: read}, wake: make(chan struct{}, 1), elections: map[*election]bool{}}
+	b := &Broker{access: &access{read: read}, wake: make(chan struct{}, 1)}
 	for _, option := range options {
 		option(&b.settings)
 	}
@@ -257,7 +257,7 @@ func (b *Broker) Drain(ctx context.Context) error {
 		b.stopAccepting()
 		b.do((*engine).beginDraining)
 		b.waitUntil(ctx, math.MaxInt64, func(e *engine) bool { return len(e.held) == 0 })
-		b.waitUntil(ctx, graceTimeout, func(*engine) bool { return len(b.elections) == 0 })
+		b.waitUntil(ctx, graceTimeout, func(*engine) bool { return b.elections == 0 })
 	})
 	var open []string
 	b.do(func(e *engine) {
@@ -298,7 +298,7 @@ func (b *Broker) waitUntil(ctx context.Context, limit time.Duration, isDone func
 func (b *Broker) shutDown() (err error) {
 	b.stopAccepting()
 	b.do((*engine).beginDraining)
-	b.waitUntil(b.running, resignTimeout, func(*engine) bool { return len(b.elections) == 0 })
+	b.waitUntil(b.running, resignTimeout, func(*engine) bool { return b.elections == 0 })
 	b.do((*engine).beginClosing)
 	b.waitUntil(b.running, commandTimeout, func(e *engine) bool { return e.commands.Len() == 0 })
 	b.do(func(e *engine) {

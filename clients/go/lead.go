@@ -20,7 +20,7 @@ import (
 //
 // If lead fails while the broker drains or closes, [errors.Unwrap] of the ErrClosed returns that error. After a clean
 // stop it returns nil. Returning the context's own error or cause is a clean stop. So is an error that wraps
-// either, or the unwrapped ErrClosed of a refused lock, but Lead logs those.
+// either, or the unwrapped ErrClosed of a refused lock, but Lead logs those and quotes them in its error.
 //
 // Use [Note] to publish the leader's address, and [Broker.Watch] to follow it.
 func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context, *Ticket) error, options ...Option) error {
@@ -29,18 +29,18 @@ func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context
 	term, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	defer context.AfterFunc(b.accepting, func() { stop(closedError()) })()
-	self := &election{goroutine: goroutineID()}
-	b.do(func(*engine) { b.elections[self] = true })
-	defer b.do(func(*engine) { delete(b.elections, self) })
+	b.do(func(*engine) { b.elections++ })
+	defer b.do(func(*engine) { b.elections-- })
 	warn := func(message string, reason error) {
 		b.do(func(e *engine) { e.report.log(valuesOf(ctx), slog.LevelWarn, message, "key", key, "reason", reason) })
 	}
 	for {
 		var failure error // of the work
+		closed := closedError()
 		again := false
 		t, err := b.Lock(ctx, key, options...)
 		if err == nil {
-			b.do(func(*engine) { self.ticket = t })
+			b.do(func(*engine) { t.leader = goroutineID() })
 			err = t.Do(term, func(work context.Context, t *Ticket) error {
 				if b.accepting.Err() != nil {
 					stop(closedError()) // The function above runs on another goroutine, and may be late.
@@ -55,6 +55,7 @@ func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context
 					failure = result
 				} else if result != nil && result != work.Err() && result != context.Cause(work) {
 					warn("the leader's work was cut short", result)
+					closed = newError(ErrClosed, "closing the broker cut the leader's work short: %v", result)
 				}
 				return result
 			})
@@ -69,7 +70,10 @@ func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context
 			if t == nil && !again {
 				failure = err
 			}
-			return endedByClose(failure)
+			if failure == nil {
+				return closed
+			}
+			return newError(ErrClosed, "the election failed while the broker was closing: %v", failure).because(failure)
 		case !again || stopped && failure != nil:
 			return err
 		case !stopped: // Otherwise the next Lock returns the context's error.
@@ -79,18 +83,12 @@ func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context
 	}
 }
 
-// An election is one running call of Lead.
-type election struct {
-	goroutine string
-	ticket    *Ticket // of the latest term
-}
-
 // excuseCaller reports whether the caller is the work of a leader that holds its key, and notes that on the ticket.
 func (b *Broker) excuseCaller() (leads bool) {
 	caller := goroutineID()
-	b.do(func(*engine) {
-		for each := range b.elections {
-			if t := each.ticket; each.goroutine == caller && t != nil && t.held() {
+	b.do(func(e *engine) {
+		for t := range e.held {
+			if t.leader == caller && t.held() {
 				t.awaitsDrain, leads = true, true
 			}
 		}
@@ -113,12 +111,4 @@ func repeatsStop(err error, work context.Context) bool {
 		}
 	}
 	return errors.Is(err, work.Err()) || errors.Is(err, context.Cause(work))
-}
-
-// endedByClose returns an ErrClosed that wraps the election's failure, if there was one.
-func endedByClose(failure error) error {
-	if failure == nil {
-		return closedError()
-	}
-	return newError(ErrClosed, "the election failed while the broker was closing: %v", failure).because(failure)
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"testing"
 	"time"
 
@@ -91,6 +92,9 @@ func TestNodeEveryStopEndsAnElectionAndKeepsItsFailure(t *testing.T) {
 					if terms != 1 || errors.Is(err, failure) != failed ||
 						stop == "drain" && (!errors.Is(err, ticketing.ErrClosed) || (errors.Unwrap(err) != nil) != failed) {
 						t.Errorf("got %v after %d terms", err, terms)
+					}
+					if stop == "drain" && name == "echo" && !strings.Contains(err.Error(), "query: ") {
+						t.Errorf("the work's error is missing from %q", err)
 					}
 					expectFree(t, observer, t.Name())
 				})

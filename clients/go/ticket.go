@@ -27,7 +27,8 @@ type Ticket struct {
 	end     atomic.Int64 // the instant until which the lease is certain to last
 
 	holding
-	awaitsDrain bool // its leader's work has called Drain
+	leader      string // the goroutine that runs the work of Lead under this ticket
+	awaitsDrain bool   // that work has called Drain
 }
 
 // Key returns the key, or the first key of a set.

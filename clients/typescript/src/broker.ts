@@ -166,12 +166,7 @@ export class TicketBroker {
     checkFunction("work", work);
     keepProcessAlive();
     const campaign = () => this.lock(key, { ...options, waitMs: Infinity });
-    const election = lead(this.#client, campaign, work, options.signal);
-    this.#client.elections.add(election);
-    await election.finally(() => {
-      this.#client.elections.delete(election);
-      letProcessExit();
-    });
+    await lead(this.#client, campaign, work, options.signal).finally(letProcessExit);
   }
 
   /**

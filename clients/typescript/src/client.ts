@@ -6,7 +6,7 @@ import { keepProcessAlive, letProcessExit } from "./runtime/alarms.js";
 import { Awaiters } from "./runtime/awaiters.js";
 import { now } from "./runtime/clock.js";
 import { Reporter, type Telemetry } from "./runtime/telemetry.js";
-import { within } from "./runtime/waiting.js";
+import { OpenSet, within } from "./runtime/waiting.js";
 
 /** How long `close` waits for the work of `lead` to stop, so that its key is released instead of expiring. */
 const RESIGN_MS = 500;
@@ -30,15 +30,14 @@ export class Client {
   readonly telemetry: Telemetry;
   /** Called when the broker begins to drain or close. */
   readonly closeObservers = new Set<() => void>();
-  /** The running calls of `lead`. Each settles after its last release. */
-  readonly elections = new Set<Promise<unknown>>();
+  /** The running calls of `lead`. Each ends after its last release. */
+  readonly elections = new OpenSet<object>();
   /** The running work of `lead` by ticket, and the tickets whose work has awaited the drain. */
   readonly leaders = new Awaiters<object>();
   readonly #excused = new Set<object>();
   /** The tickets that are not lost or detached, and whose release has not begun. */
-  readonly #open = new Set<object>();
+  readonly tickets = new OpenSet<object>();
   readonly #unconfirmed = new Map<string, Set<UnconfirmedRelease>>();
-  #endDrain: (() => void) | undefined;
   #shutdown: Promise<boolean> | undefined;
   #closed = false;
 
@@ -73,15 +72,6 @@ export class Client {
       domain,
       settle: (result) => result instanceof TicketError && reporter.warnBlocked(result),
     });
-  }
-
-  ticketOpened(ticket: object): void {
-    this.#open.add(ticket);
-  }
-
-  ticketEnded(ticket: object): void {
-    this.#open.delete(ticket);
-    if (this.#open.size === 0) this.#endDrain?.();
   }
 
   addUnconfirmed(keys: readonly string[], release: UnconfirmedRelease): void {
@@ -122,7 +112,7 @@ export class Client {
   async drain(timeoutMs: number): Promise<boolean> {
     if (!this.#shutdown) {
       keepProcessAlive();
-      this.#closed = timeoutMs === 0 || this.#open.size + this.elections.size === 0;
+      this.#closed = timeoutMs === 0 || this.tickets.size + this.elections.size === 0;
       this.#shutdown = Promise.resolve()
         .then(() => this.#shutDown(timeoutMs))
         .finally(letProcessExit);
@@ -132,10 +122,10 @@ export class Client {
     // A leader that awaits this call cannot release its key, so it waits only for the other tickets.
     while (!this.#closed && this.elections.size > 0) {
       await within<unknown>(POLL_MS, this.#shutdown, () => {});
-      const own = this.leaders.current().filter((ticket) => this.#open.has(ticket));
+      const own = this.leaders.current().filter((ticket) => this.tickets.has(ticket));
       for (const ticket of own) this.#excused.add(ticket);
       if (own.length === 0 || this.retrier.releasing) continue;
-      if ([...this.#open].every((ticket) => this.#excused.has(ticket))) return !this.#closed;
+      if ([...this.tickets].every((ticket) => this.#excused.has(ticket))) return !this.#closed;
     }
     return this.#shutdown;
   }
@@ -146,23 +136,15 @@ export class Client {
 
   async #shutDown(timeoutMs: number): Promise<boolean> {
     if (!this.#closed) {
-      const ended = new Promise<void>((resolve) => {
-        this.#endDrain = resolve;
-        if (this.#open.size === 0) resolve();
-      });
       const deadline = now() + timeoutMs;
-      await within(timeoutMs, ended, () => {});
-      await within<unknown>(
-        Math.min(GRACE_MS, deadline - now()),
-        Promise.allSettled(this.elections),
-        () => {},
-      );
+      await this.tickets.emptied(timeoutMs);
+      await this.elections.emptied(Math.min(GRACE_MS, deadline - now()));
     }
-    const drained = this.#open.size === 0;
+    const drained = this.tickets.size === 0;
     this.#closed = true;
     const end = now() + RETRY_MS;
-    await within<unknown>(RESIGN_MS, Promise.allSettled(this.elections), () => {});
-    await within(end - now(), this.retrier.drain(), () => {});
+    await this.elections.emptied(RESIGN_MS);
+    await this.retrier.drain(end - now());
     this.retrier.stop();
     this.cluster.stop();
     await this.telemetry.flush();

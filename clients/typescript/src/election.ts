@@ -10,8 +10,8 @@ type LeaderWork = (ticket: Ticket, signal: AbortSignal) => unknown;
 interface Term {
   /** Whether the work ended by itself, with the lease intact. */
   readonly complete: boolean;
-  /** What the work threw, unless that only repeats the request to stop. */
-  readonly failure: { readonly error: unknown } | undefined;
+  /** What the work threw. It is `clean` if it only repeats the request to stop. */
+  readonly failure: { readonly error: unknown; readonly clean: boolean } | undefined;
 }
 
 /** Bounds the search through an error's causes, which may form a cycle. */
@@ -30,6 +30,7 @@ export async function lead(
   const closing = () => ending.abort(brokerClosed());
   const unsubscribe = onAbort(stop, () => ending.abort(stop?.reason));
   client.closeObservers.add(closing);
+  client.elections.add(ending);
   try {
     while (!stop?.aborted) {
       if (client.closing) throw brokerClosed();
@@ -39,15 +40,18 @@ export async function lead(
       if (complete && failure) throw failure.error;
       if (complete) return;
       if (!failure) continue;
-      const problem = `the leader's work for ${quote(ticket.key)} failed as its term ended: ${messageOf(failure.error)}`;
+      const outcome = failure.clean ? "stopped" : "failed";
+      const problem = `the leader's work for ${quote(ticket.key)} ${outcome} as its term ended: ${messageOf(failure.error)}`;
       if (client.closing && !stop?.aborted)
-        throw new TicketError("closed", problem, { cause: failure.error });
+        throw new TicketError("closed", problem, failure.clean ? {} : { cause: failure.error });
+      if (failure.clean) continue;
       new Reporter(client.telemetry, ticket.keys).warnAlways(problem);
       if (stop?.aborted) await client.telemetry.flush();
     }
   } finally {
     unsubscribe();
     client.closeObservers.delete(closing);
+    client.elections.delete(ending);
   }
 }
 
@@ -75,8 +79,8 @@ async function serve(client: Client, ticket: Ticket, work: LeaderWork, ending: A
   try {
     if (!term.signal.aborted) await client.leaders.run(ticket, () => work(ticket, term.signal));
   } catch (error) {
-    if (!term.signal.aborted || !repeatsStop(error, [ending.reason, ticket.signal.reason]))
-      failure = { error };
+    const clean = term.signal.aborted && repeatsStop(error, [ending.reason, ticket.signal.reason]);
+    failure = { error, clean };
   }
   const stopped = term.signal.aborted;
   for (const unsubscribe of subscriptions) unsubscribe();

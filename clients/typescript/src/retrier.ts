@@ -6,6 +6,7 @@ import type { Cluster } from "./net/cluster.js";
 import type { RepeatableCaller, Session } from "./net/session.js";
 import { Alarm, keepProcessAlive, letProcessExit, noticeFreeze } from "./runtime/alarms.js";
 import { now } from "./runtime/clock.js";
+import { OpenSet } from "./runtime/waiting.js";
 
 export const RETRY_MS = 5000;
 const ATTEMPT_MS = 1500;
@@ -194,8 +195,7 @@ export class Retry implements RepeatableCaller {
 
 /** Repeats releases, extensions, cancels and inspections at the current leader until they are answered. */
 export class Retrier {
-  readonly #open = new Set<Retry>();
-  #onSettled: (() => void) | undefined;
+  readonly #open = new OpenSet<Retry>();
   stopped = false;
 
   constructor(private readonly cluster: Cluster) {
@@ -208,7 +208,7 @@ export class Retrier {
   }
 
   submit(plan: Plan): Retry {
-    const retry = new Retry(plan, this.cluster, this.#ended);
+    const retry = new Retry(plan, this.cluster, (ended) => this.#open.delete(ended));
     if (this.stopped) {
       retry.finishLater(brokerClosed());
     } else if (
@@ -231,25 +231,17 @@ export class Retrier {
     return [...this.#open].some((retry) => retry.plan.request.op === "release");
   }
 
-  /** Fails the open inspections and extensions, and resolves when no release or cancel is open. */
-  drain(): Promise<void> {
+  /** Fails the open inspections and extensions, and waits up to `ms` for the releases and cancels. */
+  drain(ms: number): Promise<void> {
     for (const retry of this.#open) {
       const { op } = retry.plan.request;
       if (op === "inspect" || op === "extend") retry.finishLater(brokerClosed());
     }
-    return new Promise((resolve) => {
-      if (this.#open.size === 0) resolve();
-      else this.#onSettled = resolve;
-    });
+    return this.#open.emptied(ms);
   }
 
   stop(): void {
     this.stopped = true;
     for (const retry of this.#open) retry.finishLater(brokerClosed());
   }
-
-  readonly #ended = (retry: Retry): void => {
-    this.#open.delete(retry);
-    if (this.#open.size === 0) this.#onSettled?.();
-  };
 }

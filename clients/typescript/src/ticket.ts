@@ -48,7 +48,7 @@ export interface Granted {
 export type Submitted = Pick<Retry, "abandon" | "done" | "isOn">;
 
 /** @internal What a ticket needs from its broker. */
-export interface Issuer extends Pick<Client, "closed" | "addUnconfirmed" | "ticketOpened" | "ticketEnded"> {
+export interface Issuer extends Pick<Client, "closed" | "addUnconfirmed" | "tickets"> {
   readonly cluster: Pick<Cluster, "domainObservers" | "explain" | "flush">;
   readonly retrier: { readonly stopped: boolean; submit(plan: Plan): Submitted };
 }
@@ -109,7 +109,7 @@ export class Ticket {
     this.#end = end;
     this.#extending = terms.autoExtend;
     client.cluster.domainObservers.add(this.#domainChanged);
-    client.ticketOpened(this);
+    client.tickets.add(this);
     this.#ring();
   }
 
@@ -182,7 +182,7 @@ export class Ticket {
     if (!this.#detached) this.#report("ended", "detached");
     this.#detached = true;
     this.#stopExtending();
-    this.#client.ticketEnded(this);
+    this.#client.tickets.delete(this);
   }
 
   /** Ends an `await using` block: releases, and throws `LeaseLostError` if the lease was lost before. */
@@ -224,7 +224,7 @@ export class Ticket {
   #startRelease(confirm: boolean): Promise<boolean> {
     this.#heldToTheEnd ??= !this.lost;
     this.#stopExtending();
-    this.#client.ticketEnded(this);
+    this.#client.tickets.delete(this);
     if (this.#gone) this.#release ??= Promise.resolve(false);
     if (!this.#release) {
       // A closed broker cannot send the release, and the caller must hear of that.
@@ -382,7 +382,7 @@ export class Ticket {
     this.#stopExtending();
     this.#alarm.clear();
     this.#client.cluster.domainObservers.delete(this.#domainChanged);
-    this.#client.ticketEnded(this);
+    this.#client.tickets.delete(this);
   }
 
   #report(kind: "lost" | "ended", detail: string): void {

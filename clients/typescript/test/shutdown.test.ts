@@ -171,3 +171,12 @@ for (const wrapped of [false, true]) {
     await assert.rejects(election, (error: Error) => (error.cause !== undefined) === wrapped);
   });
 }
+
+test("a clean stop quotes the error that wraps it", async (context) => {
+  const { broker } = await connect(context);
+  const election = broker.lead("key", {}, (_ticket, signal) => {
+    broker.drain(Infinity);
+    throw new Error("not saved", { cause: signal.reason });
+  });
+  await assert.rejects(election, (error: Error) => !error.cause && error.message.endsWith("not saved"));
+});

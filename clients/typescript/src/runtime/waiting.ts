@@ -54,6 +54,22 @@ export async function within<T>(ms: number, promise: Promise<T>, late: () => T):
   }
 }
 
+/** Work that a shutdown waits for. Only one caller may wait at a time. */
+export class OpenSet<T> extends Set<T> {
+  #onEmpty: () => void = nothing;
+
+  override delete(item: T): boolean {
+    const found = super.delete(item);
+    if (this.size === 0) this.#onEmpty();
+    return found;
+  }
+
+  /** Resolves when the set is empty, or after `ms`. */
+  async emptied(ms: number): Promise<void> {
+    if (this.size > 0) await within<void>(ms, new Promise((resolve) => (this.#onEmpty = resolve)), nothing);
+  }
+}
+
 export async function sleep(ms: number, signal: AbortSignal | undefined): Promise<void> {
   signal?.throwIfAborted();
   let unsubscribe = nothing;

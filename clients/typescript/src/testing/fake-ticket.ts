@@ -6,6 +6,7 @@ import { DEFAULT_MS } from "../demand.js";
 import type { Plan } from "../retrier.js";
 import { now } from "../runtime/clock.js";
 import { Reporter, Telemetry } from "../runtime/telemetry.js";
+import { OpenSet } from "../runtime/waiting.js";
 import { type Issuer, type Submitted, Ticket } from "../ticket.js";
 
 export interface FakeTicketOptions {
@@ -44,8 +45,7 @@ export function fakeTicket(keys: Keys, options: FakeTicketOptions = {}): FakeTic
     cluster: { domainObservers: new Set(), explain: () => "the ticket is fake", flush: nothing },
     retrier: { stopped: false, submit: confirm },
     addUnconfirmed: nothing,
-    ticketOpened: nothing,
-    ticketEnded: nothing,
+    tickets: new OpenSet(),
   };
   const reporter = new Reporter(new Telemetry(undefined, undefined), terms.keys);
   const granted = { token, slot: options.slot, domain: undefined, end: now() + DEFAULT_MS };
