@@ -79,6 +79,17 @@ def test_rush_spares_the_callers_who_can_be_served():
     assert "".join(shop.outcomes[owner] for owner in owners) == "GGGGGTF"
 
 
+def test_shortened_waits_of_a_lagging_client_do_not_make_the_usual_wait_look_patient():
+    shop = Shop()
+    shop.run(1.5, 1500)
+    shop.asked["wait_ms"] = 600
+    shop.run(0.5, 1500)
+    shop.asked["wait_ms"] = 1000
+    shop.run(0.2, 1500)
+    shop.run(1, 1500)
+    assert shop.harness.lock_manager.waiting < 50
+
+
 def test_older_client_is_refused_with_the_reply_that_it_knows():
     shop = Shop()
     shop.client.reads_queue_full = False

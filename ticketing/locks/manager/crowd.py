@@ -30,7 +30,7 @@ class Crowd:
 
         self._grants_per_ms = 0.0
         self._losing_wait_ms = 0
-        """The mean wait that the losers asked for."""
+        """The highest mean wait that a period's losers asked for. A lagging client asks only for what is left."""
         self._patience_ms = 0
         """How long they stayed. That is less if a timer of their own made them cancel."""
         self._oversubscribed_until_ns = 0
@@ -76,7 +76,7 @@ class Crowd:
         self._grants_per_ms = (self._grants_per_ms + rate) / 2 if self._grants_per_ms else rate
         # The losers of a single burst far outnumber the calls that arrive beside them.
         if self._losses > self.grants and self._arrivals > max(2 * self.grants, self._losses // 2):
-            self._losing_wait_ms = self._asked_ms // self._losses
+            self._losing_wait_ms = max(self._losing_wait_ms, self._asked_ms // self._losses)
             self._patience_ms = self._waited_ms // self._losses
             self._oversubscribed_until_ns = self._since_ns + PERIOD_NS + SECOND
         self._since_ns = now_ns
