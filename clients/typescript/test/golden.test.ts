@@ -78,6 +78,7 @@ test("replies", () => {
     P: "granted",
     T: "timeout",
     B: "busy",
+    F: "queueFull",
     V: "notLeader",
     R: "released",
     N: "notHeld",
