@@ -16,7 +16,7 @@ from enum import StrEnum
 import msgspec
 
 from ticketing.admin import old_nodes
-from ticketing.admin.models import MembershipStatus, NodeStatus
+from ticketing.admin.models import MajorityStatus, MembershipStatus, NodeStatus
 from ticketing.inputs.platforms import Platform
 
 SILENT_MS = 2_000
@@ -110,6 +110,9 @@ def diagnose(
         return _wait(ClusterState.ELECTING, "the node is starting")
 
     memberships = [old_nodes.membership(status) for status in known]
+    majorities = [each.majority for each in memberships if each.majority is not None]
+    if countdowns := [each.recovers_in_s for each in majorities if each.recovers_in_s is not None]:
+        return _majority_waits(min(countdowns), missing)
     member_peers = {name for membership in memberships for name in membership.peers_in_domain}
     member_peers -= {status.place for status in known}
     first_start = (
@@ -136,6 +139,8 @@ def diagnose(
         if status.place in lost and status.process.not_resumed:
             cause += f" ({status.place} discarded its saved state, because {status.process.not_resumed})"
             break
+    if len(majorities) == len(memberships):
+        return _majority_incomplete(cause, missing, majorities[0], platform)
     if all(membership.auto_recover for membership in memberships):
         return _recovering(cause, missing, memberships, platform)
     return _majority_lost(cause, missing, platform)
@@ -271,6 +276,32 @@ def _recovering(
         command = _STATUS
         advice = f"Run `{_STATUS}` in 30 seconds. If the nodes have not recovered by then, {_FORM_ADVICE}."
     return Diagnosis(ClusterState.MAJORITY_LOST, cause, advice, command)
+
+
+def _majority_waits(remaining_s: float, missing: set[str]) -> Diagnosis:
+    """This is not `WAITING_FOR_LEASES`, which tells scripts that a domain has formed."""
+    without = f" without {_list(missing)}" if missing else ""
+    return Diagnosis(
+        ClusterState.MAJORITY_LOST,
+        f"the nodes wait for old leases to expire, and recover{without} in {math.ceil(remaining_s)} s",
+        f"Wait, and follow the countdown with `{_STATUS}`.",
+        _STATUS,
+        remaining_s,
+    )
+
+
+def _majority_incomplete(
+    lost: str, missing: set[str], majority: MajorityStatus, platform: Platform
+) -> Diagnosis:
+    cause = f"{lost}, and recovery needs a majority with intact state"
+    if majority.waiting_for:
+        cause += f" ({'; '.join(majority.waiting_for)})"
+    if missing or platform is Platform.LOCAL:
+        return Diagnosis(
+            ClusterState.MAJORITY_LOST, cause, f"Run {_recovery(platform)}.", platform.start_command
+        )
+    advice = f"Run `{_STATUS}` in 30 seconds. If it shows no countdown by then, {_FORM_ADVICE}."
+    return Diagnosis(ClusterState.MAJORITY_LOST, cause, advice, _STATUS)
 
 
 def _recovery(platform: Platform) -> str:

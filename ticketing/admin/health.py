@@ -14,7 +14,7 @@ from ticketing.admin import old_nodes
 from ticketing.admin.client import Reply, diagnose_replies, platform_of, statuses_of
 from ticketing.admin.diagnosis import ClusterState, Diagnosis, serving_leader
 from ticketing.admin.models import NAMED_CREDENTIALS, ClockStatus, NodeList, NodeStatus, RetiredHost, to_int
-from ticketing.admin.power_cut import SET_AUTO_RECOVER, will_auto_recover
+from ticketing.admin.power_cut import SET_AUTO_RECOVER, MajorityOutlook, majority_outlook, will_auto_recover
 from ticketing.client.net.domain import AHEAD_MAX_S
 from ticketing.inputs.platforms import Platform
 
@@ -85,6 +85,8 @@ class ClusterHealth(msgspec.Struct, frozen=True):
     warnings: list[str]
     findings: list[Finding]
     diagnosis: Diagnosis
+    majority_recovery: MajorityOutlook | msgspec.UnsetType = msgspec.UNSET
+    """Present if a node runs with `recover_with = "majority"`."""
 
 
 class NodeClock(ClockStatus, frozen=True):
@@ -146,6 +148,7 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
         warnings=[finding.message for finding in findings if finding.level == "warning"],
         findings=findings,
         diagnosis=diagnosis,
+        majority_recovery=majority_outlook(replies) or msgspec.UNSET,
     )
 
 

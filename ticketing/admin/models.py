@@ -198,6 +198,19 @@ class StoppedVoter(Model, frozen=True):
     until_ms: Number = 0
 
 
+class MajorityStatus(Model, frozen=True):
+    """A node's part in a recovery by a majority."""
+
+    obstacle: str = ""
+    """Why the node's state directory would not count now."""
+    wait_s: Number = 0
+    """How long the node would wait for old leases after a crash now."""
+    recovers_in_s: Number | None = None
+    """Without a leader: the rest of that wait, if a majority can recover."""
+    waiting_for: tuple[str, ...] = ()
+    """Without a leader: why other nodes, or this one, cannot take part."""
+
+
 class MembershipStatus(Model, frozen=True):
     """A node's progress towards membership. Older nodes send only `state` and `waiting_for`."""
 
@@ -217,6 +230,8 @@ class MembershipStatus(Model, frozen=True):
     crash_wait_s: Number | None = None
     """How long a new domain would wait for this node's leases if it crashed now."""
     auto_recover: bool = False
+    majority: MajorityStatus | None = None
+    """Set if the node runs with `recover_with = "majority"`."""
     cluster: str | None = None
     """The digest of the configuration that all nodes must share in order to bootstrap."""
     node_list: NodeList = NodeList()

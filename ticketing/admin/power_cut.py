@@ -10,6 +10,8 @@ import math
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+import msgspec
+
 from ticketing.admin import old_nodes
 from ticketing.admin.client import Reply, statuses_of
 from ticketing.admin.diagnosis import serving_leader
@@ -17,6 +19,7 @@ from ticketing.admin.models import NodeStatus
 
 AUTO_RECOVER = "cluster.auto_recover"
 SET_AUTO_RECOVER = "set `auto_recover = true` under [cluster] in every node.toml"
+RECOVER_WITH = "cluster.recover_with"
 DOMAIN_SETTINGS = {"cluster.delta_ms", "cluster.first_token"}
 """Only a new domain can use a change of these."""
 
@@ -28,6 +31,49 @@ class Obstacle(NamedTuple):
     remedy: str
     certain: bool = True
     """False if it only makes the outcome unknown."""
+
+
+class MajorityOutlook(msgspec.Struct, frozen=True):
+    """Whether a majority of the nodes could recover from a power cut now."""
+
+    possible: bool
+    nodes: list[str]
+    """Those whose state directories would count."""
+    needed: int
+    wait_s: int
+    obstacles: list[str]
+    """Why the others would not, each as `node: reason`."""
+
+    def __str__(self) -> str:
+        obstacles = f" ({'; '.join(self.obstacles)})" if self.obstacles else ""
+        if not self.possible:
+            return f"a majority could not recover by itself{obstacles}"
+        return f"any {self.needed} of {', '.join(self.nodes)} would recover after {self.wait_s} s{obstacles}"
+
+
+def majority_outlook(replies: Sequence[Reply]) -> MajorityOutlook | None:
+    """Return the outlook, or None if no node runs with `recover_with = "majority"`."""
+    statuses = statuses_of(replies)
+    waits = [status.membership.majority.wait_s for status in statuses if status.membership.majority]
+    if not waits:
+        return None
+    reasons = {reply.name: _majority_obstacle(reply.status) for reply in replies}
+    nodes, needed = [name for name, reason in reasons.items() if not reason], len(replies) // 2 + 1
+    # One such node closes the covers of all others, so their reasons would only hide the cause.
+    shown = [status.place for status in statuses if status.membership.majority is None] or reasons
+    found = [f"{name}: {reason}" for name, reason in reasons.items() if reason and name in shown]
+    return MajorityOutlook(len(nodes) >= needed, nodes, needed, math.ceil(max(waits)), found)
+
+
+def _majority_obstacle(status: NodeStatus | None) -> str:
+    if status is None:
+        return "does not respond"
+    if status.membership.majority is None:
+        return 'needs recover_with = "majority" and a restart'
+    if changed := sorted({RECOVER_WITH, *DOMAIN_SETTINGS}.intersection(status.process.restart_needed)):
+        return f"would start with another {changed[0]}"
+    at_start = next((obstacle.reason for obstacle in _start_obstacles(status)), "")
+    return at_start or status.process.recovery_obstacle or status.membership.majority.obstacle
 
 
 def will_auto_recover(status: NodeStatus) -> bool:

@@ -127,6 +127,11 @@ def _check_agreement(checked: Checked, node: LoadedNode | None, nodes: list[Load
         checked = checked._replace(
             warnings=(*checked.warnings, Problem(checked.file, "cluster.auto_recover", message))
         )
+    if node is not None and node.model.cluster.recover_with != first.model.cluster.recover_with:
+        message = f"differs from that of {first.file}, so recovery would need all nodes; use one value"
+        checked = checked._replace(
+            warnings=(*checked.warnings, Problem(checked.file, "cluster.recover_with", message))
+        )
     if node is not None:
         return checked._replace(problems=promoted_tokens(node, nodes))
     if checked.kind == "admin" and not checked.problems:

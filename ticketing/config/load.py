@@ -8,7 +8,15 @@ from pathlib import Path
 import msgspec
 
 from ticketing import __version__
-from ticketing.config.models import CLIENT, HOUR_MS, READ_ONLY, SECRET_CHARS_MIN, NamedToken, NodeFile
+from ticketing.config.models import (
+    CLIENT,
+    HOUR_MS,
+    READ_ONLY,
+    RECOVER_WITH,
+    SECRET_CHARS_MIN,
+    NamedToken,
+    NodeFile,
+)
 from ticketing.config.named_tokens import load_named_tokens, rights_by_secret, tokens_path
 from ticketing.config.revision import read_revision
 from ticketing.config.topology import check_nodes, listen_addresses
@@ -101,6 +109,8 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
     _check_exposure(file, model, nodes, listen, tls=tls is not None, tokens=bool(tokens))
     _check_timing(file, model)
     _check_clock(file, model)
+    if model.cluster.recover_with == "majority" and not model.cluster.auto_recover:
+        file.problem("cluster.recover_with", "needs automatic recovery; also set auto_recover = true")
     file.raise_if_invalid()
     raft = model.raft
     node = NodeSettings(
@@ -114,6 +124,7 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
         cluster=cluster_digest(nodes, delta_ms=model.cluster.delta_ms, first_token=model.cluster.first_token),
         first_token_floor=model.cluster.first_token,
         auto_recover=model.cluster.auto_recover,
+        recover_with_majority=model.cluster.recover_with == "majority" and len(nodes) > 1,
         rejoin=model.node.rejoin if rejoin is None else rejoin,
         legacy_resend=model.node.legacy_resend,
         refuse_legacy_clients=model.node.refuse_legacy_clients,
@@ -193,6 +204,7 @@ def _check_choices(file: TomlFile, model: NodeFile) -> None:
     except ValueError as error:
         file.problem("cluster.name", str(error))
     for key, value, allowed in (
+        ("cluster.recover_with", model.cluster.recover_with, RECOVER_WITH),
         ("log.format", model.log.format, _FORMATS),
         ("log.level", model.log.level, _LEVELS),
     ):

@@ -13,6 +13,7 @@ from ticketing.raft.types import MIB, RaftSettings
 from ticketing.server.settings import HistorySettings, ShellLimits
 from ticketing.units import MS
 
+RECOVER_WITH = ("all", "majority")
 _RAFT = RaftSettings()
 _LIMITS = NodeLimits()
 _SHELL = ShellLimits()
@@ -63,6 +64,8 @@ class ClusterTable(msgspec.Struct, frozen=True, kw_only=True):
     """After a lost majority, form a new domain without an operator if every node still has its own state.
     `ticketing init` sets it to true.
     """
+    recover_with: str = "all"
+    """Which nodes `auto_recover` needs: `all` or a `majority`. Version 1.2 rejects this key."""
 
 
 class NodeTable(msgspec.Struct, frozen=True, kw_only=True):

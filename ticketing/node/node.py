@@ -7,7 +7,7 @@ from functools import partial
 from random import Random
 
 from ticketing.admin.models import LoopStatus, NodeStatus
-from ticketing.features import new_incarnation
+from ticketing.features import in_directory, new_incarnation
 from ticketing.locks.table.table import LockTable
 from ticketing.native import mypyc_attr
 from ticketing.node.admin.activity import Activity
@@ -42,6 +42,7 @@ from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.links import Peers
 from ticketing.node.peers.rollback_detection import RollbackDetector, next_resumes
 from ticketing.node.router.clock_probes import ClockProbes
+from ticketing.node.router.cover_inbox import CoverInbox
 from ticketing.node.router.dispatch import PeerFrame, PeerRouter
 from ticketing.node.router.handshakes import Handshakes
 from ticketing.node.router.link_events import LinkEvents
@@ -88,6 +89,9 @@ class Node:
         self._rng = Random(int.from_bytes(shell.random_bytes(16)))  # noqa: S311 - for timeouts only
         if resumed is None:
             local = LocalProcess(settings, new_incarnation(shell.random_bytes(8)))
+            if settings.recover_with_majority:
+                directory = 0 if settings.stored_cover is None else settings.stored_cover.directory
+                local.incarnation = in_directory(local.incarnation, directory)
         else:
             resumes = next_resumes(resumed.header.resumes, shell.random_bytes(4))
             local = LocalProcess(settings, resumed.header.member.incarnation, resumes)
@@ -97,7 +101,7 @@ class Node:
         """Lock tables that are being freed in slices."""
         self.events = events = EventLog(shell.wall_ns)
         self.journal = journal = LeaseJournal(local, shell, self._begin_iteration)
-        self._records = records = DomainRecords(local, shell, self._begin_iteration)
+        self._records = records = DomainRecords(local, shell, journal.cover, self._begin_iteration)
         self.clients = clients = Clients(settings, shell, local.spec.client, journal)
         self.peers = peers = Peers(shell, settings.peer_secrets, self._rng)
         self.node_lists = NodeLists(local, shell, peers)
@@ -141,6 +145,7 @@ class Node:
             journal,
             on_recording=self._leave_for,
             on_formed=self._formed,
+            start_over=self.shutdown.start_over,
         )
         observed = RollbackDetector()
         self.handshakes = Handshakes(
@@ -185,7 +190,10 @@ class Node:
         membership = MembershipInbox(
             local, leadership, self.bootstrap, self.rejoin, joins, self.shutdown, self._accepted
         )
+        covers = CoverInbox(local, self.peers, self.journal, leadership)
+        self.journal.on_cover_written = covers.acknowledge
         return {
+            PeerKind.COVER: covers.receive,
             PeerKind.CLOCK: self._probes.receive,
             PeerKind.MEMBERSHIP: membership.receive,
             PeerKind.LEAVE: membership.receive_stop,
@@ -315,7 +323,7 @@ class Node:
         if self.local.settings.earlier_domain:
             member.recovered_ns = now_ns
         self.node_lists.formed(now_ns)
-        if own == initial.members[0]:
+        if self.local.settings.standalone or self.bootstrap.protocol.proposed_here:
             member.raft.campaign(now_ns)  # A new domain has no leader, so one node can skip its timeout.
 
     def _accepted(self, accepted: JoinAccepted, now_ns: int) -> None:
@@ -375,6 +383,7 @@ class Node:
     def _take_up(self, member: MemberState, now_ns: int, saved_epoch: Epoch | None = None) -> MemberState:
         assert self.local.member is None, "member of two domains"
         self.local.member, state = member, member.state
+        self.local.active_ns = now_ns
         self._activity.recorder.begin(state.table)
         self.raft_inbox.reset()
         self.clock.delta_ns = state.domain.delta_ns
@@ -542,7 +551,7 @@ class Node:
     def status(self) -> NodeStatus:
         """Return the node's part of `GET /v1/status`."""
         membership = self._status.membership(
-            self.bootstrap.protocol,
+            self.bootstrap,
             self.rejoin.protocol,
             self.journal,
             self.node_lists,

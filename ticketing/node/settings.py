@@ -9,7 +9,7 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
-from ticketing.node.state_files import LeaseBound
+from ticketing.node.state_files import LeaseBound, StoredCover
 from ticketing.protocol.rights import Rights
 from ticketing.raft.types import MIB, RaftSettings
 from ticketing.units import MS, SECOND
@@ -158,6 +158,8 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The id of the newest domain recorded in `state/`, or ""."""
     lease_bound: LeaseBound | None = None
     """The previous process's lease bound, if `state/` has one that can be trusted."""
+    stored_cover: StoredCover | None = None
+    """The cover in `state/`, if it is current and its writer has exited."""
     state_doubt: str = ""
     """Why `state/` does not prove that the previous process has exited, or "". It rules out automatic recovery."""
     operator_command: OperatorCommand | None = None
@@ -167,6 +169,8 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     rejoin: bool = True
     auto_recover: bool = False
     """Form a new domain without an operator when the state of all members proves that the old one has ended."""
+    recover_with_majority: bool = False
+    """Keep covers, so that a majority of the nodes can do the same."""
     legacy_resend: bool = False
     refuse_legacy_clients: bool = False
     delta_ns: int = 500 * MS

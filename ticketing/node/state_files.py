@@ -14,12 +14,34 @@ RECORD = "record.json"
 FLOOR = "floor.json"
 REPLACE = "replace.json"
 LEASES = "leases.json"
+LEASES_COPY = "leases.copy"
 SAVED = "saved"
 
 CLOCK_BEHIND_NS = 60 * SECOND
 """After a reboot, a wall clock that is further behind a clean stop than this cannot tell how long ago that was."""
 
 Duration = Annotated[int, msgspec.Meta(ge=0)]
+Roster = dict[str, int]
+"""The id of each voter's directory, by node name."""
+CoverVersion = tuple[int, int, int]
+"""The domain's first fencing token, the leader's term, and a serial number."""
+
+
+class Cover(msgspec.Struct, frozen=True):
+    """The limits of a leader's grants. See docs/internals/recovery.md#recovery-by-a-majority."""
+
+    version: CoverVersion
+    roster: Roster
+    """Empty in a closed cover, which allows no recovery."""
+    lease_s: Duration
+    mark: int
+
+
+class StoredCover(msgspec.Struct, frozen=True):
+    """A cover, and the id of the directory that holds it."""
+
+    directory: int
+    cover: Cover
 
 
 class Epoch(msgspec.Struct, frozen=True):
@@ -53,6 +75,8 @@ class LeaseBound(msgspec.Struct, frozen=True):
     """In an exact bound: the longest recent lease, even if it has ended. Versions up to 1.2 omit it."""
     stopped_ms: int = 0
     """The Unix time of the clean stop that stored this bound. A reader in the same boot gets 0."""
+    cover: StoredCover | msgspec.UnsetType = msgspec.UNSET
+    """It shares the bound's write and seal, but stays valid beside any record that names its directory."""
 
     @property
     def domain_ids(self) -> tuple[str, ...]:

@@ -74,7 +74,8 @@ def run_node(
     lock: StateLock | None = None
     bound = contextlib.ExitStack()
 
-    def make_service() -> Service:
+    def make_service(settings: ServerSettings = settings) -> Service:
+        bound.close()
         stored = read_state(settings.state_dir)
         current = msgspec.structs.replace(settings, node=stored.applied_to(settings.node))
         listeners = Listeners(current)
@@ -103,12 +104,14 @@ def run_node(
         log.close()
 
 
-async def _main(make_service: Callable[[], Service], ready_fd: int | None) -> int:
+async def _main(make_service: Callable[..., Service], ready_fd: int | None) -> int:
     signals: list[str] = []
-    status = await _serve(make_service(), signals, ready_fd)
-    # Only a resumed node starts over, and it saves nothing, so this happens at most once.
-    if status == START_OVER and not signals:
-        status = await _serve(make_service(), signals, None)
+    service = make_service()
+    status = await _serve(service, signals, ready_fd)
+    # Only a member starts over, so each round follows a resume or a newer domain.
+    while status == START_OVER and not signals:
+        service = make_service(service.settings)  # A reload may have changed the secrets since the start.
+        status = await _serve(service, signals, None)
     return 0 if status == START_OVER else status
 
 

@@ -19,7 +19,16 @@ import msgspec
 from ticketing.clock import elapsed_ns
 from ticketing.durable import sync_folder
 from ticketing.node.settings import NODES, NodeList, NodeSettings, OperatorCommand
-from ticketing.node.state_files import FLOOR, LEASES, PERMIT, RECORD, REPLACE, LeaseBound
+from ticketing.node.state_files import (
+    FLOOR,
+    LEASES,
+    LEASES_COPY,
+    PERMIT,
+    RECORD,
+    REPLACE,
+    LeaseBound,
+    StoredCover,
+)
 from ticketing.protocol.fields import TOKEN_LIMIT
 from ticketing.server import seal
 from ticketing.server.boot import boot_identity
@@ -80,6 +89,7 @@ class StoredState(NamedTuple):
     stored_nodes: NodeList | None = None
     earlier_formed_ms: int = 0
     state_doubt: str = ""
+    stored_cover: StoredCover | None = None
 
     def applied_to(self, settings: NodeSettings) -> NodeSettings:
         """Return the settings with these values filled in."""
@@ -103,6 +113,7 @@ class _Record(msgspec.Struct):
 class _RecordWriter(msgspec.Struct):
     domain: str
     incarnation: int
+    directory: int = 0
 
 
 class _Floor(msgspec.Struct):
@@ -138,6 +149,7 @@ def read_state(folder: Path, clock: Callable[[], int] = elapsed_ns) -> StoredSta
         _read(folder / NODES, NodeList),
         record.formed_ms if record is not None else 0,
         doubt if record is not None else "",
+        leases.cover(),
     )
 
 
@@ -277,6 +289,17 @@ class LeaseFile:
         # The second build of 0.1.0 did not sync its running bounds.
         return stored.bound.on_another_clock() if stored.final else None, doubt
 
+    def cover(self) -> StoredCover | None:
+        """Return the stored cover, or None if it may be stale or its writer may still run."""
+        whole = self._decode()
+        stored = whole or self._decode(LEASES_COPY)
+        if stored is None or stored.bound.cover is msgspec.UNSET or self._shared:
+            return None
+        cover = stored.bound.cover
+        # The copy is written first, so it names the present seal if the write after it was torn.
+        original = self._is_original(stored, allow_newer_seal=whole is not None, directory=cover.directory)
+        return cover if original and (stored.final or self._same_host(stored)) else None
+
     def clean_stop(self) -> CleanStop | None:
         """Describe the stop that wrote the file, or return None if the bound is not final or may be stale."""
         stored = self._decode()
@@ -297,16 +320,17 @@ class LeaseFile:
     def _same_host(self, stored: _StoredBound) -> bool:
         return self._same_boot(stored) or (bool(self._host) and stored.host == self._host)
 
-    def _is_original(self, stored: _StoredBound, *, allow_newer_seal: bool) -> bool:
+    def _is_original(self, stored: _StoredBound, *, allow_newer_seal: bool, directory: int = 0) -> bool:
         """Return whether the files are the ones that the last process left here.
 
         `allow_newer_seal` accepts a crash between a new seal and the write that would have named it.
+        With a cover's `directory`, a newer record must name that id.
         """
         try:
             record, statuses = self._record_identity(), (self._path.stat(), self._folder.stat())
             written_for = stored.record.removesuffix(_FROM_EXIT)
             new_record = record.rpartition(":")[2] != written_for.rpartition(":")[2]
-            if not record or (new_record and not self._announced_the_record(stored)):
+            if not record or (new_record and not self._announced_the_record(stored, directory)):
                 return False
             if stored.claimed and seal.is_displaced(self._folder):
                 return False
@@ -324,23 +348,23 @@ class LeaseFile:
             return False
         return untouched and (same_seal or interrupted)
 
-    def _announced_the_record(self, stored: _StoredBound) -> bool:
+    def _announced_the_record(self, stored: _StoredBound, directory: int) -> bool:
         """Return whether the bound's writer went on to rejoin or to recover, and crashed before its next write."""
         writer = _read(self._folder / RECORD, _RecordWriter)
-        return (
-            writer is not None
-            and not stored.final
-            and stored.bound.announced(writer.domain, writer.incarnation)
-        )
+        if writer is None or stored.final:
+            return False
+        if directory:
+            return writer.directory == directory
+        return stored.bound.announced(writer.domain, writer.incarnation)
 
     def reported_token(self) -> int:
         """Return the next fencing token that version 0.1.0 left here, or 0. Even a stale file's was reached."""
         stored = self._decode()
         return 0 if stored is None else stored.bound.next_token
 
-    def _decode(self) -> _StoredBound | None:
+    def _decode(self, name: str = LEASES) -> _StoredBound | None:
         try:
-            file = _read(self._path, _Leases)
+            file = _read(self._folder / name, _Leases)
             if file is None or zlib.crc32(file.content) != file.crc32:
                 return None
             return msgspec.json.decode(file.content, type=_StoredBound)
@@ -356,9 +380,18 @@ class LeaseFile:
         stored = _StoredBound(bound, final, self._boot, now_ns, record, self._host, *sealed)
         content = msgspec.json.encode(stored)
         data = msgspec.json.encode(_Leases(zlib.crc32(content), msgspec.Raw(content)))
-        if not os.access(self._path, os.W_OK):
-            remove(self._folder, LEASES)  # It may belong to root.
-        with os.fdopen(os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
+        if bound.cover is not msgspec.UNSET:
+            # All nodes write a cover at once, so one power cut could tear a majority's files. A full disk may
+            # refuse the copy, and an old one is void.
+            with contextlib.suppress(OSError):
+                self._overwrite(LEASES_COPY, data)
+        self._overwrite(LEASES, data)
+
+    def _overwrite(self, name: str, data: bytes) -> None:
+        path = self._folder / name
+        if not os.access(path, os.W_OK):
+            remove(self._folder, name)  # It may belong to root.
+        with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
             size = os.fstat(file.fileno()).st_size
             # Pad instead of truncating, so that one system call replaces the whole content.
             file.write(data.ljust(size))

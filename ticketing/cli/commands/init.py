@@ -18,6 +18,7 @@ from ticketing.cli.errors import usage_error
 from ticketing.cli.options import example, new_app
 from ticketing.cli.result import Lines, Note, Result, warning
 from ticketing.config.directory.create import Cluster, plan_cluster, write_cluster
+from ticketing.config.models import RECOVER_WITH
 from ticketing.inputs.addresses import CLIENT_PORT, PORT_MAX
 from ticketing.inputs.layout import ADMIN_FILE, CA_FOLDER, CLIENT_FILE, CLUSTER_FOLDER
 from ticketing.inputs.platforms import Platform
@@ -70,6 +71,14 @@ def init(
             help="Serve again without `ticketing form` once all nodes are back after a power cut or a long stop.",
         ),
     ] = True,
+    recover_with: Annotated[
+        str,
+        typer.Option(
+            metavar="WHICH",
+            help="The nodes that automatic recovery needs: all, or majority.",
+            autocompletion=choices(*RECOVER_WITH),
+        ),
+    ] = "all",
     auth: Annotated[
         bool,
         typer.Option("--auth/--no-auth", help="Require a client token. --no-auth works only on loopback."),
@@ -90,6 +99,10 @@ def init(
         parse_cluster_name(name)
     except ValueError as error:
         raise usage_error(f"--name {error}") from None
+    if recover_with not in RECOVER_WITH:
+        raise usage_error(f"--recover-with takes all or majority, not {recover_with!r}")
+    if recover_with == "majority" and not auto_recover:
+        raise usage_error("--recover-with majority needs automatic recovery; omit --no-auto-recover")
     cluster = plan_cluster(
         nodes=whole_number(nodes, "--nodes", 0, 1000),
         hosts=host or (),
@@ -102,7 +115,9 @@ def init(
     )
     if check_ssh_user(ssh_user) and not host:
         raise usage_error("--ssh-user needs --host")
-    cluster = msgspec.structs.replace(cluster, name=name, ssh_user=ssh_user, auto_recover=auto_recover)
+    cluster = msgspec.structs.replace(
+        cluster, name=name, ssh_user=ssh_user, auto_recover=auto_recover, recover_with=recover_with
+    )
     write_cluster(cluster, folder)
     notes = []
     if not cluster.tls and _platform(cluster) is not Platform.LOCAL:

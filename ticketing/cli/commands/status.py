@@ -80,6 +80,8 @@ def _show(health: ClusterHealth) -> Lines:
         yield (
             f"locks {cell(locks.held)} held, {cell(locks.waiting)} waiting  next fencing token {cell(locks.next_token)}"
         )
+        if health.majority_recovery is not msgspec.UNSET:
+            yield f"after a power cut now, {text(str(health.majority_recovery))}"
     yield from table(
         ("NODE", "ROLE", "ID", "TERM", "COMMIT", "LAG", "CLOCK", "SESSIONS", "VERSION"),
         [

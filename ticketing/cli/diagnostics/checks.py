@@ -291,6 +291,12 @@ def recovery(replies: Sequence[Reply]) -> Iterator[Finding]:
     running, obstacles = statuses_of(replies), power_cut.obstacles(replies)
     if not running:
         return
+    outlook = power_cut.majority_outlook(replies)
+    if outlook is not None:
+        hint = "see docs/operations/quorum-loss.md#recover-with-a-majority" if outlook.obstacles else ""
+        yield Finding("recovery", "power cut", WARN if hint else OK, str(outlook), hint)
+        if outlook.possible:
+            return
     wait_s = power_cut.wait_s(running)
     wait = (
         f". It would then wait {wait_s} s, the longest recent lease, before it grants a lock"

@@ -72,7 +72,7 @@ class Startup:
             for node in started:
                 if not node.running():
                     raise node.failure()
-            if self._diagnosis.state is ClusterState.WAITING_FOR_LEASES:
+            if self._diagnosis.remaining_s:
                 since_s = time.monotonic()
             progressing = self._forming or self._diagnosis.state in (
                 ClusterState.ELECTING,

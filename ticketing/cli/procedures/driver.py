@@ -172,6 +172,8 @@ class Driver:
             case Deliver(change):
                 self._deliver(change, facts)
             case Record(nodes, joined):
+                for name in sorted({change.name for change in joined if change.form}):
+                    hosts.give_up(cluster, name, nodes)
                 directory.record(cluster, nodes, joined)
                 run.recorded, run.attempt.fresh = nodes, False
                 self._configured = hosts.with_current_nodes(self._configured, cluster)

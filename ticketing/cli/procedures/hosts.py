@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
+import msgspec
+
 from ticketing.admin.client import AdminAccess
 from ticketing.cli.credentials.delivery import delivery_for
 from ticketing.cli.credentials.rollout import Policy, roll_out
@@ -18,12 +20,13 @@ from ticketing.config.load import LoadedNode, load_node
 from ticketing.config.node_list import admin_entry, local_list
 from ticketing.config.replacement import unfinished_replacements
 from ticketing.config.topology import node_addresses
+from ticketing.durable import write_atomically
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE, STATE_FOLDER
 from ticketing.inputs.problems import ConfigError
-from ticketing.node.settings import NodeSpec
+from ticketing.node.settings import NODES, NodeList, NodeSpec
 from ticketing.node.state_files import PERMIT, RECORD, REPLACE
 
 EXIT_WAIT_S = 10.0
@@ -84,6 +87,48 @@ def start(cluster: ClusterDirectory, directory: Path, target: ssh.Target | None,
         say(f"started {spec.name} as process {start_detached(directory)}; its log is {directory / LOG}")
     else:
         say(delivery_for(cluster).prepare_start(spec, directory, pushed=target is not None))
+
+
+def give_up(cluster: ClusterDirectory, name: str, nodes: NodeList) -> None:
+    """Keep a node that `--form` replaces from recovering with other old hosts, or say that the operator must.
+
+    Call this while the files still describe the old node. A node whose own list excludes it exits at its start.
+    """
+    known = cluster.all_nodes()
+    old = next((node for node in known if node.name == name), None)
+    by_majority = any(node.settings.node.recover_with_majority for node in known)
+    if not by_majority or (old is not None and old.spec in nodes.nodes):
+        return
+    try:
+        retired = old is not None and _store_list(cluster, old, nodes)
+    except (CommandFailed, OSError) as error:
+        warn(str(error))
+        retired = False
+    where = f"the old {name}" + ("" if old is None else f" on {parse_address(old.spec.client).host}")
+    if retired:
+        say(f"marked {where} as replaced, so it can never recover")
+    else:
+        warn(
+            f"cannot reach the state directory of {where}; erase it before that node starts again,"
+            " because a majority of old nodes would recover and grant the same locks as this cluster"
+        )
+
+
+def _store_list(cluster: ClusterDirectory, node: LoadedNode, nodes: NodeList) -> bool:
+    """Write a list into the state directory in which a node has run. Return whether it was found."""
+    content, target = msgspec.json.encode(nodes), ssh_targets(cluster.root).get(node.name)
+    if target is not None:
+        name = f"{node.model.node.state}/{NODES}"
+        remote = ssh.inspect(target, (name,), node.model.node.state)
+        if RECORD in remote.state:
+            ssh.write(target, {name: content}, remote.digests)
+        return RECORD in remote.state
+    record = node.settings.state_dir / RECORD
+    # The local directory of a node on another host is only a copy.
+    if not (is_loopback(parse_address(node.spec.client).host) and record.exists()):
+        return False
+    write_atomically(record.with_name(NODES), content, mode=0o644)  # The node may run as another user.
+    return True
 
 
 def pushable(cluster: ClusterDirectory, nodes: Iterable[LoadedNode]) -> list[LoadedNode]:

@@ -53,6 +53,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     peer_secret: str
     admin_token: str
     auto_recover: bool = False
+    recover_with: str = "all"
     name: str = ""
     ssh_user: str = ""
     """If set, `admin.toml` gets an SSH target for each node."""
@@ -240,6 +241,7 @@ def _node_file(cluster: Cluster, node: NodeSpec) -> str:
         admin_token=cluster.admin_token,
         first_token=cluster.first_token,
         auto_recover=cluster.auto_recover,
+        recover_with=cluster.recover_with,
         name=cluster.name,
         tls=cluster.tls,
         insecure=exposed and not cluster.tls,

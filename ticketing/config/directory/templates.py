@@ -10,6 +10,11 @@ from ticketing.config.topology import node_addresses, wildcard_listeners
 from ticketing.inputs.addresses import parse_address
 from ticketing.node.settings import NodeSpec
 
+_WITH_MAJORITY = """\
+# A majority of the nodes is enough for that. See docs/operations/quorum-loss.md#recover-with-a-majority.
+recover_with = "majority"
+"""
+
 
 def node_toml(
     node: NodeSpec,
@@ -20,6 +25,7 @@ def node_toml(
     admin_token: str,
     first_token: int,
     auto_recover: bool,
+    recover_with: str,
     name: str,
     tls: bool,
     insecure: bool,
@@ -70,7 +76,7 @@ state = "state"
 # After a power cut or another loss of the majority, form a new domain without an operator, provided that every
 # node is back with its own state directory. The locks are lost all the same.
 {"auto_recover = true" if auto_recover else "# auto_recover = false"}
-
+{_WITH_MAJORITY if recover_with == "majority" else ""}
 # `ticketing node replace` and `ticketing resize` maintain the node list and each `generation`.
 {entries}
 # Listen addresses, if they differ from this node's addresses above. Wildcards are allowed only here.

@@ -11,6 +11,7 @@ nodes: 3
 
 # Tables of node.toml (docs/reference/configuration.md). A change restarts the nodes one at a time.
 # A first install turns cluster.auto_recover on, unless you set it to false here.
+# With cluster.recover_with: majority, it does not need every node (docs/operations/quorum-loss.md).
 settings:
   node:
     # How long a node waits, outside a rollout, while the others cannot do without it. Then it saves its state,

@@ -17,8 +17,9 @@ from ticketing.admin import models
 from ticketing.locks.manager.stats import BOUNDS_S, Durations
 from ticketing.locks.table.table import LockTable
 from ticketing.node.admin.preconditions import contact
+from ticketing.node.bootstrap.driver import BootstrapDriver
 from ticketing.node.bootstrap.journal import LeaseJournal
-from ticketing.node.bootstrap.participant import Bootstrap
+from ticketing.node.bootstrap.majority import silence_needed_ns
 from ticketing.node.clients import Clients
 from ticketing.node.clock.gate import ClockGate, read_together
 from ticketing.node.clock.view import ClockView
@@ -161,14 +162,14 @@ class StatusReporter:
 
     def membership(
         self,
-        bootstrap: Bootstrap,
+        driver: BootstrapDriver,
         rejoin: Rejoin | None,
         journal: LeaseJournal,
         lists: NodeLists,
         stopped: StoppedPeers,
     ) -> models.MembershipStatus:
         """Return the progress of bootstrap, rejoin and replacements."""
-        local, now_ns = self._local, self._shell.elapsed_ns()
+        local, bootstrap, now_ns = self._local, driver.protocol, self._shell.elapsed_ns()
         crash_wait_s = _seconds(journal.crash_wait_ns(now_ns))
         if local.settings.standalone:
             return models.MembershipStatus(state="standalone", crash_wait_s=crash_wait_s)
@@ -199,6 +200,7 @@ class StatusReporter:
             peers_in_domain=tuple(peer.place for peer in peers if peer.domain),
             form_wait_s=_seconds(journal.expected_wait_ns(now_ns)),
             auto_recover=local.settings.auto_recover,
+            majority=_majority_status(driver, now_ns),
             cluster=local.settings.cluster,
             node_list=describe_nodes(local.settings.node_list),
             config_outdated=lists.config_outdated,
@@ -374,3 +376,20 @@ def _scaled(value: int | None, unit: int, digits: int = 3) -> float | None:
 def _seconds(wait_ns: int) -> float:
     """Round up to a tenth, so that 0 always means that the wait is over."""
     return math.ceil(wait_ns / (100 * MS)) / 10 or 0
+
+
+def _majority_status(driver: BootstrapDriver, now_ns: int) -> models.MajorityStatus | None:
+    offers, cover = driver.protocol.offers, driver.cover()
+    if offers is None:
+        return None
+    plan, waiting_for = (None, []) if driver.leader_alive() else offers.survey(now_ns)
+    if cover is None:
+        obstacle = driver.cover_obstacle()
+    else:
+        obstacle = "" if cover.roster else "a change of nodes, versions or recover_with is in progress"
+    return models.MajorityStatus(
+        obstacle=obstacle,
+        wait_s=silence_needed_ns(0 if cover is None else cover.lease_s) // SECOND,
+        recovers_in_s=None if plan is None else _seconds(plan.remaining_ns),
+        waiting_for=tuple(waiting_for),
+    )

@@ -1,4 +1,4 @@
-"""The bootstrap role of every node except the first: respond to proposals."""
+"""The bootstrap role that responds to proposals."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from ticketing.node.bootstrap.messages import (
     ProposeDiscard,
     ProposeRecovery,
     Record,
+    RecordAsOffered,
     Recorded,
 )
 from ticketing.node.bootstrap.state import (
@@ -70,13 +71,17 @@ class Acceptor:
         """Return the known obstacles, each as `node: reason`."""
         process = self._process
         if process.member:
-            return [f"{self._proposer}: has not confirmed the new domain yet"] if process.half_formed else []
+            return (
+                [f"{process.proposed_by}: has not confirmed the new domain yet"]
+                if process.half_formed
+                else []
+            )
         cause = process.own_cause if self._promised is None else self._promised.cause
         return process.obstacles(cause) or [f"{self._proposer}: has not proposed a domain yet"]
 
     def receive(self, peer: LinkPeer, message: BootstrapMessage, _now_ns: int) -> None:
-        """Handle a message. Only the proposer's messages count."""
-        if peer.place != self._proposer:
+        """Handle a message. Only the proposer's messages count, but any node may propose for a majority."""
+        if peer.place != self._proposer and not isinstance(message, RecordAsOffered | Formed):
             return
         recorded = self._process.recorded
         known = recorded.domain_id if recorded is not None else ""
@@ -88,6 +93,8 @@ class Acceptor:
         elif isinstance(message, Record):
             if message.state.domain_id == known:
                 self.send_recorded()
+            elif isinstance(message, RecordAsOffered):
+                self._on_offer_taken(peer, message)
             else:
                 self._on_record(peer, message.state)
         elif isinstance(message, Formed) and message.domain_id == known:
@@ -108,10 +115,10 @@ class Acceptor:
     def send_recorded(self) -> None:
         """Confirm the record to the process that proposed it."""
         recorded = self._process.recorded
-        peer = self._process.peer(self._proposer)
+        peer = self._process.peer(self._process.proposed_by)
         if recorded is None or self._process.storing or peer is None:
             return
-        if peer.facts.incarnation == recorded.members[0].incarnation:
+        if peer.facts.incarnation == recorded.member(peer.place).incarnation:
             self._process.send(peer, Recorded(recorded.domain_id))
 
     def _on_propose(self, peer: LinkPeer, proposal: Propose) -> None:
@@ -160,19 +167,29 @@ class Acceptor:
         reasons = self._process.own_obstacles(promised.cause)
         if promised.cause is Cause.RECOVERY and self._epoch() != promised.epoch:
             reasons.append("its membership has changed since its promise")
-        defect = self._defect(state, incarnation)
+        self._record_unless(reasons, peer, state, promised.cause)
+
+    def _on_offer_taken(self, peer: LinkPeer, message: RecordAsOffered) -> None:
+        self._promised = None
+        reasons = self._process.own_obstacles(Cause.MAJORITY)
+        if message.since_ns != self._process.silent_since_ns:
+            reasons.append("its offer has lapsed")
+        self._record_unless(reasons, peer, message.state, Cause.MAJORITY)
+
+    def _record_unless(self, reasons: list[str], peer: LinkPeer, state: InitialState, cause: Cause) -> None:
+        defect = self._defect(state, peer)
         if defect:
             reasons.append(defect)
         if reasons:
             self._decline(peer, state.domain_id, reasons)
             return
-        self._process.record(state, promised.cause)
+        self._process.record(state, cause, peer.place)
 
     def _epoch(self) -> Epoch | None:
         bound = self._process.host.lease_bound()
         return None if bound is None else bound.epoch
 
-    def _defect(self, state: InitialState, proposer: int) -> str:
+    def _defect(self, state: InitialState, proposer: LinkPeer) -> str:
         """Return why an initial state is invalid, or "". Any defect is the proposer's error."""
         process, settings = self._process, self._process.settings
         incarnations = {member.place: member.incarnation for member in state.members}
@@ -180,7 +197,10 @@ class Acceptor:
             return "the initial state has different nodes"
         if state.members != initial_members(settings, incarnations):
             return "the initial state has different addresses or node ids"
-        if incarnations[settings.place] != process.incarnation or incarnations[self._proposer] != proposer:
+        if (
+            incarnations[settings.place] != process.incarnation
+            or incarnations[proposer.place] != proposer.facts.incarnation
+        ):
             return "the initial state names a process that has restarted"
         if state.cluster != settings.cluster or state.delta_ns != settings.delta_ns:
             return "the initial state has a different configuration"

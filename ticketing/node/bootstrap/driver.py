@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from ticketing.node.bootstrap.covers import roster_of
 from ticketing.node.bootstrap.journal import LeaseJournal
 from ticketing.node.bootstrap.messages import decode_bootstrap, encode_bootstrap
 from ticketing.node.bootstrap.participant import Bootstrap
@@ -17,7 +18,7 @@ from ticketing.node.peers.links import Peers
 from ticketing.node.shell import Shell
 from ticketing.node.state.initial import InitialState, first_token, standalone_initial_state
 from ticketing.node.state.local import LocalProcess
-from ticketing.node.state_files import LeaseBound
+from ticketing.node.state_files import Cover, LeaseBound
 from ticketing.raft.quorum import Vote, outcome
 from ticketing.units import MS
 
@@ -36,6 +37,7 @@ class BootstrapDriver:
         *,
         on_recording: Callable[[InitialState], None],
         on_formed: Callable[[InitialState, int], None],
+        start_over: Callable[[str], None],
     ) -> None:
         """`on_recording` must leave the current domain. `on_formed` must make this process a member."""
         self._local, self._shell = local, shell
@@ -45,6 +47,7 @@ class BootstrapDriver:
         self._journal = journal
         self._on_recording = on_recording
         self._on_formed = on_formed
+        self._start_over = start_over
         self._standalone_recorded = False
         self.protocol = Bootstrap(local.settings, local.incarnation, self, shell.elapsed_ns())
 
@@ -87,7 +90,7 @@ class BootstrapDriver:
         """Return whether this process should ask a running domain to admit it now."""
         if not self.protocol.should_join:
             return False
-        domains = (peer.domain for peer in self._peers.reachable())
+        domains = [peer.domain for peer in self._peers.reachable()]
         # A recovery has announced this process already. Any other record has voided the bound, which must stay void.
         return self.protocol.recorded is not None or self._journal.announce(domains, now_ns)
 
@@ -114,6 +117,31 @@ class BootstrapDriver:
     def token_mark(self) -> int:
         """Return the value that a new domain's fencing tokens must exceed."""
         return self._records.mark
+
+    def first_token(self) -> int:
+        """Return the first fencing token of the domain that this process is a member of, or 0."""
+        return 0 if self._local.member is None else self._local.member.state.domain.first_token
+
+    def cover(self) -> Cover | None:
+        """Return the cover in `state/`, if there is a valid one."""
+        return self._journal.cover.stored
+
+    def cover_obstacle(self) -> str:
+        """Return why `state/` does not count for a recovery by a majority now, or ""."""
+        cover = self._journal.cover
+        if cover.newest is None:
+            return self._journal.doubt or "its state directory is new, copied or outdated"
+        return self._shell.disk_fault() or ("" if cover.newest == cover.stored else "is writing its state")
+
+    def active_ns(self) -> int:
+        """Return when this process last led, heard a leader, took a cover or became a member."""
+        member = self._local.member
+        return max(self._local.active_ns, 0 if member is None else member.raft.leader_heard_ns)
+
+    def domain_seen(self, first_token: int) -> None:
+        """Start over if a peer's domain is later than this member's, which can then never elect a leader again."""
+        if 0 < self.first_token() < first_token and not self.leader_alive():
+            self._start_over("the other nodes have formed a later domain")
 
     def form_standalone(self) -> None:
         """Record a standalone node's domain as soon as the clock allows it. Later calls do nothing."""
@@ -157,6 +185,8 @@ class BootstrapDriver:
         output = self.protocol.take_output()
         if output.store is not None:
             self._on_recording(output.store)
+            if not (output.recovery and self._keeps_roster(output.store)):
+                self._journal.cover.void()
             if output.recovery:
                 self._journal.announce_recovery(output.store, self._shell.elapsed_ns())
             self._records.store_initial(output.store, self._stored)
@@ -170,6 +200,11 @@ class BootstrapDriver:
             self._on_formed(output.formed, self._shell.elapsed_ns())
         for note in output.notes:
             self._shell.log("info", "forming", note=note)
+        self.domain_seen(output.domain_seen)
+
+    def _keeps_roster(self, initial: InitialState) -> bool:
+        cover = self._journal.cover.newest
+        return self.protocol.by_majority or (cover is not None and cover.roster == roster_of(initial.members))
 
     def _stored(self, now_ns: int) -> None:
         self.protocol.stored(now_ns)

@@ -7,16 +7,18 @@ docs/internals/recovery.md has the safety argument.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
+from ticketing.node.bootstrap.covers import OwnCover
 from ticketing.node.settings import NodeSettings
 from ticketing.node.shell import Shell
 from ticketing.node.state.initial import QUARANTINE_S, InitialState
 from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.node.state.replicated import ReplicatedState
-from ticketing.node.state_files import CLOCK_BEHIND_NS, Epoch, LeaseBound
+from ticketing.node.state_files import CLOCK_BEHIND_NS, Cover, Epoch, LeaseBound, StoredCover
 from ticketing.protocol.fields import LEASE_MAX, WAIT_MAX
 from ticketing.units import MS, SECOND
 
@@ -88,10 +90,16 @@ class LeaseJournal:
         self._announcing = False
         self._inherited_until_ns: int | None = None
         """When the predecessor's bound runs out. It is set until this member reports an epoch that names itself."""
+        self.cover = OwnCover(local.incarnation, local.settings.stored_cover)
+        self.on_cover_written: Callable[[int], None] = lambda _now_ns: None
+        self._majority_s = LEASE_MAX
+        """The lease length that the covers of a majority guarantee."""
+        self.majority_overdue = False
+        """Their disks are so late with a higher limit that requests no longer wait for it."""
 
     # --- before this process joins
 
-    def announce(self, domain_ids: Iterable[str], now_ns: int) -> bool:
+    def announce(self, domain_ids: Sequence[str], now_ns: int) -> bool:
         """Return whether this process may ask these domains to admit it. If not, sync its incarnation first.
 
         A leader names a learner in its epoch before the learner hears of that. Without this write, a crash in between
@@ -102,6 +110,8 @@ class LeaseJournal:
             return True
         # The successor may have formed since the handshakes in which the peers named their domains.
         may_be_admitted = bound.epoch.domain_id in domain_ids or bound.successor is not None
+        # A new record voids the cover of a clean stop, so write it again first.
+        may_be_admitted |= self.cover.stored is not None and any(domain_ids)
         if may_be_admitted and self._local.incarnation not in bound.lineage:
             self._enter_lineage(bound, now_ns)
         return not self._announcing
@@ -125,7 +135,19 @@ class LeaseJournal:
 
         self._previous = replace(bound, lineage=_extended_lineage(bound, self._local.incarnation))
         self._previous_at_ns, self._announcing = now_ns, True
-        self._shell.store_lease_bound(self._previous, stored)
+        self._store(self._previous, stored)
+
+    def _store(self, bound: LeaseBound, done: Callable[[], None], *, final: bool = False) -> None:
+        cover = self.cover.newest
+
+        def stored() -> None:
+            self.cover.written(cover)
+            done()
+            if cover is not None and not self._closed:
+                self.on_cover_written(self._begin_iteration())
+
+        bound = replace(bound, cover=UNSET if cover is None else StoredCover(self.cover.directory, cover))
+        self._shell.store_lease_bound(bound, stored, final=final)
 
     # --- the leader's checks
 
@@ -135,14 +157,23 @@ class LeaseJournal:
             return True  # The lock manager refuses it.
         if lease_s > self._stored_s and self._refusing:
             return False
+        if lease_s > self._majority_s and self.majority_overdue:
+            return False
         self._longest_s = max(self._longest_s, lease_s)
-        self.covered_s = min(self._longest_s, self._stored_s)
+        self.covered_s = min(self._longest_s, self._stored_s, self._majority_s)
         self._write_if_short()
-        return lease_s <= self._stored_s
+        return lease_s <= self.covered_s
+
+    def limit_leases(self, lease_s: int, *, overdue: bool) -> None:
+        """Take the lease length that the covers of a majority guarantee."""
+        self._majority_s, self.majority_overdue = lease_s, overdue
+        self.covered_s = min(self.covered_s, lease_s)
 
     @property
     def growing(self) -> bool:
         """Whether requests should wait, because a write that covers a longer lease may finish soon."""
+        if self._longest_s > self._majority_s and not self.majority_overdue:
+            return True
         return self._writing and self._longest_s > self._stored_s and not self._refusing
 
     def members_are_stored(self) -> bool:
@@ -201,6 +232,12 @@ class LeaseJournal:
         if now_ns - self._written_ns >= REWRITE_NS:
             self._write()
 
+    def store_cover(self, cover: Cover) -> None:
+        """Write a leader's cover, unless this directory has a newer one."""
+        self._local.active_ns = self._shell.elapsed_ns()
+        self.cover.accept(cover)
+        self._write_if_short()
+
     def rewrite(self) -> None:
         """Write the bound now, or after the write in progress."""
         self._written_ns = self._shell.elapsed_ns() - REWRITE_NS
@@ -217,7 +254,8 @@ class LeaseJournal:
         self._write_if_short()
 
     def _write_if_short(self) -> None:
-        if self._longest_s > self._stored_s or self._epoch != self._stored_epoch:
+        new_cover = self.cover.newest is not self.cover.stored
+        if self._longest_s > self._stored_s or self._epoch != self._stored_epoch or new_cover:
             self._write()
 
     def _write(self) -> None:
@@ -235,7 +273,7 @@ class LeaseJournal:
 
         self._writing, self._disk_worked_ns = True, self._written_ns
         self._stored_s = min(self._stored_s, lease_s)
-        self._shell.store_lease_bound(bound, stored)
+        self._store(bound, stored)
 
     def _lease_s(self, member: MemberState) -> int:
         return max(self._longest_s, self._longest_before_s, member.state.table.longest_lease)
@@ -305,4 +343,4 @@ class LeaseJournal:
         # Writing a doubtful bound again would make it look like this host's own.
         if bound is not None and not self.doubt:
             bound = replace(bound, stopped_ms=self._shell.wall_ns() // MS)
-            self._shell.store_lease_bound(bound, lambda: None, final=True)
+            self._store(bound, lambda: None, final=True)

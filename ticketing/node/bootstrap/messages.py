@@ -8,6 +8,7 @@
     Formed         ->
 
 Every message identifies its proposal by the domain id, and may be repeated at any time.
+In a recovery by a majority, an `Offer` from each node replaces the first round.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from typing import Annotated
 import msgspec
 
 from ticketing.node.state.initial import U63, DomainId, InitialState
-from ticketing.node.state_files import LeaseBound
+from ticketing.node.state_files import Cover, LeaseBound
 
 REASON_MAX = 400
 """In characters."""
@@ -82,6 +83,28 @@ class Record(msgspec.Struct, frozen=True, array_like=True, tag=4):
     state: InitialState
 
 
+class Offer(msgspec.Struct, frozen=True, array_like=True, tag=11):
+    """A promise to whichever node proposes a recovery by a majority. It lapses when the sender's silence ends."""
+
+    incarnation: U63
+    cover: Cover | None
+    mark: U63
+    since_ns: int
+    """When the silence began, on the sender's elapsed clock. This identifies the promise."""
+    silent_ns: U63
+    first_token: U63
+    """That of the sender's domain, or 0 if it is no member."""
+    electable: bool
+    obstacle: Annotated[str, msgspec.Meta(max_length=REASON_MAX)]
+    """Why the sender cannot take part, or ""."""
+
+
+class RecordAsOffered(Record, frozen=True, tag=12):
+    """Store this initial state, if the offer with this `since_ns` still holds."""
+
+    since_ns: int
+
+
 class Recorded(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """The initial state is on the sender's disk."""
 
@@ -103,6 +126,8 @@ BootstrapMessage = (
     | PromiseToRecover
     | Decline
     | Record
+    | Offer
+    | RecordAsOffered
     | Recorded
     | Formed
 )

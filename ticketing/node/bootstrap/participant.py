@@ -12,13 +12,17 @@ Three rules keep domains apart:
 
 A recorded proposal survives broken links. It fails if a node restarts before recording it, and then only `form`
 or `auto_recover` starts another.
+
+With `recover_with = "majority"`, any node may also run round two among a majority. See `majority`.
 """
 
 from __future__ import annotations
 
 from ticketing.node.bootstrap.acceptor import Acceptor
+from ticketing.node.bootstrap.majority import Offers
 from ticketing.node.bootstrap.messages import (
     BootstrapMessage,
+    Offer,
 )
 from ticketing.node.bootstrap.proposer import Proposer
 from ticketing.node.bootstrap.state import (
@@ -45,14 +49,17 @@ class Bootstrap:
 
     def __init__(self, settings: NodeSettings, incarnation: int, host: BootstrapHost, now_ns: int) -> None:
         self._process = BootstrapState(settings, incarnation, host, now_ns)
-        self._role = self._new_role(now_ns)
+        self.offers = Offers(self._process) if settings.recover_with_majority else None
+        self._take_roles(now_ns)
 
-    def _new_role(self, now_ns: int) -> Proposer | Acceptor:
-        settings = self._process.settings
-        return (
-            Proposer(self._process)
-            if settings.place == settings.names[0]
-            else Acceptor(self._process, now_ns)
+    def _take_roles(self, now_ns: int) -> None:
+        """`_role` is for a bootstrap of all nodes. A recovery by a majority can need either role on any node."""
+        process = self._process
+        self._proposer, self._acceptor = Proposer(process, self.offers), Acceptor(process, now_ns)
+        first = process.settings.place == process.settings.names[0]
+        self._role: Proposer | Acceptor = self._proposer if first else self._acceptor
+        self._roles: list[Proposer | Acceptor] = (
+            [self._role] if self.offers is None else [self._proposer, self._acceptor]
         )
 
     # --- state
@@ -85,6 +92,16 @@ class Bootstrap:
     def recovered(self) -> bool:
         """Whether this process formed its domain in an automatic recovery."""
         return self._process.formed and self._process.recovered
+
+    @property
+    def proposed_here(self) -> bool:
+        """Whether this process proposed `recorded`."""
+        return self._process.proposed_by == self._process.settings.place
+
+    @property
+    def by_majority(self) -> bool:
+        """Whether `recorded` comes from a recovery by a majority."""
+        return self._process.by_majority
 
     @property
     def should_join(self) -> bool:
@@ -139,7 +156,8 @@ class Bootstrap:
         if isinstance(self._role, Proposer) and self._role.request is not None:
             return "forming a domain at the operator's request"
         if process.own_cause is Cause.RECOVERY:
-            return "waiting to join a running cluster, or to recover with all other nodes"
+            others = "all other nodes" if self.offers is None else "a majority"
+            return f"waiting to join a running cluster, or to recover with {others}"
         if not process.permit:
             return "waiting to join a running cluster, or for the operator's `ticketing form`"
         return "has a permit; waiting for the other nodes to form a domain"
@@ -152,7 +170,7 @@ class Bootstrap:
         if settings.names[0] == proposer:
             self._role.nodes_changed()
         else:
-            self._role = self._new_role(now_ns)
+            self._take_roles(now_ns)
         self._step(now_ns)
 
     def peer_up(self, peer: LinkPeer, now_ns: int) -> None:
@@ -174,7 +192,10 @@ class Bootstrap:
         if peer.place in self._process.others:
             up = self._process.peer(peer.place)
             if up is not None and up.facts.incarnation == peer.facts.incarnation:
-                self._role.receive(up, message, now_ns)
+                if self.offers is not None and isinstance(message, Offer):
+                    self.offers.receive(up, message, now_ns)
+                for role in self._roles:
+                    role.receive(up, message, now_ns)
         self._step(now_ns)
 
     def operator_form(
@@ -198,8 +219,7 @@ class Bootstrap:
         process = self._process
         assert process.storing
         process.storing = False
-        if isinstance(self._role, Acceptor):
-            self._role.send_recorded()
+        self._acceptor.send_recorded()
         self._step(now_ns)
 
     def domain_heard(self, domain_id: str, now_ns: int) -> None:
@@ -207,15 +227,14 @@ class Bootstrap:
         process = self._process
         recorded = process.recorded
         # The proposer knows before any node can campaign.
-        if isinstance(self._role, Acceptor) and recorded is not None and recorded.domain_id == domain_id:
-            self._role.domain_exists()
+        if not self.proposed_here and recorded is not None and recorded.domain_id == domain_id:
+            self._acceptor.domain_exists()
         self._step(now_ns)
 
     def rejoined(self, first_token: int, now_ns: int) -> None:
         """Abandon any bootstrap, because the domain with this first token has accepted this process."""
         self._process.join(first_token)
-        if isinstance(self._role, Proposer):
-            self._role.give_up()
+        self._proposer.give_up()
         self._step(now_ns)
 
     def tick(self, now_ns: int, wall_ms: int) -> None:
@@ -233,4 +252,7 @@ class Bootstrap:
 
     def _step(self, now_ns: int) -> None:
         self._process.observe(now_ns)
-        self._role.step(now_ns)
+        for role in self._roles:
+            role.step(now_ns)
+        if self.offers is not None:
+            self.offers.step(now_ns)

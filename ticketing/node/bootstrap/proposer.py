@@ -1,4 +1,7 @@
-"""The bootstrap role of the first configured node: propose a domain and collect the responses."""
+"""The bootstrap role that proposes a domain and collects the responses.
+
+The first configured node has it. For a recovery by a majority, every node does.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +9,12 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from ticketing import features
+from ticketing.node.bootstrap.majority import SILENCE_MIN_NS, Offers, Plan
 from ticketing.node.bootstrap.messages import (
     BootstrapMessage,
     Decline,
     Formed,
+    Offer,
     Promise,
     PromiseToRecover,
     PromiseWithBound,
@@ -17,9 +22,10 @@ from ticketing.node.bootstrap.messages import (
     ProposeDiscard,
     ProposeRecovery,
     Record,
+    RecordAsOffered,
     Recorded,
 )
-from ticketing.node.bootstrap.state import RESEND_NS, BootstrapState, Cause
+from ticketing.node.bootstrap.state import LEADERLESS_NS, RESEND_NS, BootstrapState, Cause
 from ticketing.node.peers.handshake import LinkPeer
 from ticketing.node.state.initial import (
     FIRST_TOKEN_MAX,
@@ -36,6 +42,8 @@ from ticketing.units import SECOND
 
 REQUEST_NS = 600 * SECOND
 """A blocked `form` request expires after this time, because the operator's confirmation may be outdated."""
+STAGGER_NS = SECOND
+"""Each node leaves this much time to the one before it, because two proposals at once could both fail."""
 _PROPOSALS: dict[Cause, type[Propose]] = {Cause.RECOVERY: ProposeRecovery, Cause.DISCARD: ProposeDiscard}
 
 
@@ -50,7 +58,17 @@ class Stage(IntEnum):
 class Attempt:
     """One proposal. Its `state` is fixed once all nodes have promised."""
 
-    __slots__ = ("cause", "declined", "domain_id", "promises", "sent", "stages", "state", "until_ns")
+    __slots__ = (
+        "cause",
+        "declined",
+        "domain_id",
+        "offers",
+        "promises",
+        "sent",
+        "stages",
+        "state",
+        "until_ns",
+    )
 
     def __init__(self, domain_id: str, places: list[str], cause: Cause) -> None:
         self.domain_id = domain_id
@@ -60,6 +78,8 @@ class Attempt:
         """When the operator's request expires."""
         self.stages = dict.fromkeys(places, Stage.ASKED)
         self.promises: dict[str, Promise] = {}
+        self.offers: dict[str, Offer] = {}
+        """The promises of a majority. An attempt never takes a later one, since its node may have helped a leader."""
         self.declined: dict[str, str] = {}
         self.sent: dict[str, int] = {}
         """When each node was last sent the message of its stage."""
@@ -94,8 +114,11 @@ def _mark_in(promise: Promise, incarnation: int) -> int:
 class Proposer:
     """Runs one proposal at a time, so the domains of one process are strictly ordered."""
 
-    def __init__(self, process: BootstrapState) -> None:
+    def __init__(self, process: BootstrapState, offers: Offers | None = None) -> None:
         self._process = process
+        self._offers = offers
+        self._ready_ns: int | None = None
+        """Since when a majority has been ready to recover."""
         self.attempt: Attempt | None = None
         self.request: FormRequest | None = None
 
@@ -153,8 +176,8 @@ class Proposer:
         """Handle an acceptor's response."""
         process, attempt = self._process, self.attempt
         name = peer.place
-        if isinstance(message, Propose | Record | Formed):
-            return  # Only the proposer sends these.
+        if isinstance(message, Propose | Record | Formed | Offer):
+            return  # These are no responses.
         if attempt is None or message.domain_id != attempt.domain_id or name not in attempt.stages:
             recorded = process.recorded
             if (
@@ -181,7 +204,11 @@ class Proposer:
     def step(self, now_ns: int) -> None:
         """Start, continue or abandon an attempt."""
         self._expire_request(now_ns)
+        if self._offers is not None and self._step_majority(self._offers, now_ns):
+            return
         cause, attempt = self._cause, self.attempt
+        if attempt is not None and attempt.offers and self._process.leaderless_ns >= LEADERLESS_NS:
+            attempt = None  # It must not stand in the way of a recovery by all nodes.
         if attempt is not None and attempt.until_ns is not None and now_ns > attempt.until_ns:
             attempt = None
             self._process.note(
@@ -201,6 +228,45 @@ class Proposer:
         self.attempt = attempt
         if attempt is not None:
             self._drive(attempt, now_ns)
+
+    def _step_majority(self, offers: Offers, now_ns: int) -> bool:
+        """Advance a recovery by a majority. Return whether this node must propose nothing else now."""
+        process, own = self._process, self._process.settings.place
+        if self.attempt is not None and self.attempt.state not in (None, process.recorded):
+            self.attempt = None  # This node has recorded another node's proposal since.
+        plan = None if process.host.leader_alive() else offers.survey(now_ns)[0]
+        if plan is None or plan.remaining_ns or own not in plan.participants:
+            self._ready_ns = None
+        else:
+            self._ready_ns = now_ns if self._ready_ns is None else self._ready_ns
+            if now_ns - self._ready_ns >= list(plan.offers).index(own) * STAGGER_NS:
+                self._propose_for_majority(plan)
+        # A recovery by all nodes would start the wait for leases again, from the start of the last one.
+        sooner = plan is not None and plan.waited_ns >= SILENCE_MIN_NS and self.request is None
+        if own == process.settings.names[0] and not sooner:
+            return False
+        if self.attempt is not None and self.attempt.state is not None:
+            self._drive(self.attempt, now_ns)
+        else:
+            self.attempt = None
+        return True
+
+    def _propose_for_majority(self, plan: Plan) -> None:
+        process, settings, offers = self._process, self._process.settings, plan.participants
+        floor = max(settings.first_token_floor, 0 if self.request is None else self.request.first_token)
+        token = first_token(process.wall_ms, plan.mark, floor)
+        if token is None or token > FIRST_TOKEN_MAX:
+            return
+        # An absent node gets a voter that no process has, so that majorities keep their size until it rejoins.
+        incarnations = {
+            name: features.in_directory(features.new_incarnation(process.host.random_bytes(8)), directory)
+            for name, directory in plan.roster.items()
+        } | {name: offer.incarnation for name, offer in offers.items()}
+        others = [name for name in offers if name != settings.place]
+        self.attempt = Attempt(new_domain_id(process.host.random_bytes), others, Cause.MAJORITY)
+        self.attempt.offers = offers
+        process.note(f"recovering with {', '.join(offers)}: every lease of the old domain has expired")
+        self._record(self.attempt, token, incarnations, serves_at_once=True)
 
     def _expire_request(self, now_ns: int) -> None:
         if self.request is None:
@@ -223,7 +289,7 @@ class Proposer:
                 continue
             if state is not None and peer.facts.incarnation != state.member(name).incarnation:
                 self.attempt = None
-                next_step = "trying again" if attempt.cause is Cause.RECOVERY else "run `ticketing form`"
+                next_step = "trying again" if process.recovered else "run `ticketing form`"
                 process.note(
                     f"domain {state.domain} cannot be completed: {name} restarted before recording it; {next_step}"
                 )
@@ -268,7 +334,7 @@ class Proposer:
         sent_ns = attempt.sent.get(peer.place)
         if sent_ns is not None and now_ns - sent_ns < RESEND_NS:
             return
-        if stage == Stage.ASKED:
+        if stage == Stage.ASKED and not attempt.offers:
             settings = self._process.settings
             permit = settings.permit if attempt.cause is Cause.PERMIT else ""
             message: BootstrapMessage = _PROPOSALS.get(attempt.cause, Propose)(
@@ -279,7 +345,10 @@ class Proposer:
                 settings.delta_ns,
             )
         elif attempt.state is not None and not self._process.storing:
-            message = Record(attempt.state)
+            offer = attempt.offers.get(peer.place)
+            message = (
+                Record(attempt.state) if offer is None else RecordAsOffered(attempt.state, offer.since_ns)
+            )
         else:
             return
         attempt.sent[peer.place] = now_ns
@@ -311,6 +380,13 @@ class Proposer:
         else:
             fresh = permit_is_fresh(settings.permit_made_ms, process.wall_ms)
             serves_at_once = fresh and all(promise.permit_fresh for promise in attempt.promises.values())
+        attempt.until_ns = request.since_ns + REQUEST_NS if request is not None else None
+        self._record(attempt, token, incarnations, serves_at_once=serves_at_once)
+
+    def _record(
+        self, attempt: Attempt, token: int, incarnations: dict[str, int], *, serves_at_once: bool
+    ) -> None:
+        process, settings = self._process, self._process.settings
         attempt.state = InitialState(
             domain_id=attempt.domain_id,
             first_token=token,
@@ -321,6 +397,5 @@ class Proposer:
             cluster=settings.cluster,
             formed_wall_ms=process.wall_ms,
         )
-        attempt.until_ns = request.since_ns + REQUEST_NS if request is not None else None
         self.request = None
-        process.record(attempt.state, attempt.cause)
+        process.record(attempt.state, attempt.cause, settings.place)

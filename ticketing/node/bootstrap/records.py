@@ -9,11 +9,13 @@ from collections.abc import Callable
 
 import msgspec
 
+from ticketing.node.bootstrap.covers import OwnCover
 from ticketing.node.shell import Shell
 from ticketing.node.state.initial import InitialState, stored_mark
 from ticketing.node.state.local import LocalProcess
 from ticketing.node.state.replicated import DomainInfo
 from ticketing.node.state_files import FLOOR, RECORD
+from ticketing.protocol.fields import TOKEN_LIMIT
 from ticketing.units import MS
 
 TOKENS_RESERVED = 1 << 19
@@ -23,16 +25,20 @@ TOKENS_RESERVED = 1 << 19
 class DomainRecords:
     """Records which domain this node takes part in, and the high-water mark of its fencing tokens."""
 
-    def __init__(self, local: LocalProcess, shell: Shell, begin_iteration: Callable[[], int]) -> None:
+    def __init__(
+        self, local: LocalProcess, shell: Shell, cover: OwnCover, begin_iteration: Callable[[], int]
+    ) -> None:
         self._local = local
         self._shell = shell
+        self._cover = cover
         self._begin_iteration = begin_iteration
         self._highest_recorded = local.settings.earlier_first_token
         self._highest_formed = local.settings.earlier_formed_token
         self._mark = stored_mark(local.settings, shell.wall_ns() // MS)
         self._writes = 0
+        self._synced_mark, self._majority_mark = 0, TOKEN_LIMIT
         self.stored_mark = 0
-        """The mark that this process has synced."""
+        """The mark that this process has synced, and with covers a majority too."""
 
     @property
     def mark(self) -> int:
@@ -65,6 +71,14 @@ class DomainRecords:
             self._highest_recorded = max(self._highest_recorded, next_token)
             self._store_floor(lambda: None)
 
+    def limit_tokens(self, mark: int) -> None:
+        """Take the mark that the covers of a majority guarantee."""
+        self._majority_mark = mark
+        self._set_synced(self._synced_mark)
+
+    def _set_synced(self, mark: int) -> None:
+        self._synced_mark, self.stored_mark = mark, min(mark, self._majority_mark)
+
     def _store(
         self, domain: InitialState | DomainInfo, node_id: int, permit: str, done: Callable[[int], None]
     ) -> None:
@@ -77,6 +91,8 @@ class DomainRecords:
             "formed_ms": domain.formed_wall_ms,
             "permit": permit,
         }
+        if self._cover.stored is not None:
+            record["directory"] = str(self._cover.directory)  # Any other record voids the cover.
         content = msgspec.json.encode(record)
         self._highest_recorded = max(self._highest_recorded, domain.first_token)
         self._mark = max(self._mark, domain.first_token + TOKENS_RESERVED)
@@ -93,9 +109,9 @@ class DomainRecords:
 
         def stored() -> None:
             self._writes -= 1
-            self.stored_mark = min(mark, self._mark)
+            self._set_synced(min(mark, self._mark))
             done()
 
         self._writes += 1
-        self.stored_mark = min(self.stored_mark, mark)
+        self._set_synced(min(self._synced_mark, mark))
         self._shell.store(FLOOR, msgspec.json.encode(floor), stored)

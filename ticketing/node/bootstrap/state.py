@@ -11,7 +11,7 @@ from ticketing.node.bootstrap.messages import BootstrapMessage
 from ticketing.node.peers.handshake import LinkPeer
 from ticketing.node.settings import NodeSettings
 from ticketing.node.state.initial import InitialState
-from ticketing.node.state_files import LeaseBound
+from ticketing.node.state_files import Cover, LeaseBound
 from ticketing.units import MS, SECOND
 
 RELEASE_MS = 1_767_225_600_000
@@ -30,6 +30,8 @@ class Cause(Enum):
     OPERATOR = "operator"
     RECOVERY = "recovery"
     """`auto_recover`, with proof that the previous domain has ended."""
+    MAJORITY = "majority"
+    """The same for a majority of the nodes, which has outwaited the previous domain's leases."""
     DISCARD = "discard"
     """An operator gives up a domain that may be serving. It ends when its members record the new one."""
 
@@ -84,6 +86,18 @@ class BootstrapHost(Protocol):
     def token_mark(self) -> int:
         """Return the value that a new domain's fencing tokens must exceed."""
 
+    def first_token(self) -> int:
+        """Return the first fencing token of the domain that this process is a member of, or 0."""
+
+    def cover(self) -> Cover | None:
+        """Return the cover in `state/`, if there is a valid one."""
+
+    def cover_obstacle(self) -> str:
+        """Return why `state/` does not count for a recovery by a majority now, or ""."""
+
+    def active_ns(self) -> int:
+        """Return when this process last led, heard a leader, took a cover or became a member."""
+
 
 @dataclass
 class BootstrapOutput:
@@ -101,6 +115,8 @@ class BootstrapOutput:
     """Log messages."""
     alone: bool = False
     """The recorded domain has not formed for a long time. Check which domains the peers are in."""
+    domain_seen: int = 0
+    """The first fencing token of a domain that a peer is a member of."""
 
 
 class BootstrapState:
@@ -127,6 +143,12 @@ class BootstrapState:
         """All nodes are known to have recorded `recorded`."""
         self.recovered = False
         """`recorded` comes from an automatic recovery."""
+        self.by_majority = False
+        """That recovery needs only its participants to record it."""
+        self.proposed_by = ""
+        """The node that proposed `recorded`."""
+        self._changed_ns = now_ns
+        """When this process started, or last recorded or joined a domain."""
         self.leaderless_ns = 0
         """How long this member has had no leader."""
         self._up: dict[str, dict[int, LinkPeer]] = {}
@@ -143,6 +165,11 @@ class BootstrapState:
     def mark(self) -> int:
         """The value that a new domain's fencing tokens must exceed, as far as this node knows."""
         return max(self.earlier, self.host.token_mark())
+
+    @property
+    def silent_since_ns(self) -> int:
+        """Since when this process has done nothing that could help a leader or another proposal."""
+        return max(self._changed_ns, self.host.active_ns())
 
     # --- peers
 
@@ -216,6 +243,8 @@ class BootstrapState:
         if cause is not Cause.PERMIT:
             if self.host.leader_alive():
                 found.append("has a live leader")
+            elif cause is Cause.MAJORITY:
+                found += filter(None, [self.host.cover_obstacle()])
             elif self.member and self.leaderless_ns < LEADERLESS_NS and self._expects_leader(cause):
                 found.append(
                     f"had a leader, or recorded a domain, within the last {LEADERLESS_NS // SECOND} s; "
@@ -235,7 +264,7 @@ class BootstrapState:
 
     def _recorded_in_vain(self) -> bool:
         """Return whether a node has restarted while the recorded domain was still incomplete."""
-        if self.recorded is None or self.formed:
+        if self.recorded is None or self.formed or self.by_majority:
             return False
         voters = {voter.incarnation for voter in self.recorded.members}
         return any(peer.facts.incarnation not in voters for peer in self.peers())
@@ -247,27 +276,27 @@ class BootstrapState:
 
     def peer_obstacles(self, cause: Cause) -> list[str]:
         """Return the peers' link, configuration and clock problems, each as `node: reason`."""
-        found = []
-        own = self.settings.place
-        for name in self.others:
-            up = self._processes(name)
-            if len(up) != 1:
-                found.append(
-                    f"{name}: more than one process is up" if up else f"{name}: is not connected to {own}"
-                )
-                continue
-            (peer,) = up
-            if peer.facts.cluster != self.settings.cluster:
-                found.append(f"{name}: has a different configuration from {own}")
-            if cause is Cause.RECOVERY and not features.supports(peer.facts.incarnation, features.TOKEN_MARK):
-                found.append(f"{name}: runs a version without auto_recover")
-            if cause is Cause.DISCARD and not features.supports(peer.facts.incarnation, features.RESUME):
-                found.append(f"{name}: runs a version that cannot leave a serving domain")
-            within = self.host.clock_within(name)
-            if within is None:
-                found.append(f"{name}: its clock is not yet compared with that of {own}")
-            elif not within:
-                found.append(f"{name}: its clock and that of {own} are too far apart")
+        return [reason for name in self.others for reason in self.link_obstacles(name, cause)]
+
+    def link_obstacles(self, name: str, cause: Cause) -> list[str]:
+        """Return the same for one peer."""
+        own, up, found = self.settings.place, self._processes(name), []
+        if len(up) != 1:
+            return [f"{name}: more than one process is up" if up else f"{name}: is not connected to {own}"]
+        (peer,) = up
+        if cause is Cause.MAJORITY and not features.directory_of(peer.facts.incarnation):
+            found.append(f'{name}: does not run with recover_with = "majority"')
+        if peer.facts.cluster != self.settings.cluster:
+            found.append(f"{name}: has a different configuration from {own}")
+        if cause is Cause.RECOVERY and not features.supports(peer.facts.incarnation, features.TOKEN_MARK):
+            found.append(f"{name}: runs a version without auto_recover")
+        if cause is Cause.DISCARD and not features.supports(peer.facts.incarnation, features.RESUME):
+            found.append(f"{name}: runs a version that cannot leave a serving domain")
+        within = self.host.clock_within(name)
+        if within is None:
+            found.append(f"{name}: its clock is not yet compared with that of {own}")
+        elif not within:
+            found.append(f"{name}: its clock and that of {own} are too far apart")
         return found
 
     def permit_obstacles(self) -> list[str]:
@@ -304,8 +333,10 @@ class BootstrapState:
         """Describe a member that has had no leader for `LEADERLESS_NS`."""
         recorded = self.recorded
         domain = recorded.domain if recorded is not None else self.host.domain()
+        needed = "most" if self.settings.recover_with_majority else "all"
         unaided = (
-            "the nodes recover by themselves when all of them run; otherwise, " * self.settings.auto_recover
+            f"the nodes recover by themselves when {needed} of them run; otherwise, "
+            * self.settings.auto_recover
         )
         return (
             f"{'recorded' if self.half_formed else 'a member of'} domain {domain} with no leader for "
@@ -320,14 +351,16 @@ class BootstrapState:
         """Queue a message for a peer."""
         self.output.messages.append((peer.facts.incarnation, message))
 
-    def record(self, state: InitialState, cause: Cause) -> None:
+    def record(self, state: InitialState, cause: Cause, proposed_by: str) -> None:
         """Start recording a domain. This ends any other membership, even if the domain never forms."""
         assert not self.storing
         assert self.output.store is None
         assert state.first_token > self.earlier, (state.first_token, self.earlier)
         self.output.store, self.output.formed = state, None
         self.recorded = state
-        self.recovered = self.output.recovery = cause is Cause.RECOVERY
+        self.recovered = self.output.recovery = cause in (Cause.RECOVERY, Cause.MAJORITY)
+        self.by_majority, self.proposed_by = cause is Cause.MAJORITY, proposed_by
+        self._changed_ns = self.observed_ns
         self.earlier = state.first_token
         self.spent = True
         self.storing = True
@@ -342,7 +375,7 @@ class BootstrapState:
         assert not self.storing
         self.earlier = max(self.earlier, first_token)
         self.spent = True
-        self.recorded = None
+        self.recorded, self._changed_ns = None, self.observed_ns
         self.formed = False
         self.leaderless_ns = 0
 

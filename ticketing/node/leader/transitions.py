@@ -11,6 +11,7 @@ from ticketing.node.bootstrap.journal import LeaseJournal
 from ticketing.node.bootstrap.records import DomainRecords
 from ticketing.node.clients import Clients
 from ticketing.node.clock.gate import ClockGate, read_together
+from ticketing.node.leader.covers import CoverIssuer
 from ticketing.node.leader.state import ServingLeader, gate_open
 from ticketing.node.leader.summaries import QueueSummary, ReceivedSummary, SummarySender
 from ticketing.node.membership.coordinator import Coordinator
@@ -22,7 +23,7 @@ from ticketing.node.snapshots.manager import SnapshotManager
 from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
-from ticketing.raft.types import Member
+from ticketing.raft.types import Configuration, Member
 from ticketing.units import SECOND
 
 _LEADER = Role.LEADER
@@ -58,6 +59,8 @@ class Leadership:
         self.leader: ServingLeader | None = None
         self.coordinator: Coordinator | None = None
         """Set together with `leader`, except on a standalone node."""
+        self.covers: CoverIssuer | None = None
+        """Set together with `leader`, if this process keeps covers."""
         self.summaries: SummarySender | None = None
         """Set once `leader` has begun to serve."""
         self._inherited = ReceivedSummary()
@@ -96,6 +99,9 @@ class Leadership:
             ready = ready and raft.confirmed
             if ready and leader.token_raise.pending and self._raising_tokens(leader):
                 ready = False
+            if self.covers is not None:
+                self.covers.step(now_ns)
+                ready = ready and (leader.serving or not self.covers.starting)
             if ready and not leader.serving:
                 self._open(member, leader, now_ns)
                 leader.serve(*read_together(self._shell.elapsed_ns, self._shell.wall_ns))
@@ -136,7 +142,7 @@ class Leadership:
             now_ns, wall_ns, leader.lock_manager.groups.level, clocks_agree=agree
         )
         leader.update_budget()
-        return under_way and not self._shell.disk_fault()
+        return under_way and not self._shell.disk_fault() and not self._journal.majority_overdue
 
     def _begin_term(self, member: MemberState, now_ns: int) -> None:
         settings, clients = self._local.settings, self._clients
@@ -146,6 +152,8 @@ class Leadership:
         clients.sessions.term_manager = self.leader.lock_manager
         clients.requests.defer()
         groups, token_raise = self.leader.lock_manager.groups, self.leader.token_raise
+        if settings.recover_with_majority:
+            self.covers = CoverIssuer(member, self._peers, self._journal, self._records, token_raise, now_ns)
         if not settings.standalone:
             clients.announce(None)
             self.coordinator = Coordinator(
@@ -209,7 +217,8 @@ class Leadership:
         if self.summaries is not None:
             self.summaries.send_last(now_ns)
             self._inherited.stepped_down(member, tuple(manager.awaited.keys))
-        self.leader = self.coordinator = self.summaries = None
+        self.leader = self.coordinator = self.summaries = self.covers = None
+        self._local.active_ns = self._shell.elapsed_ns()
         self.synced_term = -1
         unconfirmed = clients.output.take_grants() if clients.output.mute else []
         clients.output.mute = False
@@ -243,11 +252,16 @@ class Leadership:
         """Advance membership changes if this node leads."""
         if self.leader is None or self.coordinator is None:
             return
-        transfer = self.coordinator.step(now_ns, may_promote=self._journal.members_are_stored())
+        transfer = self.coordinator.step(now_ns, self._may_propose)
         # The step may have added an older member, so decide this before any further request is handled.
         self.leader.lock_manager.groups.level = self.coordinator.level_allowed(now_ns)
         if transfer is not None:
             self._shell.log("audit", transfer.audit, refused=self.transfer_to(transfer.target, now_ns))
+
+    def _may_propose(self, configuration: Configuration, now_ns: int) -> bool:
+        if configuration.joint and not self._journal.members_are_stored():
+            return False
+        return self.covers is None or self.covers.allows(configuration, now_ns)
 
     def transfer_if_unfit(self, raft: Raft, disks: DiskFaults, now_ns: int) -> None:
         """Transfer leadership if this leader has a wrong clock, outdated tokens, or cannot write to `state/`."""

@@ -21,7 +21,7 @@ from ticketing.node.snapshots.manager import SnapshotManager
 from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.raft.membership import ChangeRefused
 from ticketing.raft.progress import Flow
-from ticketing.raft.types import Member
+from ticketing.raft.types import Configuration, Member
 from ticketing.units import SECOND
 
 REJOIN_NS = 10 * SECOND
@@ -129,10 +129,10 @@ class Coordinator:
             generation=self._peers.generation_of(member.incarnation),
         )
 
-    def step(self, now_ns: int, *, may_promote: bool) -> Transfer | None:
+    def step(self, now_ns: int, may_propose: Callable[[Configuration, int], bool]) -> Transfer | None:
         """Advance the current replacement or resize. Return a leadership transfer for the caller to start.
 
-        `may_promote` says that this leader's disk names the learners, so no recovery can overlook a new voter.
+        `may_propose` says whether the disks are ready for a configuration, so that no recovery can overlook it.
         """
         raft, members = self._raft, self._state.members
         resizing = members.plan or len(self._local.settings.places) != len(raft.configuration.voters)
@@ -142,7 +142,7 @@ class Coordinator:
             return None
         action = self.replacement.step(self.view(), now_ns)
         match action:
-            case ProposeChange() if may_promote or not action.change.configuration.joint:
+            case ProposeChange() if may_propose(action.change.configuration, now_ns):
                 self.propose(action, now_ns)
             case SendAccepted():
                 self._peers.send(action.incarnation, PeerKind.MEMBERSHIP, encode(action.message))

@@ -187,8 +187,9 @@ class Shutdown:
             self.exit(*removed(why, voted=member is not None and member.was_voter))
 
     def start_over(self, why: str) -> None:
-        """Give up a resumed member that the cluster cannot use, and continue as if no state had been saved."""
-        self.exit(START_OVER, f"the resumed state is outdated, because {why}; starting again without it")
+        """Give up a member that the cluster cannot use, and continue as if no state had been saved."""
+        state = "the resumed state" if self._local.resumes else "this member's state"
+        self.exit(START_OVER, f"{state} is outdated, because {why}; starting again without it")
 
     def exit(self, status: int, reason: str) -> None:
         """Close all sessions, write the final lease bound, save the state and stop. Later calls do nothing."""

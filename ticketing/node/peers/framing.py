@@ -41,6 +41,7 @@ class PeerKind(IntEnum):
     DISK = 12
     QUEUES = 13
     SAVING = 14
+    COVER = 15
 
 
 def encode_frame(kind: int, *payload: bytes) -> bytes:

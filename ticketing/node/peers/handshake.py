@@ -99,6 +99,8 @@ class LinkIdentity(msgspec.Struct, frozen=True, array_like=True):
     """The process's own peer address. It is used only in reports."""
     resumes: U64 = 0
     """Tells the processes of one member apart. See `rollback_detection.next_resumes`."""
+    first_token: U64 = 0
+    """That of the domain, which orders domains. Only a member that keeps covers states it."""
 
 
 class LinkPeer(msgspec.Struct, frozen=True, kw_only=True):

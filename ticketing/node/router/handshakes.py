@@ -47,6 +47,7 @@ class Handshakes:
             settings.generation,
             local.spec.peer,
             local.resumes,
+            self._bootstrap.first_token() if settings.recover_with_majority else 0,
         )
 
     def is_retired(self, facts: LinkIdentity) -> bool:
@@ -103,6 +104,8 @@ class Handshakes:
             self._shutdown.removed(f"{name or 'a member'} reports that this process was replaced")
         if self._local.member is not None and self._local.resumes:
             self._check_resumed(self._local.member, name, failure)
+        if failure.reason == Refusal.OTHER_DOMAIN and failure.peer is not None:
+            self._bootstrap.domain_seen(failure.peer.facts.first_token)
         # A node that was being added is in no node list yet, so it takes no part in forming the next domain.
         unlisted = self._local.spec.generation > self._local.settings.generation
         if failure.reason == Refusal.OTHER_DOMAIN and unlisted and self._bootstrap.protocol.long_leaderless:

@@ -62,7 +62,16 @@ class MemberState:
 class LocalProcess:
     """Who this process is. It holds data only, and only `Node` assigns `member`."""
 
-    __slots__ = ("incarnation", "joining_domain", "member", "resumes", "retirement", "settings", "spec")
+    __slots__ = (
+        "active_ns",
+        "incarnation",
+        "joining_domain",
+        "member",
+        "resumes",
+        "retirement",
+        "settings",
+        "spec",
+    )
 
     def __init__(self, settings: NodeSettings, incarnation: int, resumes: int = 0) -> None:
         self.settings = settings
@@ -71,6 +80,8 @@ class LocalProcess:
         """A random number that a process draws at its start, unless it resumes an earlier one and takes its number."""
         self.resumes = resumes
         """Distinguishes the processes of one incarnation. It is 0 unless this process has resumed."""
+        self.active_ns = 0
+        """When this process last led, took a cover or became a member. Each of these ends its silence."""
         self.member: MemberState | None = None
         self.joining_domain = ""
         """The id of the domain that has accepted this process, while its record is being written."""

@@ -61,7 +61,8 @@ def replace(
     needs no replacement: start it. The cluster refuses the old installation from then on.
 
     With --form, the locks survive if a majority resumes after all. Keep the old host off until its saved state has
-    expired, which is 15 minutes after a clean stop by default.
+    expired, which is 15 minutes after a clean stop by default. With recover_with = "majority", erase its state
+    directory unless this command reports that it has marked it as replaced.
     """
     access, root = context.access, context.root
     if not (name := parse_node_name(node)):
