@@ -130,6 +130,8 @@ class Acceptor:
         elif isinstance(proposal, ProposeDiscard):
             cause = Cause.DISCARD
         reasons = process.own_obstacles(cause) + process.peer_obstacles(cause)
+        if cause is Cause.RECOVERY and process.majority_sooner:
+            reasons.append("will recover sooner with a majority")
         if cause is Cause.PERMIT and process.permit and proposal.permit != process.permit:
             reasons.append(f"has a different permit from {self._proposer}")
         if proposal.cluster != settings.cluster:

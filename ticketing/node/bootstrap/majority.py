@@ -18,6 +18,8 @@ from ticketing.units import MS, SECOND
 
 SILENCE_MIN_NS = 10 * SECOND
 """Leaves time for an election, a resume or a recovery by all nodes, even if leases are short."""
+ATTEMPT_NS = 5 * SECOND
+"""How long the other nodes leave a proposal undisturbed."""
 OFFER_EVERY_NS = 250 * MS
 OFFER_VALID_NS = 2 * SECOND
 
@@ -101,6 +103,11 @@ class Offers:
                 if features.directory_of(peer.facts.incarnation):
                     process.send(peer, offer)
 
+    def rival_under_way(self, now_ns: int) -> bool:
+        """Return whether a peer has just begun to record a domain. A second proposal could make both fail."""
+        current = (offer for offer, until_ns in self._received.values() if now_ns <= until_ns)
+        return any(offer.recording and offer.silent_ns < ATTEMPT_NS for offer in current)
+
     def survey(self, now_ns: int) -> tuple[Plan | None, list[str]]:
         """Return the recovery that is possible now, if any, and the obstacles, each as `node: reason`."""
         process, offers, obstacles = self._process, {}, []
@@ -142,5 +149,6 @@ class Offers:
             silent_ns=max(0, now_ns - since_ns),
             first_token=host.first_token(),
             electable=host.electable(),
+            recording=process.half_formed,
             obstacle="; ".join(process.own_obstacles(Cause.MAJORITY))[:REASON_MAX],
         )

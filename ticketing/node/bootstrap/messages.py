@@ -95,6 +95,8 @@ class Offer(msgspec.Struct, frozen=True, array_like=True, tag=11):
     first_token: U63
     """That of the sender's domain, or 0 if it is no member."""
     electable: bool
+    recording: bool
+    """The sender has recorded a domain that has not formed yet."""
     obstacle: Annotated[str, msgspec.Meta(max_length=REASON_MAX)]
     """Why the sender cannot take part, or ""."""
 

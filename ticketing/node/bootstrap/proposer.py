@@ -204,8 +204,8 @@ class Proposer:
     def step(self, now_ns: int) -> None:
         """Start, continue or abandon an attempt."""
         self._expire_request(now_ns)
-        if self._offers is not None and self._step_majority(self._offers, now_ns):
-            return
+        if self._offers is not None:
+            self._step_majority(self._offers, now_ns)
         cause, attempt = self._cause, self.attempt
         if attempt is not None and attempt.offers and self._process.leaderless_ns >= LEADERLESS_NS:
             attempt = None  # It must not stand in the way of a recovery by all nodes.
@@ -222,34 +222,32 @@ class Proposer:
             attempt = None
         # An operator's request replaces a half-formed domain only when it can start.
         replaceable = attempt is None or (attempt.state is not None and cause.by_operator)
-        if replaceable and not self._process.obstacles(cause):
+        settings = self._process.settings
+        if replaceable and settings.place == settings.names[0] and not self._process.obstacles(cause):
             domain_id = new_domain_id(self._process.host.random_bytes)
             attempt = Attempt(domain_id, self._process.others, cause)
         self.attempt = attempt
         if attempt is not None:
             self._drive(attempt, now_ns)
 
-    def _step_majority(self, offers: Offers, now_ns: int) -> bool:
-        """Advance a recovery by a majority. Return whether this node must propose nothing else now."""
+    def _step_majority(self, offers: Offers, now_ns: int) -> None:
+        """Propose a recovery by a majority when it is this node's turn."""
         process, own = self._process, self._process.settings.place
         if self.attempt is not None and self.attempt.state not in (None, process.recorded):
             self.attempt = None  # This node has recorded another node's proposal since.
         plan = None if process.host.leader_alive() else offers.survey(now_ns)[0]
-        if plan is None or plan.remaining_ns or own not in plan.participants:
+        if (
+            plan is None
+            or plan.remaining_ns
+            or own not in plan.participants
+            or offers.rival_under_way(now_ns)
+        ):
             self._ready_ns = None
         else:
             self._ready_ns = now_ns if self._ready_ns is None else self._ready_ns
-            if now_ns - self._ready_ns >= list(plan.offers).index(own) * STAGGER_NS:
+            if now_ns - self._ready_ns >= process.settings.names.index(own) * STAGGER_NS:
                 self._propose_for_majority(plan)
-        # A recovery by all nodes would start the wait for leases again, from the start of the last one.
-        sooner = plan is not None and plan.waited_ns >= SILENCE_MIN_NS and self.request is None
-        if own == process.settings.names[0] and not sooner:
-            return False
-        if self.attempt is not None and self.attempt.state is not None:
-            self._drive(self.attempt, now_ns)
-        else:
-            self.attempt = None
-        return True
+        process.majority_sooner = plan is not None and plan.waited_ns >= SILENCE_MIN_NS
 
     def _propose_for_majority(self, plan: Plan) -> None:
         process, settings, offers = self._process, self._process.settings, plan.participants

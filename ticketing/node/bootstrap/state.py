@@ -145,6 +145,8 @@ class BootstrapState:
         """`recorded` comes from an automatic recovery."""
         self.by_majority = False
         """That recovery needs only its participants to record it."""
+        self.majority_sooner = False
+        """A majority is well into its wait for leases, which a recovery by all nodes would start again."""
         self.proposed_by = ""
         """The node that proposed `recorded`."""
         self._changed_ns = now_ns

@@ -142,7 +142,9 @@ class CoverIssuer:
 
     def _send(self, cover: Cover, now_ns: int) -> None:
         self._resend_ns = now_ns + RESEND_NS
-        members = [each.incarnation for each in self._raft.configuration.members()]
+        # A deposed leader cannot commit a learner. Its covers thus never reach a directory's later process, which
+        # does not know what its predecessor has acknowledged to a newer leader.
+        members = [each.incarnation for each in self._state.members.records]
         self._acks = {each: ack for each, ack in self._acks.items() if each in members}
         for incarnation in members:
             ack = self._acks.get(incarnation)
