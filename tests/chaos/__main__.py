@@ -15,7 +15,7 @@ import tempfile
 from pathlib import Path
 
 from tests.chaos.needs import lacking
-from tests.chaos.plan import SHORT, WEIGHTS, Plan
+from tests.chaos.plan import SHORT, WEIGHTS, WITH_MAJORITY, Plan
 from tests.chaos.report import Report
 from tests.chaos.run import Options, run
 from tests.support.supervised import raise_priority
@@ -31,16 +31,22 @@ def main() -> int:
     parser.add_argument(
         "--short", action="store_true", help="use short faults, the most important kinds first"
     )
+    parser.add_argument(
+        "--majority", action="store_true", help="recover with a majority; add power cuts and resizes"
+    )
     parser.add_argument("--first", default="", help="start with these faults, one per round: kill,move")
     parser.add_argument("--folder", type=Path, help="always keep the logs, in this new directory")
     parser.add_argument("--plan", action="store_true", help="print the first rounds of the schedule and exit")
     arguments = parser.parse_args()
     longest_s, kinds = (4.0, SHORT) if arguments.short else (60.0, ())
     kinds = tuple(filter(None, arguments.first.split(","))) or kinds
-    if unknown := set(kinds) - set(WEIGHTS):
-        parser.error(f"--first: no such fault: {', '.join(sorted(unknown))}; there are {', '.join(WEIGHTS)}")
+    known = WEIGHTS | (WITH_MAJORITY if arguments.majority else {})
+    if unknown := set(kinds) - set(known):
+        parser.error(f"--first: no such fault: {', '.join(sorted(unknown))}; there are {', '.join(known)}")
     if arguments.plan:
-        plan = Plan(arguments.seed, arguments.nodes, longest_s=longest_s, kinds=kinds)
+        plan = Plan(
+            arguments.seed, arguments.nodes, longest_s=longest_s, kinds=kinds, by_majority=arguments.majority
+        )
         for _ in range(20):
             planned = plan.next_round()
             print(f"round {planned.number}", *(f"  {fault}" for fault in planned.faults), sep="\n")
@@ -51,7 +57,9 @@ def main() -> int:
     raise_priority()
     base = Path(tempfile.mkdtemp(prefix="ticketing-chaos-")) if arguments.folder is None else None
     folder = arguments.folder if base is None else base / "run"
-    options = Options(arguments.seed, arguments.minutes * 60, arguments.nodes, folder, longest_s, kinds)
+    options = Options(
+        arguments.seed, arguments.minutes * 60, arguments.nodes, folder, longest_s, kinds, arguments.majority
+    )
     try:
         report = asyncio.run(_interruptible(options))
     except (KeyboardInterrupt, asyncio.CancelledError):

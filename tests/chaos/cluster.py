@@ -68,12 +68,13 @@ class ChaosCluster:
         found = [machine for machine in self.machines.values() if machine.node_name is not None]
         return sorted(found, key=lambda machine: machine.node_name or "")
 
-    async def make(self) -> None:
+    async def make(self, *, by_majority: bool = False) -> None:
         """Create the cluster directory and copy each node's folder to its host."""
         hosts = list(self.machines.values())[: self.nodes]
         words = [word for machine in hosts for word in ("--host", machine.address)]
         # Automatic recovery would hide a majority that was lost by mistake.
-        ended = await self.run("init", "--no-auto-recover", "--nodes", str(self.nodes), *words, must=True)
+        recovery = "--recover-with=majority" if by_majority else "--no-auto-recover"
+        ended = await self.run("init", recovery, "--nodes", str(self.nodes), *words, must=True)
         assert ended.status == 0
         for number, machine in enumerate(hosts, start=1):
             machine.receive(f"node-{number}", self.config / f"node-{number}")

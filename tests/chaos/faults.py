@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import shutil
 import signal
+import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from pathlib import Path
 from random import Random
@@ -25,6 +26,8 @@ STOP_S = 120.0
 """The stop timeout of the shipped systemd unit, plus the longest pause that can interrupt a stop."""
 REJOIN_S = 10.0
 """A restarted process becomes a voter within this time, unless other faults prevent it."""
+RECOVERS_S = 120.0
+"""The workload's longest lease plus 15 s, after the longest fault that can overlap a power cut."""
 BAD_DELAY_MS = 40
 BAD_LOSS = 5
 """At or above this delay or loss, two machines do not count as connected."""
@@ -61,6 +64,31 @@ async def _killed(nemesis: Nemesis, machine: Machine, for_s: float) -> None:
     await asyncio.sleep(for_s)
     if not machine.running:
         machine.start()
+
+
+async def power_cut(nemesis: Nemesis, fault: Fault) -> None:
+    """Kill every node, and keep a minority away until the others serve. That minority may be cut off instead."""
+    cluster, rng, first = nemesis.cluster, Random(fault.params["draw"]), nemesis.victim(fault)
+    others = [machine for machine in nemesis.living() if machine is not first]
+    absent = [first, *rng.sample(others, rng.randrange(cluster.nodes // 2))]
+    paths = _both([machine.name for machine in absent], [machine.name for machine in cluster.node_hosts])
+    cut = asyncio.create_task(_cut(nemesis, paths, RECOVERS_S))
+    try:
+        for machine in nemesis.living():
+            if machine not in absent or not fault.params["survivors"]:
+                machine.wanted = False
+                machine.kill()
+        nemesis.changed()
+        await asyncio.sleep(2)  # Until then, a poll may still show the old leader.
+        present, began = [machine for machine in others if machine not in absent], time.monotonic()
+        for machine in present:
+            machine.start()
+        serves = await cluster.until(lambda _seen: cluster.leader() in present, RECOVERS_S)
+        assert serves, f"{present} did not recover within {RECOVERS_S:g} s"
+        nemesis.note(f"recovered without {absent} after {time.monotonic() - began:.1f} s")
+        await asyncio.sleep(min(fault.for_s, 5.0))
+    finally:
+        cut.cancel()
 
 
 async def stop(nemesis: Nemesis, fault: Fault) -> None:
@@ -330,6 +358,39 @@ async def move(nemesis: Nemesis, fault: Fault) -> None:
     await _replaced(nemesis, nemesis.victim(fault), spare)
 
 
+async def resize(nemesis: Nemesis, fault: Fault) -> None:
+    """Go from three nodes to five, or back. The power may fail right afterwards."""
+    cluster, grows = nemesis.cluster, nemesis.cluster.nodes == 3
+    if grows:
+        hosts = [machine for machine in cluster.machines.values() if machine.node_name is None][:2]
+        words = ("--nodes=5", *(f"--host={machine.address}" for machine in hosts))
+        await _repeated(nemesis, "resize", *words, "--yes", "--no-wait")
+        for number, machine in enumerate(hosts, start=4):
+            machine.receive(f"node-{number}", _prepared(nemesis, f"node-{number}"))
+            machine.start()
+    else:
+        hosts = cluster.node_hosts[3:]
+        words = ("--nodes=3", *(f"--remove={machine.node_name}" for machine in hosts))
+        for machine in hosts:
+            machine.causes.append("replaced")
+    await _repeated(nemesis, "resize", *words, "--yes")
+    cluster.nodes = 5 if grows else 3
+    for machine in () if grows else hosts:
+        await _finish_move(nemesis, machine)
+    if fault.params["power_cut"]:
+        # A node that another fault keeps from storing the new roster would not count.
+        await _repeated(nemesis, "status", "--check")
+        await power_cut(nemesis, fault)
+
+
+async def _repeated(nemesis: Nemesis, *words: str) -> None:
+    for _ in range(40):
+        if (await nemesis.cluster.run(*words)).status == 0:
+            return
+        await asyncio.sleep(2)
+    raise AssertionError(nemesis.cluster.failed_commands[-1])
+
+
 async def _replaced(nemesis: Nemesis, old: Machine, new: Machine) -> None:
     """Follow the runbook. Other faults can interrupt the command, so repeat it as an operator would."""
     cluster = nemesis.cluster
@@ -346,10 +407,7 @@ async def _replaced(nemesis: Nemesis, old: Machine, new: Machine) -> None:
         if old is new:
             old.start()  # its folder is still intact
         raise Skipped(f"{node_name} could not be announced: {cluster.failed_commands[-1]}")
-    folder = max(
-        (cluster.config / "replacements").glob(f"{node_name}-*"),
-        key=lambda path: int(path.name.split("-")[-1]),
-    )
+    folder = _prepared(nemesis, node_name)
     if old is not new:
         # The swap removes the old process, which must not be restarted.
         old.causes.append("replaced")
@@ -366,6 +424,11 @@ async def _replaced(nemesis: Nemesis, old: Machine, new: Machine) -> None:
             await _finish_move(nemesis, old)
     finally:
         nemesis.moving = None
+
+
+def _prepared(nemesis: Nemesis, node_name: str) -> Path:
+    folders = (nemesis.cluster.config / "replacements").glob(f"{node_name}-*")
+    return max(folders, key=lambda path: int(path.name.split("-")[-1]))
 
 
 async def _finish_move(nemesis: Nemesis, old: Machine) -> None:
@@ -448,6 +511,8 @@ FAULTS: Mapping[str, Callable[[Nemesis, Fault], Awaitable[None]]] = {
         kill,
         kill_two,
         kill_twice,
+        power_cut,
+        resize,
         stop,
         pause,
         pause_majority,

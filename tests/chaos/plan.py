@@ -1,7 +1,7 @@
 """The fault schedule of a run, which depends only on the seed and the options.
 
 Victims are named by role (`leader`, `follower-2`), because the leader is not known in advance. Faults overlap
-within a round, and the cluster recovers fully between rounds. No round destroys the state of a majority.
+within a round, and the cluster recovers fully between rounds. Only a power cut destroys the state of a majority.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _EXITS = frozenset(
 )
 """Faults that make nodes exit."""
 
-_EXCLUSIVE = (_EXITS, frozenset({"stop", "few_files"}))
+_EXCLUSIVE = (_EXITS, frozenset({"stop", "few_files"}), frozenset({"power_cut", "resize", "few_files"}))
 """A round has at most one fault of each set. A node without file descriptors cannot save its state."""
 
 _ONLY_FIVE = frozenset({"kill_two"})
@@ -62,6 +62,9 @@ WEIGHTS = {
     "client_paused": 5,
 }
 
+WITH_MAJORITY = {"power_cut": 150, "resize": 60}
+"""Only for a cluster that recovers with a majority. In its runs, no other fault makes a node exit."""
+
 
 @dataclass(frozen=True)
 class Fault:
@@ -91,7 +94,13 @@ class Plan:
     """An endless sequence of rounds."""
 
     def __init__(
-        self, seed: int, nodes: int, *, longest_s: float = 60.0, kinds: tuple[str, ...] = ()
+        self,
+        seed: int,
+        nodes: int,
+        *,
+        longest_s: float = 60.0,
+        kinds: tuple[str, ...] = (),
+        by_majority: bool = False,
     ) -> None:
         """`longest_s` caps each fault's duration. `kinds` are scheduled first, one per round."""
         self._rng = Random(f"chaos {seed} {nodes}")
@@ -99,6 +108,9 @@ class Plan:
         self._longest_s = longest_s
         self._first = list(kinds)
         self._number = 0
+        self._weights = WEIGHTS
+        if by_majority:
+            self._weights = {kind: WEIGHTS[kind] for kind in WEIGHTS if kind not in _EXITS} | WITH_MAJORITY
 
     def next_round(self) -> Round:
         """Draw the next round."""
@@ -107,7 +119,7 @@ class Plan:
         count = rng.choice((1, 1, 2, 2, 2, 3, 3, 4))
         kinds = [self._first.pop(0)] if self._first else []
         while len(kinds) < count:
-            kind = rng.choices(list(WEIGHTS), list(WEIGHTS.values()))[0]
+            kind = rng.choices(list(self._weights), list(self._weights.values()))[0]
             if kind in _ONLY_FIVE and self._nodes < 5:
                 continue
             if kind in kinds or any(kind in group and group.intersection(kinds) for group in _EXCLUSIVE):
@@ -150,6 +162,10 @@ def _params(rng: Random, kind: str, nodes: int) -> dict[str, Any]:
     match kind:
         case "stop":
             return {"count": rng.randint(1, nodes), "at_once": rng.random() < 0.5}
+        case "power_cut":
+            return {"survivors": rng.random() < 0.3, "draw": rng.randrange(1 << 16)}
+        case "resize":
+            return {"power_cut": rng.random() < 0.5, "survivors": False, "draw": rng.randrange(1 << 16)}
         case "delay":
             return {
                 "delay_ms": rng.choice((2, 10, 40, 90)),

@@ -52,6 +52,7 @@ class Options:
     """The directory that the run creates for its files."""
     longest_s: float = 60.0
     kinds: tuple[str, ...] = ()
+    by_majority: bool = False
 
 
 async def run(options: Options) -> Report:
@@ -59,13 +60,14 @@ async def run(options: Options) -> Report:
     found = binaries()
     if found is None:
         raise FileNotFoundError("fenced writes need PostgreSQL (Debian: apt-get install postgresql)")
-    nodes = [f"n{number}" for number in range(1, options.nodes + SPARES + 1)]
+    spares = SPARES + (5 - options.nodes) * options.by_majority
+    nodes = [f"n{number}" for number in range(1, options.nodes + spares + 1)]
     programs = [f"c{number}" for number in range(1, PROGRAMS + 1)]
     options.folder.mkdir(parents=True)
     (options.folder / "programs").mkdir()
     with network([OPERATOR, *nodes, *programs]) as net, _database(found) as dsn:
         enter(net.namespace(OPERATOR))
-        cluster = ChaosCluster(options.folder, net, options.nodes, SPARES)
+        cluster = ChaosCluster(options.folder, net, options.nodes, spares)
         clients = [
             Client(name, options.folder / "programs", net, cluster.config / "client.toml", dsn, options.seed)
             for name in programs
@@ -93,10 +95,16 @@ async def _run_workload(
     report: Report,
 ) -> ClientRecords:
     """Run the workload under faults until all clients have exited, and return their observations."""
-    plan = Plan(options.seed, options.nodes, longest_s=options.longest_s, kinds=options.kinds)
+    plan = Plan(
+        options.seed,
+        options.nodes,
+        longest_s=options.longest_s,
+        kinds=options.kinds,
+        by_majority=options.by_majority,
+    )
     with (options.folder / "chaos.log").open("w", buffering=1) as log, Stalls() as stalls:
         nemesis = Nemesis(cluster, net, clients, plan, paths, lambda line: print(line, file=log))
-        await cluster.make()
+        await cluster.make(by_majority=options.by_majority)
         for machine in cluster.node_hosts:
             machine.start()
         began = time.monotonic()

@@ -10,9 +10,11 @@ from concurrent.futures import FIRST_COMPLETED, wait
 
 from tests.mutants import seeds
 from tests.mutants.catalog import MUTANTS
+from tests.mutants.catalog.majority import HAZARD_OF
 from tests.mutants.mutant import ROOT, Mutant
 from tests.mutants.profiles import PROFILES, fitting_seed
 from tests.mutants.search import first_catch, workers
+from tests.sim.majority import seed_with
 
 BATCH = 8
 """Seeds for each task. Loading a mutant costs about half a seed."""
@@ -35,6 +37,8 @@ def refresh(wanted: list[Mutant], minutes: float, jobs: int) -> bool:
             return mutant, [entry.seed]
         entry.searched += BATCH
         numbers = range(entry.searched - BATCH, entry.searched)
+        if mutant in HAZARD_OF:
+            return mutant, [seed_with(HAZARD_OF[mutant], number) for number in numbers]
         if mutant.name in PROFILES:
             return mutant, [fitting_seed(PROFILES[mutant.name], number) for number in numbers]
         return mutant, [entry.candidate(number) for number in numbers]

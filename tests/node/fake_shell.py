@@ -14,7 +14,7 @@ from random import Random
 import msgspec
 
 from tests.node.inspected import InspectedNode
-from tests.node.stored_bound import belongs_to
+from tests.node.stored_bound import belongs_to, cover_of
 from ticketing.node.session import ClientSession
 from ticketing.node.settings import NODES, NodeLimits, NodeList, NodeSettings, NodeSpec
 from ticketing.node.shell import Link
@@ -155,6 +155,7 @@ class Machine:
         if NODES in self.disk:
             found["stored_nodes"] = msgspec.json.decode(self.disk[NODES], type=NodeList)
         bound, written_ns, record = self.lease_bound or (None, None, None)
+        found["stored_cover"] = cover_of(bound, record, self.disk.get("record.json"), final=bool(written_ns))
         if bound is not None and belongs_to(bound, record, self.disk.get("record.json")):
             bound = bound if self.rebooted else msgspec.structs.replace(bound, stopped_ms=0)
             found["lease_bound"] = bound.after(0 if written_ns is None else self.world.now_ns - written_ns)

@@ -14,3 +14,11 @@ def belongs_to(bound, written_for: bytes | None, record: bytes | None) -> bool:
         return False
     fields = json.loads(record)
     return bound.announced(fields["domain"], int(fields.get("incarnation", 0)))
+
+
+def cover_of(bound, written_for: bytes | None, record: bytes | None, *, final: bool):
+    """Return the cover that was stored with a bound, if it is valid beside this `record.json`."""
+    if bound is None or not bound.cover or record is None:
+        return None
+    kept = not final and json.loads(record).get("directory") == str(bound.cover.directory)
+    return bound.cover if kept or written_for == record else None

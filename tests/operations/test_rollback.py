@@ -1,10 +1,12 @@
-"""A node rolls back to the version without readers and notes. That program comes from the git history."""
+"""A node rolls back to an older version, which comes from the git history."""
 
 import pytest
 
 from tests.support.cluster import checkout, wait_status
+from tests.support.releases import restart
 from tests.support.waiting import until_async
 from ticketing import TicketBroker, Unsupported
+from ticketing.config.edit import set_values
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -45,3 +47,32 @@ async def test_older_node_rejoins_once_readers_and_mixed_limits_are_gone(make_cl
         async with broker.semaphore("pool", 5) as permit:
             assert permit.slot == small.slot
         assert [await large.release(), await noted.release()] == [True, True]
+
+
+async def test_version_1_2_suspends_recovery_by_a_majority_until_it_is_upgraded(make_cluster):
+    cluster = make_cluster(options=["--auto-recover", "--recover-with", "majority"])
+    cluster.start()
+    await cluster.wait_healthy()
+    absent, other, node = cluster.nodes
+
+    async def counts(*nodes):
+        return all([not (await wait_status(each))["membership"]["majority"]["obstacle"] for each in nodes])
+
+    set_values(node.config, {"cluster.recover_with": None})
+    await restart(node, checkout("f5aab883"))
+    await cluster.wait_healthy()
+    assert not await counts(absent)
+    assert not await counts(other)
+
+    set_values(node.config, {"cluster.recover_with": "majority"})
+    await restart(node, absent.program)
+    before = await wait_status(await cluster.wait_healthy())
+    await until_async(lambda: counts(node, other), "the covers are open")
+    await absent.pause()
+    for each in (node, other):
+        each.kill()
+        each.start()
+    after = await wait_status(await cluster.leader(among=[node, other]))
+    assert int(after["locks"]["next_token"]) > int(before["locks"]["next_token"])
+    absent.resume()
+    assert (await wait_status(await cluster.wait_healthy()))["domain"] == after["domain"]

@@ -76,6 +76,11 @@ class Membership:
         if resizes or swarm.replaces:
             self.world.after(POLL_NS, self._poll)
 
+    def change_once(self) -> None:
+        """Begin one resize or move."""
+        self._rng.choice((self._plan_resize, self._plan_resize, self._replace))()
+        self.world.after(POLL_NS, self._poll)
+
     def _command(self, what: str, act) -> None:
         if (leader := self._scenario.leader()) is not None:
             self._scenario.operator.command(leader, what, act)

@@ -84,7 +84,7 @@ def restart_cluster(scenario) -> None:
         else:
             _form_domain(scenario, earlier, by_operator=not automatic or not _states_agree(scenario))
         world.run(world.now + 50 * MS)
-        _check_quarantine(scenario)
+        check_quarantine(scenario, scenario.running())
         world.run(world.now + world.rng.choice((0, 3 * S)))
 
 
@@ -174,7 +174,7 @@ def _check_unaided(scenario, earlier) -> None:
         )
     if set(scenario.invariants.domains) != earlier:
         world.run(world.now + 50 * MS)
-        _check_quarantine(scenario)
+        check_quarantine(scenario, scenario.running())
 
 
 def _progress(scenario) -> list:
@@ -324,9 +324,10 @@ def _quarantine_end_ns(process) -> int:
     return process.clock.true_ns(state.quarantine_stamp_ns + state.domain.quarantine_s * S)
 
 
-def _check_quarantine(scenario) -> None:
+def check_quarantine(scenario, processes) -> None:
+    """Check that these members wait for every lease of an earlier domain."""
     history = scenario.history
-    for process in scenario.running():
+    for process in processes:
         state, end_ns = process.node.state, _quarantine_end_ns(process)
         ends = [(hold, history.end_ns(hold)) for hold in history.holds]
         ends += [(call, call.until_ns) for call in history.calls if call.token not in history.revoked]

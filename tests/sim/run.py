@@ -8,6 +8,7 @@ import time
 import traceback
 from typing import NamedTuple
 
+from tests.sim.majority import FIRST_SEED, MajorityScenario
 from tests.sim.scenario import Scenario
 
 VARIANT = 1_000_000
@@ -64,7 +65,8 @@ def run_seed(seed: int, *, log: bool = False, digest: bool = False, messages: bo
             print(line)
         summed.update(line.encode())
 
-    scenario = Scenario(seed % VARIANT, log=say if log or digest else None, messages=messages)
+    kind = MajorityScenario if seed >= FIRST_SEED else Scenario
+    scenario = kind(seed % VARIANT, log=say if log or digest else None, messages=messages)
     if seed >= VARIANT:
         scenario.world.rng.seed(seed)
     failure = ""

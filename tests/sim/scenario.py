@@ -113,7 +113,7 @@ class Scenario:
         world.log = log
         world.traces_messages = messages
         self.network = Network(world)
-        self.swarm = swarm = Swarm(world)
+        self.swarm = swarm = self._draw_swarm()
         self.loop_profile = LoopProfile(world)
         self.network.usual = (100_000, swarm.far)
         self.behaviour = Behaviour(world)
@@ -180,6 +180,9 @@ class Scenario:
         if seed % INSPECT_EVERY == 6 and not swarm.tiny:  # Tiny limits leave no session to spare.
             Inspector(self)
         world.say("world", "swarm", str(swarm))
+
+    def _draw_swarm(self) -> Swarm:
+        return Swarm(self.world)
 
     def _clock(self, *, node: bool) -> Clock:
         world, swarm = self.world, self.swarm
@@ -503,16 +506,19 @@ class Scenario:
             swarm.standalone or self.operator.formed or self.auto_recover
         ):
             raise Violation("one domain", "a second domain formed without `form`")
+        self._check_history()
+        if has_restarts(world.seed) and self._can_restart():
+            restart_cluster(self)
+        elif self._can_fail_over():
+            change_leader_under_a_queue(self)
+
+    def _check_history(self) -> None:
         self.history.domains = sorted(
             (domain.first_token, domain.formed_ns) for domain in self.invariants.domains.values()
         )
         self.invariants.final()
         self.invariants.never_proposed(self.history.requests)
         self.history.check(rates_hold=self.swarm.rates_hold)
-        if has_restarts(world.seed) and self._can_restart():
-            restart_cluster(self)
-        elif self._can_fail_over():
-            change_leader_under_a_queue(self)
 
     def _can_fail_over(self) -> bool:
         """The order guarantee needs capacity, and a next leader that is current and can grant."""

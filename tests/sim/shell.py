@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from tests.node.stored_bound import belongs_to
+from tests.node.stored_bound import belongs_to, cover_of
 from tests.sim.network import PIECE_NS, End, Network
 from tests.sim.world import MS, Clock, S, Violation, World
 from ticketing.node.clock import messages as clock_messages
@@ -45,6 +45,7 @@ KIND_AT = 4
 """The offset of the kind byte in a peer frame."""
 WHOLE_STREAM = (PeerKind.HANDSHAKE, PeerKind.SNAPSHOT)
 """Frame kinds that form an ordered exchange, so they are never dropped or reordered singly."""
+_decode_leases = msgspec.msgpack.Decoder(tuple[LeaseBound, bool, int, int, bytes | None]).decode
 
 
 class Disk:
@@ -58,13 +59,19 @@ class Disk:
         """Model `ticketing.server.state_dir.LeaseFile.read`."""
         if LEASES not in self.files:
             return None
-        layout = tuple[LeaseBound, bool, int, int, bytes | None]
-        bound, final, boots, written_ns, record = msgspec.msgpack.decode(self.files[LEASES], type=layout)
+        bound, final, boots, written_ns, record = _decode_leases(self.files[LEASES])
         if not belongs_to(bound, record, self.files.get(RECORD)):
             return None
         if final and boots == self.boots:
             return msgspec.structs.replace(bound, stopped_ms=0).after(now_ns - written_ns)
         return bound.on_another_clock()
+
+    def cover(self):
+        """Model `ticketing.server.state_dir.LeaseFile.cover`."""
+        if LEASES not in self.files:
+            return None
+        bound, final, _, _, record = _decode_leases(self.files[LEASES])
+        return cover_of(bound, record, self.files.get(RECORD), final=final)
 
     def saved(self) -> tuple[list[bytes], bool] | None:
         """Return the parts of the saved state and whether this boot wrote them, unless the file is void."""

@@ -9,10 +9,12 @@ import sys
 import pytest
 
 from tests.sim.campaign import Campaign
-from tests.sim.fixed_seeds import CAMPAIGN, QUICK
+from tests.sim.fixed_seeds import CAMPAIGN, MAJORITY, QUICK
 
 
-@pytest.mark.parametrize("seeds", [QUICK, pytest.param(CAMPAIGN, marks=pytest.mark.slow)], ids=str)
+@pytest.mark.parametrize(
+    "seeds", [QUICK, *(pytest.param(each, marks=pytest.mark.slow) for each in (CAMPAIGN, MAJORITY))], ids=str
+)
 def test_no_seed_violates_an_invariant(seeds: range) -> None:
     violations: list[str] = []
     campaign = Campaign(say=violations.append)

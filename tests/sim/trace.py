@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from tests.raft.formatting import show_message
 from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import Cancel, ChangeOwner, Extend, Grant, LockCommand, RaiseTokens, Revoke
+from ticketing.node.bootstrap.covers import decode_cover
 from ticketing.node.bootstrap.messages import decode_bootstrap
 from ticketing.node.bootstrap.recovery import decode_report
 from ticketing.node.clock import messages as clock_messages
@@ -28,6 +29,7 @@ DECODERS = {
     PeerKind.SNAPSHOT: snapshots.decode,
     PeerKind.RECOVERY: decode_report,
     PeerKind.LEAVE: decode_stop,
+    PeerKind.COVER: decode_cover,
     PeerKind.QUEUES: decode_summary,
 }
 

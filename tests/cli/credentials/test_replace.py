@@ -21,7 +21,7 @@ from ticketing.config.replacement import (
     unfinished_replacements,
 )
 from ticketing.inputs.client_file import read_admin_file, read_client_file
-from ticketing.server.state_dir import StateLock
+from ticketing.server.state_dir import StateLock, read_state
 
 REPLACE = "node replace --node 2 --yes"
 MODULE = "ticketing.cli.procedures"
@@ -282,6 +282,24 @@ def test_without_a_majority_the_operator_must_ask_for_a_new_domain(pushed):
     hosts.refuses("node replace --node 2 --host d.example --form", 2)  # Not confirmed.
     hosts.run(f"{REPLACE} --host d.example --form --no-wait")
     hosts.refuses(f"{REPLACE} --undo", 1)
+
+
+@pytest.mark.parametrize("reachable", [True, False])
+def test_form_keeps_the_old_host_from_recovering_with_a_majority(pushed, reachable):
+    for name in NODES:
+        set_values(
+            pushed.root / name / "node.toml",
+            {"cluster.auto_recover": True, "cluster.recover_with": "majority"},
+        )
+    state = pushed.directories["node-2"] / "state"
+    state.mkdir(exist_ok=True)
+    (state / "record.json").write_text('{"domain": "a", "first_token": "1"}')
+    destroy(pushed, "node-2")
+    if reachable:
+        pushed.ssh_down.clear()
+    pushed.run(f"{REPLACE} --host d.example --form --no-wait")
+    assert ("erase it before" in pushed.output) != reachable
+    assert not reachable or read_state(state).stored_nodes.retires("node-2", 0, 0)
 
 
 def assert_recovered(hosts):

@@ -1,5 +1,12 @@
 """Plausible mistakes that a review could miss and that the simulator must catch."""
 
-from tests.mutants.catalog import clocks, locks, node, raft, resuming
+from tests.mutants.catalog import clocks, locks, majority, node, raft, resuming
 
-MUTANTS = (*raft.MUTANTS, *locks.MUTANTS, *clocks.MUTANTS, *node.MUTANTS, *resuming.MUTANTS)
+MUTANTS = (
+    *raft.MUTANTS,
+    *locks.MUTANTS,
+    *clocks.MUTANTS,
+    *node.MUTANTS,
+    *resuming.MUTANTS,
+    *majority.MUTANTS,
+)

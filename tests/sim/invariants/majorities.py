@@ -90,7 +90,8 @@ class Majorities:
             if other is None or not progress.match:
                 continue
             follower = other.node.raft
-            if follower is None:
+            # A majority can go on to another domain while this leader is paused.
+            if follower is None or other.node.local.domain_id != process.node.local.domain_id:
                 continue
             theirs = follower._replica
             if theirs.me != member or theirs.term > term:

@@ -88,6 +88,30 @@ def test_release_that_was_scaled_to_zero_serves_again_and_blocks_no_eviction_mea
     assert operator.fencing_token() > token
 
 
+def test_majority_recovers_from_a_power_cut_without_its_third_worker(operator):
+    operator.wait_until_alone()
+    operator.shell(f"{INSTALL} --set settings.cluster.recover_with=majority --wait")
+    operator.pod, workers = "ticketing-node-2", operator.workers()
+    # The first cover includes the wait for old leases, which the chart ends a moment later.
+    operator.wait_for(lambda status: status["majority_recovery"]["wait_s"] <= 30, "the wait is short")
+    domain, token = operator.healthy()["domain"], operator.fencing_token()
+    try:
+        for worker in workers.values():
+            operator.machines[worker].power_off()
+        for pod in ("ticketing-node-2", "ticketing-node-3"):
+            operator.machines[workers[pod]].power_on()
+        status = f"{operator.ticketing} status"
+        wait_for(lambda: not operator.try_shell(status, quiet=True).returncode, "two nodes serve", 240)
+        operator.wait_for(lambda status: status["served"] and status["domain"] != domain, "two nodes recover")
+        held = operator.run("acquire seat --wait 30 --lease 250")["token"]
+        assert int(held) > token
+    finally:
+        operator.lab.repair()
+    operator.wait_for_pods()
+    assert operator.healthy()["redundancy"] == 1
+    operator.run(f"release seat {held}")
+
+
 def test_expired_certificates_are_named_and_renewed_and_deleted_secrets_come_back(operator):
     operator.shell(f"{INSTALL} --wait")
     pods = operator.pod_ids()
