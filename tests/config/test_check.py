@@ -48,6 +48,18 @@ def test_auto_recover_on_only_some_nodes_is_a_warning(cluster: Path) -> None:
         assert [checked.file.parent.name for checked in check_path(cluster) if checked.warnings] == warned
 
 
+@pytest.mark.parametrize(
+    ("value", "automatic", "valid"),
+    [("majority", True, True), ("majority", False, False), ("most", True, False)],
+)
+def test_recover_with_needs_a_known_value_auto_recover_and_agreement(cluster, value, automatic, valid):
+    set_values(
+        cluster / "node-2/node.toml", {"cluster.auto_recover": automatic, "cluster.recover_with": value}
+    )
+    (checked,) = (each for each in check_path(cluster) if each.file == cluster / "node-2/node.toml")
+    assert "cluster.recover_with" in str(checked.warnings if valid else checked.problems)
+
+
 def test_empty_directory_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="holds none of"):
         check_path(tmp_path)

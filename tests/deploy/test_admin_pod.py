@@ -345,6 +345,14 @@ def test_only_a_first_install_turns_auto_recover_on(namespace):
     assert setting() is None
 
 
+def test_recover_with_follows_the_values(namespace):
+    def setting(*values):
+        namespace.start_pod(*values)
+        return tomllib.loads(namespace.secret("nodes")["node-2.toml"].decode())["cluster"].get("recover_with")
+
+    assert [setting({"cluster": {"recover_with": "majority"}}), setting()] == ["majority", None]
+
+
 def test_an_idle_pass_writes_nothing_and_needs_no_lock(namespace):
     namespace.status = SERVING
     cluster = namespace.start_pod(gateway=True, gateway_hosts=["locks-gateway"], monitoring=True)

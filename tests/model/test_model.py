@@ -62,54 +62,104 @@ SEARCHES = {
 }
 
 ASSUMPTIONS = {
+    # Before `form`, the operator stops every old process that does not take part.
     "OPERATOR_CHECKS": ("TWO_DOMAINS_GRANT", Limits(grants=1, faults=2)),
+    # A record voids the permit.
     "PERMIT_USED_ONCE": ("TWO_DOMAINS_GRANT", Limits(grants=1)),
+    # A node ignores a running bound from another host. Otherwise, two moved volumes give two holders.
     "HOST_CHECKED": ("TWO_DOMAINS_GRANT", Limits(grants=1, faults=2)),
+    # A node ignores a restored bound.
     "RESTORE_DETECTED": ("TWO_DOMAINS_GRANT", Limits(grants=1, faults=1)),
+    # Bounds count only if their lineages include every member that they name.
     "ALL_ACCOUNTED": ("TWO_DOMAINS_GRANT", Limits(joins=1, grants=1, faults=1)),
+    # A joining process keeps its predecessor's bound.
     "BOUND_CARRIED": ("TWO_DOMAINS_GRANT", Limits(joins=1, grants=1)),
+    # A leader syncs its bound before it grants.
     "BOUND_BEFORE_GRANT": ("TWO_DOMAINS_GRANT", Limits(grants=1)),
+    # A bound for a new epoch covers the leases of removed members.
     "BOUND_COVERS_REMOVED": ("TWO_DOMAINS_GRANT", Limits(joins=1, grants=1, faults=1)),
+    # A bound covers the rest of the quarantine.
     "BOUND_COVERS_QUARANTINE": ("TWO_DOMAINS_GRANT", Limits(domains=3, grants=1)),
+    # A leader syncs the epoch before it promotes a learner.
     "EPOCH_BEFORE_PROMOTION": ("TWO_DOMAINS_GRANT", Limits(joins=1, grants=1, prepares=1)),
+    # A member of a discarded domain reports its bound when it leaves, not when it promises.
     "BOUND_AT_RECORD": ("TWO_DOMAINS_GRANT", Limits(grants=1, resumes=1)),
+    # The bound of a resumed member covers the leases that it saved.
     "BOUND_COVERS_RESUMED": ("TWO_DOMAINS_GRANT", Limits(grants=1, resumes=1)),
+    # After its saved state has expired, a node waits for the longest recent lease.
     "RECENT_LEASE_COUNTS": ("TWO_DOMAINS_GRANT", Limits(grants=1, faults=1, resumes=1)),
+    # A process voids the saved state before it acts, also if it does not resume.
     "SAVED_VOIDED": ("TWO_DOMAINS_GRANT", Limits(resumes=1)),
+    # A node discards a copied or restored state.
     "SAVED_COPY_DETECTED": ("TWO_DOMAINS_GRANT", Limits(resumes=1)),
+    # After `form`, a majority of hosts that were given up does not resume.
     "OLD_HOSTS_STAY_OFF": ("TWO_DOMAINS_GRANT", Limits(grants=1, faults=2, resumes=1)),
+    # The marks of the leader and of a follower cover each grant.
     "MARK_BEFORE_GRANT": ("TOKENS_FALL", Limits(grants=1)),
+    # A node checks the first token against its mark again when it records a domain.
     "MARK_CHECKED_AGAIN": ("TOKENS_FALL", Limits(grants=1)),
+    # The wall clock is right whenever state has been lost.
     "CLOCK_OR_STATE": ("TOKENS_FALL", Limits(grants=1, faults=1)),
+    # A resumed leader raises the fencing tokens to the clock's value.
     "TOKENS_RAISED": ("TOKENS_FALL", Limits(grants=1, faults=1, resumes=1)),
+    # Preparing a directory uses up its generation. Otherwise, an abandoned host evicts its successor.
     "GENERATION_SPENT": ("RETIRED_NODE_VOTES", Limits(joins=1, prepares=2)),
+    # A lost or outdated cluster directory gets a generation from the clock that is above every spent one.
     "CLOCK_ADVANCES": ("RETIRED_NODE_VOTES", Limits(joins=1, faults=1, prepares=2)),
+    # A command reports success only after a node that stays has stored the new node list.
     "LIST_STORED": ("RETIRED_NODE_VOTES", Limits(joins=1, prepares=1)),
+    # Automatic recovery refuses if a majority survives or has resumed.
     "MAJORITY_REFUSED": ("RECOVERY_DISCARDS_LOCKS", Limits(grants=1, resumes=1)),
+    # Nobody runs both a cleanly stopped volume and its block-level clone. Otherwise, two clones recover beside the
+    # originals.
     "NO_CLONES": ("RECOVERY_DISCARDS_LOCKS", Limits(grants=1, faults=2, resumes=1)),
+    # A process is in its directory's lineage before it asks to join.
     "JOIN_ANNOUNCED": ("NEEDS_OPERATOR", Limits(joins=1, grants=1)),
+    # A joining process keeps its predecessor's epoch and lineage.
     "EPOCH_CARRIED": ("NEEDS_OPERATOR", Limits(joins=1, grants=1)),
+    # A process names a recovered domain in its bound before it records that domain.
     "RECOVERY_ANNOUNCED": ("NEEDS_OPERATOR", Limits(domains=3, grants=1)),
+    # A lineage continues in a recovered domain.
     "LINEAGE_SPANS": ("NEEDS_OPERATOR", Limits(domains=3, grants=1)),
+    # A surviving learner does not count towards a majority.
     "VOTERS_ONLY": ("NEEDS_OPERATOR", Limits(joins=1, grants=1)),
+    # A clean stop proves an exit on any host.
     "CLEAN_STOP_TRUSTED": ("NEEDS_OPERATOR", Limits(grants=1, resumes=1)),
+    # An emptied directory counts for no majority.
     "EMPTY_EXCLUDED": ("TWO_DOMAINS_GRANT", Majority()),
+    # A longer lease needs the covers of a majority.
     "LEASE_ON_MAJORITY": ("TWO_DOMAINS_GRANT", Majority()),
+    # So does a higher mark.
     "MARK_ON_MAJORITY": ("TOKENS_FALL", Majority(grants=2)),
+    # Lower limits apply as soon as the leader issues them.
     "LOWER_AT_ONCE": ("TWO_DOMAINS_GRANT", Majority(long=1)),
+    # Each open cover includes every live lease.
     "COVER_OUTLASTS": ("TWO_DOMAINS_GRANT", Majority(long=1)),
+    # A directory ignores an older cover.
     "NEVER_BACK": ("TWO_DOMAINS_GRANT", Majority()),
+    # A stale cover never reaches a directory's next process.
     "SENT_TO_MEMBERS": ("TWO_DOMAINS_GRANT", Majority(covers=2, long=1)),
+    # The cover is closed before the roster changes.
     "CLOSED_FOR_CHANGE": ("TWO_DOMAINS_GRANT", Majority(covers=0, grants=0, target=0b01011)),
+    # It is also closed before a process without covers joins.
     "CLOSED_FOR_PLAIN": ("TWO_DOMAINS_GRANT", Majority(covers=0, plain=1)),
+    # Closing takes a majority of the disks.
     "CLOSED_ON_MAJORITY": ("TWO_DOMAINS_GRANT", Majority(plain=1)),
+    # A directory with a newer, closed cover takes no part.
     "NEWEST_DECIDES": ("TWO_DOMAINS_GRANT", Majority(plain=1)),
+    # A recovery uses the highest limits of its participants, not only the newest.
     "HIGHEST_LIMITS": ("TWO_DOMAINS_GRANT", Majority(covers=2, long=1)),
+    # Every participant has outwaited the lease.
     "ALL_SILENT": ("TWO_DOMAINS_GRANT", Majority(covers=0, long=1)),
+    # An offer lapses when its node hears a leader.
     "OFFER_LAPSES": ("TWO_DOMAINS_GRANT", Majority(covers=0, long=1)),
+    # A participant leaves its domain before it records the next.
     "PARTICIPANTS_LEAVE": ("TWO_DOMAINS_GRANT", Majority(covers=0)),
+    # It syncs the first token, which orders the domains.
     "FLOOR_RECORDED": ("TWO_DOMAINS_GRANT", Majority(domains=3, covers=0)),
+    # `form` voids the covers of its participants.
     "FORM_VOIDS": ("TWO_DOMAINS_GRANT", Majority(domains=3, covers=0, grants=0, target=0b01011, form=1)),
+    # After `form`, a majority of hosts that were given up is erased.
     "OLD_HOSTS_ERASED": (
         "TWO_DOMAINS_GRANT",
         Majority(domains=3, covers=0, grants=0, target=0b11001, form=1),

@@ -70,7 +70,7 @@ MUTANTS = (
     Mutant(
         "grant-before-its-bound",
         "ticketing/node/bootstrap/journal.py",
-        "        return lease_s <= self._stored_s\n",
+        "        return lease_s <= self.covered_s\n",
         "        return True\n",
         "a leader grants a longer lease without waiting for its disk",
         "quarantine outlasts old leases",
