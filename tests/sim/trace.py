@@ -44,7 +44,7 @@ def _show_frame(kind: int, payload: bytes) -> str:
         return show_message(_names, messages.decode(payload[DOMAIN_TAG_BYTES:]), _show_data)
     if kind not in DECODERS:
         return f"{PeerKind(kind).name.lower()} of {len(payload)} bytes"
-    return repr(DECODERS[PeerKind(kind)](payload))
+    return repr(DECODERS[PeerKind(kind)](payload)).replace(", cover=UNSET", "")
 
 
 def _names(members: Iterable[Member]) -> str:
