@@ -90,6 +90,16 @@ def test_shortened_waits_of_a_lagging_client_do_not_make_the_usual_wait_look_pat
     assert shop.harness.lock_manager.waiting < 50
 
 
+def test_patient_caller_is_spared_again_after_patient_losers_have_gone():
+    shop = Shop(wait=2)
+    shop.run(3, 1500)
+    shop.asked["wait"] = 1
+    shop.run(9, 1500)
+    patient = [shop.buy(wait=2) for _ in range(10)]
+    assert shop.run(1, 1500)["F"]
+    assert {shop.outcomes[owner] for owner in patient} == {"G"}
+
+
 def test_older_client_is_refused_with_the_reply_that_it_knows():
     shop = Shop()
     shop.client.reads_queue_full = False

@@ -11,6 +11,8 @@ PERIOD_NS: Final = 250 * MS
 """Keys and the rush as a whole are judged this often."""
 QUEUE_MIN: Final = 2
 """A shorter queue takes anyone, so that refusals never leave the key idle."""
+LAG_NS: Final = 3 * SECOND
+"""Clients can lag for this long at the start of a rush, until the refusals relieve them."""
 
 
 class Crowd:
@@ -29,8 +31,8 @@ class Crowd:
         self._asked_ms = self._waited_ms = 0
 
         self._grants_per_ms = 0.0
-        self._losing_wait_ms = 0
-        """The highest mean wait that a period's losers asked for. A lagging client asks only for what is left."""
+        self._losing_wait_ms = self._losing_wait_set_ns = 0
+        """The mean wait that the losers asked for, and when it was measured."""
         self._patience_ms = 0
         """How long they stayed. That is less if a timer of their own made them cancel."""
         self._oversubscribed_until_ns = 0
@@ -76,7 +78,10 @@ class Crowd:
         self._grants_per_ms = (self._grants_per_ms + rate) / 2 if self._grants_per_ms else rate
         # The losers of a single burst far outnumber the calls that arrive beside them.
         if self._losses > self.grants and self._arrivals > max(2 * self.grants, self._losses // 2):
-            self._losing_wait_ms = max(self._losing_wait_ms, self._asked_ms // self._losses)
+            asked_ms = self._asked_ms // self._losses
+            # A lagging client asks only for the rest of each wait, so a shorter mean counts only if it lasts.
+            if asked_ms >= self._losing_wait_ms or now_ns - self._losing_wait_set_ns > LAG_NS:
+                self._losing_wait_ms, self._losing_wait_set_ns = asked_ms, now_ns
             self._patience_ms = self._waited_ms // self._losses
             self._oversubscribed_until_ns = self._since_ns + PERIOD_NS + SECOND
         self._since_ns = now_ns
