@@ -183,7 +183,7 @@ async def test_a_drain_cancels_work_that_has_carried_on_after_a_cancellation(
     monkeypatch.setattr("ticketing.client.runtime.runtime.STEP_DOWN_S", 4)  # for a busy machine
     leader.task.cancel()
     await soon(lambda: leader.stopping)
-    assert await broker.drain(0.1)
+    assert not await broker.drain(0.1), "the caller must learn that a save may have been cut short"
     assert locks.holder(b"key") is None
 
 

@@ -196,11 +196,10 @@ class Runtime:
             self.close_soon()
             return False
         try:
-            drained = await self._wait_for_drains()
+            return await self._wait_for_drains()
         finally:
             if self._end_drain(deadline):
                 await self.aclose()
-        return drained or not self.work.leases  # a leader can still step down during the close
 
     def drain_sync(self, timeout_s: float) -> bool:
         """Blocking form of `drain`."""
@@ -209,13 +208,12 @@ class Runtime:
             self.close_soon()
             return False
         try:
-            drained = self._background.call_sync(self._wait_for_drains)
+            return self._background.call_sync(self._wait_for_drains)
         except BrokerClosed:
-            drained = self.work.holds_nothing()
+            return self.work.holds_nothing()
         finally:
             if self._end_drain(deadline):
                 self.close()
-        return drained or not self.work.leases
 
     async def aclose(self) -> None:
         """Shut down and wait. If the caller is cancelled, the shutdown continues in the background."""
