@@ -229,6 +229,23 @@ def test_token_change_during_startup_is_loaded(
     on_loop(scenario())
 
 
+def test_settings_for_starting_over_have_the_digest_of_the_reloaded_nodes(on_loop, tmp_path, monkeypatch):
+    addresses = [f"127.0.0.1:{port}" for port in free_ports(10)]
+    specs = [NodeSpec(f"node-{n + 1}", *addresses[3 * n : 3 * n + 3]) for n in range(3)]
+    write_cluster(make_cluster(specs, tls=False, now_ms=time.time_ns() // 1_000_000), tmp_path / "c")
+    file = tmp_path / "c/node-1/node.toml"
+    loaded = load_node(file)
+    file.write_text(file.read_text().replace(specs[2].client, addresses[9]))
+
+    async def scenario() -> None:
+        async with service_of(loaded, monkeypatch) as (service, _node):
+            assert await service.reload() is None
+            digest = service.settings.node.cluster
+            assert digest == load_node(file).settings.node.cluster != loaded.settings.node.cluster
+
+    on_loop(scenario())
+
+
 def test_files_named_by_a_failed_reload_are_watched(
     on_loop: Callable[[Any], Any], node_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
