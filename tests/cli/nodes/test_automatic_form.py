@@ -27,18 +27,30 @@ def statuses(cluster):
         lock.release()
 
 
-def form_requests(cluster, statuses):
+def form_requests(cluster, statuses, polls_s=(0,)):
     replies = [Reply(f"node-{n}", "127.0.0.1:1", body) for n, body in statuses.items()]
     with (
         mock.patch.object(startup, "fetch_statuses", return_value=replies),
         mock.patch.object(startup, "call") as call,
+        mock.patch.object(startup, "time") as clock,
     ):
-        startup.Startup(LocalNodes.find(cluster.path)).poll()
+        starting = startup.Startup(LocalNodes.find(cluster.path))
+        for now_s in polls_s:
+            clock.monotonic.return_value = now_s
+            starting.poll()
     return [request.args[4] for request in call.call_args_list]
 
 
 def test_forms_without_skipping_the_wait_for_old_leases(cluster, statuses):
     assert [body["first"] for body in form_requests(cluster, statuses)] == [False]
+
+
+@pytest.mark.parametrize(("countdown_s", "forms"), [(40, False), (None, True)])
+def test_not_while_a_majority_may_recover_by_itself(cluster, statuses, countdown_s, forms):
+    for status in statuses.values():
+        status["membership"] = {"has_permit": False, "majority": {"recovers_in_s": countdown_s}}
+    assert not form_requests(cluster, statuses, (0, 5))
+    assert bool(form_requests(cluster, statuses, (0, 30))) == forms
 
 
 def test_not_while_a_node_is_paused(cluster, statuses):

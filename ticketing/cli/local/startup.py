@@ -29,6 +29,9 @@ PROGRESS_S = 60.0
 WAIT_S = 400.0
 """Covers bootstrap and the longest wait for old leases."""
 
+MAJORITY_S = 10.0
+"""How long nodes with `recover_with = "majority"` get to begin their countdown, or to recover after it."""
+
 COUNTDOWN_EVERY_S = 10.0
 FORM_EVERY_S = 2.0
 
@@ -41,6 +44,7 @@ class Startup:
         self._access = local.access()
         self._timeout_s = timeout_s
         self._forming = False
+        self._left_to_majority = False
         self._next_form_s = 0.0
         self._next_countdown_s = 0.0
         self._replies: list[Reply] = []
@@ -54,11 +58,10 @@ class Startup:
         if diagnosis.state is ClusterState.SERVING and not self._not_voting():
             return serving_leader(statuses)
         if diagnosis.state is ClusterState.MAJORITY_LOST:
+            self._leave_to_majority(statuses)
             if time.monotonic() >= self._next_form_s and self._local.are_the_only_processes(statuses):
                 self._form(statuses)
-        elif (
-            diagnosis.state is ClusterState.WAITING_FOR_LEASES and time.monotonic() >= self._next_countdown_s
-        ):
+        if diagnosis.remaining_s and time.monotonic() >= self._next_countdown_s:
             say(f"The cluster is {diagnosis.summary if self._next_countdown_s else diagnosis}")
             self._next_countdown_s = time.monotonic() + COUNTDOWN_EVERY_S
         return None
@@ -74,9 +77,10 @@ class Startup:
                     raise node.failure()
             if self._diagnosis.remaining_s:
                 since_s = time.monotonic()
-            progressing = self._forming or self._diagnosis.state in (
-                ClusterState.ELECTING,
-                ClusterState.SERVING,
+            progressing = (
+                self._forming
+                or self._left_to_majority
+                or self._diagnosis.state in (ClusterState.ELECTING, ClusterState.SERVING)
             )
             if time.monotonic() - since_s > (PROGRESS_S if progressing else STALLED_S):
                 break
@@ -107,6 +111,12 @@ class Startup:
             status.place for status in statuses_of(self._replies) if status.role not in ("waiting", "learner")
         }
         return [name for name in self._local.nodes if name not in voting]
+
+    def _leave_to_majority(self, statuses: Sequence[NodeStatus]) -> None:
+        """Postpone `form`, which would restart the wait for leases, and make it 250 s if one directory is lost."""
+        opted_in = sum(status.membership.majority is not None for status in statuses) == len(self._replies)
+        if self._diagnosis.remaining_s or (opted_in and not self._left_to_majority):
+            self._left_to_majority, self._next_form_s = True, time.monotonic() + MAJORITY_S
 
     def _form(self, statuses: Sequence[NodeStatus]) -> None:
         if not self._forming:
