@@ -284,6 +284,19 @@ def test_without_a_majority_the_operator_must_ask_for_a_new_domain(pushed):
     hosts.refuses(f"{REPLACE} --undo", 1)
 
 
+def test_form_is_not_advised_while_a_majority_counts_down(pushed, monkeypatch):
+    def counting_down(name, status=pushed.leader.status):
+        body = status(name)
+        body["membership"]["majority"] = {"recovers_in_s": 20}
+        return body
+
+    destroy(pushed, "node-2")
+    monkeypatch.setattr(pushed.leader, "status", counting_down)
+    pushed.refuses(f"{REPLACE} --host d.example", 7)
+    assert "follow the countdown" in pushed.output
+    assert "--form" not in pushed.output
+
+
 @pytest.mark.parametrize("reachable", [True, False])
 def test_form_keeps_the_old_host_from_recovering_with_a_majority(pushed, reachable):
     for name in NODES:

@@ -68,6 +68,15 @@ def test_form_needs_confirmation(fake_admin: FakeAdmin, run_cli: RunCli) -> None
     assert fake_admin.commands() == []
 
 
+def test_form_without_a_node_points_to_the_countdown_of_a_majority(fake_admin, run_cli):
+    counting_down = {"membership": {"has_permit": False, "majority": {"recovers_in_s": 20}}}
+    fake_admin.statuses(waiting(1) | counting_down, waiting(2) | counting_down, None)
+    code, _, err = run_cli("form", "--yes")
+    assert code == 7
+    assert "in 20 s" in err
+    assert "--form" not in err
+
+
 def test_serving_cluster_is_not_formed_again(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     code, _, err = run_cli("form", "--yes")
     assert code == 1

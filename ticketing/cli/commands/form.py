@@ -102,6 +102,8 @@ def _check_can_form(replies: Sequence[Reply], *, discard: bool) -> None:
     ):
         platform, first = platform_of(replies), next(reply.name for reply in replies if reply.error)
         hint = f"run {platform.start_phrase}; {platform.if_gone(first)}"
+        if (diagnosis := diagnose_replies(replies)).remaining_s and not discard:
+            hint = f"{diagnosis.cause}. {diagnosis.advice}"
         raise CommandFailed(f"forming a domain needs every node: {silent}", ExitCode.UNREACHABLE, hint=hint)
     statuses = statuses_of(replies)
     if any(status.standalone for status in statuses):

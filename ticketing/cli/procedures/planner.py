@@ -417,8 +417,8 @@ def _need_leader(goal: Goal, facts: Facts, run: Run) -> Step | None:
 def _needed(facts: Facts) -> list[str]:
     """Return the silent nodes whose loss would leave --form as the only way on."""
     state = facts.diagnosis.state
-    if state is ClusterState.WAITING_FOR_LEASES:
-        return []  # That domain has a majority.
+    if state is ClusterState.WAITING_FOR_LEASES or facts.diagnosis.remaining_s:
+        return []  # A majority will serve after the countdown.
     if state is ClusterState.MAJORITY_STOPPED:
         stopped = {voter.place for status in facts.statuses for voter in status.membership.stopped_voters}
         return [name for name in facts.silent if name in stopped]
