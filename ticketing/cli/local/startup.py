@@ -62,7 +62,8 @@ class Startup:
             if time.monotonic() >= self._next_form_s and self._local.are_the_only_processes(statuses):
                 self._form(statuses)
         if diagnosis.remaining_s and time.monotonic() >= self._next_countdown_s:
-            say(f"The cluster is {diagnosis.summary if self._next_countdown_s else diagnosis}")
+            verb = "is" if diagnosis.state is ClusterState.WAITING_FOR_LEASES else "reports"
+            say(f"The cluster {verb} {diagnosis.summary if self._next_countdown_s else diagnosis}")
             self._next_countdown_s = time.monotonic() + COUNTDOWN_EVERY_S
         return None
 
