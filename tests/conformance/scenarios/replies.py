@@ -143,7 +143,10 @@ async def keep_alives_keep_a_session(ctx: Context) -> None:
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=200)
     sent = await server.next(ACQUIRE)
-    await asyncio.sleep(12.5)
+    # At the usual pace, a stall of 1 s in the harness would rightly make the client open another session.
+    for _ in range(25):
+        server.broadcast(wire.KEEP_ALIVE)
+        await asyncio.sleep(0.5)
     assert not acquire.done
     assert sent.session.open
     sent.answer("T")
