@@ -29,16 +29,16 @@ from benchmarks.systems.processes import PROJECT
 MODULES = ("sizing", "queue_failover", "resume", "gateway")
 """Each has a function `figures(quick)`."""
 PARTS = (*rush_plan.PARTS, plan.NETWORK, failover.PART, SPEED, *MODULES)
-ROUNDS = {rush_plan.PEERS: 3, rush_plan.LOST: 2, plan.NETWORK: 2, failover.PART: 3, SPEED: 2}
-"""The other parts run once, to keep the whole report short."""
+ROUNDS = 5
+"""Of every part but `MODULES`. With fewer rounds, the machine's noise decides the median."""
 SECONDS, QUICK_S = 3.0, 0.5
-PART_S = 600.0
+PART_S = 1200.0
 CLEAN_UP_S = 10.0
 
 
 def run_part(part: str, path: Path, quick: bool) -> None:
     results = Results.read(path)
-    rounds, seconds = (1, QUICK_S) if quick else (ROUNDS.get(part, 1), SECONDS)
+    rounds, seconds = (1, QUICK_S) if quick else (ROUNDS, SECONDS)
     if part in rush_plan.PARTS:
         rush.run_part(rush.Run(results, part, rounds, seconds))
     elif part == plan.NETWORK:
