@@ -196,3 +196,8 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     def names(self) -> tuple[str, ...]:
         """The configured node names, in order."""
         return tuple(spec.name for spec in self.places)
+
+    def with_nodes(self, places: tuple[NodeSpec, ...], generation: int) -> NodeSettings:
+        """Return these settings with another node list, and with the digest that matches it."""
+        digest = cluster_digest(places, delta_ms=self.delta_ns // MS, first_token=self.first_token_floor)
+        return msgspec.structs.replace(self, places=places, generation=generation, cluster=digest)

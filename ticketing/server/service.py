@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from ticketing.admin.models import ProcessStatus
-from ticketing.node.settings import NodeSettings, NodeSpec, cluster_digest
+from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots.saved_state import CannotResumeError, Resumed
 from ticketing.protocol.fields import split_address
@@ -269,15 +269,9 @@ class Service:
                 return self.reload_fault
             self._signatures = seen
             changed = changed_names(self._loaded, loaded)
-            own, places = self.settings.node, tuple(self._as_bound(spec) for spec in fresh.node.places)
+            places = tuple(self._as_bound(spec) for spec in fresh.node.places)
             node_settings = msgspec.structs.replace(
-                own,
-                places=places,
-                # A node that starts over uses these settings, so the digest must match their nodes.
-                cluster=cluster_digest(
-                    places, delta_ms=own.delta_ns // MS, first_token=own.first_token_floor
-                ),
-                generation=fresh.node.generation,
+                self.settings.node.with_nodes(places, fresh.node.generation),
                 client_tokens=fresh.node.client_tokens,
                 named_tokens=fresh.node.named_tokens,
                 admin_secrets=fresh.node.admin_secrets,

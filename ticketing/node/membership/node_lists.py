@@ -18,7 +18,7 @@ from ticketing.inputs.platforms import Platform
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.handshake import LinkIdentity
 from ticketing.node.peers.links import Peers
-from ticketing.node.settings import NODES, SIZES, NodeList, NodeSettings, cluster_digest
+from ticketing.node.settings import NODES, SIZES, NodeList, NodeSettings
 from ticketing.node.shell import Shell
 from ticketing.node.state.local import LocalProcess
 from ticketing.protocol.fields import address_problem
@@ -188,15 +188,10 @@ class NodeLists:
         return True
 
     def _use(self, nodes: NodeList) -> None:
-        local, settings = self._local, self._local.settings
-        self._settled, self._local.retirement = nodes, ""
+        local = self._local
+        self._settled, local.retirement = nodes, ""
         places = tuple(local.spec if spec.name == local.spec.name else spec for spec in nodes.nodes)
-        digest = cluster_digest(
-            places, delta_ms=settings.delta_ns // MS, first_token=settings.first_token_floor
-        )
-        local.settings = msgspec.structs.replace(
-            settings, places=places, generation=nodes.generation, cluster=digest
-        )
+        local.settings = local.settings.with_nodes(places, nodes.generation)
 
     # --- peers
 
