@@ -215,6 +215,22 @@ def test_log_follows_the_cause_but_not_a_countdown(namespace, monkeypatch):
     assert [line.partition(": ")[2] for line in lines] == ["recovers in 9 s.", "needs an operator."]
 
 
+@pytest.mark.parametrize("read", ["pods", "node_set", "unbound_claims"])
+def test_refused_read_is_logged_once_and_stops_no_other_repair(namespace, monkeypatch, read):
+    def refuse(*_):
+        raise api.AccessRefusedError("kubernetes", "forbidden")
+
+    namespace.start_pod()
+    pod, namespace.status = namespace.pod, WAITING
+    with monkeypatch.context() as old_role:
+        old_role.setattr(admin_pod.Workload, read, refuse)
+        assert [pod.run_once(), pod.run_once()] == [True, True]
+    assert (len(namespace.errors), namespace.skips) == (1, 1)
+    namespace.status = SERVING
+    namespace.run_once()
+    assert pod.problems == {}
+
+
 def test_a_lost_or_damaged_directory_does_not_replace_the_credentials(namespace):
     namespace.start_pod()
     namespace.writes.clear()

@@ -27,6 +27,7 @@ SKIP_WITHIN_S = QUARANTINE_S - 50
 No domain can have granted a lock with them before `QUARANTINE_S` has passed. The rest is a margin for the request.
 """
 
+_NEVER = -math.inf
 _START_FAILURES = ("CrashLoopBackOff", "ErrImageNeverPull", "ImagePullBackOff", "InvalidImageName")
 
 
@@ -84,25 +85,30 @@ def decide(release: Release, seen: Observation, memory: Memory) -> Plan:
         delete = [pod for pod in seen.pods if not pod.scheduled and pod.revision == seen.node_set.revision]
         freed_worker = False
 
-    proof, state, end_wait_before_s = memory.new_credentials, diagnose_replies(seen.replies).state, -math.inf
-    # A domain needs every node, so none can have formed while one of the first pods has no worker.
-    if proof and any(pod.uid in proof.earlier_pods and not pod.scheduled for pod in seen.pods):
-        proof = proof._replace(unused_at_s=seen.begun_s)
-    if proof and state is ClusterState.WAITING_FOR_LEASES:
-        end_wait_before_s = proof.unused_at_s + SKIP_WITHIN_S
-    if state in (ClusterState.SERVING, ClusterState.WAITING_FOR_LEASES):
-        proof = (
-            None  # Never a second time: a request that seems to fail may have let the cluster grant a lock.
-        )
-
+    proof, end_wait_before_s = _use_proof(memory.new_credentials, seen)
+    values_are_current = seen.node_set.settings == release.settings.checksum
     return Plan(
         memory=Memory(proof, freed_worker or any(pod.scheduled for pod in delete)),
         delete=delete,
-        apply_again=seen.node_set.settings == release.settings.checksum != seen.settings,
+        apply_again=values_are_current and seen.settings != release.settings.checksum,
         record_formed=seen.state.never_formed and _has_domain(seen),
         end_wait_before_s=end_wait_before_s,
         notes=_notes(release, seen, delete),
     )
+
+
+def _use_proof(proof: NewCredentials | None, seen: Observation) -> tuple[NewCredentials | None, float]:
+    """Return the proof to remember, and the time before which it allows ending the wait for old leases."""
+    state = diagnose_replies(seen.replies).state
+    if proof is None or state is ClusterState.SERVING:
+        return None, _NEVER
+    # A domain needs every node, so none can have formed while one of the first pods has no worker.
+    if any(pod.uid in proof.earlier_pods and not pod.scheduled for pod in seen.pods):
+        proof = proof._replace(unused_at_s=seen.begun_s)
+    if state is ClusterState.WAITING_FOR_LEASES:
+        # A proof is used once, because a request that seems to fail may have let the cluster grant a lock.
+        return None, proof.unused_at_s + SKIP_WITHIN_S
+    return proof, _NEVER
 
 
 def _has_domain(seen: Observation) -> bool:

@@ -10,11 +10,12 @@ from __future__ import annotations
 import os
 import re
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from enum import Enum, auto
 from functools import partial
 from pathlib import Path
-from typing import NoReturn, ParamSpec, TypeVar
+from typing import NoReturn
 
 from ticketing.admin.client import AdminAccess, Reply, fetch_statuses
 from ticketing.admin.errors import AdminError
@@ -39,20 +40,12 @@ from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.journal import DirectoryBusy
 from ticketing.config.node_list import local_list
 from ticketing.deploy.kubernetes import api, store
-from ticketing.deploy.kubernetes.pods import NodeSet, Workload
-from ticketing.deploy.kubernetes.release import (
-    Release,
-    ReleaseState,
-    applied_settings,
-    read_state,
-)
+from ticketing.deploy.kubernetes.pods import NodePod, NodeSet, Workload
+from ticketing.deploy.kubernetes.release import Release, ReleaseState, applied_settings, read_state
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.inputs.layout import CLUSTER_FOLDER
 from ticketing.inputs.problems import ConfigError
 from ticketing.node.state.initial import QUARANTINE_S
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 READY_FILE = Path("ready")
 IDLE_S, RETRY_S = 10.0, 2.0
@@ -96,37 +89,42 @@ class AdminPod:
 
     def run_once(self) -> bool:
         """Make one pass, and return whether the values are applied."""
-        release, root = self._release, self._root
-        if not self._attempt(self._open):
+        with self._attempt("open the directory"):
+            if self._stage is Stage.NOTHING:
+                self._open()
+            else:
+                self._reload()
+        if "open the directory" in self.problems:
             return False
-        if self._stage is Stage.DIRECTORY and self._attempt(chart_directory.apply_values, release, root):
-            self._stage = Stage.SETTINGS
-        if store.is_stored(root):
+        if self._stage is Stage.DIRECTORY:
+            with self._attempt("apply the values"):
+                chart_directory.apply_values(self._release, self._root)
+                self._stage = Stage.SETTINGS
+        if store.is_stored(self._root):
             self._repair()
         # Only once, so that the loop does not take over a resize that an operator begins later.
-        if self._stage is Stage.SETTINGS and self._attempt(self._resize):
-            self._stage = Stage.EVERYTHING
+        if self._stage is Stage.SETTINGS:
+            with self._attempt("resize"):
+                self._resize()
+                self._stage = Stage.EVERYTHING
         return self._stage is Stage.EVERYTHING
 
-    def _attempt(self, step: Callable[P, None], *arguments: P.args, **options: P.kwargs) -> bool:
-        """Run a step, and return whether it succeeded. Exiting would keep the operator from repairing anything."""
+    @contextmanager
+    def _attempt(self, subject: str) -> Iterator[None]:
+        """Put a block's failure in `problems` and go on. Exiting would keep the operator from repairing anything."""
         try:
-            step(*arguments, **options)
+            yield
         except DirectoryBusy:
-            self._note(step.__name__, "Waiting for another command to release the cluster directory.")
-            return False
+            self._note(subject, "Waiting for another command to release the cluster directory.")
         except (AdminError, CommandFailed, ConfigError) as error:
-            self._failed(step.__name__, error)
-            return False
-        self.problems.pop(step.__name__, None)
-        return True
-
-    def _failed(self, subject: str, error: AdminError | CommandFailed | ConfigError) -> None:
-        if str(error) not in self.problems.values():
-            report_error(error)
-        self.problems[subject] = str(error)
+            if str(error) not in self.problems.values():
+                report_error(error)
+            self.problems[subject] = str(error)
+        else:
+            self.problems.pop(subject, None)
 
     def _note(self, subject: str, text: str) -> None:
+        """Log a problem, unless only its countdown has changed. An empty text ends the problem."""
         if not text:
             if self.problems.pop(subject, None) and subject == "cluster":
                 say("The cluster serves.")
@@ -137,63 +135,60 @@ class AdminPod:
 
     def _open(self) -> None:
         release, begun_s = self._release, time.monotonic()
-        if self._stage is not Stage.NOTHING:
-            if store.reload(release, self._root):
-                self._memory = Memory()  # The credentials may now be another pod's.
-                say(f"Reloaded the cluster directory, because the Secret {release.name}-cluster has changed.")
-            return
         if chart_directory.open_directory(release, self._root) and not release.own_credentials:
-            pods = [pod.uid for pod in self._read(self._workload.pods) or [] if pod.number <= release.nodes]
+            pods = [pod.uid for pod in self._pods() if pod.number <= release.nodes]
             self._memory = Memory(NewCredentials(begun_s, frozenset(pods)))
         self._stage = Stage.DIRECTORY
+
+    def _reload(self) -> None:
+        if store.reload(self._release, self._root):
+            self._memory = Memory()  # The credentials may now be another pod's.
+            say(
+                f"Reloaded the cluster directory, because the Secret {self._release.name}-cluster has changed."
+            )
 
     # --- repairs
 
     def _repair(self) -> None:
-        self._attempt(self._repair_secrets)
-        self._attempt(self._repair_budget)
-        self._attempt(self._check_nodes)
-
-    def _repair_secrets(self) -> None:
-        for name in store.repair_secrets(self._release, self._root):
-            say(f"Restored the Secret {name}, which was missing or had other content.")
-
-    def _repair_budget(self) -> None:
-        if store.repair_budget(self._release, self._root):
-            say("Restored minAvailable in the disruption budget.")
-
-    def _check_nodes(self) -> None:
-        with store.stored_copy(self._root) as copy:
+        release, root = self._release, self._root
+        with self._attempt("repair the Secrets"):
+            for name in store.repair_secrets(release, root):
+                say(f"Restored the Secret {name}, which was missing or had other content.")
+        with self._attempt("repair the budget"):
+            if store.repair_budget(release, root):
+                say("Restored minAvailable in the disruption budget.")
+        with self._attempt("check the nodes"), store.stored_copy(root) as copy:
             access = admin_access(ConnectionFlags(config=str(copy)))
             seen = self._observe(copy, access)
-            self._attempt(self._act, decide(self._release, seen, self._memory), access, seen.replies)
-            if self._release.own_certificate:
-                self._attempt(self._follow_ca, seen.state, seen.replies)
-            else:
-                self._attempt(self._renew_certificates, ClusterDirectory(copy))
+            with self._attempt("repair the nodes"):
+                self._act(decide(release, seen, self._memory), access, seen.replies)
+            with self._attempt("update the certificates"):
+                if release.own_certificate:
+                    self._follow_ca(seen.state, seen.replies)
+                else:
+                    self._renew_certificates(ClusterDirectory(copy))
 
     def _observe(self, stored: Path, access: AdminAccess) -> Observation:
-        begun_s, workload = time.monotonic(), self._workload
-        before = self._read(workload.pods) or []
+        """Look at the release. What Kubernetes refuses to show, as with an older chart's Role, stays empty."""
+        begun_s = time.monotonic()
+        pods_before = self._pods()
         replies = fetch_statuses(access)
-        pods, node_set = self._read(workload.pods) or [], self._read(workload.node_set) or NodeSet()
-        if [pod.uid for pod in pods] != [pod.uid for pod in before]:
-            node_set = node_set._replace(
-                revision=None
-            )  # A status may be from a pod's predecessor, so replace none.
-        claims = self._read(lambda: workload.unbound_claims(pods)) or {}
+        pods, node_set, claims = self._pods(), NodeSet(), {}
+        with self._attempt("read the StatefulSet"):
+            node_set = self._workload.node_set()
+        with self._attempt("read the claims"):
+            claims = self._workload.unbound_claims(pods)
+        if [pod.uid for pod in pods] != [pod.uid for pod in pods_before]:
+            # A status may be from a pod's predecessor. Without a revision, no pod counts as outdated.
+            node_set = node_set._replace(revision=None)
         settings = applied_settings(stored).checksum
         return Observation(begun_s, read_state(stored), settings, node_set, pods, claims, replies)
 
-    def _read(self, read: Callable[[], T]) -> T | None:
-        """The other repairs go on if a read fails, as it does with the Role of an older chart."""
-        try:
-            found = read()
-        except AdminError as error:
-            self._failed(read.__name__, error)
-            return None
-        self.problems.pop(read.__name__, None)
-        return found
+    def _pods(self) -> list[NodePod]:
+        pods: list[NodePod] = []
+        with self._attempt("read the pods"):
+            pods += self._workload.pods()
+        return pods
 
     def _act(self, plan: Plan, access: AdminAccess, replies: Sequence[Reply]) -> None:
         release, self._memory = self._release, plan.memory
@@ -221,9 +216,8 @@ class AdminPod:
 
     def _follow_ca(self, state: ReleaseState, replies: Sequence[Reply]) -> None:
         verified = all(reply.status for reply in replies)
-        if (
-            wanted := chart_directory.cas_to_trust(state.trusted_cas, all_verified=verified)
-        ) != state.trusted_cas:
+        wanted = chart_directory.cas_to_trust(state.trusted_cas, all_verified=verified)
+        if wanted != state.trusted_cas:
             with chart_directory.changing(self._release, self._root) as cluster:
                 chart_directory.update_state(cluster, trusted_cas=wanted)
                 cluster.commit(prepare_exports(cluster))
@@ -237,7 +231,8 @@ class AdminPod:
         release, root = self._release, self._root
         goal = partial(ResizeGoal, remove=(), is_free=lambda _port: True, reason="the chart's nodes value")
         if pending := ClusterDirectory(root).operations.resize:
-            self._drive(goal(None, undo=bool(pending.add) and not pending.recorded and release.nodes == 3))
+            growth_withdrawn = bool(pending.add) and not pending.recorded and release.nodes == 3
+            self._drive(goal(None, undo=growth_withdrawn))
         with store.stored_copy(root) as copy:
             size, state = len(local_list(ClusterDirectory(copy)).nodes), read_state(copy)
         step = decide_size(release.nodes, size, state)
@@ -257,7 +252,7 @@ class AdminPod:
         if state.applied_nodes != release.nodes:
             with chart_directory.changing(release, root) as cluster:
                 chart_directory.update_state(cluster, applied_nodes=release.nodes)
-        # An open resize keeps the first step from adding the token.
+        # An open resize keeps `apply_values` from adding the token.
         if chart_directory.lacks_scrape_token(release, ClusterDirectory(root)):
             with chart_directory.changing(release, root) as cluster:
                 chart_directory.add_scrape_token(cluster)
