@@ -5,7 +5,7 @@ from itertools import count, pairwise
 import pytest
 
 from tests.node.fake_shell import OWNER, formed
-from ticketing.admin.events import describe
+from ticketing.admin.event_text import describe
 from ticketing.admin.models import StreamEvent, parse
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED

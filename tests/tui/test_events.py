@@ -2,7 +2,7 @@
 
 import pytest
 
-from ticketing.admin.events import describe
+from ticketing.admin.event_text import describe
 from ticketing.admin.models import Lock, LockDetail, StreamEvent
 from ticketing.tui.events import EVENTS_MAX, EventLog, KeyHistory
 from ticketing.tui.model import KeyView

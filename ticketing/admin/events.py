@@ -14,7 +14,7 @@ import msgspec
 from ticketing.admin import old_nodes
 from ticketing.admin.client import AdminClient, Reply, require_any, with_query
 from ticketing.admin.errors import AdminError
-from ticketing.admin.keys import with_token_name
+from ticketing.admin.event_text import describe
 from ticketing.admin.models import PAGE_MAX, StreamEvent, objects, parse
 from ticketing.units import MS
 
@@ -30,11 +30,6 @@ SAME_EVENT_MS = 5_000
 """Equal messages from different nodes within this time describe one event."""
 REMEMBERED_MAX = 4_096
 """More than the events that a node keeps in memory."""
-
-_AUDIT_FIRST = ("key", "token", "place", "of", "why", "reason", "who")
-_AUDIT_HIDDEN = ("command", "id", "owner", "incarnation", "domain", "message")
-"""Identifiers that would crowd the line. The node's own log has them."""
-_ROLES = {"voter": "is a voter", "not_voting": "is a member without a vote", "removed": "left the cluster"}
 
 Node = tuple[str, str]
 """A name and an admin address."""
@@ -56,23 +51,15 @@ class EventFeed:
         """`nodes` returns the nodes to read, which may change. The default is those of admin.toml."""
         self._client = client
         self._nodes = nodes or (lambda: client.access.nodes)
-        self._read: defaultdict[str, dict[object, None]] = defaultdict(dict)
-        """Each node's events so far. Numbers restart with the process, so a reconnection reads all again."""
-        self._ended: dict[str | None, None] = {}
-        """The fencing tokens whose expiry or revocation has been shown."""
-        self._shown: dict[str, tuple[str, float]] = {}
-        """The node and time of recent messages."""
+        self._duplicates = _Duplicates()
 
     async def recent(self, wanted: int) -> Recent:
         """Return the newest `wanted` events. This needs no leader, but raises `AdminError` if no node responds."""
         replies = require_any(await asyncio.gather(*(self._stored(*node, wanted) for node in self._nodes())))
         found = [(reply.name, raw) for reply in replies if reply.body for raw in reply.body["events"]]
-        # The stream's own event says more than the copy from the grants, which has no number.
-        streamed = {raw.get("token") for _, raw in found if raw.get("number")}
-        found = [
-            (name, raw) for name, raw in found if raw.get("number") != 0 or raw.get("token") not in streamed
-        ]
-        found.sort(key=lambda pair: parse(StreamEvent, pair[1]).time_ms)
+        found = sorted(
+            _Duplicates.prefer_streamed(found), key=lambda pair: parse(StreamEvent, pair[1]).time_ms
+        )
         return Recent([entry for name, raw in found if (entry := self._entry(name, raw))][-wanted:], replies)
 
     async def follow(self, replies: Iterable[Reply], emit: Callable[[Entry], None]) -> None:
@@ -81,21 +68,7 @@ class EventFeed:
 
         def reached(name: str, error: AdminError | None) -> None:
             if (error is None) != (errors.get(name) is None):
-                what = "reachable" if error is None else "unreachable"
-                message = (
-                    f"{name} is reachable again" if error is None else f"{name} is unreachable ({error})"
-                )
-                if error is not None and error.code == "too_many_readers":
-                    message = f"the events of {name} are missing until another reader closes ({error})"
-                emit(
-                    {
-                        "time_ms": time_ns() // MS,
-                        "kind": "node",
-                        "what": what,
-                        "node": name,
-                        "message": message,
-                    }
-                )
+                emit(_reachability(name, error))
             errors[name] = error
             if error is not None and all(each and each.refused for each in errors.values()):
                 raise error
@@ -133,17 +106,7 @@ class EventFeed:
 
     async def _stored(self, name: str, address: str, wanted: int) -> Reply:
         try:
-            try:
-                body = await self._client.call(address, "GET", f"{PATH}&follow=false")
-                events = objects(body.get("events"))
-            except AdminError as error:
-                if not old_nodes.lacks_parameter(error):
-                    raise
-                events = []
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(OLD_NODE_READ_S), aclosing(self._stream(address)) as stream:
-                        async for raw in stream:
-                            events.append(raw)
+            events = await self._from_memory(address)
         except AdminError as error:
             return Reply(name, address, None, error)
         failure = None
@@ -154,6 +117,20 @@ class EventFeed:
             if not (old_nodes.lacks_route(error) or error.code == "history_off"):
                 failure = AdminError("no_history", str(error))
         return Reply(name, address, {"events": events}, failure)
+
+    async def _from_memory(self, address: str) -> list[Entry]:
+        try:
+            body = await self._client.call(address, "GET", f"{PATH}&follow=false")
+            return objects(body.get("events"))
+        except AdminError as error:
+            if not old_nodes.lacks_parameter(error):
+                raise
+        events = []
+        with suppress(TimeoutError):
+            async with asyncio.timeout(OLD_NODE_READ_S), aclosing(self._stream(address)) as stream:
+                async for raw in stream:
+                    events.append(raw)  # noqa: PERF401 - a comprehension would lose them at the timeout
+        return events
 
     async def _from_history(self, address: str, wanted: int) -> AsyncGenerator[list[Entry], None]:
         """Yield the events that a node has on disk. Nodes up to 1.2 have only expiries and revocations there."""
@@ -187,20 +164,62 @@ class EventFeed:
     def _entry(self, node: str, raw: Entry) -> Entry | None:
         event = parse(StreamEvent, raw)
         message = describe(event, node)
-        if not message or self._is_repeat(event, node, message):
+        if not message or self._duplicates.is_repeat(event, node, message):
             return None
         return raw | {"time_ms": event.time_ms, "node": node, "message": message}
 
-    def _is_repeat(self, event: StreamEvent, node: str, message: str) -> bool:
-        if event.number and not _first_time(self._read[node], (event.number, event.time_ms)):
+
+class _Duplicates:
+    """Decides which report of an event the feed shows. An event can arrive again in three ways."""
+
+    def __init__(self) -> None:
+        self._numbers: defaultdict[str, dict[object, None]] = defaultdict(dict)
+        """A node sends its events again after a reconnection. Numbers restart with it, so the key includes the time."""
+        self._ended_tokens: dict[str | None, None] = {}
+        """An expiry or a revocation is in a stream, and also among the stored grants of every node."""
+        self._messages: dict[str, tuple[str, float]] = {}
+        """Several nodes report the same thing, such as an election. The value is the node and time that were shown."""
+
+    @staticmethod
+    def prefer_streamed(found: list[tuple[str, Entry]]) -> list[tuple[str, Entry]]:
+        """Drop the copies that `_as_streamed` made of events that a stream has too. The stream's event says more."""
+        streamed = {raw.get("token") for _, raw in found if raw.get("number")}
+        return [
+            (name, raw) for name, raw in found if raw.get("number") != 0 or raw.get("token") not in streamed
+        ]
+
+    def is_repeat(self, event: StreamEvent, node: str, message: str) -> bool:
+        """Note a report, and return whether the feed already has its event."""
+        if event.number and _remember(self._numbers[node], (event.number, event.time_ms)):
             return True
         if event.what in ("expired", "revoked"):
-            return not _first_time(self._ended, event.token)
-        reporter, shown_ms = self._shown.get(message, ("", -SAME_EVENT_MS))
+            return _remember(self._ended_tokens, event.token)
+        reporter, shown_ms = self._messages.get(message, ("", -SAME_EVENT_MS))
         if abs(event.time_ms - shown_ms) < SAME_EVENT_MS and (reporter != node or event.kind == "leader"):
             return True
-        _remember(self._shown, message, (node, event.time_ms))
+        _remember(self._messages, message, (node, event.time_ms))
         return False
+
+
+def _remember(recent: dict[Any, Any], key: object, value: object = None) -> bool:
+    """Store a key in a bounded dictionary, and return whether it was there already."""
+    known = key in recent
+    recent[key] = value
+    if len(recent) > REMEMBERED_MAX:
+        del recent[next(iter(recent))]
+    return known
+
+
+def _reachability(node: str, error: AdminError | None) -> Entry:
+    """Return the feed's own event about a stream that has failed or resumed."""
+    if error is None:
+        message = f"{node} is reachable again"
+    elif error.code == "too_many_readers":
+        message = f"the events of {node} are missing until another reader closes ({error})"
+    else:
+        message = f"{node} is unreachable ({error})"
+    what = "reachable" if error is None else "unreachable"
+    return {"time_ms": time_ns() // MS, "kind": "node", "what": what, "node": node, "message": message}
 
 
 def _as_streamed(end: Entry) -> Entry:
@@ -208,80 +227,3 @@ def _as_streamed(end: Entry) -> Entry:
     details = ("owner", "next_token", "who", "why") if end.get("what") == "revoked" else ("held_ms",)
     names = ("time_ms", "what", "key", "token", "name", "token_name", *details)
     return {"number": 0, "kind": "lock"} | {name: end.get(name) for name in names}
-
-
-def _first_time(seen: dict[Any, None], key: object) -> bool:
-    first = key not in seen
-    _remember(seen, key, None)
-    return first
-
-
-def _remember(recent: dict[Any, Any], key: object, value: object) -> None:
-    recent[key] = value
-    if len(recent) > REMEMBERED_MAX:
-        del recent[next(iter(recent))]
-
-
-def describe(event: StreamEvent, node: str) -> str:
-    """Describe an event of `node` for people. Return "" for one that the feed leaves out."""
-    match event.kind, event.what:
-        case "leader", _:
-            leader = event.leader.place
-            return f"{leader} is the leader in term {event.term}" if leader else f"{node} knows no leader"
-        case "gate", "gate" if event.gate in ("open", "closed"):
-            return f"{node}: the clock check {'passes' if event.gate == 'open' else 'fails'}"
-        case "gate", "step":
-            return f"{node}: the wall clock jumped by {event.step_ms:+.0f} ms"
-        case "member", _:
-            return _describe_member(event, node)
-        case "overload", "loop":
-            return f"{node}: the event loop stalled"
-        case "overload", "counts":
-            counts = ", ".join(f"{name} {count}" for name, count in event.counts.items())
-            return f"{node} refused requests ({counts})"
-        case "lock", "expired" | "revoked":
-            holder = with_token_name(event.name or "an unnamed client", event.token_name)
-            cause = f", by {event.who}, reason: {event.why}" if event.who else ""
-            return f"{event.key} {event.what}: {holder}{cause}, token {event.token}"
-        case "lock", "skipped":
-            client = with_token_name(event.name or "an unnamed client", event.token_name)
-            return f"{event.key}: skipped the waiters of {client}, which does not answer"
-        case "audit", _ if event.event != "lock revoked":  # That is also a `lock` event.
-            return _describe_audit(event, node)
-        case "gap", _:
-            return f"{node}: events were lost, because this reader was too slow"
-    return ""
-
-
-def _describe_member(event: StreamEvent, node: str) -> str:
-    match event.what:
-        case "change":
-            return f"replacing {event.place}: {event.stage.replace('_', ' ')}, {event.text}".removesuffix(
-                ", "
-            )
-        case "redundancy" if event.redundancy is not None:
-            if event.redundancy < 0:
-                return f"{node} cannot reach a majority"
-            return f"{node}: failures tolerated {event.redundancy}"
-        case "lost":
-            return f"{node} lost contact with {event.place}"
-        case "returned":
-            return f"{node} has contact with {event.place} again"
-        case "domain" if event.recovered:
-            return f"the cluster recovered from an outage, as domain {event.domain}"
-        case "domain":
-            return f"{node} is in domain {event.domain}"
-        case role if role in _ROLES:
-            return f"{event.place} (id {event.node_id}) {_ROLES[role]}"
-    return ""
-
-
-def _describe_audit(event: StreamEvent, node: str) -> str:
-    # Elsewhere `command` is an id, but here it is the route.
-    route = event.facts.get("command") if event.event.startswith("admin command") else None
-    subject = f"{event.event} {route}" if route else event.facts.get("message") or event.event
-    fields = (dict.fromkeys(_AUDIT_FIRST) | event.facts).items()
-    shown = [
-        f"{name} {value}" for name, value in fields if name not in _AUDIT_HIDDEN and value not in (None, "")
-    ]
-    return f"{node}: {subject} ({', '.join(shown)})".removesuffix(" ()")
