@@ -16,17 +16,20 @@ import msgspec
 
 from ticketing.admin.models import PAGE_MAX, Coverage, HistoryGap
 from ticketing.node.admin.history import TIME_LIMIT_MS, Search, StoredEvents
-from ticketing.node.admin.recorder import HELD, KIND_OF, OUTCOMES, RELEASED, Batch, GrantRow
+from ticketing.node.admin.recorder import HELD, OUTCOMES, RELEASED, Batch, GrantRow
+from ticketing.server.history import sql
 
 SEARCH_S = 10.0
 INSERT_ROWS = 50
 """Rows per statement. Each statement takes the interpreter lock from the event loop, and binds under 999 values."""
 DELETE_ROWS = 500
+"""The size of a slice: the oldest rows of one outcome, which are deleted together."""
 DELETES_MAX = 20
 """One trim deletes at most this many slices more than were written, so that the next write need not wait long."""
 RARE_WEIGHT = 8
 """In a full file, expiries, revocations and releases by others get this many times as old as plain releases."""
 GAP_JOIN_MS = 10_000
+"""Periods of sampling that are this close become one gap."""
 GAPS_MAX = 100
 PAGE_TOKENS = 20_000
 """A page of an export examines this many fencing tokens at most, so that a write never waits long for it."""
@@ -34,52 +37,6 @@ BYTES_PER_EVENT = 2_048
 """The file keeps one event for this many bytes of its size limit. Events then fill about an eighth of it at most."""
 SORT_IN_MEMORY_BYTES = 512 << 20
 """The index of a larger file is sorted in a temporary file. A container may have no place for one."""
-
-# The index of keys begins with a block of fencing tokens, so new rows share a few of its pages. Without the block,
-# each row would rewrite a page of its own. A search looks up its key in each block.
-_BLOCK_BITS = 14
-_BLOCK = f"token >> {_BLOCK_BITS}"
-_KEY_INDEX = f"CREATE INDEX IF NOT EXISTS by_key ON grants ({_BLOCK}, key_crc)"
-_ALL_BLOCKS = f"""WITH RECURSIVE blocks (block) AS (
-    SELECT max(token) >> {_BLOCK_BITS} FROM grants
-    UNION ALL SELECT (SELECT max(token) >> {_BLOCK_BITS} FROM grants WHERE token < block << {_BLOCK_BITS})
-    FROM blocks WHERE block IS NOT NULL
-) SELECT block FROM blocks"""  # noqa: S608
-
-# Exclusive mode needs no shared memory, whose mapping would kill the process if the disk failed.
-_SCHEMA = f"""
-PRAGMA locking_mode = EXCLUSIVE;
-PRAGMA auto_vacuum = FULL;
-PRAGMA journal_mode = WAL;
-PRAGMA journal_size_limit = 4194304;
-PRAGMA synchronous = NORMAL;
-PRAGMA secure_delete = FAST;
-PRAGMA temp_store = MEMORY;
-CREATE TABLE IF NOT EXISTS grants (
-    token INTEGER, part INTEGER, key TEXT, name TEXT, note TEXT, token_name TEXT, lease INTEGER, slot INTEGER,
-    shared INTEGER, set_size INTEGER, granted_ms INTEGER, last_ms INTEGER, outcome INTEGER, grants_later INTEGER,
-    who TEXT, why TEXT, key_crc INTEGER, PRIMARY KEY (token, part)
-) WITHOUT ROWID;
-{_KEY_INDEX};
-CREATE INDEX IF NOT EXISTS by_end ON grants (outcome, last_ms);
-CREATE INDEX IF NOT EXISTS permits_by_end ON grants (key_crc, last_ms) WHERE slot IS NOT NULL;
-CREATE TABLE IF NOT EXISTS gaps (from_ms INTEGER, to_ms INTEGER, why TEXT);
-CREATE INDEX IF NOT EXISTS gaps_by_end ON gaps (to_ms);
-CREATE TABLE IF NOT EXISTS progress (position TEXT, reached_ms INTEGER, since_ms INTEGER);
-CREATE TABLE IF NOT EXISTS events (id INTEGER PRIMARY KEY, time_ms INTEGER, event TEXT);
-CREATE INDEX IF NOT EXISTS events_by_time ON events (time_ms);
-"""
-_VALUES = f"({', '.join('?' * (len(GrantRow._fields) + 1))})"
-_END_KINDS = " ".join(f"WHEN {outcome} THEN '{KIND_OF[outcome]}'" for outcome in OUTCOMES if outcome != HELD)
-_GRANT_JSON = f"""json_object(
-    'token', CAST(token AS TEXT), 'key', key, 'name', name, 'token_name', nullif(token_name, ''),
-    'note', nullif(note, ''), 'granted_ms', granted_ms, 'ended_ms', CASE WHEN outcome != {HELD} THEN last_ms END,
-    'outcome', CASE outcome {_END_KINDS} END, 'lease_s', lease, 'slot', CASE WHEN NOT shared THEN slot END,
-    'shared', json(CASE WHEN shared THEN 'true' ELSE 'false' END), 'set_size', set_size,
-    'who', nullif(substr(who, 1, instr(who || char(10), char(10)) - 1), ''),
-    'who_token_name', nullif(substr(who, instr(who || char(10), char(10)) + 1), ''), 'why', nullif(why, '')
-)"""
-"""A `models.Grant`. SQLite builds it, because it does so without the interpreter lock."""
 
 
 class HistoryDatabase:
@@ -89,7 +46,7 @@ class HistoryDatabase:
         self._db = sqlite3.connect(path, timeout=0)
         self._rows_since_trim = 0
         try:
-            self._db.executescript(_SCHEMA)
+            self._db.executescript(sql.SCHEMA)
         except sqlite3.Error:
             self._db.close()
             raise
@@ -106,10 +63,10 @@ class HistoryDatabase:
 
     def upgrade(self) -> None:
         """Rebuild the index of keys if version 1.2 made it. Both versions can read both forms."""
-        if _BLOCK not in self._value("SELECT sql FROM sqlite_master WHERE name = 'by_key'"):
+        if sql.BLOCK not in self._value("SELECT sql FROM sqlite_master WHERE name = 'by_key'"):
             self._db.executescript(f"""
                 PRAGMA temp_store = {"MEMORY" if self.size <= SORT_IN_MEMORY_BYTES else "FILE"};
-                BEGIN; DROP INDEX by_key; {_KEY_INDEX}; COMMIT;
+                BEGIN; DROP INDEX by_key; {sql.KEY_INDEX}; COMMIT;
                 PRAGMA temp_store = MEMORY;
             """)
         # After a rollback, this statistic lets a search of version 1.2 skip from block to block.
@@ -117,8 +74,11 @@ class HistoryDatabase:
             db.execute("ANALYZE sqlite_master")  # Creates the table of statistics.
             db.execute("DELETE FROM sqlite_stat1")
             db.execute(
-                "INSERT INTO sqlite_stat1 VALUES ('grants', 'by_key', ?)", (f"1000000 {1 << _BLOCK_BITS} 2",)
+                "INSERT INTO sqlite_stat1 VALUES ('grants', 'by_key', ?)",
+                (f"1000000 {1 << sql.BLOCK_BITS} 2",),
             )
+
+    # --- writing
 
     def write(self, batch: Batch) -> None:
         """Add a batch, and a gap if it does not begin where the previous one ended. An idle batch writes nothing."""
@@ -133,14 +93,7 @@ class HistoryDatabase:
                 reached_ms = batch.from_ms
             if batch.dropped_from_ms is not None:
                 self._add_gap(batch.dropped_from_ms, batch.to_ms, "sampled")
-            remaining = batch.rows()
-            while rows := list(islice(remaining, INSERT_ROWS)):
-                values: list[object] = []
-                for row in rows:
-                    values += row
-                    values.append(zlib.crc32(row.key.encode()))
-                db.execute(f"REPLACE INTO grants VALUES {', '.join([_VALUES] * len(rows))}", values)  # noqa: S608
-                self._rows_since_trim += len(rows)
+            self._add_grants(batch.rows())
             # The bound corrects a time from a clock that has since stepped back.
             reached = batch.after, min(max(reached_ms, batch.reached_ms), batch.to_ms)
             if reached != progress:
@@ -152,6 +105,16 @@ class HistoryDatabase:
             rows = [(event["time_ms"], _lenient_json(event)) for event in events]
             db.executemany("INSERT INTO events (time_ms, event) VALUES (?, ?)", rows)
 
+    def _add_grants(self, remaining: Iterator[GrantRow]) -> None:
+        while rows := list(islice(remaining, INSERT_ROWS)):
+            values: list[object] = []
+            for row in rows:
+                values += row
+                values.append(zlib.crc32(row.key.encode()))
+            placeholders = ", ".join([sql.GRANT_VALUES] * len(rows))
+            self._db.execute(f"REPLACE INTO grants VALUES {placeholders}", values)  # noqa: S608
+            self._rows_since_trim += len(rows)
+
     def _add_gap(self, from_ms: int, to_ms: int, why: str) -> None:
         joined = self._db.execute(
             "UPDATE gaps SET from_ms = min(from_ms, ?), to_ms = ? WHERE why = ? AND to_ms BETWEEN ? AND ?",
@@ -159,6 +122,8 @@ class HistoryDatabase:
         )
         if not joined.rowcount:
             self._db.execute("INSERT INTO gaps VALUES (?, ?, ?)", (from_ms, to_ms, why))
+
+    # --- deleting
 
     def trim(self, now_ms: int, max_age_ms: int, max_bytes: int) -> None:
         """Delete some of the rows that are too old, or that make the file too large."""
@@ -194,13 +159,10 @@ class HistoryDatabase:
             self._delete(outcome, now_ms - age_ms * weight)
 
     def _slice_end_ms(self, outcome: int) -> int:
-        return int(
-            self._value(
-                "SELECT max(last_ms) FROM (SELECT last_ms FROM grants WHERE outcome = ? ORDER BY last_ms LIMIT ?)",
-                outcome,
-                DELETE_ROWS,
-            )
+        query = (
+            "SELECT max(last_ms) FROM (SELECT last_ms FROM grants WHERE outcome = ? ORDER BY last_ms LIMIT ?)"
         )
+        return int(self._value(query, outcome, DELETE_ROWS))
 
     def _delete(self, outcome: int, until_ms: int) -> None:
         until_ms = min(until_ms, self._slice_end_ms(outcome))
@@ -209,6 +171,8 @@ class HistoryDatabase:
             db.execute("UPDATE progress SET since_ms = max(since_ms, ?)", (until_ms + 1,))
             db.execute("DELETE FROM gaps WHERE to_ms <= ?", (until_ms,))
 
+    # --- reading
+
     def search(self, search: Search) -> list[GrantRow]:
         """Return the rows of a search's events. This fails after `SEARCH_S`."""
         deadline_s, values = time.monotonic() + SEARCH_S, self._parameters(search)
@@ -216,7 +180,7 @@ class HistoryDatabase:
         try:
             return [
                 GrantRow(*row)
-                for source in _sources(search)
+                for source in sql.search_sources(search)
                 for row in self._all(GrantRow._fields, source, values)
             ]
         finally:
@@ -227,15 +191,11 @@ class HistoryDatabase:
         newest = self._value("SELECT max(token) FROM grants") or 0
         first = self._value("SELECT min(token) FROM grants WHERE token > ?", after) or after + 1
         values = self._parameters(search) | {"first": first, "last": first + PAGE_TOKENS}
-        source = f"grants {_where(search)} AND granted_ms <= :until_ms AND token BETWEEN :first AND :last"
-        if "granted" not in search.kinds:
-            # The plus keeps SQLite from the index of outcomes, which it would read whole for each page.
-            source += f" AND +outcome IN ({', '.join(_end_outcomes(search))}) AND last_ms <= :until_ms"
-        source += " ORDER BY token, part"
-        if full := self._all(["token"], f"{source} LIMIT 1 OFFSET {PAGE_MAX - 1}", values):
-            [[values["last"]]] = full
+        source = sql.export_source(search)
+        if last_row := self._all(["token"], f"{source} LIMIT 1 OFFSET {PAGE_MAX - 1}", values):
+            values["last"] = last_row[0][0]  # The page is full at this fencing token.
         return {
-            "grants": msgspec.Raw(self._json(_GRANT_JSON, source, values)),
+            "grants": msgspec.Raw(self._json(sql.GRANT_JSON, source, values)),
             "next": str(values["last"]) if values["last"] < newest else None,
             "newest_token": str(newest),
         }
@@ -295,44 +255,3 @@ class HistoryDatabase:
 def _lenient_json(event: dict[str, Any]) -> str:
     """The write of an event is repeated until it succeeds, so no value in it may make it fail."""
     return json.dumps(event, ensure_ascii=False, default=str).encode(errors="replace").decode()
-
-
-def _where(search: Search) -> str:
-    filters = {
-        # A grant without a recorded end counts as held until the next gap.
-        f"last_ms >= CASE outcome WHEN {HELD} THEN min(:since_ms, :unbroken_ms) ELSE :since_ms END": search.since_ms,
-        "token = :token": search.token,
-        "instr(note, :note) AND ' ' || note || ' ' GLOB :note_pattern": search.note,
-        "key_crc = :crc AND CAST(key AS BLOB) = :key": search.key,
-        "substr(CAST(key AS BLOB), 1, length(:prefix)) = :prefix": search.prefix,
-        "instr(name, :holder) AND instr(' ' || name || ' ', ' ' || :holder || ' ')": search.holder,
-    }
-    return "WHERE " + (" AND ".join(condition for condition, used in filters.items() if used) or "1")
-
-
-def _end_outcomes(search: Search) -> list[str]:
-    return [str(outcome) for outcome in OUTCOMES if outcome != HELD and KIND_OF[outcome] in search.kinds]
-
-
-def _sources(search: Search) -> Iterator[str]:
-    """Yield selections that together have the newest events. Each follows an index, so none sorts the table."""
-    where = _where(search)
-    if search.token:
-        yield f"grants {where}"
-        return
-    by_token, by_end = "ORDER BY token DESC LIMIT :limit", "ORDER BY last_ms DESC, token DESC LIMIT :limit"
-    table = "grants NOT INDEXED"
-    if search.key:
-        table = "grants INDEXED BY by_key"
-        by_token = f"AND {_BLOCK} IN ({_ALL_BLOCKS}) ORDER BY {_BLOCK} DESC, token DESC LIMIT :limit"
-    if "granted" in search.kinds:
-        yield f"{table} {where} AND granted_ms <= :until_ms {by_token}"
-    where += " AND last_ms BETWEEN :since_ms AND :until_ms"
-    outcomes = _end_outcomes(search)
-    if not search.key:
-        yield from (f"grants INDEXED BY by_end {where} AND outcome = {each} {by_end}" for each in outcomes)
-    elif outcomes:
-        where += f" AND outcome IN ({', '.join(outcomes)})"
-        # Exclusive grants of a key end in the order of their fencing tokens, but permits and readers do not.
-        yield f"{table} {where} {by_token}"
-        yield f"grants INDEXED BY permits_by_end {where} AND slot IS NOT NULL {by_end}"
