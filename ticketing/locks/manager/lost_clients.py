@@ -1,5 +1,8 @@
 """Keeps a lost client from costing one lease for each of its waiters. See docs/internals/scheduling.md#lost-clients.
 
+An expiry puts its key in doubt. The waiters' sessions are then checked: each gets a keep-alive as a probe, and is
+silent if it does not answer in time.
+
 Invariants:
 
 1. After a lease on a key has expired, the key goes only to sessions that were heard from since shortly before that.
@@ -99,6 +102,10 @@ class LostClients:
         # Readers and permits whose waits end together share one chance.
         if self._chance_used(waiter, state) and now_ns - self.in_doubt[state].granted_ns > RECENT_NS:
             return False
+        return self._has_no_rival(waiter)
+
+    def _has_no_rival(self, waiter: Waiter) -> bool:
+        """Return whether everybody behind a waiter is skipped, or belongs to the same session."""
         other = waiter.behind
         for _ in range(LAST_CHANCE_VISITS):
             if other is None or self._waiters.is_skipped(other):
@@ -115,6 +122,7 @@ class LostClients:
             doubt.granted_ns, doubt.granted_to = now_ns, waiter.session
 
     def _chance_used(self, waiter: Waiter, state: ActiveKey) -> bool:
+        """Return whether the key gave a last chance, and has since heard from neither its taker nor this waiter."""
         doubt = self.in_doubt.get(state)
         heard_ns = waiter.session.heard_ns
         return doubt is not None and max(heard_ns, doubt.granted_to.heard_ns) < doubt.granted_ns
@@ -173,6 +181,7 @@ class LostClients:
 
     def _probe_ahead(self, now_ns: int) -> None:
         """Probe the next waiters for the leases that expire soon, so that the hand-over needs no round trip."""
+        # Several permits of one key can expire together. Each continues in the queue where the last one stopped.
         unprobed: dict[bytes, Waiter | None] = {}
         for held in self._table.overdue(now_ns + AHEAD_NS, AHEAD_LEASES_MAX):
             for key in held.keys:

@@ -62,14 +62,9 @@ class Selection:
 
     def has(self, key: bytes, held: LockRecord | None) -> bool:
         """Return whether a key and its grant pass the filters."""
-        return (
-            key.startswith(self.prefix)
-            and (
-                not self.holder
-                or (held is not None and self.holder in held.label and is_named(held.name, self.holder))
-            )
-            and (self.matches is None or bool(self.matches(key)))
-        )
+        if not key.startswith(self.prefix) or (self.holder and not _is_held_by(held, self.holder)):
+            return False
+        return self.matches is None or bool(self.matches(key))
 
     def first(self, rows: Iterable[Row], limit: int) -> list[Row]:
         """Return the first `limit` rows that pass."""
@@ -191,10 +186,12 @@ def any_grant(table: LockTable, key: bytes, holder: str = "") -> LockRecord | No
     semaphore = table.held.semaphores.get(key)
     if semaphore is None:
         return table.held.get(key)
-    return next(
-        (held for held in semaphore.permits.values() if holder in held.label and is_named(held.name, holder)),
-        None,
-    )
+    return next((held for held in semaphore.permits.values() if _is_held_by(held, holder)), None)
+
+
+def _is_held_by(held: LockRecord | None, holder: str) -> bool:
+    # The substring test is cheap, and rules out most grants.
+    return held is not None and holder in held.label and is_named(held.name, holder)
 
 
 def _key_filter(table: LockTable, wanted: Selection, after: bytes) -> KeyFilter:

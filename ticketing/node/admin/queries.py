@@ -121,15 +121,16 @@ class Queries:
 
     def _lock(self, key: bytes, held: LockRecord | None, remotes: dict[str, str]) -> models.Lock:
         leader, now_ns = self._leadership.serving, self._shell.elapsed_ns()
-        permit = held if held is not None and held.limit else None
-        in_use = limit = None
-        if permit is not None:
-            key = permit.keys[0]
+        slot = in_use = limit = own_limit = waiting = longest_wait_ms = None
+        if held is not None and held.limit:  # A permit or a reader is shown under its semaphore's key.
+            key = held.keys[0]
             semaphore = require_member(self._local).state.table.held.semaphores[key]
-            in_use, limit = len(semaphore.permits), semaphore.limit
-        waiting = None if leader is None else leader.lock_manager.waiting_for(key)
-        head = leader.lock_manager.queue_page(key, None, 1).queue if leader is not None and waiting else ()
-        longest_wait_ms = max(0, now_ns - head[0].since_ns) // MS if head else None
+            slot, in_use, limit = held.slot, len(semaphore.permits), semaphore.limit
+            own_limit = None if held.limit == limit else held.limit
+        if leader is not None:
+            waiting = leader.lock_manager.waiting_for(key)
+            if waiting and (head := leader.lock_manager.queue_page(key, None, 1).queue):
+                longest_wait_ms = max(0, now_ns - head[0].since_ns) // MS
         if held is None:  # The key has waiters: a set that waits elsewhere, or ones whose grant is pending.
             blocked_by = self._blocked_by(key)
             return models.Lock(
@@ -150,10 +151,10 @@ class Queries:
             longest_wait_ms=longest_wait_ms,
             remote=remotes.get(held.name),
             keys=_set_keys(held.keys),
-            slot=None if permit is None else permit.slot,
+            slot=slot,
             limit=None if limit == SHARED else limit,
             shared=limit == SHARED,
-            own_limit=permit.limit if permit is not None and permit.limit != limit else None,
+            own_limit=own_limit,
             in_use=in_use,
         )
 

@@ -1,5 +1,7 @@
 """Queue the grants for the history. The shell takes them in batches and writes them to disk.
 
+A position names a state of the lock table. Two batches join if one begins at the position where the other ends.
+
 Invariant: if a grant ended and no batch has it, then its batch says that it dropped grants, or the positions of two
 batches do not join. An answer can therefore always say where it is incomplete.
 """
@@ -82,7 +84,8 @@ def rows_of(
 ) -> list[GrantRow]:
     """Return a grant's row for each of its keys, or `only` for that one."""
     keys, (name, note, token_name) = held.keys, split_label(held.label)
-    slot, set_size = held.slot if held.limit else None, None if held.plain or held.limit else len(keys)
+    slot = held.slot if held.limit else None
+    set_size = None if held.plain or held.limit else len(keys)
     grant = (name, note, token_name, held.lease, slot, held.shared, set_size, held.granted_wall_ms)
     end = (max(last_ms, held.granted_wall_ms), outcome, grants_later, who, why)
     rows = []
@@ -119,7 +122,7 @@ class Batch:
         for held, stamp_ns, next_token, change in self.ends:
             if cause := self.revocations.get(held.token):
                 outcome, who, why = REVOKED, cause.who, cause.why
-            elif change.renewal != ANY_RENEWAL:
+            elif change.renewal != ANY_RENEWAL:  # Only an expiry depends on the number of extensions.
                 outcome, who, why = EXPIRED, "", ""
             else:
                 outcome, who, why = TAKEN if change.by else RELEASED, change.by, ""
@@ -145,7 +148,9 @@ class Recorder:
         self._room = QUEUE_MAX
         """How many grants the open batch may have. Each place holds one start and one end."""
         self._taken_ns = shell.elapsed_ns()
-        self._unseen_token = self._refresh_ns = 0
+        self._refresh_ns = 0
+        self._unseen_token = 0
+        """Running grants from this fencing token on are in no batch yet."""
 
     def begin(self, table: LockTable) -> None:
         """Follow a table that was formed, resumed or installed from a snapshot."""

@@ -1,5 +1,8 @@
 """One leader term's covers. See docs/internals/recovery.md#recovery-by-a-majority.
 
+A cover tells the nodes' disks the leader's limits: the longest lease, and a mark that fencing tokens stay below.
+Its roster names the voters' directories. A closed cover has no roster, and allows no recovery by a majority.
+
 Invariant: the leader grants only within limits that a majority of the voters' directories has synced, unless such a
 majority has synced a closed cover.
 Invariant: each open cover includes every live lease, the quarantine and every fencing token so far.
@@ -53,7 +56,9 @@ class CoverIssuer:
         """The limits in force."""
         self._closed = False
         """No majority can recover, so no limit applies."""
-        self._close_until_ns = self._resend_ns = self._sufficient_ns = now_ns
+        self._close_until_ns = self._resend_ns = now_ns
+        self._sufficient_ns = now_ns
+        """When the leader last had no need to wait for disks. `PATIENCE_NS` counts from here."""
         self._publish(now_ns)
 
     @property
@@ -75,7 +80,7 @@ class CoverIssuer:
     def step(self, now_ns: int) -> None:
         """Issue a cover if the present one no longer fits, and follow what the disks guarantee."""
         raft = self._raft
-        # Before that, the table may lack leases, and an earlier leader's configuration may yet be committed.
+        # Until an entry of this term is applied, the table may lack leases, and an old configuration may yet commit.
         if not raft.leads(self._term) or self._state.applied_term != self._term:
             self._sufficient_ns = now_ns
             return
@@ -84,7 +89,7 @@ class CoverIssuer:
         if cover != self._cover:
             self._issue(cover, now_ns)
         self.acknowledged(raft.me.incarnation, self._journal.cover.ack)
-        self._count(cover, roster)
+        self._raise_limits(cover, roster)
         if self._closed or (cover.roster and (self._lease_s, self._mark) == (cover.lease_s, cover.mark)):
             self._sufficient_ns = now_ns
         self._publish(now_ns)
@@ -104,10 +109,10 @@ class CoverIssuer:
         """Return the present cover if it still fits, or else the next one."""
         cover, lease_s, mark = self._cover, 0, 0
         if roster:
-            lease_s = -(-self._journal.crash_wait_ns(now_ns) // SECOND)
+            lease_s = -(-self._journal.crash_wait_ns(now_ns) // SECOND)  # Rounded up.
             mark = max(self._state.table.next_token, self._token_raise.floor) + TOKENS_RESERVED
             if cover is not None and cover.roster and mark - cover.mark <= TOKENS_RESERVED // 2:
-                mark = cover.mark
+                mark = cover.mark  # Half of its reserve is left.
         if cover is not None and (cover.roster, cover.lease_s, cover.mark) == (roster, lease_s, mark):
             return cover
         serial = 1 if cover is None else cover.version[2] + 1
@@ -121,7 +126,8 @@ class CoverIssuer:
             self._closed = False
         self._journal.store_cover(cover)
 
-    def _count(self, cover: Cover, roster: Roster) -> None:
+    def _raise_limits(self, cover: Cover, roster: Roster) -> None:
+        """Raise the limits to what a majority of the roster has acknowledged."""
         by_node = {
             record.place: self._acks[record.incarnation]
             for record in self._state.members.records
