@@ -69,9 +69,9 @@ func (a *acquire) overloaded() *Error {
 }
 
 func (a *acquire) queueFull() *Error {
-	err := newError(ErrBusy, "cannot lock %s: the queue is too long to reach this call within its wait of %v; "+
+	err := newError(ErrTimeout, "cannot lock %s: the queue is too long to reach this call within its wait of %v; "+
 		"try again later, or wait longer", quoted(a.frame.Keys), a.shownWait())
-	err.alsoTimeout = true
+	err.queueFull = true
 	return err
 }
 

@@ -210,7 +210,7 @@ func TestARefusalFromALongQueueIsBusyAndATimeout(t *testing.T) {
 	a := m.lock("key", MaxWait(time.Minute))
 	m.pipes[0].reply('F', a.frame.Owner, "key")
 	m.run(time.Second)
-	if a.err.Kind != ErrBusy || !errors.Is(a.err, ErrTimeout) || a.err.Unavailable || errors.Is(a.busy(), ErrTimeout) {
+	if a.err.Kind != ErrTimeout || !errors.Is(a.err, ErrBusy) || a.err.Unavailable || errors.Is(a.busy(), ErrTimeout) {
 		t.Errorf("got %#v", a.err)
 	}
 }

@@ -13,7 +13,8 @@ type Kind string
 // The kinds of error.
 const (
 	// ErrTimeout means that the wait ended. The key stayed held, unless the error is also [ErrUnavailable], or a
-	// context's deadline left a serving leader too little time to answer.
+	// context's deadline left a serving leader too little time to answer. In a heavy rush, the leader ends a hopeless
+	// wait at once, and that error is also [ErrBusy].
 	ErrTimeout Kind = "timeout"
 	// ErrBusy means that overload, a quota, a capacity limit or a clock check refused the call. Try again later.
 	// It is also [ErrUnavailable] if the leader has just lost its majority, and also [ErrTimeout] if the key's
@@ -64,17 +65,17 @@ type Error struct {
 	// State shows who was in the way after ErrTimeout. It is nil if the leader did not say so in time.
 	State *KeyState
 
-	message     string
-	cause       error
-	alsoTimeout bool
+	message   string
+	cause     error
+	queueFull bool
 }
 
 func (e *Error) Error() string { return "ticketing: " + cmp.Or(e.message, string(e.Kind)) }
 
 // Is reports whether target is the error's [Kind], or [ErrUnavailable] for an error with that mark.
-// A refusal from a queue that is too long has the kind [ErrBusy], and matches [ErrTimeout] too.
+// A refusal from a queue that is too long has the kind [ErrTimeout], and matches [ErrBusy] too.
 func (e *Error) Is(target error) bool {
-	return target == error(e.Kind) || e.Unavailable && target == ErrUnavailable || e.alsoTimeout && target == error(ErrTimeout)
+	return target == error(e.Kind) || e.Unavailable && target == ErrUnavailable || e.queueFull && target == error(ErrBusy)
 }
 
 // Unwrap returns the underlying error, if there is one.

@@ -14,8 +14,8 @@ import (
 // the key was held, the error is also [ErrUnavailable]. After any error the caller holds nothing.
 //
 // The request leaves the queue shortly before the deadline, so that no grant arrives too late to be used. In a heavy
-// rush, the leader refuses a call at once if the queue cannot reach it in time. That error is [ErrBusy], and also
-// matches what the timeout would have matched.
+// rush, the leader refuses a call at once if the queue cannot reach it in time. That error is a timeout that also
+// matches [ErrBusy].
 //
 // Locks are not re-entrant: a second call for the same key waits for the first ticket.
 func (b *Broker) Lock(ctx context.Context, key string, options ...Option) (*Ticket, error) {
@@ -71,7 +71,7 @@ func (b *Broker) LockAll(ctx context.Context, keys []string, options ...Option) 
 		return a.value, nil
 	case a.err == nil:
 		return nil, interrupted(ctx, "waiting for "+quoted(keys))
-	case a.err.Kind == ErrTimeout:
+	case a.err.Kind == ErrTimeout && !a.err.queueFull:
 		b.explainTimeout(a)
 		if r.byContext {
 			// The leader has ended the wait early, but callers expect an ended context with this error.
@@ -82,7 +82,7 @@ func (b *Broker) LockAll(ctx context.Context, keys []string, options ...Option) 
 		}
 	}
 	// The engine may see the deadline pass a moment before the context does.
-	late := ctx.Err() == context.DeadlineExceeded || r.byContext && (a.err.Kind != ErrBusy || a.err.alsoTimeout)
+	late := ctx.Err() == context.DeadlineExceeded || r.byContext && a.err.Kind != ErrBusy
 	if kind := a.err.Kind; late && a.err.cause == nil && (kind == ErrTimeout || kind == ErrIndeterminate || kind == ErrBusy) {
 		a.err.cause = context.DeadlineExceeded
 	}

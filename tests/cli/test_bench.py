@@ -16,7 +16,7 @@ from tests.support.cli_in_process import RunCli
 from tests.support.fake_admin import FakeAdmin
 from ticketing.cli.local.bench_load import Load, Samples, histogram, percentiles, report, run_load
 from ticketing.cli.local.bench_rush import Arrivals, Rush, arrive, run_rush
-from ticketing.client import TicketBroker, TicketError
+from ticketing.client import QueueFull, TicketBroker, TicketError
 from ticketing.testing import TemporaryNode
 
 MS = 1_000_000
@@ -167,7 +167,7 @@ def test_a_rush_reports_each_outcome_and_a_generator_that_fell_behind(
     fake_admin: FakeAdmin, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = Clock()
-    errors = [TicketError(kind, "") for kind in ("timeout", "busy", "denied")]
+    errors = [TicketError("timeout", ""), QueueFull(""), TicketError("denied", "")]
     errors.append(TicketError("timeout", "", unavailable=True))
 
     class Stalling:

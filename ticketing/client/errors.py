@@ -96,8 +96,10 @@ class ServerBusy(_FixedKindError):  # noqa: N818
 class QueueFull(ServerBusy, LockTimeout):
     """During a rush, the leader refused the call at once, because the key's queue could not reach it within its wait.
 
-    Its kind is `busy`. It is also a `LockTimeout`, because the call would have timed out. Its `state` is None.
+    Its kind is `timeout`, because the call would have timed out. It is also a `ServerBusy`. Its `state` is None.
     """
+
+    kind = TicketErrorKind.TIMEOUT
 
 
 class Indeterminate(_FixedKindError):  # noqa: N818

@@ -6,7 +6,7 @@ use crate::protocol::fields::escaped;
 /// a new field would stop released programs from compiling, and a new variant would escape their `Timeout` arms. No
 /// key can forge it, because keys contain no spaces and no detail starts with a note.
 const UNAVAILABLE: &str = "the cluster is unavailable: ";
-/// Likewise starts the detail of the `Timeout` whose kind is `Busy`.
+/// Likewise starts the detail of a `Timeout` that the leader gave at once in a rush.
 const QUEUE_FULL: &str = "the queue is too long: ";
 
 /// The category of a [`TicketError`]. Its text form is the same in every Ticketing library.
@@ -15,8 +15,7 @@ const QUEUE_FULL: &str = "the queue is too long: ";
 pub enum TicketErrorKind {
     /// Not acquired: the wait ran out, or it was 0 and the key was not free.
     Timeout,
-    /// Not acquired: a quota or limit was reached, the broker is overloaded, the cluster's clocks disagree, or the
-    /// key's queue is too long for the wait. The last of these has the variant [`TicketError::Timeout`].
+    /// Not acquired: a quota or limit was reached, the broker is overloaded, or the cluster's clocks disagree.
     Busy,
     /// The request got no reply. A grant may exist until it is cancelled or its lease expires.
     Indeterminate,
@@ -82,7 +81,7 @@ pub enum TicketError {
     /// error [is unavailable](Self::is_unavailable).
     ///
     /// In a heavy rush, the leader ends a call at once if the key's queue cannot reach it within its wait. That
-    /// error has this variant too, and its [`kind`](Self::kind) is `Busy`.
+    /// error has this variant too.
     #[error("{detail}")]
     Timeout {
         /// A one-line description.
@@ -208,6 +207,10 @@ impl TicketError {
         }
     }
 
+    pub(crate) fn is_queue_full(&self) -> bool {
+        matches!(self, Self::Timeout { detail } if detail.starts_with(QUEUE_FULL))
+    }
+
     /// The error for an extension of a released ticket.
     pub(crate) fn released(key: &str) -> Self {
         Self::InvalidInput {
@@ -236,7 +239,6 @@ impl TicketError {
     #[must_use]
     pub fn kind(&self) -> TicketErrorKind {
         match self {
-            Self::Timeout { detail } if detail.starts_with(QUEUE_FULL) => TicketErrorKind::Busy,
             Self::Timeout { .. } => TicketErrorKind::Timeout,
             Self::Busy { .. } => TicketErrorKind::Busy,
             Self::Indeterminate { .. } => TicketErrorKind::Indeterminate,

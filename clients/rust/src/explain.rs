@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::clock::timeout;
 use crate::core::inspections::Answer;
 use crate::core::requests::Claim;
-use crate::error::{TicketError, TicketErrorKind};
+use crate::error::TicketError;
 use crate::protocol::fields::escaped;
 use crate::protocol::key_state::KeyState;
 use crate::shared::Handle;
@@ -15,7 +15,7 @@ const EXPLAIN: Duration = Duration::from_millis(100);
 
 /// Adds the holder or the blocking key to a timeout, if the leader names it at once.
 pub(crate) async fn explain(handle: &Handle, claim: &Claim, mut error: TicketError) -> TicketError {
-    if error.is_unavailable() || error.kind() != TicketErrorKind::Timeout {
+    if error.is_unavailable() || error.is_queue_full() {
         return error;
     }
     let TicketError::Timeout { detail } = &mut error else { return error };

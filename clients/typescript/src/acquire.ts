@@ -1,7 +1,7 @@
 import type { Client } from "./client.js";
 import { Backoff } from "./core/backoff.js";
 import type { Answer, Grant } from "./core/decoder.js";
-import { brokerClosed, denied, LockTimeoutError, QueueFullError, quote, TicketError } from "./core/errors.js";
+import { brokerClosed, denied, LockTimeoutError, quote, TicketError } from "./core/errors.js";
 import { type AcquireFields, encodeAcquire, WAIT_S_MAX } from "./core/frames.js";
 import { grantEnd } from "./core/lease.js";
 import type { Stamp } from "./core/table.js";
@@ -496,7 +496,7 @@ function refusalError(answer: Answer, { keys }: Demand): TicketError {
   const refused = `cannot lock ${keys.map(quote).join(", ")}`;
   if (answer.type === "denied") return denied(keys);
   if (answer.type === "queueFull") {
-    return new QueueFullError(
+    return new LockTimeoutError(
       `${refused}: the queue is too long to reach this call within its wait; try again later, or raise waitMs`,
     );
   }

@@ -74,7 +74,7 @@ test("only many late arrivals that wait for long saturate the backlog", () => {
   }
 });
 
-test("a refusal from a long queue is busy and a timeout, and costs no inspection", async (context) => {
+test("a refusal from a long queue is a timeout, and costs no inspection", async (context) => {
   const { cluster, broker } = await connect(context);
   await broker.lock("key");
   const refused = broker.lock("key").catch((error) => error);
@@ -82,7 +82,7 @@ test("a refusal from a long queue is busy and a timeout, and costs no inspection
   cluster.timeOut("F");
   const error = await refused;
   assert.ok(error instanceof LockTimeoutError);
-  assert.deepEqual([error.kind, error.unavailable, cluster.served], ["busy", false, "WW"]);
+  assert.deepEqual([error.kind, error.unavailable, cluster.served], ["timeout", false, "WW"]);
 });
 
 for (const step of [0, 1] as const) {

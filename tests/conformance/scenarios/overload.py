@@ -65,7 +65,7 @@ async def nearby_leader(ctx: Context) -> tuple[Server, Broker, int]:
 
 
 @scenario(SECTION)
-async def a_full_queue_is_busy_and_costs_one_request(ctx: Context) -> None:
+async def a_full_queue_is_a_timeout_and_costs_one_request(ctx: Context) -> None:
     server, broker = await leader_and_broker(ctx, **CURRENT)
     for start in (broker.lock, broker.acquire):
         call = start("seat", wait=30)
@@ -74,7 +74,7 @@ async def a_full_queue_is_busy_and_costs_one_request(ctx: Context) -> None:
         assert request.frame.age_s == 0, "the leader would take it for a returning waiter"
         request.answer("F")
         error = await call.failure()
-        assert (error.kind, error.unavailable) == ("busy", False)
+        assert (error.kind, error.unavailable) == ("timeout", False)
         assert "queue" in error.message
     await server.expect_silence(0.3)
     assert len(server.sessions) == 2

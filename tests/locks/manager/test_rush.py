@@ -100,10 +100,13 @@ def test_patient_caller_is_spared_again_after_patient_losers_have_gone():
     assert {shop.outcomes[owner] for owner in patient} == {"G"}
 
 
-def test_older_client_is_refused_with_the_reply_that_it_knows():
+def test_older_client_is_refused_with_a_timeout():
     shop = Shop()
     shop.client.reads_queue_full = False
-    assert set(shop.run(3, 1500)) == {"G", "T", "B"}
+    assert set(shop.run(3, 1500)) == {"G", "T"}
+    late = [shop.buy() for _ in range(100)]
+    shop.run(0.1)
+    assert shop.outcomes[late[-1]] == "T"
 
 
 def test_losers_of_a_moderate_rush_time_out():

@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, NamedTuple
 
 from ticketing.cli.local.bench_load import LEASE_S, Samples, statistics
-from ticketing.client import TicketBroker, TicketError
+from ticketing.client import QueueFull, TicketBroker, TicketError
 
 TICK_S = 0.001
 LATE_S = 0.05
@@ -75,7 +75,9 @@ async def arrive(
 
 
 def outcome(error: TicketError) -> str:
-    """Return the error's kind, or `unavailable` if its caller was told of an outage."""
+    """Return the error's kind, but `busy` for the leader's refusal and `unavailable` for an outage."""
+    if isinstance(error, QueueFull):
+        return "busy"
     return "unavailable" if error.unavailable else str(error.kind)
 
 

@@ -73,9 +73,10 @@ class Replies:
         self.send(waiter.session, frames.encode_busy(waiter.owner, key), reason)
 
     def queue_full(self, waiter: Waiter, key: bytes, cause: bytes) -> None:
-        """Reply `F`, or `B` to a client that does not know it. `cause` is the key whose queue is too long."""
+        """Reply `F`, or `T` to a client that does not know it. `cause` is the key whose queue is too long."""
         add_count(self._stats.key_refusals, cause, 1)
-        encode = frames.encode_queue_full if waiter.session.reads_queue_full else frames.encode_busy
+        # Programs expect a long queue to end in a timeout, and many treat `B` as a failure.
+        encode = frames.encode_queue_full if waiter.session.reads_queue_full else frames.encode_timeout
         self.send(waiter.session, encode(waiter.owner, key), "busy_overload")
 
     def over_quota(self, waiter: Waiter, key: bytes, reason: str) -> None:

@@ -109,7 +109,7 @@ func AppendHello(b []byte, name string) []byte {
 	return append(b, '\n')
 }
 
-// AppendReadsQueueFull appends the F frame, which asks a node to answer QueueFull where it would answer Busy.
+// AppendReadsQueueFull appends the F frame, which asks a node to answer QueueFull where it would answer Timeout early.
 func AppendReadsQueueFull(b []byte) []byte { return append(b, 'F', '\n') }
 
 func appendLine(b []byte, text string) []byte {

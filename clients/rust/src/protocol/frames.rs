@@ -20,7 +20,7 @@ pub(crate) const INSPECT: u8 = b'I';
 pub(crate) const AT_ONCE: u64 = u64::MAX;
 /// Describes the client to operators.
 pub(crate) const HELLO: u8 = b'H';
-/// Asks for `QUEUE_FULL` where it applies, instead of `BUSY`. Only for servers that announce `+f`.
+/// Asks for `QUEUE_FULL` where it applies, instead of `TIMEOUT`. Only for servers that announce `+f`.
 pub(crate) const READS_QUEUE_FULL: &[u8] = b"F\n";
 
 /// Server to client.

@@ -54,7 +54,7 @@ export class InvalidInputError extends TicketError {
 
 /**
  * The wait ran out. `state` describes the key that was in the way, if the leader reported it in time.
- * The `kind` is `busy` instead of `timeout` if the leader refused the call because its wait would have run out.
+ * In a heavy rush, the leader ends a call at once if its wait would run out. There is no `state` then.
  */
 export class LockTimeoutError extends TicketError {
   override readonly name = "LockTimeoutError";
@@ -66,10 +66,6 @@ export class LockTimeoutError extends TicketError {
   ) {
     super("timeout", message, options);
   }
-}
-
-export class QueueFullError extends LockTimeoutError {
-  override readonly kind = "busy";
 }
 
 /** The lease ended while the ticket was in use, so another caller may hold the key. */

@@ -94,7 +94,7 @@ export function encodeHello(name: string): Buffer {
   return frame("H", 0, text.slice(0, read));
 }
 
-/** Asks the node to answer `F` instead of `B` when a queue is too long. */
+/** Asks the node to answer `F` instead of `T` when a queue is too long. */
 export function encodeReadsQueueFull(): Buffer {
   return frame("F", 0, "");
 }

@@ -203,7 +203,7 @@ fn a_wait_that_ends_during_a_leader_change_goes_to_the_new_leader() {
 }
 
 #[test]
-fn a_hopeless_queue_matches_handlers_for_timeouts_and_for_busy() {
+fn a_hopeless_queue_matches_handlers_for_timeouts() {
     let (mut harness, session) = leading();
     let request = lock(&mut harness, WAIT, true);
     let sent = only(&mut harness, session, b'W');
@@ -211,7 +211,7 @@ fn a_hopeless_queue_matches_handlers_for_timeouts_and_for_busy() {
     assert_eq!(harness.outcome(request), Some(Outcome::QueueFull));
     let error = TicketError::queue_full("k", 0.1);
     assert!(matches!(error, TicketError::Timeout { .. }));
-    assert_eq!((error.kind(), error.is_unavailable()), (TicketErrorKind::Busy, false));
+    assert_eq!((error.kind(), error.is_unavailable()), (TicketErrorKind::Timeout, false));
 }
 
 #[test]

@@ -63,8 +63,8 @@ public final class TicketBroker implements AutoCloseable {
   /**
    * Waits for a lock.
    *
-   * @throws TicketException of kind {@code TIMEOUT} if the request's wait ends first, or {@code
-   *     BUSY} if a heavy rush has made the key's queue too long for that wait
+   * @throws TicketException of kind {@code TIMEOUT} if the request's wait ends first, or if a heavy
+   *     rush has made the key's queue too long for that wait
    */
   public Ticket lock(LockRequest request) throws InterruptedException {
     return take(request, true);

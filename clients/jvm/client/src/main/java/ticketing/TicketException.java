@@ -9,13 +9,12 @@ public class TicketException extends RuntimeException {
 
   /** The classes of failure. */
   public enum Kind {
-    /** The wait ended. The key stayed held, unless the error {@link #isUnavailable}. */
-    TIMEOUT,
     /**
-     * The call was refused, and nothing was granted. In a heavy rush, the key's queue was too long
-     * for the wait. Other causes are an overloaded broker, a quota, a capacity limit and a clock
-     * check.
+     * The wait ended. The key stayed held, unless the error {@link #isUnavailable}. In a heavy
+     * rush, the leader ends a hopeless wait at once.
      */
+    TIMEOUT,
+    /** An overloaded broker, a quota, a capacity limit or a clock check refused the call. */
     BUSY,
     /** A call that does not queue found no leader. */
     NOT_CONNECTED,
@@ -45,9 +44,6 @@ public class TicketException extends RuntimeException {
 
   private final Kind kind;
   private final boolean unavailable;
-
-  /** Whether the leader refused the call because it would have timed out. */
-  private boolean queueFull;
 
   /** Creates an error, for example in a test. */
   public TicketException(Kind kind, String message) {
@@ -85,15 +81,13 @@ public class TicketException extends RuntimeException {
 
   /** Only a leader's verdict on the key may become false or an empty result. */
   void rethrowUnlessTaken() {
-    if (kind != Kind.TIMEOUT && !queueFull || unavailable) {
+    if (kind != Kind.TIMEOUT || unavailable) {
       throw this;
     }
   }
 
   TicketException copy() {
-    TicketException copy = new TicketException(kind, getMessage(), getCause(), unavailable);
-    copy.queueFull = queueFull;
-    return copy;
+    return new TicketException(kind, getMessage(), getCause(), unavailable);
   }
 
   /** Returns the name of this failure in metrics and traces. */
@@ -122,14 +116,11 @@ public class TicketException extends RuntimeException {
   }
 
   static TicketException queueFull(String key) {
-    TicketException error =
-        new TicketException(
-            Kind.BUSY,
-            "cannot lock '"
-                + key
-                + "': its queue is too long to reach this call within its wait; try again later, or wait longer");
-    error.queueFull = true;
-    return error;
+    return new TicketException(
+        Kind.TIMEOUT,
+        "cannot lock '"
+            + key
+            + "': its queue is too long to reach this call within its wait; try again later, or wait longer");
   }
 
   static TicketException overloaded(String key) {

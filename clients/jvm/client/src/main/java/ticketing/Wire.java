@@ -72,7 +72,7 @@ final class Wire {
     return end(begin('H', 0, name));
   }
 
-  /** Asks for {@code F} instead of {@code B} when a key's queue is too long. */
+  /** Asks for {@code F} instead of {@code T} when a key's queue is too long. */
   static byte[] readsQueueFull() {
     return end(begin('F', 0, ""));
   }

@@ -424,12 +424,12 @@ class EngineTest {
   }
 
   @Test
-  void aFullQueueIsBusyAndCountsAsTakenForATryLock() {
+  void aFullQueueIsATimeoutAndCountsAsTakenForATryLock() {
     World world = new World(1);
     world.run(30);
     Acquire call = world.rush(1, 100).get(0);
     world.answerAll('F');
-    assertEquals("busy", outcome(call));
+    assertEquals("timeout", outcome(call));
     assertTrue(world.requests.isEmpty());
     TicketException error = assertThrows(TicketException.class, Call.of(call.result)::await);
     assertDoesNotThrow(error::rethrowUnlessTaken);
