@@ -5,42 +5,24 @@ Each file in `programs` names that release in its first line, and exits with 0 i
 """
 
 import asyncio
-import os
 import re
-import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-from tests.go.toolchain import run_with_go
-from tests.support.cluster import PROJECT, checkout, environment
+from tests.compatibility.builds import build, source
+from tests.support.cluster import environment
 from tests.support.proxy import Proxy
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 
-RELEASE = os.environ.get("TESTS_RELEASE")
 PROGRAMS = sorted(Path(__file__).with_name("programs").glob("*.*"))
 ONE_WAY_S = 0.15
 
 
-def source(folder):
-    return checkout(RELEASE, folder) if RELEASE else PROJECT
-
-
 def version(file, prefix):
     return tuple(map(int, re.search(rf"{prefix}(\d+)\.(\d+)", file.read_text()).groups()))
-
-
-def build(program, folder):
-    """Return the command that runs a program."""
-    if program.suffix == ".py":
-        return [sys.executable, program]
-    shutil.copy(program, folder)
-    steps = 'go mod init shop; go mod edit -replace "ticketing=$0"; go mod tidy; go build'
-    run_with_go(["sh", "-ec", steps, source("clients/go") / "clients/go"], folder)
-    return [folder / "shop"]
 
 
 @pytest.mark.parametrize("program", PROGRAMS, ids=lambda program: program.name)

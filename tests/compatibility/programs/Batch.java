@@ -1,0 +1,37 @@
+// Since 1.1.0: an import locks all its rows at once, and a small pool does the blocking work.
+import java.time.Duration;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.locks.LockSupport;
+import ticketing.LockRequest;
+import ticketing.Ticket;
+import ticketing.TicketBroker;
+
+public class Batch {
+  static final Set<String> imported = ConcurrentHashMap.newKeySet();
+
+  public static void main(String[] arguments) {
+    ExecutorService pool = Executors.newFixedThreadPool(4);
+    var rows = new CompletableFuture<?>[3000];
+    try (TicketBroker broker = TicketBroker.fromConfig()) {
+      for (int row = 0; row < rows.length; row++) {
+        rows[row] =
+            broker.withLockAsync(
+                LockRequest.of("row/" + row).withWait(Duration.ofSeconds(10)),
+                ticket -> CompletableFuture.runAsync(() -> importRow(ticket), pool));
+      }
+      CompletableFuture.allOf(rows).join();
+    } finally {
+      pool.shutdown();
+    }
+    assert imported.size() == rows.length;
+  }
+
+  static void importRow(Ticket ticket) {
+    LockSupport.parkNanos(500_000);
+    imported.add(ticket.key());
+  }
+}
