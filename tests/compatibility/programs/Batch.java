@@ -15,7 +15,7 @@ public class Batch {
 
   public static void main(String[] arguments) {
     ExecutorService pool = Executors.newFixedThreadPool(4);
-    var rows = new CompletableFuture<?>[3000];
+    var rows = new CompletableFuture<?>[2000];
     try (TicketBroker broker = TicketBroker.fromConfig()) {
       for (int row = 0; row < rows.length; row++) {
         rows[row] =

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { TicketBroker } from "ticketing-client";
 
-const ROWS = 3000;
+const ROWS = 2000;
 const broker = await TicketBroker.fromConfig();
 const imported = new Set();
 

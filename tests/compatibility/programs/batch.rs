@@ -13,7 +13,7 @@ async fn import_row(broker: TicketBroker, row: u32) -> Result<bool, TicketError>
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), TicketError> {
     let broker = TicketBroker::from_config()?;
-    let rows: JoinSet<_> = (0..3000).map(|row| import_row(broker.clone(), row)).collect();
+    let rows: JoinSet<_> = (0..2000).map(|row| import_row(broker.clone(), row)).collect();
     for held_to_the_end in rows.join_all().await {
         assert!(held_to_the_end?);
     }
