@@ -160,7 +160,8 @@ async def test_full_queue_matches_both_handlers(new_server, new_broker):
         for call in (start(broker, 2), asyncio.to_thread(broker.lock("seat", wait=2).acquire_sync)):
             with pytest.raises(handler, match="queue is too long") as caught:
                 await call
-            assert (caught.value.kind, caught.value.state, caught.value.unavailable) == ("busy", None, False)
+            error = caught.value
+            assert (error.kind, error.state, error.unavailable) == ("timeout", None, False)
 
 
 @pytest.mark.parametrize("cancelled", [False, True])

@@ -66,6 +66,7 @@ async function rush(
       if (warmUp <= elapsed() && elapsed() < end) counts.sales++;
     } catch (error) {
       outcome = error.unavailable ? "unavailable" : error.kind;
+      if (error.message.includes("queue is too long")) outcome = "busy";
     }
     counts[outcome] = (counts[outcome] ?? 0) + 1;
   }

@@ -54,6 +54,7 @@ async fn rush(broker: &TicketBroker, command: &Value) -> Option<BTreeMap<&'stati
             }
             Ok(None) => "lease_lost",
             Err(error) if error.is_unavailable() => "unavailable",
+            Err(error) if error.to_string().contains("queue is too long") => "busy",
             Err(error) => error.kind().as_str(),
         };
         *counts.entry(outcome).or_default() += 1;

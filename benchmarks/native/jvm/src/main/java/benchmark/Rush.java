@@ -79,6 +79,9 @@ final class Rush {
 
   private static String outcome(Throwable error) {
     if (error instanceof TicketException known) {
+      if (known.getMessage().contains("queue is too long")) {
+        return "busy";
+      }
       return known.isUnavailable() ? "unavailable" : known.kind().name().toLowerCase(Locale.ROOT);
     }
     return error.getCause() == null ? "other" : outcome(error.getCause());
