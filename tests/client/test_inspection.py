@@ -5,9 +5,11 @@ import pickle
 
 import pytest
 
+from tests.support.client_steps import dispatcher_of
 from ticketing import BrokerClosed, Holder, InvalidInputError, LockTimeout, NotConnected, TicketBroker
 from ticketing.protocol import frames
 from ticketing.protocol.inspection import HolderInfo, KeyInfo, format_state
+from ticketing.units import MS
 
 HOLDER = HolderInfo(5, 1500, 20_000, 30, 0, 0, "job\u202e", "note", ())
 
@@ -42,6 +44,21 @@ def test_blocking_forms(threaded, monkeypatch):
         assert threaded.server.log[-1].opcode == frames.RELEASE
         with pytest.raises(InvalidInputError, match="since"):
             next(broker.watch_sync("key", since=-1))
+
+
+async def test_timeout_names_the_holder_from_far_away(new_server, new_broker, clock):
+    server = await new_server(inspection=True)
+    broker = new_broker(server)
+    call = asyncio.ensure_future(broker.acquire("key", 0, 30, 0))
+    request = await server.next()
+    dispatcher_of(broker).pool.leader_session.round_trip_ns = 300 * MS
+    await clock.jump(0.3)
+    answer(request)
+    request = await server.next(frames.INSPECT)
+    await clock.jump(0.3)
+    answer(request)
+    with pytest.raises(LockTimeout, match="held by job"):
+        await call
 
 
 async def test_inspection_gives_up_but_a_watch_lasts_until_the_broker_closes(new_server, new_broker, clock):

@@ -31,7 +31,7 @@ from ticketing.units import SECOND
 
 ANSWER_S = RETRY_NS / SECOND
 EXPLAIN_S = 0.1
-"""The longest that a `LockTimeout` waits for the name of the holder."""
+"""The longest that a `LockTimeout` waits for the name of the holder, beyond one round trip."""
 _RETRY_PAUSE_S = 0.02
 _BUSY_PAUSE_S = 1.0
 
@@ -113,7 +113,7 @@ async def explain_timeout(
         return plain
     futures = dispatcher.explanations.ask(session, keys, began_ns, dispatcher.clock())
     if not all(map(asyncio.Future.done, futures)):
-        await asyncio.wait(futures, timeout=EXPLAIN_S)
+        await asyncio.wait(futures, timeout=EXPLAIN_S + session.round_trip_ns / SECOND)
     answers = [info for future in futures if future.done() and isinstance(info := future.result(), KeyInfo)]
     found = [info for info in answers if info.holders] or [info for info in answers if info.blocked_by]
     if not found:
