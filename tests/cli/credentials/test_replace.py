@@ -312,6 +312,7 @@ def test_form_keeps_the_old_host_from_recovering_with_a_majority(pushed, reachab
         pushed.ssh_down.clear()
     pushed.run(f"{REPLACE} --host d.example --form --no-wait")
     assert ("erase it before" in pushed.output) != reachable
+    assert ("if it still runs, stop it" in pushed.output) == reachable
     assert not reachable or read_state(state).stored_nodes.retires("node-2", 0, 0)
 
 

@@ -106,7 +106,10 @@ def give_up(cluster: ClusterDirectory, name: str, nodes: NodeList) -> None:
         retired = False
     where = f"the old {name}" + ("" if old is None else f" on {parse_address(old.spec.client).host}")
     if retired:
-        say(f"marked {where} as replaced, so it can never recover")
+        say(
+            f"marked {where} as replaced, so it cannot start again; if it still runs, stop it now,"
+            " because it reads the mark only when it starts"
+        )
     else:
         warn(
             f"cannot reach the state directory of {where}; erase it before that node starts again,"
