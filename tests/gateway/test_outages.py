@@ -26,3 +26,21 @@ async def test_only_a_leader_with_a_majority_refuses_a_request(start, wait, has_
         assert await api.code("acquire", key="key", wait=wait) == code
     finally:
         await server.stop()
+
+
+async def test_a_refusal_in_a_rush_is_a_timeout(start):
+    def answer(request):
+        if request.opcode == frames.W:
+            request.session.send(frames.encode_queue_full(request.ident, request.key))
+        else:
+            request.busy()
+
+    server = Server()
+    server.scheduling = server.inspection = server.exact_waits = True
+    server.answer, server.tokens = answer, ("secret",)
+    await server.start()
+    try:
+        api = await start(addrs=(server.address,))
+        assert await api.code("acquire", key="key", wait=200) == "timeout"
+    finally:
+        await server.stop()
