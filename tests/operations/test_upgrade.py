@@ -10,16 +10,18 @@ from typing import Any
 
 import pytest
 
-from tests.support.cluster import PROJECT, Cluster, NodeProcess, run_ticketing, wait_status
+from tests.support.cluster import PROJECT, Cluster, NodeProcess, run_ticketing, until_queued, wait_status
 from tests.support.fixtures import MakeCluster
 from tests.support.packages import run
+from tests.support.releases import restart as restart_with
 from tests.support.waiting import until_async
 from tests.workload.load import under_load
+from ticketing import TicketBroker
 from ticketing.node.peers.handshake import FORMAT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
-RESUMING_VERSIONS = ["0817268"]
+RESUMING_VERSIONS = ["0817268", "f5aab883"]
 """These save their state when they stop, so a restart needs no snapshot."""
 OLDER_VERSIONS = [
     ("4eab79b", 1),
@@ -72,10 +74,7 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
             """Stop a node gracefully and start it with another version."""
             await workload.keep(3)
             await load.more()
-            node.terminate()
-            assert await node.ended() == 0
-            node.program = program
-            node.start()
+            await restart_with(node, program)
             leader = await cluster.wait_healthy()
             await load.more()
             await workload.assert_kept()
@@ -100,7 +99,7 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
         await restart(second, PROJECT)
         assert not await asks_for_another_restart(cluster)
         await restart(old_leader, PROJECT)
-        if commit in RESUMING_VERSIONS:
+        if commit == "0817268":
             for node in cluster.nodes:
                 assert await asks_for_another_restart(cluster)
                 await restart(node, PROJECT)
@@ -109,6 +108,51 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
     for node in cluster.nodes:
         formats = (await wait_status(node))["links"]["formats"]
         assert formats == {other.place: FORMAT for other in cluster.others(node)}
+
+
+@pytest.mark.parametrize("commit", ["f5aab883"])
+async def test_locks_waiters_and_history_survive_an_upgrade_and_its_rollback(
+    make_cluster: MakeCluster, previous: Path
+) -> None:
+    cluster = make_cluster(program=previous)
+    cluster.start()
+    await cluster.wait_healthy()
+    sold: list[str] = []
+
+    async def buy() -> int:
+        async with broker.lock("seat", wait=250) as ticket:
+            return ticket.token
+
+    async def every_node_lists_every_sale() -> bool:
+        for node in cluster.nodes:
+            history = await node.admin_request("GET", "/v1/history?key=sale&kinds=released")
+            # A stall can lose a reply, and the retry then adds a grant that no buyer saw.
+            if [each["token"] for each in reversed(history["events"]) if each["token"] in sold] != sold:
+                return False
+        return True
+
+    async def sell() -> None:
+        async with broker.lock("sale", wait=60) as ticket:
+            sold.append(str(ticket.token))
+        await until_async(every_node_lists_every_sale, "every node lists every sale", 30)
+
+    async with TicketBroker.from_config(cluster.folder) as broker:
+        held = await broker.lock("seat", lease=250).acquire()
+        held.detach()
+        buyers = []
+        for count in (1, 2, 3):
+            buyers.append(asyncio.create_task(buy()))
+            await until_queued(cluster, "seat", count)
+        await sell()
+        for program in (PROJECT, previous):
+            for node in cluster.nodes:
+                await restart_with(node, program)
+                await cluster.wait_healthy()
+                await sell()
+        await until_queued(cluster, "seat", len(buyers))
+        assert await broker.release("seat", held.token)
+        tokens = [held.token, *await asyncio.gather(*buyers)]
+    assert tokens == sorted(set(tokens))
 
 
 TAKE_EACH_KIND = """
