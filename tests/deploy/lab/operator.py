@@ -11,8 +11,7 @@ from tests.support.runbook import read_page
 OPERATOR = "ops"
 CLIENT = Path(__file__).with_name("client.py")
 HOSTS = {f"node-{number}": f"{letter}.example" for number, letter in enumerate("abcde", start=1)}
-LAST_RELEASE, EARLY_RELEASE = "2abb2ef", "5b25216"
-"""The commits of versions 1.0.0 and 0.2.0."""
+VERSION_0_2, VERSION_1_0, VERSION_1_2 = "5b25216", "2abb2ef", "f5aab883"
 NOT_ACQUIRED, BUSY, UNREACHABLE, REFUSED, UNHEALTHY, REMOVED = 3, 4, 7, 8, 9, 12
 
 

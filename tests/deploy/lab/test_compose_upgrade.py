@@ -3,7 +3,7 @@
 import pytest
 
 from tests.deploy.lab.compose import PURE_PYTHON, compose_host
-from tests.deploy.lab.operator import EARLY_RELEASE, LAST_RELEASE
+from tests.deploy.lab.operator import VERSION_0_2, VERSION_1_0
 from ticketing import __version__
 
 # The Dockerfile of 0.2.0 always compiles, and not every machine allows that version's limit on open files.
@@ -18,7 +18,7 @@ docker compose --profile nodes up -d
 """
 
 
-@pytest.mark.parametrize(("release", "compiled"), [(LAST_RELEASE, True), (EARLY_RELEASE, False)])
+@pytest.mark.parametrize(("release", "compiled"), [(VERSION_1_0, True), (VERSION_0_2, False)])
 def test_upgrade_loses_no_lock(installation, tmp_path_factory, release, compiled):
     with compose_host(
         tmp_path_factory.mktemp("machines"), installation(release), compiled=compiled

@@ -5,13 +5,14 @@ import pytest
 from tests.deploy.lab import layers
 from tests.deploy.lab.machines import wait_for
 from tests.deploy.lab.operator import (
-    EARLY_RELEASE,
     HOSTS,
-    LAST_RELEASE,
     REFUSED,
     REMOVED,
     UNHEALTHY,
     UNREACHABLE,
+    VERSION_0_2,
+    VERSION_1_0,
+    VERSION_1_2,
 )
 from tests.support.runbook import read_page
 from ticketing import __version__
@@ -32,8 +33,10 @@ def assert_retired(host, name):
     assert host.unit(f"ticketing@{name}", "ExecMainStatus") == str(REMOVED)
 
 
-@pytest.mark.parametrize("release", [LAST_RELEASE, EARLY_RELEASE])
-def test_upgrade_loses_no_lock(systemd_cluster, release):
+@pytest.mark.parametrize(
+    ("release", "resumes"), [(VERSION_1_2, True), (VERSION_1_0, False), (VERSION_0_2, False)]
+)
+def test_upgrade_loses_no_lock(systemd_cluster, release, resumes):
     with systemd_cluster(release) as operator, operator.client():
         before = operator.healthy()
         for machine in operator.machines.values():
@@ -44,7 +47,8 @@ def test_upgrade_loses_no_lock(systemd_cluster, release):
         assert after["domain"] == before["domain"]
         for old, new in zip(before["nodes"], after["nodes"], strict=True):
             host, unit = operator.machines[HOSTS[new["place"]]], f"ticketing@{new['place']}"
-            assert int(new["node_id"]) > int(old["node_id"])
+            old_id, new_id = int(old["node_id"]), int(new["node_id"])
+            assert new_id == old_id if resumes else new_id > old_id
             assert new["version"] == __version__ != old["version"]
             installed = host.path(host.unit(unit, "FragmentPath"))
             assert installed.read_text() == operator.machine.path(GENERATED_UNIT).read_text()
