@@ -255,8 +255,8 @@ export class TicketBroker {
    *
    * If a drain is running, this waits for it as a second `drain` does.
    */
-  close(): Promise<void> {
-    return this.#client.close();
+  async close(): Promise<void> {
+    await this.#client.drain(0);
   }
 
   [Symbol.asyncDispose](): Promise<void> {

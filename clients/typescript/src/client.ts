@@ -1,4 +1,4 @@
-import { TicketError } from "./core/errors.js";
+import { brokerClosed, TicketError } from "./core/errors.js";
 import { Cluster, type ClusterOptions } from "./net/cluster.js";
 import type { Session } from "./net/session.js";
 import { RETRY_MS, Retrier, type Retry } from "./retrier.js";
@@ -30,8 +30,8 @@ export class Client {
   readonly telemetry: Telemetry;
   /** Called when the broker begins to drain or close. */
   readonly closeObservers = new Set<() => void>();
-  /** The running calls of `lead`. Each ends after its last release. */
-  readonly elections = new OpenSet<object>();
+  /** The controllers that stop the running calls of `lead`. Each stays here until its call's last release. */
+  readonly elections = new OpenSet<AbortController>();
   /** The running work of `lead` by ticket, and the tickets whose work has awaited the drain. */
   readonly leaders = new Awaiters<object>();
   readonly #excused = new Set<object>();
@@ -116,7 +116,8 @@ export class Client {
       this.#shutdown = Promise.resolve()
         .then(() => this.#shutDown(timeoutMs))
         .finally(letProcessExit);
-      // The observers run application code, which may call this method again.
+      // Both loops run application code, which may call this method again.
+      for (const election of this.elections) election.abort(brokerClosed());
       for (const observer of [...this.closeObservers]) observer();
     }
     // A leader that awaits this call cannot release its key, so it waits only for the other tickets.
@@ -130,10 +131,6 @@ export class Client {
     return this.#shutdown;
   }
 
-  async close(): Promise<void> {
-    await this.drain(0);
-  }
-
   async #shutDown(timeoutMs: number): Promise<boolean> {
     if (!this.#closed) {
       const deadline = now() + timeoutMs;
@@ -144,8 +141,7 @@ export class Client {
     this.#closed = true;
     const end = now() + RETRY_MS;
     await this.elections.emptied(RESIGN_MS);
-    await this.retrier.drain(end - now());
-    this.retrier.stop();
+    await this.retrier.stop(end - now());
     this.cluster.stop();
     await this.telemetry.flush();
     return drained;

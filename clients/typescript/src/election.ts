@@ -27,15 +27,19 @@ export async function lead(
   stop: AbortSignal | undefined,
 ): Promise<void> {
   const ending = new AbortController();
-  const closing = () => ending.abort(brokerClosed());
   const unsubscribe = onAbort(stop, () => ending.abort(stop?.reason));
-  client.closeObservers.add(closing);
+  const backoff = new Backoff(100, 1000);
   client.elections.add(ending);
   try {
     while (!stop?.aborted) {
       if (client.closing) throw brokerClosed();
-      const ticket = await win(campaign, ending.signal);
+      const ticket = await campaign().catch(async (error) => {
+        const passing = error instanceof TicketError && PASSING.includes(error.kind);
+        if (!passing && !ending.signal.aborted) throw error;
+        await sleep(backoff.next(), ending.signal).catch(() => {});
+      });
       if (!ticket) continue;
+      backoff.reset();
       const { complete, failure } = await serve(client, ticket, work, ending.signal);
       if (complete && failure) throw failure.error;
       if (complete) return;
@@ -50,23 +54,8 @@ export async function lead(
     }
   } finally {
     unsubscribe();
-    client.closeObservers.delete(closing);
     client.elections.delete(ending);
   }
-}
-
-/** Returns the ticket, or undefined if the election ends first. */
-async function win(campaign: () => Promise<Ticket>, ending: AbortSignal): Promise<Ticket | undefined> {
-  const backoff = new Backoff(100, 1000);
-  while (!ending.aborted) {
-    try {
-      return await campaign();
-    } catch (error) {
-      if (!ending.aborted && !(error instanceof TicketError && PASSING.includes(error.kind))) throw error;
-      await sleep(backoff.next(), ending).catch(() => {});
-    }
-  }
-  return undefined;
 }
 
 async function serve(client: Client, ticket: Ticket, work: LeaderWork, ending: AbortSignal): Promise<Term> {

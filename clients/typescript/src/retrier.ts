@@ -231,16 +231,13 @@ export class Retrier {
     return [...this.#open].some((retry) => retry.plan.request.op === "release");
   }
 
-  /** Fails the open inspections and extensions, and waits up to `ms` for the releases and cancels. */
-  drain(ms: number): Promise<void> {
+  /** Fails the open inspections and extensions at once, and the releases and cancels that are still open after `ms`. */
+  async stop(ms: number): Promise<void> {
     for (const retry of this.#open) {
       const { op } = retry.plan.request;
       if (op === "inspect" || op === "extend") retry.finishLater(brokerClosed());
     }
-    return this.#open.emptied(ms);
-  }
-
-  stop(): void {
+    await this.#open.emptied(ms);
     this.stopped = true;
     for (const retry of this.#open) retry.finishLater(brokerClosed());
   }

@@ -108,7 +108,7 @@ test("a leader change does not visit every waiter once for each waiter", async (
   const telemetry = new Telemetry(undefined, undefined);
   const access = new Access({ addrs: cluster.addresses }, undefined, telemetry);
   const client = new Client({ access, telemetry, hello: Buffer.from("H\n"), allowFutureDomain: false });
-  context.after(() => client.close().finally(() => cluster.stop()));
+  context.after(() => client.drain(0).finally(() => cluster.stop()));
   const untilQueued = async () => {
     while (cluster.waiters.length < waiters) await setTimeout(10);
   };
