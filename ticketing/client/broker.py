@@ -36,6 +36,7 @@ from ticketing.client.options.access import ClusterAccess, ConfigFile, Configure
 from ticketing.client.options.arguments import Seconds
 from ticketing.client.options.settings import DIRECT_CONNECTIONS, Settings
 from ticketing.client.options.tls import TlsMode
+from ticketing.client.runtime import process
 from ticketing.client.runtime.runtime import Runtime, Work
 from ticketing.client.system.futures import running_loop
 from ticketing.client.system.threads import GlobalLock
@@ -48,6 +49,7 @@ from ticketing.units import NEVER_NS, SECOND
 T = TypeVar("T")
 
 _starting = GlobalLock()
+process.install_hooks()
 
 
 class TicketBroker:

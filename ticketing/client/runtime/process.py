@@ -5,42 +5,20 @@ from __future__ import annotations
 import atexit
 import contextlib
 import threading
-from typing import Protocol
 
 from ticketing.client.errors import caused_by_closing
+from ticketing.client.runtime.runtime import running
 from ticketing.client.system.reporter import flush_reports
 from ticketing.client.system.threads import after_fork
 
 
-class Running(Protocol):
-    """A broker's runtime."""
-
-    @property
-    def inherited(self) -> bool:
-        """Whether this is a forked child's copy."""
-
-    def disown(self) -> None:
-        """Drop a forked child's copies of the sockets."""
-
-    def prepare_for_exit(self) -> None:
-        """Deliver queued releases when the main thread exits."""
-
-    def close(self) -> None:
-        """Shut down."""
-
-
-running: set[Running] = set()
-_inherited: list[Running] = []
-"""The parent's runtimes, kept alive because their finalizers would modify selectors that the parent still uses."""
-
-
-def inherit(runtime: Running) -> bool:
-    """In a forked child, stop tracking a parent's runtime. Return False if it was not running."""
-    if runtime not in running:
-        return False
-    running.discard(runtime)
-    _inherited.append(runtime)
-    return True
+def install_hooks() -> None:
+    """Register the hooks for forks and for the exit. Call this once."""
+    after_fork(_after_fork)
+    atexit.register(_after_all_threads)
+    # A `multiprocessing` child runs no `atexit` hook, but it does run this one.
+    with contextlib.suppress(RuntimeError):  # a thread imports the client after the main thread has exited
+        getattr(threading, "_register_atexit", atexit.register)(_after_main_thread)
 
 
 def _after_fork() -> None:
@@ -75,10 +53,3 @@ def _after_all_threads() -> None:
         if not runtime.inherited:
             runtime.close()
     flush_reports()
-
-
-after_fork(_after_fork)
-atexit.register(_after_all_threads)
-# A `multiprocessing` child runs no `atexit` hook, but it does run this one.
-with contextlib.suppress(RuntimeError):  # a thread imports this module after the main thread has exited
-    getattr(threading, "_register_atexit", atexit.register)(_after_main_thread)

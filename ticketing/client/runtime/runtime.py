@@ -33,7 +33,6 @@ from ticketing.client.net.domain import DomainTracker
 from ticketing.client.net.requests import UNANSWERED, Retryable
 from ticketing.client.net.retries import all_answered
 from ticketing.client.options.settings import Settings
-from ticketing.client.runtime import process
 from ticketing.client.runtime.background import BackgroundLoop
 from ticketing.client.runtime.fast_path import FastPath
 from ticketing.client.runtime.open_work import OpenWork
@@ -51,6 +50,10 @@ STEP_DOWN_S = 0.5
 POLL_S = 0.02
 """A shutdown polls for the end of the open work, which keeps it off the path of every release."""
 
+running: set[Runtime] = set()
+"""The runtimes that `process.py` looks after when the process forks or exits."""
+_disowned: list[Runtime] = []
+"""The parent's runtimes, kept alive because their finalizers would modify selectors that the parent still uses."""
 _attaching = GlobalLock()
 
 
@@ -80,7 +83,7 @@ class Runtime:
         self._calls: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, int] = weakref.WeakKeyDictionary()
         self._shutdown: asyncio.Task[None] | None = None
         domains.listeners.add(self._domain_replaced)
-        process.running.add(self)
+        running.add(self)
         self._first_loop = loop if loop is not None and self._attach(loop) else None
 
     @property
@@ -324,7 +327,7 @@ class Runtime:
                 request.resolve(UNANSWERED)
             flush_reports()  # This blocks the loop, which has nothing left to do.
         finally:
-            process.running.discard(self)
+            running.discard(self)
             shared.loop.stop()
 
     def prepare_for_exit(self) -> None:
@@ -343,8 +346,10 @@ class Runtime:
 
     def disown(self) -> None:
         """In a forked child, drop the copies of the parent's sockets and disable this runtime."""
-        if not process.inherit(self):
+        if self not in running:
             return
+        running.discard(self)
+        _disowned.append(self)
         self.domains.listeners.clear()
         for connection in self.direct.connections:
             connection.transport.drop_socket()
