@@ -50,7 +50,7 @@ func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context
 				}
 				result := lead(work, t)
 				own, _ := result.(*Error)
-				refused := own != nil && own.Kind == ErrClosed
+				refused := own != nil && errors.Is(own, ErrClosed)
 				if result != nil && !refused && !repeatsStop(result, work) {
 					failure = result
 				} else if result != nil && result != work.Err() && result != context.Cause(work) {

@@ -218,3 +218,16 @@ func TestNodeARefusedLockIsAFailureOnlyIfTheLeaderWrapsIt(t *testing.T) {
 		}
 	}
 }
+
+func TestNodeADrainThatEndsALeadersWaitIsACleanStop(t *testing.T) {
+	broker, busy := connect(t), lock(t, connect(t), t.Name()+"/busy")
+	defer busy.ReleaseNoWait()
+	err := broker.Lead(t.Context(), t.Name(), func(context.Context, *ticketing.Ticket) error {
+		time.AfterFunc(100*time.Millisecond, func() { broker.Drain(t.Context()) })
+		_, err := broker.Lock(t.Context(), busy.Key())
+		return err
+	})
+	if !errors.Is(err, ticketing.ErrClosed) || errors.Unwrap(err) != nil {
+		t.Errorf("Lead returned %v", err)
+	}
+}

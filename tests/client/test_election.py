@@ -157,6 +157,34 @@ async def test_a_drain_does_not_interrupt_the_cleanup_of_a_cancelled_leader(brok
     assert leader.task.cancelled()
 
 
+@pytest.mark.parametrize("last_save", [False, True])
+async def test_a_refused_lock_is_a_failure_only_after_the_work_was_cancelled(broker, last_save):
+    async def work(_ticket):
+        await broker.drain(60)
+        if last_save:
+            with contextlib.suppress(asyncio.CancelledError):
+                await forever()
+        await broker.lock("other").acquire()
+
+    with pytest.raises(BrokerClosed) as caught:
+        await broker.lead("key", work)
+    assert isinstance(caught.value.__cause__, BrokerClosed) == last_save
+
+
+@pytest.mark.parametrize("looks", [None, "wait", "is_set"])
+async def test_a_refused_lock_is_a_failure_only_after_the_work_has_seen_its_event(broker, looks):
+    def work(_ticket, stop):
+        assert not stop.is_set()
+        broker.drain_sync(60)
+        if looks:
+            until_sync(getattr(stop, looks))
+        broker.lock("other").acquire_sync()
+
+    with pytest.raises(BrokerClosed, match="with BrokerClosed") as caught:
+        await asyncio.to_thread(broker.lead_sync, "key", work)
+    assert isinstance(caught.value.__cause__, BrokerClosed) == bool(looks)
+
+
 async def test_a_cancelled_leader_has_the_whole_drain_for_its_cleanup(broker, leader):
     leader.task.cancel()
     began = time.monotonic()

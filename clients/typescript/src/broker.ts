@@ -110,7 +110,7 @@ export class TicketBroker {
    * The ticket is extended until it is released, so use `await using`, `withLock` or `finally`.
    *
    * @throws LockTimeoutError The wait ran out. Its `unavailable` tells an outage from a key in use.
-   * @throws TicketError `busy` under lasting overload. It is also a `LockTimeoutError` if the key's queue is too long.
+   * @throws TicketError `busy` under lasting overload.
    */
   async lock(keys: Keys, options: LockOptions = {}): Promise<Ticket> {
     return this.#waitFor(lockDemand(keys, options), options.inside);

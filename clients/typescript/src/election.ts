@@ -86,7 +86,8 @@ function repeatsStop(error: unknown, reasons: readonly unknown[], depth = 0): bo
   const { name, code, cause } = Object(error);
   if (cause !== undefined) return repeatsStop(cause, reasons, depth + 1);
   // Work that wraps a refused lock reports a step that it could not do.
-  if (error instanceof TicketError) return error.kind === "closed" && depth === 0;
+  if (error instanceof TicketError)
+    return depth === 0 && (error.kind === "closed" || (error.kind === "indeterminate" && !error.unavailable));
   // A `DOMException` is the reason of another signal, such as the timeout of a last save.
   return code === "ERR_CANCELED" || (name === "AbortError" && !(error instanceof DOMException));
 }

@@ -180,3 +180,15 @@ test("a clean stop quotes the error that wraps it", async (context) => {
   });
   await assert.rejects(election, (error: Error) => !error.cause && error.message.endsWith("not saved"));
 });
+
+test("a drain that ends a leader's wait for another lock is a clean stop", async (context) => {
+  const { broker } = await connect(context);
+  const busy = await broker.lock("busy");
+  const election = broker.lead("key", {}, async () => {
+    setTimeout(100).then(() => broker.drain(Infinity));
+    await broker.lock("busy", { waitMs: Infinity });
+  });
+  const error = await election.catch((error) => error);
+  await busy.release();
+  assert.deepEqual([error.kind, error.cause], ["closed", undefined]);
+});

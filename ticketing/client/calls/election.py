@@ -38,11 +38,28 @@ _TEMPORARY = (TicketErrorKind.BUSY, TicketErrorKind.INDETERMINATE, TicketErrorKi
 
 
 class _Outcome(NamedTuple):
-    """What the work returned or raised, and whether the broker had begun to drain or close by then."""
+    """What the work returned or raised."""
 
     result: object = None
     error: Exception | None = None
     shutting_down: bool = False
+    """The broker had begun to drain or close when the work ended."""
+    saw_stop: bool = False
+    """The work had seen a request to stop before it raised, so the error comes from its clean-up."""
+
+
+class _StopEvent(threading.Event):
+    """Remembers whether the work has found it set."""
+
+    seen = False
+
+    def is_set(self) -> bool:
+        if is_set := super().is_set():
+            self.seen = True
+        return is_set
+
+    def wait(self, timeout: float | None = None) -> bool:
+        return super().wait(timeout) and self.is_set()
 
 
 async def lead(
@@ -126,7 +143,8 @@ async def _run(work: Callable[[Ticket], Awaitable[T]], ticket: Ticket, canceller
         result = None if runtime.refusing else await work(ticket)  # a shutdown can overtake the grant
         return _Outcome(result, shutting_down=runtime.refusing)
     except Exception as error:
-        return _Outcome(error=error, shutting_down=runtime.refusing)
+        cancelled = canceller.withdraw() or canceller.cancelled_by_others()
+        return _Outcome(error=error, shutting_down=runtime.refusing, saw_stop=cancelled)
     except asyncio.CancelledError:
         if not canceller.withdraw():
             raise
@@ -138,6 +156,7 @@ async def _run(work: Callable[[Ticket], Awaitable[T]], ticket: Ticket, canceller
 
 
 async def _cancel_when_over(ticket: Ticket, canceller: Canceller) -> None:
+    """Cancel the work when its lease is lost, or when the broker drains or closes."""
     lease, runtime = ticket._lease, ticket._runtime
     await lease.wait_lost(lambda: runtime.refusing)
     while not lease.is_lost() or lease.release_started:  # work that has released its own ticket runs on
@@ -151,7 +170,7 @@ async def _cancel_when_over(ticket: Ticket, canceller: Canceller) -> None:
 
 def _run_sync(work: Callable[[Ticket, threading.Event], T], ticket: Ticket) -> _Outcome:
     """Run the work on the calling thread, and set its event when it must stop."""
-    runtime, stop, ended = ticket._runtime, threading.Event(), False
+    runtime, stop, ended = ticket._runtime, _StopEvent(), False
 
     # Setting the event takes a lock that the application can hold, so the background thread must not do it.
     def watch() -> None:
@@ -165,14 +184,14 @@ def _run_sync(work: Callable[[Ticket, threading.Event], T], ticket: Ticket) -> _
         threading.Thread(target=watch, name="ticketing-election", daemon=True).start()
         return _Outcome(work(ticket, stop), shutting_down=runtime.refusing)
     except Exception as error:
-        return _Outcome(error=error, shutting_down=runtime.refusing)
+        return _Outcome(error=error, shutting_down=runtime.refusing, saw_stop=stop.seen)
     finally:
         ended = True
         ticket._lease.notify()
 
 
 def _after_block_error(ticket: Ticket, outcome: _Outcome, error: BaseException) -> _Outcome:
-    """Raise a cancellation, Ctrl-C or exit. Add a failed release to the outcome, unless it would hide more."""
+    """Pass on a cancellation, Ctrl-C or exit. A failed release replaces only a plain success, or is logged."""
     if not isinstance(error, TicketError):
         _log(ticket, outcome.error, "the work failed just before the election was interrupted")
         raise error
@@ -186,9 +205,12 @@ def _ends_election(ticket: Ticket, outcome: _Outcome) -> bool:
     """Return True to return the work's result or False to stand again, or raise the error that ends the election."""
     error = outcome.error
     if outcome.shutting_down:
-        _log(ticket, error, "the work failed while the broker was closing")  # programs suppress BrokerClosed
-        detail = "" if error is None else f"; the work failed with {type(error).__name__}: {error}"
-        raise BrokerClosed(f"stopped leading {ticket.key!r}, because the broker is closed{detail}") from error
+        # A drain can refuse the work's next lock before the request to stop arrives. That is a clean stop.
+        cause = None if caused_by_closing(error) and not outcome.saw_stop else error
+        verb = "stopped" if cause is None else "failed"
+        _log(ticket, error, f"the work {verb} while the broker was closing")  # programs suppress BrokerClosed
+        detail = "" if error is None else f"; the work {verb} with {type(error).__name__}: {error}"
+        raise BrokerClosed(f"stopped leading {ticket.key!r}, because the broker is closed{detail}") from cause
     if error is None:
         return not ticket.lost_while_held
     # After a repeated release, "not held" is no proof of a loss. With failed work it is the likely cause.
