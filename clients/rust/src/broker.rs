@@ -300,10 +300,10 @@ async fn closed(handle: &Handle) -> bool {
         return true;
     }
     let ended = |core: &Core| (core.pool.closing || !core.bound()).then_some(core.pool.closing);
-    while !handle.until(|core| &core.effects.task_finished, ended).await {
+    while !handle.until(|core| &core.effects.lifecycle, ended).await {
         bind_or_close(handle);
     }
-    handle.until(|core| &core.effects.task_finished, |core| (!core.has_tasks()).then_some(())).await;
+    handle.until(|core| &core.effects.lifecycle, |core| (!core.has_tasks()).then_some(())).await;
     // A loss can end a drain before the lease's own task has reported it.
     for lease in handle.with(|core| core.leases()) {
         lease.report_loss(handle.now());

@@ -165,8 +165,7 @@ pub(crate) async fn drained_but_for_caller(handle: &Handle) -> bool {
     let Ok(term) = TERM.try_with(Term::clone) else { return false };
     while std::ptr::eq(term.handle(), handle) && term.held() && handle.with(|core| core.pool.draining.is_some()) {
         term.state().inner().awaits_drain = true;
-        let (leases, now) = (handle.with(|core| core.leases()), handle.now());
-        if leases.iter().map(|lease| lease.inner()).all(|one| one.awaits_drain || !one.is_open(now)) {
+        if handle.with(|core| core.tickets().all(|one| one.awaits_drain || !one.is_open(handle.now()))) {
             return true;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;

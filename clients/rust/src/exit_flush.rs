@@ -97,29 +97,22 @@ impl Socket {
         self.wrote |= !self.unwritten.is_empty();
         // Unwritten bytes go out with the next frames, if any. Otherwise the leases expire.
         if let Err(error) = self.write() {
-            log!(Debug, "could not write the final {} bytes: {error}", self.unwritten.len());
+            log!(Debug, "could not write the final frames: {error}");
         }
     }
 
     fn write(&mut self) -> io::Result<()> {
-        while !self.unwritten.is_empty() {
-            let size = match &mut self.tls {
-                Some(tls) => tls.writer().write(&self.unwritten)?,
-                None => self.tcp.write(&self.unwritten)?,
-            };
-            self.unwritten.drain(..size);
-            self.flush()?;
-            if size == 0 {
-                return Err(io::ErrorKind::WriteZero.into());
+        if let Some(tls) = &mut self.tls {
+            // The TLS connection takes all bytes, and keeps those for which the socket has no room.
+            tls.set_buffer_limit(None);
+            tls.writer().write_all(&std::mem::take(&mut self.unwritten))?;
+            while tls.wants_write() {
+                tls.write_tls(&mut self.tcp)?;
             }
         }
-        self.flush()
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        let Some(tls) = &mut self.tls else { return Ok(()) };
-        while tls.wants_write() {
-            tls.write_tls(&mut self.tcp)?;
+        while !self.unwritten.is_empty() {
+            let size = self.tcp.write(&self.unwritten)?;
+            self.unwritten.drain(..size);
         }
         Ok(())
     }

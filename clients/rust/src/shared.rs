@@ -202,7 +202,7 @@ impl Handle {
     }
 
     pub(crate) async fn shutting_down(&self) {
-        self.until(|core| &core.effects.shutdown, |core| core.pool.is_shutting_down().then_some(())).await;
+        self.until(|core| &core.effects.lifecycle, |core| core.pool.is_shutting_down().then_some(())).await;
     }
 
     /// Returns true if all requests of a watch on the retry table are confirmed within `limit`. Ends the watch.

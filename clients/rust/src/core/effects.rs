@@ -48,9 +48,8 @@ pub(crate) enum Deferred {
 pub(crate) struct Effects {
     pub(crate) readiness: Arc<Notify>,
     pub(crate) retry_finished: Arc<Notify>,
-    /// The broker has begun to close or drain.
-    pub(crate) shutdown: Arc<Notify>,
-    pub(crate) task_finished: Arc<Notify>,
+    /// The broker has begun to close or drain, or has lost a task or its runtime.
+    pub(crate) lifecycle: Arc<Notify>,
     pub(crate) timer: Arc<Notify>,
     pub(super) wake_at: Nanos,
     pub(super) queue: Vec<Deferred>,

@@ -122,16 +122,6 @@ impl LeaseState {
         true
     }
 
-    #[cfg(test)]
-    pub(crate) fn expiry(&self) -> Nanos {
-        self.inner().expiry
-    }
-
-    #[cfg(test)]
-    pub(crate) fn is_lost(&self, now: Nanos) -> bool {
-        self.inner().is_lost(now)
-    }
-
     pub(crate) fn release_answered(&self, retry: RetryId, response: Response) {
         let mut inner = self.inner();
         if inner.releasing == Some(retry) {

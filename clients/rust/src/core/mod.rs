@@ -27,7 +27,7 @@ mod window;
 mod tests;
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll};
 
 use tokio::runtime::Handle;
@@ -38,7 +38,7 @@ use self::effects::Effects;
 pub(crate) use self::effects::{Deferred, Task};
 use self::env::Env;
 use self::inspections::Inspection;
-use self::lease::LeaseState;
+use self::lease::{Inner, LeaseState};
 use self::pool::{Pool, PoolEvent};
 pub(crate) use self::pool::{Settings, Target};
 use self::requests::{Acquire, Claim, Outcome, Retry, State};
@@ -261,11 +261,9 @@ impl Core {
         self.leases.values().cloned().collect()
     }
 
-    /// Until when a drain has a reason to wait: the expiry of some open ticket, or else the end of a term's grace.
-    fn busy_until(&mut self, now: Nanos) -> Option<Nanos> {
-        let leases = || self.leases.values().map(|lease| lease.inner());
-        let expiry = leases().find_map(|one| one.is_open(now).then_some(one.expiry));
-        expiry.or_else(|| leases().any(|one| one.leads).then(|| *self.grace_ends.get_or_insert(now + GRACE)))
+    /// The state of each ticket, locked one at a time.
+    pub(crate) fn tickets(&self) -> impl Iterator<Item = MutexGuard<'_, Inner>> {
+        self.leases.values().map(|lease| lease.inner())
     }
 
     // --- calls from connection tasks
@@ -359,17 +357,19 @@ impl Core {
             });
         }
         if let Some(deadline) = self.pool.draining {
-            match self.busy_until(now).filter(|&until| now < until.min(deadline)) {
+            // A drain waits for the open tickets, and then briefly for leaders that hold no lease.
+            let mut busy_until = self.tickets().find_map(|one| one.is_open(now).then_some(one.expiry));
+            if busy_until.is_none() && self.tickets().any(|one| one.leads) {
+                busy_until = Some(*self.grace_ends.get_or_insert(now + GRACE));
+            }
+            match busy_until.filter(|&until| now < until.min(deadline)) {
                 Some(until) => self.effects.wake_by(until.min(deadline)),
                 None => self.close(now),
             }
         }
         if self.pool.closing && self.bound() {
-            let leads = |one: &Arc<LeaseState>| {
-                let inner = one.inner();
-                inner.leads && inner.is_open(now)
-            };
-            if now < self.closing_since + LEADER_TIMEOUT && self.leases.values().any(leads) {
+            if now < self.closing_since + LEADER_TIMEOUT && self.tickets().any(|one| one.leads && one.is_open(now))
+            {
                 return self.effects.wake_by(self.closing_since + LEADER_TIMEOUT);
             }
             let pending = self.dispatcher.retries.len();
@@ -436,7 +436,6 @@ impl Core {
             self.drained = !self.leases.values().any(|lease| lease.inner().is_open(now));
             self.stop_acquiring(now);
             self.effects.notify_all(self.effects.readiness.clone());
-            self.effects.notify_all(self.effects.task_finished.clone());
         }
     }
 
@@ -451,7 +450,7 @@ impl Core {
 
     fn stop_acquiring(&mut self, now: Nanos) {
         self.step(now, Dispatcher::close);
-        self.effects.notify_all(self.effects.shutdown.clone());
+        self.effects.notify_all(self.effects.lifecycle.clone());
         self.effects.wake_timer();
     }
 
@@ -460,7 +459,7 @@ impl Core {
         if self.tasks.remove(&id) && (self.pool.is_wanted(id) || (self.bound() && self.timer_task == id)) {
             self.unbind(now);
         }
-        self.effects.notify_all(self.effects.task_finished.clone());
+        self.effects.notify_all(self.effects.lifecycle.clone());
     }
 
     /// Records that the runtime dropped a session's task. Returns whether its socket must stay open.
@@ -478,7 +477,7 @@ impl Core {
         self.step(now, Dispatcher::flush_on_exit);
         self.step(now, Dispatcher::stop);
         self.effects.notify_all(self.effects.readiness.clone());
-        self.effects.notify_all(self.effects.task_finished.clone());
+        self.effects.notify_all(self.effects.lifecycle.clone());
     }
 }
 

@@ -216,11 +216,11 @@ fn an_extension_counts_from_the_earliest_unanswered_attempt() {
     assert_eq!(second.lease, 40);
     harness.send(session, &second.answered(b'X'));
     assert_eq!(answer.try_recv(), Ok(Response::Extended));
-    assert_eq!(ticket.expiry(), began + 40 * SECOND / 1000 * 998);
+    assert_eq!(ticket.inner().expiry, began + 40 * SECOND / 1000 * 998);
     // The second reply adds no time.
     harness.send(session, &second.answered(b'X'));
     assert!(!harness.is_closed(session));
-    assert_eq!(ticket.expiry(), began + 40 * SECOND / 1000 * 998);
+    assert_eq!(ticket.inner().expiry, began + 40 * SECOND / 1000 * 998);
     harness.send(session, &second.answered(b'X'));
     assert!(harness.is_closed(session));
 }
@@ -229,24 +229,24 @@ fn an_extension_counts_from_the_earliest_unanswered_attempt() {
 fn an_extension_never_shortens_and_never_revives() {
     let (mut harness, session) = Harness::leading();
     let ticket = harness.ticket("k", TOKEN, &domain(FIRST_TOKEN, 1));
-    let end = ticket.expiry();
+    let end = ticket.inner().expiry;
     let mut retry = extension(&harness, 1);
     retry.ticket = Some(ticket.clone());
     run(&mut harness, retry);
     let sent = harness.written(session).remove(0);
     harness.send(session, &sent.answered(b'X'));
-    assert!(ticket.expiry() >= end);
+    assert!(ticket.inner().expiry >= end);
 
     let mut retry = extension(&harness, 250);
     retry.ticket = Some(ticket.clone());
     let mut answer = run(&mut harness, retry);
     let sent = harness.written(session).remove(0);
-    let end = ticket.expiry();
+    let end = ticket.inner().expiry;
     harness.now = end;
     harness.send(session, &sent.answered(b'X'));
     assert_eq!(answer.try_recv(), Ok(Response::Extended));
-    assert!(ticket.is_lost(harness.now));
-    assert_eq!(ticket.expiry(), end);
+    assert!(ticket.inner().is_lost(harness.now));
+    assert_eq!(ticket.inner().expiry, end);
 }
 
 #[test]
@@ -260,7 +260,7 @@ fn not_held_marks_a_ticket_lost_without_a_waiting_caller() {
         assert!(harness.core.submit(retry, harness.now).is_some());
         let sent = harness.written(session).remove(0);
         harness.send(session, &sent.answered(b'N'));
-        assert!(ticket.is_lost(harness.now));
+        assert!(ticket.inner().is_lost(harness.now));
         assert_eq!(Arc::strong_count(&ticket), 1);
     }
     harness.assert_clean();
