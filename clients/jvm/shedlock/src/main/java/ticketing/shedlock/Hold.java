@@ -18,7 +18,6 @@ import net.javacrumbs.shedlock.support.LockException;
 import org.jspecify.annotations.NullMarked;
 import org.jspecify.annotations.Nullable;
 import ticketing.KeyState;
-import ticketing.LockRequest;
 import ticketing.Ticket;
 import ticketing.TicketBroker;
 import ticketing.TicketException;
@@ -80,19 +79,7 @@ final class Hold {
     this.timer = timer;
     this.interruptOnLoss = interruptOnLoss;
     deadline = System.nanoTime() + maxLease.toNanos();
-    ticket
-        .whenLost()
-        .thenAccept(
-            lost -> {
-              if (lost) {
-                interrupt();
-              }
-              end();
-            });
-  }
-
-  static LockRequest request(String key, Duration lease) {
-    return LockRequest.of(key).withLease(lease).withAutoExtend(false);
+    ticket.whenLost().thenAccept(this::end);
   }
 
   static long nanosUntil(Instant time) {
@@ -190,15 +177,16 @@ final class Hold {
     job = null;
   }
 
-  /** Releases the ticket and waits for the reply. After a failure the timer goes on trying. */
+  /** Ends the job and waits for its release. After a failure the timer goes on trying. */
   void release() {
     synchronized (this) {
+      finish();
       releasing = true;
       schedule();
     }
     try {
       ticket.close();
-      end();
+      end(false);
     } catch (TicketException e) {
       // ShedLock unlocks in a finally block, where this would replace the job's own result.
       LOG.log(Level.WARNING, e.getMessage());
@@ -320,7 +308,10 @@ final class Hold {
     }
   }
 
-  private synchronized void end() {
+  private synchronized void end(boolean lost) {
+    if (lost) {
+      interrupt();
+    }
     ended.complete(true);
     schedule();
   }

@@ -155,7 +155,7 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
   /** Never queues, because a replica that waited for the lock would repeat the holder's tick. */
   private Optional<Ticket> acquire(LockConfiguration job, Duration lease, long began)
       throws InterruptedException {
-    LockRequest request = Hold.request(key(job.getName()), lease);
+    LockRequest request = LockRequest.of(key(job.getName())).withLease(lease).withAutoExtend(false);
     while (true) {
       try {
         return broker.tryLock(request);
@@ -177,7 +177,6 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
 
   private SimpleLock start(LockConfiguration job, Hold hold, Duration delay) {
     if (isTooLate(job, delay)) {
-      hold.finish();
       hold.release();
       throw new LockException(
           notRun(
@@ -251,7 +250,6 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
         return Optional.of(new JobLock(next, hold));
       }
       // A caller need not unlock after a refusal.
-      hold.finish();
       hold.release();
       return Optional.empty();
     }
