@@ -102,7 +102,7 @@ async def in_tasks(system: System, workers: int) -> AsyncIterator[Sell]:
         fleet = []
         for _ in range(workers):
             lock = await stack.enter_async_context(system.for_a_rush())
-            buy = _buy if isinstance(system, ThreeNodes) else partial(_buy_in_turn, asyncio.Lock())
+            buy = partial(_buy_in_turn, asyncio.Lock()) if system.buyers_take_turns else _buy
             fleet.append(partial(buy, lock))
             async with lock(f"first-{os.getpid()}"):
                 pass  # Connects before the clock starts.

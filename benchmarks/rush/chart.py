@@ -13,11 +13,17 @@ from benchmarks.rush.tables import grouped
 
 FILE = Path("docs/images/rush.svg")
 TITLE = "Sales a second against arriving buyers, for ticketing, PostgreSQL, Redis and etcd"
-WIDTH, HEIGHT = 720, 400
+WIDTH, HEIGHT = 720, 422
 LEFT, RIGHT, TOP, BOTTOM = 60, 690, 50, 290
 """The edges of the plot."""
 RATE_MAX, SALES_MAX = plan.CHART[-1].rate, 800
-STYLES = (("#0072b2", "none"), ("#d55e00", "9 4"), ("#009e73", "2 4"), ("#777777", "9 4 2 4"))
+STYLES = (
+    ("#0072b2", "none"),
+    ("#56b4e9", "16 3"),
+    ("#d55e00", "9 4"),
+    ("#009e73", "2 4"),
+    ("#777777", "9 4 2 4"),
+)
 """Each system has a colour and a dash pattern, so that the chart needs no colour vision."""
 
 

@@ -58,7 +58,7 @@ def clients(run: Run) -> None:
 
 
 def lost(run: Run) -> None:
-    for make_system in plan.CHART_SYSTEMS:
+    for make_system in plan.LOST_SYSTEMS:
         with make_system() as system:
             system.short_lease_s = plan.LOST_LEASE_S
             for _ in range(run.rounds):

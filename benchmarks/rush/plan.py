@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from benchmarks.native.plan import Program, build_go, build_jvm, build_rust, build_typescript
 from benchmarks.systems.etcd import Etcd
-from benchmarks.systems.ours import ThreeNodes
+from benchmarks.systems.ours import ThreeNodes, ThreeNodesInTurns
 from benchmarks.systems.postgres import Postgres
 from benchmarks.systems.redis import Redis
 
@@ -29,7 +29,8 @@ CALM = Load(800, 30, warm_up_s=0.3)
 WAITS_S = (0, 2)
 HEADLINE = Load(6_000, 0.5)
 CHART = (Load(500, 0.5, CALM.warm_up_s), Load(2_000, 0.5), HEADLINE, Load(10_000, 0.5))
-CHART_SYSTEMS = (ThreeNodes, Postgres, Redis, Etcd)
+CHART_SYSTEMS = (ThreeNodes, ThreeNodesInTurns, Postgres, Redis, Etcd)
+LOST_SYSTEMS = (ThreeNodes, Postgres, Redis, Etcd)
 LOST_LEASE_S = 2
 
 

@@ -28,6 +28,7 @@ class ThreeNodes(System):
 
     name = "cluster"
     title = "ticketing, 3 nodes"
+    buyers_take_turns = False
     nodes: ClassVar[int] = 3
     tls: ClassVar[bool] = True
     sources: ClassVar[Path] = PROJECT
@@ -89,6 +90,14 @@ class Standalone(ThreeNodes):
     name = "standalone"
     title = "ticketing, standalone"
     nodes = 1
+
+
+class ThreeNodesInTurns(ThreeNodes):
+    """Three nodes that get the same calls in a rush as the other systems."""
+
+    name = "cluster-turns"
+    title = "ticketing, 3 nodes, buyers take turns"
+    buyers_take_turns = True
 
 
 class ThreeNodesPlain(ThreeNodes):

@@ -31,6 +31,8 @@ class System:
     storage: ClassVar[Path] = Path("/dev/shm")
     """Where the servers keep their files."""
     stop_signal: ClassVar[int] = signal.SIGKILL
+    buyers_take_turns: ClassVar[bool] = True
+    """In a rush, a worker has only one lock call open, and its other buyers wait in the process."""
     short_lease_s = 0
     """If set, the locks of an asynchronous client end this long after it falls silent."""
     ca: str

@@ -19,7 +19,7 @@ def test_the_chart_matches_the_results():
 
 def test_the_chart_and_its_table_show_each_systems_sales():
     results = Results()
-    for system, sales in zip(plan.CHART_SYSTEMS, (400, 800, 200, 0), strict=True):
+    for system, sales in zip(plan.CHART_SYSTEMS, (400, 600, 800, 200, 0), strict=True):
         for load in plan.CHART:
             run = {"system": system.name, "sales_per_s": sales, "arrived_percent": 100 if sales else 60}
             run |= {"workers": 100, "opening_per_s": 50, "client_cpu_us": 100}
@@ -31,7 +31,7 @@ def test_the_chart_and_its_table_show_each_systems_sales():
     assert "| ticketing, 3 nodes | 100 | 400 | 0.60 | 2.3 |" in tables.headline(results)
     last = ET.fromstring(chart.draw(results)).findall(f"*[@cx='{chart.RIGHT}']")
     heights = [(chart.BOTTOM - int(point.get("cy"))) / (chart.BOTTOM - chart.TOP) for point in last]
-    assert heights == [0.5, 1, 0.25, 0]
+    assert heights == [0.5, 0.75, 1, 0.25, 0]
 
 
 @pytest.mark.slow
