@@ -4,6 +4,7 @@ import { once } from "node:events";
 import { type AddressInfo, createServer, type Server, type Socket } from "node:net";
 import type { TestContext } from "node:test";
 import { type BrokerOptions, TicketBroker } from "../src/index.js";
+import { sleep } from "../src/runtime/waiting.js";
 
 interface Request {
   readonly socket: Socket;
@@ -27,6 +28,7 @@ export class ModelCluster {
   waiters: Request[] = [];
   /** A real leader applies a cancel only after its commit, and answers later requests meanwhile. */
   cancelDelayMs = 0;
+  /** Counts on the library's clock, which a test can slow down. */
   inspectionDelayMs = 0;
   /** The opcodes of the requests that the nodes have served. */
   served = "";
@@ -116,7 +118,7 @@ export class ModelCluster {
     } else if (!leads) {
       socket.end(`M${this.addresses[this.#leader]}\n`);
     } else if (opcode === "I") {
-      setTimeout(() => reply(socket, "B", [id], key), this.inspectionDelayMs);
+      sleep(this.inspectionDelayMs, undefined).then(() => reply(socket, "B", [id], key));
     } else if (opcode === "W") {
       if (this.#cancelled.has(id) || (isTry && holder)) reply(socket, "T", [id], key);
       else this.waiters.push(request);

@@ -1,7 +1,7 @@
 /** A caller that gives up costs little, and new acquires never delay a holder. */
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
+import { type TestContext, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { HolderLookups } from "../src/explanation.js";
 import { LockTimeoutError, TicketBroker } from "../src/index.js";
@@ -13,6 +13,25 @@ async function until(condition: () => unknown): Promise<void> {
   while (!condition()) await setTimeout(1);
 }
 
+/**
+ * Lets the library's clock advance by at most 10 ms in each turn of the event loop. The model cluster shares that loop,
+ * so a slow turn would otherwise look like a silent leader. A real leader answers in the meantime.
+ */
+function ignoreStalls(context: TestContext): void {
+  const clock: { now(): number } = require("../src/runtime/clock.js");
+  const { now } = clock;
+  let time = now();
+  const ticks = setInterval(() => {
+    time = Math.min(time + 10, now());
+  }, 10);
+  // A mock would record each of the many readings.
+  clock.now = () => time;
+  context.after(() => {
+    clearInterval(ticks);
+    clock.now = now;
+  });
+}
+
 test("a broker's first call gets a free key with the shortest wait", async (context) => {
   const { cluster } = await connect(context);
   await using broker = new TicketBroker({ addrs: cluster.addresses });
@@ -22,6 +41,7 @@ test("a broker's first call gets a free key with the shortest wait", async (cont
 test("a burst and the calls beside it are served in order, although their waits end in the backlog", async (context) => {
   const { cluster, broker } = await connect(context);
   context.mock.getter(Session.prototype, "roundTripMs", () => 0);
+  ignoreStalls(context);
   cluster.inspectionDelayMs = 150;
   const burst = Array.from({ length: 4200 }, (_, index) =>
     broker.lock(`seat/${index}`, { waitMs: index < 1024 ? 30_000 : 1 }),
