@@ -255,13 +255,17 @@ class ServiceChecks:
         assert "drain" in service.errors
         assert "sold" not in service.output
 
-    async def test_a_refused_buyer_is_told_to_slow_down(self, start, tmp_path):
-        server = Server(answers=lambda request: request.answer("B"))
+    async def test_a_refused_buyer_learns_whether_a_limit_or_a_rush_was_the_cause(self, start, tmp_path):
+        def refuse(request):
+            request.answer("F" if request.frame.key == b"seat/7" else "B")
+
+        server = Server(answers=refuse, exact_waits=True, queue_full=True)
         await server.start()
         try:
             (tmp_path / "client.toml").write_text(f'addrs = ["{server.address}"]\n')
             service = start(TICKETING_CONFIG=tmp_path / "client.toml")
             assert await asyncio.to_thread(lambda: service.buy(6)()[0]) == 429
+            assert await asyncio.to_thread(lambda: service.buy(7)()[0]) == 423
         finally:
             await server.stop()
 

@@ -97,10 +97,10 @@ func sellSeat(broker *ticketing.Broker) http.HandlerFunc {
 			fmt.Fprint(w, token)
 		case errors.Is(err, ticketing.ErrInvalidInput):
 			http.Error(w, "That is not a seat.", http.StatusBadRequest)
-		case errors.Is(err, ticketing.ErrBusy) && !outage: // A refusal can also be an ErrTimeout.
-			http.Error(w, "Too many buyers are waiting. Try again later.", http.StatusTooManyRequests)
 		case errors.Is(err, ticketing.ErrTimeout) && !outage:
 			http.Error(w, "Another buyer has this seat. Choose another.", http.StatusLocked)
+		case errors.Is(err, ticketing.ErrBusy) && !outage:
+			http.Error(w, "Too many buyers are waiting. Try again later.", http.StatusTooManyRequests)
 		default:
 			http.Error(w, "The box office is not available. Try again.", http.StatusServiceUnavailable)
 		}

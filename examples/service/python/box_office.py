@@ -29,13 +29,13 @@ REPORT_FILE = Path(os.environ.get("REPORT_FILE", "report.txt"))
 
 
 def status_of(error: TicketError) -> int:
-    """Choose the status of a failed sale. An outage or a refusal can also be a `LockTimeout`, so they come first."""
+    """Choose the status of a failed sale. An outage can also be a `LockTimeout`, so it comes first."""
     if error.unavailable:
         return 503
-    if isinstance(error, ServerBusy):
-        return 429
     if isinstance(error, LockTimeout):
         return 423
+    if isinstance(error, ServerBusy):
+        return 429
     return 400 if isinstance(error, InvalidInputError) else 503
 
 
