@@ -17,8 +17,7 @@ const (
 	// wait at once, and that error is also [ErrBusy].
 	ErrTimeout Kind = "timeout"
 	// ErrBusy means that overload, a quota, a capacity limit or a clock check refused the call. Try again later.
-	// It is also [ErrUnavailable] if the leader has just lost its majority, and also [ErrTimeout] if the key's
-	// queue is too long to reach the caller within its wait.
+	// It is also [ErrUnavailable] if the leader has just lost its majority.
 	ErrBusy Kind = "busy"
 	// ErrNotConnected means that a call that does not queue found no leader.
 	ErrNotConnected Kind = "not_connected"

@@ -43,7 +43,7 @@ DENIED: Final = 0x44
 TIMEOUT: Final = 0x54
 BUSY: Final = 0x42
 QUEUE_FULL: Final = 0x46
-"""`F`: replaces BUSY for a newcomer whom the key's queue cannot reach in time."""
+"""`F`: replaces an early TIMEOUT for a newcomer whom the key's queue cannot reach in time."""
 NOT_LEADING: Final = 0x56
 RELEASED: Final = 0x52
 NOT_HELD: Final = 0x4E
