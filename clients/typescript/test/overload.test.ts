@@ -33,6 +33,7 @@ function ignoreStalls(context: TestContext): void {
 }
 
 test("a broker's first call gets a free key with the shortest wait", async (context) => {
+  ignoreStalls(context);
   const { cluster } = await connect(context);
   await using broker = new TicketBroker({ addrs: cluster.addresses });
   assert.ok(await broker.withLock("key", { waitMs: 0.1 }, (ticket) => ticket.held));
@@ -59,6 +60,7 @@ test("calls in the backlog report an outage if the leader falls silent", async (
 });
 
 test("the send window grows with the round trip", async (context) => {
+  ignoreStalls(context);
   for (const [roundTripMs, size] of [
     [1, 1024],
     [25, 2048],
