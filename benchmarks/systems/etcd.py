@@ -22,7 +22,7 @@ from benchmarks.support.peers import TOOLS, client_library
 from benchmarks.systems.processes import free_ports, wait_until
 from benchmarks.systems.system import LockFactory, System, first_line
 
-TTL_S = 600
+TTL_S = 3600  # Nothing renews these leases, so they must outlast a whole part of the report.
 METHODS = ("/v3lockpb.Lock/Lock", "/v3lockpb.Lock/Unlock", "/etcdserverpb.Lease/LeaseGrant")
 DIRECT = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
 
