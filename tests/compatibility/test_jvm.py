@@ -1,4 +1,4 @@
-"""Programs that were written or compiled against the JVM library of 1.0.0 or 1.1.0 keep working."""
+"""Programs that were written or compiled against a released JVM library keep working."""
 
 import re
 from pathlib import Path
