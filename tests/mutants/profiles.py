@@ -79,6 +79,7 @@ PROFILES: dict[str, Profile] = {
     "joint-left-before-decided": changes_under_load,
     "all-stop-together": only_stops,
     "grant-before-its-bound": empty_restarts,
+    "running-bounds-ignored": empty_restarts,
     "oldest-exact-bound-wins": restarts,
     "recovery-from-outdated-state": automatic_restarts,
     "join-not-announced": second_crashes,
