@@ -299,20 +299,22 @@ class Scenario(NamedTuple):
     name: str
     section: str
     run: Callable[[Context], Awaitable[None]]
+    alone: bool = False
+    """It keeps the harness so busy that other scenarios' servers would seem to have failed."""
 
 
 SCENARIOS: list[Scenario] = []
 
 
 def scenario(
-    section: str,
+    section: str, *, alone: bool = False
 ) -> Callable[[Callable[[Context], Awaitable[None]]], Callable[[Context], Awaitable[None]]]:
     """Register a scenario under a section of the specification."""
 
     def add(function: Callable[[Context], Awaitable[None]]) -> Callable[[Context], Awaitable[None]]:
         name = function.__name__
         assert all(known.name != name for known in SCENARIOS), name
-        SCENARIOS.append(Scenario(function.__module__.rpartition(".")[2], name, section, function))
+        SCENARIOS.append(Scenario(function.__module__.rpartition(".")[2], name, section, function, alone))
         return function
 
     return add

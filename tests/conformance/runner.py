@@ -24,10 +24,12 @@ def run_scenarios(library: Library, scenarios: Sequence[Scenario], folder: Path)
     """Run the scenarios against one library.
 
     Real-node scenarios run afterwards. Starting and killing processes blocks the loop and takes the cores, which
-    would make scripted servers miss their clients' deadlines.
+    would make scripted servers miss their clients' deadlines. So would the scenarios that run alone.
     """
-    real = [scenario for scenario in scenarios if scenario.subject == REAL]
-    scripted = [scenario for scenario in scenarios if scenario.subject != REAL]
+    alone = [[scenario] for scenario in scenarios if scenario.alone]
+    together = [scenario for scenario in scenarios if not scenario.alone]
+    real = [scenario for scenario in together if scenario.subject == REAL]
+    scripted = [scenario for scenario in together if scenario.subject != REAL]
 
     def run(group: Sequence[Scenario]) -> Outcomes:
         return asyncio.run(_run_group(library, group, folder))
@@ -35,7 +37,7 @@ def run_scenarios(library: Library, scenarios: Sequence[Scenario], folder: Path)
     # A thread, because the caller may have an event loop of its own.
     with ThreadPoolExecutor(1) as threads:
         outcomes: Outcomes = {}
-        for part in threads.map(run, (scripted, real)):
+        for part in threads.map(run, (scripted, *alone, real)):
             outcomes |= part
     return outcomes
 

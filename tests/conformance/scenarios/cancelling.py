@@ -141,7 +141,7 @@ async def dropping_an_acquire_closes_a_legacy_session(ctx: Context) -> None:
     await server.expect_silence(0.3)
 
 
-@scenario("client-library")
+@scenario("client-library", alone=True)
 async def a_hundred_dropped_acquires_are_all_cancelled(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)

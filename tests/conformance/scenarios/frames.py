@@ -45,7 +45,7 @@ async def an_acquire_to_a_legacy_server_is_an_a_frame(ctx: Context) -> None:
     assert await acquire.kind() == "busy"
 
 
-@scenario("fields")
+@scenario("fields", alone=True)
 async def owners_are_unique_and_random_with_the_top_bit_set(ctx: Context) -> None:
     server = await ctx.server(answers=lambda request: request.answer("T"))
     broker = await ctx.ready_broker(server)

@@ -144,7 +144,8 @@ async def a_retry_after_not_leading_waits_for_a_leader_hint(ctx: Context) -> Non
 @scenario("client-library")
 async def repeated_not_leading_replies_back_off(ctx: Context) -> None:
     def refuse(request: Request) -> None:
-        request.answer("V")
+        # A library cancels the request that is still unanswered when its wait ends.
+        request.answer("N" if request.frame.opcode == "C" else "V")
         request.session.send(wire.text("L", server.address))
 
     server = await ctx.server(answers=refuse)
@@ -153,11 +154,12 @@ async def repeated_not_leading_replies_back_off(ctx: Context) -> None:
     acquire = broker.acquire(wait=3)
     assert await acquire.kind() == "timeout"
     assert 2.8 < now() - began < 15
-    owners = [request.frame.number for request in server.log]
+    acquires = [request.frame for request in server.log if request.frame.opcode in ACQUIRE]
+    owners = [frame.number for frame in acquires]
     assert len(set(owners)) == len(owners)
     # Delays of 0, 10, 20, 40, 80, 160, then 200 ms allow about 20 requests. Quarter-length delays allow 70.
     assert 4 <= len(owners) <= 70, len(owners)
-    waits = [request.frame.wait for request in server.log]
+    waits = [frame.wait for frame in acquires]
     assert waits == sorted(waits, reverse=True)
 
 
@@ -256,7 +258,7 @@ async def an_unconfigured_remote_leader_is_not_dialled_over_unverified_tls(ctx: 
     assert not leader.sessions
 
 
-@scenario("client-library")
+@scenario("client-library", alone=True)
 async def at_most_eight_unconfigured_addresses_stay_connected(ctx: Context) -> None:
     issuer = ctx.ca()
     unconfigured = [await ctx.server(tls=tls_context(issuer), leader=None) for _ in range(12)]

@@ -80,7 +80,7 @@ async def a_full_queue_is_a_timeout_and_costs_one_request(ctx: Context) -> None:
     assert len(server.sessions) == 2
 
 
-@scenario(SECTION)
+@scenario(SECTION, alone=True)
 async def a_stalled_key_makes_the_library_refuse_nobody(ctx: Context) -> None:
     server, broker = await leader_and_broker(ctx, **CURRENT)
     first = broker.lock("prices", shared=True, wait=6)
@@ -204,7 +204,7 @@ async def an_unanswered_request_is_never_busy(ctx: Context) -> None:
 # --- Flow control
 
 
-@scenario(SECTION)
+@scenario(SECTION, alone=True)
 async def a_burst_delays_other_acquires_but_fails_none_and_lets_upkeep_pass(ctx: Context) -> None:
     server, broker, window = await nearby_leader(ctx)
     ticket = await ctx.held(server, broker, lease=120)
@@ -235,7 +235,7 @@ async def a_burst_delays_other_acquires_but_fails_none_and_lets_upkeep_pass(ctx:
         assert (await verdict(held), sent[b"held"].frame.wait) == (("timeout", False), 1)
 
 
-@scenario(SECTION)
+@scenario(SECTION, alone=True)
 async def the_window_grows_with_the_round_trip(ctx: Context) -> None:
     server = await ctx.server(**CURRENT, round_trip_s=0.15)
     broker = await ctx.ready_broker(server, driver=await ctx.own_driver())
