@@ -24,7 +24,8 @@ def run_scenarios(library: Library, scenarios: Sequence[Scenario], folder: Path)
     """Run the scenarios against one library.
 
     Real-node scenarios run afterwards. Starting and killing processes blocks the loop and takes the cores, which
-    would make scripted servers miss their clients' deadlines. So would the scenarios that run alone.
+    would make scripted servers miss their clients' deadlines.
+    A scenario that is marked `alone` blocks the loop too, so no other runs beside it.
     """
     alone = [[scenario] for scenario in scenarios if scenario.alone]
     together = [scenario for scenario in scenarios if not scenario.alone]
