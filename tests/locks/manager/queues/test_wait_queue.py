@@ -35,7 +35,7 @@ def test_requeued_waiter_is_first() -> None:
     waiters.add(state, first)
     waiters.add(state, second)
     waiters.remove(first)
-    waiters.add(state, first, age_ns=None)
+    waiters.put_back(state, first)
     assert state.first is first
     assert first.behind is second
     assert waiters.deadlines.overdue(9 * S, 10) == [first, second]

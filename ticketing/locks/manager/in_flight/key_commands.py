@@ -252,7 +252,7 @@ class KeyCommands:
             elif self._waiters.over_quota(waiter.session, 1):
                 self._replies.over_quota(waiter, state.key, "busy_max_waiting")
             else:
-                self._waiters.add(state, waiter, age_ns=None)
+                self._waiters.put_back(state, waiter)
         if request is not None and request.kind == REVOKE:
             self._stats.counters["revoked"] += succeeded
             request.done(outcome)

@@ -52,15 +52,23 @@ class WaitQueues:
 
     # --- adding and removing
 
-    def add(self, state: ActiveKey, waiter: Waiter, age_ns: int | None = 0) -> None:
-        """Queue a waiter as if it had arrived `age_ns` earlier. With None, or with a rank, it keeps its position."""
-        if age_ns is None or waiter.rank:
-            waiter.ensure_rank()
-        else:
+    def add(self, state: ActiveKey, waiter: Waiter, age_ns: int = 0) -> None:
+        """Queue a request whose call began `age_ns` before it arrived. See `ranks` for the position that it gets."""
+        if not waiter.rank:  # A request that was postponed has its rank already.
             self.ranks.assign(waiter, age_ns)
             alone = not (state.first or state.grantee or state.try_waiter)
             if alone and waiter.wait_ms and not (age_ns or waiter.group):
                 waiter.rank = 0  # It needs none until another request competes, and a rank takes memory.
+        self._index(state, waiter)
+        if age_ns:  # Only a call that began earlier can have had another request in this queue.
+            self.nested.restore_rounds(state, waiter)
+
+    def put_back(self, state: ActiveKey, waiter: Waiter) -> None:
+        """Return a waiter whose grant failed to the position that it had."""
+        waiter.ensure_rank()
+        self._index(state, waiter)
+
+    def _index(self, state: ActiveKey, waiter: Waiter) -> None:
         waiter.state = state
         if waiter.wait_ms or waiter.group:
             self.lists.link(state, waiter)
@@ -81,8 +89,6 @@ class WaitQueues:
             others[waiter] = None
         if waiter.holds:
             self.nested.add(state, waiter, waiter.holds)
-        if age_ns:
-            self.nested.restore_rounds(state, waiter)
         self.count += 1
         if name := waiter.session.rights.name:
             add_count(self.by_token_name, name, 1)
