@@ -7,7 +7,7 @@ from typing import Annotated
 
 import msgspec
 
-from ticketing.units import RATE_PER_MILLE, SECOND
+from ticketing.units import MS, RATE_PER_MILLE, SECOND
 
 PERMIT = "permit.json"
 RECORD = "record.json"
@@ -60,27 +60,44 @@ class Epoch(msgspec.Struct, frozen=True):
 
 
 class LeaseBound(msgspec.Struct, frozen=True):
-    """One member's upper bound on how long leases can still run. See docs/internals/recovery.md."""
+    """One member's upper bound on how long leases can still run. See docs/internals/recovery.md#leases.
 
-    epoch: Epoch
-    node_id: int
-    remaining_ns: Duration
-    exact_index: int = 0
-    """The applied index of an exact bound; 0 for a running bound."""
-    next_token: Annotated[int, msgspec.Meta(ge=0)] = 0
-    """The member's next fencing token, for and from releases whose `floor.json` has no mark."""
-    lineage: tuple[int, ...] = ()
-    """The incarnations that ran in the same directory, oldest first. The bound speaks for all of them. Versions up to
-    1.1 omit it.
+    There are two kinds. A member that has lately granted leases of 30 s stores a *running* bound of 30 s, which counts
+    from the start of the directory's next process. If it stops cleanly while its last lock has 12 s left, it stores an
+    *exact* bound of 12 s, which counts from the stop. `is_exact` tells them apart.
+
+    Every field has one meaning. A reader that knows more than the writer, such as how much time has passed, makes a new
+    bound with one of the methods below. A field that an earlier release does not write has its default, which means
+    "not recorded". The names are the format of `leases.json` and of two peer messages, so they cannot change.
     """
+
+    # Both kinds have these.
+    epoch: Epoch
+    """The members whose grants the bound covers."""
+    node_id: int
+    """The member that wrote it."""
+    remaining_ns: Duration
+    """No lease outlasts this time."""
+
+    exact_index: int = 0
+    """The applied index whose locks an exact bound describes."""
+    next_token: Annotated[int, msgspec.Meta(ge=0)] = 0
+    """Not part of the bound: 0.1.0 has no token mark, and expects to find a limit of the fencing tokens here."""
+    lineage: tuple[int, ...] = ()
+    """The incarnations that ran in the same directory, oldest first. The bound speaks for all of them. Since 1.2."""
     successor: Epoch | None = None
     """The domain that an automatic recovery has proposed, until this directory has a bound for it."""
     recent_ns: Duration = 0
-    """In an exact bound: the longest recent lease, even if it has ended. Versions up to 1.2 omit it."""
+    """The running bound that an exact one replaced, for `possibly_restored`. Since 1.3."""
     stopped_ms: int = 0
-    """The Unix time of the clean stop that stored this bound. A reader in the same boot gets 0."""
+    """The Unix time of the clean stop, until a reader has accounted for the downtime."""
     cover: StoredCover | msgspec.UnsetType = msgspec.UNSET
-    """It shares the bound's write and seal, but stays valid beside any record that names its directory."""
+    """Not part of the bound: it shares its write and seal, and stays valid beside any record of its directory."""
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether the bound describes the locks that were held, and not only the leases that were requested."""
+        return self.exact_index != 0
 
     @property
     def domain_ids(self) -> tuple[str, ...]:
@@ -94,6 +111,14 @@ class LeaseBound(msgspec.Struct, frozen=True):
     def after(self, elapsed_ns: int) -> LeaseBound:
         """Return this bound as it stands `elapsed_ns` later on the same clock."""
         return msgspec.structs.replace(self, remaining_ns=max(0, self.remaining_ns - elapsed_ns))
+
+    def after_reboot(self, wall_ns: int, trusted_ns: int) -> LeaseBound:
+        """Return this bound for a reader that has only the wall clock to tell how long ago the writer stopped.
+
+        The downtime is not subtracted. If it exceeds `trusted_ns`, or is unknown, the disk may have been restored.
+        """
+        expired = not -CLOCK_BEHIND_NS <= wall_ns - self.stopped_ms * MS <= trusted_ns
+        return msgspec.structs.replace(self.possibly_restored() if expired else self, stopped_ms=0)
 
     def possibly_restored(self) -> LeaseBound:
         """Return this bound for a disk that may be an old snapshot, whose cluster went on granting similar leases."""
@@ -109,7 +134,6 @@ class LeaseBound(msgspec.Struct, frozen=True):
 
 def bounds_agree(bounds: Sequence[LeaseBound]) -> bool:
     """Return whether the bounds account for every process that could vote in the domains that they name."""
-    epochs = [bound.epoch for bound in bounds]
     # Only an interrupted recovery leaves a directory in an earlier domain, and any node of that recovery may have led.
     if len({bound.epoch.domain_id for bound in bounds if bound.successor is None}) > 1:
         return False
@@ -117,11 +141,15 @@ def bounds_agree(bounds: Sequence[LeaseBound]) -> bool:
         return False
     if all(bound.lineage and bound.epoch.incarnations for bound in bounds):
         accounted = {incarnation for bound in bounds for incarnation in bound.lineage}
-        return all(accounted.issuperset(epoch.incarnations) for epoch in epochs)
-    # An older version's bound speaks for one member, so the bounds must come from exactly the members of one epoch.
+        return all(accounted.issuperset(bound.epoch.incarnations) for bound in bounds)
+    return _every_member_reports(bounds)
+
+
+def _every_member_reports(bounds: Sequence[LeaseBound]) -> bool:
+    """The stricter rule for bounds of 1.1 and earlier, which have no lineage: one epoch, and all of its members."""
     reporters = tuple(sorted(bound.node_id for bound in bounds))
-    one_epoch = len({(epoch.domain_id, epoch.highest_node_id) for epoch in epochs}) == 1
-    return one_epoch and all(epoch.node_ids == reporters for epoch in epochs)
+    one_epoch = len({(bound.epoch.domain_id, bound.epoch.highest_node_id) for bound in bounds}) == 1
+    return one_epoch and all(bound.epoch.node_ids == reporters for bound in bounds)
 
 
 def with_rate_margin(duration_ns: int) -> int:

@@ -158,7 +158,7 @@ MUTANTS = (
     Mutant(
         "running-bounds-ignored",
         "ticketing/node/bootstrap/recovery.py",
-        "bound.exact_index in (0, newest)",
+        "not bound.is_exact or bound.exact_index == newest",
         "bound.exact_index == newest",
         "one node's clean stop hides a killed leader's leases",
         "quarantine outlasts old leases",

@@ -40,9 +40,9 @@ MUTANTS = (
     ),
     Mutant(
         "expired-stop-trusted",
-        "ticketing/node/bootstrap/journal.py",
-        "bound.possibly_restored() if expired else bound",
-        "bound",
+        "ticketing/node/state_files.py",
+        "self.possibly_restored() if expired else self",
+        "self",
         "an old disk snapshot waits only for the leases that it holds",
         "an expired stop proves nothing",
     ),

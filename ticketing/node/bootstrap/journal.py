@@ -18,7 +18,7 @@ from ticketing.node.shell import Shell
 from ticketing.node.state.initial import QUARANTINE_S, InitialState
 from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.node.state.replicated import ReplicatedState
-from ticketing.node.state_files import CLOCK_BEHIND_NS, Cover, Epoch, LeaseBound, StoredCover
+from ticketing.node.state_files import Cover, Epoch, LeaseBound, StoredCover
 from ticketing.protocol.fields import LEASE_MAX, WAIT_MAX
 from ticketing.units import MS, SECOND
 
@@ -57,9 +57,7 @@ def _bound_at_start(settings: NodeSettings, wall_ns: int) -> LeaseBound | None:
     bound = settings.lease_bound
     if bound is None or not bound.stopped_ms:
         return bound
-    age_ns = wall_ns - bound.stopped_ms * MS
-    expired = not -CLOCK_BEHIND_NS <= age_ns <= (settings.resume_ns or EXACT_WITHOUT_RESUME_NS)
-    return replace(bound.possibly_restored() if expired else bound, stopped_ms=0)
+    return bound.after_reboot(wall_ns, settings.resume_ns or EXACT_WITHOUT_RESUME_NS)
 
 
 class LeaseJournal:

@@ -51,7 +51,7 @@ def required_wait_ns(bounds: Sequence[LeaseBound]) -> int:
 
 def _domain_wait_ns(bounds: Sequence[LeaseBound]) -> int:
     newest = max(bound.exact_index for bound in bounds)
-    return max(bound.remaining_ns for bound in bounds if bound.exact_index in (0, newest))
+    return max(bound.remaining_ns for bound in bounds if not bound.is_exact or bound.exact_index == newest)
 
 
 class Quarantine:
