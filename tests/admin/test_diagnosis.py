@@ -5,6 +5,7 @@ import itertools
 import pytest
 
 from tests.support.statuses import outsider, voter
+from ticketing.admin import old_nodes
 from ticketing.admin.diagnosis import FIRST_PRECONDITION, FORM, NO_OLD_NODE, diagnose
 from ticketing.admin.models import NodeStatus, parse
 from ticketing.inputs.platforms import Platform
@@ -20,7 +21,9 @@ EXITED = {"has_permit": False, "lost_voters": ["node-2", "node-3"]}
 
 def diagnosis_of(bodies, **options):
     """Diagnose, and check that any mention of `form` follows its precondition."""
-    diagnosis = diagnose([parse(NodeStatus, body) for body in bodies], **options)
+    diagnosis = diagnose(
+        [parse(NodeStatus, body) for body in bodies], membership_of=old_nodes.membership, **options
+    )
     before, mentioned, after = str(diagnosis).partition(FORM)
     if mentioned:
         assert (FIRST_PRECONDITION if after.startswith(" --first") else NO_OLD_NODE) in before

@@ -21,7 +21,7 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
-from ticketing.admin import names, port_forward
+from ticketing.admin import names, old_nodes, port_forward
 from ticketing.admin.diagnosis import ClusterState, Diagnosis, diagnose
 from ticketing.admin.errors import (
     DNS_HINT,
@@ -258,7 +258,12 @@ def diagnose_replies(replies: Sequence[Reply]) -> Diagnosis:
     if not statuses_of(replies) and any(says_expired(reply.error) for reply in replies):
         cause, advice = "a certificate has expired, so new connections fail", f"To fix that, {EXPIRED_HINT}."
         return Diagnosis(ClusterState.NO_RESPONSE, cause, advice, "ticketing cert rotate")
-    return diagnose(statuses_of(replies), [reply.name for reply in replies], platform=platform_of(replies))
+    return diagnose(
+        statuses_of(replies),
+        [reply.name for reply in replies],
+        platform=platform_of(replies),
+        membership_of=old_nodes.membership,
+    )
 
 
 def require_any(replies: list[Reply]) -> list[Reply]:

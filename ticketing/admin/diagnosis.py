@@ -10,12 +10,11 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import StrEnum
 
 import msgspec
 
-from ticketing.admin import old_nodes
 from ticketing.admin.models import MajorityStatus, MembershipStatus, NodeStatus
 from ticketing.inputs.platforms import Platform
 
@@ -82,7 +81,11 @@ def serving_leader(statuses: Iterable[NodeStatus]) -> NodeStatus | None:
 
 
 def diagnose(
-    statuses: Iterable[NodeStatus], nodes: Iterable[str] = (), *, platform: Platform = Platform.HOSTS
+    statuses: Iterable[NodeStatus],
+    nodes: Iterable[str] = (),
+    *,
+    platform: Platform = Platform.HOSTS,
+    membership_of: Callable[[NodeStatus], MembershipStatus] = lambda status: status.membership,
 ) -> Diagnosis:
     """Diagnose a cluster from the statuses of any number of its nodes.
 
@@ -90,6 +93,7 @@ def diagnose(
         statuses: The statuses at hand. A node without a status is not assumed to be down.
         nodes: The configured node names, if the caller knows them.
         platform: Where the nodes are configured to run.
+        membership_of: Reads a node's membership. A caller that may meet old nodes supplies their fallback.
 
     """
     known = list(statuses)
@@ -98,7 +102,7 @@ def diagnose(
     # `node start --all` cannot vouch for a process on another host.
     if platform is Platform.LOCAL and any(status.process.moved_here for status in known):
         platform = Platform.HOSTS
-    names = set(nodes).union(*map(old_nodes.configured_names, known))
+    names = set(nodes).union(*(status.configured_names for status in known))
     running = {name for status in known for name in (status.place, *status.links.formats)}
     missing = names - running
     view = _best_view(known)
@@ -109,7 +113,7 @@ def diagnose(
     if any(status.standalone for status in known):
         return _wait(ClusterState.ELECTING, "the node is starting")
 
-    memberships = [old_nodes.membership(status) for status in known]
+    memberships = [membership_of(status) for status in known]
     majorities = [each.majority for each in memberships if each.majority is not None]
     if countdowns := [each.recovers_in_s for each in majorities if each.recovers_in_s is not None]:
         return _majority_waits(min(countdowns), missing)
@@ -175,7 +179,7 @@ def _with_majority(view: NodeStatus, statuses: Sequence[NodeStatus]) -> Diagnosi
         return Diagnosis(ClusterState.SERVING, f"{view.place} is the leader")
     if view.serves_in_s > 0:
         advice = f"Wait, and follow the countdown with `{_STATUS}`."
-        if old_nodes.can_end_wait(view):
+        if view.can_end_wait:
             advice += f" If you are sure that {FIRST_PRECONDITION}, `{FORM} --first` ends the wait."
         return Diagnosis(
             ClusterState.WAITING_FOR_LEASES,

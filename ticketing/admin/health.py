@@ -287,9 +287,7 @@ def _date_findings(leader: NodeStatus, *, allowed: bool) -> Iterator[Finding]:
 def _size_findings(leader: NodeStatus, statuses: Sequence[NodeStatus], listed: int) -> Iterator[Finding]:
     voters = len(leader.raft.voters)
     sizes = {"admin.toml": listed} | {
-        status.place: len(old_nodes.configured_names(status))
-        for status in statuses
-        if old_nodes.reveals_size(status)
+        status.place: len(status.configured_names) for status in statuses if old_nodes.reveals_size(status)
     }
     wrong = ", ".join(f"{source} lists {size}" for source, size in sizes.items() if size != voters)
     if voters and wrong:

@@ -381,6 +381,16 @@ class NodeStatus(Model, frozen=True):
         return self.incarnation, self.resumes
 
     @property
+    def configured_names(self) -> set[str]:
+        """The node names in its configuration. The first build of 0.1.0 reveals them only through its links."""
+        return set(self.membership.nodes or (self.place, *self.links.missing, *self.links.formats))
+
+    @property
+    def can_end_wait(self) -> bool:
+        """Whether `form --first` ends its wait for old leases. The first build of 0.1.0 rejects that."""
+        return self.membership.has_permit is not None or self.standalone
+
+    @property
     def resume_within_s(self) -> int:
         """How long after a clean stop the node could resume. 0 if it is too old for that, or set not to."""
         within_s = self.process.settings.get("node.resume_within_s")

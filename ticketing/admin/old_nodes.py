@@ -52,19 +52,9 @@ def membership(status: NodeStatus) -> MembershipStatus:
     )
 
 
-def configured_names(status: NodeStatus) -> set[str]:
-    """Return the node names in a node's configuration. The first build reveals them only through its links."""
-    return set(status.membership.nodes or (status.place, *status.links.missing, *status.links.formats))
-
-
 def reveals_size(status: NodeStatus) -> bool:
-    """Return whether `configured_names` is complete enough to count. The first build needs a link for that."""
+    """Return whether its `configured_names` are complete enough to count. The first build needs a link for that."""
     return bool(status.membership.nodes or status.links.formats)
-
-
-def can_end_wait(status: NodeStatus) -> bool:
-    """Return whether `form --first` ends the node's wait for old leases. The first build rejects it."""
-    return status.membership.has_permit is not None or status.standalone
 
 
 def ignored_credentials(loaded: Container[str]) -> list[str]:

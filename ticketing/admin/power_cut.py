@@ -136,7 +136,7 @@ def _evidence_obstacles(status: NodeStatus) -> Iterator[Obstacle]:
 def _agreement_obstacles(statuses: Sequence[NodeStatus]) -> Iterator[Obstacle]:
     leader = serving_leader(statuses) or max(statuses, key=lambda status: status.seniority)
     members = {member.node_id for member in leader.raft.members}
-    configured = sorted(old_nodes.configured_names(leader))
+    configured = sorted(leader.configured_names)
     if outside := [s.place for s in statuses if s.domain != leader.domain or s.node_id not in members]:
         reason = f"the current domain does not include {', '.join(outside)}"
         yield Obstacle(reason, "follow the advice of `ticketing status`")

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.admin import old_nodes, power_cut
+from ticketing.admin import power_cut
 from ticketing.admin.client import Reply, platform_of, statuses_of
 from ticketing.admin.errors import DNS_HINT, AdminError
 from ticketing.admin.health import (
@@ -353,7 +353,7 @@ def _node_status(name: str, status: NodeStatus, down: set[str]) -> Iterator[Find
     # A node that has moved is missing at its old address but linked at its new one.
     linked = [member.place for member in status.raft.members if member.linked]
     # During a resize, a node also dials some that are not in its list.
-    configured = set(old_nodes.configured_names(status)) - down
+    configured = status.configured_names - down
     if missing := [peer for peer in status.links.missing if peer in configured and peer not in linked]:
         hint = "if those nodes are running, check their peer ports and look for refused links in the log"
         yield Finding("ports", name, FAIL, f"has no link to {', '.join(missing)}", hint)
