@@ -4,4 +4,5 @@ import json
 from pathlib import Path
 
 CLIENT_TOML = json.loads(Path(__file__).with_name("client_toml.json").read_text())
+HTTP_STATUS = json.loads(Path(__file__).with_name("http_status.json").read_text())
 MARKS = json.loads(Path(__file__).with_name("marks.json").read_text())
