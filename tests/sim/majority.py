@@ -173,7 +173,8 @@ class MajorityScenario(Scenario):
             voters = set(leader.node.raft.committed_configuration.members())
             nodes = [machine.process.node for machine in machines if machine.process]
             able = {machine for group, _ in able_groups(machines) for machine in group}
-            covers = {node.journal.cover.stored and node.journal.cover.stored.version for node in nodes}
+            # Read the disks: a node learns only later that its write has finished.
+            covers = {(found := machine.disk.cover()) and found.cover.version for machine in machines}
             return voters == {node.member for node in nodes} and able == set(machines) and len(covers) == 1
 
         domains = set(self.invariants.domains)

@@ -27,6 +27,7 @@ class Stop(NamedTuple):
     """When and in which boot a process saved its state, and the true times of the timestamps in it."""
 
     at_ns: int
+    wall_ns: int
     boots: int
     stamps: dict[object, int]
 
@@ -52,6 +53,10 @@ class Resumes:
         self._last: dict[int, Process] = {}
         """The latest process that ran under each incarnation."""
         self._stops: dict[Process, Stop] = {}
+        self._saved_by: dict[Machine, Process] = {}
+        """The writer of each saved state that no process has read yet."""
+        self.expired: list[Process] = []
+        """The processes whose saved state the wall clock showed as too old, usually because it was stepped."""
         self.count = 0
 
     # --- faults
@@ -75,7 +80,10 @@ class Resumes:
         world, disk = self._world, machine.disk
         if SAVED not in disk.files:
             return
-        self._stops[machine.process] = Stop(world.now, disk.boots, _stamps(machine.process))
+        self._stops[machine.process] = Stop(
+            world.now, machine.clock.wall_ns(), disk.boots, _stamps(machine.process)
+        )
+        self._saved_by[machine] = machine.process
         cut = world.chance(self._swarm.save_cuts)
         if cut:
             world.say(machine.name, "power off while saving")
@@ -90,6 +98,9 @@ class Resumes:
         """Void the saved state and start the node, unless the power fails in between."""
         world, machine = self._world, self._scenario.machines[process.machine]
         resumed = bool(process.node.local.resumes)
+        writer = self._saved_by.pop(machine, None)
+        if writer is not None and not resumed and self._looks_expired(self._stops[writer], machine):
+            self.expired.append(writer)
         if resumed and not self._scenario.healing and world.chance(self._swarm.save_cuts):
             if world.chance(0.5):
                 machine.disk.void_saved(process.clock.elapsed_ns(), resuming=True, finish=False)
@@ -107,6 +118,10 @@ class Resumes:
         self._last[process.node.incarnation] = process
 
     # --- checks
+
+    def _looks_expired(self, stop: Stop, machine: Machine) -> bool:
+        age_ns, rebooted = machine.clock.wall_ns() - stop.wall_ns, machine.disk.boots != stop.boots
+        return age_ns > self._swarm.resume_ns or (rebooted and age_ns < -saved_state.CLOCK_BEHIND_NS)
 
     def _check(self, process: Process, previous: Process) -> None:
         """The previous process's objects still show the state in which it ended."""

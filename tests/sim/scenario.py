@@ -7,7 +7,7 @@ is lost, and then requires progress. Some runs end with whole-cluster restarts.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 import msgspec
 
@@ -450,11 +450,10 @@ class Scenario:
         ]
         return max(leading, key=lambda pair: pair[0])[1] if leading else None
 
-    def majority_alive(self) -> bool:
-        """Return whether a majority of the newest configuration is alive."""
-        running = {
-            process.node.raft.me: process for process in self.running() if process.node.raft is not None
-        }
+    def majority_alive(self, also: Iterable[Process] = ()) -> bool:
+        """Return whether a majority of the newest configuration is alive, counting the exited processes in `also`."""
+        processes = (*also, *self.running())
+        running = {process.node.raft.me: process for process in processes if process.node.raft is not None}
         if not running:
             return False
         rafts = [
@@ -502,7 +501,7 @@ class Scenario:
         if swarm.standalone or (self.auto_recover and len(self.invariants.domains) > 1):
             self.operator.skip_long_quarantine()
             self.until(self._progress.leader_serves, QUARANTINED_NS)
-        if swarm.spared and not self.majority_alive():
+        if swarm.spared and not self.majority_alive(also=self.resumes.expired):
             raise Violation("graceful stops keep the domain", "graceful stops alone lost the majority")
         if self.majority_alive() or self._form_successor():
             self.membership.require_settled()

@@ -154,6 +154,37 @@ def test_node_that_returns_with_a_failed_disk_costs_the_others_no_silence(late):
     cluster.world.until(lambda: votes(cluster.machines[late]), 20 * SECOND)
 
 
+def test_bootstrap_that_a_hung_disk_finishes_too_late_elects_nobody_and_its_nodes_rejoin():
+    """All five nodes promise a domain, but one disk hangs, so a majority leaves it for a later one.
+
+    When the disk recovers, the other two complete the first domain, whose fencing tokens are lower than those that
+    have been granted since. That is safe: its majority has left for good, so it never has a leader.
+    """
+    cluster = started(5)
+    stop_after_a_released_lease(cluster, 30)
+    proposer, *majority, hung = cluster.machines
+    for machine in majority:
+        machine.start()
+    cluster.world.run(18 * SECOND)
+    hung.disk_fails = True
+    hung.start()
+    proposer.start()
+    seconds_to_service(cluster)
+    _, token = acquire(cluster, 60)
+    hung.disk_fails = False
+    late = (proposer, hung)
+    cluster.world.until(lambda: all(machine.up.state for machine in late))
+    assert all(machine.up.state.domain.first_token < token for machine in late)
+    elected = [machine.logged("leading") for machine in late]
+    cluster.world.until(lambda: all(machine.stopped for machine in late), 2 * SECOND)
+    assert [machine.logged("leading") for machine in late] == elected
+    assert {machine.stopped[0] for machine in late} == {START_OVER}
+    for machine in late:
+        machine.start()
+    cluster.world.until(lambda: all(votes(machine) for machine in late))
+    assert all(machine.up.state.table.held.get(b"seat").token == token for machine in late)
+
+
 def test_longer_lease_in_an_outdated_cover_does_not_lengthen_the_wait():
     cluster = started()
     acquire(cluster, 200)

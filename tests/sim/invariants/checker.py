@@ -20,9 +20,10 @@ from tests.sim.invariants.observations import Domain, Observation
 from tests.sim.invariants.quotas import check_held
 from tests.sim.invariants.stops import StopChecks
 from tests.sim.process import Process
-from tests.sim.world import Violation, World
+from tests.sim.world import MS, Violation, World
 from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner, Grant, LockCommand, Revoke
+from ticketing.locks.manager.session import UNCHECKABLE
 from ticketing.locks.table.record import LockRecord
 from ticketing.node.leader.state import ServingLeader
 from ticketing.node.settings import NodeList
@@ -35,6 +36,8 @@ from ticketing.raft.types import Configuration, Entry, EntryKind, Member
 
 MEMBER_EVERY = 32
 """A log that has only grown gets a full check after this many iterations. New entries are always checked."""
+HEARD_LATELY_NS = 400 * MS
+"""A client that sent something this shortly before an expiry or a revocation needs no probe."""
 
 
 class Invariants:
@@ -57,6 +60,9 @@ class Invariants:
         self.world = world
         self._calls = calls
         self.domains: dict[str, Domain] = {}
+        """In the order in which they formed, which is also that of their fencing tokens."""
+        self._overtaken: dict[str, Domain] = {}
+        """Domains whose slowest initial voters finished the bootstrap after a later domain had formed."""
         self.grants = 0
         self.snapshots = 0
         self.elections = 0
@@ -79,6 +85,8 @@ class Invariants:
         """Called when a leader has appended a configuration change."""
         self._proposed: dict[int, None] = {}
         """Owners of all grants that were ever appended."""
+        self._holder_lost_ns: dict[tuple[ServingLeader, bytes], int] = {}
+        """When a leader last proposed to expire or revoke a grant of a key, on its own clock."""
 
     def before_output(self, process: Process, output: Output) -> None:
         """Check Raft's output before the node executes it."""
@@ -251,13 +259,20 @@ class Invariants:
             raise Violation("member", f"{process.name}: {error}") from error
 
     def _domain_of(self, process: Process, state: ReplicatedState) -> Domain:
-        """Return the state's domain. Check that a new one starts above all earlier fencing tokens."""
-        known = self.domains.get(state.domain.domain_id)
+        """Return the state's domain. Check that a new one starts above all earlier fencing tokens.
+
+        An overtaken domain may start lower, and `_check_role` then requires that it never has a leader.
+        """
+        domain_id, first_token = state.domain.domain_id, state.domain.first_token
+        known = self.domains.get(domain_id) or self._overtaken.get(domain_id)
         if known is not None:
             return known
-        first_token = state.domain.first_token
-        domain = self.domains[state.domain.domain_id] = Domain(first_token, self.world.now)
+        domain = Domain(first_token, self.world.now)
         domain.voters = dict.fromkeys(record.member for record in state.members.records)
+        if any(earlier.first_token > first_token for earlier in self.domains.values()):
+            self._overtaken[domain_id] = domain
+            return domain
+        self.domains[domain_id] = domain
         self.installations.domain_formed(process.node.local.settings.node_list)
         for earlier in self.domains.values():
             if earlier is not domain and earlier.highest_token >= first_token:
@@ -369,10 +384,8 @@ class Invariants:
 
     def _check_proposed(self, process: Process, raft: Raft, domain: Domain, entry: Entry) -> None:
         """Check the commands that a leader has just appended."""
-        commands: list[LockCommand] = [
-            command.change if isinstance(command, Revoke) else command
-            for command in decode_commands(entry.data)
-        ]
+        decoded = decode_commands(entry.data)
+        commands: list[LockCommand] = [each.change if isinstance(each, Revoke) else each for each in decoded]
         grants = [
             command for command in commands if isinstance(command, ChangeOwner | Grant) and command.owner
         ]
@@ -385,7 +398,12 @@ class Invariants:
         if any(isinstance(command, ChangeOwner) and command.renewal != ANY_RENEWAL for command in commands):
             self._clocks.check_expiry(process, raft)
         lead, state = process.node.lead, process.node.state
-        if lead is None or state is None or lead.term != entry.term or process.gate_closed_since_decided:
+        if lead is None or state is None or lead.term != entry.term:
+            return
+        for whole, command in zip(decoded, commands, strict=True):
+            if isinstance(command, ChangeOwner) and (whole is not command or command.renewal != ANY_RENEWAL):
+                self._holder_lost_ns[lead, command.key] = entry.stamp_ns
+        if process.gate_closed_since_decided:
             return
         for command in commands:
             if isinstance(command, ChangeOwner) and not command.owner and lead.lock_manager.gate_open:
@@ -400,7 +418,8 @@ class Invariants:
 
         A legacy resend from that owner is exempt. It may have been waiting for a barrier when the release was
         decided, and be back in the queue now. Keys that sets or readers use are also exempt: a key is freed for them,
-        and they can leave the queue before this check runs.
+        and they can leave the queue before this check runs. After a holder was lost, the key stays free while the
+        first eligible waiter owes a sign of life.
         """
         asked_again = owner if process.node.settings.legacy_resend else 0
         state = lead.lock_manager.keys.states.get(change.key)
@@ -419,6 +438,12 @@ class Invariants:
                     (len(call.keys) > 1 or call.limit) and change.key in call.keys for call in self._calls
                 )
             ):
+                lost_ns = self._holder_lost_ns.get((lead, change.key), 0)
+                if (
+                    waiter.session.liveness != UNCHECKABLE
+                    and waiter.session.heard_ns < lost_ns - HEARD_LATELY_NS
+                ):
+                    return
                 raise Violation(
                     "no key free in a hand-over",
                     f"{process.name}: {change.key!r} freed, {waiter.owner:x} waits",
@@ -430,6 +455,10 @@ class Invariants:
     def _check_role(self, process: Process, raft: Raft, domain: Domain, observed: Observation) -> None:
         if raft.role is not Role.LEADER:
             return
+        if domain in self._overtaken.values():
+            raise Violation(
+                "tokens rise", f"{process.name} leads from {domain.first_token}, below an earlier domain"
+            )
         known = domain.leaders.setdefault(raft.term, raft.me)
         if known != raft.me:
             raise Violation("election safety", f"{known} and {raft.me} lead term {raft.term}")

@@ -49,6 +49,13 @@ def test_fencing_token_must_rise() -> None:
         run_on(scenario)
 
 
+def test_domain_below_an_earlier_one_may_form_but_not_have_a_leader() -> None:
+    scenario = Scenario(SEED)
+    scenario.invariants.domains["with higher tokens"] = Domain(1 << 62, 0)
+    with pytest.raises(Violation, match=r"tokens rise: \S+ leads"):
+        run_on(scenario)
+
+
 def test_log_bases_must_agree() -> None:
     scenario, domain = running()
     known = domain.bases[max(domain.bases)]
