@@ -21,6 +21,7 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
+from ticketing import __version__
 from ticketing.admin import names, old_nodes, port_forward
 from ticketing.admin.diagnosis import ClusterState, Diagnosis, diagnose
 from ticketing.admin.errors import (
@@ -92,7 +93,12 @@ class AdminClient:
     def __init__(self, access: AdminAccess) -> None:
         """Raise `AdminError` if the CA file is unusable."""
         self.access = access
-        headers = {"Accept": "application/json", "Ticketing-Operator": operator()}
+        headers = {
+            "User-Agent": f"ticketing/{__version__}",
+            "Accept": "application/json",
+            "Accept-Encoding": "identity",  # Without this header, a proxy may compress the response.
+            "Ticketing-Operator": operator(),
+        }
         if access.token:
             headers["Authorization"] = f"Bearer {access.token}"
         self._pool = Pool(_tls_context(access.tls), headers)

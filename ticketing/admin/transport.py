@@ -16,7 +16,7 @@ from contextlib import asynccontextmanager
 import h11
 
 from ticketing.admin import names
-from ticketing.inputs.addresses import parse_address
+from ticketing.inputs.addresses import Address, parse_address
 
 CONNECTIONS_MAX = 6
 """For each node. Further requests wait, within their time limit."""
@@ -25,6 +25,7 @@ KEEPALIVE_S = 10.0
 
 _READ_BYTES = 1 << 16
 _START = b"HTTP/"
+_REQUEST_TIMEOUT = 408
 
 
 class ConnectFailedError(Exception):
@@ -67,11 +68,16 @@ class Connection:
         self._idle_until_s = time.monotonic() + KEEPALIVE_S
         return True
 
-    def is_fresh(self) -> bool:
-        """Return whether a parked connection can still be used."""
-        return time.monotonic() < self._idle_until_s and not (
-            self._reader.at_eof() or self._writer.is_closing()
-        )
+    async def is_fresh(self) -> bool:
+        """Return whether a parked connection can still be used: it is recent, open, and has no unread bytes."""
+        if time.monotonic() >= self._idle_until_s or self._writer.is_closing():
+            return False
+        try:
+            async with asyncio.timeout(0):
+                await self._reader.read(1)
+        except OSError as error:
+            return isinstance(error, TimeoutError)
+        return False
 
     def close(self) -> None:
         """Close at once. A TLS shutdown would wait for a node that may be frozen."""
@@ -137,13 +143,16 @@ class Pool:
         try:
             async with asyncio.timeout_at(deadline):
                 status = None
-                if connection := self._reuse(address):
+                if connection := await self._reuse(address):
                     try:
                         status = await connection.send(request, content)
                     except OSError:
                         # The node may have restarted since the last request. A command may have taken effect.
                         if method != "GET":
                             raise
+                    # A proxy's 408 can cross our request. It says that no request was read (RFC 9110, 15.5.9).
+                    if status in (None, _REQUEST_TIMEOUT):
+                        status = None
                         self._close(connection)
                 if connection is None or status is None:
                     connection = await self._connect(address)
@@ -164,7 +173,7 @@ class Pool:
         await asyncio.sleep(0)  # The sockets close in the loop's next iteration.
 
     def _head(self, address: str, method: str, path: str, content: bytes) -> h11.Request:
-        headers = [(b"Host", str(parse_address(address)).encode()), *self._headers]
+        headers = [(b"Host", self._host(address).encode()), *self._headers]
         if content:
             headers.append((b"Content-Type", b"application/json"))
         if content or method != "GET":
@@ -174,11 +183,20 @@ class Pool:
         except h11.LocalProtocolError:
             raise ValueError("invalid path or header") from None  # h11's message would show the token.
 
-    def _reuse(self, address: str) -> Connection | None:
+    def _host(self, address: str) -> str:
+        """Return the `Host` header. Proxies route by its exact text, so it omits a final dot and the default port."""
+        host, port = parse_address(address)
+        return str(Address(host.rstrip("."), port)).removesuffix(":443" if self._tls else ":80")
+
+    async def _reuse(self, address: str) -> Connection | None:
         while self._idle[address]:
-            if (connection := self._idle[address].pop()).is_fresh():
-                return connection
-            self._close(connection)
+            connection, fresh = self._idle[address].pop(), False
+            try:
+                if fresh := await connection.is_fresh():
+                    return connection
+            finally:
+                if not fresh:
+                    self._close(connection)
         return None
 
     async def _connect(self, address: str) -> Connection:
