@@ -175,12 +175,21 @@ def inherited_environment() -> dict[str, str]:
     try:
         entries = os.fsdecode(Path("/proc/self/environ").read_bytes()).split("\0")
     except OSError:
-        # The C locale also turns on UTF-8 mode. Without that sign, the value is the user's.
-        if not sys.flags.utf8_mode or "PYTHONUTF8" in environment:
+        if not _python_set_the_locale():
             return environment
         entries = []
     del environment["LC_CTYPE"]
     return environment | dict(entry.split("=", 1) for entry in entries if entry.startswith("LC_CTYPE="))
+
+
+def _python_set_the_locale() -> bool:
+    if sys.version_info < (3, 14):
+        # The C locale also turns on UTF-8 mode. From 3.15, that mode is the default and says nothing.
+        return bool(sys.flags.utf8_mode) and "PYTHONUTF8" not in os.environ
+    import ctypes
+
+    read_option = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_char_p)(("PyConfig_Get", ctypes.pythonapi))
+    return bool(read_option(b"coerce_c_locale"))
 
 
 def _inherited_descendants() -> frozenset[int]:

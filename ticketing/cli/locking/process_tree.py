@@ -118,6 +118,16 @@ def _below(root: int, processes: Iterable[tuple[int, int, str]], skip: Collectio
             ready += unplaced.pop(pid, ())
 
 
+def is_below_a_guard() -> bool:
+    """Return whether this process is part of a job. Without /proc, that is unknown."""
+    pid = os.getppid() if has_proc() else 0
+    while pid and (process := _read_process(pid)):
+        _, pid, name = process
+        if name == GUARD_NAME:
+            return True
+    return False
+
+
 def has_pending_sigterm(guard: int) -> bool:
     """Return whether a guard has been sent SIGTERM. It blocks the signal, which therefore stays pending."""
     if not has_proc():
@@ -149,11 +159,13 @@ def _processes() -> Iterator[tuple[int, int, str]]:
         return
     with os.scandir("/proc") as entries:
         for entry in entries:
-            if entry.name.isdigit():
-                try:
-                    with open(f"{entry.path}/stat", "rb", buffering=0) as file:  # noqa: PTH123
-                        start, _, rest = file.read(512).rpartition(b")")
-                except OSError:
-                    continue
-                if fields := rest.split():
-                    yield int(entry.name), int(fields[1]), start.partition(b"(")[2].decode(errors="replace")
+            if entry.name.isdigit() and (process := _read_process(int(entry.name))):
+                yield process
+
+
+def _read_process(pid: int) -> tuple[int, int, str] | None:
+    with contextlib.suppress(OSError), open(f"/proc/{pid}/stat", "rb", buffering=0) as file:  # noqa: PTH123
+        start, _, rest = file.read(512).rpartition(b")")
+        if fields := rest.split():
+            return pid, int(fields[1]), start.partition(b"(")[2].decode(errors="replace")
+    return None

@@ -12,6 +12,7 @@ from ticketing.cli.errors import CommandFailed, ExitCode, say, warn
 from ticketing.cli.locking.child import Child, inherited_environment
 from ticketing.cli.locking.job_guard import Launch
 from ticketing.cli.locking.lease_watch import CHECK_S, KILL_RETRY_S, Action, Job, LeaseWatch
+from ticketing.cli.locking.process_tree import is_below_a_guard
 from ticketing.cli.locking.signal_relay import STOP_SIGNALS, SignalRelay
 from ticketing.cli.output import printable
 from ticketing.cli.process_control import exit_by_signal, in_terminal_foreground
@@ -33,7 +34,8 @@ class Supervisor:
         self._name = f"`{printable(job.command[0])}`"
         self._watch = LeaseWatch(job)
         self._terminal = in_terminal_foreground()
-        self._nested = "TICKETING_FENCING_TOKEN" in os.environ
+        # `sudo` and `env -i` remove the variable, and a PID namespace hides the outer guard.
+        self._nested = "TICKETING_FENCING_TOKEN" in os.environ or is_below_a_guard()
         self._child = Child()
         self._stop_requested = False
         self._interrupted = False
