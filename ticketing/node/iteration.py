@@ -81,7 +81,9 @@ class Iteration:
         self.work_left = self.committed_left = False
         leader = self._leadership.leader
         if leader is not None and leader.serving:
-            leader.begin_iteration(*read_together(self._shell.elapsed_ns, self._shell.wall_ns, now_ns))
+            now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns, now_ns)
+            if not leader.begin_iteration(now_ns, wall_ns):
+                self._leadership.recheck_clocks(now_ns, wall_ns)
 
     def _after_stall(self, now_ns: int) -> None:
         """A stalled leader may have been deposed, so it sends no response until a majority confirms it."""

@@ -117,8 +117,9 @@ class Node:
         self.rejoin = RejoinDriver(local, shell, peers, self.addresses)
         stops = PendingStops()
         self._stopped = stopped = StoppedPeers()
+        self._probes = probes = ClockProbes(local, shell, peers, clock)
         self.leadership = leadership = Leadership(
-            local, shell, clients, peers, clock, snapshots, stops, journal, records
+            local, shell, clients, peers, clock, snapshots, stops, journal, records, probes.send_due
         )
         self.shutdown = Shutdown(
             local,
@@ -159,7 +160,6 @@ class Node:
             self.shutdown,
         )
         self.raft_inbox = RaftInbox(local, peers, iteration, leadership, self.bootstrap, observed)
-        self._probes = probes = ClockProbes(local, shell, peers, clock)
         link_events = LinkEvents(
             local,
             shell,
@@ -273,7 +273,7 @@ class Node:
     def _housekeeping(self, now_ns: int) -> None:
         local = self.local
         self.peers.tick(now_ns)
-        self._probes.send_due(now_ns)
+        self._probes.send_due()
         self.clients.tick(now_ns)
         if not local.settings.standalone:
             self._maintain_membership(now_ns)

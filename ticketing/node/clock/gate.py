@@ -7,6 +7,9 @@ Peers are keyed by incarnation, so samples from before a process became a member
 A peer is *inside* if its wall clock is provably within Δ/2 of ours, so an unknown offset counts as outside. An
 unknown clock rate does not: the gate closes only when two rates provably differ by more than rho. See
 docs/internals/specification.md#clocks.
+
+Invariant: a step of our wall clock closes the gate at once, and only samples that agree with the new time open it.
+A `recheck` fetches those samples sooner. It never counts a peer.
 """
 
 from __future__ import annotations
@@ -24,6 +27,9 @@ from ticketing.units import MS, NEVER_NS, SECOND
 PROBE_EVERY_NS = 1 * SECOND
 PROBE_AGAIN_NS = 250 * MS
 """The retry interval while there is no valid sample."""
+
+RECHECK_NS = 250 * MS
+"""How long a recheck may take. A leader defers requests meanwhile, so this must stay well below a second."""
 
 PEERS_MAX = 32
 """The number of incarnations remembered. The least recently sampled one is evicted."""
@@ -168,6 +174,27 @@ class ClockGate:
         self._open = None
         self.source_synchronised = synchronised
         self.source_detail = detail
+
+    def recheck(self, now_ns: int, wall_ns: int) -> bool:
+        """Make a probe due for each peer that a step of our wall clock has put outside. Return whether there is one.
+
+        Nodes on one host step together, so their new samples show that they still agree.
+        """
+        stepped = [
+            clock
+            for clock in self._peers.values()
+            if abs(wall_ns - now_ns - clock.own_offset_ns) > STEP_MIN_NS
+            and self._inside(clock, now_ns, now_ns + clock.own_offset_ns)
+            and not self._inside(clock, now_ns, wall_ns)
+        ]
+        for clock in stepped:
+            clock.own_offset_ns = wall_ns - now_ns
+            clock.probe_due_ns, clock.recheck_until_ns = now_ns, now_ns + RECHECK_NS
+        return bool(stepped)
+
+    def rechecking(self, now_ns: int) -> bool:
+        """Return whether a recheck still awaits a sample, so that a closed gate may be about to open."""
+        return any(now_ns < clock.recheck_until_ns for clock in self._peers.values())
 
     def observe(self, now_ns: int, wall_ns: int) -> int:
         """Return the size of our wall clock's step since the last call, or 0. Call this once per iteration.

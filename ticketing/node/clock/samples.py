@@ -55,11 +55,13 @@ class PeerClock:
         "_error_ns",
         "_offset_ns",
         "_rate_samples",
+        "own_offset_ns",
         "probe_due_ns",
         "probe_sent_ns",
         "probe_wall_ns",
         "rate_high_ppb",
         "rate_low_ppb",
+        "recheck_until_ns",
         "reported_inside",
         "reported_ns",
         "round_trip_ns",
@@ -80,6 +82,10 @@ class PeerClock:
         self._offset_ns = 0
         """The peer's wall time minus our elapsed time."""
         self._error_ns = 0
+        self.own_offset_ns = 0
+        """Our own wall time minus our elapsed time, at the newest sample or recheck."""
+        self.recheck_until_ns = 0
+        """After a step of our wall clock: how long the next sample is worth waiting for."""
         self.round_trip_ns = 0
         self._rate_samples: deque[_RateSample] = deque(maxlen=_RATE_SAMPLES_MAX)
         self.rate_low_ppb: int | None = None
@@ -120,6 +126,7 @@ class PeerClock:
         self._offset_ns = offset_ns
         self._error_ns = error_ns
         self.sampled_ns = sent_ns
+        self.own_offset_ns, self.recheck_until_ns = wall_ns - now_ns, 0
         self.synchronised = reply.synchronised
         self.round_trip_ns = now_ns - low_ns
         self._update_rate(

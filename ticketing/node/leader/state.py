@@ -37,6 +37,11 @@ def gate_open(clock: ClockGate, raft: Raft, now_ns: int, wall_ns: int) -> bool:
     return clock.gate(now_ns, wall_ns, raft.me, configuration.voters, configuration.outgoing)
 
 
+def settled_gate(clock: ClockGate, raft: Raft, now_ns: int, wall_ns: int) -> bool | None:
+    """Return the same, or None while the gate is closed and the clocks are being measured again after a step."""
+    return gate_open(clock, raft, now_ns, wall_ns) or (None if clock.rechecking(now_ns) else False)
+
+
 class ServingLeader:
     """The state of one leader term. It is dropped as a whole when the term ends."""
 
@@ -102,8 +107,11 @@ class ServingLeader:
         self.serving = False
         self.update_budget()
 
-    def begin_iteration(self, now_ns: int, wall_ns: int) -> None:
-        """Set the proposal budget and the gate for this iteration. Grants need agreeing clocks and reserved tokens."""
+    def begin_iteration(self, now_ns: int, wall_ns: int) -> bool:
+        """Set the proposal budget and the gate for this iteration, and return whether the gate is open.
+
+        Grants need agreeing clocks and reserved fencing tokens.
+        """
         if self._slack <= 0:
             self.update_budget()
         self.lock_manager.proposals.wall_ms = wall_ns // MS
@@ -112,6 +120,7 @@ class ServingLeader:
             is_open = False
         if is_open is not self._gate_open:
             self.lock_manager.gate_open = self._gate_open = is_open
+        return is_open
 
     def update_budget(self) -> None:
         """Read Raft's budget. Call this when something other than a proposal may have reduced it."""

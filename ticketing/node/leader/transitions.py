@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from ticketing import features
 from ticketing.locks.manager.manager import LockManager
 from ticketing.locks.manager.session import ManagerSession
@@ -12,7 +14,7 @@ from ticketing.node.bootstrap.records import DomainRecords
 from ticketing.node.clients import Clients
 from ticketing.node.clock.gate import ClockGate, read_together
 from ticketing.node.leader.covers import CoverIssuer
-from ticketing.node.leader.state import ServingLeader, gate_open
+from ticketing.node.leader.state import ServingLeader, gate_open, settled_gate
 from ticketing.node.leader.summaries import QueueSummary, ReceivedSummary, SummarySender
 from ticketing.node.membership.coordinator import Coordinator
 from ticketing.node.membership.liveness import ClusterView
@@ -47,6 +49,7 @@ class Leadership:
         stops: PendingStops,
         journal: LeaseJournal,
         records: DomainRecords,
+        send_probes: Callable[[], None],
     ) -> None:
         self._local, self._shell = local, shell
         self._clients = clients
@@ -56,6 +59,7 @@ class Leadership:
         self._stops = stops
         self._journal = journal
         self._records = records
+        self._send_probes = send_probes
         self.leader: ServingLeader | None = None
         self.coordinator: Coordinator | None = None
         """Set together with `leader`, except on a standalone node."""
@@ -102,13 +106,15 @@ class Leadership:
             if self.covers is not None:
                 self.covers.step(now_ns)
                 ready = ready and (leader.serving or not self.covers.starting)
-            if ready and not leader.serving:
+            # A recheck takes one round trip, so the sessions are not told that the leader pauses for it.
+            serves = ready and not self._awaits_clocks(raft, now_ns)
+            if serves and not leader.serving:
                 self._open(member, leader, now_ns)
                 leader.serve(*read_together(self._shell.elapsed_ns, self._shell.wall_ns))
                 clients.requests.serve()
                 deferred = clients.requests.drain()
                 self._shell.log("info", "serving", term=raft.term, keys=len(state.table.held))
-            elif leader.serving and not ready:
+            elif leader.serving and not serves:
                 leader.pause()
                 clients.requests.defer()
             elif quarantined:
@@ -128,6 +134,20 @@ class Leadership:
         settled = not self.closing and (leader is None or leader.serving)
         self.synced_term = state.applied_term if settled else -1
         return deferred
+
+    def recheck_clocks(self, now_ns: int, wall_ns: int) -> None:
+        """If a step of this leader's wall clock has closed the gate, measure again, and defer requests meanwhile."""
+        if self._local.member is not None and self._clock.recheck(now_ns, wall_ns):
+            self._send_probes()
+            self.sync(self._local.member, now_ns)
+
+    def _awaits_clocks(self, raft: Raft, now_ns: int) -> bool:
+        if not self._clock.rechecking(now_ns):
+            return False
+        return (
+            settled_gate(self._clock, raft, *read_together(self._shell.elapsed_ns, self._shell.wall_ns))
+            is None
+        )
 
     def _raising_tokens(self, leader: ServingLeader) -> bool:
         """Return whether requests should wait for the raise, which takes one commit and one write.

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from ticketing.node.clock import messages as clock_messages
 from ticketing.node.clock.gate import ClockGate, read_together
-from ticketing.node.leader.state import gate_open
+from ticketing.node.leader.state import settled_gate
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.links import Peers
 from ticketing.node.router.dispatch import PeerFrame
@@ -26,7 +26,7 @@ class ClockProbes:
     def watch(self, incarnation: int, now_ns: int) -> None:
         """Probe a peer now, and regularly from now on."""
         self._clock.watch(incarnation, now_ns)
-        self.send_due(now_ns)
+        self.send_due()
 
     def forget(self, incarnation: int) -> None:
         """Stop probing a process that has exited."""
@@ -43,17 +43,21 @@ class ClockProbes:
         else:
             self._clock.reply(incarnation, message, now_ns, wall_ns)
 
-    def send_due(self, now_ns: int) -> None:
+    def send_due(self) -> None:
         """Send the clock probes that are due, and forget the clocks of unreachable non-members."""
+        now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
+        self._clock.recheck(now_ns, wall_ns)
         for incarnation in self._clock.due(now_ns):
             if self._peers.is_up(incarnation):
                 now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
-                member = self._local.member
-                inside = None if member is None else gate_open(self._clock, member.raft, now_ns, wall_ns)
-                probe = self._clock.probe(incarnation, now_ns, wall_ns, inside)
+                probe = self._clock.probe(incarnation, now_ns, wall_ns, self._gate_state(now_ns, wall_ns))
                 self._peers.send(incarnation, PeerKind.CLOCK, clock_messages.encode(probe))
             elif self._local.member_records and not self._is_member(incarnation):
                 self._clock.forget(incarnation)  # Nobody dials a removed node, so its exit is never seen.
+
+    def _gate_state(self, now_ns: int, wall_ns: int) -> bool | None:
+        member = self._local.member
+        return None if member is None else settled_gate(self._clock, member.raft, now_ns, wall_ns)
 
     def _is_member(self, incarnation: int) -> bool:
         member = self._local.member
