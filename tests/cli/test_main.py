@@ -242,32 +242,33 @@ QUICK = (
 
 
 @pytest.mark.parametrize(
-    ("command", "forbidden"),
+    ("command", "code", "forbidden"),
     [
-        ("acquire", FORBIDDEN + QUICK),
-        ("run", FORBIDDEN + QUICK),
-        ("release", FORBIDDEN + QUICK),
-        ("status", (*FORBIDDEN, "pydantic", "ticketing.client")),
-        ("--help", (*FORBIDDEN, "pydantic", "asyncio", "ticketing.cli.commands")),
-        ("locks", FORBIDDEN),
-        ("node start --config", ("typer", "pydantic", "rich")),
+        ("acquire k --wait 0 --addr 127.0.0.1:1", 7, FORBIDDEN + QUICK),
+        ("run k --wait 0 --addr 127.0.0.1:1 -- true", 7, FORBIDDEN + QUICK),
+        ("release k 1 --addr 127.0.0.1:1", 7, FORBIDDEN + QUICK),
+        ("status", 0, (*FORBIDDEN, "pydantic", "ticketing.client")),
+        ("--help", 0, (*FORBIDDEN, "pydantic", "asyncio", "ticketing.cli.commands")),
+        ("locks list", 0, FORBIDDEN),
+        ("node start --config empty", 2, ("typer", "pydantic", "rich")),
     ],
 )
-def test_quick_commands_import_nothing_heavy(command, forbidden, tmp_path):
-    (tmp_path / "k").touch()
+def test_quick_commands_import_nothing_heavy(command, code, forbidden, fake_admin):
+    """The exit code shows that the command itself ran, and did not stop at its arguments."""
+    fake_admin.on("GET", "/v1/locks", {"locks": []})
+    Path("empty").touch()
     program = (
-        "import sys; from ticketing.cli.main import main; main(sys.argv[1:]);"
-        f"print([name for name in {forbidden} if name in sys.modules])"
+        "import sys; from ticketing.cli.main import main; code = main(sys.argv[1:]);"
+        f"print(code, [name for name in {forbidden} if name in sys.modules])"
     )
     done = subprocess.run(
-        [sys.executable, "-c", program, *command.split(), "k"],
-        cwd=tmp_path,
+        [sys.executable, "-c", program, *command.split()],
         capture_output=True,
         text=True,
         timeout=20,
         check=False,
     )
-    assert done.stdout.splitlines()[-1:] == ["[]"], done.stderr
+    assert done.stdout.splitlines()[-1:] == [f"{code} []"], done.stderr
 
 
 def test_windows_is_told_what_is_supported(run_cli, monkeypatch):

@@ -92,6 +92,8 @@ async def test_replacement_progress_and_new_id_are_shown() -> None:
         await top.until(lambda: not top.shows("replacing"))
         # The dashboard learned the node's new port from the leader.
         assert any(request.place == "node-2" for request in cluster.admin.requests)
+        await top.press("tab", "down", "enter")
+        await top.until_shown("id                 4")
 
 
 async def test_growing_queue_rises_to_the_top() -> None:

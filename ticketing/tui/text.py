@@ -96,11 +96,10 @@ ASCII = Glyphs(True, "~", "^", "v", "*", "o", "#", ".", "_.:-=+*#", "+-", "+", "
 
 def width_of(text: str) -> int:
     """Return the width in terminal cells."""
-    if text.isascii():
+    # Commands that print to a pipe must not wait for rich, and the table of `status` has a ± in its clock column.
+    if text.replace("±", "+").isascii():
         return len(text)
-    from rich.cells import (
-        cell_len,
-    )  # Commands that print to a pipe import this module, and must not wait for rich.
+    from rich.cells import cell_len
 
     return cell_len(text)
 

@@ -220,3 +220,12 @@ def test_a_nearly_full_disk_is_not_called_healthy_but_passes_the_check(cluster, 
     shown = on_terminal(*command.split(), columns=100)
     assert (shown.code, shown.lines[0]) == (0, "! production is serving, but needs attention.")
     assert "\n! node-2 cannot write its history (the disk has less than 64 MiB" in "\n".join(shown.lines)
+
+
+def test_one_wrong_clock_needs_attention_although_the_cluster_serves(fake_admin):
+    statuses = [voter(number, leads=1, **NAMED) for number in (1, 2, 3)]
+    statuses[0]["clock"]["peers"][-1] |= {"verdict": "outside", "difference_ms": 900.0}
+    fake_admin.statuses(*statuses)
+    lines = on_terminal("status").lines
+    assert lines[0].endswith("production is serving, but needs attention.")
+    assert any("The clock of node-3 is too far" in line for line in lines)
