@@ -51,13 +51,15 @@ variables, which override `client.toml`. `-c` and `--dir` are other spellings of
 
 | Flag | Variable | Default |
 | --- | --- | --- |
-| `--config`, `--context` | `TICKETING_CONFIG` | The first file that the search finds |
+| `--config` | `TICKETING_CONFIG` | The first file that the search finds |
+| `--context` | `TICKETING_CONTEXT` | The current context |
 | `--admin-config` | | `admin.toml` next to `client.toml` |
 | `--addr` | `TICKETING_ADDRS` | `addrs` |
 | `--token-file` | `TICKETING_TOKEN` (the token itself) | `token` or `token_file` |
 | `--tls` | `TICKETING_TLS` | `tls` |
 
 No flag takes a secret, because other users can read command lines.
+If flags and variables give the addresses, the token and the TLS mode, no `client.toml` is read.
 `XDG_CONFIG_HOME` defaults to `~/.config`. `TICKETING_KUBECTL` lets operator commands
 [reach pods through kubectl](../operations/kubernetes-manifests.md#run-commands).
 

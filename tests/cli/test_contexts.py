@@ -132,3 +132,57 @@ def test_the_library_ignores_the_current_context(ok):
     ok("context", "use", "a")
     with pytest.raises(InvalidInputError, match="no cluster is configured"):
         TicketBroker.from_config()
+
+
+def entry(name):
+    return f'# about {name}\n[[contexts]]\nname = "{name}"\n# its path\npath = "../../../one"\n'
+
+
+@pytest.mark.parametrize("gap", ["", "\n"])
+@pytest.mark.parametrize("gone", "abc")
+def test_each_comment_stays_with_its_context(ok, gap, gone):
+    write("# my clusters\n\n" + gap.join(map(entry, "abc")))
+    ok("context", "use", gone)
+    assert entry("a") in FILE.read_text()
+    ok("context", "remove", gone)
+    lines = ["# my clusters", *"".join(entry(name) for name in "abc" if name != gone).splitlines()]
+    assert list(filter(None, FILE.read_text().splitlines())) == lines
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "status",
+        "acquire k",
+        "config check",
+        "config show",
+        "token list",
+        "node start",
+        "deploy systemd",
+        "doctor",
+    ],
+)
+def test_a_command_without_a_cluster_offers_the_contexts(ok, run_cli, words):
+    ok("context", "add", "a", "one")
+    code, _, err = run_cli(*words.split())
+    assert (code, "the contexts are a; add --context NAME" in err) == (2, True), err
+
+
+def test_a_relative_configuration_directory_is_ignored_unless_it_has_contexts(ok, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", "~/.config")
+    ok("context", "add", "a", "one")
+    assert (FILE.exists(), Path("~").exists()) == (True, False)
+    shutil.move("home", "~")
+    assert [row["name"] for row in ok("context", "list")["contexts"]] == ["a"]
+
+
+@pytest.mark.parametrize("path", [FILE, FILE.parent])
+def test_config_check_reads_the_contexts(ok, path):
+    write('current = "b"\n[[contexts]]\nname = "a"\npath = "gone"\n')
+    [checked] = ok("config", "check", str(path))["files"]
+    assert (checked["kind"], [each["line"] for each in checked["warnings"]]) == ("contexts", [1, 4])
+    assert ok("config", "show", str(FILE))["values"][0] == {
+        "key": "current",
+        "value": "b",
+        "source": "line 1",
+    }

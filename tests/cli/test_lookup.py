@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 from tests.support.terminal import on_terminal
-from ticketing.cli.lookup import admin_settings, client_settings
+from ticketing.cli.lookup import admin_settings, client_settings, locate
 from ticketing.cli.main import main
 from ticketing.inputs.addresses import ADMIN_OFFSET
 from ticketing.inputs.client_file import ConnectionFlags
@@ -111,9 +111,9 @@ def test_a_node_here_starts_unless_the_variable_names_another_cluster(
     monkeypatch.setenv("TICKETING_CONFIG", str(place(cluster, "far")))
     monkeypatch.chdir(place("staging/node-2", "host"))
     with mock.patch("ticketing.cli.local.in_process.run_in_process", return_value=0) as run:
-        err = run_cli("node", "start")[2]
+        run_cli("node", "start")
     assert run.call_args.args == (tmp_path / started,)
-    assert ("Cluster: production" in err) == (cluster == "production")
+    assert ("Cluster: production" in " ".join(run.call_args.kwargs["notes"])) == (cluster == "production")
 
 
 @pytest.mark.usefixtures("current")
@@ -238,3 +238,29 @@ def test_json_of_deploy_is_all_that_a_terminal_gets(place):
     place("staging", "ticketing-cluster")
     shown = on_terminal("deploy", "systemd", "--json")
     assert (shown.code, type(json.loads(shown.raw))) == (0, dict)
+
+
+@pytest.mark.usefixtures("current")
+@pytest.mark.parametrize("variables", [{}, {"TICKETING_CONTEXT": "prod"}])
+def test_an_admin_file_never_gets_the_client_of_a_context(place, monkeypatch, variables):
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    flags = ConnectionFlags(admin_config=str(place("staging/admin.toml", "far/admin.toml")))
+    assert locate(flags) is None
+
+
+@pytest.mark.usefixtures("current")
+def test_the_shells_context_outranks_nearby_files_but_no_other_variable(
+    place, selected, run_cli, monkeypatch
+):
+    run_cli("context", "add", "stage", str(place("staging", "far/staging")))
+    monkeypatch.setenv("TICKETING_CONTEXT", "stage")
+    assert selected() == everywhere("staging")
+    assert "the context stage, because of TICKETING_CONTEXT" in run_cli("context", "list")[2]
+    place("production", "ticketing-cluster")
+    assert selected() == everywhere("staging")
+    assert selected("--context", "prod") == everywhere("production")
+    monkeypatch.setenv("TICKETING_CONTEXT", "gone")
+    assert "unset TICKETING_CONTEXT" in run_cli("status")[2]
+    monkeypatch.setenv("TICKETING_CONFIG", "ticketing-cluster")
+    assert selected() == everywhere("production")

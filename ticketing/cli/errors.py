@@ -16,6 +16,7 @@ from ticketing.inputs.syslog import is_journal, with_priority
 
 CONFIG_VARIABLE = "TICKETING_CONFIG"
 ADDRS_VARIABLE = "TICKETING_ADDRS"
+CONTEXT_VARIABLE = "TICKETING_CONTEXT"
 
 _COMMAND = r"(?m)(?:^ *|`|: )ticketing (?=([^`\n]*))"
 _NAMES_NO_CLUSTER = r"(?!.*--(?:config|dir|admin-config|context|help)\b|node start$|config check)"
@@ -106,6 +107,8 @@ def suggest_cluster(
     ):
         # The suggested commands take no client address, so the user must say where that cluster's files are.
         given["--config"] = "CLUSTER_DIR"
+    if finds_cluster and not any(given.values()):
+        given["--context"] = os.environ.get(CONTEXT_VARIABLE)
     _selection = {flag: str(value) for flag, value in given.items() if value}
 
 

@@ -14,13 +14,20 @@ from ticketing.config.named_tokens import node_path, tokens_path
 from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import read_admin_file, read_client_file
 from ticketing.inputs.client_models import AdminFile, ClientFile
-from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
+from ticketing.inputs.contexts import ContextsFile, context_warnings
+from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CONTEXTS_FILE, NODE_FILE
 from ticketing.inputs.problems import ConfigError, Problem, config_error
 from ticketing.inputs.reader import TomlFile, field_names, is_secret, read_toml
 from ticketing.inputs.values import parse_token
 from ticketing.paths import exists, is_dir, is_file
 
-_MODELS: dict[str, type] = {"node": NodeFile, "client": ClientFile, "admin": AdminFile}
+_MODELS: dict[str, type] = {
+    "node": NodeFile,
+    "client": ClientFile,
+    "admin": AdminFile,
+    "contexts": ContextsFile,
+}
+_KINDS = {NODE_FILE: "node", CLIENT_FILE: "client", ADMIN_FILE: "admin", CONTEXTS_FILE: "contexts"}
 
 
 class Checked(NamedTuple):
@@ -28,7 +35,7 @@ class Checked(NamedTuple):
 
     file: Path
     kind: str
-    """`node`, `client` or `admin`."""
+    """`node`, `client`, `admin` or `contexts`."""
     problems: tuple[Problem, ...] = ()
     warnings: tuple[Problem, ...] = ()
 
@@ -46,7 +53,7 @@ def check_path(path: Path) -> list[Checked]:
     """Check a file, or all files of a node or cluster directory and their consistency."""
     if not is_dir(path):
         return [_check_file(node_path(path))[0]]
-    files = [path / name for name in (NODE_FILE, CLIENT_FILE, ADMIN_FILE) if is_file(path / name)]
+    files = [path / name for name in _KINDS if is_file(path / name)]
     files += node_files(path).values()
     if not files:
         raise config_error(
@@ -58,16 +65,17 @@ def check_path(path: Path) -> list[Checked]:
 
 
 def file_kind(path: Path) -> str:
-    """Classify a file as `node`, `client` or `admin` by its name, or else by its content."""
-    kinds = {NODE_FILE: "node", CLIENT_FILE: "client", ADMIN_FILE: "admin"}
-    if path.name in kinds:
-        return kinds[path.name]
+    """Classify a file as `node`, `client`, `admin` or `contexts` by its name, or else by its content."""
+    if path.name in _KINDS:
+        return _KINDS[path.name]
     data = read_toml(path).data
+    if "contexts" in data:
+        return "contexts"
     return "client" if "addrs" in data else "admin" if "nodes" in data else "node"
 
 
 def effective_values(path: Path) -> list[Value]:
-    """List every value of a node, client or admin file, including defaults, or raise `ConfigError`.
+    """List every value of a file, including defaults, or raise `ConfigError`.
 
     A node directory stands for its `node.toml`, and a cluster directory for its `client.toml`.
     """
@@ -77,7 +85,7 @@ def effective_values(path: Path) -> list[Value]:
     checked, node = _check_file(path)
     if checked.problems:
         raise ConfigError(checked.problems)
-    file = read_toml(path)
+    file = read_toml(path, allow_empty=checked.kind == "contexts")
     values = list(_values(file.read(_MODELS[checked.kind]), file, ""))
     if node is not None and node.named_tokens:
         named = _values(TokensFile(tokens=node.named_tokens), read_toml(tokens_path(path)), "")
@@ -94,6 +102,8 @@ def _check_file(path: Path) -> tuple[Checked, LoadedNode | None]:
         if kind == "node":
             loaded = load_node(path)
             return Checked(path, kind, (), loaded.warnings), loaded
+        if kind == "contexts":
+            return Checked(path, kind, (), context_warnings(path)), None
         read = read_client_file if kind == "client" else read_admin_file
         return Checked(path, kind, (), read(path).warnings), None
     except ConfigError as error:

@@ -41,7 +41,7 @@ class Access(NamedTuple):
     """Exactly as configured; see `token_spellings`."""
     tls: str
     file: Path | None
-    """The `client.toml` that was found, if any."""
+    """The `client.toml` that was read. Flags and variables that give every setting leave none to read."""
     warnings: tuple[Problem, ...] = ()
     sources: tuple[tuple[str, str], ...] = ()
     """The source of `addrs`, `token` and `tls`: a flag, a variable, a file or `default`."""
@@ -74,13 +74,13 @@ class AdminSettings(NamedTuple):
 
 def find_access(flags: ConnectionFlags, environment: Mapping[str, str], here: Path) -> Access:
     """Resolve addresses, client token and TLS, with paths relative to `here`, or raise `ConfigError`."""
-    file = _client_file(flags, environment, here)
     problems: list[Problem] = []
     addrs_from, addrs = _addresses(flags, environment, problems)
     token_from, token = _token(flags, environment, here, problems)
     tls_from, tls = _tls(flags, environment, here, problems)
     needed = not addrs or token is None or tls is None
-    if file is not None and needed and not exists(file):
+    file = _client_file(flags, environment, here, has_addresses=bool(addrs)) if needed else None
+    if file is not None and not exists(file):
         message = "no such file"
         if file.name == CLIENT_FILE and exists(file.with_name(ADMIN_FILE)):
             message += "; this directory has only admin access, so pass one with a client.toml"
@@ -91,7 +91,7 @@ def find_access(flags: ConnectionFlags, environment: Mapping[str, str], here: Pa
         raise ConfigError([Problem(None, "", _nothing_found(environment, here))], hint=_CLIENT_HINT)
     written = Access((), "", "off", None)
     rest = "default"
-    if file is not None and needed:
+    if file is not None:
         written = read_client_file(file)
         rest = str(file)
     sources = (
@@ -202,11 +202,23 @@ def user_folder(environment: Mapping[str, str]) -> Path | None:
     return Path(home) / ".config" / "ticketing" if home else None
 
 
-def _client_file(flags: ConnectionFlags, environment: Mapping[str, str], here: Path) -> Path | None:
+def _client_file(
+    flags: ConnectionFlags, environment: Mapping[str, str], here: Path, *, has_addresses: bool = False
+) -> Path | None:
     named = flags.config if flags.config is not None else environment.get("TICKETING_CONFIG") or None
     if named is not None:
         return _in_folder(here / named, CLIENT_FILE)
-    return next((path for path in search_path(environment, here) if is_file(path)), None)
+    for path in search_path(environment, here):
+        try:
+            if is_file(path):
+                return path
+        except PermissionError:
+            # A service often keeps the HOME and the working directory of root, which hold nothing meant for it.
+            # The search ends either way, because a later file may belong to another cluster.
+            if has_addresses and path != here / CLUSTER_FOLDER / CLIENT_FILE:
+                return None
+            raise
+    return None
 
 
 def _named_by(flags: ConnectionFlags, environment: Mapping[str, str]) -> str:

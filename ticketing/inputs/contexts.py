@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from ticketing.inputs.client_file import user_folder
 from ticketing.inputs.layout import CONTEXTS_FILE
-from ticketing.inputs.problems import config_error
-from ticketing.inputs.reader import read_toml
+from ticketing.inputs.problems import Problem, config_error
+from ticketing.inputs.reader import TomlFile, read_toml
 from ticketing.paths import exists
 
 NAME_RULE = "use 1 to 64 letters, digits, dots, hyphens and underscores, and start with a letter or a digit"
@@ -60,6 +60,9 @@ def is_context_name(name: str) -> bool:
 def contexts_file(environment: Mapping[str, str]) -> Path | None:
     """Return the path of `contexts.toml`, or None if the environment names no home directory."""
     folder = user_folder(environment)
+    # The XDG specification says to ignore a relative path. Version 1.4.0 did not, so a file that it wrote still counts.
+    if folder is not None and not folder.is_absolute() and not exists(folder / CONTEXTS_FILE):
+        folder = user_folder({"HOME": environment.get("HOME", "")})
     return None if folder is None else folder / CONTEXTS_FILE
 
 
@@ -67,7 +70,22 @@ def read_contexts(path: Path | None) -> Contexts:
     """Read `contexts.toml`, or raise `ConfigError` with all of its errors. A missing file has no contexts."""
     if path is None or not exists(path):
         return Contexts({})
+    return _contexts(read_toml(path, allow_empty=True))
+
+
+def context_warnings(path: Path) -> tuple[Problem, ...]:
+    """Return a warning for each context that no command could use, or raise `ConfigError` if the file is invalid."""
     file = read_toml(path, allow_empty=True)
+    contexts = _contexts(file)
+    if contexts.current and contexts.current not in contexts.paths:
+        file.warning("current", "names no context; choose one with `ticketing context use NAME`")
+    for number, target in enumerate(contexts.paths.values(), start=1):
+        if not os.access(target, os.R_OK):
+            file.warning(f"contexts[{number}].path", f"{target} is missing or unreadable; correct the path")
+    return tuple(file.warnings)
+
+
+def _contexts(file: TomlFile) -> Contexts:
     model = file.read(ContextsFile) or ContextsFile()
     paths: dict[str, Path] = {}
     for number, entry in enumerate(model.contexts, start=1):

@@ -6,6 +6,7 @@ import contextlib
 import fcntl
 import os
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -19,6 +20,7 @@ from ticketing.cli.options import Config, example, new_app
 from ticketing.cli.output import printable
 from ticketing.cli.polling import attempts
 from ticketing.cli.result import Note, Result, table, warning
+from ticketing.config.context_edits import with_context, with_current, without_context
 from ticketing.config.directory.find import node_paths
 from ticketing.durable import write_atomically
 from ticketing.inputs.client_file import ConnectionFlags, read_client_file
@@ -53,9 +55,10 @@ def add(
     if not is_context_name(name):
         raise usage_error(f"{name!r} is not a valid name for a context", hint=NAME_RULE)
     path = _cluster_path(path)
-    with _editing() as (contexts, document):
+    with _editing() as draft:
+        contexts = draft.contexts
         if name not in contexts.paths:
-            _append(document, {"name": name, "path": str(path)})
+            draft.text = with_context(draft.text, name, str(path))
         elif contexts.paths[name] != path:
             raise usage_error(
                 f"the context {name} already names {_shown(contexts.paths[name])}",
@@ -110,12 +113,11 @@ def use(
         raise usage_error(
             "give either a context's name or --none", hint="`ticketing context list` shows the names"
         )
-    with _editing() as (contexts, document):
-        if name is None:
-            document.pop("current", None)
-        else:
+    with _editing() as draft:
+        contexts = draft.contexts
+        if name is not None:
             contexts.path(name)
-            document["current"] = name
+        draft.text = with_current(draft.text, name)
     if name is None:
         return _done({"current": None}, "There is no current context now.")
     in_force, explanation = _in_force(contexts._replace(current=name), None, "")
@@ -131,11 +133,12 @@ def use(
 @app.command(epilog=example("ticketing context remove prod"))
 def remove(name: Annotated[str, typer.Argument(metavar="NAME", autocompletion=complete_context)]) -> Result:
     """Forget a context. The cluster and its files stay."""
-    with _editing() as (contexts, document):
+    with _editing() as draft:
+        contexts = draft.contexts
         contexts.path(name)
-        del document["contexts"][list(contexts.paths).index(name)]
+        draft.text = without_context(draft.text, list(contexts.paths).index(name))
         if was_current := contexts.current == name:
-            del document["current"]
+            draft.text = with_current(draft.text, None)
     return _done(
         {"removed": name, "current": None if was_current else contexts.current or None},
         f"Removed the context {name}." + " There is no current context now." * was_current,
@@ -167,6 +170,8 @@ def _in_force(contexts: Contexts, config: str | None, given: str) -> tuple[dict[
         nodes = lookup.locate_nodes(None) if found.source in (lookup.HERE, lookup.USER_FOLDER) else None
         if nodes is not None and nodes.path != found.path:
             lines.append(f"Commands that need the nodes' files use {_shown(nodes.path)}.")
+    elif not addresses and (job := os.environ.get(lookup.JOB_VARIABLE)):
+        return None, [f"The lock commands use {printable(job)}, because of {lookup.JOB_VARIABLE}."]
     if addresses:
         lines.append(f"The lock commands connect to {printable(addresses)}, because of {ADDRS_VARIABLE}.")
     if not lines:
@@ -205,20 +210,17 @@ def _shown(path: Path) -> str:
     return printable(str(path))
 
 
-def _append(document: Any, entry: dict[str, str]) -> None:
-    import tomlkit
+@dataclass
+class _Draft:
+    """The contexts as they were read, and the text to save."""
 
-    if not document.get("contexts"):
-        document.pop("contexts", None)
-        document["contexts"] = tomlkit.aot()
-    document["contexts"].append(entry)
+    contexts: Contexts
+    text: str
 
 
 @contextlib.contextmanager
-def _editing() -> Iterator[tuple[Contexts, Any]]:
-    """Yield the contexts and their TOML document, and save the document. Comments stay, and commands take turns."""
-    import tomlkit
-
+def _editing() -> Iterator[_Draft]:
+    """Yield the file, and save its changed text. Commands take turns."""
     if (path := contexts_file(os.environ)) is None:
         raise usage_error(
             "cannot store contexts without a home directory", hint="set HOME or XDG_CONFIG_HOME"
@@ -228,11 +230,9 @@ def _editing() -> Iterator[tuple[Contexts, Any]]:
         with _locked(path.parent):
             contexts = read_contexts(path)
             before = read_text(path).removeprefix("\ufeff") if exists(path) else ""
-            document = tomlkit.parse(
-                before.removesuffix("\n") + "\n" if before else ""
-            )  # A table may follow.
-            yield contexts, document
-            if (after := tomlkit.dumps(document)) != before:
+            draft = _Draft(contexts, before and before.removesuffix("\n") + "\n")
+            yield draft
+            if (after := draft.text) != before:
                 parse_toml(path, after)  # Never replace the file with one that cannot be read.
                 # The file may be a link into a repository of dotfiles, or belong to the user who ran sudo.
                 old = path.stat() if exists(path) else path.parent.stat()

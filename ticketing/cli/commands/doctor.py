@@ -29,7 +29,7 @@ from ticketing.config.load import LoadedNode, load_node
 from ticketing.config.node_access import access_from_node
 from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import Access, AdminSettings, ConnectionFlags
-from ticketing.inputs.layout import NODE_FILE
+from ticketing.inputs.layout import CLIENT_FILE, NODE_FILE
 from ticketing.inputs.problems import ConfigError
 from ticketing.paths import exists, is_file
 from ticketing.tui.page.blocks import Page, Verdict, detail
@@ -84,7 +84,9 @@ def find_target(
             raise
         return None, admin, [], admin.file.absolute().parent
     admin, problems = _admin(flags)
-    file = access.file or (admin.file if admin and admin.file.name == NODE_FILE else None)
+    # Variables that give every setting leave no client.toml to read, but the cluster's files still need checking.
+    in_cluster = admin and (admin.file.name == NODE_FILE or exists(admin.file.with_name(CLIENT_FILE)))
+    file = access.file or (admin.file if admin and in_cluster else None)
     return access, admin, problems, file and file.absolute().parent
 
 

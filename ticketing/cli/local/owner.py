@@ -10,10 +10,12 @@ import os
 import pwd
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ticketing.cli.errors import usage_error, warn
+from ticketing.cli import errors
+from ticketing.cli.errors import usage_error
 from ticketing.cli.process_control import own_command
 from ticketing.config.load import load_node
 from ticketing.paths import exists, is_file
@@ -42,7 +44,7 @@ class Owner(NamedTuple):
         os.setuid(self.uid)
 
 
-def node_owner(file: Path) -> Owner | None:
+def node_owner(file: Path, warn: Callable[[str], None] = errors.warn) -> Owner | None:
     """Return the user to switch to, or None to stay the current one. Fail if that user cannot start the node."""
     if os.geteuid() != 0:
         return None

@@ -12,7 +12,13 @@ from ticketing.cli.arguments import parse_key, seconds, whole_number
 from ticketing.cli.context import Context
 from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
 from ticketing.cli.locking.background_stderr import background_stderr
-from ticketing.cli.locking.connection import LockRequest, find_cluster, open_broker, request_lock
+from ticketing.cli.locking.connection import (
+    LockRequest,
+    find_cluster,
+    job_variables,
+    open_broker,
+    request_lock,
+)
 from ticketing.cli.locking.lease_watch import Job
 from ticketing.cli.locking.signal_relay import STOP_SIGNALS, SignalRelay
 from ticketing.cli.locking.supervisor import Supervisor
@@ -98,6 +104,8 @@ def acquire(options: Namespace, request: LockRequest, job: Job | None, context: 
     """Acquire the lock, run the job if there is one, and return the exit code."""
     fail_code = None if options.fail_code is None else whole_number(options.fail_code, "--fail-code", 0, 255)
     access = find_cluster(options)
+    if job is not None:
+        job = job._replace(variables=tuple(job_variables(options, access).items()))
     connection = open_broker(
         access,
         debug=context.invocation.debug,

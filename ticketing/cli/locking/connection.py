@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ticketing.admin.errors import DNS_HINT, EXPIRED_HINT, says_expired
+from ticketing.cli import lookup
 from ticketing.cli.arguments import client_access
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.locking.explain import describe_holder, describe_state, show_wait, with_diagnosis
@@ -80,10 +81,17 @@ class LockRequest(NamedTuple):
 
 def find_cluster(options: Namespace) -> Access:
     """Find the cluster from a lock command's options."""
-    return client_access(
-        ConnectionFlags(
-            config=options.config, addrs=options.addr or (), token_file=options.token_file, tls=options.tls
-        )
+    return client_access(_flags(options))
+
+
+def job_variables(options: Namespace, access: Access) -> dict[str, str]:
+    """Return the variables that keep a job's own commands in the cluster that `find_cluster` found."""
+    return lookup.job_variables(_flags(options), access)
+
+
+def _flags(options: Namespace) -> ConnectionFlags:
+    return ConnectionFlags(
+        config=options.config, addrs=options.addr or (), token_file=options.token_file, tls=options.tls
     )
 
 

@@ -37,6 +37,8 @@ class Job(NamedTuple):
     hold_s: float = 0
     """Keep the lock at least this long from the command's start."""
     pass_token: bool = True
+    variables: tuple[tuple[str, str], ...] = ()
+    """Names and values to add to the command's environment."""
 
 
 class Action(Enum):

@@ -117,6 +117,7 @@ class Supervisor:
             )
         # These override inherited values, so that a nested job sees its own lock.
         environment = inherited_environment() | {
+            **dict(job.variables),
             "TICKETING_KEY": ticket.key,
             "TICKETING_KEYS": " ".join(ticket.keys),
             "TICKETING_SLOT": "" if ticket.slot is None else str(ticket.slot),

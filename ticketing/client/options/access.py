@@ -124,13 +124,17 @@ class ConfigFile:
         """Return the current settings, or raise `InvalidInputError`."""
         # Imported here, so that other programs do not load the TOML parser.
         from ticketing.inputs.client_file import ConnectionFlags, find_access
-        from ticketing.inputs.problems import ConfigError
+        from ticketing.inputs.files import reason
+        from ticketing.inputs.problems import ConfigError, Problem
 
         flags = (self._flags or ConnectionFlags())._replace(config=self._path)
         try:
             found = find_access(flags, self._environment, self._directory)
-        except ConfigError as error:
-            problems = [each._replace(key="") if each.key == "--config" else each for each in error.problems]
+        except (ConfigError, OSError) as error:
+            if isinstance(error, OSError):
+                problems = [Problem(error.filename and Path(error.filename), "", reason(error))]
+            else:
+                problems = [it._replace(key="") if it.key == "--config" else it for it in error.problems]
             hint = "pass the path of a valid client.toml, or set TICKETING_CONFIG or TICKETING_ADDRS"
             text = "; ".join(map(str, [*problems, hint]))
             raise InvalidInputError(text, "path", self._path, "a client.toml or its directory") from None

@@ -13,11 +13,11 @@ import typer
 from ticketing.cli.arguments import seconds
 from ticketing.cli.completers import choices
 from ticketing.cli.context import Context
-from ticketing.cli.errors import CONFIG_VARIABLE, CommandFailed, say, usage_error
+from ticketing.cli.errors import CommandFailed, say, usage_error
 from ticketing.cli.local.foreground import run_in_foreground
 from ticketing.cli.local.nodes import LocalNodes
 from ticketing.cli.local.startup import WAIT_S, Startup
-from ticketing.cli.lookup import CURRENT_CONTEXT, Found, announce, locate_local_nodes
+from ticketing.cli.lookup import Found, announce, locate_local_nodes
 from ticketing.cli.options import Node, example, new_app
 from ticketing.cli.process_control import in_terminal_foreground
 from ticketing.cli.result import Result
@@ -106,13 +106,12 @@ def start(
     found = locate_local_nodes(config, context.invocation.context)
     config, cluster = _locate(config, found)
     if everything and cluster is not None:
-        local = LocalNodes.find(cluster, *options)
+        local, notes = LocalNodes.find(cluster, *options), []
     else:
         chosen = choose_node(Path.cwd(), config, node)
-        if chosen.note:
-            say(chosen.note)
+        notes = [chosen.note] if chosen.note else []
         if not everything and not detach:
-            siblings = _report_stopped_siblings(cluster, chosen.file, options)
+            siblings = _find_stopped_siblings(cluster, chosen.file, options, notes)
             if (
                 siblings
                 and node is None
@@ -120,17 +119,22 @@ def start(
                 and sys.stdin.isatty()
                 and in_terminal_foreground()
             ):
-                _name_cluster(found, siblings[0])
+                _name_cluster(found, siblings[0], notes)
                 return run_in_foreground(*siblings)
-            if found is not None and found.source in (CONFIG_VARIABLE, CURRENT_CONTEXT):
-                announce(found, load_node(chosen.file).model.cluster.name)
+            if found is not None and found.is_implicit:
+                notes.append(found.describe(load_node(chosen.file).model.cluster.name))
             from ticketing.cli.local.in_process import run_in_process
 
             return run_in_process(
-                chosen.file, rejoin=rejoin, resume=resume, log_format=log_format, ready_fd=ready_fd
+                chosen.file,
+                rejoin=rejoin,
+                resume=resume,
+                log_format=log_format,
+                ready_fd=ready_fd,
+                notes=notes,
             )
         local = LocalNodes(cluster or chosen.file.parent, [load_node(chosen.file)], *options)
-    _name_cluster(found, local)
+    _name_cluster(found, local, notes)
     return _detach(local, wait_s) if detach else run_in_foreground(local)
 
 
@@ -145,21 +149,23 @@ def _locate(config: Path | None, found: Found | None) -> tuple[Path | None, Path
     return (path, path) if node_files(path) else (config or path, None)
 
 
-def _name_cluster(found: Found | None, local: LocalNodes) -> None:
+def _name_cluster(found: Found | None, local: LocalNodes, notes: list[str]) -> None:
+    for note in notes:
+        say(note)
     if found is not None:
         announce(found, next(iter(local.nodes.values())).model.cluster.name)
 
 
-def _report_stopped_siblings(
-    cluster: Path | None, file: Path, options: list[str]
+def _find_stopped_siblings(
+    cluster: Path | None, file: Path, options: list[str], notes: list[str]
 ) -> tuple[LocalNodes, str] | None:
-    """If other local nodes are stopped, say so, and return the local nodes and this node's name."""
+    """If other local nodes are stopped, add a note, and return the local nodes and this node's name."""
     # A problem with another node's files must not keep this node from starting.
     with contextlib.suppress(ConfigError, CommandFailed):
         if cluster is not None:
             local, name = LocalNodes.find(cluster, *options), load_node(file).name
             if name in local.nodes and (others := [other for other in local.stopped() if other != name]):
-                say(
+                notes.append(
                     f"Not running: {', '.join(others)}. A new cluster waits for every node;"
                     " `ticketing node start --all` starts them."
                 )

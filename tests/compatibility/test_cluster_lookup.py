@@ -1,0 +1,94 @@
+"""Services and jobs reach the cluster that they were given, and a node's JSON log stays JSON."""
+
+import json
+import os
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from tests.support.cli_process import Ticketing, command, dev
+from tests.support.cluster import free_client_port
+from tests.support.waiting import until_sync
+from ticketing.client import InvalidInputError
+from ticketing.client.options.access import ConfigFile
+
+
+@pytest.fixture
+def closed_home(tmp_path, monkeypatch):
+    """A HOME that this user cannot enter. It is imitated, because root can enter every directory."""
+    stat = Path.stat
+
+    def refuse(path, **options):
+        if path.is_relative_to(tmp_path / "home"):
+            raise PermissionError(13, "Permission denied", str(path))
+        return stat(path, **options)
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(Path, "stat", refuse)
+    monkeypatch.setattr(os, "environ", {"HOME": str(tmp_path / "home")})
+
+
+@pytest.mark.usefixtures("closed_home")
+@pytest.mark.parametrize(
+    "more",
+    [
+        {},
+        {"TICKETING_TOKEN": "t"},
+        {"TICKETING_TOKEN": "t", "TICKETING_TLS": "off"},
+        {"TICKETING_TOKEN": "t", "TICKETING_TLS": "off", "TICKETING_CONFIG": "home/client.toml"},
+    ],
+)
+def test_a_service_with_addresses_needs_no_home(more):
+    os.environ.update(TICKETING_ADDRS="127.0.0.1:1", **more)
+    assert ConfigFile(None, {}).read() == (("127.0.0.1:1",), more.get("TICKETING_TOKEN", ""), "off")
+
+
+@pytest.mark.usefixtures("closed_home")
+def test_a_service_without_addresses_is_told_which_file_it_cannot_read():
+    with pytest.raises(InvalidInputError, match=r"client\.toml: permission denied"):
+        ConfigFile(None, {}).read()
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("options", [["--log-format", "json"], []])
+def test_every_line_of_a_json_log_is_json(tmp_path, options):
+    ticketing, log = Ticketing(tmp_path / "cluster"), tmp_path / "log"
+    ticketing.ok("init", "--dir", tmp_path / "cluster", "--client-port", free_client_port(3))
+    (tmp_path / "cluster/node-1/node.toml").chmod(0o644)  # for a warning
+    with log.open("w") as file, ticketing.start("node", "start", *options, stderr=file) as node:
+        try:
+            until_sync(lambda: "Listening" in log.read_text() or node.poll() is not None, "the node")
+        finally:
+            node.kill()
+    messages = " ".join(json.loads(line).get("message", "") for line in log.read_text().split("\n")[:-1])
+    for note in ("Cluster: ", "Not running: node-2", "chmod"):
+        assert note in messages
+
+
+@pytest.mark.process
+def test_a_job_stays_in_the_cluster_of_its_run(tmp_path):
+    ticketing = Ticketing(cwd=tmp_path)
+    ticketing.environment["XDG_CONFIG_HOME"] = str(tmp_path / "user")
+    staging = tmp_path / "staging"
+    staging.mkdir()
+    (staging / "client.toml").write_text('addrs = ["127.0.0.1:1"]\n')
+    with dev() as (_, ready):
+        prod = Path(ready["config"])
+        for name, path in (("prod", prod), ("staging", staging)):
+            ticketing.ok("context", "add", name, path)
+        ticketing.ok("context", "use", "staging")
+        settings = tomllib.loads(prod.read_text())
+        (tmp_path / "token").write_text(settings["token"])
+        inner = command("run", "inner", "--", "echo", "locked")
+        by_address = ["--addr", settings["addrs"][0], "--token-file", "token"]
+        for options, variables in (
+            (["--context", "prod"], {}),
+            (["--context", "prod"], {"TICKETING_CONTEXT": "staging"}),
+            (["--config", prod.with_name("node-1")], {}),
+            (by_address, {}),
+        ):
+            assert ticketing.ok("run", "outer", *options, "--", *inner, **variables) == "locked"
+        # The job's own choice of a cluster still counts.
+        show = ["sh", "-c", 'cd staging && exec "$@"', "sh", *command("config", "show")]
+        assert "127.0.0.1:1 " in ticketing.ok("run", "outer", "--context", "prod", "--", *show)
