@@ -31,8 +31,8 @@ from benchmarks.systems.processes import (
     wait_until,
 )
 from ticketing.admin.client import call_all
-from ticketing.cli.local.cluster import DevCluster
 from ticketing.config.directory.create import make_cluster, write_cluster
+from ticketing.operate.local.cluster import DevCluster
 
 WORKERS = 64
 

@@ -20,8 +20,8 @@ from benchmarks.rawclient import connect_to_leader
 from benchmarks.sizing import acquire_frame, ask_many
 from benchmarks.support.cluster import Serving, serving
 from ticketing import TicketBroker
-from ticketing.cli.local.cluster import DevNode
-from ticketing.cli.polling import attempts
+from ticketing.operate.local.cluster import DevNode
+from ticketing.operate.polling import attempts
 
 LOCKS = 999_000
 """Just below the default key limit."""

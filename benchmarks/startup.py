@@ -17,7 +17,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.cli.local.cluster import DevCluster
+from ticketing.operate.local.cluster import DevCluster
 
 CHECKOUT = Path(__file__).parents[1]
 FLOOR = "floor"

@@ -16,7 +16,7 @@ import pytest
 
 from tests.support.own_network import leave_shared_network
 
-pytest_plugins = ["tests.support.fixtures", "tests.support.releases"]
+pytest_plugins = ["tests.support.command_fixtures", "tests.support.fixtures", "tests.support.releases"]
 
 hypothesis.settings.register_profile("seeded", derandomize=True, deadline=None)
 hypothesis.settings.load_profile("seeded")
@@ -41,7 +41,6 @@ _WITHOUT_LOOPBACK = (
 _SLOW = (
     "access/test_wire.py",
     "chaos/",
-    "cli/credentials/",
     "cli/inspect/test_exit_codes.py",
     "cli/locking/test_connection.py",
     "client/lifecycle/test_loops.py",
@@ -50,6 +49,7 @@ _SLOW = (
     "frameworks/",
     "hostile/",
     "mutants/",
+    "operate/credentials/",
     "server/admin/test_routes.py",
     "tui/test_app.py",
     "workload/",

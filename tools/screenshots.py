@@ -8,9 +8,9 @@ import signal
 import sys
 from pathlib import Path
 
-from ticketing.cli.local.cluster import DevCluster
-from ticketing.cli.local.dev_load import Load
 from ticketing.inputs.client_file import read_client_file
+from ticketing.operate.local.cluster import DevCluster
+from ticketing.operate.local.dev_load import Load
 from ticketing.tui.live.app import TopApp
 from ticketing.tui.reader import Reader
 from ticketing.tui.state import DashboardState

@@ -25,7 +25,7 @@ from benchmarks.systems.ours import ThreeNodes
 from benchmarks.systems.processes import die_with_parent
 from benchmarks.systems.system import LEASE_S, LockFactory, System
 from ticketing import TicketError
-from ticketing.cli.local.bench_rush import arrive
+from ticketing.operate.local.bench_rush import arrive
 
 THREADS = 2_500
 """Of each process. A buyer who finds none idle does not count as arrived."""

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ticketing.cli.local.cluster import DevCluster, DevNode
+from ticketing.operate.local.cluster import DevCluster, DevNode
 from ticketing.server.run import raise_descriptor_limit
 
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from signal import SIGKILL
 
-from ticketing.cli.local import cluster
+from ticketing.operate.local import cluster
 
 HOST = "127.0.0.1"
 PROJECT = Path(__file__).parents[2]

@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.statuses import outsider, replies, voter
 from ticketing.admin.health import cluster_health
-from ticketing.cli.diagnostics.checks import recovery
+from ticketing.operate.diagnostics.checks import recovery
 
 FLIPPED = {"restart_needed": ["cluster.auto_recover"]}
 

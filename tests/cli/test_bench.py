@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 
 from tests.support.cli_in_process import RunCli
 from tests.support.fake_admin import FakeAdmin
-from ticketing.cli.local.bench_load import Load, Samples, histogram, percentiles, report, run_load
-from ticketing.cli.local.bench_rush import Arrivals, Rush, arrive, backlog, run_rush
 from ticketing.client import QueueFull, TicketBroker, TicketError
+from ticketing.operate.local.bench_load import Load, Samples, histogram, percentiles, report, run_load
+from ticketing.operate.local.bench_rush import Arrivals, Rush, arrive, backlog, run_rush
 from ticketing.testing import TemporaryNode
 
 MS = 1_000_000
@@ -192,7 +192,7 @@ def test_a_rush_reports_each_outcome_and_a_generator_that_fell_behind(
         return await run_rush(Stalling(), rush, clock)  # type: ignore[arg-type]
 
     monkeypatch.setattr("ticketing.cli.commands.bench._run", run)
-    monkeypatch.setattr("ticketing.cli.local.bench_rush.backlog", lambda _: len(errors))
+    monkeypatch.setattr("ticketing.operate.local.bench_rush.backlog", lambda _: len(errors))
     code, out, err = run_cli("bench", "--rate", "10", "--time", "1")
     assert code == 0
     assert out.splitlines()[:6] == [

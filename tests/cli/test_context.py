@@ -7,10 +7,10 @@ import typer
 
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.context import Context
-from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.exit import run_command
 from ticketing.cli.options import AdminContext, Reason, Yes, new_app
-from ticketing.cli.result import Note, Result, warning
+from ticketing.console.errors import CommandFailed, ExitCode
+from ticketing.console.result import Note, Result, warning
 from tools import cli_reference
 
 

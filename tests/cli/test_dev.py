@@ -7,8 +7,8 @@ import pytest
 from tests.support.cli_process import TIMEOUT_S, Ticketing, alive, dev
 from tests.support.fake_admin import node_status
 from tests.support.waiting import until_sync
-from ticketing.admin.models import NodeStatus, parse
-from ticketing.cli.local.cluster import DevCluster, DevNode
+from ticketing.operate.local.cluster import DevCluster, DevNode
+from ticketing.reports.models import NodeStatus, parse
 
 
 @pytest.mark.process

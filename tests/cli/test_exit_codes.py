@@ -9,10 +9,10 @@ from typing import Any, NoReturn
 from tests.cli.nodes.restarting import RestartingNodes, transfers_to
 from tests.cli.scenarios import Scenarios
 from tests.support.fake_admin import error, lock
-from ticketing.cli.errors import CommandFailed, ExitCode
-from ticketing.cli.local.bench_load import Samples, report
 from ticketing.client import LockTimeout, TicketError
 from ticketing.config.directory.create import plan_cluster, write_cluster
+from ticketing.console.errors import CommandFailed, ExitCode
+from ticketing.operate.local.bench_load import Samples, report
 
 scenario = Scenarios(
     {
@@ -40,7 +40,7 @@ def _(s):
         raise CommandFailed("127.0.0.1:5225 is in use")
 
     write_cluster(plan_cluster(nodes=1, now_ms=1), s.folder / "one")
-    s.patch.setattr("ticketing.cli.local.in_process.run_node", refuses)
+    s.patch.setattr("ticketing.operate.local.in_process.run_node", refuses)
     return ["--config", str(s.folder / "one")]
 
 

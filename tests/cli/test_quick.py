@@ -73,7 +73,7 @@ def test_typer_starts_the_same_node(name, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / name).touch()
     invocation = Invocation.split(["node", "start", "--config", name])
-    with mock.patch("ticketing.cli.local.in_process.run_in_process", return_value=0) as run:
+    with mock.patch("ticketing.operate.local.in_process.run_in_process", return_value=0) as run:
         run_with_typer(invocation)
     assert run.call_args == mock.call(
         node_to_start(invocation), rejoin=True, resume=True, log_format=None, ready_fd=None, notes=[]

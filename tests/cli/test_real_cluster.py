@@ -14,8 +14,8 @@ import pytest
 
 from tests.support.cli_process import TIMEOUT_S, Ticketing, command
 from tests.support.waiting import until_sync
-from ticketing.cli.local.cluster import DevCluster, free_ports
-from ticketing.cli.local.processes import _detached, start_detached
+from ticketing.operate.local.cluster import DevCluster, free_ports
+from ticketing.operate.local.processes import _detached, start_detached
 from ticketing.server.state_dir import running_pid
 
 pytestmark = pytest.mark.process

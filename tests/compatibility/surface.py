@@ -21,8 +21,8 @@ import ticketing
 from tests.support.cluster import PROJECT, Cluster, run_ticketing
 from tests.support.waiting import until_async
 from ticketing.cli.app import app
-from ticketing.cli.errors import ExitCode
 from ticketing.config.models import NodeFile
+from ticketing.console.errors import ExitCode
 from ticketing.inputs.client_models import AdminFile, ClientFile
 
 PACKAGES = ("ticketing", "ticketing.client", "ticketing.fencing", "ticketing.testing", "saro_ticketing")

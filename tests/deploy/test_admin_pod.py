@@ -12,20 +12,20 @@ import pytest
 from cryptography import x509
 
 from ticketing.admin.client import Reply
-from ticketing.admin.diagnosis import ClusterState, Diagnosis
 from ticketing.admin.errors import AdminError
-from ticketing.cli.credentials.delivery import delivery_for
-from ticketing.cli.errors import CommandFailed
-from ticketing.cli.procedures import admin_plan, admin_pod, chart_directory
 from ticketing.config import replacement
 from ticketing.config.credentials.certificate_files import host_names, renew_certificates, signing_ca
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.issuing import make_ca, make_node_certificate
 from ticketing.config.load import load_node
+from ticketing.console.errors import CommandFailed
 from ticketing.deploy.kubernetes import CHART_VALUES, api, secrets, store
 from ticketing.deploy.kubernetes.release import STATE, Release, Settings
 from ticketing.inputs.problems import ConfigError
 from ticketing.node.settings import NodeList
+from ticketing.operate.credentials.delivery import delivery_for
+from ticketing.operate.kubernetes import admin_plan, admin_pod, chart_directory
+from ticketing.reports.diagnosis import ClusterState, Diagnosis
 
 pytestmark = pytest.mark.slow
 

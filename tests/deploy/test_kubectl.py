@@ -10,12 +10,12 @@ from tests.deploy.generate import init, manifests, pod_hosts
 from ticketing.admin import port_forward
 from ticketing.admin.client import AdminAccess, fetch_status
 from ticketing.admin.errors import AdminError
-from ticketing.cli.credentials.delivery import delivery_for
 from ticketing.cli.main import main
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.edit import set_values
 from ticketing.deploy.kubernetes import kubectl as publisher
 from ticketing.inputs.platforms import Pod
+from ticketing.operate.credentials.delivery import delivery_for
 
 HOST = "node-2.locks.shop.svc"
 

@@ -10,7 +10,6 @@ import yaml
 from msgspec.structs import replace
 
 from tests.deploy.generate import deploy, init, manifests, pod_hosts
-from ticketing.cli.credentials.named import store
 from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.edit import set_values
@@ -18,6 +17,7 @@ from ticketing.config.load import load_node
 from ticketing.config.models import NamedToken
 from ticketing.deploy.files import render
 from ticketing.node.state.initial import permit_is_fresh
+from ticketing.operate.credentials.named import store
 from ticketing.protocol.rights import Rights
 from ticketing.server.state_dir import read_state
 from ticketing.units import SECOND

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 import pytest
 
 from ticketing.admin.client import Reply
-from ticketing.cli.procedures import pre_stop
-from ticketing.cli.procedures.admin_plan import Memory, Observation, SizeStep, decide, decide_size
 from ticketing.deploy.kubernetes.pods import NodePod, NodeSet
 from ticketing.deploy.kubernetes.release import ReleaseState, Settings
+from ticketing.operate.kubernetes import pre_stop
+from ticketing.operate.kubernetes.admin_plan import Memory, Observation, SizeStep, decide, decide_size
 
 RELEASE = SimpleNamespace(name="locks", settings=Settings())
 MEMBER = {"domain": "1.a", "role": "leader", "serving": True}

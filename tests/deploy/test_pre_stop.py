@@ -10,9 +10,9 @@ from tests.support.raw_http import request, request_raw
 from tests.support.standalone import standalone
 from ticketing.admin.client import AdminAccess, Reply
 from ticketing.admin.errors import AdminError
-from ticketing.cli.procedures import pre_stop
 from ticketing.deploy.kubernetes import api
 from ticketing.deploy.kubernetes.pods import NodePod, NodeSet, Workload
+from ticketing.operate.kubernetes import pre_stop
 
 WAIT_S, FUTILE_S = 100, pre_stop.FUTILE_S
 ACCESS = AdminAccess(tuple((f"node-{n}", f"127.0.0.1:{n}") for n in (1, 2, 3)), "")

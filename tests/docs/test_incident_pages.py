@@ -6,9 +6,9 @@ import re
 import yaml
 
 from tests.support.new_user import PROJECT
-from ticketing.admin.diagnosis import ClusterState
 from ticketing.deploy.files import render
 from ticketing.deploy.monitoring import RUNBOOKS
+from ticketing.reports.diagnosis import ClusterState
 
 
 def page(name):

@@ -89,7 +89,7 @@ def compile_the_node(venv):
     run(
         venv / "bin/python",
         "-c",
-        "import ticketing.cli.local.in_process, ticketing.server.admin, ticketing.server.run",
+        "import ticketing.operate.local.in_process, ticketing.server.admin, ticketing.server.run",
         cwd=venv,
     )
 

@@ -14,7 +14,7 @@ from tests.examples.service import SERVICES, ServiceChecks, assert_quoted
 from tests.support.new_user import PROJECT, code_blocks
 from tests.support.packages import dist, registries, run, run_on_a_cluster
 from ticketing import __version__
-from ticketing.cli.local.cluster import DevCluster
+from ticketing.operate.local.cluster import DevCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.package]
 

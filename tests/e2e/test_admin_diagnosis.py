@@ -4,8 +4,8 @@ import json
 
 from tests.support.cluster import run_ticketing
 from ticketing.admin.client import AdminAccess, fetch_statuses, statuses_of
-from ticketing.admin.diagnosis import diagnose
-from ticketing.cli.polling import attempts
+from ticketing.operate.polling import attempts
+from ticketing.reports.diagnosis import diagnose
 
 
 async def test_every_node_reaches_the_same_diagnosis(make_cluster):

@@ -15,7 +15,7 @@ import pytest
 from tests.support.cluster import run_ticketing, wait_status
 from tests.support.waiting import until_async
 from ticketing import TicketBroker
-from ticketing.admin.diagnosis import FORM_PRECONDITION
+from ticketing.reports.diagnosis import FORM_PRECONDITION
 from ticketing.server.host import HOST_ID
 
 EXT4_IOC_SHUTDOWN = 0x8004587D

@@ -14,9 +14,9 @@ from examples import seat_booking
 from examples.seat_booking import HOLD_S, Sales, cancel, hold, pay
 from tests.examples.booking import recorded_sales, service
 from tests.support.waiting import eventually
-from ticketing.cli.local.cluster import DevCluster
 from ticketing.config.edit import set_values
 from ticketing.fencing import StaleTokenError
+from ticketing.operate.local.cluster import DevCluster
 from ticketing.testing import TemporaryNode
 
 pytestmark = pytest.mark.process

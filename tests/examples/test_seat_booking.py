@@ -11,9 +11,9 @@ import pytest
 from examples import seat_booking
 from tests.examples.booking import recorded_sales, service
 from ticketing import LeaseLost
-from ticketing.cli.local.bench_rush import arrive
-from ticketing.cli.local.cluster import DevCluster
 from ticketing.fencing import StaleTokenError
+from ticketing.operate.local.bench_rush import arrive
+from ticketing.operate.local.cluster import DevCluster
 from ticketing.testing import TemporaryNode
 
 pytestmark = pytest.mark.process

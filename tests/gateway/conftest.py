@@ -6,9 +6,9 @@ import pytest
 
 from tests.gateway.support import Api, add_token, gateway_process
 from tests.support.cli_process import TIMEOUT_S
-from ticketing.cli.local.cluster import DevCluster
 from ticketing.gateway.service import serve
 from ticketing.gateway.settings import GatewayLimits, GatewaySettings
+from ticketing.operate.local.cluster import DevCluster
 
 
 @pytest.fixture(scope="package")

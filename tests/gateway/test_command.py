@@ -11,8 +11,8 @@ import pytest
 from tests.gateway.support import Api, certificates, gateway_process, queued
 from tests.support.cli_process import TIMEOUT_S, Ticketing, dev
 from tests.support.waiting import eventually
-from ticketing.cli.local.cluster import DevCluster
 from ticketing.config.directory.create import make_cluster
+from ticketing.operate.local.cluster import DevCluster
 
 pytestmark = pytest.mark.process
 
@@ -72,7 +72,7 @@ async def test_dev_starts_a_gateway_for_its_own_cluster():
 
 async def test_cluster_with_tls_and_a_changed_ca_file(monkeypatch, start, tmp_path):
     monkeypatch.setattr(
-        "ticketing.cli.local.cluster.make_cluster",
+        "ticketing.operate.local.cluster.make_cluster",
         lambda specs, **options: make_cluster(specs, **options | {"tls": True}),
     )
     with DevCluster(1) as cluster, gateway_process(cluster) as (api, _):
@@ -92,7 +92,7 @@ async def test_future_domain_needs_the_flag(monkeypatch):
     def dated_ahead(specs, **options):
         return make_cluster(specs, **options | {"first_token": 1 << 60})
 
-    monkeypatch.setattr("ticketing.cli.local.cluster.make_cluster", dated_ahead)
+    monkeypatch.setattr("ticketing.operate.local.cluster.make_cluster", dated_ahead)
     with DevCluster(1) as cluster:
         with gateway_process(cluster, "--allow-future-domain") as (api, _):
             await eventually(lambda: api.code("acquire", key="a"), "ok")

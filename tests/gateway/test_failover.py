@@ -9,7 +9,7 @@ import pytest
 from tests.gateway.support import gateway_process, program, queued
 from tests.support.waiting import eventually, until_sync
 from ticketing import TicketBroker
-from ticketing.cli.local.cluster import DevCluster
+from ticketing.operate.local.cluster import DevCluster
 
 pytestmark = pytest.mark.process
 

@@ -6,9 +6,9 @@ import pytest
 
 from tests.node.fake_shell import OWNER, formed
 from ticketing.admin.event_text import describe
-from ticketing.admin.models import StreamEvent, parse
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
+from ticketing.reports.models import StreamEvent, parse
 from ticketing.units import MS, SECOND
 
 KINDS = {"lock": {}, "key set": {"keys": b"j k"}, "permit": {"limit": 1}}

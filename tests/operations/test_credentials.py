@@ -12,7 +12,7 @@ import time
 import pytest
 
 from tests.support.cluster import environment
-from ticketing.cli.local.processes import node_pid
+from ticketing.operate.local.processes import node_pid
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

@@ -7,10 +7,10 @@ import pytest
 
 from tests.operations.sshd import SERVICE_UID, running_sshd
 from tests.support.needs import missing
-from ticketing.cli.errors import CommandFailed
-from ticketing.cli.remote.ssh import Target, inspect, write
 from ticketing.config.directory.journal import digest
+from ticketing.console.errors import CommandFailed
 from ticketing.inputs.client_models import PushTable
+from ticketing.operate.remote.ssh import Target, inspect, write
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

@@ -10,13 +10,13 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from ticketing.admin.models import NodeStatus
 from ticketing.node.errors import CannotError
 from ticketing.node.events import EventLog
 from ticketing.node.session import ClientSession
 from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.shell import Link, Shell
 from ticketing.protocol.handshake import ServerHandshake
+from ticketing.reports.models import NodeStatus
 from ticketing.server.log import Log
 from ticketing.server.service import Listeners, Service
 from ticketing.server.settings import ServerSettings, ShellLimits, TlsFiles

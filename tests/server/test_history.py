@@ -14,13 +14,13 @@ from tests.support.standalone import standalone
 from tests.support.waiting import until
 from ticketing.admin.client import Reply
 from ticketing.admin.health import cluster_health
-from ticketing.admin.models import mentions
 from ticketing.locks.commands import ChangeOwner
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.token_names import holder_label
 from ticketing.node.admin.history import Search
 from ticketing.node.admin.recorder import RELEASED, REVOKED, Batch, Cause
 from ticketing.raft.types import MIB
+from ticketing.reports.models import mentions
 from ticketing.server.history import store as store_module
 from ticketing.server.history import worker
 from ticketing.server.history.store import DAMAGED_FILE, FILE, FOLDER, HistoryError, HistoryStore

@@ -23,12 +23,12 @@ import msgspec
 import pytest
 
 from tests.server.scripted import ScriptedNode, settings_for
-from ticketing.cli.local.cluster import free_ports
 from ticketing.config.directory.create import make_cluster, write_cluster
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.node.admin.commands import Commands
 from ticketing.node.admin.queries import Queries
 from ticketing.node.settings import NodeSpec
+from ticketing.operate.local.cluster import free_ports
 from ticketing.protocol.fields import split_address
 from ticketing.server.exception_handler import ExceptionHandler, is_fatal
 from ticketing.server.log import Log

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.own_network import shared_network
-from ticketing.cli.local.cluster import DevCluster
+from ticketing.operate.local.cluster import DevCluster
 from tools.dist import BUILDERS
 
 

@@ -13,8 +13,9 @@ from unittest import mock
 from rich.text import Text
 
 from tests.support.cluster import COMMAND, environment
-from ticketing.cli import confirm, errors
 from ticketing.cli.main import main
+from ticketing.console import errors
+from ticketing.operate import confirm
 
 
 @dataclass

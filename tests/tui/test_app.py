@@ -10,12 +10,12 @@ from textual.widgets import Input
 from tests.tui.fake_cluster import FIRST_TOKEN, FakeCluster, Lock, contended
 from tests.tui.harness import run_dashboard
 from ticketing.admin.client import operator
+from ticketing.console.text import LEFT_TO_RIGHT_MARK
 from ticketing.tui.live.app import TopApp
 from ticketing.tui.live.detail_screens import KeyScreen, NodeScreen
 from ticketing.tui.live.dialogs import ConfirmScreen, HelpScreen
 from ticketing.tui.live.main_screen import MainScreen
 from ticketing.tui.live.rows import Rows
-from ticketing.tui.text import LEFT_TO_RIGHT_MARK
 
 
 def some_locks(cluster: FakeCluster) -> None:

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from ticketing.cli.main import main
-from ticketing.tui.terminal import can_draw, glyphs_for
-from ticketing.tui.text import ASCII, UNICODE, Glyphs
+from ticketing.console.terminal import can_draw, glyphs_for
+from ticketing.console.text import ASCII, UNICODE, Glyphs
 
 ADMIN = """
 token = "x"

@@ -4,10 +4,10 @@ import pytest
 
 from ticketing.admin.event_text import describe
 from ticketing.admin.events import Report
-from ticketing.admin.models import Contact, Lock, LockDetail, StreamEvent
+from ticketing.console.story.story import REPORTS_MAX
+from ticketing.reports.models import Contact, Lock, LockDetail, StreamEvent
 from ticketing.tui.events import EVENTS_MAX, EventLog, KeyHistory
 from ticketing.tui.model import KeyView
-from ticketing.tui.story.story import REPORTS_MAX
 
 
 def report(time_ms, kind, **fields):

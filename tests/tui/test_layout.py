@@ -4,11 +4,11 @@ import itertools
 
 import pytest
 
+from ticketing.console.text import ASCII, UNICODE, Cell, plain
 from ticketing.tui.render.columns import Column, column_widths, header_line, row_line
 from ticketing.tui.render.layout import HEIGHT_MIN, WIDTH_MIN, border_lines, panel_heights
 from ticketing.tui.render.locks import LOCK_COLUMNS, WAITER_COLUMNS
 from ticketing.tui.render.nodes import NODE_COLUMNS
-from ticketing.tui.text import ASCII, UNICODE, Cell, plain
 
 
 @pytest.mark.parametrize("columns", [LOCK_COLUMNS, WAITER_COLUMNS, tuple(NODE_COLUMNS.values())])

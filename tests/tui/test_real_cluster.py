@@ -18,9 +18,9 @@ import msgspec
 import pytest
 
 from tests.tui.harness import run_dashboard
-from ticketing.cli.local.cluster import DevCluster, DevNode
 from ticketing.client import Ticket, TicketBroker, TicketError
 from ticketing.inputs.client_file import read_client_file
+from ticketing.operate.local.cluster import DevCluster, DevNode
 from ticketing.tui.live.rows import Rows
 
 pytestmark = pytest.mark.process

@@ -9,11 +9,11 @@ from tests.support import golden
 from tests.tui.fake_cluster import FIRST_TOKEN, FakeCluster, Lock, contended
 from tests.tui.harness import WALL_MS, run_dashboard
 from ticketing.admin.events import EventFeed
+from ticketing.console.text import ASCII, UNICODE
 from ticketing.tui.events import EventLog
 from ticketing.tui.reader import Reader
 from ticketing.tui.render.frame import frame
 from ticketing.tui.state import DashboardState
-from ticketing.tui.text import ASCII, UNICODE
 
 
 def assert_golden(name, lines):

@@ -11,8 +11,8 @@ import pytest
 
 from tests.tui.harness import run_dashboard
 from ticketing import TicketBroker
-from ticketing.cli.local.cluster import DevCluster
 from ticketing.cli.main import main
+from ticketing.operate.local.cluster import DevCluster
 from ticketing.tui.query import Query
 from ticketing.tui.reader import Reader
 

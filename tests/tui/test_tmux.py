@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.needs import missing
-from ticketing.cli.local.cluster import DevCluster
 from ticketing.cli.main import main
-from ticketing.cli.polling import attempts
+from ticketing.operate.local.cluster import DevCluster
+from ticketing.operate.polling import attempts
 
 pytestmark = pytest.mark.process
 DOCS = Path(__file__).parents[2] / "docs"

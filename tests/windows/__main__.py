@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests.support.new_user import PROJECT, code_blocks
 from tests.support.packages import dist, run
-from ticketing.cli.local.cluster import free_ports
+from ticketing.operate.local.cluster import free_ports
 
 PYTHON = "3.12"
 CACHE = PROJECT / "build/windows"

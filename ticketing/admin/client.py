@@ -23,7 +23,6 @@ import msgspec
 
 from ticketing import __version__
 from ticketing.admin import names, old_nodes, port_forward
-from ticketing.admin.diagnosis import ClusterState, Diagnosis, diagnose
 from ticketing.admin.errors import (
     DNS_HINT,
     EXPIRED_HINT,
@@ -32,10 +31,11 @@ from ticketing.admin.errors import (
     says_expired,
     tls_reason,
 )
-from ticketing.admin.models import ErrorBody, NodeStatus, parse
 from ticketing.admin.transport import ConnectFailedError, NotHttpError, Pool, Response
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.platforms import Platform, in_pod
+from ticketing.reports.diagnosis import ClusterState, Diagnosis, diagnose
+from ticketing.reports.models import ErrorBody, NodeStatus, parse
 
 RESPONSE_BYTES_MAX = 16 << 20
 """Far more than the largest page of a list."""

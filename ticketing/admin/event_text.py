@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ticketing.admin.keys import with_token_name
-from ticketing.admin.models import StreamEvent
+from ticketing.reports.models import StreamEvent
 
 _AUDIT_FIRST = ("key", "token", "place", "of", "why", "reason", "who")
 _AUDIT_HIDDEN = ("command", "id", "owner", "incarnation", "domain", "message")

@@ -16,7 +16,7 @@ from ticketing.admin import old_nodes
 from ticketing.admin.client import AdminClient, Reply, require_any, with_query
 from ticketing.admin.errors import AdminError
 from ticketing.admin.event_text import describe
-from ticketing.admin.models import PAGE_MAX, StreamEvent, objects, parse
+from ticketing.reports.models import PAGE_MAX, StreamEvent, objects, parse
 from ticketing.units import MS
 
 STREAMED_KINDS = ("leader", "gate", "member", "overload", "lock", "audit")

@@ -12,11 +12,11 @@ import msgspec
 from ticketing import features
 from ticketing.admin import old_nodes
 from ticketing.admin.client import Reply, diagnose_replies, platform_of, statuses_of
-from ticketing.admin.diagnosis import ClusterState, Diagnosis, serving_leader
-from ticketing.admin.models import NAMED_CREDENTIALS, ClockStatus, NodeList, NodeStatus, RetiredHost, to_int
 from ticketing.admin.power_cut import SET_AUTO_RECOVER, MajorityOutlook, majority_outlook, will_auto_recover
 from ticketing.inputs.platforms import Platform
 from ticketing.protocol.fields import AHEAD_MAX_S
+from ticketing.reports.diagnosis import ClusterState, Diagnosis, serving_leader
+from ticketing.reports.models import NAMED_CREDENTIALS, ClockStatus, NodeList, NodeStatus, RetiredHost, to_int
 
 AHEAD_NOTICE_S = 120
 RENEWAL_HINT = "run `ticketing cert rotate`, with `--ca` if `ticketing cert show` says that the CA expires"

@@ -10,12 +10,13 @@ from typing import Any
 
 import msgspec
 
-from ticketing.admin import old_history, old_nodes, timeline
+from ticketing.admin import old_history, old_nodes
 from ticketing.admin.client import AdminClient, Reply, with_query
 from ticketing.admin.errors import AdminError
 from ticketing.admin.keys import with_token_name
 from ticketing.admin.leader import SCAN_S
-from ticketing.admin.models import Coverage, HistoryEvent, HistoryGap, objects, parse, to_int
+from ticketing.reports import timeline
+from ticketing.reports.models import Coverage, HistoryEvent, HistoryGap, objects, parse, to_int
 
 
 async def read_histories(client: AdminClient, query: Mapping[str, Any]) -> list[Reply]:

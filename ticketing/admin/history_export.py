@@ -15,8 +15,8 @@ from ticketing.admin.client import AdminClient, Reply, with_query
 from ticketing.admin.errors import AdminError
 from ticketing.admin.events import EventFeed, Report, Selection
 from ticketing.admin.leader import SCAN_S
-from ticketing.admin.models import Coverage, Grant, GrantPage, parse, to_int
 from ticketing.admin.old_history import NOT_SEARCHED
+from ticketing.reports.models import Coverage, Grant, GrantPage, parse, to_int
 
 ARRIVAL_MS = 600_000
 """A node that joins begins its history within this time, even after a slow snapshot."""

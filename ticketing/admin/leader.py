@@ -23,7 +23,7 @@ from ticketing.admin.client import (
     with_query,
 )
 from ticketing.admin.errors import AdminError
-from ticketing.admin.models import NodeStatus, to_int
+from ticketing.reports.models import NodeStatus, to_int
 
 WITHIN_S = 10.0
 """An election takes much less than this, so a cluster that has no leader for longer needs an operator."""

@@ -8,7 +8,7 @@ from ticketing.admin import old_nodes
 from ticketing.admin.client import AdminAccess
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import LeaderClient
-from ticketing.admin.models import PAGE_MAX, objects
+from ticketing.reports.models import PAGE_MAX, objects
 
 OLD_NODE_LOCKS_MAX = 20_000
 """How many locks a command fetches in order to filter or sort them for a node up to 1.1."""

@@ -14,7 +14,7 @@ import msgspec
 
 from ticketing.admin.client import AdminClient, with_query
 from ticketing.admin.leader import SCAN_S
-from ticketing.admin.models import (
+from ticketing.reports.models import (
     PAGE_MAX,
     Grant,
     GrantPage,

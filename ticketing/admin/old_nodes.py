@@ -13,7 +13,7 @@ from collections.abc import Container
 from typing import Any
 
 from ticketing.admin.errors import AdminError
-from ticketing.admin.models import (
+from ticketing.reports.models import (
     NAMED_CREDENTIALS,
     Lock,
     LockPage,

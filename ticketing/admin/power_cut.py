@@ -14,8 +14,8 @@ import msgspec
 
 from ticketing.admin import old_nodes
 from ticketing.admin.client import Reply, statuses_of
-from ticketing.admin.diagnosis import serving_leader
-from ticketing.admin.models import NodeStatus
+from ticketing.reports.diagnosis import serving_leader
+from ticketing.reports.models import NodeStatus
 
 AUTO_RECOVER = "cluster.auto_recover"
 SET_AUTO_RECOVER = "set `auto_recover = true` under [cluster] in every node.toml"

@@ -12,13 +12,13 @@ from typer.completion import completion_init  # type: ignore[attr-defined]
 
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.completers import COMPLETE_VARIABLE
-from ticketing.cli.errors import ExitCode, usage_error
 from ticketing.cli.option_table import CONTEXT, SHARED, syntax_hint
 from ticketing.cli.options import Config, example, new_app
-from ticketing.cli.output import printable, write_line
 from ticketing.cli.suggestions import suggest_option
 from ticketing.cli.typer_classes import declare, lazy_group
 from ticketing.cli.version import version_line
+from ticketing.console.errors import ExitCode, usage_error
+from ticketing.console.output import printable, write_line
 
 SECTIONS = {
     "Get started": {

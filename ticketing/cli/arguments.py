@@ -7,12 +7,12 @@ import itertools
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ticketing.cli.errors import usage_error, warn
-from ticketing.cli.lookup import client_settings
 from ticketing.cli.option_table import move_shared_options
-from ticketing.cli.output import printable
+from ticketing.console.errors import usage_error, warn
+from ticketing.console.output import printable
 from ticketing.inputs.client_file import Access, ConnectionFlags
 from ticketing.inputs.values import parse_duration
+from ticketing.operate.lookup import client_settings
 from ticketing.protocol.fields import KEY_BYTES_MAX, TOKEN_LIMIT, key_problem
 
 _KEY_SHOWN_MAX = 160
@@ -57,14 +57,6 @@ def client_access(flags: ConnectionFlags) -> Access:
     for problem in access.warnings:
         warn(str(problem))
     return access
-
-
-def whole_number(text: str, option: str, low: int, high: int) -> int:
-    """Parse an integer from `low` to `high`."""
-    with contextlib.suppress(ValueError):
-        if text.strip().isascii() and low <= int(text) <= high:
-            return int(text)
-    raise usage_error(f"{option} must be a whole number from {low} to {high}, not {text!r}")
 
 
 def seconds(text: str, option: str, low: float, high: float, *, above_zero: bool = False) -> float:

@@ -14,9 +14,9 @@ from urllib.parse import quote
 
 import typer
 
-from ticketing.cli.lookup import admin_settings, context_path
 from ticketing.inputs.client_file import AdminSettings, ConnectionFlags
 from ticketing.inputs.problems import ConfigError
+from ticketing.operate.lookup import admin_settings, context_path
 
 COMPLETE_VARIABLE = "_TICKETING_COMPLETE"
 TIMEOUT_S = 0.6
@@ -45,7 +45,7 @@ def complete_context() -> list[str]:
 
 def complete_key(ctx: typer.Context, incomplete: str) -> list[str]:
     """Offer held keys, unless the line already has one."""
-    from ticketing.admin.models import LockPage, parse
+    from ticketing.reports.models import LockPage, parse
 
     if _given(ctx):
         return []
@@ -56,7 +56,7 @@ def complete_key(ctx: typer.Context, incomplete: str) -> list[str]:
 def complete_key_and_token(ctx: typer.Context, incomplete: str) -> list[str]:
     """Complete a `KEY TOKEN` argument list: first held keys, then the holder's fencing token."""
     from ticketing.admin.leader import key_path
-    from ticketing.admin.models import LockDetail, parse
+    from ticketing.reports.models import LockDetail, parse
 
     given = _given(ctx)
     if not given:

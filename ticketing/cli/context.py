@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ticketing.cli.arguments import Invocation
-from ticketing.cli.errors import note_format, usage_error
-from ticketing.cli.result import Result, print_result
+from ticketing.console.errors import note_format, usage_error
+from ticketing.console.result import Result, print_result
 
 
 @dataclass(frozen=True)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable
 
-from ticketing.cli import output
 from ticketing.cli.arguments import Invocation
-from ticketing.cli.errors import CommandFailed, ExitCode, as_failure, report_error, say
+from ticketing.console import output
+from ticketing.console.errors import CommandFailed, ExitCode, as_failure, report_error, say
 
 
 def run_command(command: Callable[[Invocation], int | None], invocation: Invocation) -> int | None:

@@ -46,7 +46,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
         _handle_early_signals(words)
     try:
         from ticketing.cli.arguments import Invocation
-        from ticketing.cli.errors import ExitCode
         from ticketing.cli.exit import run_command
         from ticketing.cli.quick import (
             explain_without_typer,
@@ -54,12 +53,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
             run_without_typer,
             warn_of_double_installation,
         )
+        from ticketing.console.errors import ExitCode
 
         invocation = Invocation.split(words)
         code = run_command(run_without_typer, invocation)
         quick = code is not None
         if file := node_to_start(invocation):
-            from ticketing.cli.local.in_process import run_in_process
+            from ticketing.operate.local.in_process import run_in_process
 
             code = run_command(lambda _: run_in_process(file), invocation)
         if code is None:
@@ -81,7 +81,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             gc.freeze()  # The collections at shutdown would take a tenth of a command's time.
     except KeyboardInterrupt:
         if arguments is None:
-            from ticketing.cli.process_control import exit_by_signal
+            from ticketing.operate.process_control import exit_by_signal
 
             exit_by_signal(INTERRUPTED - 128)
         return INTERRUPTED

@@ -15,15 +15,15 @@ import typer
 from ticketing.cli import option_table
 from ticketing.cli.completers import complete_node
 from ticketing.cli.context import Context
-from ticketing.cli.errors import usage_error, warn
-from ticketing.cli.lookup import admin_settings
-from ticketing.cli.result import Result
 from ticketing.cli.typer_classes import App, Group, declare, keyword, set_signature
+from ticketing.console.errors import usage_error
+from ticketing.console.result import Result
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE
 from ticketing.inputs.platforms import directory_hint
 from ticketing.inputs.problems import config_error
 from ticketing.inputs.values import parse_node_name
+from ticketing.operate.lookup import load_admin
 
 if TYPE_CHECKING:
     from ticketing.admin.client import AdminAccess
@@ -85,7 +85,7 @@ class AdminContext(Context):
 
     @cached_property
     def _loaded(self) -> tuple[AdminAccess, Path]:
-        return _load_admin(self.flags)
+        return load_admin(self.flags)
 
 
 @dataclass(frozen=True)
@@ -103,20 +103,6 @@ class ClientContext(Context):
         return ConnectionFlags(
             config=self.config, addrs=self.addr or (), token_file=self.token_file, tls=self.tls
         )
-
-
-def admin_access(flags: ConnectionFlags) -> AdminAccess:
-    """Find and read `admin.toml`, and print any warnings about it. Commands use `AdminContext` instead."""
-    return _load_admin(flags)[0]
-
-
-def _load_admin(flags: ConnectionFlags) -> tuple[AdminAccess, Path]:
-    from ticketing.admin.client import AdminAccess  # `--help` needs neither asyncio nor ssl.
-
-    found = admin_settings(flags)
-    for problem in found.warnings:
-        warn(str(problem))
-    return AdminAccess(found.nodes, found.token, found.tls), found.file.absolute()
 
 
 def find_node(access: AdminAccess, text: str) -> tuple[str, str]:

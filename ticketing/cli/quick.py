@@ -14,11 +14,11 @@ from pathlib import Path
 
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.context import Context
-from ticketing.cli.errors import ExitCode, suggest_cluster, usage_error, warn
-from ticketing.cli.lookup import context_path
 from ticketing.cli.option_table import ARGUMENTS, CONTEXT, JSON, LOCK_COMMANDS, syntax_hint
-from ticketing.cli.output import write_line
+from ticketing.console.errors import ExitCode, suggest_cluster, usage_error, warn
+from ticketing.console.output import write_line
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE
+from ticketing.operate.lookup import context_path
 
 
 def run_without_typer(invocation: Invocation) -> int | None:

@@ -18,13 +18,13 @@ from typer.core import TyperCommand, TyperGroup
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.completers import choices, complete_context, complete_key, complete_node
 from ticketing.cli.context import Context
-from ticketing.cli.errors import ExitCode, say, suggest_cluster, use_color
 from ticketing.cli.help import render_help
-from ticketing.cli.lookup import context_path
 from ticketing.cli.option_table import CONTEXT, JSON, KEY, OUTPUT, Option, move_shared_options
-from ticketing.cli.output import write_line
-from ticketing.cli.result import Result
 from ticketing.cli.suggestions import suggest_command
+from ticketing.console.errors import ExitCode, say, suggest_cluster, use_color
+from ticketing.console.output import write_line
+from ticketing.console.result import Result
+from ticketing.operate.lookup import context_path
 
 _ALIASES = {"ls": "list"}
 

@@ -9,9 +9,9 @@ from typing import NoReturn
 
 from ticketing.admin.errors import AdminError
 from ticketing.cli.context import Context
-from ticketing.cli.errors import CommandFailed, ExitCode, as_failure, say, usage_error, use_color
-from ticketing.cli.output import write_line
-from ticketing.cli.result import Result
+from ticketing.console.errors import CommandFailed, ExitCode, as_failure, say, usage_error, use_color
+from ticketing.console.output import write_line
+from ticketing.console.result import Result
 from ticketing.inputs.values import parse_duration
 from ticketing.units import MS
 

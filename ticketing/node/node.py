@@ -6,7 +6,6 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
-from ticketing.admin.models import LoopStatus, NodeStatus
 from ticketing.features import in_directory, new_incarnation
 from ticketing.locks.table.table import LockTable
 from ticketing.native import mypyc_attr
@@ -61,6 +60,7 @@ from ticketing.node.state.replicated import DomainInfo, ReplicatedState, formed_
 from ticketing.node.state_files import Epoch
 from ticketing.raft.core import Raft
 from ticketing.raft.types import BLANK, Base, Member
+from ticketing.reports.models import LoopStatus, NodeStatus
 from ticketing.units import MS
 
 HOUSEKEEPING_NS = 50 * MS

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from ticketing.admin.models import NodeStatus
 from ticketing.node.admin.commands import Commands
 from ticketing.node.admin.history import HistoryQueries
 from ticketing.node.admin.queries import Queries
@@ -16,6 +15,7 @@ from ticketing.node.events import EventLog
 from ticketing.node.session import ClientSession
 from ticketing.node.settings import NodeSettings
 from ticketing.node.shell import Link
+from ticketing.reports.models import NodeStatus
 
 
 class NodeApi(Protocol):

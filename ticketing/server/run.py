@@ -19,13 +19,13 @@ from collections.abc import Callable
 
 import msgspec
 
-from ticketing.admin.diagnosis import ClusterState, diagnose
 from ticketing.inputs.addresses import is_loopback
 from ticketing.inputs.platforms import Platform
 from ticketing.native import is_compiled
 from ticketing.node.membership.rejoin import START_AGAIN, START_OVER
 from ticketing.node.node import Node
 from ticketing.protocol.fields import split_address
+from ticketing.reports.diagnosis import ClusterState, diagnose
 from ticketing.server.exception_handler import ExceptionHandler
 from ticketing.server.log import Log
 from ticketing.server.net.listener import ListenError

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from ticketing.admin.models import ProcessStatus
 from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots.saved_state import CannotResumeError, Resumed
 from ticketing.paths import exists
 from ticketing.protocol.fields import split_address
+from ticketing.reports.models import ProcessStatus
 from ticketing.server import chrony
 from ticketing.server.exception_handler import ExceptionHandler
 from ticketing.server.fingerprints import (

@@ -11,12 +11,12 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from ticketing.admin.diagnosis import clock_time
 from ticketing.clock import elapsed_ns
 from ticketing.durable import write_atomically
 from ticketing.node.session import ClientSession
 from ticketing.node.shell import Link
 from ticketing.node.state_files import LEASES, LeaseBound
+from ticketing.reports.diagnosis import clock_time
 from ticketing.server import state_dir
 from ticketing.server.clients import ClientConnection, ClientConnections
 from ticketing.server.disk import DiskWriter

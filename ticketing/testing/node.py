@@ -15,7 +15,7 @@ from ticketing.inputs.client_file import Access, ConnectionFlags, find_access
 from ticketing.inputs.problems import ConfigError
 
 if TYPE_CHECKING:
-    from ticketing.cli.local.cluster import DevCluster
+    from ticketing.operate.local.cluster import DevCluster
 
 T = TypeVar("T")
 
@@ -128,7 +128,7 @@ class TemporaryNode:
         if sys.platform == "win32":
             raise RuntimeError(f"cannot start a test node: nodes need Linux or macOS; {_USE_VARIABLE}")
         try:
-            from ticketing.cli.local.cluster import DevCluster
+            from ticketing.operate.local.cluster import DevCluster
         except ModuleNotFoundError as error:
             raise RuntimeError(
                 f"cannot start a test node: {error.name} is not installed;"
@@ -145,7 +145,7 @@ class TemporaryNode:
         self._run(launch)
 
     def _run(self, start: Callable[[], None]) -> None:
-        from ticketing.cli.errors import CommandFailed
+        from ticketing.console.errors import CommandFailed
 
         try:
             self._parent.submit(start).result()

@@ -9,11 +9,11 @@ from typing import NamedTuple
 
 from ticketing.admin.events import Report
 from ticketing.admin.history import event_details, event_holder
-from ticketing.admin.models import HistoryEvent, Lock
+from ticketing.console.story.folding import shorten
+from ticketing.console.story.story import Story
+from ticketing.console.text import Tone
+from ticketing.reports.models import HistoryEvent, Lock
 from ticketing.tui.model import KeyView, holder_name
-from ticketing.tui.story.folding import shorten
-from ticketing.tui.story.story import Story
-from ticketing.tui.text import Tone
 
 EVENTS_MAX = 200
 EVENT_CHARS_MAX = 200

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from ticketing.admin.client import Reply
-from ticketing.admin.diagnosis import serving_leader
 from ticketing.admin.health import clock_faults, cluster_health
 from ticketing.admin.keys import with_token_name
-from ticketing.admin.models import (
+from ticketing.reports.diagnosis import serving_leader
+from ticketing.reports.models import (
     Change,
     ClientList,
     HistoryEvent,

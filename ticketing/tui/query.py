@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from ticketing.admin.models import PAGE_MAX
+from ticketing.reports.models import PAGE_MAX
 
 PAGE_MIN = 50
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 
 from ticketing.admin import old_nodes
-from ticketing.admin.models import WaitHistogram
+from ticketing.reports.models import WaitHistogram
 from ticketing.tui.model import NodeView
 from ticketing.units import SECOND
 

@@ -17,7 +17,8 @@ from ticketing.admin.client import AdminAccess, AdminClient, Reply, with_query
 from ticketing.admin.errors import AdminError
 from ticketing.admin.history import merged_history
 from ticketing.admin.leader import key_path
-from ticketing.admin.models import (
+from ticketing.protocol.handshake import REFUSAL_DELAY_S
+from ticketing.reports.models import (
     PAGE_MAX,
     Change,
     ClientList,
@@ -31,7 +32,6 @@ from ticketing.admin.models import (
     NodeStatus,
     parse,
 )
-from ticketing.protocol.handshake import REFUSAL_DELAY_S
 from ticketing.tui.model import ClientsView, ClusterView, HotList, KeyView, LockList, NodeView, Snapshot
 from ticketing.tui.query import Query
 from ticketing.units import MS, SECOND

@@ -6,11 +6,11 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from ticketing.console.text import UNICODE, Glyphs
 from ticketing.tui.events import EventLog, KeyHistory
 from ticketing.tui.model import NodeView, Snapshot, age_ms
 from ticketing.tui.query import Query
 from ticketing.tui.rates import Rates
-from ticketing.tui.text import UNICODE, Glyphs
 
 
 @dataclass

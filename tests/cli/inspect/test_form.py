@@ -8,7 +8,7 @@ from tests.cli.inspect.forming import NEW, forms, waiting
 from tests.support.cli_in_process import RunCli
 from tests.support.fake_admin import DOMAIN, FakeAdmin, error, node_status
 from tests.support.terminal import on_terminal
-from ticketing.admin.diagnosis import FIRST_PRECONDITION, FORM_PRECONDITION
+from ticketing.reports.diagnosis import FIRST_PRECONDITION, FORM_PRECONDITION
 
 
 def test_first_node_proposes_and_each_obstacle_is_printed_once(
@@ -146,7 +146,7 @@ def test_a_terminal_gets_live_steps(fake_admin):
 
 
 def test_a_failed_step_keeps_its_obstacle(fake_admin, monkeypatch):
-    monkeypatch.setattr("ticketing.cli.procedures.form.WITHIN_S", 0)
+    monkeypatch.setattr("ticketing.operate.membership.form.WITHIN_S", 0)
     fake_admin.statuses(waiting(1), waiting(2), waiting(3))
     fake_admin.on("POST", "/v1/form", {"accepted": True})
     shown = on_terminal("form", "--yes", columns=200)

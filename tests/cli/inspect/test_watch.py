@@ -9,9 +9,9 @@ import pytest
 from ticketing.admin.errors import AdminError
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.context import Context
-from ticketing.cli.errors import CommandFailed, ExitCode
-from ticketing.cli.result import Result
 from ticketing.cli.watch import interval, repeat
+from ticketing.console.errors import CommandFailed, ExitCode
+from ticketing.console.result import Result
 
 
 @pytest.mark.parametrize(

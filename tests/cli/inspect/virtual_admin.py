@@ -8,9 +8,9 @@ import itertools
 from tests.node.fake_shell import OWNER, VirtualCluster
 from tests.support.cli_in_process import run
 from ticketing.admin.client import AdminAccess
-from ticketing.admin.models import ProcessStatus
 from ticketing.protocol import frames
 from ticketing.protocol.rights import Rights
+from ticketing.reports.models import ProcessStatus
 from ticketing.server.admin import AdminServer
 from ticketing.server.exception_handler import ExceptionHandler
 from ticketing.server.history.worker import HistoryWorker

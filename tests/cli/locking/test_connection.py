@@ -15,11 +15,11 @@ from tests.support.cli_in_process import RunCli
 from tests.support.client_steps import slow_name_server
 from tests.support.fake_admin import FakeAdmin
 from tests.support.threaded_server import ThreadedServer
-from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.locking.connection import LockRequest, open_broker, request_lock
 from ticketing.client import LockTimeout, QueueFull, ServerBusy, TicketError, Unavailable
 from ticketing.client.net.pool import AUTH_FAILED
 from ticketing.config.directory.create import plan_cluster, write_cluster
+from ticketing.console.errors import CommandFailed, ExitCode
 from ticketing.inputs.client_file import Access, ConnectionFlags, find_access
 
 

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.cli_process import Ticketing
-from ticketing.cli.local.cluster import DevCluster
-from ticketing.cli.local.processes import node_pid
 from ticketing.config.directory.create import write_cluster
+from ticketing.operate.local.cluster import DevCluster
+from ticketing.operate.local.processes import node_pid
 
 
 class ClusterDirectory(Ticketing):

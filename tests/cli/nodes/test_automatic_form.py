@@ -8,9 +8,9 @@ import pytest
 
 from tests.support.fake_admin import node_status
 from ticketing.admin.client import Reply
-from ticketing.cli.local import startup
-from ticketing.cli.local.nodes import LocalNodes
 from ticketing.config.directory.cluster import ClusterDirectory, PendingReplacement
+from ticketing.operate.local import startup
+from ticketing.operate.local.nodes import LocalNodes
 from ticketing.server.state_dir import StateLock
 
 PROCESS = {"pid": os.getpid()}

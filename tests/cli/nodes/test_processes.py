@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from ticketing.cli.errors import CommandFailed
-from ticketing.cli.local.cluster import free_ports
-from ticketing.cli.local.processes import _detached, node_pid, start_detached
 from ticketing.config.directory.create import make_cluster, plan_cluster, write_cluster
 from ticketing.config.edit import set_values
+from ticketing.console.errors import CommandFailed
 from ticketing.node.settings import NodeSpec
+from ticketing.operate.local.cluster import free_ports
+from ticketing.operate.local.processes import _detached, node_pid, start_detached
 
 
 def test_start_leaves_the_tls_warning_to_the_node(
@@ -23,12 +23,12 @@ def test_start_leaves_the_tls_warning_to_the_node(
 ) -> None:
     cluster = plan_cluster(nodes=3, hosts=("10.0.0.1", "10.0.0.2", "10.0.0.3"), tls=False, now_ms=1)
     write_cluster(cluster, tmp_path / "c")
-    monkeypatch.setattr("ticketing.cli.local.in_process.run_node", lambda *_, **__: 0)
+    monkeypatch.setattr("ticketing.operate.local.in_process.run_node", lambda *_, **__: 0)
     assert run_cli("node", "start", "--config", str(tmp_path / "c/node-1")) == (0, "", "")
 
 
 def test_slow_start_is_not_reported_as_an_exit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ticketing.cli.local.processes.START_S", 0.0)
+    monkeypatch.setattr("ticketing.operate.local.processes.START_S", 0.0)
     client, admin = free_ports(2)
     spec = NodeSpec("node-1", f"127.0.0.1:{client}", "", f"127.0.0.1:{admin}")
     write_cluster(make_cluster([spec], tls=False, now_ms=time.time_ns() // 1_000_000), tmp_path / "c")

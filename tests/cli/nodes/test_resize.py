@@ -14,10 +14,10 @@ import pytest
 from tests.support.waiting import until_sync
 from ticketing import TicketBroker
 from ticketing.admin.client import fetch_statuses, statuses_of
-from ticketing.admin.diagnosis import serving_leader
-from ticketing.cli.local.processes import node_pid
-from ticketing.cli.options import admin_access
 from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.operate.local.processes import node_pid
+from ticketing.operate.lookup import admin_access
+from ticketing.reports.diagnosis import serving_leader
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

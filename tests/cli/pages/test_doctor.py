@@ -6,8 +6,8 @@ from tests.support.golden import assert_golden
 from tests.support.statuses import replies, voter
 from tests.support.terminal import terminal
 from ticketing.cli.commands.doctor import report
-from ticketing.cli.diagnostics import checks
-from ticketing.cli.result import print_result
+from ticketing.console.result import print_result
+from ticketing.operate.diagnostics import checks
 
 
 def test_failures_come_first_and_equal_findings_share_a_line():

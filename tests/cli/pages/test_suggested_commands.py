@@ -3,10 +3,10 @@
 import pytest
 
 from tests.support.terminal import on_terminal, terminal
-from ticketing.cli import errors
-from ticketing.cli.errors import suggest_cluster, with_cluster
 from ticketing.cli.locking.background_stderr import background_stderr
 from ticketing.cli.main import main
+from ticketing.console import errors
+from ticketing.console.errors import suggest_cluster, with_cluster
 
 pytestmark = pytest.mark.usefixtures("isolated")
 

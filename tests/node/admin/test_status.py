@@ -3,7 +3,7 @@
 import pytest
 
 from tests.node.fake_shell import VirtualCluster, formed
-from ticketing.admin.models import NodeStatus, parse
+from ticketing.reports.models import NodeStatus, parse
 from ticketing.server.admin.status_json import status_json
 
 TOTALS = {"held", "next_token", "key_sets", "semaphores", "permits", "readers"}

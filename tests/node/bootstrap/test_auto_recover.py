@@ -5,12 +5,12 @@ import pytest
 
 from tests.node.bootstrap.steps import acquire, end_all, form, kill, rejoin, stop
 from tests.node.fake_shell import OWNER, VirtualCluster
-from ticketing.admin.diagnosis import ClusterState, diagnose
 from ticketing.node.bootstrap.journal import LINEAGE_MAX
 from ticketing.node.clock.gate import SOURCE_PENDING
 from ticketing.node.state.initial import clock_token
 from ticketing.node.state_files import Epoch, LeaseBound, bounds_agree
 from ticketing.protocol import frames
+from ticketing.reports.diagnosis import ClusterState, diagnose
 from ticketing.units import MS, SECOND
 
 

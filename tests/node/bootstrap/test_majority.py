@@ -7,7 +7,6 @@ from tests.node.bootstrap.steps import acquire, configure, end_all, grant_many, 
 from tests.node.fake_shell import OWNER
 from ticketing import features
 from ticketing.admin.client import Reply
-from ticketing.admin.diagnosis import ClusterState, diagnose
 from ticketing.admin.health import cluster_health
 from ticketing.admin.power_cut import majority_outlook
 from ticketing.node.bootstrap.journal import REWRITE_NS
@@ -18,6 +17,7 @@ from ticketing.node.membership.rejoin import START_OVER
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.state_files import Cover
 from ticketing.protocol import frames
+from ticketing.reports.diagnosis import ClusterState, diagnose
 from ticketing.units import MS, SECOND
 
 

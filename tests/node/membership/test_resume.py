@@ -9,12 +9,12 @@ from tests.node.bootstrap.steps import acquire, every_size, form
 from tests.node.fake_shell import OWNER, formed
 from tests.node.steps import SMALL_LOG, hold, moved, voter
 from ticketing import features
-from ticketing.admin.diagnosis import ClusterState, clock_time, diagnose
 from ticketing.node.membership.rejoin import START_OVER
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.settings import OperatorCommand
 from ticketing.node.state.initial import clock_token
 from ticketing.protocol import frames
+from ticketing.reports.diagnosis import ClusterState, clock_time, diagnose
 from ticketing.units import MS, SECOND
 
 WITHIN_NS = 120 * SECOND

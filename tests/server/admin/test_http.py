@@ -18,7 +18,7 @@ from tests.server.scripted import ScriptedServer, scripted_server
 from tests.support import raw_http
 from tests.support.certificates import Authority
 from tests.support.raw_http import TOKEN
-from ticketing.admin.models import NodeStatus
+from ticketing.reports.models import NodeStatus
 from ticketing.server.admin import app as app_module
 from ticketing.server.admin import connections as connections_module
 from ticketing.server.admin import messages

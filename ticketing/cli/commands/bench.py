@@ -8,10 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
-from ticketing.cli.arguments import client_access, seconds, whole_number
-from ticketing.cli.errors import CommandFailed, say, usage_error
-from ticketing.cli.local.bench_load import Load, report, run_load
-from ticketing.cli.local.bench_rush import BEHIND_SHARE, LATE_S, Rush, run_rush
+from ticketing.cli.arguments import client_access, seconds
 from ticketing.cli.locking.connection import open_broker, wait_for_leader
 from ticketing.cli.options import (
     AllowFutureDomain,
@@ -19,12 +16,15 @@ from ticketing.cli.options import (
     example,
     new_app,
 )
-from ticketing.cli.result import Lines, Note, Result, warning
+from ticketing.console.errors import CommandFailed, say, usage_error, whole_number
+from ticketing.console.page.blocks import Column, Facts, Page, Table, Verdict
+from ticketing.console.result import Lines, Note, Result, warning
+from ticketing.console.text import Tone
+from ticketing.console.words import counted
 from ticketing.inputs.client_file import Access, read_client_file
+from ticketing.operate.local.bench_load import Load, report, run_load
+from ticketing.operate.local.bench_rush import BEHIND_SHARE, LATE_S, Rush, run_rush
 from ticketing.protocol.fields import LEASE_MAX, WAIT_MAX
-from ticketing.tui.page.blocks import Column, Facts, Page, Table, Verdict
-from ticketing.tui.text import Tone
-from ticketing.tui.words import counted
 
 CLIENTS_MAX = 100_000
 RATE_MAX = 100_000
@@ -90,7 +90,7 @@ def bench(
         load = Rush(whole_number(rate, "--rate", 1, RATE_MAX), wait_s, key_count, run_s, hold_s, limit)
     debug = context.invocation.debug
     if dev:
-        from ticketing.cli.local.cluster import DevCluster
+        from ticketing.operate.local.cluster import DevCluster
 
         with DevCluster(3) as cluster:
             say("Starting three nodes.")

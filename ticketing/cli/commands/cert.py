@@ -8,20 +8,19 @@ from typing import Annotated, Any
 
 import typer
 
-from ticketing.cli.arguments import whole_number
-from ticketing.cli.cells import short_path
-from ticketing.cli.confirm import confirm, name_cluster
-from ticketing.cli.credentials.options import DirectoryContext, Finish, NoPause, command_line
-from ticketing.cli.credentials.rollout import Outcome, Policy, require_no_replacement, roll_out
-from ticketing.cli.credentials.rotation import run_rotation
-from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
+from ticketing.cli.directory_options import DirectoryContext, Finish, NoPause, command_line
 from ticketing.cli.options import Node, Wide, Yes, example, new_app
-from ticketing.cli.result import Result, table, warning
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.load import LoadedNode
-from ticketing.tui.page.blocks import WIDE, Column, Page, State, Table, Verdict
-from ticketing.tui.text import Tone
-from ticketing.tui.words import counted
+from ticketing.console.cells import short_path
+from ticketing.console.errors import CommandFailed, ExitCode, usage_error, whole_number
+from ticketing.console.page.blocks import WIDE, Column, Page, State, Table, Verdict
+from ticketing.console.result import Result, table, warning
+from ticketing.console.text import Tone
+from ticketing.console.words import counted
+from ticketing.operate.confirm import confirm, name_cluster
+from ticketing.operate.credentials.rollout import Outcome, Policy, require_no_replacement, roll_out
+from ticketing.operate.credentials.rotation import run_rotation
 
 app = new_app(no_args_is_help=True)
 
@@ -44,7 +43,7 @@ def rotate(
     With --ca, it pauses while you distribute ca/ca.pem. Exits with 9 if a node has not loaded a step.
     Run it again to resume.
     """
-    from ticketing.cli.credentials.certificates import advance_ca_rotation, advance_renewal
+    from ticketing.operate.credentials.certificates import advance_ca_rotation, advance_renewal
 
     cluster = _open(context)
     kind, advance = ("ca", advance_ca_rotation) if ca else ("certificate", advance_renewal)
@@ -167,8 +166,8 @@ def use_ca(context: DirectoryContext, yes: Yes = False) -> Result:
 
     Exits with 9 if a node does not trust the new CA yet.
     """
-    from ticketing.cli.credentials.certificates import require_loaded
     from ticketing.config.credentials import ca_files
+    from ticketing.operate.credentials.certificates import require_loaded
 
     name_cluster(cluster := _open(context))
     with cluster.lock():
@@ -186,8 +185,8 @@ def remove_ca(context: DirectoryContext, yes: Yes = False) -> Result:
 
     Exits with 9 if a node has not loaded its new certificate, and with 10 if there is no old CA.
     """
-    from ticketing.cli.credentials.certificates import require_loaded
     from ticketing.config.credentials import ca_files
+    from ticketing.operate.credentials.certificates import require_loaded
 
     name_cluster(cluster := _open(context))
     with cluster.lock():

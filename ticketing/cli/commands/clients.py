@@ -8,14 +8,6 @@ import typer
 
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import LeaderClient
-from ticketing.admin.models import (
-    CLIENTS_MAX,
-    PAGE_MAX,
-    ClientList,
-    parse,
-)
-from ticketing.cli.arguments import whole_number
-from ticketing.cli.cells import text
 from ticketing.cli.commands.locks.options import (
     Holder,
     explained,
@@ -33,12 +25,20 @@ from ticketing.cli.options import (
     example,
     new_app,
 )
-from ticketing.cli.result import Lines, Note, Result, table
 from ticketing.cli.watch import interval, repeat
-from ticketing.tui.page.blocks import Column, Page, Table
-from ticketing.tui.render.numbers import count
-from ticketing.tui.text import Cell, Tone
-from ticketing.tui.words import counted, sentence
+from ticketing.console.cells import text
+from ticketing.console.errors import whole_number
+from ticketing.console.numbers import count
+from ticketing.console.page.blocks import Column, Page, Table
+from ticketing.console.result import Lines, Note, Result, table
+from ticketing.console.text import Cell, Tone
+from ticketing.console.words import counted, sentence
+from ticketing.reports.models import (
+    CLIENTS_MAX,
+    PAGE_MAX,
+    ClientList,
+    parse,
+)
 
 app = new_app()
 

@@ -9,9 +9,6 @@ import typer
 
 from ticketing.admin.client import fetch_statuses, require_any
 from ticketing.admin.health import ClockReport, clock_report
-from ticketing.admin.models import PeerClock
-from ticketing.cli.cells import cell, measurement, text
-from ticketing.cli.errors import ExitCode
 from ticketing.cli.options import (
     AdminContext,
     Interval,
@@ -20,12 +17,15 @@ from ticketing.cli.options import (
     example,
     new_app,
 )
-from ticketing.cli.result import Lines, Result, table, warning
 from ticketing.cli.watch import interval, repeat
-from ticketing.tui.page.blocks import Column, Command, Page, State, Table, Verdict, detail
-from ticketing.tui.render.numbers import difference, duration
-from ticketing.tui.text import UNICODE, Cell, Tone
-from ticketing.tui.words import listed, sentence
+from ticketing.console.cells import cell, measurement, text
+from ticketing.console.errors import ExitCode
+from ticketing.console.numbers import difference, duration
+from ticketing.console.page.blocks import Column, Command, Page, State, Table, Verdict, detail
+from ticketing.console.result import Lines, Result, table, warning
+from ticketing.console.text import UNICODE, Cell, Tone
+from ticketing.console.words import listed, sentence
+from ticketing.reports.models import PeerClock
 
 _VERDICTS = {
     "inside": Cell("within limit"),

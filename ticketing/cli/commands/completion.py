@@ -8,9 +8,9 @@ import typer
 from typer.completion import get_completion_script  # type: ignore[attr-defined]
 
 from ticketing.cli.completers import COMPLETE_VARIABLE, choices
-from ticketing.cli.errors import usage_error
 from ticketing.cli.options import example, new_app
-from ticketing.cli.output import write_line
+from ticketing.console.errors import usage_error
+from ticketing.console.output import write_line
 
 SHELLS = ("bash", "zsh", "fish")
 

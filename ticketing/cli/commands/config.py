@@ -11,30 +11,30 @@ from typing import Annotated
 import typer
 
 from ticketing.cli.commands.init import SshUser, check_ssh_user
-from ticketing.cli.confirm import name_cluster
 from ticketing.cli.context import Context
-from ticketing.cli.credentials.delivery import delivery_for
-from ticketing.cli.credentials.options import DirectoryContext
-from ticketing.cli.credentials.reload import restart_needed, size_problems
-from ticketing.cli.credentials.rollout import Policy, roll_out
-from ticketing.cli.errors import ExitCode, say, usage_error, warn
-from ticketing.cli.lookup import client_settings, locate, locate_nodes
+from ticketing.cli.directory_options import DirectoryContext
 from ticketing.cli.options import ClientContext, Config, Node, example, new_app
-from ticketing.cli.output import printable
-from ticketing.cli.procedures import adopt
-from ticketing.cli.procedures.hosts import pushable
-from ticketing.cli.result import Note, Result, table, warning
 from ticketing.config.check import Checked, check_path, display_value, effective_values
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.find import is_running
 from ticketing.config.load import LoadedNode, load_node
+from ticketing.console.errors import ExitCode, say, usage_error, warn
+from ticketing.console.output import printable
+from ticketing.console.page.blocks import Column, Item, Page, Table, Verdict, detail, done, outcome
+from ticketing.console.result import Note, Result, table, warning
+from ticketing.console.text import Cell, Tone
+from ticketing.console.words import counted
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
 from ticketing.inputs.problems import ConfigError, Problem
+from ticketing.operate.confirm import name_cluster
+from ticketing.operate.credentials.delivery import delivery_for
+from ticketing.operate.credentials.reload import restart_needed, size_problems
+from ticketing.operate.credentials.rollout import Policy, roll_out
+from ticketing.operate.lookup import client_settings, locate, locate_nodes
+from ticketing.operate.membership import adopt
+from ticketing.operate.membership.hosts import pushable
 from ticketing.paths import exists
-from ticketing.tui.page.blocks import Column, Item, Page, Table, Verdict, detail, done, outcome
-from ticketing.tui.text import Cell, Tone
-from ticketing.tui.words import counted
 
 app = new_app(no_args_is_help=True)
 

@@ -12,26 +12,26 @@ from typing import Annotated, Any
 
 import typer
 
-from ticketing.cli import lookup
 from ticketing.cli.completers import complete_context
 from ticketing.cli.context import Context
-from ticketing.cli.errors import ADDRS_VARIABLE, CommandFailed, usage_error
 from ticketing.cli.options import Config, example, new_app
-from ticketing.cli.output import printable
-from ticketing.cli.polling import attempts
-from ticketing.cli.result import Note, Result, table, warning
 from ticketing.config.context_edits import with_context, with_current, without_context
 from ticketing.config.directory.find import node_paths
+from ticketing.console.errors import ADDRS_VARIABLE, CommandFailed, usage_error
+from ticketing.console.output import printable
+from ticketing.console.page.blocks import Block, Column, Command, Table, Verdict, detail, done
+from ticketing.console.result import Note, Result, table, warning
+from ticketing.console.text import Cell, Tone
+from ticketing.console.words import sentence
 from ticketing.durable import write_atomically
 from ticketing.inputs.client_file import ConnectionFlags, read_client_file
 from ticketing.inputs.contexts import NAME_RULE, Contexts, contexts_file, is_context_name, read_contexts
 from ticketing.inputs.files import parse_toml, read_text, reason
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
 from ticketing.inputs.problems import ConfigError
+from ticketing.operate import lookup
+from ticketing.operate.polling import attempts
 from ticketing.paths import exists, is_dir
-from ticketing.tui.page.blocks import Block, Column, Command, Table, Verdict, detail, done
-from ticketing.tui.text import Cell, Tone
-from ticketing.tui.words import sentence
 
 _LOCK_WAIT_S = 10
 _PATH_HINT = "name a cluster directory, a node's directory, a client.toml or an admin.toml"

@@ -11,20 +11,20 @@ from contextlib import closing
 from pathlib import Path
 from typing import NoReturn
 
-from ticketing.cli.errors import CommandFailed, ExitCode, say
-from ticketing.cli.local.cluster import DevCluster, DevNode
 from ticketing.cli.locking.connection import open_broker
 from ticketing.cli.options import example, new_app
-from ticketing.cli.polling import attempts
-from ticketing.cli.result import Result, print_result
 from ticketing.client import Ticket, TicketBroker
-from ticketing.fencing import StaleTokenError, advance_mark, create_marks
-from ticketing.inputs.client_file import read_client_file
-from ticketing.tui.page.blocks import (
+from ticketing.console.errors import CommandFailed, ExitCode, say
+from ticketing.console.page.blocks import (
     Item,
     done,
 )
-from ticketing.tui.text import Cell, Tone
+from ticketing.console.result import Result, print_result
+from ticketing.console.text import Cell, Tone
+from ticketing.fencing import StaleTokenError, advance_mark, create_marks
+from ticketing.inputs.client_file import read_client_file
+from ticketing.operate.local.cluster import DevCluster, DevNode
+from ticketing.operate.polling import attempts
 
 KEY = "event/7/seat/A-12"
 LEASE_S = 30

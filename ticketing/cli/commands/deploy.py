@@ -9,20 +9,20 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from ticketing.cli.context import Context
-from ticketing.cli.errors import usage_error, warn
-from ticketing.cli.lookup import HERE, Found, announce, locate_local_nodes
-from ticketing.cli.options import AdminContext, admin_access, example, new_app
-from ticketing.cli.output import printable
-from ticketing.cli.result import Note, Result
+from ticketing.cli.options import AdminContext, example, new_app
 from ticketing.config.directory.find import node_files
+from ticketing.console.errors import usage_error, warn
+from ticketing.console.output import printable
+from ticketing.console.page.blocks import Command, Verdict, detail
+from ticketing.console.result import Note, Result
+from ticketing.console.text import Cell, Tone
+from ticketing.console.words import counted
 from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.inputs.layout import CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE
 from ticketing.inputs.platforms import in_pod, pod_at
+from ticketing.operate.lookup import HERE, Found, admin_access, announce, locate_local_nodes
 from ticketing.paths import exists, is_file
-from ticketing.tui.page.blocks import Command, Verdict, detail
-from ticketing.tui.text import Cell, Tone
-from ticketing.tui.words import counted
 
 if TYPE_CHECKING:
     from ticketing.deploy.cluster import DeployedCluster
@@ -75,9 +75,9 @@ def systemd(
 
     The script creates the service user and installs the unit. The command prints the remaining steps for each host.
     """
-    from ticketing.cli.remote.push import ssh_targets
     from ticketing.deploy.systemd import systemd_files
     from ticketing.inputs.addresses import is_loopback, parse_address
+    from ticketing.operate.remote.push import ssh_targets
 
     cluster, out = _read(context, directory, out, "systemd")
     targets, steps, starts = ssh_targets(cluster.path), [], []
@@ -185,8 +185,8 @@ def monitoring(
     The files are a scrape job, alert rules and a dashboard. The job uses the read-only token named prometheus,
     which is added to the nodes' local files if it is missing.
     """
-    from ticketing.cli.credentials.named import read_only_secret
     from ticketing.deploy.monitoring import monitoring_files
+    from ticketing.operate.credentials.named import read_only_secret
 
     cluster, out = _read(context, directory, out, "monitoring")
     steps = [f"prometheus --config.file {_quote(out / 'prometheus.yml')}"]
@@ -200,7 +200,7 @@ def admin_pod(*, context: Context) -> int:
 
     The chart runs this command. It applies the chart's values, and then maintains the Secrets and certificates.
     """
-    from ticketing.cli.procedures.admin_pod import run_admin_pod
+    from ticketing.operate.kubernetes.admin_pod import run_admin_pod
 
     run_admin_pod(context.emit)
 
@@ -215,8 +215,8 @@ def pre_stop(
 
     The chart runs this command. If a rollout has deleted the pod, it waits until the cluster can do without the node.
     """
-    from ticketing.cli.procedures.pre_stop import wait_for_turn
     from ticketing.deploy.kubernetes.pods import Workload
+    from ticketing.operate.kubernetes.pre_stop import wait_for_turn
 
     pod = pod_at(parse_address(context.access.nodes[0][1]).host)
     if pod is None or not in_pod():

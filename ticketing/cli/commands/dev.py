@@ -12,26 +12,25 @@ from typing import Annotated, Any
 
 import typer
 
-from ticketing.cli.arguments import whole_number
 from ticketing.cli.commands.top import require_terminal, run_dashboard
 from ticketing.cli.context import Context
-from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
-from ticketing.cli.local.cluster import HOST, DevCluster
-from ticketing.cli.local.dev_control import CommandLines, execute
 from ticketing.cli.options import example, new_app
-from ticketing.cli.output import write_json
-from ticketing.cli.process_control import caught_signals, die_with_parent, own_command
-from ticketing.cli.result import Lines, Result
 from ticketing.config.topology import size_error
-from ticketing.inputs.addresses import PORT_MAX
-from ticketing.inputs.client_file import read_client_file
-from ticketing.tui.page.blocks import (
+from ticketing.console.errors import CommandFailed, ExitCode, say, usage_error, warn, whole_number
+from ticketing.console.output import write_json
+from ticketing.console.page.blocks import (
     Command,
     Facts,
     Page,
     Verdict,
 )
-from ticketing.tui.text import Tone
+from ticketing.console.result import Lines, Result
+from ticketing.console.text import Tone
+from ticketing.inputs.addresses import PORT_MAX
+from ticketing.inputs.client_file import read_client_file
+from ticketing.operate.local.cluster import HOST, DevCluster
+from ticketing.operate.local.dev_control import CommandLines, execute
+from ticketing.operate.process_control import caught_signals, die_with_parent, own_command
 
 _HOW_TO_STOP = "Press Ctrl-C to stop the cluster and delete its files."
 
@@ -142,7 +141,7 @@ def _gateway(cluster: DevCluster, port: int) -> Iterator[str]:
 
 def _dashboard(cluster: DevCluster) -> int:
     """Run the dashboard with admin actions enabled until the user quits it."""
-    from ticketing.cli.local.dev_load import Load
+    from ticketing.operate.local.dev_load import Load
 
     with Load(read_client_file(cluster.config)):
         return run_dashboard(cluster.access(), admin=True)

@@ -11,30 +11,30 @@ from typing import Annotated
 import typer
 
 from ticketing.admin.client import AdminAccess, fetch_statuses
-from ticketing.cli.cells import short_path
-from ticketing.cli.diagnostics import checks
-from ticketing.cli.diagnostics.checks import FAIL, OK, SKIP, WARN, Finding
-from ticketing.cli.diagnostics.replicas import replicas
-from ticketing.cli.errors import ExitCode
-from ticketing.cli.lookup import admin_settings, client_settings
 from ticketing.cli.options import (
     AdminContext,
     AllowFutureDomain,
     example,
     new_app,
 )
-from ticketing.cli.result import Lines, Note, Result, table
 from ticketing.config.directory.find import node_files
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.config.node_access import access_from_node
+from ticketing.console.cells import short_path
+from ticketing.console.errors import ExitCode
+from ticketing.console.page.blocks import Page, Verdict, detail
+from ticketing.console.result import Lines, Note, Result, table
+from ticketing.console.text import Tone
+from ticketing.console.words import counted, sentence
 from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import Access, AdminSettings, ConnectionFlags
 from ticketing.inputs.layout import CLIENT_FILE, NODE_FILE
 from ticketing.inputs.problems import ConfigError
+from ticketing.operate.diagnostics import checks
+from ticketing.operate.diagnostics.checks import FAIL, OK, SKIP, WARN, Finding
+from ticketing.operate.diagnostics.replicas import replicas
+from ticketing.operate.lookup import admin_settings, client_settings
 from ticketing.paths import exists, is_file
-from ticketing.tui.page.blocks import Page, Verdict, detail
-from ticketing.tui.text import Tone
-from ticketing.tui.words import counted, sentence
 from ticketing.units import MS
 
 _NEED_CLIENT_FILE = (

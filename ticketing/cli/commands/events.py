@@ -12,19 +12,18 @@ import typer
 
 from ticketing.admin.client import AdminClient, run_blocking
 from ticketing.admin.events import KINDS, EventFeed, Recent, Report, Selection
-from ticketing.cli.arguments import whole_number
-from ticketing.cli.cells import text, utc
 from ticketing.cli.commands.locks.options import check_choice
 from ticketing.cli.commands.locks.period import Since, Until, day_heading, parse_period
 from ticketing.cli.completers import choices
-from ticketing.cli.errors import ExitCode, say, usage_error, warn
 from ticketing.cli.options import AdminContext, example, new_app
-from ticketing.cli.result import Result
-from ticketing.tui.page.blocks import Block, Item
-from ticketing.tui.story.folding import shorten
-from ticketing.tui.story.line import Line
-from ticketing.tui.story.story import Pacer, Story, tell
-from ticketing.tui.text import Cell, Tone
+from ticketing.console.cells import text, utc
+from ticketing.console.errors import ExitCode, say, usage_error, warn, whole_number
+from ticketing.console.page.blocks import Block, Item
+from ticketing.console.result import Result
+from ticketing.console.story.folding import shorten
+from ticketing.console.story.line import Line
+from ticketing.console.story.story import Pacer, Story, tell
+from ticketing.console.text import Cell, Tone
 
 LIMIT_DEFAULT = 50
 LIMIT_MAX = 100_000

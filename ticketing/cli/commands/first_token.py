@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import time
 
-from ticketing.cli.arguments import whole_number
-from ticketing.cli.errors import warn
+from ticketing.console.errors import warn, whole_number
 from ticketing.node.state.initial import FIRST_TOKEN_MAX, TOKENS_PER_S
 from ticketing.protocol.fields import AHEAD_MAX_S
 

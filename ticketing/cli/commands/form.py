@@ -17,24 +17,24 @@ from ticketing.admin.client import (
     require_any,
     statuses_of,
 )
-from ticketing.admin.diagnosis import FIRST_PRECONDITION, FORM_PRECONDITION, ClusterState, serving_leader
-from ticketing.admin.models import NodeStatus
-from ticketing.cli import steps
 from ticketing.cli.commands.first_token import parse_first_token
-from ticketing.cli.confirm import confirm, name_cluster
-from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.options import (
     AdminContext,
     Yes,
     example,
     new_app,
 )
-from ticketing.cli.procedures.form import end_quarantine, form_domain, next_token, unaided_leader
-from ticketing.cli.procedures.observe import ask_nodes
-from ticketing.cli.result import Result
+from ticketing.console import steps
+from ticketing.console.errors import CommandFailed, ExitCode
+from ticketing.console.page.blocks import done
+from ticketing.console.result import Result
+from ticketing.console.words import sentence
 from ticketing.node.state.initial import QUARANTINE_S
-from ticketing.tui.page.blocks import done
-from ticketing.tui.words import sentence
+from ticketing.operate.confirm import confirm, name_cluster
+from ticketing.operate.membership.form import end_quarantine, form_domain, next_token, unaided_leader
+from ticketing.operate.membership.observe import ask_nodes
+from ticketing.reports.diagnosis import FIRST_PRECONDITION, FORM_PRECONDITION, ClusterState, serving_leader
+from ticketing.reports.models import NodeStatus
 
 _SKIP_WAIT = f"--first skips the wait for old leases: make sure that {FIRST_PRECONDITION}."
 

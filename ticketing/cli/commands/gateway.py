@@ -7,11 +7,11 @@ from typing import Annotated
 
 import typer
 
-from ticketing.cli.arguments import client_access, whole_number
+from ticketing.cli.arguments import client_access
 from ticketing.cli.context import Context
-from ticketing.cli.errors import CommandFailed, ExitCode, usage_error, warn
 from ticketing.cli.options import Addr, AllowFutureDomain, Config, Tls, example, new_app
-from ticketing.cli.result import Result
+from ticketing.console.errors import CommandFailed, ExitCode, usage_error, warn, whole_number
+from ticketing.console.result import Result
 from ticketing.gateway.settings import GatewayLimits, GatewaySettings
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.protocol.fields import split_address

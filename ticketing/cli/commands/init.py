@@ -13,25 +13,24 @@ from typing import Annotated
 import msgspec
 import typer
 
-from ticketing.cli.arguments import whole_number
 from ticketing.cli.commands.first_token import parse_first_token
 from ticketing.cli.completers import choices
-from ticketing.cli.errors import CONFIG_VARIABLE, suggest_cluster, usage_error
 from ticketing.cli.options import example, new_app
-from ticketing.cli.result import Lines, Note, Result, warning
 from ticketing.config.directory.create import Cluster, plan_cluster, write_cluster
 from ticketing.config.models import RECOVER_WITH
-from ticketing.inputs.addresses import CLIENT_PORT, PORT_MAX
-from ticketing.inputs.layout import ADMIN_FILE, CA_FOLDER, CLIENT_FILE, CLUSTER_FOLDER
-from ticketing.inputs.platforms import Platform
-from ticketing.inputs.values import parse_cluster_name
-from ticketing.tui.page.blocks import (
+from ticketing.console.errors import CONFIG_VARIABLE, suggest_cluster, usage_error, whole_number
+from ticketing.console.page.blocks import (
     Command,
     Facts,
     Page,
     Verdict,
 )
-from ticketing.tui.text import Tone
+from ticketing.console.result import Lines, Note, Result, warning
+from ticketing.console.text import Tone
+from ticketing.inputs.addresses import CLIENT_PORT, PORT_MAX
+from ticketing.inputs.layout import ADMIN_FILE, CA_FOLDER, CLIENT_FILE, CLUSTER_FOLDER
+from ticketing.inputs.platforms import Platform
+from ticketing.inputs.values import parse_cluster_name
 from ticketing.units import MS
 
 SshUser = Annotated[str, typer.Option(metavar="USER", help="The login that `config push` uses on the hosts.")]

@@ -6,12 +6,7 @@ from typing import Annotated
 
 import typer
 
-from ticketing.cli import steps
-from ticketing.cli.arguments import whole_number
 from ticketing.cli.completers import choices, complete_node
-from ticketing.cli.confirm import name_cluster
-from ticketing.cli.errors import usage_error
-from ticketing.cli.local.cluster import is_free
 from ticketing.cli.options import (
     AdminContext,
     Reason,
@@ -19,17 +14,21 @@ from ticketing.cli.options import (
     example,
     new_app,
 )
-from ticketing.cli.procedures.driver import Driver
-from ticketing.cli.procedures.model import ResizeGoal
-from ticketing.cli.remote.push import ssh_targets
-from ticketing.cli.result import Result
 from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.inputs.addresses import split_list
-from ticketing.inputs.values import parse_node_name
-from ticketing.tui.page.blocks import (
+from ticketing.console import steps
+from ticketing.console.errors import usage_error, whole_number
+from ticketing.console.page.blocks import (
     outcome,
 )
-from ticketing.tui.text import Tone
+from ticketing.console.result import Result
+from ticketing.console.text import Tone
+from ticketing.inputs.addresses import split_list
+from ticketing.inputs.values import parse_node_name
+from ticketing.operate.confirm import name_cluster
+from ticketing.operate.local.cluster import is_free
+from ticketing.operate.membership.driver import Driver
+from ticketing.operate.membership.model import ResizeGoal
+from ticketing.operate.remote.push import ssh_targets
 
 app = new_app()
 

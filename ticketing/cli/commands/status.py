@@ -11,13 +11,9 @@ import msgspec
 import typer
 
 from ticketing.admin.client import Reply, fetch_statuses, require_any
-from ticketing.admin.diagnosis import majority_stopped
 from ticketing.admin.errors import AdminError
 from ticketing.admin.health import ClusterHealth, cluster_health
-from ticketing.admin.models import LockStats, parse
-from ticketing.cli.cells import cell, failures_left, measurement, text
 from ticketing.cli.commands.status_page import silence_page, status_page
-from ticketing.cli.errors import ExitCode
 from ticketing.cli.options import (
     AdminContext,
     AllowFutureDomain,
@@ -27,10 +23,14 @@ from ticketing.cli.options import (
     example,
     new_app,
 )
-from ticketing.cli.output import is_terminal
-from ticketing.cli.result import Lines, Note, Result, table, warning
 from ticketing.cli.watch import interval, repeat
+from ticketing.console.cells import cell, failures_left, measurement, text
+from ticketing.console.errors import ExitCode
+from ticketing.console.output import is_terminal
+from ticketing.console.result import Lines, Note, Result, table, warning
 from ticketing.inputs.platforms import Platform
+from ticketing.reports.diagnosis import majority_stopped
+from ticketing.reports.models import LockStats, parse
 
 app = new_app()
 
@@ -77,7 +77,7 @@ def status(
 
 def _resume_advice(cluster: Path, replies: Sequence[Reply]) -> str:
     """Say by when to start the nodes, if most of them have saved their state in this cluster directory."""
-    from ticketing.cli.local.processes import state_folder
+    from ticketing.operate.local.processes import state_folder
     from ticketing.server.saved_file import is_void, saved_until_ms
 
     folders = {reply.name: state_folder(cluster / reply.name) for reply in replies}

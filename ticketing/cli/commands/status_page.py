@@ -7,16 +7,16 @@ from collections.abc import Sequence
 import msgspec
 
 from ticketing.admin.client import Reply, platform_of, statuses_of
-from ticketing.admin.diagnosis import ClusterState, serving_leader
 from ticketing.admin.health import ClusterHealth, Finding, NodeHealth, clock_faults
-from ticketing.admin.models import LockStats, NodeStatus, parse
-from ticketing.cli.cells import cell, measurement, text
-from ticketing.cli.diagnostics.down_nodes import hidden_nodes, hidden_remedy
+from ticketing.console.cells import cell, measurement, text
+from ticketing.console.numbers import count
+from ticketing.console.page.blocks import WIDE, Column, Command, Facts, Page, State, Table, Verdict, detail
+from ticketing.console.text import Cell, Tone
+from ticketing.console.words import counted, length_of_time, sentence
 from ticketing.inputs.platforms import Platform
-from ticketing.tui.page.blocks import WIDE, Column, Command, Facts, Page, State, Table, Verdict, detail
-from ticketing.tui.render.numbers import count
-from ticketing.tui.text import Cell, Tone
-from ticketing.tui.words import counted, length_of_time, sentence
+from ticketing.operate.diagnostics.down_nodes import hidden_nodes, hidden_remedy
+from ticketing.reports.diagnosis import ClusterState, serving_leader
+from ticketing.reports.models import LockStats, NodeStatus, parse
 
 _IN_THE_VERDICT = ("not_serving", "no_redundancy", "unreachable")
 _COLUMNS = (

@@ -11,17 +11,17 @@ import typer
 
 from ticketing.admin.client import AdminAccess
 from ticketing.cli.commands.doctor import examine, find_target, report
-from ticketing.cli.diagnostics.bundle import Bundle
-from ticketing.cli.errors import CommandFailed
 from ticketing.cli.options import AdminContext, example, new_app
-from ticketing.cli.result import Note, Result, warning
-from ticketing.inputs.files import reason
-from ticketing.inputs.problems import ConfigError
-from ticketing.tui.page.blocks import (
+from ticketing.console.errors import CommandFailed
+from ticketing.console.page.blocks import (
     Verdict,
     done,
 )
-from ticketing.tui.text import Tone
+from ticketing.console.result import Note, Result, warning
+from ticketing.console.text import Tone
+from ticketing.inputs.files import reason
+from ticketing.inputs.problems import ConfigError
+from ticketing.operate.diagnostics.bundle import Bundle
 
 _READ_FIRST = "Secrets are masked. Host names, client names and lock keys are not, so read it before sharing."
 

@@ -10,22 +10,8 @@ import typer
 from msgspec.structs import replace
 
 from ticketing.cli.completers import choices
-from ticketing.cli.confirm import confirm, name_cluster
-from ticketing.cli.credentials import named, tokens
-from ticketing.cli.credentials.delivery import delivery_for
-from ticketing.cli.credentials.options import DirectoryContext, Finish, NoPause, command_line
-from ticketing.cli.credentials.rollout import (
-    Disconnect,
-    Outcome,
-    Policy,
-    require_no_replacement,
-    roll_out,
-)
-from ticketing.cli.credentials.rotation import run_rotation
-from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
+from ticketing.cli.directory_options import DirectoryContext, Finish, NoPause, command_line
 from ticketing.cli.options import Wide, Yes, example, new_app
-from ticketing.cli.remote.push import ssh_targets
-from ticketing.cli.result import Lines, Result, table
 from ticketing.config.credentials.exports import export_directory, prepare_exports
 from ticketing.config.credentials.named_files import name_of_secret, token_names
 from ticketing.config.credentials.secret_files import (
@@ -39,13 +25,27 @@ from ticketing.config.credentials.secret_files import (
 )
 from ticketing.config.directory.cluster import ROTATION_PREFIX, ClusterDirectory, Rotation
 from ticketing.config.models import CLIENT, READ_ONLY, SECRET_CHARS_MIN, NamedToken
+from ticketing.console.errors import CommandFailed, ExitCode, say, usage_error, warn
+from ticketing.console.page.blocks import Column, Page, Table, Verdict, done
+from ticketing.console.result import Lines, Result, table
+from ticketing.console.text import Tone
+from ticketing.console.words import counted
 from ticketing.inputs.files import read_text
 from ticketing.inputs.problems import ConfigError
 from ticketing.inputs.values import trim
+from ticketing.operate.confirm import confirm, name_cluster
+from ticketing.operate.credentials import named, tokens
+from ticketing.operate.credentials.delivery import delivery_for
+from ticketing.operate.credentials.rollout import (
+    Disconnect,
+    Outcome,
+    Policy,
+    require_no_replacement,
+    roll_out,
+)
+from ticketing.operate.credentials.rotation import run_rotation
+from ticketing.operate.remote.push import ssh_targets
 from ticketing.server.fingerprints import fingerprint
-from ticketing.tui.page.blocks import Column, Page, Table, Verdict, done
-from ticketing.tui.text import Tone
-from ticketing.tui.words import counted
 
 app = new_app(no_args_is_help=True)
 

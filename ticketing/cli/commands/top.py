@@ -12,14 +12,13 @@ from typing import Annotated
 import typer
 
 from ticketing.admin.client import AdminAccess
-from ticketing.admin.models import PAGE_MAX
-from ticketing.cli.arguments import whole_number
 from ticketing.cli.commands.locks.options import Sort, parse_order
-from ticketing.cli.errors import ExitCode, usage_error
 from ticketing.cli.options import AdminContext, example, new_app
-from ticketing.cli.output import is_terminal
-from ticketing.cli.result import Lines, Result
 from ticketing.cli.watch import interval
+from ticketing.console.errors import ExitCode, usage_error, whole_number
+from ticketing.console.output import is_terminal
+from ticketing.console.result import Lines, Result
+from ticketing.reports.models import PAGE_MAX
 from ticketing.tui.query import Query
 
 app = new_app()
@@ -66,10 +65,10 @@ def run_dashboard(
 ) -> int:
     """Run the dashboard until the user quits, and return its exit code."""
     require_terminal()
+    from ticketing.console.terminal import glyphs_for, has_ascii_locale
     from ticketing.tui.live.app import TopApp
     from ticketing.tui.reader import Reader
     from ticketing.tui.state import DashboardState
-    from ticketing.tui.terminal import glyphs_for, has_ascii_locale
 
     glyphs = glyphs_for(
         sys.stdout.encoding, os.environ, ascii_only=ascii_only or has_ascii_locale(os.environ)
@@ -79,7 +78,7 @@ def run_dashboard(
 
 def require_terminal() -> None:
     """Raise a usage error unless the standard streams are a terminal with cursor control."""
-    from ticketing.tui.terminal import can_draw
+    from ticketing.console.terminal import can_draw
 
     if not can_draw((sys.stdin, sys.stdout, sys.stderr), os.environ):
         raise usage_error(
@@ -90,11 +89,11 @@ def require_terminal() -> None:
 
 def _one_frame(access: AdminAccess, query: Query, *, ascii_only: bool) -> Result:
     from ticketing.cli.commands.top_page import top_page
+    from ticketing.console.terminal import glyphs_for, has_ascii_locale
     from ticketing.tui.json_output import to_json
     from ticketing.tui.once import read_once
     from ticketing.tui.render.frame import frame
     from ticketing.tui.state import DashboardState
-    from ticketing.tui.terminal import glyphs_for, has_ascii_locale
 
     ascii_only = ascii_only or (is_terminal() and has_ascii_locale(os.environ))
     state = DashboardState(query, glyphs_for(sys.stdout.encoding, os.environ, ascii_only=ascii_only))

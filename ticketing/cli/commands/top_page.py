@@ -8,14 +8,14 @@ import sys
 from ticketing.admin.client import require_any
 from ticketing.admin.errors import AdminError
 from ticketing.cli.commands.status_page import next_steps, silence_page, verdict, warnings
+from ticketing.console.page.blocks import Drawn, Page, Verdict, detail
+from ticketing.console.terminal import width_of_terminal
+from ticketing.console.text import Tone, fit_line
+from ticketing.console.words import sentence
 from ticketing.tui.model import Snapshot
-from ticketing.tui.page.blocks import Drawn, Page, Verdict, detail
 from ticketing.tui.render.frame import evidence
 from ticketing.tui.render.summary import change_progress, totals_line
 from ticketing.tui.state import DashboardState
-from ticketing.tui.terminal import width_of_terminal
-from ticketing.tui.text import Tone, fit_line
-from ticketing.tui.words import sentence
 
 
 def top_page(state: DashboardState, snapshot: Snapshot) -> Page:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from ticketing import __version__
 from ticketing.cli.options import example, new_app
-from ticketing.cli.result import Result
 from ticketing.cli.version import version_line
+from ticketing.console.result import Result
 from ticketing.native import is_compiled
 
 app = new_app()

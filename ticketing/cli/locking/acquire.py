@@ -8,9 +8,8 @@ import math
 import signal
 from argparse import Namespace
 
-from ticketing.cli.arguments import parse_key, seconds, whole_number
+from ticketing.cli.arguments import parse_key, seconds
 from ticketing.cli.context import Context
-from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
 from ticketing.cli.locking.background_stderr import background_stderr
 from ticketing.cli.locking.connection import (
     LockRequest,
@@ -22,10 +21,11 @@ from ticketing.cli.locking.connection import (
 from ticketing.cli.locking.lease_watch import Job
 from ticketing.cli.locking.signal_relay import STOP_SIGNALS, SignalRelay
 from ticketing.cli.locking.supervisor import Supervisor
-from ticketing.cli.process_control import exit_by_signal
-from ticketing.cli.result import Result
 from ticketing.client import Ticket, TicketBroker
+from ticketing.console.errors import CommandFailed, ExitCode, usage_error, whole_number
+from ticketing.console.result import Result
 from ticketing.inputs.client_file import Access
+from ticketing.operate.process_control import exit_by_signal
 from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, PERMITS_MAX, SET_KEYS_MAX, WAIT_MAX, note_problem
 
 _COMMAND_HINT = "put -- between the options and the command: KEY [OPTIONS] -- CMD ARG..."

@@ -11,11 +11,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-from ticketing.cli.errors import CommandFailed, warn
 from ticketing.cli.locking import job_guard
 from ticketing.cli.locking.job_guard import FRAME, Launch, Message, read_exactly
 from ticketing.cli.locking.process_tree import ProcessTree, descendants, has_pending_sigterm
-from ticketing.cli.process_control import adopt_orphans, has_terminal
+from ticketing.console.errors import CommandFailed, warn
+from ticketing.operate.process_control import adopt_orphans, has_terminal
 
 
 class Child:

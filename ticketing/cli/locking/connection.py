@@ -15,11 +15,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ticketing.admin.errors import DNS_HINT, EXPIRED_HINT, says_expired
-from ticketing.cli import lookup
 from ticketing.cli.arguments import client_access
-from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.locking.explain import describe_holder, describe_state, show_wait, with_diagnosis
-from ticketing.cli.output import printable
 from ticketing.client import (
     Indeterminate,
     KeyState,
@@ -33,7 +30,10 @@ from ticketing.client import (
 )
 from ticketing.client.net.reasons import DomainAhead, LookupFailed, LookupPending
 from ticketing.client.options.access import PASS_TOKEN_HINT, WITHHELD_VARIABLE, ConfigFile
+from ticketing.console.errors import CommandFailed, ExitCode, say
+from ticketing.console.output import printable
 from ticketing.inputs.client_file import Access, ConnectionFlags
+from ticketing.operate import lookup
 from ticketing.paths import is_file
 
 CONNECT_S = 5.0

@@ -8,11 +8,11 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from ticketing.admin.errors import AdminError
-from ticketing.cli.cells import seconds
-from ticketing.cli.errors import CommandFailed, say
-from ticketing.cli.output import printable
 from ticketing.client import KeyState, TicketBroker, TicketError
 from ticketing.client.calls.inspection import describe_queue
+from ticketing.console.cells import seconds
+from ticketing.console.errors import CommandFailed, say
+from ticketing.console.output import printable
 from ticketing.inputs.client_file import Access, read_admin_file
 from ticketing.inputs.layout import ADMIN_FILE
 from ticketing.inputs.problems import ConfigError
@@ -66,7 +66,7 @@ def describe_holder(access: Access, key: str) -> str:
     with contextlib.suppress(*_UNAVAILABLE):
         admin = _admin_access(access)
         from ticketing.admin.leader import LeaderClient, key_path
-        from ticketing.admin.models import LockDetail, parse
+        from ticketing.reports.models import LockDetail, parse
 
         found = parse(LockDetail, LeaderClient(admin).get(key_path(key), {"limit": 1}, within_s=TIMEOUT_S))
         if (lock := found.lock) is not None:

@@ -29,8 +29,8 @@ if __name__ == "__main__":
     sys.path.append(__file__.rsplit("/", 4)[0])
 
 from ticketing.cli.locking.process_tree import GUARD_NAME, ProcessTree
-from ticketing.cli.process_control import adopt_orphans, die_with_parent
 from ticketing.clock import best_effort_elapsed_ns
+from ticketing.operate.process_control import adopt_orphans, die_with_parent
 from ticketing.units import MS, NEVER_NS, SECOND
 
 FRAME = struct.Struct("qq")

@@ -7,10 +7,10 @@ from argparse import Namespace
 
 from ticketing.cli.arguments import fencing_token, parse_key
 from ticketing.cli.context import Context
-from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
 from ticketing.cli.locking.connection import find_cluster, open_broker, wait_for_leader
-from ticketing.cli.output import printable
-from ticketing.cli.result import Result
+from ticketing.console.errors import CommandFailed, ExitCode, usage_error
+from ticketing.console.output import printable
+from ticketing.console.result import Result
 
 
 def execute(options: Namespace, context: Context) -> Result:

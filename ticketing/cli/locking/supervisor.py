@@ -8,17 +8,17 @@ import os
 import signal
 import time
 
-from ticketing.cli.errors import CommandFailed, ExitCode, say, warn
 from ticketing.cli.locking.child import Child, inherited_environment
 from ticketing.cli.locking.job_guard import Launch
 from ticketing.cli.locking.lease_watch import CHECK_S, KILL_RETRY_S, Action, Job, LeaseWatch
 from ticketing.cli.locking.process_tree import is_below_a_guard
 from ticketing.cli.locking.signal_relay import STOP_SIGNALS, SignalRelay
-from ticketing.cli.output import printable
-from ticketing.cli.process_control import exit_by_signal, in_terminal_foreground
 from ticketing.client import AccessDenied, AuthError, Ticket
 from ticketing.client.options.access import WITHHELD_VARIABLE
 from ticketing.clock import best_effort_elapsed_ns
+from ticketing.console.errors import CommandFailed, ExitCode, say, warn
+from ticketing.console.output import printable
+from ticketing.operate.process_control import exit_by_signal, in_terminal_foreground
 from ticketing.protocol.fields import LEASE_MAX
 from ticketing.units import NEVER_NS, SECOND
 

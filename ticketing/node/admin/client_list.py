@@ -13,7 +13,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ticketing.admin.models import CLIENTS_MAX, Client, is_named
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.token_names import split_label
 from ticketing.node.admin.preconditions import require_leader, require_same_term
@@ -22,6 +21,7 @@ from ticketing.node.admin.status import as_json
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.session import ClientSession
 from ticketing.node.state.local import LocalProcess
+from ticketing.reports.models import CLIENTS_MAX, Client, is_named
 
 REMOTES_MAX = 8
 

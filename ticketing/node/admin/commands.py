@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from ticketing import features
-from ticketing.admin import models
 from ticketing.locks.commands import ChangeOwner, Revoke
 from ticketing.locks.manager.leader_changes.step_down import LOST
 from ticketing.locks.table.table import NO_EFFECT, LockTable
@@ -33,6 +32,7 @@ from ticketing.node.shell import Shell
 from ticketing.node.state.checksums import ChecksumCallback, Checksums
 from ticketing.node.state.local import LocalProcess
 from ticketing.raft.types import Member
+from ticketing.reports import models
 from ticketing.units import MS
 
 _TRANSFER_REFUSALS = {

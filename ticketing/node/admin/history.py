@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ticketing.admin import models, timeline
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.token_names import split_label
 from ticketing.node.admin.activity import Activity
@@ -23,6 +22,7 @@ from ticketing.node.admin.status import as_json
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.shell import Shell
 from ticketing.node.state.local import LocalProcess
+from ticketing.reports import models, timeline
 from ticketing.units import MS, SECOND
 
 TIME_LIMIT_MS = 1 << 53

@@ -9,13 +9,13 @@ from itertools import islice
 from operator import attrgetter
 from typing import NamedTuple
 
-from ticketing.admin.models import is_named
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import LockTable
 from ticketing.node.admin.preconditions import require_leader, require_member, require_same_term
 from ticketing.node.admin.scans import SLICE, Scan, grant_slices
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.state.local import LocalProcess
+from ticketing.reports.models import is_named
 
 HEAD_MAX = 2_000
 """An ordered query first examines this many locks. Only one with a filter goes on to scan the rest."""

@@ -12,7 +12,6 @@ from typing import Any
 
 import msgspec
 
-from ticketing.admin import models
 from ticketing.locks.table.record import LockRecord
 from ticketing.node.admin.client_list import REMOTES_MAX, list_clients
 from ticketing.node.admin.event_source import EventSource
@@ -31,6 +30,7 @@ from ticketing.node.state.local import LocalProcess
 from ticketing.protocol.fields import SHARED, WAIT_MAX
 from ticketing.raft.core import Raft
 from ticketing.raft.types import Member
+from ticketing.reports import models
 from ticketing.units import MS, SECOND
 
 

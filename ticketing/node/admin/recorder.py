@@ -14,12 +14,12 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import NamedTuple
 
-from ticketing.admin.models import HISTORY_KINDS
 from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import LockTable
 from ticketing.locks.token_names import split_label
 from ticketing.node.shell import Shell
+from ticketing.reports.models import HISTORY_KINDS
 from ticketing.units import MS, SECOND
 
 HELD, RELEASED, EXPIRED, REVOKED, TAKEN = OUTCOMES = range(5)

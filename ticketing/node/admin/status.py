@@ -13,7 +13,6 @@ import msgspec
 from msgspec.structs import replace
 
 from ticketing import features
-from ticketing.admin import models
 from ticketing.locks.manager.stats import BOUNDS_S, Durations
 from ticketing.locks.table.table import LockTable
 from ticketing.node.admin.preconditions import contact
@@ -42,6 +41,7 @@ from ticketing.node.state.local import LocalProcess
 from ticketing.node.state.members import MemberRecord
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
+from ticketing.reports import models
 from ticketing.units import MS, SECOND
 
 STATUS_FORMAT = 1

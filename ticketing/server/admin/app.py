@@ -9,9 +9,9 @@ from collections.abc import Awaitable, Callable, Mapping
 from aiohttp import web
 from msgspec.structs import replace
 
-from ticketing.admin.models import ProcessStatus
 from ticketing.node.errors import CannotError
 from ticketing.protocol.fields import TOKEN_LIMIT
+from ticketing.reports.models import ProcessStatus
 from ticketing.server.admin.access import authorize, caller_of
 from ticketing.server.admin.commands import (
     CommandBody,

@@ -9,9 +9,9 @@ from typing import TypeVar
 
 from aiohttp import web
 
-from ticketing.admin.models import HISTORY_AGO_MAX_S, HISTORY_KINDS
 from ticketing.node.admin.history import TIME_LIMIT_MS, Search
 from ticketing.protocol.fields import TOKEN_LIMIT, key_problem
+from ticketing.reports.models import HISTORY_AGO_MAX_S, HISTORY_KINDS
 from ticketing.server.admin.messages import (
     ApiError,
     bad_request,

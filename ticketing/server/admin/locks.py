@@ -9,13 +9,13 @@ from functools import partial
 
 from aiohttp import web
 
-from ticketing.admin.models import (
+from ticketing.node.admin.lock_search import Selection
+from ticketing.protocol.fields import TOKEN_LIMIT, key_problem
+from ticketing.reports.models import (
     CLIENTS_MAX,
     HOT_ORDERS,
     LOCK_ORDERS,
 )
-from ticketing.node.admin.lock_search import Selection
-from ticketing.protocol.fields import TOKEN_LIMIT, key_problem
 from ticketing.server.admin.commands import (
     CommandBody,
     CommandRunner,

@@ -9,8 +9,8 @@ from typing import TypeVar
 import msgspec
 from aiohttp import web
 
-from ticketing.admin.models import PAGE_MAX
 from ticketing.node.errors import CannotError
+from ticketing.reports.models import PAGE_MAX
 
 BODY_TIMEOUT_S = 10.0
 LIMIT_DEFAULT = 100

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from aiohttp import web
 
-from ticketing.admin.models import ClockStatus, NodeStatus, ProcessStatus, RaftStatus
 from ticketing.locks.manager.stats import BOUNDS_S
 from ticketing.node.admin.status import Statistics
+from ticketing.reports.models import ClockStatus, NodeStatus, ProcessStatus, RaftStatus
 from ticketing.server.node_api import NodeApi
 from ticketing.server.settings import ServerSettings
 from ticketing.units import SECOND

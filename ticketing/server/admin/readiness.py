@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from ticketing.admin.models import NodeStatus
+from ticketing.reports.models import NodeStatus
 
 CONNECT_S = 45.0
 """How long a new process waits for a silent voter. DNS on Kubernetes can give peers its old address for 30 s."""

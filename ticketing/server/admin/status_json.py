@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from ticketing.admin.models import NodeStatus
 from ticketing.node.admin.status import as_json
+from ticketing.reports.models import NodeStatus
 
 _LEADER_LOCK_KEYS = ("waiting", "keys_waited_for", "waits")
 _STANDALONE_MEMBERSHIP_KEYS = ("state", "waiting_for", "asked", "replacements", "crash_wait_s")

@@ -14,9 +14,9 @@ from typing import Any
 
 import msgspec
 
-from ticketing.admin.models import PAGE_MAX, Coverage, HistoryGap
 from ticketing.node.admin.history import TIME_LIMIT_MS, Search, StoredEvents
 from ticketing.node.admin.recorder import HELD, OUTCOMES, RELEASED, Batch, GrantRow
+from ticketing.reports.models import PAGE_MAX, Coverage, HistoryGap
 from ticketing.server.history import sql
 
 SEARCH_S = 10.0

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from ticketing.admin.models import Coverage, GrantPage
 from ticketing.node.admin.history import Search, Stored, StoredEvents
 from ticketing.node.admin.recorder import Batch
 from ticketing.paths import exists
 from ticketing.raft.types import MIB
+from ticketing.reports.models import Coverage, GrantPage
 from ticketing.server.settings import HistorySettings
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from textual.binding import Binding
 from textual.message import Message
 from textual.screen import Screen
 
-from ticketing.admin.models import Lock
+from ticketing.reports.models import Lock
 from ticketing.tui.live import commands
 from ticketing.tui.live.dialogs import ConfirmScreen
 from ticketing.tui.state import DashboardState

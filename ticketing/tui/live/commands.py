@@ -6,9 +6,9 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 from ticketing.admin.leader import key_path
-from ticketing.admin.models import Lock
+from ticketing.console.text import Glyphs
+from ticketing.reports.models import Lock
 from ticketing.tui.model import holder_name
-from ticketing.tui.text import Glyphs
 
 
 class Command(NamedTuple):

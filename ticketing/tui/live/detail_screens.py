@@ -10,7 +10,9 @@ from textual.binding import Binding, BindingType
 from textual.containers import VerticalScroll
 from textual.content import Content
 
-from ticketing.admin.models import HOT_ORDERS, Lock
+from ticketing.console.numbers import count, duration
+from ticketing.console.text import Cell, Tone
+from ticketing.reports.models import HOT_ORDERS, Lock
 from ticketing.tui.events import KeyHistory
 from ticketing.tui.live.base import LOCK_BINDINGS, NODE_BINDINGS, DashboardScreen
 from ticketing.tui.live.keybar import KeyBar
@@ -34,10 +36,8 @@ from ticketing.tui.render.locks import (
     waiter_row,
 )
 from ticketing.tui.render.nodes import node_lines
-from ticketing.tui.render.numbers import count, duration
 from ticketing.tui.render.summary import event_lines, health_line
 from ticketing.tui.state import DashboardState
-from ticketing.tui.text import Cell, Tone
 
 HISTORY_LINES = 4
 HISTORY_HEIGHT_MIN = 18

@@ -6,8 +6,8 @@ from textual.binding import Binding
 from textual.keys import format_key
 from textual.screen import Screen
 
+from ticketing.console.text import Cell, Tone
 from ticketing.tui.live.lines import Lines
-from ticketing.tui.text import Cell, Tone
 
 _HIDDEN_ACTIONS = ("_left", "_right", "copy_text", "help_quit", "focus_next", "focus_previous")
 """Suffixes of textual's built-in actions that are of no use here."""

@@ -11,7 +11,7 @@ from textual.containers import VerticalScroll
 from textual.content import Content
 from textual.widgets import Input, Static
 
-from ticketing.admin.models import Lock
+from ticketing.reports.models import Lock
 from ticketing.tui.live.base import LOCK_BINDINGS, NODE_BINDINGS, DashboardScreen
 from ticketing.tui.live.detail_screens import ClientsScreen, HotScreen, KeyScreen, NodeScreen
 from ticketing.tui.live.keybar import KeyBar

@@ -14,8 +14,8 @@ from textual.message import Message
 from textual.scroll_view import ScrollView
 from textual.strip import Strip
 
+from ticketing.console.text import Glyphs, Line, Tone
 from ticketing.tui.live.lines import TONE_CLASSES, strip_of, tone_styles
-from ticketing.tui.text import Glyphs, Line, Tone
 
 
 class Rows(ScrollView, can_focus=True):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from textual.widget import Widget
 
-from ticketing.tui.text import ANSI_STYLES
+from ticketing.console.text import ANSI_STYLES
 
 STYLESHEET = """
 Screen { overflow: hidden; layers: base cover; }

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
-from ticketing.tui.text import Cell, Glyphs, Line, Tone, fit
+from ticketing.console.text import Cell, Glyphs, Line, Tone, fit
 
 
 class Column(NamedTuple):

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from ticketing.console.numbers import utc
+from ticketing.console.text import Cell, Line, fit_line, plain
 from ticketing.tui.model import Snapshot
 from ticketing.tui.render.locks import lock_header, lock_row, locks_title
 from ticketing.tui.render.nodes import node_header, node_row
-from ticketing.tui.render.numbers import utc
 from ticketing.tui.render.summary import event_lines, health_line, problems, rate_lines, totals_line
 from ticketing.tui.state import DashboardState
-from ticketing.tui.text import Cell, Line, fit_line, plain
 
 
 def frame(state: DashboardState, snapshot: Snapshot, width: int) -> list[str]:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from ticketing.admin.keys import with_token_name
-from ticketing.admin.models import Client, HotKey, Lock, Waiter
+from ticketing.console.numbers import bar, count, duration
+from ticketing.console.text import Cell, Glyphs, Line, Tone, wrap
+from ticketing.reports.models import Client, HotKey, Lock, Waiter
 from ticketing.tui.model import KeyView, Snapshot, held_ms, holder_name
 from ticketing.tui.render.columns import Column, column_widths, header_line, joined_row_line, row_line
 from ticketing.tui.render.names import shorten
-from ticketing.tui.render.numbers import bar, count, duration
 from ticketing.tui.state import DashboardState
-from ticketing.tui.text import Cell, Glyphs, Line, Tone, wrap
 
 BAR_WIDTH = 8
 LEASE_WARNING = 0.2

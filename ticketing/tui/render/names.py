@@ -6,7 +6,7 @@ import re
 from functools import lru_cache
 from itertools import chain, groupby
 
-from ticketing.tui.text import width_of
+from ticketing.console.text import width_of
 
 
 @lru_cache(maxsize=256)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from ticketing.admin.health import CERTIFICATE_WARNING_DAYS, certificate_days
+from ticketing.console.numbers import count, difference, duration, percent
+from ticketing.console.text import UNKNOWN, Cell, Line, Tone, wrap
 from ticketing.tui.model import ClusterView, NodeView
 from ticketing.tui.render.columns import Column, header_line, row_line
-from ticketing.tui.render.numbers import count, difference, duration, percent
 from ticketing.tui.state import DashboardState
-from ticketing.tui.text import UNKNOWN, Cell, Line, Tone, wrap
 
 NODE_COLUMNS = {
     "name": Column("NODE", 9, grow=1, max_width=24, cut_middle=True),

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ticketing.admin.diagnosis import ClusterState
 from ticketing.admin.errors import says_expired
-from ticketing.admin.models import Change, NodeStatus
+from ticketing.console.numbers import count, duration, rate, sparkline, utc
+from ticketing.console.text import Cell, Glyphs, Line, Tone, wrap
+from ticketing.reports.diagnosis import ClusterState
+from ticketing.reports.models import Change, NodeStatus
 from ticketing.tui.events import Event
 from ticketing.tui.model import Snapshot
 from ticketing.tui.rates import Rates
-from ticketing.tui.render.numbers import count, duration, rate, sparkline, utc
 from ticketing.tui.state import DashboardState
-from ticketing.tui.text import Cell, Glyphs, Line, Tone, wrap
 
 _RATE_LABELS = {
     "grants": "grants/s",

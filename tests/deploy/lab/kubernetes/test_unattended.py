@@ -20,7 +20,7 @@ ONE_WORKER = r"--set 'nodeSelector.kubernetes\.io/hostname=worker-5'"
 # It keeps the directory's lock, so that the admin pod cannot renew them.
 SHORT_CERTIFICATES = """
 import pathlib, time
-from ticketing.cli.procedures import chart_directory as chart
+from ticketing.operate.membership import chart_directory as chart
 from ticketing.config import issuing
 issuing.NODE_DAYS = 45 / 86400
 with chart.changing(chart.Release.from_environment(), pathlib.Path("/admin/ticketing-cluster")) as cluster:

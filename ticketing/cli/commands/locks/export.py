@@ -11,9 +11,9 @@ from contextlib import contextmanager
 
 import msgspec
 
-from ticketing.admin.models import Grant
-from ticketing.cli.cells import utc
-from ticketing.cli.output import printable, use_utf8, write_line
+from ticketing.console.cells import utc
+from ticketing.console.output import printable, use_utf8, write_line
+from ticketing.reports.models import Grant
 
 FORMATS = ("csv", "jsonl")
 

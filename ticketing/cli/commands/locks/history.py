@@ -21,17 +21,9 @@ from ticketing.admin.events import Selection
 from ticketing.admin.history import event_details, event_holder, merged_history, read_histories
 from ticketing.admin.history_export import export_grants, lacks_rows_of
 from ticketing.admin.keys import display_key
-from ticketing.admin.models import (
-    HISTORY_AGO_MAX_S,
-    HISTORY_KINDS,
-    PAGE_MAX,
-    History,
-    parse,
-)
 from ticketing.admin.old_history import NOT_SEARCHED
-from ticketing.cli.arguments import fencing_token, parse_key, whole_number
+from ticketing.cli.arguments import fencing_token, parse_key
 from ticketing.cli.arguments import seconds as duration
-from ticketing.cli.cells import seconds, text, utc
 from ticketing.cli.commands.locks.export import FORMATS, GrantWriter, progress_line
 from ticketing.cli.commands.locks.options import (
     Holder,
@@ -46,7 +38,6 @@ from ticketing.cli.commands.locks.text import (
     used_columns,
 )
 from ticketing.cli.completers import choices, complete_key
-from ticketing.cli.errors import CommandFailed, ExitCode, usage_error, warn
 from ticketing.cli.options import (
     AdminContext,
     Interval,
@@ -55,14 +46,23 @@ from ticketing.cli.options import (
     example,
     new_app,
 )
-from ticketing.cli.output import printable
-from ticketing.cli.result import Lines, Note, Result, warning
 from ticketing.cli.watch import interval, repeat
+from ticketing.console import numbers
+from ticketing.console.cells import seconds, text, utc
+from ticketing.console.errors import CommandFailed, ExitCode, usage_error, warn, whole_number
+from ticketing.console.output import printable
+from ticketing.console.page.blocks import Column, Item, Page, Table
+from ticketing.console.result import Lines, Note, Result, warning
+from ticketing.console.text import Cell, Tone
+from ticketing.console.words import listed, sentence
 from ticketing.inputs.values import trim
-from ticketing.tui.page.blocks import Column, Item, Page, Table
-from ticketing.tui.render import numbers
-from ticketing.tui.text import Cell, Tone
-from ticketing.tui.words import listed, sentence
+from ticketing.reports.models import (
+    HISTORY_AGO_MAX_S,
+    HISTORY_KINDS,
+    PAGE_MAX,
+    History,
+    parse,
+)
 from ticketing.units import MS
 
 LIMIT_DEFAULT = "50"

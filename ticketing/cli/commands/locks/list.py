@@ -10,16 +10,6 @@ from ticketing.admin.errors import AdminError
 from ticketing.admin.keys import display_key
 from ticketing.admin.leader import LeaderClient
 from ticketing.admin.listing import Listing, fetch_locks
-from ticketing.admin.models import (
-    HOT_ORDERS,
-    LOCK_ORDERS,
-    PAGE_MAX,
-    HotKeys,
-    Lock,
-    parse,
-)
-from ticketing.cli.arguments import whole_number
-from ticketing.cli.cells import seconds
 from ticketing.cli.commands.locks.options import (
     LIMIT_MAX,
     Holder,
@@ -35,7 +25,6 @@ from ticketing.cli.commands.locks.text import (
     lock_table,
 )
 from ticketing.cli.completers import choices, complete_key
-from ticketing.cli.errors import usage_error
 from ticketing.cli.options import (
     AdminContext,
     Interval,
@@ -44,12 +33,22 @@ from ticketing.cli.options import (
     example,
     new_app,
 )
-from ticketing.cli.result import Lines, Note, Result, table, warning
 from ticketing.cli.watch import interval, repeat
-from ticketing.tui.page.blocks import Column, Page, Table
-from ticketing.tui.render.numbers import count, duration
-from ticketing.tui.text import Cell, Tone
-from ticketing.tui.words import counted, sentence
+from ticketing.console.cells import seconds
+from ticketing.console.errors import usage_error, whole_number
+from ticketing.console.numbers import count, duration
+from ticketing.console.page.blocks import Column, Page, Table
+from ticketing.console.result import Lines, Note, Result, table, warning
+from ticketing.console.text import Cell, Tone
+from ticketing.console.words import counted, sentence
+from ticketing.reports.models import (
+    HOT_ORDERS,
+    LOCK_ORDERS,
+    PAGE_MAX,
+    HotKeys,
+    Lock,
+    parse,
+)
 
 HOT = "hot"
 

@@ -9,12 +9,12 @@ import typer
 
 from ticketing.admin import old_nodes
 from ticketing.admin.errors import AdminError
-from ticketing.admin.models import (
+from ticketing.cli.completers import choices, complete_key
+from ticketing.console.errors import CommandFailed, ExitCode, usage_error
+from ticketing.inputs.values import trim
+from ticketing.reports.models import (
     LOCK_ORDERS,
 )
-from ticketing.cli.completers import choices, complete_key
-from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
-from ticketing.inputs.values import trim
 
 LIMIT_MAX = 100_000_000
 

@@ -12,15 +12,7 @@ from ticketing.admin.errors import AdminError
 from ticketing.admin.keys import display_key
 from ticketing.admin.leader import LeaderClient, key_path
 from ticketing.admin.listing import fetch_locks
-from ticketing.admin.models import (
-    PAGE_MAX,
-    ClientList,
-    Lock,
-    LockDetail,
-    parse,
-)
 from ticketing.cli.arguments import fencing_token, parse_key
-from ticketing.cli.cells import text
 from ticketing.cli.commands.locks.options import (
     Holder,
     KeyOption,
@@ -35,23 +27,31 @@ from ticketing.cli.commands.locks.text import (
     more_permits,
 )
 from ticketing.cli.completers import complete_key_and_token
-from ticketing.cli.confirm import confirm, name_cluster
-from ticketing.cli.errors import CommandFailed, ExitCode, as_failure, say, usage_error, warn
 from ticketing.cli.options import (
     AdminContext,
     Yes,
     example,
     new_app,
 )
-from ticketing.cli.result import Result, tell, warning
-from ticketing.tui.page.blocks import (
+from ticketing.console.cells import text
+from ticketing.console.errors import CommandFailed, ExitCode, as_failure, say, usage_error, warn
+from ticketing.console.numbers import duration
+from ticketing.console.page.blocks import (
     Column,
     Table,
     done,
     outcome,
 )
-from ticketing.tui.render.numbers import duration
-from ticketing.tui.text import Cell, Tone
+from ticketing.console.result import Result, tell, warning
+from ticketing.console.text import Cell, Tone
+from ticketing.operate.confirm import confirm, name_cluster
+from ticketing.reports.models import (
+    PAGE_MAX,
+    ClientList,
+    Lock,
+    LockDetail,
+    parse,
+)
 
 REASON_CHARS_MAX = 256
 GRANTS_MAX = 10_000

@@ -13,16 +13,7 @@ import typer
 from ticketing.admin.keys import display_key, with_token_name
 from ticketing.admin.leader import LeaderClient, key_path
 from ticketing.admin.listing import fetch_pages
-from ticketing.admin.models import (
-    PAGE_MAX,
-    Lock,
-    LockDetail,
-    Waiter,
-    objects,
-    parse,
-)
-from ticketing.cli.arguments import client_access, parse_key, whole_number
-from ticketing.cli.cells import cell, seconds, text
+from ticketing.cli.arguments import client_access, parse_key
 from ticketing.cli.commands.locks.options import (
     LIMIT_MAX,
     Key,
@@ -37,8 +28,6 @@ from ticketing.cli.commands.locks.text import (
     more_permits,
     used_columns,
 )
-from ticketing.cli.errors import ExitCode
-from ticketing.cli.lookup import admin_settings
 from ticketing.cli.options import (
     AdminContext,
     Interval,
@@ -47,16 +36,27 @@ from ticketing.cli.options import (
     example,
     new_app,
 )
-from ticketing.cli.output import printable
-from ticketing.cli.result import Lines, Note, Result, table
 from ticketing.cli.watch import interval, repeat
+from ticketing.console.cells import cell, seconds, text
+from ticketing.console.errors import ExitCode, whole_number
+from ticketing.console.numbers import duration
+from ticketing.console.output import printable
+from ticketing.console.page.blocks import WIDE, Column, Facts, Item, Page, Table
+from ticketing.console.result import Lines, Note, Result, table
+from ticketing.console.text import Cell, Tone
+from ticketing.console.words import counted, sentence
 from ticketing.inputs.client_file import Access, ConnectionFlags
 from ticketing.inputs.problems import ConfigError
+from ticketing.operate.lookup import admin_settings
 from ticketing.paths import exists
-from ticketing.tui.page.blocks import WIDE, Column, Facts, Item, Page, Table
-from ticketing.tui.render.numbers import duration
-from ticketing.tui.text import Cell, Tone
-from ticketing.tui.words import counted, sentence
+from ticketing.reports.models import (
+    PAGE_MAX,
+    Lock,
+    LockDetail,
+    Waiter,
+    objects,
+    parse,
+)
 
 app = new_app()
 

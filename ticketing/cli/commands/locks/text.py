@@ -7,20 +7,20 @@ from collections.abc import Sequence
 from itertools import compress
 
 from ticketing.admin.keys import display_key, with_token_name
-from ticketing.admin.models import (
-    Lock,
-    LockDetail,
-)
-from ticketing.cli.cells import cell, seconds, text
-from ticketing.cli.output import printable
-from ticketing.cli.result import Lines, table
-from ticketing.tui.page.blocks import (
+from ticketing.console.cells import cell, seconds, text
+from ticketing.console.numbers import count, duration
+from ticketing.console.output import printable
+from ticketing.console.page.blocks import (
     WIDE,
     Column,
     Table,
 )
-from ticketing.tui.render.numbers import count, duration
-from ticketing.tui.text import Cell, Tone
+from ticketing.console.result import Lines, table
+from ticketing.console.text import Cell, Tone
+from ticketing.reports.models import (
+    Lock,
+    LockDetail,
+)
 
 TRUNCATED = "the list is truncated; raise --limit to see more"
 NAME_HINT = "--holder matches whole words; `ticketing clients` lists the names"

@@ -5,9 +5,6 @@ from __future__ import annotations
 import msgspec
 
 from ticketing.admin.leader import LeaderClient
-from ticketing.admin.models import CanStop, parse
-from ticketing.cli.cells import cell
-from ticketing.cli.errors import ExitCode
 from ticketing.cli.options import (
     AdminContext,
     Node,
@@ -15,10 +12,13 @@ from ticketing.cli.options import (
     find_node,
     new_app,
 )
-from ticketing.cli.result import Result, table
-from ticketing.tui.page.blocks import Command, Page, Verdict
-from ticketing.tui.text import Tone
-from ticketing.tui.words import counted
+from ticketing.console.cells import cell
+from ticketing.console.errors import ExitCode
+from ticketing.console.page.blocks import Command, Page, Verdict
+from ticketing.console.result import Result, table
+from ticketing.console.text import Tone
+from ticketing.console.words import counted
+from ticketing.reports.models import CanStop, parse
 
 app = new_app()
 

@@ -11,10 +11,7 @@ from ticketing.admin.client import AdminAccess, Reply, fetch_statuses, require_a
 from ticketing.admin.errors import AdminError
 from ticketing.admin.health import ClusterHealth, cluster_health
 from ticketing.admin.leader import LeaderClient
-from ticketing.admin.models import Member, Members, NodeStatus, objects, parse
-from ticketing.cli.cells import failures_left, seconds, text
 from ticketing.cli.commands.status_page import name_and_role, next_steps, verdict, warnings
-from ticketing.cli.errors import ExitCode, warn
 from ticketing.cli.options import (
     AdminContext,
     Interval,
@@ -23,18 +20,21 @@ from ticketing.cli.options import (
     example,
     new_app,
 )
-from ticketing.cli.procedures.progress import describe_change, describe_resize, in_words, progress_lines
-from ticketing.cli.result import Lines, Note, Result, table, warning
 from ticketing.cli.watch import interval, repeat
-from ticketing.tui.page.blocks import (
+from ticketing.console.cells import failures_left, seconds, text
+from ticketing.console.errors import ExitCode, warn
+from ticketing.console.numbers import duration
+from ticketing.console.page.blocks import (
     WIDE,
     Column,
     Page,
     Table,
     Verdict,
 )
-from ticketing.tui.render.numbers import duration
-from ticketing.tui.text import Tone
+from ticketing.console.result import Lines, Note, Result, table, warning
+from ticketing.console.text import Tone
+from ticketing.operate.membership.progress import describe_change, describe_resize, in_words, progress_lines
+from ticketing.reports.models import Member, Members, NodeStatus, objects, parse
 
 app = new_app()
 

@@ -8,10 +8,7 @@ from typing import Annotated
 import typer
 
 from ticketing.admin.client import fetch_statuses, require_any
-from ticketing.cli import steps
 from ticketing.cli.completers import complete_node
-from ticketing.cli.confirm import name_cluster
-from ticketing.cli.errors import usage_error
 from ticketing.cli.options import (
     AdminContext,
     Reason,
@@ -19,15 +16,18 @@ from ticketing.cli.options import (
     example,
     new_app,
 )
-from ticketing.cli.procedures.driver import Driver
-from ticketing.cli.procedures.model import ReplaceGoal
-from ticketing.cli.result import Result
 from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.inputs.values import parse_node_name
-from ticketing.tui.page.blocks import (
+from ticketing.console import steps
+from ticketing.console.errors import usage_error
+from ticketing.console.page.blocks import (
     outcome,
 )
-from ticketing.tui.text import Tone
+from ticketing.console.result import Result
+from ticketing.console.text import Tone
+from ticketing.inputs.values import parse_node_name
+from ticketing.operate.confirm import name_cluster
+from ticketing.operate.membership.driver import Driver
+from ticketing.operate.membership.model import ReplaceGoal
 
 app = new_app()
 

@@ -18,20 +18,9 @@ import typer
 from ticketing.admin.client import AdminAccess, fetch_status, fetch_statuses
 from ticketing.admin.health import ClusterHealth, cluster_health
 from ticketing.admin.leader import LeaderClient
-from ticketing.admin.models import CanStop, NodeStatus, parse
-from ticketing.cli import steps
 from ticketing.cli.arguments import seconds
 from ticketing.cli.commands.node.stop import NoResume, stop_node, wait_until_unlocked
 from ticketing.cli.commands.node.transfer_leader import require_leader, transfer
-from ticketing.cli.confirm import name_cluster
-from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
-from ticketing.cli.local.processes import (
-    NodeProcess,
-    node_pid,
-    running_directory,
-    start_detached,
-    start_nodes,
-)
 from ticketing.cli.options import (
     AdminContext,
     Node,
@@ -40,16 +29,27 @@ from ticketing.cli.options import (
     find_node,
     new_app,
 )
-from ticketing.cli.polling import attempts
-from ticketing.cli.process_control import caught_signals
-from ticketing.cli.result import Result
 from ticketing.config.directory.journal import lock_directory
 from ticketing.config.load import load_node
+from ticketing.console import steps
+from ticketing.console.errors import CommandFailed, ExitCode, usage_error
+from ticketing.console.page.blocks import Verdict
+from ticketing.console.result import Result
+from ticketing.console.text import Tone
+from ticketing.console.words import listed
 from ticketing.inputs.platforms import Platform, in_tools_container
+from ticketing.operate.confirm import name_cluster
+from ticketing.operate.local.processes import (
+    NodeProcess,
+    node_pid,
+    running_directory,
+    start_detached,
+    start_nodes,
+)
+from ticketing.operate.polling import attempts
+from ticketing.operate.process_control import caught_signals
 from ticketing.raft.quorum import majority
-from ticketing.tui.page.blocks import Verdict
-from ticketing.tui.text import Tone
-from ticketing.tui.words import listed
+from ticketing.reports.models import CanStop, NodeStatus, parse
 
 MARKER = "restarting"
 _STEP = "Restarting {}"

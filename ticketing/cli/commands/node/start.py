@@ -13,20 +13,20 @@ import typer
 from ticketing.cli.arguments import seconds
 from ticketing.cli.completers import choices
 from ticketing.cli.context import Context
-from ticketing.cli.errors import CommandFailed, say, usage_error
-from ticketing.cli.local.foreground import run_in_foreground
-from ticketing.cli.local.nodes import LocalNodes
-from ticketing.cli.local.startup import WAIT_S, Startup
-from ticketing.cli.lookup import Found, announce, locate_local_nodes
 from ticketing.cli.options import Node, example, new_app
-from ticketing.cli.process_control import in_terminal_foreground
-from ticketing.cli.result import Result
 from ticketing.config.directory.find import choose_node, node_files
 from ticketing.config.load import load_node
+from ticketing.console.errors import CommandFailed, say, usage_error
+from ticketing.console.page.blocks import done
+from ticketing.console.result import Result
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
 from ticketing.inputs.platforms import in_tools_container
 from ticketing.inputs.problems import ConfigError
-from ticketing.tui.page.blocks import done
+from ticketing.operate.local.foreground import run_in_foreground
+from ticketing.operate.local.nodes import LocalNodes
+from ticketing.operate.local.startup import WAIT_S, Startup
+from ticketing.operate.lookup import Found, announce, locate_local_nodes
+from ticketing.operate.process_control import in_terminal_foreground
 
 _LOG_FORMATS = ("text", "json", "auto")
 
@@ -123,7 +123,7 @@ def start(
                 return run_in_foreground(*siblings)
             if found is not None and found.is_implicit:
                 notes.append(found.describe(load_node(chosen.file).model.cluster.name))
-            from ticketing.cli.local.in_process import run_in_process
+            from ticketing.operate.local.in_process import run_in_process
 
             return run_in_process(
                 chosen.file,

@@ -21,14 +21,9 @@ from ticketing.admin.client import (
     require_any,
     statuses_of,
 )
-from ticketing.admin.diagnosis import clock_time
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
-from ticketing.admin.models import NodeStatus, to_int
 from ticketing.admin.power_cut import DOMAIN_SETTINGS
-from ticketing.cli.confirm import confirm, name_cluster
-from ticketing.cli.errors import CommandFailed, as_failure, say, usage_error, warn
-from ticketing.cli.local.processes import node_pid
 from ticketing.cli.options import (
     AdminContext,
     Node,
@@ -38,11 +33,16 @@ from ticketing.cli.options import (
     find_node,
     new_app,
 )
-from ticketing.cli.polling import attempts
-from ticketing.cli.result import Result
-from ticketing.tui.page.blocks import Page, Verdict
-from ticketing.tui.text import Tone
-from ticketing.tui.words import listed
+from ticketing.console.errors import CommandFailed, as_failure, say, usage_error, warn
+from ticketing.console.page.blocks import Page, Verdict
+from ticketing.console.result import Result
+from ticketing.console.text import Tone
+from ticketing.console.words import listed
+from ticketing.operate.confirm import confirm, name_cluster
+from ticketing.operate.local.processes import node_pid
+from ticketing.operate.polling import attempts
+from ticketing.reports.diagnosis import clock_time
+from ticketing.reports.models import NodeStatus, to_int
 
 APPROVAL_S = 45.0
 """Longer than a node's `stop_wait_s` (25 s by default), within which it decides whether it may stop."""

@@ -10,8 +10,6 @@ from ticketing.admin.client import AdminAccess, fetch_statuses, require_any
 from ticketing.admin.health import ClusterHealth, cluster_health
 from ticketing.admin.leader import LeaderClient
 from ticketing.cli.completers import complete_node
-from ticketing.cli.confirm import name_cluster
-from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.options import (
     AdminContext,
     Reason,
@@ -19,11 +17,13 @@ from ticketing.cli.options import (
     find_node,
     new_app,
 )
-from ticketing.cli.polling import attempts
-from ticketing.cli.result import Result
-from ticketing.tui.page.blocks import (
+from ticketing.console.errors import CommandFailed, ExitCode
+from ticketing.console.page.blocks import (
     done,
 )
+from ticketing.console.result import Result
+from ticketing.operate.confirm import name_cluster
+from ticketing.operate.polling import attempts
 
 TRANSFER_S = 10.0
 

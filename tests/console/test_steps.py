@@ -1,0 +1,93 @@
+"""Live progress and messages on standard error."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.terminal import terminal
+from ticketing.console import errors, steps
+from ticketing.console.errors import CommandFailed, say, warn
+from ticketing.console.page.blocks import Command
+from ticketing.console.result import Result, print_result
+from ticketing.console.text import Cell
+
+PLAIN = "first\nthe files are ready\nwaiting\ndone\n"
+
+
+def work(*, as_json=False):
+    with steps.showing(as_json=as_json):
+        steps.plan(["Preparing", "Joining"])
+        steps.begin("Preparing", plain="first")
+        say("the files are ready")
+        steps.begin("Joining")
+        steps.waiting("It is catching up.", plain="waiting")
+        steps.finish("it votes", plain="done")
+
+
+def test_finished_steps_stay_with_their_messages():
+    with terminal() as shown:
+        work()
+    assert "○ Joining" in shown.lines, "a coming step is listed while the first one runs"
+    assert shown.steps == ["✓ Preparing", "  The files are ready.", "✓ Joining: it votes"]
+    assert shown.raw.rindex("\x1b[?25h") > shown.raw.rindex("\x1b[?25l"), "the cursor is visible"
+
+
+def test_a_failed_step_keeps_what_it_was_waiting_for():
+    def fail():
+        with steps.showing(as_json=False):
+            steps.begin("Joining")
+            steps.waiting("It is catching up.")
+            raise CommandFailed("it did not join")
+
+    with terminal() as shown, pytest.raises(CommandFailed):
+        fail()
+    assert shown.steps == ["✗ Joining", "  It is catching up."]
+
+
+def test_a_pipe_gets_only_the_plain_lines(capsys):
+    work()
+    assert capsys.readouterr() == ("", PLAIN)
+
+
+@pytest.mark.parametrize(("term", "as_json"), [("dumb", False), ("xterm", True)])
+def test_a_dumb_terminal_and_json_get_the_plain_lines(term, as_json):
+    with terminal(TERM=term) as shown:
+        work(as_json=as_json)
+    assert shown.raw == PLAIN
+
+
+def test_a_message_wraps_below_its_label_and_laid_out_text_stays():
+    with terminal(30) as shown:
+        warn("node-1 has not confirmed the change")
+        say("  an indented line that is longer than the terminal")
+    assert shown.lines == [
+        "warning: node-1 has not",
+        "         confirmed the change",
+        "  an indented line that is longer than the terminal",
+    ]
+
+
+def test_describing_a_page_does_not_import_rich():
+    modules = "ticketing.console.steps, ticketing.console.result, ticketing.cli.commands.status_page"
+    subprocess.run(
+        [sys.executable, "-c", f"import sys, {modules}; assert 'rich' not in sys.modules"], check=True
+    )
+
+
+@pytest.mark.parametrize(
+    ("command", "suggested"),
+    [
+        ("ticketing node replace --node 3", "ticketing --context prod node replace --node 3"),
+        ("ticketing status", "ticketing --context prod status"),
+        ("ticketing node start", "ticketing node start"),
+        ("ticketing init --tls", "ticketing init --tls"),
+        ("ticketing token rotate --dir prod", "ticketing token rotate --dir prod"),
+    ],
+)
+def test_a_suggested_command_keeps_the_context(command, suggested):
+    with terminal() as shown:
+        errors.suggest_cluster(context="prod")
+        say(f"hint: run `{command}`")
+        print_result(Result({}, (), page=[Command(command), Cell(f"`{command}`")]), as_json=False)
+    assert shown.lines == [f"hint: run `{suggested}`", f"  {suggested}", f"`{command}`"]

@@ -1,0 +1,132 @@
+"""The diagnosis, from any subset of the nodes' statuses."""
+
+import itertools
+
+import pytest
+
+from tests.support.statuses import outsider, voter
+from ticketing.admin import old_nodes
+from ticketing.inputs.platforms import Platform
+from ticketing.reports.diagnosis import FIRST_PRECONDITION, FORM, NO_OLD_NODE, diagnose
+from ticketing.reports.models import NodeStatus, parse
+
+START, STATUS, CLOCK = "ticketing node start", "ticketing status", "ticketing clock"
+SKEWED = {
+    "gate": "closed",
+    "delta_ms": 500,
+    "peers": [{"place": "node-2", "verdict": "outside", "difference_ms": 900}],
+}
+EXITED = {"has_permit": False, "lost_voters": ["node-2", "node-3"]}
+
+
+def diagnosis_of(bodies, **options):
+    """Diagnose, and check that any mention of `form` follows its precondition."""
+    diagnosis = diagnose(
+        [parse(NodeStatus, body) for body in bodies], membership_of=old_nodes.membership, **options
+    )
+    before, mentioned, after = str(diagnosis).partition(FORM)
+    if mentioned:
+        assert (FIRST_PRECONDITION if after.startswith(" --first") else NO_OLD_NODE) in before
+    assert diagnosis.command in diagnosis.advice
+    return diagnosis
+
+
+def cases(old):
+    return {
+        "nothing": ([], "no_response", START),
+        "leader": ([voter(1, leads=1, down=[3])], "serving", ""),
+        "follower alone": ([voter(2, leads=1)], "serving", ""),
+        "leader just died": ([voter(2, leads=1, down=[1])], "electing", STATUS),
+        "leader cut off": ([voter(1, leads=1, down=[2, 3], clock=SKEWED)], "majority_unreachable", START),
+        "others elect": ([voter(1, leads=1, down=[2, 3]), voter(2, down=[1])], "electing", STATUS),
+        "two exited": ([voter(1, down=[2, 3], membership=EXITED)], "majority_lost", START),
+        "two restarted": ([voter(1, restarted=[2, 3])], "majority_lost", FORM),
+        "clocks": ([voter(1, leads=1, clock=SKEWED), voter(2, leads=1)], "clocks_apart", CLOCK),
+        "countdown": ([voter(1, serves_in_s=9)], "waiting_for_leases", STATUS),
+        "countdown, cut off": ([voter(1, serves_in_s=9, down=[2, 3])], "majority_unreachable", START),
+        "standalone countdown": (
+            [voter(1, size=1, standalone=True, serves_in_s=9)],
+            "waiting_for_leases",
+            STATUS,
+        ),
+        "standalone start": ([outsider(1, size=1) | {"standalone": True}], "electing", STATUS),
+        "first start": ([outsider(1, permit=True, down=[2, 3], old=old)], "waiting_for_nodes", START),
+        "first start, clocks": (
+            [outsider(1, permit=True, old=old) | {"clock": SKEWED}],
+            "clocks_apart",
+            CLOCK,
+        ),
+        "one lacks a permit": (
+            [outsider(1, permit=True, old=old), outsider(2, old=old)],
+            "majority_lost",
+            FORM,
+        ),
+        "forming": ([outsider(1, forming=True, old=old), outsider(2, old=old)], "waiting_for_nodes", STATUS),
+        "rejoining": ([outsider(1, members=[2, 3], old=old)], "waiting_for_nodes", STATUS),
+        "restarted alone": ([outsider(1, down=[2, 3], old=old)], "majority_unreachable", START),
+        "all restarted": ([outsider(1, old=old)], "majority_lost", FORM),
+    }
+
+
+@pytest.mark.parametrize("old", [False, True])
+@pytest.mark.parametrize("name", cases(False))
+def test_state_and_next_command(name, old):
+    bodies, state, command = cases(old)[name]
+    diagnosis = diagnosis_of(bodies)
+    assert (diagnosis.state, diagnosis.command) == (state, command)
+    assert diagnosis_of(bodies, platform=Platform.LOCAL).command == (
+        f"{START} --all" if command in (START, FORM) else command
+    )
+    on_kubernetes = diagnosis_of(bodies, platform=Platform.KUBERNETES)
+    assert on_kubernetes.command == ("kubectl get pods" if command == START else command)
+    assert START not in str(on_kubernetes)
+
+
+@pytest.mark.parametrize(
+    ("hosts", "platform"),
+    [
+        (["127.0.0.1", "[::1]", "localhost"], Platform.LOCAL),
+        (["10.0.0.1", "locks.svc.example.com"], Platform.HOSTS),
+        (["node-1.ticketing.default.svc", "a-node-2.a.shop.svc.cluster.local"], Platform.KUBERNETES),
+    ],
+)
+def test_the_addresses_reveal_the_platform(hosts, platform):
+    assert Platform.of(f"{host}:7225" for host in hosts) is platform
+
+
+def test_no_advice_on_kubernetes_names_a_step_for_hosts():
+    def advice(platform):
+        texts = [
+            getattr(platform, name) for name, item in vars(Platform).items() if isinstance(item, property)
+        ]
+        return " ".join([*texts, platform.if_gone("node-2")])
+
+    for step in ("config push", "node start", "--host", "its service"):
+        assert (step in advice(Platform.HOSTS), step in advice(Platform.KUBERNETES)) == (True, False)
+
+
+def test_cause_has_the_countdown_and_the_missing_nodes():
+    diagnosis = diagnosis_of([voter(1, serves_in_s=16.2)])
+    assert (diagnosis.remaining_s, "17 s" in diagnosis.cause) == (16.2, True)
+    cause = diagnosis_of([outsider(1, permit=True, down=[3])]).cause
+    assert ("node-2" in cause, "node-3" in cause) == (False, True)
+
+
+@pytest.mark.parametrize("old", [False, True])
+@pytest.mark.parametrize("size", [3, 5])
+def test_majority_is_reported_lost_exactly_when_a_majority_has_restarted(size, old):
+    kinds = ("member", "silent", "restarted")
+    for fates in itertools.combinations_with_replacement(kinds, size):
+        members, down, restarted = ([n for n, fate in enumerate(fates, 1) if fate == kind] for kind in kinds)
+        bodies = [voter(n, size=size, down=down, restarted=restarted) for n in members]
+        bodies += [outsider(n, size=size, down=down, members=members, old=old) for n in restarted]
+        for count in range(1, len(bodies) + 1):
+            for visible in itertools.combinations(bodies, count):
+                diagnosis = diagnosis_of(visible)
+                assert (diagnosis.state == "majority_lost") == (len(restarted) > size // 2), fates
+                assert (FORM in diagnosis.advice) == (len(members) <= size // 2), fates
+
+
+def test_ending_the_countdown_is_offered_only_if_the_node_supports_it():
+    assert FORM in diagnosis_of([voter(1, serves_in_s=9, membership={"has_permit": False})]).advice
+    assert FORM not in diagnosis_of([voter(1, serves_in_s=9)]).advice

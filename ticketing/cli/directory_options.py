@@ -1,0 +1,49 @@
+"""Options that `token`, `cert` and `config push` share."""
+
+from __future__ import annotations
+
+import shlex
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from ticketing.cli.context import Context
+from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.operate.lookup import locate_nodes
+
+Dir = Annotated[
+    Path | None,
+    typer.Option(
+        "--config",
+        "--dir",
+        metavar="DIR",
+        help="A cluster or node directory.",
+    ),
+]
+Finish = Annotated[
+    bool, typer.Option("--finish", help="Applications have the new file: complete the paused rotation.")
+]
+NoPause = Annotated[
+    bool, typer.Option("--yes", "-y", help="Do not pause. Applications with the old file cannot reconnect.")
+]
+
+
+@dataclass(frozen=True)
+class DirectoryContext(Context):
+    """The context of a command that works on the files of a cluster directory."""
+
+    folder: Dir = None
+
+    @cached_property
+    def cluster(self) -> ClusterDirectory:
+        """The selected directory."""
+        found = locate_nodes(self.folder)
+        return ClusterDirectory.open(found and found.folder)
+
+
+def command_line(words: list[str], directory: Path | None) -> str:
+    """Format a follow-up command that acts on the same directory."""
+    return shlex.join(["ticketing", *words, *(("--dir", str(directory)) if directory else ())])

@@ -1,0 +1,1 @@
+"""What commands print: results, errors, pages, steps and the story of events."""

@@ -1,0 +1,212 @@
+"""Fit a page to a width. Only a command or a path that is longer than a whole line may exceed it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from itertools import zip_longest
+
+from ticketing.console.page.blocks import (
+    WIDE,
+    Block,
+    Column,
+    Command,
+    Drawn,
+    Facts,
+    Item,
+    Page,
+    State,
+    Table,
+    Verdict,
+    Words,
+)
+from ticketing.console.text import Cell, Glyphs, Line, Tone, chop, fit, width_of
+from ticketing.console.words import listed
+
+PROSE_WIDTH_MAX = 100
+"""Longer lines of prose are hard to read, however wide the terminal is."""
+
+_GAP = "  "
+_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+_QUOTED = re.compile(r"(`[^`]+`)")
+_BLANK: Line = ()
+
+
+class Layout:
+    """Turns blocks into lines. With `wide`, tables keep every column and every character."""
+
+    def __init__(self, width: int, glyphs: Glyphs, *, wide: bool = False) -> None:
+        self._width, self._glyphs, self._wide = width, glyphs, wide
+
+    def lines(self, page: Page) -> list[Line]:
+        """Return the lines of a page."""
+        lines: list[Line] = []
+        for block in page:
+            if block != "":
+                lines += self._block(block)
+            elif lines and lines[-1] is not _BLANK:
+                lines.append(_BLANK)
+        return lines[:-1] if lines and lines[-1] is _BLANK else lines
+
+    def _block(self, block: Block) -> Sequence[Line]:
+        match block:
+            case Verdict(tone, text):
+                marks = {Tone.GOOD: self._glyphs.passed, Tone.WARN: "!", Tone.BAD: self._glyphs.failed}
+                return self._labelled(Cell(marks.get(tone, "-") + " ", tone), text)
+            case Item(label, text):
+                return self._labelled(self._safe(label), text)
+            case Command(text):
+                return [[Cell(_GAP), self._safe(Cell(text, Tone.NAME))]]
+            case Facts(rows):
+                return self._facts(rows, _GAP)
+            case Table():
+                return self._table(block)
+            case Drawn(line):
+                return [list(map(self._safe, line))]
+            case _:
+                return self._labelled(Cell(""), block)
+
+    def _safe(self, cell: Cell) -> Cell:
+        """Escape what a terminal would obey, even if the command forgot to."""
+        text = _CONTROL.sub(lambda found: found[0].encode("unicode_escape").decode(), cell.text)
+        return Cell(self._glyphs.drawable(text.replace("±", self._glyphs.plus_minus)), cell.tone)
+
+    # --- prose
+
+    def _labelled(self, label: Cell, text: Words, *, prose: bool = True) -> list[Line]:
+        indent = width_of(label.text)
+        lines = self._wrap(text, (min(self._width, PROSE_WIDTH_MAX) if prose else self._width) - indent)
+        return [[Cell(" " * indent) if index else label, *line] for index, line in enumerate(lines)]
+
+    def _facts(self, rows: Sequence[tuple[str, Words]], indent: str) -> list[Line]:
+        shown = [
+            (label, value) for label, value in rows if (value.text if isinstance(value, Cell) else value)
+        ]
+        width = max((len(label) for label, _ in shown), default=0)
+        return [
+            line
+            for label, value in shown
+            for line in self._labelled(Cell(indent + label.ljust(width) + _GAP, Tone.DIM), value, prose=False)
+        ]
+
+    def _wrap(self, text: Words, width: int) -> list[list[Cell]]:
+        width = max(2, width)
+        lines: list[list[Cell]] = [[]]
+        used = 0
+        for space, word, whole in self._words(text):
+            length = sum(width_of(cell.text) for cell in word)
+            if used and used + len(space) + length > width:
+                lines.append([])
+                used = 0
+            elif used:
+                lines[-1].append(Cell(space))
+                used += len(space)
+            for cell in word:
+                for piece in [cell.text] if whole or length <= width else chop(cell.text, width):
+                    if not whole and used and used + width_of(piece) > width:
+                        lines.append([])
+                        used = 0
+                    lines[-1].append(Cell(piece, cell.tone))
+                    used += width_of(piece)
+        return lines
+
+    def _words(self, text: Words) -> Iterator[tuple[str, list[Cell], bool]]:
+        """Yield the spaces before each word, its pieces, and whether people copy it, so that it must stay whole."""
+        ours = isinstance(text, str)
+        if isinstance(text, str):
+            parts = enumerate(_QUOTED.split(text))
+            cells = [Cell(part, Tone.NAME if index % 2 else Tone.PLAIN) for index, part in parts]
+        else:
+            cells = [text] if isinstance(text, Cell) else list(text)
+        space, whole = "", False
+        word: list[Cell] = []
+        for cell in map(self._safe, cells):
+            quoted = ours and cell.tone is Tone.NAME
+            for piece in [cell.text] if quoted else re.findall(" +|[^ ]+", cell.text):
+                if not piece.startswith(" "):
+                    word.append(Cell(piece, cell.tone))
+                    whole |= quoted or (ours and "/" in piece[:2])
+                    continue
+                if word:
+                    yield space, word, whole
+                space, word, whole = piece, [], False
+        if word:
+            yield space, word, whole
+
+    # --- tables
+
+    def _table(self, table: Table) -> list[Line]:
+        values: dict[Column, list[Cell]] = {}
+        for index, column in enumerate(table.columns):
+            cells = [self._value(row[index]) for row in table.rows]
+            if (self._wide or column.rank < WIDE) and any(cell.text for cell in cells):
+                dotted = isinstance(table.rows[0][index], State)
+                values[column._replace(title="  " * dotted + column.title)] = cells
+        if not values:
+            return []
+        widths = self._widths(values)
+        if widths is None:
+            return self._records(values)
+        rows = zip(*([Cell(column.title, Tone.HEAD), *values[column]] for column in widths), strict=True)
+        return [*(line for row in rows for line in self._row(widths, row)), *self._omissions(values, widths)]
+
+    def _omissions(self, values: dict[Column, list[Cell]], widths: dict[Column, int]) -> list[Line]:
+        omitted = [column.title for column in values if column not in widths]
+        cuttable = [column for column in widths if column.cut_to and not column.wraps]
+        if any(width_of(cell.text) > widths[column] for column in cuttable for cell in values[column]):
+            omitted.append("whole values")
+        note = Cell(f"Add --wide to see {listed(omitted)}.", Tone.DIM)
+        return self._labelled(Cell(""), note) if omitted else []
+
+    def _value(self, value: str | Cell | State) -> Cell:
+        if isinstance(value, State):
+            dot = self._glyphs.gone if value.tone is Tone.BAD else self._glyphs.alive
+            return Cell(f"{dot} {self._safe(Cell(value.text)).text}", value.tone)
+        return self._safe(Cell(value) if isinstance(value, str) else value)
+
+    def _widths(self, values: dict[Column, list[Cell]]) -> dict[Column, int] | None:
+        """Choose the columns and their widths, or return None if the required ones do not fit."""
+        full = {
+            column: max(len(column.title), *(width_of(cell.text) for cell in cells))
+            for column, cells in values.items()
+        }
+        least = {
+            column: min(width, max(column.cut_to, len(column.title)))
+            if column.cut_to and (column.wraps or not self._wide)
+            else width
+            for column, width in full.items()
+        }
+
+        def spare() -> int:
+            return self._width - sum(least.values()) - len(_GAP) * (len(least) - 1)
+
+        while spare() < 0:
+            minor = max(reversed(least), key=lambda column: column.rank)
+            if self._wide or not minor.rank:
+                return None
+            del least[minor]
+        while spare() > 0 and (cut := [column for column in least if least[column] < full[column]]):
+            least[min(cut, key=least.__getitem__)] += 1
+        return least
+
+    def _row(self, widths: dict[Column, int], row: Sequence[Cell]) -> Iterator[Line]:
+        stacks = [
+            ["".join(piece.text for piece in line) for line in self._wrap(cell, width)]
+            if column.wraps
+            else [cell.text]
+            for (column, width), cell in zip(widths.items(), row, strict=True)
+        ]
+        for texts in zip_longest(*stacks, fillvalue=""):
+            line: list[Cell] = []
+            for (column, width), cell, text in zip(widths.items(), row, texts, strict=True):
+                padded = fit(text, width, self._glyphs, right=column.right, middle=True)
+                before, shown, after = padded.partition(padded.strip(" ") or padded)
+                line += [Cell(before), Cell(shown, cell.tone), Cell(after + _GAP)]
+            yield line
+
+    def _records(self, values: dict[Column, list[Cell]]) -> list[Line]:
+        lines: list[Line] = []
+        for row in zip(*values.values(), strict=True):
+            facts = [(column.title.strip(), cell) for column, cell in zip(values, row, strict=True)]
+            lines += [_BLANK, *self._facts(facts, "")]
+        return lines[1:]

@@ -1,0 +1,60 @@
+"""Draw pages on a terminal with rich. Import this module only when there is a terminal, because rich loads slowly."""
+
+from __future__ import annotations
+
+import os
+from typing import TextIO
+
+from rich.color import ColorSystem
+from rich.style import Style
+
+from ticketing.console.page.blocks import Page, message
+from ticketing.console.page.layout import Layout
+from ticketing.console.terminal import glyphs_for, has_ascii_locale, width_of_terminal
+from ticketing.console.text import ANSI_STYLES, Line
+
+_STYLES = {
+    tone: Style.parse(f"{attributes} {color}".removesuffix("default"))
+    for tone, (color, attributes) in ANSI_STYLES.items()
+}
+
+
+class Screen:
+    """A terminal's width, character set and use of colour."""
+
+    def __init__(self, stream: TextIO, *, ascii_only: bool = False) -> None:
+        self.width = width_of_terminal(stream, os.environ)
+        self.glyphs = glyphs_for(
+            stream.encoding, os.environ, ascii_only=ascii_only or has_ascii_locale(os.environ)
+        )
+        self._styled = not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
+
+    def render(self, page: Page, *, wide: bool = False) -> list[str]:
+        """Return the lines to write, with their escape sequences."""
+        return [self._paint(line) for line in Layout(self.width, self.glyphs, wide=wide).lines(page)]
+
+    def render_message(self, text: str, *, nested: bool = False) -> list[str]:
+        """Wrap and colour a message. Text of several lines, or with an indent, is already laid out.
+
+        A `nested` message belongs to the line above it, so it is indented and reads as a sentence.
+        """
+        indent = "  " * nested
+        first, *others = text.split("\n")
+        if not first[:1].strip() or (others and not first.startswith(("error: ", "warning: "))):
+            lines = [first]
+        else:
+            lines = list(
+                map(
+                    self._paint,
+                    Layout(self.width - len(indent), self.glyphs).lines(message(first, as_sentence=nested)),
+                )
+            )
+        return [indent + line for line in (*lines, *others)]
+
+    def _paint(self, line: Line) -> str:
+        return "".join(
+            _STYLES[tone].render(text, color_system=ColorSystem.STANDARD)
+            if self._styled and tone in _STYLES and text.strip()
+            else text
+            for text, tone in line
+        ).rstrip(" ")

@@ -1,0 +1,94 @@
+"""What a command returns, and how it is printed: as JSON, as plain text for a pipe, or as a page for a terminal."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from ticketing.console.errors import CommandFailed, ExitCode, say, with_cluster
+from ticketing.console.output import is_terminal, write_json, write_line
+
+if TYPE_CHECKING:
+    from ticketing.console.page.blocks import Page
+
+
+class Note(NamedTuple):
+    """A line for standard error."""
+
+    text: str
+    level: str = "info"
+
+
+Lines = Iterable[str | Note]
+"""Plain text, in order: a string goes to standard output, and a `Note` to standard error."""
+
+
+class Result(NamedTuple):
+    """The outcome of a command, in every output format."""
+
+    json: Mapping[str, object]
+    text: Lines
+    """What a pipe gets, so scripts depend on it. A string is one line. A generator runs only if it is printed."""
+    code: int = ExitCode.DONE
+    notes: Sequence[Note] = ()
+    """Printed after every format."""
+    failure: CommandFailed | None = None
+    """Raised after everything is printed, so its exit code replaces `code`."""
+    page: Page | None = None
+    """What a terminal gets instead of `text`. Omit it for output that people copy, such as a token or a file."""
+    wide: bool = False
+    """Show every column of the page's tables, and cut nothing."""
+    ascii_only: bool = False
+    """Draw the page with ASCII characters, whatever the terminal can show."""
+
+
+def print_result(result: Result, *, as_json: bool) -> None:
+    """Print a result in the format that suits its reader. Its `code` and `failure` have no effect here."""
+    if as_json:
+        write_json(result.json)
+    elif result.page is not None and is_terminal():
+        from ticketing.console.page.blocks import reworded
+        from ticketing.console.page.screen import Screen
+
+        screen = Screen(sys.stdout, ascii_only=result.ascii_only)
+        for line in screen.render(reworded(result.page, with_cluster), wide=result.wide):
+            write_line(line)
+    else:
+        _print(result.text)
+    _print(result.notes)
+
+
+def tell(lines: Iterable[str], page: Page) -> None:
+    """Print evidence for a question on standard error: the page, with nothing cut, if that is a terminal."""
+    if sys.stderr.isatty():
+        from ticketing.console.page.blocks import reworded
+        from ticketing.console.page.screen import Screen
+
+        lines = ["\n".join(Screen(sys.stderr).render(reworded(page, with_cluster), wide=True))]
+    for line in lines:
+        say(line)
+
+
+def _print(lines: Lines) -> None:
+    for line in [lines] if isinstance(lines, str) else lines:
+        if isinstance(line, Note):
+            say(line.text, line.level)
+        else:
+            write_line(line)
+
+
+def warning(text: str) -> Note:
+    """Return the line that `errors.warn` would print."""
+    return Note(f"warning: {text}", "warning")
+
+
+def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> Iterator[str]:
+    """Yield aligned columns. Lines are never wrapped, because programs read them too."""
+    from ticketing.console.text import width_of  # The lock commands import this module, and print no table.
+
+    lines = [list(header), *(list(row) for row in rows)]
+    widths = [max(width_of(row[n]) for row in lines) for n in range(len(header))]
+    for row in lines:
+        cells = [cell + " " * (width - width_of(cell)) for cell, width in zip(row, widths, strict=True)]
+        yield "  ".join(cells).rstrip()

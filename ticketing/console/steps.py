@@ -1,0 +1,77 @@
+"""Report the steps of a long command: as live progress on a terminal, and as plain lines anywhere else.
+
+Each function takes both forms. `plain` goes to standard error when there is no live progress, so scripts depend on it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from ticketing.console import errors
+from ticketing.console.terminal import can_draw
+from ticketing.console.text import Tone
+
+if TYPE_CHECKING:
+    from ticketing.console.page.board import Board
+
+_board: Board | None = None
+
+
+@contextlib.contextmanager
+def showing(*, as_json: bool) -> Iterator[None]:
+    """Show the steps inside this block live, if standard error is a terminal."""
+    global _board  # noqa: PLW0603 - it describes the one standard error
+    if as_json or not can_draw([sys.stderr], os.environ):
+        yield
+        return
+    from ticketing.console.page.board import Board
+
+    _board = board = Board(sys.stderr)
+    tone = Tone.BAD
+    try:
+        with errors.written_by(board.add_message):
+            yield
+        tone = Tone.GOOD
+    finally:
+        _board = None
+        with contextlib.suppress(OSError):
+            board.close(tone)
+
+
+def is_live() -> bool:
+    """Return whether steps are shown live."""
+    return _board is not None
+
+
+def plan(coming: Sequence[str]) -> None:
+    """List the steps that will follow, in the words that `begin` will get."""
+    if _board is not None:
+        _board.coming = coming
+
+
+def begin(step: str, *, plain: str = "") -> None:
+    """Start a step, which also finishes the one before it."""
+    if _board is not None:
+        _board.begin(step)
+    elif plain:
+        errors.say(plain)
+
+
+def waiting(*status: str, plain: str = "") -> None:
+    """Say what the current step is waiting for. This replaces what it said before."""
+    if _board is not None:
+        _board.status = list(map(errors.with_cluster, status))
+    elif plain:
+        errors.say(plain)
+
+
+def finish(outcome: str = "", *, plain: str = "") -> None:
+    """Finish the current step, if there is one. Call this before asking the user a question."""
+    if _board is not None:
+        _board.end(Tone.GOOD, outcome)
+    elif plain:
+        errors.say(plain)

@@ -1,0 +1,49 @@
+"""One sentence of the story."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from ticketing.admin.events import Report
+from ticketing.console.text import Tone
+from ticketing.console.words import listed
+
+
+class Line(NamedTuple):
+    """Something that happened. Its text is not escaped."""
+
+    source: Report
+    """The report that revealed it. A report causes at most one line."""
+    time_ms: float
+    tone: Tone
+    topic: str
+    """The kind of event that it is about, which can differ from the kind of its source."""
+    words: str
+    """The sentence, or its rest after the names in `nodes`."""
+    nodes: tuple[str, ...] = ()
+    plural: str = ""
+    """Replaces `words` if they do not fit several nodes."""
+    series: str = ""
+    """Lines of one series are repeats of each other. The default is the text."""
+    tentative: bool = False
+    """A report of the next few seconds may withdraw it."""
+    hint: str = ""
+    """The next step, if `ticketing status` would not give it."""
+
+    @property
+    def text(self) -> str:
+        """The whole sentence."""
+        words = (len(self.nodes) > 1 and self.plural) or self.words
+        return f"{named(self.nodes)} {words}" if self.nodes else words
+
+    @property
+    def kinds(self) -> tuple[str, ...]:
+        """The values of `--kind` that select it."""
+        about_a_node = ("node",) if self.topic == "member" else ()
+        return (self.topic, self.source.event.kind, *about_a_node)
+
+
+def named(names: Sequence[str]) -> str:
+    """List each name once, in order."""
+    return listed(sorted(set(names)))

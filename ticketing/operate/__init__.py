@@ -1,0 +1,1 @@
+"""What an operator does to a cluster. Nothing here parses a command line."""

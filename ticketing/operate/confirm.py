@@ -1,0 +1,57 @@
+"""Name the cluster that a command changes, and ask for confirmation before an irreversible action."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from ticketing.admin.client import AdminAccess, fetch_statuses, statuses_of
+from ticketing.admin.health import cluster_name
+from ticketing.console import steps
+from ticketing.console.cells import text
+from ticketing.console.errors import CommandFailed, person_reads, say, usage_error
+
+if TYPE_CHECKING:
+    from ticketing.config.directory.cluster import ClusterDirectory
+
+
+_named = False
+
+
+def name_cluster(cluster: AdminAccess | ClusterDirectory, root: Path | None = None) -> None:
+    """On a terminal, say once which cluster is about to change. `root` is the directory that an access came from."""
+    global _named  # noqa: PLW0603 - a process runs one command
+    if _named or not person_reads():
+        return
+    _named = True
+    where = (root or cluster.nodes[0][1]) if isinstance(cluster, AdminAccess) else cluster.root.absolute()
+    name = _name(cluster)
+    say(f"Cluster: {text(name)} ({where})" if name else f"Cluster: {where}")
+
+
+def confirm(question: str, *, cluster: AdminAccess | ClusterDirectory, yes: bool) -> None:
+    """Return if the user confirms, and fail the command otherwise. Without a terminal it fails instead of waiting."""
+    name_cluster(cluster)
+    if yes:
+        return
+    steps.finish()
+    if not person_reads() and (name := _name(cluster)):
+        say(f"Cluster: {text(name)}")
+    for paragraph in question.split("\n"):
+        say(paragraph)
+    if sys.stdin is None or not sys.stdin.isatty():
+        raise usage_error(
+            "cannot ask for confirmation because standard input is not a terminal",
+            hint="add --yes to confirm",
+        )
+    say("Type yes to continue:")
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise CommandFailed("not confirmed; the action was cancelled")
+
+
+def _name(cluster: AdminAccess | ClusterDirectory) -> str:
+    """Take the name from what the command acts on: the running nodes, or their files."""
+    if isinstance(cluster, AdminAccess):
+        return cluster_name(statuses_of(fetch_statuses(cluster)))
+    return cluster.name()

@@ -1,0 +1,192 @@
+"""How the files of a cluster directory reach its nodes: in place, over SSH, with kubectl, or through the chart.
+
+Nothing is sent unless a command asks for it. A command that changes files ends with `roll_out` or `publish`, so one
+that fails before that sends nothing.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Sequence
+from pathlib import Path
+
+from ticketing.admin.port_forward import KUBECTL
+from ticketing.config.credentials.revisions import record_revision
+from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.directory.journal import digest
+from ticketing.config.load import LoadedNode
+from ticketing.config.node_list import local_list
+from ticketing.console.errors import usage_error, warn
+from ticketing.deploy.kubernetes import CHART_VALUES, SECRETS_FILE
+from ticketing.inputs.addresses import is_loopback, parse_address
+from ticketing.inputs.files import read_bytes
+from ticketing.inputs.layout import NODE_FILE
+from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform, pod_at
+from ticketing.inputs.problems import ConfigError
+from ticketing.node.settings import NodeSpec
+from ticketing.operate.credentials.reload import size_problems
+from ticketing.operate.remote.push import HostPlan, plan_push, push, require_valid_certificates, ssh_targets
+from ticketing.paths import is_file
+
+_APPLY_STEPS = {
+    "compose": "run `ticketing deploy compose --force`, then deploy/compose/rollout.sh in the cluster directory",
+    "kubernetes": "run `ticketing deploy kubernetes --image IMAGE --force` and `kubectl apply`",
+}
+
+
+class Delivery:
+    """Delivers one directory's files. Callers hold its lock. A method that a platform does not need does nothing."""
+
+    def __init__(self, cluster: ClusterDirectory) -> None:
+        self._cluster = cluster
+
+    def push(self, nodes: Sequence[LoadedNode]) -> None:
+        """Check the hosts of all these nodes, and then copy their files."""
+
+    def remote_nodes(self, only: str | None) -> list[LoadedNode]:
+        """Return the nodes that `config push` can reach. Refuse if they run elsewhere and it can reach none."""
+        targets, selected = ssh_targets(self._cluster.root), self._cluster.nodes(only)
+        nodes = [node for node in selected if node.name in targets]
+        if not nodes and self.platform is Platform.LOCAL:
+            return []
+        if not nodes and self.platform is Platform.KUBERNETES:
+            hint = (
+                f"change the chart's values, or repeat `ticketing deploy kubernetes`; see {KUBERNETES_PAGE}"
+            )
+            raise usage_error("pods get their files from a Secret, not over SSH", hint=hint)
+        if skipped := [node.name for node in selected if node.name not in targets]:
+            message = f"admin.toml has no SSH target for {', '.join(skipped)}"
+            if not nodes:
+                hint = 'add ssh = "root@HOST" to each [[nodes]] table, or copy the node directories by hand'
+                raise usage_error(message, hint=f"{hint}, without state/")
+            warn(message)
+        return nodes
+
+    def push_edits(self, nodes: Sequence[LoadedNode], *, force: bool, dry_run: bool) -> list[HostPlan]:  # noqa: ARG002
+        """Like `push`, for files that the operator may have edited. Return what each host gets."""
+        return []
+
+    def update(self, node: LoadedNode) -> None:
+        """Copy a node's files, if its host already has an installation."""
+
+    def remember(self, nodes: Sequence[LoadedNode]) -> None:
+        """Record the hosts' files as ours while they equal the local ones, so that a push may overwrite them."""
+
+    def publish(self, *, refresh: bool = False) -> bool:  # noqa: ARG002
+        """Update the Kubernetes Secrets, and return whether the nodes get their files that way.
+
+        `refresh` prompts the kubelets to update the pods' files even if the Secrets have not changed.
+        """
+        return False
+
+    @property
+    def platform(self) -> Platform:
+        """Where the nodes run, according to their files."""
+        return Platform.of(node.spec.client for node in self._cluster.nodes())
+
+    def advice(self, on_hosts: str) -> str:
+        """Return what to do about a node that lacks the current files. Outside Kubernetes, that is `on_hosts`."""
+        return self.platform.update_files_or(on_hosts)
+
+    def restart_advice(self, name: str, keys: Sequence[str]) -> str:
+        """Return what to do about a node that has not applied these changed settings."""
+        return f"needs a restart to apply {', '.join(keys)} ({self.platform.restart_command(name)})"
+
+    def prepare_start(self, spec: NodeSpec, directory: Path, *, pushed: bool) -> str:
+        """Return how the operator starts a new node. `pushed` means that its host got the files over SSH."""
+        name, host = spec.name, parse_address(spec.client).host
+        if pushed:
+            return f"start {name} on {host}: systemctl enable --now ticketing@{name}"
+        return self._prepare_container(name, host) or _start_by_hand(name, host, directory)
+
+    def _prepare_container(self, name: str, host: str) -> str | None:
+        pod = pod_at(host)
+        if pod is None or name not in local_list(self._cluster).names:
+            return f"to start {name}, {self.apply_steps}" if self.apply_steps else None
+        # A replacement reuses the old node's pod, which must find the new files when it restarts.
+        first = "" if self.publish() else "apply the output of `ticketing deploy kubernetes`, and then "
+        delete = f"kubectl --namespace {pod.namespace} delete pod {pod.name}"
+        return f"unless the new {name} has started, {first}run `{delete}`"
+
+    @property
+    def apply_steps(self) -> str | None:
+        """How to start the cluster's containers with the current files, or None if it has no container files."""
+        folder = self._cluster.root / "deploy"
+        return next((text for name, text in _APPLY_STEPS.items() if os.access(folder / name, os.F_OK)), None)
+
+
+def _start_by_hand(name: str, host: str, directory: Path) -> str:
+    command = "ticketing node start --config"
+    if is_loopback(host):
+        return f"start {name} in another terminal: {command} {shlex.quote(str(directory))}"
+    return f"copy {directory} to {host} and run there: {command} {directory.name}"
+
+
+class HostDelivery(Delivery):
+    """Uses SSH for each node that has a target in `admin.toml`. The others read the directory, or a copy of it."""
+
+    def push(self, nodes: Sequence[LoadedNode]) -> None:
+        """Include the bootstrap permit in a first installation."""
+        push(self._cluster, plan_push(self._cluster, nodes))
+
+    def push_edits(self, nodes: Sequence[LoadedNode], *, force: bool, dry_run: bool) -> list[HostPlan]:
+        """`force` overwrites files that were not pushed from this directory."""
+        plans = plan_push(self._cluster, nodes, force=force)
+        if dry_run:
+            require_valid_certificates(plans)
+            return plans
+        record_revision(self._cluster)  # Covers tokens that were edited by hand.
+        if any(read_bytes(plan.node.file) != plan.files[NODE_FILE] for plan in plans):
+            plans = plan_push(self._cluster, nodes, force=force)
+        push(self._cluster, plans)
+        return plans
+
+    def update(self, node: LoadedNode) -> None:
+        """Leave installing to `push`, which checks every host before it sends a bootstrap permit."""
+        if node.name not in ssh_targets(self._cluster.root):
+            return
+        if problems := size_problems([node]):
+            raise ConfigError(problems)
+        (plan,) = plan_push(self._cluster, [node])
+        if plan.remote.digests[NODE_FILE] != digest(None):
+            files = {name: content for name, content in plan.files.items() if name in plan.remote.digests}
+            push(self._cluster, [plan._replace(files=files)])
+
+    def remember(self, nodes: Sequence[LoadedNode]) -> None:
+        """Check the hosts, and write only to the local push history."""
+        push(self._cluster, [plan for plan in plan_push(self._cluster, nodes) if not plan.changed])
+
+
+class KubectlDelivery(Delivery):
+    """For the manifests of `deploy kubernetes`."""
+
+    def publish(self, *, refresh: bool = False) -> bool:
+        """Rewrite `secrets.yaml`, and apply it with the operator's kubectl."""
+        from ticketing.deploy.kubernetes import kubectl
+
+        return kubectl.publish(self._cluster.root, refresh)
+
+
+class ChartDelivery(Delivery):
+    """For commands in the Helm chart's admin pod."""
+
+    def publish(self, *, refresh: bool = False) -> bool:
+        """Store the directory in its Secret, and derive the other Secrets from it."""
+        from ticketing.deploy.kubernetes import store
+
+        return store.publish(self._cluster.root, refresh)
+
+    @property
+    def apply_steps(self) -> str:
+        """The chart starts and stops the pods."""
+        return "make sure that the chart's `nodes` value has the new size"
+
+
+def delivery_for(cluster: ClusterDirectory) -> Delivery:
+    """Choose the delivery from the environment and the directory."""
+    if CHART_VALUES in os.environ:
+        return ChartDelivery(cluster)
+    if os.environ.get(KUBECTL) and is_file(cluster.root / SECRETS_FILE):
+        return KubectlDelivery(cluster)
+    return HostDelivery(cluster)

@@ -1,0 +1,253 @@
+"""Add, list, rotate and remove named tokens. Callers hold the lock of the cluster directory to change one."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import asdict, replace
+
+from ticketing.config.credentials.exports import export_directory, prepare_export, remove_export
+from ticketing.config.credentials.named_files import (
+    find_named,
+    put_named,
+    remove_named,
+    secret_in_use,
+    token_names,
+)
+from ticketing.config.directory.cluster import ROTATION_PREFIX, ClusterDirectory, Rotation
+from ticketing.config.load import LoadedNode
+from ticketing.config.models import COUNT_MAX, READ_ONLY, NamedToken
+from ticketing.config.named_tokens import PREFIXES_MAX, name_problem, prefix_problem
+from ticketing.console.errors import CommandFailed, say, usage_error, warn, whole_number
+from ticketing.console.page.blocks import (
+    Column,
+    Table,
+)
+from ticketing.console.result import Lines, Result, table
+from ticketing.operate.confirm import confirm
+from ticketing.operate.credentials.delivery import delivery_for
+from ticketing.operate.credentials.rollout import (
+    Disconnect,
+    Policy,
+    require_no_replacement,
+    roll_out,
+)
+from ticketing.operate.credentials.rotation import Progress
+from ticketing.operate.credentials.tokens import new_secret, removal_question
+from ticketing.server.fingerprints import fingerprint
+
+NODES = Column("NODES", 1, cut_to=6, wraps=True)
+_COLUMNS = (
+    Column("NAME", cut_to=12),
+    Column("KIND"),
+    Column("PREFIXES", cut_to=12, wraps=True),
+    Column("MAX HELD", 2, right=True),
+    Column("MAX WAITING", 3, right=True),
+    Column("TOKEN"),
+    NODES,
+)
+
+
+def parse_limits(
+    kind: str, prefixes: Sequence[str] | None, max_held: str | None, max_waiting: str | None
+) -> dict[str, Any]:
+    """Return the fields of `NamedToken` that the flags set."""
+    limits: dict[str, Any] = {"prefixes": tuple(dict.fromkeys(prefixes))} if prefixes else {}
+    if len(limits.get("prefixes", ())) > PREFIXES_MAX:
+        raise usage_error(f"a token can have at most {PREFIXES_MAX} prefixes")
+    for prefix in prefixes or ():
+        if problem := prefix_problem(prefix):
+            raise usage_error(f"--prefix: {problem}")
+        if "*" in prefix or "," in prefix:
+            warn(f"--prefix {prefix} is matched literally; omit wildcards, and repeat --prefix for several")
+    for field, text, least in (("max_held", max_held, 1), ("max_waiting", max_waiting, 0)):
+        if text is not None:
+            flag = f"--{field.replace('_', '-')}"
+            limits[field] = None if text.lower() == "none" else whole_number(text, flag, least, COUNT_MAX)
+    if limits and kind == READ_ONLY:
+        raise usage_error("a read-only token sees all keys and takes no locks; omit the prefixes and quotas")
+    return limits
+
+
+def require(cluster: ClusterDirectory, name: str) -> NamedToken:
+    """Return the token with this name, or fail."""
+    nodes = cluster.nodes()
+    if (token := find_named(nodes, name)) is None:
+        raise _unknown_name(nodes)
+    return token
+
+
+def create(cluster: ClusterDirectory, wanted: NamedToken) -> NamedToken:
+    """Give a new token a secret if it has none. Repeating a request returns the token that it created."""
+    if problem := name_problem(wanted.name):
+        raise usage_error(f"--name {problem}")
+    existing = find_named(cluster.nodes(), wanted.name)
+    token = replace(wanted, secrets=wanted.secrets or (existing.secrets if existing else (new_secret(),)))
+    if existing and existing != token:
+        hint = "change it with `ticketing token update`, or remove it first"
+        raise usage_error(f"a different token named {token.name} exists ({_describe(existing)})", hint=hint)
+    return token
+
+
+def store(cluster: ClusterDirectory, token: NamedToken, out: Path | None = None) -> list[str]:
+    """Write a token to the local files, and its secret to `out`. Return the nodes whose files changed."""
+    nodes = cluster.nodes()
+    if changes := put_named(nodes, token):
+        require_no_replacement(cluster)
+    changes |= prepare_export(cluster, nodes[0], token)
+    if out is not None:
+        changes[out] = f"{secret_in_use(cluster, token)}\n".encode()
+    cluster.commit(changes)
+    return [node.name for node in nodes if token not in node.named_tokens]
+
+
+def publish(cluster: ClusterDirectory, token: NamedToken, verb: str, out: Path | None = None) -> Result:
+    """Store a token that was `added` or `updated`, and roll it out."""
+    changed, directory = store(cluster, token, out), export_directory(cluster, token.name)
+    fields = _fields(cluster, token) | {"changed": changed, "directory": str(directory)}
+    lines = [f"Token {token.name} {verb if changed else 'is unchanged'}: {_describe(token)}."]
+    if verb == "added":
+        lines.append(f"Give its users the directory {directory}")
+    outcome = roll_out(cluster, f"token {token.name} {verb}", Policy.BEST_EFFORT, tokens_changed=True)
+    return outcome.result(fields, lines)
+
+
+def read_only_secret(root: Path, name: str) -> str:
+    """Return a read-only token's secret, adding the token to the local files if needed. This takes the lock."""
+    cluster = ClusterDirectory(root)
+    with cluster.lock():
+        token = create(cluster, NamedToken(name=name, kind=READ_ONLY, secrets=()))
+        added, delivery = store(cluster, token), delivery_for(cluster)
+        published = delivery.publish()
+        if added:
+            advice = delivery.advice("run `ticketing config push`")
+            rest = "" if published else f" Remote nodes need it too: {advice}."
+            say(f"Added the read-only token {name}.{rest}")
+        return secret_in_use(cluster, token)
+
+
+def listing(cluster: ClusterDirectory) -> list[dict[str, Any]]:
+    """Describe each named token without its secrets. One that differs between nodes has several rows."""
+    nodes = cluster.nodes()
+    tokens = dict.fromkeys(token for node in nodes for token in node.named_tokens)
+    return [
+        _fields(cluster, token) | {"places": [node.name for node in nodes if token in node.named_tokens]}
+        for token in sorted(tokens, key=lambda token: token.name)
+    ]
+
+
+def listing_table(rows: list[dict[str, Any]], node_count: int) -> Lines:
+    """Format the rows of `listing` as plain text."""
+    return table([column.title for column in _COLUMNS], [_cells(row, node_count) for row in rows])
+
+
+def listing_block(rows: list[dict[str, Any]], node_count: int) -> Table:
+    """Format the rows of `listing` for a terminal."""
+    return Table(_COLUMNS, [_cells(row, node_count) for row in rows])
+
+
+def holders(names: Sequence[str], node_count: int) -> str:
+    """Say which nodes have a token."""
+    return "all" if len(names) == node_count else " ".join(names)
+
+
+def _cells(row: dict[str, Any], node_count: int) -> Sequence[str]:
+    return (
+        row["name"],
+        row["kind"],
+        " ".join(row["prefixes"]) or "(all keys)",
+        *("-" if row[quota] is None else str(row[quota]) for quota in ("max_held", "max_waiting")),
+        " ".join(row["fingerprints"]),
+        holders(row["places"], node_count),
+    )
+
+
+def select(nodes: Sequence[LoadedNode], text: str) -> list[tuple[str, str | None]]:
+    """Return what a TOKEN argument matches: a name with None, or names with the secrets that have this prefix."""
+    if text not in token_names(nodes):
+        pairs = {(t.name, secret) for node in nodes for t in node.named_tokens for secret in t.secrets}
+        return [pair for pair in pairs if text and fingerprint(pair[1]).startswith(text.lower())]
+    if re.fullmatch("[0-9a-f]+", text):
+        # Repeating the command would otherwise remove a token whose fingerprint starts with this name.
+        raise usage_error(f"{text} could be a name or a fingerprint", hint=f"pass --name {text}")
+    return [(text, None)]
+
+
+def remove(
+    cluster: ClusterDirectory, name: str, secret: str | None, *, disconnect: bool, yes: bool
+) -> Result:
+    """Remove a token, or one of its two secrets."""
+    nodes = cluster.nodes()
+    found = {node.name: token for node in nodes for token in node.named_tokens if token.name == name}
+    if not found:
+        raise _unknown_name(nodes)
+    secrets = sorted({own for token in found.values() for own in token.secrets})
+    removed, kept = ([secret], [own for own in secrets if own != secret]) if secret else (secrets, [])
+    subject = f"secret {fingerprint(removed[0])} of token {name}" if kept else f"token {name}"
+    confirm(removal_question(subject, disconnect=disconnect), cluster=cluster, yes=yes)
+    cluster.operations.rotations.pop(ROTATION_PREFIX + name, None)
+    if kept:
+        store(cluster, replace(require(cluster, name), secrets=tuple(kept)))
+    else:
+        cluster.commit(remove_named(nodes, name) | remove_export(cluster, name))
+        with contextlib.suppress(OSError):  # The operator may keep other files there.
+            export_directory(cluster, name).rmdir()
+    kind, fingerprints = next(iter(found.values())).kind, list(map(fingerprint, removed))
+    closing = Disconnect(removed, None if kept else name) if disconnect else None
+    outcome = roll_out(
+        cluster, f"{subject} removed", Policy.BEST_EFFORT, tokens_changed=True, disconnect=closing
+    )
+    return outcome.result(
+        {"kind": kind, "name": name, "fingerprints": fingerprints, "changed": list(found)},
+        [f"Removed {subject}."],
+    )
+
+
+def advance_rotation(cluster: ClusterDirectory, name: str, confirmed: bool) -> Progress:
+    """Run a rotation until it is complete or must wait for the token's users. Both secrets have equal rights."""
+    require_no_replacement(cluster)
+    token, key, rotations = require(cluster, name), ROTATION_PREFIX + name, cluster.operations.rotations
+    if key not in rotations or rotations[key].new != fingerprint(token.secrets[-1]):
+        roll_out(cluster, "Checking the nodes", Policy.EVERY_NODE)
+        token = replace(token, secrets=(*token.secrets, new_secret())[:2])
+        rotations[key] = Rotation(fingerprint(token.secrets[0]), fingerprint(token.secrets[1]))
+    rotation = rotations[key]
+    store(cluster, token)
+    if len(token.secrets) > 1:
+        roll_out(
+            cluster,
+            f"{'Checking' if rotation.announced else 'Adding'} secret {rotation.new} of {name}",
+            Policy.EVERY_NODE,
+            tokens_changed=True,
+        )
+        if not (confirmed and rotation.announced):
+            rotation.announced = True
+            store(cluster, token)
+            return Progress(rotation.new, export_directory(cluster, name))
+        store(cluster, replace(token, secrets=token.secrets[1:]))
+    roll_out(cluster, f"Removing secret {rotation.old} of {name}", Policy.EVERY_NODE, tokens_changed=True)
+    del rotations[key]
+    cluster.commit()
+    return Progress(rotation.new)
+
+
+def _unknown_name(nodes: Sequence[LoadedNode]) -> CommandFailed:
+    return usage_error(f"no token has that name; named tokens: {', '.join(token_names(nodes)) or 'none'}")
+
+
+def _fields(cluster: ClusterDirectory, token: NamedToken) -> dict[str, Any]:
+    fields = asdict(token)
+    fields["fingerprints"] = list(map(fingerprint, fields.pop("secrets")))
+    return fields | {"fingerprint": fingerprint(secret_in_use(cluster, token))}
+
+
+def _describe(token: NamedToken) -> str:
+    if token.kind == READ_ONLY:
+        return "read-only admin access"
+    scope = f"keys starting with {' or '.join(token.prefixes)}" if token.prefixes else "all keys"
+    quotas = {"held": token.max_held, "waiting": token.max_waiting}
+    return scope + "".join(f", at most {most} {what}" for what, most in quotas.items() if most is not None)

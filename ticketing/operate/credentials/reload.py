@@ -1,0 +1,101 @@
+"""Reload running nodes and compare what they have loaded with the local files.
+
+A node reloads the files on its own host, so only the fingerprints that it reports show whether a change arrived.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Literal, NamedTuple
+
+from ticketing.admin import old_nodes
+from ticketing.admin.client import AdminAccess, call
+from ticketing.admin.errors import AdminError
+from ticketing.admin.leader import new_id
+from ticketing.config.load import LoadedNode
+from ticketing.inputs.problems import Problem
+from ticketing.inputs.values import parse_token
+from ticketing.reports.models import NodeStatus, ProcessStatus, parse
+from ticketing.server.fingerprints import loaded_certificates, loaded_secrets
+from ticketing.server.settings import changed_keys
+
+NO_NAMED_TOKENS = "runs an older version, which rejects named tokens; upgrade it"
+
+
+class ReloadResult(NamedTuple):
+    """How one node responded. The fields are JSON keys of the commands' output."""
+
+    place: str
+    outcome: Literal["reloaded", "elsewhere", "unknown", "unreachable", "refused"]
+    """`elsewhere`: the node's files differ from the local ones. `unknown`: it does not report fingerprints."""
+    detail: str = ""
+
+
+def local_fingerprints(node: LoadedNode) -> dict[str, list[str]]:
+    """Return the fingerprints that a node reports after it loads the local files."""
+    return loaded_secrets(node.settings) | loaded_certificates(node.settings.tls)
+
+
+def node_status(node: LoadedNode) -> NodeStatus:
+    """Fetch the status of the node that a file configures, or raise `AdminError`."""
+    return parse(NodeStatus, call_node(node, "GET", "/v1/status"))
+
+
+def reload_node(node: LoadedNode, reason: str) -> ReloadResult:
+    """Ask a node to reload its credentials. `reason` goes to its audit log."""
+    try:
+        loaded = parse(
+            ProcessStatus, call_node(node, "POST", "/v1/reload", {"id": new_id(), "reason": reason})
+        ).loaded
+    except AdminError as error:
+        return ReloadResult(
+            node.name, "unreachable" if error.code in ("unreachable", "tls") else "refused", str(error)
+        )
+    if not loaded:
+        return ReloadResult(node.name, "unknown", "this version does not report its credentials")
+    local = local_fingerprints(node)
+    # An older version ignores named tokens. That must not block changes to its other credentials.
+    ignored = old_nodes.ignored_credentials(loaded)
+    if differing := [kind for kind in local if kind not in ignored and loaded.get(kind) != local[kind]]:
+        return ReloadResult(
+            node.name, "elsewhere", f"its files differ from the local ones in {', '.join(differing)}"
+        )
+    return ReloadResult(node.name, "reloaded", NO_NAMED_TOKENS if ignored and node.named_tokens else "")
+
+
+def restart_needed(node: LoadedNode) -> list[str] | None:
+    """Return the keys of a local `node.toml` that its node applies only at a restart, or None if it cannot tell."""
+    try:
+        running = node_status(node).process.settings
+    except AdminError:
+        return None
+    return changed_keys(running, node.settings.fixed) if running else None
+
+
+def size_problems(nodes: Sequence[LoadedNode]) -> list[Problem]:
+    """Report each file that lists other nodes than its running node has as voters."""
+    problems = []
+    for node in nodes:
+        try:
+            voters = {member.place for member in node_status(node).raft.voters}
+        except AdminError:
+            continue
+        if voters and len(voters) != (listed := len(node.settings.node.places)):
+            message = f"lists {listed} nodes, but the running cluster has {len(voters)} voters"
+            problems.append(Problem(node.file, "cluster.nodes", f"{message}; see docs/operations/resize.md"))
+    return problems
+
+
+def call_node(node: LoadedNode, method: str, path: str, body: object = None) -> dict[str, Any]:
+    """Try each admin token of the node's file, because the running node may not have all of them."""
+    tls = "off" if node.settings.tls is None else str(node.tls.ca)
+    failure = AdminError("unauthorized", f"{node.file} has no admin token")
+    for token in node.settings.admin_tokens:
+        access = AdminAccess(((node.name, node.spec.admin),), parse_token(token), tls)
+        try:
+            return call(access, node.spec.admin, method, path, body)
+        except AdminError as error:
+            if error.code != "unauthorized":
+                raise
+            failure = error
+    raise failure

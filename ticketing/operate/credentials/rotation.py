@@ -1,0 +1,153 @@
+"""Start, pause and resume a rotation of any credential.
+
+Invariant: a rotation starts its next step only after every node has loaded the previous one. Adjacent steps are
+compatible, so an interruption at any point leaves peers, applications and operators able to connect.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from ticketing.admin.errors import AdminError
+from ticketing.config.directory.cluster import ClusterDirectory, rotation_command
+from ticketing.config.load import LoadedNode
+from ticketing.console import steps
+from ticketing.console.errors import CommandFailed, ExitCode, say, usage_error
+from ticketing.console.page.blocks import (
+    Command,
+    Page,
+    Verdict,
+    done,
+)
+from ticketing.console.result import Note, Result
+from ticketing.console.text import Tone
+from ticketing.inputs.problems import ConfigError
+from ticketing.operate.confirm import name_cluster
+from ticketing.operate.credentials.delivery import delivery_for
+from ticketing.operate.credentials.old_clients import OldClients, find_old_clients
+from ticketing.operate.credentials.reload import node_status, size_problems
+
+
+class Progress(NamedTuple):
+    """How far a rotation has come."""
+
+    fingerprint: str | None = None
+    waiting_for: Path | None = None
+    """The file that applications must receive before the rotation continues. None when it is complete."""
+
+
+def run_rotation(
+    cluster: ClusterDirectory,
+    kind: str,
+    advance: Callable[[bool], Progress],
+    command: str,
+    *,
+    finish: bool,
+    yes: bool,
+    as_json: bool,
+    lists_clients: bool = False,
+) -> Result:
+    """Start or resume a rotation.
+
+    Args:
+        cluster: The cluster directory. It is not locked while the operator is being asked.
+        kind: The rotation's key in `Operations.rotations`.
+        advance: Runs as many steps as it can. Its argument says whether applications have the new file.
+        command: The command line that resumes the rotation.
+        finish: The operator confirms that applications have the new file. This never starts a rotation.
+        yes: Do not pause.
+        as_json: The result will be printed as JSON, so the steps are not shown live.
+        lists_clients: The credential is a client token, so nodes can tell who still uses the old one.
+
+    """
+    name_cluster(cluster)
+    progress, old_clients, may_ask = None, OldClients(), True
+    while True:
+        # The list may lead to a question, so it is made without the lock.
+        if lists_clients and (paused := cluster.whole().operations.rotations.get(kind)) and paused.announced:
+            old_clients = find_old_clients(cluster.nodes(), paused.old)
+            old_clients.report(paused.old)
+            if finish and old_clients.clients and not yes and _is_terminal():
+                finish = _confirmed(
+                    "Type yes to remove the old token anyway, or press Enter to finish later:"
+                )
+                may_ask = False
+        with cluster.lock(), steps.showing(as_json=as_json):
+            rotation = cluster.operations.rotations.get(kind)
+            if finish and rotation is None:
+                delivery_for(cluster).publish()  # An earlier attempt may have failed only at this step.
+                progress = None
+                break
+            _require_whole_cluster(cluster)
+            if rotation is None:
+                _require_running(cluster.nodes())
+            # A confirmation does not carry over to a rotation that another command started during the pause.
+            same = progress is None or (rotation is not None and rotation.new == progress.fingerprint)
+            progress = advance(finish and same)
+            delivery_for(cluster).publish()
+        if progress.waiting_for is None or not (finish := yes or (may_ask and _ask(progress.waiting_for))):
+            break
+    fingerprint, file = progress or Progress()
+    if progress is None:
+        state, text = "idle", f"No {kind} rotation is in progress."
+    elif file:
+        state, text = (
+            "waiting",
+            f"Paused. Give {file} to everything that uses it, then run: {command} --finish",
+        )
+    else:
+        state, text = "done", "Rotation complete."
+    fields = {"kind": kind, "state": state, "fingerprint": fingerprint, "file": file and str(file)}
+    notes = []
+    if others := [f"`{rotation_command(other)}`" for other in cluster.operations.rotations if other != kind]:
+        notes.append(Note(f"Other rotations are unfinished. Resume them with {', '.join(others)}"))
+    page = done(text) if file is None else _paused(file, command)
+    return Result(fields | (old_clients.fields() if lists_clients else {}), text, notes=notes, page=page)
+
+
+def _paused(file: Path, command: str) -> Page:
+    yield Verdict(Tone.WARN, "The rotation is paused. The nodes accept both the old and the new credential.")
+    yield ""
+    yield f"Give {file} to everything that uses it, then run:"
+    yield Command(f"{command} --finish")
+
+
+def _require_whole_cluster(cluster: ClusterDirectory) -> None:
+    nodes = cluster.nodes()
+    if missing := {spec.name for node in nodes for spec in node.settings.node.places} - {
+        n.name for n in nodes
+    }:
+        message = f"a rotation changes all nodes, but {cluster.path} lacks {', '.join(sorted(missing))}"
+        raise usage_error(message, hint="pass the cluster directory with --dir")
+    if problems := size_problems(nodes):
+        raise ConfigError(problems)
+
+
+def _ask(file: Path) -> bool:
+    question = f"Give {file} to everything that uses it. Then type yes, or press Enter to finish later:"
+    return _is_terminal() and _confirmed(question)
+
+
+def _is_terminal() -> bool:
+    return sys.stdin is not None and sys.stdin.isatty()
+
+
+def _confirmed(question: str) -> bool:
+    say(question)
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
+def _require_running(nodes: Sequence[LoadedNode]) -> None:
+    """Check that every node responds. A TLS error passes, because new certificates may be the cure."""
+    for node in nodes:
+        try:
+            node_status(node)
+        except AdminError as error:
+            if error.code != "tls":
+                hint = "a rotation needs every node; start or replace this one first"
+                raise CommandFailed(
+                    f"{node.name} does not respond: {error}", ExitCode.UNHEALTHY, hint=hint
+                ) from None

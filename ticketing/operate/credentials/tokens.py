@@ -1,0 +1,171 @@
+"""The steps of a token rotation: add the new token, switch to it, and remove the old one."""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from pathlib import Path
+
+from ticketing.admin.client import AdminAccess, fetch_statuses
+from ticketing.admin.errors import AdminError
+from ticketing.client.options.tls import context
+from ticketing.config.credentials.secret_files import (
+    add_secret,
+    by_fingerprint,
+    partly_added,
+    present_peer_secret,
+    remove_secrets,
+    secrets_of,
+    token_in_use,
+    use_token,
+    user_file,
+)
+from ticketing.config.directory.cluster import ClusterDirectory, Rotation
+from ticketing.console.errors import CommandFailed, ExitCode, say, usage_error
+from ticketing.inputs.client_file import read_admin_file, read_client_file
+from ticketing.inputs.values import parse_token
+from ticketing.operate.credentials.delivery import delivery_for
+from ticketing.operate.credentials.reload import node_status
+from ticketing.operate.credentials.rollout import Policy, require_no_replacement, roll_out
+from ticketing.operate.credentials.rotation import Progress
+from ticketing.operate.diagnostics.port_probe import probe
+from ticketing.server.fingerprints import fingerprint
+
+TOKEN_BYTES = 32
+
+
+def new_secret() -> str:
+    """Generate a token or a peer secret."""
+    return secrets.token_urlsafe(TOKEN_BYTES)
+
+
+def removal_question(subject: str, *, disconnect: bool) -> str:
+    """Say what removing a token does."""
+    sessions = "Its open sessions will be closed." if disconnect else "Open connections continue."
+    return f"Nodes will reject new connections that use the {subject}. {sessions}"
+
+
+def current_secret(cluster: ClusterDirectory, kind: str) -> str | None:
+    """Return the token that `client.toml` or `admin.toml` uses, or the newest peer secret."""
+    nodes = cluster.nodes()
+    if kind != "peer":
+        file = user_file(cluster.root, kind)
+        return token_in_use(file, nodes, kind) if file else None
+    rotating_to = by_fingerprint(nodes, kind).get(cluster.operations.rotations.get(kind, Rotation()).new)
+    return rotating_to or partly_added(nodes, kind) or next(reversed(secrets_of(nodes[0], kind)), None)
+
+
+def old_secrets(cluster: ClusterDirectory, kind: str) -> list[str]:
+    """Return what `--old` removes. Refuse if that would include a token newer than the one in use."""
+    nodes, current = cluster.nodes(), current_secret(cluster, kind)
+    if kind != "peer":
+        if not current:
+            raise usage_error(
+                f"no {kind}.toml here says which token is in use", hint="name the token to remove"
+            )
+        for values in (secrets_of(node, kind) for node in nodes):
+            if current in values[:-1]:
+                newest = fingerprint(values[-1])
+                raise CommandFailed(
+                    f"{kind}.toml still uses {fingerprint(current)}, so --old would remove the newer {newest}",
+                    ExitCode.UNHEALTHY,
+                    hint=f"run `ticketing token use {newest} --kind {kind}` first, or name the token to remove",
+                )
+    return [secret for secret in by_fingerprint(nodes, kind).values() if secret != current]
+
+
+def rejections(file: Path, kind: str, token: str) -> list[str]:
+    """Try a token at every address in `client.toml` or `admin.toml`, and describe each failure."""
+    if kind == "admin":
+        admin = read_admin_file(file)
+        replies = fetch_statuses(AdminAccess(admin.nodes, parse_token(token), admin.tls))
+        return [f"{reply.name}: {reply.error}" for reply in replies if reply.error]
+    access = read_client_file(file)
+    tls = context(access.tls, logging.getLogger("ticketing.quiet"))
+    results = {address: probe(address, token, tls) for address in access.addrs}
+    return [
+        f"{address}: {r.detail or r.outcome}" for address, r in results.items() if r.outcome != "accepted"
+    ]
+
+
+def switch_token(cluster: ClusterDirectory, file: Path, kind: str, token: str) -> None:
+    """Write a token to `client.toml` or `admin.toml`. A paused rotation must then pause again."""
+    if (rotation := cluster.operations.rotations.get(kind)) and token != current_secret(cluster, kind):
+        rotation.announced = False
+    cluster.commit(use_token(file, token))
+
+
+def require_peer_secret_loaded(cluster: ClusterDirectory, secret: str) -> None:
+    """Refuse to rely on a peer secret that a running node does not have."""
+    nodes = cluster.all_nodes()
+    roll_out(cluster, "checking peer secrets", Policy.RELOAD_ONLY, nodes=nodes)
+    for node in nodes:
+        try:
+            loaded = node_status(node).process.loaded.get("peer_secrets")
+        except AdminError:
+            continue  # A stopped node must not block a revocation.
+        if loaded and fingerprint(secret) not in loaded:
+            message = f"{node.name} has not loaded the peer secret {fingerprint(secret)}"
+            hint = delivery_for(cluster).advice("run `ticketing config push` first")
+            raise CommandFailed(message, ExitCode.UNHEALTHY, hint=hint)
+
+
+def advance_rotation(cluster: ClusterDirectory, kind: str, confirmed: bool) -> Progress:
+    """Run a token rotation until it is complete or must wait for applications. Other tokens are kept."""
+    require_no_replacement(cluster)
+    rotation = cluster.operations.rotations.get(kind) or _start(cluster, kind)
+    known = by_fingerprint(cluster.nodes(), kind)
+    if rotation.new not in known:
+        del cluster.operations.rotations[kind]
+        cluster.commit()
+        message = f"the rotation was cancelled because its new token {rotation.new} has been removed"
+        raise CommandFailed(message, hint="run `ticketing token rotate` to start another")
+    new = known[rotation.new]
+    if old := known.get(rotation.old):
+        cluster.commit(add_secret(cluster.nodes(), kind, new))
+        roll_out(
+            cluster,
+            f"{'Checking' if rotation.announced else 'Adding'} {kind} token {rotation.new}",
+            Policy.EVERY_NODE,
+            tokens_changed=True,
+        )
+        if file := user_file(cluster.root, kind):
+            if current_secret(cluster, kind) == old:
+                switch_token(cluster, file, kind, new)
+            if not (confirmed and rotation.announced):
+                rotation.announced = True
+                cluster.commit()
+                (file_with_token,) = use_token(file, new)
+                return Progress(rotation.new, file_with_token)
+        elif kind == "peer":
+            switch_peer_secret(cluster, new)
+        else:
+            raise usage_error(f"{cluster.root} has no {kind}.toml", hint="restore it to resume the rotation")
+        cluster.commit(remove_secrets(cluster.nodes(), kind, [old], new))
+    roll_out(cluster, f"Removing {kind} token {rotation.old}", Policy.EVERY_NODE, tokens_changed=True)
+    del cluster.operations.rotations[kind]
+    cluster.commit()
+    if others := [name for name in known if name not in (rotation.old, rotation.new)]:
+        say(f"Other {kind} tokens remain valid: {', '.join(others)}. `ticketing token remove` revokes one.")
+    return Progress(rotation.new)
+
+
+def switch_peer_secret(cluster: ClusterDirectory, secret: str) -> None:
+    """Have all nodes present `secret`. Otherwise the first node to drop the old secret would reject the rest."""
+    cluster.commit(present_peer_secret(cluster.nodes(), secret))
+    roll_out(cluster, f"Switching to peer token {fingerprint(secret)}", Policy.EVERY_NODE)
+
+
+def _start(cluster: ClusterDirectory, kind: str) -> Rotation:
+    nodes, old = cluster.nodes(), current_secret(cluster, kind)
+    if not old or fingerprint(old) not in by_fingerprint(nodes, kind):
+        hint = f"check `ticketing token list --kind {kind}`; `ticketing token add` creates a first token"
+        raise usage_error(
+            f"none of the nodes' {kind} tokens is in use here, so there is none to rotate", hint=hint
+        )
+    new = new_secret()
+    changes = add_secret(nodes, kind, new)
+    roll_out(cluster, "Checking the nodes", Policy.EVERY_NODE)
+    rotation = cluster.operations.rotations[kind] = Rotation(fingerprint(old), fingerprint(new))
+    cluster.commit(changes)
+    return rotation

@@ -1,0 +1,69 @@
+"""Tell a node that is down from one that only this machine cannot reach, so that each gets the right advice."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ticketing.admin.client import Reply, statuses_of
+from ticketing.inputs.platforms import Platform
+from ticketing.reports.diagnosis import SILENT_MS
+from ticketing.reports.models import NodeStatus
+
+
+def down_nodes(replies: Sequence[Reply]) -> set[str]:
+    """Return the nodes that neither this machine nor a responding node can reach. That takes one such witness."""
+    witnesses = statuses_of(replies)
+    return {
+        reply.name
+        for reply in replies
+        if reply.error is not None and reply.error.code == "unreachable"
+        if witnesses and all(_misses(witness, reply.name) for witness in witnesses)
+    }
+
+
+def hidden_nodes(replies: Sequence[Reply]) -> set[str]:
+    """Return the nodes that give this machine no status, although another node hears from them."""
+    return {
+        reply.name
+        for reply in replies
+        if reply.status is None and any(_hears(witness, reply.name) for witness in statuses_of(replies))
+    }
+
+
+def _hears(witness: NodeStatus, name: str) -> bool:
+    linked = witness.raft.member(name).linked or name in witness.links.formats
+    return linked and not _misses(witness, name)
+
+
+def _misses(witness: NodeStatus, name: str) -> bool:
+    member = witness.raft.member(name)
+    # The link to a host that lost power, or to a frozen process, stays open for a while.
+    return (member.heard_ms or 0) > SILENT_MS if member.linked else name in witness.links.missing
+
+
+def down_addresses(replies: Sequence[Reply]) -> set[str]:
+    """Return the client and admin addresses of the nodes that are down."""
+    down = down_nodes(replies)
+    return {reply.address for reply in replies if reply.name in down} | {
+        node.client
+        for status in statuses_of(replies)
+        for node in (*status.raft.members, *status.membership.node_list.nodes)
+        if node.place in down and node.client
+    }
+
+
+def hidden_remedy(name: str) -> str:
+    """Return the advice for a node that only this machine cannot reach."""
+    return f"other nodes reach {name}, so check its address in admin.toml and the firewall of its admin port"
+
+
+def remedy(name: str, platform: Platform) -> str:
+    """Return the advice for a node that is down while the others serve."""
+    if platform is Platform.KUBERNETES:
+        return f"find out with `kubectl get pods` why {name} does not start; {platform.if_gone(name)}"
+    if platform is Platform.LOCAL:
+        return f"start {name} with `ticketing node start --node {name} --detach`; if its process hangs, end that first"
+    return (
+        f"start the service or container of {name}, or check its network if it runs;"
+        f" if its host is gone for good, run `ticketing node replace --node {name} --host HOST`"
+    )

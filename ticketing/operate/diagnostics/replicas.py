@@ -1,0 +1,65 @@
+"""Compare the replicated state of all members while the cluster is in use."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+
+from ticketing.admin.client import AdminAccess, Reply, call_all
+from ticketing.operate.diagnostics.checks import FAIL, OK, WARN, Finding
+from ticketing.reports.models import Checksum, parse, to_int
+
+ROUNDS = 4
+"""Under load, each round requests the checksum at an index further ahead, so that all nodes can wait for it."""
+AHEAD_S = 0.5
+AHEAD_MIN = 2
+TIMEOUT_S = 30.0
+"""A node waits up to 3 s for the index, and needs a few seconds for a million locks."""
+
+
+def replicas(access: AdminAccess, statuses: Sequence[Reply]) -> list[Finding]:
+    """Return one finding, or none if fewer than two members respond."""
+    applied = {
+        (reply.name, reply.address): index
+        for reply in statuses
+        if reply.status and (index := to_int(reply.status.raft.applied_index)) is not None
+    }
+    if len(applied) < 2:
+        return []
+    members = access._replace(nodes=tuple(applied))
+    first = newest = max(applied.values())
+    started_s, ahead = time.monotonic(), 0
+    for _ in range(ROUNDS):
+        replies = call_all(members, f"/v1/checksum?at={newest + ahead}", timeout_s=TIMEOUT_S)
+        sums = {reply.name: parse(Checksum, reply.body) for reply in replies}
+        for reply in replies:
+            if not sums[reply.name].checksum or to_int(sums[reply.name].index) is None:
+                return [
+                    _finding(WARN, f"cannot be compared: {reply.name} {reply.error or 'sent no checksum'}")
+                ]
+        indexes = {to_int(item.index) or 0 for item in sums.values()}
+        if len(indexes) == 1:
+            return [_compare(sums)]
+        newest = max(indexes)
+        rate = (newest - first) / max(time.monotonic() - started_s, 0.1)
+        ahead = max(AHEAD_MIN, 2 * ahead, round(rate * AHEAD_S))
+    return [
+        _finding(
+            WARN, "cannot be compared: they never reported the same index", "run `ticketing doctor` again"
+        )
+    ]
+
+
+def _compare(sums: dict[str, Checksum]) -> Finding:
+    first = next(iter(sums.values()))
+    if all(item.checksum == first.checksum for item in sums.values()):
+        return _finding(OK, f"{', '.join(sums)} are equal at index {first.index}, {first.held} locks held")
+    listing = ", ".join(f"{name} {item.checksum}" for name, item in sums.items())
+    hint = (
+        "this is a bug: run `ticketing node restart --no-resume` on the minority, and report it with all logs"
+    )
+    return _finding(FAIL, f"differ at index {first.index}: {listing}", hint)
+
+
+def _finding(verdict: str, detail: str, hint: str = "") -> Finding:
+    return Finding("state", "replicas", verdict, detail, hint)

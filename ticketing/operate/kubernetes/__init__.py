@@ -1,0 +1,1 @@
+"""The Helm chart's admin pod and pre-stop hook."""

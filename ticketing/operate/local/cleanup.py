@@ -1,0 +1,54 @@
+"""Remove a temporary cluster, even if the process that made it is killed."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+from ticketing.inputs.layout import CLUSTER_FOLDER, STATE_FOLDER
+from ticketing.operate.polling import attempts
+from ticketing.operate.process_control import own_command
+from ticketing.paths import exists
+from ticketing.server.state_dir import running_pid
+
+
+@contextlib.contextmanager
+def temporary_folder(folder: Path) -> Iterator[None]:
+    """Create `folder`, and remove it and its nodes when the block ends or this process dies."""
+    # The pipe closes however this process dies. A shell does the waiting, so a normal run starts no second Python.
+    # It has its own session, because test runners kill whole process groups.
+    with subprocess.Popen(  # noqa: S603
+        ["/bin/sh", "-c", 'read -r line; exec "$@"', "sh", *own_command(str(folder), module=__name__)],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+    ) as watcher:
+        try:
+            folder.mkdir(mode=0o700)
+            yield
+        finally:
+            _remove(folder)
+            watcher.kill()
+
+
+def _remove(folder: Path) -> None:
+    # The locks name the processes, including one that `ticketing node restart` has started.
+    for _ in attempts(2.0, 0.05):
+        for state in folder.glob(f"{CLUSTER_FOLDER}/*/{STATE_FOLDER}"):
+            if pid := running_pid(state):
+                with contextlib.suppress(ProcessLookupError, PermissionError):
+                    os.kill(pid, signal.SIGKILL)
+        shutil.rmtree(folder, ignore_errors=True)
+        if not exists(folder):  # A dying node may still have written a file.
+            return
+
+
+if __name__ == "__main__":
+    _remove(Path(sys.argv[1]))

@@ -1,0 +1,85 @@
+"""The commands of `ticketing dev --control-stdin`, which test helpers send. See docs/guides/testing.md."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+import msgspec
+
+from ticketing.admin.errors import AdminError
+from ticketing.console.errors import CommandFailed
+from ticketing.operate.local.cluster import DevCluster, NodesStoppedError
+from ticketing.operate.polling import readable
+
+_STDIN = 0
+_LINE_MAX = 65_536
+
+
+class _Command(msgspec.Struct, tag_field="command", tag=lambda name: name.lstrip("_").lower()):
+    """One line of input."""
+
+
+class _Expire(_Command):
+    key: str
+
+
+class _Stop(_Command):
+    pass
+
+
+class _Start(_Command):
+    pass
+
+
+class CommandLines:
+    """Reads lines from standard input without blocking."""
+
+    def __init__(self) -> None:
+        self.closed = False
+        self._unfinished = b""
+
+    def read(self, wait_s: float) -> list[bytes]:
+        """Return the lines that are complete within `wait_s` seconds. A line that is too long is cut short."""
+        if not readable([_STDIN], wait_s):
+            return []
+        try:
+            data = os.read(_STDIN, _LINE_MAX)
+        except ConnectionResetError:  # Node.js connects its children with sockets.
+            data = b""
+        self.closed = not data
+        *lines, rest = (self._unfinished + (data or b"\n")).split(b"\n")
+        self._unfinished = rest[:_LINE_MAX]
+        return [line for line in lines if line.strip()]
+
+
+def execute(cluster: DevCluster, line: bytes) -> dict[str, Any]:
+    """Run one command and return its reply."""
+    try:
+        command = msgspec.json.decode(line, type=_Expire | _Stop | _Start)
+    except (ValueError, msgspec.DecodeError, RecursionError) as error:
+        return _failure(
+            "bad_request",
+            f'cannot read the command: {error}. Send one JSON object whose "command" is "stop", "start",'
+            ' or "expire" with a "key"',
+        )
+    try:
+        if isinstance(command, _Expire):
+            return {"ok": True, "token": str(cluster.expire(command.key))}
+        if isinstance(command, _Stop):
+            cluster.stop_nodes()
+        else:
+            cluster.start_nodes()
+    except ValueError as error:
+        return _failure("bad_request", str(error))
+    except LookupError as error:
+        return _failure("not_held", str(error))
+    except NodesStoppedError as error:
+        return _failure("stopped", str(error))
+    except (CommandFailed, AdminError, OSError) as error:
+        return _failure("failed", f"cannot {command.__struct_config__.tag}: {error}")
+    return {"ok": True}
+
+
+def _failure(code: str, message: str) -> dict[str, Any]:
+    return {"ok": False, "error": {"code": code, "message": message}}

@@ -1,0 +1,58 @@
+"""Run one node in this process."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+import msgspec
+
+from ticketing.config.load import load_node
+from ticketing.console.errors import say, warn, with_cluster
+from ticketing.operate.local.owner import node_owner
+from ticketing.server.log import Log
+from ticketing.server.run import run_node
+from ticketing.server.settings import ServerSettings
+
+
+def run_in_process(
+    file: Path,
+    *,
+    rejoin: bool = True,
+    resume: bool = True,
+    log_format: str | None = None,
+    ready_fd: int | None = None,
+    notes: Sequence[str] = (),
+) -> int:
+    """Run the node that `file` configures until it stops, and return its exit code. The log begins with `notes`."""
+    file = file.absolute()
+    messages = [("info", note) for note in notes]
+    owner = node_owner(file, lambda text: messages.append(("warning", text)))
+    if owner is not None:
+        messages.append(("info", f"Running as {owner.name}, who owns the node's files."))
+        owner.become()
+    loaded = load_node(file, rejoin=None if rejoin else False)
+    # The node logs the warning about TLS itself, for each listener.
+    messages += [("warning", str(problem)) for problem in loaded.warnings if problem.key != "tls"]
+    overrides = {"log_format": log_format} if log_format else {}
+    settings = msgspec.structs.replace(loaded.settings, **overrides)
+    _begin_log(settings, messages)
+    return run_node(
+        settings,
+        ready_fd=ready_fd,
+        resume=resume,
+        load=lambda: msgspec.structs.replace(load_node(file).settings, **overrides),
+    )
+
+
+def _begin_log(settings: ServerSettings, messages: list[tuple[str, str]]) -> None:
+    """Print the messages in the format of the log, because a JSON parser would stop at a line of plain text."""
+    if settings.log_format == "text" or (settings.log_format == "auto" and sys.stderr.isatty()):
+        for level, text in messages:
+            (warn if level == "warning" else say)(text)
+    elif messages:
+        log = Log(sys.stderr, form="json", place=settings.node.place)
+        for level, text in messages:
+            log(level, "start_note", message=with_cluster(text, terminal=False))
+        log.close()

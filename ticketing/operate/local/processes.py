@@ -1,0 +1,206 @@
+"""Find, start and stop node processes on this machine."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import threading
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.load import load_node
+from ticketing.config.ownership import give_to_owner
+from ticketing.config.replacement import unfinished_replacements
+from ticketing.console.errors import CommandFailed, ExitCode, say
+from ticketing.inputs.layout import NODE_FILE, STATE_FOLDER
+from ticketing.inputs.problems import ConfigError
+from ticketing.operate.local.owner import node_owner
+from ticketing.operate.polling import attempts, readable
+from ticketing.operate.process_control import die_with_parent, own_command
+from ticketing.server.state_dir import running_pid
+
+LOG = "node.log"
+"""The log of a background node, in the node's directory."""
+
+START_S = 20.0
+STOP_S = 35.0
+"""Nodes that have not exited this long after the first signal are killed. Saving a large state takes seconds."""
+
+_TAIL_BYTES = 16_384
+
+# Popen warns if it is garbage collected while its process runs.
+_detached: list[subprocess.Popen[bytes]] = []
+
+
+class NodeProcess:
+    """A node as a child process. It has its own session, so a terminal's Ctrl-C reaches only the parent."""
+
+    process: subprocess.Popen[bytes]
+
+    def __init__(
+        self, name: str, file: Path, *options: str, detach: bool = False, echo: bool = False
+    ) -> None:
+        """Prepare the start, and fail if the node's owner could not start it.
+
+        Unless it is detached, the node dies with this process. With `echo`, it logs to our standard error.
+        """
+        self.name = name
+        self.file = file.absolute()
+        self.log = self.file.parent / LOG
+        self._command = own_command("node", "start", "--config", str(self.file), *options)
+        self._detach = detach
+        self._echo = threading.Thread(target=self._copy_log, daemon=True) if echo else None
+        self._owner = node_owner(self.file)
+        self._log_start = 0
+        self._started = False
+
+    @property
+    def pid(self) -> int:
+        """The process id."""
+        return self.process.pid
+
+    def start(self, ready_fd: int | None = None) -> None:
+        """Start the process. It writes a line to `ready_fd` once it listens."""
+        with contextlib.ExitStack() as cleanup:
+            output = subprocess.PIPE
+            if self._echo is None:
+                output = _open_log(self.log.parent)
+                cleanup.callback(os.close, output)
+                self._log_start = os.fstat(output).st_size
+            self.process = subprocess.Popen(  # noqa: S603
+                self._command + ([] if ready_fd is None else ["--ready-fd", str(ready_fd)]),
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=subprocess.STDOUT,
+                pass_fds=() if ready_fd is None else (ready_fd,),
+                start_new_session=True,
+                preexec_fn=None if self._detach else die_with_parent(),  # noqa: PLW1509
+                **(self._owner.popen_options() if self._owner else {}),
+            )
+        self._started = True
+        if self._echo is not None:
+            self._echo.start()
+        if self._detach:
+            _detached.append(self.process)
+
+    def running(self) -> bool:
+        """Return whether the process is alive."""
+        return self._started and self.process.poll() is None
+
+    def send(self, number: int) -> None:
+        """Send a signal if the process is alive."""
+        self.process.send_signal(number)
+
+    def exit_code(self) -> int:
+        """Wait for the exit and the last log lines. Return the code as a shell reports it."""
+        status = self.process.wait()
+        if self._echo is not None:
+            self._echo.join(0.1)
+        return 128 - status if status < 0 else status
+
+    def failure(self) -> CommandFailed:
+        """Describe an unexpected exit, with the end of the log."""
+        code = self.exit_code()
+        log = "; see its log above" if self._echo else f":\n{last_lines(self.log, start=self._log_start)}"
+        own_code = code if code in (ExitCode.USAGE, ExitCode.REMOVED) else ExitCode.FAILURE
+        return CommandFailed(f"{self.name} exited with code {code}{log}", own_code)
+
+    def _copy_log(self) -> None:
+        assert self.process.stdout is not None
+        with self.process.stdout as lines:
+            for line in lines:
+                # JSON lines name their node themselves and must stay parsable.
+                say(
+                    ("" if line.startswith(b"{") else f"{self.name} | ")
+                    + line.decode(errors="replace").rstrip()
+                )
+
+
+def start_nodes(nodes: Sequence[NodeProcess], cancelled: Callable[[], bool] = bool) -> None:
+    """Start nodes together, and return when all of them listen or the caller has cancelled."""
+    with contextlib.ExitStack() as cleanup:
+        starting = {}
+        for node in nodes:
+            read, write = os.pipe()
+            cleanup.callback(os.close, read)
+            with os.fdopen(write, "wb"):
+                node.start(write)
+            starting[read] = node
+        for _ in attempts(START_S, 0.02):
+            for read in readable(starting):
+                node = starting.pop(read)
+                if not os.read(read, 1):
+                    raise node.failure()
+            if not starting or cancelled():
+                return
+    slow = ", ".join(f"{node.name} (process {node.pid})" for node in starting.values())
+    raise CommandFailed(f"{slow} did not start listening within {START_S:g} s", hint="check the node's log")
+
+
+def stop_nodes(nodes: Sequence[NodeProcess], approval_s: float = 0) -> None:
+    """Stop nodes cleanly, giving them `approval_s` seconds to get the leader's approval first."""
+    nodes = [node for node in nodes if node.running()]
+    # A second stop signal skips the approval. The two differ, because equal pending signals merge.
+    for number, wait_s in (
+        (signal.SIGTERM, approval_s),
+        (signal.SIGINT, STOP_S - approval_s),
+        (signal.SIGKILL, 0),
+    ):
+        for node in nodes:
+            node.send(number)
+            node.send(signal.SIGCONT)
+        for _ in attempts(wait_s, 0.02):
+            if not any(node.running() for node in nodes):
+                break
+    for node in nodes:
+        node.exit_code()
+
+
+def start_detached(folder: Path) -> int:
+    """Start a directory's node in the background, and return its pid once it listens."""
+    node = NodeProcess(f"the node in {folder}", folder / NODE_FILE, detach=True)
+    start_nodes([node])
+    return node.pid
+
+
+def node_pid(folder: Path) -> int | None:
+    """Return the pid of the node that runs from a directory: None if there is none, 0 if the pid is unreadable."""
+    return running_pid(state_folder(folder))
+
+
+def state_folder(folder: Path) -> Path:
+    """Return the state directory of the node in a directory, or the usual one if its configuration is unreadable."""
+    with contextlib.suppress(ConfigError, OSError):
+        return load_node(folder / NODE_FILE).settings.state_dir
+    return folder / STATE_FOLDER
+
+
+def running_directory(cluster: Path, name: str) -> Path | None:
+    """Return the directory from which the named node or its replacement runs on this machine, if any."""
+    folders = [cluster / name]
+    with contextlib.suppress(ConfigError, OSError, KeyError):
+        folders.append(unfinished_replacements(ClusterDirectory(cluster))[name])
+    return next((folder for folder in folders if node_pid(folder) is not None), None)
+
+
+def last_lines(log: Path, count: int = 5, start: int = 0) -> str:
+    """Return the end of a log after byte `start`, for an error message."""
+    with contextlib.suppress(OSError), log.open("rb") as file:
+        file.seek(max(log.stat().st_size - _TAIL_BYTES, start))
+        return "\n".join(file.read(_TAIL_BYTES).decode(errors="replace").splitlines()[-count:])
+    return ""
+
+
+def _open_log(folder: Path) -> int:
+    flags = os.O_WRONLY | os.O_APPEND
+    try:
+        log = os.open(folder / LOG, flags | os.O_CREAT | os.O_EXCL, 0o600)
+    except FileExistsError:
+        # A symbolic link in another user's directory could make root write to any file.
+        foreign = os.geteuid() == 0 and folder.stat().st_uid != 0
+        return os.open(folder / LOG, flags | (os.O_NOFOLLOW if foreign else os.O_CREAT), 0o600)
+    give_to_owner(log, folder)
+    return log

@@ -1,0 +1,95 @@
+"""Bring a cluster directory that is outdated or was lost up to the nodes' newest list. Callers hold its lock."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from ticketing.admin.client import AdminAccess
+from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
+from ticketing.config.directory.journal import digest
+from ticketing.config.directory.rebuild import missing_files
+from ticketing.config.load import LoadedNode, referenced_files
+from ticketing.config.named_tokens import tokens_content
+from ticketing.console.errors import CommandFailed, say
+from ticketing.inputs.client_file import read_admin_file
+from ticketing.inputs.files import read_bytes
+from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE, OPERATIONS_FILE
+from ticketing.inputs.problems import config_error
+from ticketing.inputs.values import parse_token
+from ticketing.operate.membership import directory
+from ticketing.operate.membership.model import Facts, Record, Run
+from ticketing.operate.membership.observe import ask_nodes, read_files
+from ticketing.operate.membership.planner import follow_list
+from ticketing.paths import exists, is_file
+
+
+def adopt_newest_list(cluster: ClusterDirectory) -> None:
+    """Update the local files if a node has a newer list."""
+    if is_file(cluster.root / ADMIN_FILE):
+        admin, files = read_admin_file(cluster.root / ADMIN_FILE), read_files(cluster)
+        facts = Facts(files, ask_nodes(AdminAccess(admin.nodes, admin.token, admin.tls), files)[1])
+        _record(cluster, follow_list(facts, Run()))
+
+
+def rebuild(cluster: ClusterDirectory, ssh_user: str) -> list[Path]:
+    """Complete a directory that holds copies of the nodes' directories. Return the operator's files that were missing.
+
+    A node that does not respond gets a directory like another's, so that it can be replaced.
+    """
+    copies, files = cluster.all_nodes(), read_files(cluster)
+    first = copies[0].settings
+    known = (spec for node in copies for spec in node.settings.node.places)
+    addresses = dict.fromkeys((spec.name, spec.admin) for spec in (*files.nodes.nodes, *known))
+    token, tls = parse_token(("", *first.admin_tokens)[-1]), "off" if first.tls is None else str(first.tls.ca)
+    facts = Facts(files, ask_nodes(AdminAccess(tuple(addresses), token, tls), files)[1])
+    specs = [node.spec for node in copies]
+    lacking = [spec.name for spec in facts.nodes.nodes if spec not in specs]
+    # A replacement at the same address overwrites the files on the host, so copying them again would not help.
+    overwritten = {
+        spec.name
+        for spec in facts.nodes.nodes
+        if any(copy.admin == spec.admin and copy.generation > spec.generation for copy in specs)
+    }
+    running = {
+        reply.name
+        for reply in facts.sighting.replies
+        if reply.status or (reply.error and reply.error.refused)
+    } - overwritten
+    if wrong := ", ".join(
+        spec.admin for spec in facts.nodes.nodes if spec.name in running.intersection(lacking)
+    ):
+        message = (
+            f"the files of {', '.join(sorted(running.intersection(lacking)))} are missing or out of date"
+        )
+        hint = f"copy the node directories from the hosts at {wrong}, without state/, and run this again"
+        raise config_error(message, file=cluster.root, hint=hint)
+    missing = missing_files(cluster, files.nodes, ssh_user)
+    for path in missing:
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+    if not exists(cluster.root / OPERATIONS_FILE) and cluster.root / ADMIN_FILE in missing:
+        _restore_operations(cluster, copies, facts.nodes.generation)
+    cluster.commit(missing)
+    if lacking or any(nodes != facts.nodes for nodes in files.homes.values()):
+        _record(cluster, follow_list(facts, Run(), ended=True))
+    return list(missing)
+
+
+def _restore_operations(cluster: ClusterDirectory, copies: Sequence[LoadedNode], generation: int) -> None:
+    """Stand in for the lost record of what was pushed and which generations are spent."""
+    for node in copies:
+        # These files came from the hosts, so a push may overwrite them.
+        contents = [
+            read_bytes(node.file.parent / name) for name in (NODE_FILE, *referenced_files(node.model))
+        ]
+        digests = [digest(content) for content in (*contents, tokens_content(node.file))]
+        cluster.operations.pushes[node.name] = PushHistory(digests, installed=True)
+    cluster.operations.generation = max(generation, *(node.spec.generation for node in copies))
+
+
+def _record(cluster: ClusterDirectory, step: Record | CommandFailed | None) -> None:
+    if isinstance(step, CommandFailed):
+        raise step
+    if step is not None:
+        directory.record(cluster, step.nodes, step.joined)
+        say(f"updated {cluster.root} to the cluster's node list: {', '.join(step.nodes.names)}")

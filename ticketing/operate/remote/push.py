@@ -1,0 +1,140 @@
+"""Decide which files each host needs, and send them.
+
+A push overwrites only content that this cluster directory pushed before. That protects edits made on a host,
+and it stops an outdated copy of the directory from restoring revoked credentials.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from ticketing.config.check import check_certificate, check_path
+from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
+from ticketing.config.directory.journal import digest
+from ticketing.config.load import LoadedNode, referenced_files
+from ticketing.config.named_tokens import tokens_content
+from ticketing.config.revision import read_revision
+from ticketing.console.errors import CommandFailed, ExitCode, say
+from ticketing.inputs.client_file import read_admin_file
+from ticketing.inputs.client_models import AdminNodeEntry, PushTable
+from ticketing.inputs.files import read_bytes
+from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE, REMOTE_FOLDER, TOKENS_FILE
+from ticketing.inputs.problems import ConfigError, config_error
+from ticketing.node.state_files import PERMIT, RECORD
+from ticketing.operate.remote import ssh
+from ticketing.paths import exists, is_file
+
+HISTORY_MAX = 200
+"""File versions remembered per node."""
+
+
+class HostPlan(NamedTuple):
+    """The files that one host should have, and those that it has."""
+
+    node: LoadedNode
+    target: ssh.Target
+    files: dict[str, bytes]
+    remote: ssh.RemoteFiles
+
+    @property
+    def changed(self) -> dict[str, bytes]:
+        """The files to send."""
+        return {
+            name: data for name, data in self.files.items() if self.remote.digests.get(name) != digest(data)
+        }
+
+
+def ssh_targets(root: Path) -> dict[str, ssh.Target]:
+    """Return the target of each node that has `ssh` set in `admin.toml`."""
+    if not is_file(root / ADMIN_FILE):
+        return {}
+    admin = read_admin_file(root / ADMIN_FILE)
+    return {entry.name: ssh_target(entry, admin.push) for entry in admin.entries if entry.ssh}
+
+
+def ssh_target(entry: AdminNodeEntry, settings: PushTable) -> ssh.Target:
+    """Return the target that an entry of `admin.toml` describes."""
+    return ssh.Target(entry.ssh, entry.directory.rstrip("/") or f"{REMOTE_FOLDER}/{entry.name}", settings)
+
+
+def plan_push(
+    cluster: ClusterDirectory, nodes: Sequence[LoadedNode], *, force: bool = False
+) -> list[HostPlan]:
+    """Check the local files and the host of every node that has an SSH target. This changes nothing."""
+    targets = ssh_targets(cluster.root)
+    nodes = [node for node in nodes if node.name in targets]
+    if nodes and (problems := [problem for file in check_path(cluster.root) for problem in file.problems]):
+        raise ConfigError(problems)
+    plans = [plan_host(cluster, node, targets[node.name], force=force) for node in nodes]
+    # A second use of the permit could bootstrap a second domain, so only a first installation receives it.
+    if not any(RECORD in plan.remote.state for plan in plans):
+        for plan in plans:
+            if not cluster.operations.pushes.get(plan.node.name, PushHistory()).installed:
+                add_initial_state(plan, PERMIT)
+    return plans
+
+
+def plan_host(
+    cluster: ClusterDirectory, node: LoadedNode, target: ssh.Target, *, force: bool = False
+) -> HostPlan:
+    """Compare a node's configuration, secrets and certificates with those on its host."""
+    files = {}
+    for name in map(os.path.normpath, (*referenced_files(node.model), NODE_FILE)):
+        path = node.file.parent / name
+        if name.startswith(("/", "../")) or path.absolute().is_relative_to(node.settings.state_dir):
+            hint = "use a relative path inside the node directory and outside its state directory"
+            raise config_error(f"refers to {name}, which cannot be pushed", file=node.file, hint=hint)
+        files[name] = read_bytes(path)
+    remote = ssh.inspect(target, (*files, TOKENS_FILE), node.model.node.state)
+    # Deleting the local file revokes its tokens, so the host's copy is emptied.
+    if (named := tokens_content(node.file)) is not None or remote.digests[TOKENS_FILE] != digest(None):
+        files[TOKENS_FILE] = named or b""
+    plan = HostPlan(node, target, files, remote)
+    known = {digest(None), *cluster.operations.pushes.get(node.name, PushHistory()).digests}
+    # A file that was copied by hand before the first revision lacks only that line, which comes first.
+    first_line, _, rest = files[NODE_FILE].partition(b"\n")
+    if read_revision(first_line.decode(errors="replace"))[0]:
+        known.add(digest(rest))
+    if not force and (foreign := [name for name in plan.changed if plan.remote.digests[name] not in known]):
+        raise CommandFailed(
+            f"{target} has a version of {', '.join(foreign)} that was not pushed from this directory",
+            ExitCode.UNHEALTHY,
+            hint="compare the files; if the local ones are right, run `ticketing config push --force`",
+        )
+    return plan
+
+
+def add_initial_state(plan: HostPlan, name: str) -> None:
+    """Include one file of the local state directory, if the node has run neither here nor on the host."""
+    state = plan.node.settings.state_dir
+    if not plan.remote.state and is_file(state / name) and not exists(state / RECORD):
+        plan.files[f"{plan.node.model.node.state}/{name}"] = read_bytes(state / name)
+
+
+def require_valid_certificates(plans: Sequence[HostPlan]) -> None:
+    """Refuse to send TLS files with which a node could not rejoin after its next restart."""
+    for plan in plans:
+        tls = plan.node.model.tls
+        if tls and plan.changed.keys() & map(os.path.normpath, (tls.ca, tls.certificate, tls.key)):
+            result = check_certificate(plan.node)
+            if result.expires_ms is None:
+                raise config_error(result.error, file=plan.node.tls.certificate)
+
+
+def push(cluster: ClusterDirectory, plans: Sequence[HostPlan]) -> None:
+    """Send the planned files, one host at a time. The caller holds the lock of the cluster directory."""
+    require_valid_certificates(plans)
+    for plan in plans:
+        history = cluster.operations.pushes.setdefault(plan.node.name, PushHistory())
+        history.digests = list(dict.fromkeys((*map(digest, plan.files.values()), *history.digests)))[
+            :HISTORY_MAX
+        ]
+        if plan.changed:
+            cluster.commit()  # First, so that a later push recognizes the files of an interrupted one.
+            ssh.write(plan.target, plan.changed, plan.remote.digests)
+            say(f"  {plan.node.name}: pushed {', '.join(plan.changed)} to {plan.target}")
+        history.installed = True
+        cluster.commit()

@@ -1,0 +1,372 @@
+"""Explain why a cluster does not grant locks, and what the operator should do next.
+
+Node logs, `status`, `doctor`, `top`, `acquire` and `node start` all show the result of `diagnose`.
+
+Invariant: advice that mentions `ticketing form` states its precondition first. A status cannot prove that an old
+process has exited, and a new domain beside a surviving old majority would give one key to two clients.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from enum import StrEnum
+
+import msgspec
+
+from ticketing.inputs.platforms import Platform
+from ticketing.reports.models import MajorityStatus, MembershipStatus, NodeStatus
+
+SILENT_MS = 2_000
+"""Peers exchange a clock probe every second, so a longer silence means that a peer is unreachable."""
+
+FORM = "ticketing form"
+NO_OLD_NODE = "no old node is still running"
+FORM_PRECONDITION = f"make sure that {NO_OLD_NODE} on any host, even paused or cut off"
+FIRST_PRECONDITION = "no client is still working under an old lease"
+_FORM_ADVICE = f"{FORM_PRECONDITION}, then run `{FORM}`"
+_STATUS = "ticketing status"
+
+
+class ClusterState(StrEnum):
+    """Whether a cluster grants locks, and if not, why. The values appear in JSON output."""
+
+    SERVING = "serving"
+    NO_RESPONSE = "no_response"
+    WAITING_FOR_NODES = "waiting_for_nodes"
+    ELECTING = "electing"
+    MAJORITY_UNREACHABLE = "majority_unreachable"
+    MAJORITY_STOPPED = "majority_stopped"
+    MAJORITY_LOST = "majority_lost"
+    WAITING_FOR_LEASES = "waiting_for_leases"
+    CLOCKS_APART = "clocks_apart"
+
+
+class Diagnosis(msgspec.Struct, frozen=True):
+    """The state of a cluster, its cause and the next step."""
+
+    state: ClusterState
+    cause: str
+    advice: str = ""
+    """The next steps with their preconditions. Show this to people, never `command` alone."""
+    command: str = ""
+    """The first command in `advice`."""
+    remaining_s: float = 0
+    """Seconds until the old leases have expired."""
+
+    @property
+    def title(self) -> str:
+        """The state in words."""
+        return self.state.replace("_", " ")
+
+    @property
+    def summary(self) -> str:
+        """The state and its cause in one line."""
+        return f"{self.title}: {self.cause}"
+
+    def __str__(self) -> str:
+        return f"{self.summary}. {self.advice}".rstrip()
+
+
+def clock_time(unix_ms: float) -> str:
+    """Format a time within the next day, for readers in any time zone."""
+    return time.strftime("%H:%M:%S UTC", time.gmtime(unix_ms / 1000))
+
+
+def serving_leader(statuses: Iterable[NodeStatus]) -> NodeStatus | None:
+    """Return the serving leader of the newest domain and term. A deposed leader may not have noticed yet."""
+    serving = (status for status in statuses if status.serving)
+    return max(serving, key=lambda status: status.seniority, default=None)
+
+
+def diagnose(
+    statuses: Iterable[NodeStatus],
+    nodes: Iterable[str] = (),
+    *,
+    platform: Platform = Platform.HOSTS,
+    membership_of: Callable[[NodeStatus], MembershipStatus] = lambda status: status.membership,
+) -> Diagnosis:
+    """Diagnose a cluster from the statuses of any number of its nodes.
+
+    Args:
+        statuses: The statuses at hand. A node without a status is not assumed to be down.
+        nodes: The configured node names, if the caller knows them.
+        platform: Where the nodes are configured to run.
+        membership_of: Reads a node's membership. A caller that may meet old nodes supplies their fallback.
+
+    """
+    known = list(statuses)
+    if not known:
+        return _no_response(platform)
+    # `node start --all` cannot vouch for a process on another host.
+    if platform is Platform.LOCAL and any(status.process.moved_here for status in known):
+        platform = Platform.HOSTS
+    names = set(nodes).union(*(status.configured_names for status in known))
+    running = {name for status in known for name in (status.place, *status.links.formats)}
+    missing = names - running
+    view = _best_view(known)
+    if view is not None and (found := _with_majority(view, known)):
+        return found
+    if view is None and not missing and all(status.clock.gate == "closed" for status in known):
+        return _clocks_apart(known[0])  # No domain forms until a chrony check passes.
+    if any(status.standalone for status in known):
+        return _wait(ClusterState.ELECTING, "the node is starting")
+
+    memberships = [membership_of(status) for status in known]
+    majorities = [each.majority for each in memberships if each.majority is not None]
+    if countdowns := [each.recovers_in_s for each in majorities if each.recovers_in_s is not None]:
+        return _majority_waits(min(countdowns), missing)
+    member_peers = {name for membership in memberships for name in membership.peers_in_domain}
+    member_peers -= {status.place for status in known}
+    first_start = (
+        view is None and not member_peers and all(membership.has_permit for membership in memberships)
+    )
+    if first_start or any(membership.forming for membership in memberships):
+        return _bootstrapping(known, missing, platform)
+
+    if view is not None:
+        voters = {voter.place for voter in view.raft.voters} or names
+        lost, silent = _lost_voters(view, known), _silent_voters(view) or missing
+    elif _is_majority(member_peers, names):
+        cause = f"{_list(status.place for status in known)} must be admitted by {_list(member_peers)}"
+        return _wait(ClusterState.WAITING_FOR_NODES, cause)
+    else:
+        voters, lost, silent = names, running - member_peers, missing
+    if _is_majority(voters - lost, voters):
+        stopped = _stopped_voters(memberships, voters - lost - running)
+        if stopped and _is_majority((voters - lost - silent) | stopped.keys(), voters):
+            return majority_stopped(stopped, platform=platform)
+        return _majority_unreachable(silent - lost, voters, platform)
+    cause = f"{_list(lost)} no longer hold the in-memory lock state"
+    for status in known:
+        if status.place in lost and status.process.not_resumed:
+            cause += f" ({status.place} discarded its saved state, because {status.process.not_resumed})"
+            break
+    if len(majorities) == len(memberships):
+        return _majority_incomplete(cause, missing, majorities[0], platform)
+    if all(membership.auto_recover for membership in memberships):
+        return _recovering(cause, missing, memberships, platform)
+    return _majority_lost(cause, missing, platform)
+
+
+def _best_view(statuses: Sequence[NodeStatus]) -> NodeStatus | None:
+    """Return the best-informed member of the newest domain."""
+    leader = serving_leader(statuses)
+    if leader is not None and _reaches_majority(leader):
+        return leader
+    return max(
+        (status for status in statuses if status.domain or status.serving),
+        key=lambda status: (status.seniority[0], _reaches_majority(status), status.role == "leader"),
+        default=None,
+    )
+
+
+def _with_majority(view: NodeStatus, statuses: Sequence[NodeStatus]) -> Diagnosis | None:
+    """Diagnose a domain that has a majority. Return None if it has none."""
+    # A follower's report about its leader counts only when the leader's own status is not at hand.
+    excluded = {"", *view.links.missing, *(status.place for status in statuses)}
+    if view.leader_serves and view.leader.place not in excluded:
+        # Only the leader's gate decides on grants, and a follower cannot see it.
+        clocks = f", but {_clocks_apart(view).cause}" if view.clock.gate == "closed" else ""
+        return Diagnosis(ClusterState.SERVING, f"{view.leader.place} is the leader{clocks}")
+    # This precedes the clock check, because a leader without a majority also closes its clock gate.
+    if not _reaches_majority(view):
+        return None
+    if view.serving and view.clock.gate == "closed":
+        return _clocks_apart(view)
+    if view.serving:
+        return Diagnosis(ClusterState.SERVING, f"{view.place} is the leader")
+    if view.serves_in_s > 0:
+        advice = f"Wait, and follow the countdown with `{_STATUS}`."
+        if view.can_end_wait:
+            advice += f" If you are sure that {FIRST_PRECONDITION}, `{FORM} --first` ends the wait."
+        return Diagnosis(
+            ClusterState.WAITING_FOR_LEASES,
+            f"leases from before the restart may still be valid; serving starts in {math.ceil(view.serves_in_s)} s",
+            advice,
+            _STATUS,
+            view.serves_in_s,
+        )
+    return _wait(ClusterState.ELECTING, "a majority is connected and is choosing a leader")
+
+
+def _bootstrapping(statuses: Sequence[NodeStatus], missing: set[str], platform: Platform) -> Diagnosis:
+    if missing:
+        return Diagnosis(
+            ClusterState.WAITING_FOR_NODES,
+            f"the cluster needs every node in order to start, and there is no connection to {_list(missing)}",
+            f"Run {platform.start_phrase}. If the nodes are already running, check the network with"
+            " `ticketing doctor`.",
+            platform.start_command,
+        )
+    for status in statuses:
+        # Bootstrap tolerates a difference of Δ, where grants tolerate Δ/2.
+        limit_ms = status.clock.delta_ms or math.inf
+        if any(abs(peer.difference_ms or 0) - (peer.error_ms or 0) > limit_ms for peer in status.clock.peers):
+            return _clocks_apart(status)
+    obstacles = next(
+        (status.membership.waiting_for for status in statuses if status.membership.waiting_for), ()
+    )
+    return Diagnosis(
+        ClusterState.WAITING_FOR_NODES,
+        "the nodes are forming a new domain" + (f" ({'; '.join(obstacles)})" if obstacles else ""),
+        f"Run `{_STATUS}` in a few seconds. If this lasts, fix what `ticketing doctor` reports, {_FORM_ADVICE}.",
+        _STATUS,
+    )
+
+
+def _no_response(platform: Platform) -> Diagnosis:
+    return Diagnosis(
+        ClusterState.NO_RESPONSE,
+        "the nodes are stopped or unreachable",
+        f"If they are stopped, run {_recovery(platform)}."
+        " If they are running, check the network with `ticketing doctor`.",
+        platform.start_command,
+    )
+
+
+def majority_stopped(until_ms: Mapping[str, float], *, platform: Platform) -> Diagnosis:
+    """Diagnose a cluster that needs these stopped nodes, given when the saved state of each expires."""
+    names, several = _list(until_ms), len(until_ms) > 1
+    return Diagnosis(
+        ClusterState.MAJORITY_STOPPED,
+        f"{names} are stopped, and can resume if they saved their state"
+        if several
+        else f"{names} is stopped, and can resume if it saved its state",
+        f"Start {names} by {clock_time(min(until_ms.values()))}, or the saved state expires:"
+        f" run {platform.start_phrase}. Until then, each holder loses its lock when its lease expires."
+        " If a node is running already, check the network with `ticketing doctor`.",
+        platform.start_command,
+    )
+
+
+def _majority_unreachable(silent: set[str], voters: set[str], platform: Platform) -> Diagnosis:
+    names = _list(silent) or "the other nodes"
+    return Diagnosis(
+        ClusterState.MAJORITY_UNREACHABLE,
+        f"there is no contact with {names}, and a majority of the {len(voters)} nodes is required",
+        "If the missing nodes are paused or cut off, restore them, and the cluster continues."
+        f" If they have exited, run {_recovery(platform)}.",
+        platform.start_command,
+    )
+
+
+def _majority_lost(lost: str, missing: set[str], platform: Platform) -> Diagnosis:
+    cause = f"{lost}, so the cluster cannot resume by itself"
+    if platform is Platform.LOCAL or missing:
+        return Diagnosis(
+            ClusterState.MAJORITY_LOST, cause, f"Run {_recovery(platform)}.", platform.start_command
+        )
+    return Diagnosis(ClusterState.MAJORITY_LOST, cause, f"First {_FORM_ADVICE}.", FORM)
+
+
+def _recovering(
+    lost: str, missing: set[str], memberships: Sequence[MembershipStatus], platform: Platform
+) -> Diagnosis:
+    cause = f"{lost}; with auto_recover, the cluster recovers by itself once its nodes are back"
+    obstacles = "; ".join(next((each.waiting_for for each in memberships if each.waiting_for), ()))
+    if obstacles and not missing:
+        cause += f" ({obstacles})"
+    command = platform.start_command
+    if platform is Platform.LOCAL:
+        advice = f"Run {_recovery(platform)}."
+    elif missing:
+        advice = (
+            f"Run {platform.start_phrase}."
+            f" The nodes recover by themselves once {_list(missing)} can be reached."
+        )
+    else:
+        command = _STATUS
+        advice = f"Run `{_STATUS}` in 30 seconds. If the nodes have not recovered by then, {_FORM_ADVICE}."
+    return Diagnosis(ClusterState.MAJORITY_LOST, cause, advice, command)
+
+
+def _majority_waits(remaining_s: float, missing: set[str]) -> Diagnosis:
+    """This is not `WAITING_FOR_LEASES`, which tells scripts that a domain has formed."""
+    without = f" without {_list(missing)}" if missing else ""
+    return Diagnosis(
+        ClusterState.MAJORITY_LOST,
+        f"the nodes wait for old leases to expire, and recover{without} in {math.ceil(remaining_s)} s",
+        f"Wait, and follow the countdown with `{_STATUS}`.",
+        _STATUS,
+        remaining_s,
+    )
+
+
+def _majority_incomplete(
+    lost: str, missing: set[str], majority: MajorityStatus, platform: Platform
+) -> Diagnosis:
+    cause = f"{lost}, and recovery needs a majority with intact state"
+    if majority.waiting_for:
+        cause += f" ({'; '.join(majority.waiting_for)})"
+    if missing or platform is Platform.LOCAL:
+        return Diagnosis(
+            ClusterState.MAJORITY_LOST, cause, f"Run {_recovery(platform)}.", platform.start_command
+        )
+    advice = f"Run `{_STATUS}` in 30 seconds. If it shows no countdown by then, {_FORM_ADVICE}."
+    return Diagnosis(ClusterState.MAJORITY_LOST, cause, advice, _STATUS)
+
+
+def _recovery(platform: Platform) -> str:
+    """Return the steps that recover a cluster after its nodes have exited."""
+    start = platform.start_phrase
+    if platform is Platform.LOCAL:
+        return f"{start}. If the nodes cannot resume, it checks that {NO_OLD_NODE} and then runs `{FORM}`"
+    return f"{start}. If the nodes then report a lost majority, {_FORM_ADVICE}"
+
+
+def _clocks_apart(status: NodeStatus) -> Diagnosis:
+    peers = [
+        f"{peer.place} {peer.difference_ms:+.0f} ms"
+        if peer.difference_ms is not None and peer.verdict != "rate"
+        else f"{peer.place} {'runs at another rate' if peer.verdict == 'rate' else 'not measured'}"
+        for peer in status.clock.peers
+        if peer.verdict != "inside"
+    ]
+    details = ", ".join(filter(None, (*peers, status.clock.source)))
+    return Diagnosis(
+        ClusterState.CLOCKS_APART,
+        f"the clock check fails on {status.place}" + (f" ({details})" if details else ""),
+        "Run `ticketing clock` to find the wrong clock, and fix time synchronization on its host.",
+        "ticketing clock",
+    )
+
+
+def _wait(state: ClusterState, cause: str) -> Diagnosis:
+    return Diagnosis(state, cause, f"Run `{_STATUS}` in a few seconds.", _STATUS)
+
+
+def _reaches_majority(status: NodeStatus) -> bool:
+    # `redundancy` covers joint configurations, but it notices a closed link two seconds late.
+    voters = {voter.place for voter in status.raft.voters}
+    connected = not voters or _is_majority(voters - _silent_voters(status), voters)
+    return connected and (status.raft.redundancy or 0) >= 0
+
+
+def _silent_voters(status: NodeStatus) -> set[str]:
+    voters = status.raft.voters
+    return {voter.place for voter in voters if voter.linked is False or (voter.heard_ms or 0) > SILENT_MS}
+
+
+def _lost_voters(view: NodeStatus, statuses: Sequence[NodeStatus]) -> set[str]:
+    """Return the nodes whose voter has exited or has been followed by another process."""
+    unlinked = {voter.place for voter in view.raft.voters if voter.linked is False}
+    outside = {status.place for status in statuses if status.domain != view.domain}
+    return outside | set(view.membership.lost_voters) | (unlinked & view.links.formats.keys())
+
+
+def _stopped_voters(memberships: Sequence[MembershipStatus], among: set[str]) -> dict[str, float]:
+    """Return when the saved state of each stopped voter expires. Of two reports, the later is about the later stop."""
+    voters = (voter for membership in memberships for voter in membership.stopped_voters)
+    by_expiry = sorted(voters, key=lambda voter: voter.until_ms)
+    return {voter.place: voter.until_ms for voter in by_expiry if voter.place in among}
+
+
+def _is_majority(part: set[str], whole: set[str]) -> bool:
+    return 2 * len(part) > len(whole)
+
+
+def _list(names: Iterable[str]) -> str:
+    ordered = sorted(names)
+    return " and ".join(filter(None, (", ".join(ordered[:-1]), *ordered[-1:])))
