@@ -45,7 +45,9 @@ async def inspect(key: bytes, token: int, dispatcher: Dispatcher) -> KeyState:
     if response == BUSY:
         raise ServerBusy(f"{failed}: too many inspections and watches are in progress; retry later")
     problems = dispatcher.pool.describe_problems()
-    raise NotConnected(f"{failed}: no leader answered within {ANSWER_S:g} s{problems}; retry later")
+    raise dispatcher.settings.note_failure(
+        NotConnected(f"{failed}: no leader answered within {ANSWER_S:g} s{problems}; retry later")
+    )
 
 
 async def next_change(key: bytes, version: int, dispatcher: Dispatcher) -> KeyState:

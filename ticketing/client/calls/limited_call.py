@@ -2,9 +2,10 @@
 
 Invariants, each tested in tests/client/test_max_waiting.py:
 
-1. A call counts from its start until its grant, failure or cancellation. A re-entry is neither counted nor refused.
+1. A call counts from its start until its grant, failure or cancellation, or until its loop is closed. A re-entry is
+   neither counted nor refused.
 2. A refused call sends nothing, and lets other tasks or threads run before it raises.
-3. During an outage, a refusal is an `Unavailable`.
+3. Once any call of the broker has reported an outage, a refusal is an `Unavailable` until a leader speaks.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import time
 from ticketing.client.blocks.decorator import Keys
 from ticketing.client.calls.failures import limit_reached
 from ticketing.client.calls.lock_call import GetRuntime, LockCall, LockOptions, raw_keys
-from ticketing.client.errors import QueueFull, TicketError
+from ticketing.client.errors import QueueFull
 from ticketing.client.net.pool import ConnectionPool
 from ticketing.client.runtime.runtime import Runtime
 from ticketing.client.telemetry import EventKind
@@ -57,11 +58,8 @@ class LimitedCall:
         if (full := self._admit()) is None:
             try:
                 return await self._admitted_call().run()
-            except TicketError as error:
-                self._note_failure(error)
-                raise
             finally:
-                self._runtime.waiting.discard(self, self._raw)
+                self._runtime.waiting.discard(self, self._raw, self._loop)
         # Without this, a caller that retries at once would never let the holder release the key.
         await asyncio.sleep(0)
         if (events := self._runtime.settings.events) is None:
@@ -76,11 +74,8 @@ class LimitedCall:
         if (full := self._admit()) is None:
             try:
                 return self._admitted_call().run_sync()
-            except TicketError as error:
-                self._note_failure(error)
-                raise
             finally:
-                self._runtime.waiting.discard(self, self._raw)
+                self._runtime.waiting.discard(self, self._raw, self._loop)
         self._runtime.check_may_block()
         time.sleep(0)  # yields the interpreter lock, or this greenlet's turn
         try:
@@ -94,24 +89,21 @@ class LimitedCall:
         if self._call is not None:
             self._call.release_grant()
         if self._may_count:
-            self._runtime.waiting.discard(self, self._raw)
+            self._runtime.waiting.discard(self, self._raw, self._loop)
 
     def _admit(self) -> bytes | None:
         """Count this call, or return the key that is full. A closing broker has its own error for every call."""
         waiting, limit = self._runtime.waiting, self._options.max_waiting
-        if (full := waiting.full_key(self._raw, limit)) is None:  # This spares a refused call the lock.
+        full = waiting.full_key(self._raw, limit)  # This spares a refused call the lock.
+        if full is None or waiting.drop_closed_loops():
             self._may_count = True
-            full = waiting.add(self, self._raw, limit)
+            full = waiting.add(self, self._raw, self._loop, limit)
         return None if self._runtime.refusing else full
 
     def _admitted_call(self) -> LockCall:
         if self._call is None:
             self._call = LockCall(self._get_runtime, self._loop, self._keys, self._options)
         return self._call
-
-    def _note_failure(self, error: TicketError) -> None:
-        if error.unavailable:
-            self._runtime.waiting.unanswered_ns = self._runtime.settings.clock()
 
     def _refusal(self, full: bytes) -> QueueFull:
         """Build the error, and report the call to `on_event`."""
@@ -126,7 +118,7 @@ class LimitedCall:
 
 def _pool_without_leader(runtime: Runtime) -> ConnectionPool | None:
     """Return a pool that shows an outage, unless another reaches the leader. Connecting for a moment is no outage."""
-    found, unanswered_ns = None, runtime.waiting.unanswered_ns
+    found, unanswered_ns = None, runtime.settings.outages.reported_ns
     for dispatcher in runtime.dispatchers():
         pool = dispatcher.pool
         if (session := pool.leader_session) is not None:

@@ -287,6 +287,7 @@ class LockCall:
 
     def _report_failure(self, error: BaseException) -> None:
         """Report the end of the call, once. The caller's thread and the loop may both notice it."""
+        self._runtime.settings.note_failure(error)
         asked_ns, self._claim.asked_ns = self._claim.asked_ns, 0
         if asked_ns and (events := self._runtime.settings.events) is not None:
             events.failed(self._claim.keys, error, self._runtime.settings.clock() - asked_ns)

@@ -54,7 +54,7 @@ class RetryQueue:
         """Until then a grant may exist whose background cancel or release was never answered."""
         self._loop = loop
         self._inbox = Inbox(loop)
-        self._access = settings.access
+        self._settings = settings
         self._domains = domains
         self._resumed_in = domains.current
         self._pool = pool
@@ -93,9 +93,10 @@ class RetryQueue:
             return AccessDenied(f"{failed}: {OUT_OF_SCOPE}")
         result = "it may be held until its lease expires" if releasing else "the old lease still applies"
         if self._pool.token_refused:
-            return AuthError(f"{failed}: {self._access.describe_rejection()}; {result}")
+            return AuthError(f"{failed}: {self._settings.access.describe_rejection()}; {result}")
         cause = f"no response within {RETRY_NS // SECOND} s{self._pool.describe_problems()}"
-        return TicketError(TicketErrorKind.IO, f"{failed}: {cause}; try again, or {result}", unavailable=True)
+        text = f"{failed}: {cause}; try again, or {result}"
+        return self._settings.note_failure(TicketError(TicketErrorKind.IO, text, unavailable=True))
 
     def add_threadsafe(self, request: Retryable) -> bool:
         """Like `add`, for other threads and finalizers."""

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from _thread import RLock
 
 from ticketing.client.system.threads import after_fork
+
+Loop = asyncio.AbstractEventLoop
 
 _changing = RLock()
 """Re-entrant, because a signal handler or the garbage collector can end a call on a thread that holds it."""
@@ -18,8 +21,8 @@ class WaitingCalls:
     def __init__(self) -> None:
         self.by_key: dict[bytes, set[object]] = {}
         """A key without waiting calls has no entry."""
-        self.unanswered_ns = 0
-        """When one of these calls last failed because no leader answered, or 0."""
+        self.by_loop: dict[Loop, dict[object, tuple[bytes, ...]]] = {}
+        """The async calls and their keys. A loop without waiting calls has no entry."""
 
     def full_key(self, keys: tuple[bytes, ...], limit: int) -> bytes | None:
         """Return a key for which at least `limit` calls wait, if there is one."""
@@ -28,11 +31,23 @@ class WaitingCalls:
                 return key
         return None
 
-    def add(self, call: object, keys: tuple[bytes, ...], limit: int) -> bytes | None:
+    def drop_closed_loops(self) -> bool:
+        """Stop counting the calls whose loop was closed, because they never end. Return whether there were any."""
+        dropped = False
+        for loop in self.by_loop.copy():
+            if loop.is_closed():
+                dropped = True
+                for call, keys in self.by_loop.get(loop, {}).copy().items():
+                    self.discard(call, keys, loop)
+        return dropped
+
+    def add(self, call: object, keys: tuple[bytes, ...], loop: Loop | None, limit: int) -> bytes | None:
         """Count a call on all of its keys, or on none and return the key that is full."""
         try:  # Not `with`: Python 3.14 can run a signal handler between its entry and its body.
             _changing.acquire()
             if (full := self.full_key(keys, limit)) is None:
+                if loop is not None:
+                    self.by_loop.setdefault(loop, {})[call] = keys
                 for key in keys:
                     self.by_key.setdefault(key, set()).add(call)
             return full
@@ -42,7 +57,7 @@ class WaitingCalls:
             except RuntimeError:  # a signal handler raised before this thread had the lock
                 pass
 
-    def discard(self, call: object, keys: tuple[bytes, ...]) -> None:
+    def discard(self, call: object, keys: tuple[bytes, ...], loop: Loop | None) -> None:
         """Stop counting a call. It is safe to repeat this after an interruption."""
         try:
             _changing.acquire()
@@ -51,6 +66,10 @@ class WaitingCalls:
                     calls.discard(call)
                     if not calls:
                         self.by_key.pop(key, None)
+            if loop is not None and (on_loop := self.by_loop.get(loop)) is not None:
+                on_loop.pop(call, None)
+                if not on_loop:
+                    self.by_loop.pop(loop, None)
         finally:
             try:  # noqa: SIM105
                 _changing.release()
