@@ -143,10 +143,31 @@ MUTANTS = (
     ),
     Mutant(
         "try-acquire-redirected-without-limit",
-        "a_try_acquire_is_retried_only_once",
+        "a_try_follows_repeated_not_leading_replies_for_a_second",
         "client/calls/acquire.py",
-        " and (request.wait_end_ns or not redirects)",
+        " and (request.wait_end_ns or dispatcher.clock() < try_until_ns)",
         "",
+    ),
+    Mutant(
+        "lost-try-repeated-without-its-cancel",
+        "a_try_is_not_repeated_without_an_answer_to_its_cancel",
+        "client/net/dispatcher.py",
+        "return cancel.outcome in (RELEASED, NOT_HELD)",
+        "return True",
+    ),
+    Mutant(
+        "crash-taken-for-a-handover",
+        "a_try_is_indeterminate_at_once_after_a_crash_or_a_lone_stop",
+        "client/net/session.py",
+        'return kind in ("M", frames.NO_LEADER) or',
+        "return True or",
+    ),
+    Mutant(
+        "handover-without-a-majority",
+        "a_try_fails_at_once_if_too_few_nodes_run_to_elect_a_successor",
+        "client/net/search.py",
+        "2 * len(down) <=",
+        "0 <=",
     ),
     Mutant(
         "later-lease-bound-used",

@@ -9,6 +9,7 @@ import random
 
 from tests.conformance.context import Acquire, Broker, Context, Ticket, now, scenario
 from tests.conformance.library import CallError, Driver
+from tests.conformance.rolling_restarts import try_through_restarts
 from tests.conformance.scenarios.inspection import holder_tokens
 from tests.support.cluster import Cluster, run_ticketing, until_queued
 
@@ -289,6 +290,13 @@ async def waiters_move_to_the_new_leader_after_a_graceful_stop(ctx: Context) -> 
         assert tokens == sorted(tokens)
         assert tokens[0] > ticket.token
         await leader.ended(60)
+
+
+@scenario("planned-changes-of-leader")
+async def no_try_fails_in_a_rolling_restart(ctx: Context) -> None:
+    async with ctx.cluster_for_faults() as cluster:
+        result = await try_through_restarts(await connected(ctx, cluster), cluster, tries=1, stops=2)
+        assert not result.failures, result
 
 
 @scenario("overview")

@@ -163,24 +163,6 @@ async def repeated_not_leading_replies_back_off(ctx: Context) -> None:
     assert waits == sorted(waits, reverse=True)
 
 
-@scenario("client-library")
-async def a_try_acquire_is_retried_only_once(ctx: Context) -> None:
-    first, second = await ctx.two_nodes()
-    broker = await ctx.ready_broker(first, second)
-    acquire = broker.acquire(wait=0)
-    sent = await first.next(ACQUIRE)
-    second.name_leader(second.address)
-    await broker.until_routed_to(second)
-    sent.answer("V")
-    again = await second.next(ACQUIRE)
-    assert (sent.frame.wait, again.frame.wait) == (0, 0)
-    first.name_leader(first.address)
-    await broker.until_routed_to(first)
-    again.answer("V")
-    assert await acquire.kind() == "not_connected"
-    await first.expect_silence(0.3)
-
-
 @scenario("client-wire-protocol")
 async def moved_closes_the_session_without_resending_acquires(ctx: Context) -> None:
     first, second = await ctx.two_nodes()

@@ -118,6 +118,27 @@ async def a_refusal_is_an_outage_from_an_unanswered_call_until_the_leader_speaks
 
 
 @scenario(SECTION)
+async def a_refusal_is_an_outage_once_any_other_call_has_reported_one(ctx: Context) -> None:
+    async def after(failing: str) -> None:
+        server, broker = await leader_and_broker(ctx, **CURRENT, keeps_alive=False)
+        ticket = await ctx.held(server, broker, key="held")
+        broker.lock("key", max_waiting=1)
+        await server.next(ACQUIRE)
+        await refused(broker.lock("key", max_waiting=1))
+        if failing in ("release", "extend"):
+            # The node stays connected and says nothing, so only the failed call shows the outage.
+            server.silent = True
+            call = ticket.begin(failing)
+        else:
+            call = getattr(broker, failing)("other", wait=0.1)
+        assert (await call.failure()).unavailable, failing
+        await refused(broker.lock("key", max_waiting=1), unavailable=True)
+        server.silent = False
+
+    await asyncio.gather(*map(after, ("lock", "acquire", "release", "extend")))
+
+
+@scenario(SECTION)
 async def a_limit_below_one_is_invalid(ctx: Context) -> None:
     server, broker = await leader_and_broker(ctx)
     error = await broker.lock("key", max_waiting=0).failure()

@@ -111,3 +111,16 @@ async def a_tls_handshake_times_out_after_three_seconds(ctx: Context) -> None:
     broker = await ctx.broker(server, tls="insecure-skip-verify")
     assert not await broker.ready(0)
     assert 2.9 < await (await server.session()).wait_closed() - began < 15
+
+
+@scenario("connections")
+async def a_short_wait_names_tls_when_the_server_sends_no_banner(ctx: Context) -> None:
+    """A node with TLS waits for the client to speak first, and the wait ends before the banner's timeout does."""
+    server = await ctx.server(silent=True)
+    broker = await ctx.broker(server)
+    assert not await broker.ready(0)
+    await server.session()
+    error = await broker.lock("key", wait=0.5).failure()
+    assert (error.kind, error.unavailable) == ("timeout", True)
+    assert server.address in error.message
+    assert "TLS" in error.message

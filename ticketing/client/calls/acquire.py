@@ -1,8 +1,8 @@
 """Run one acquire call: send it, handle redirects, check the grant, and clean up if the caller leaves.
 
 A request that may have been sent is never repeated. Only a response proves that the server granted nothing. The call
-sends a new request, under a new owner ID, after a not-leading response (`V`), and after a refusal that one of the
-broker's unconfirmed releases may have caused.
+sends a new request, under a new owner ID, after a not-leading response (`V`), after the confirmed cancel of a
+try-acquire that a handover has cut off, and after a refusal that an unconfirmed release of this broker may have caused.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ from ticketing.client.net.requests import (
     UNANSWERED,
     Acquire,
 )
+from ticketing.client.net.search import HANDOVER_NS
 from ticketing.client.net.session import GRANTS
 from ticketing.client.telemetry import EventEmitter, EventKind
 from ticketing.protocol.fields import SHARED, escaped
@@ -42,7 +43,7 @@ from ticketing.protocol.frames import (
     BUSY,
     NOT_LEADING,
 )
-from ticketing.units import MS, RATE_PER_MILLE, SECOND
+from ticketing.units import MS, NEVER_NS, RATE_PER_MILLE, SECOND
 
 T = TypeVar("T")
 
@@ -83,19 +84,24 @@ async def acquire(
     | Outcome | Next step |
     | --- | --- |
     | The wait is over, with no response | `end_wait` turns that into one of the outcomes below |
-    | `V` | Ask the new leader. A try-acquire does that only once. |
+    | `V` | Ask the new leader. A try-acquire does that for `HANDOVER_NS` after its first setback. |
+    | A handover closed the session of a `Lock`'s try-acquire | Ask again, if the cancel is confirmed in that time |
     | A refusal that this broker's unconfirmed release may explain | Ask once more, after that release |
     | Any other | Final |
     """
     try:
         if request.state == QUEUED:
             _submit_first(dispatcher, request)
-        redirects, repeated = 0, False
+        redirects, repeated, try_until_ns = 0, False, 0
         while (outcome := await request.future) not in GRANTS:
             if outcome in (STILL_OPEN, OVERDUE):
                 outcome = await end_wait(dispatcher, request, serving=outcome == OVERDUE)
-            if outcome == NOT_LEADING and (request.wait_end_ns or not redirects):
+            if not request.wait_end_ns and outcome in (NOT_LEADING, UNANSWERED):
+                try_until_ns = try_until_ns or dispatcher.clock() + HANDOVER_NS
+            if outcome == NOT_LEADING and (request.wait_end_ns or dispatcher.clock() < try_until_ns):
                 redirects = await _pause_before_redirect(dispatcher, request, redirects)
+                request = request.redirected()
+            elif outcome == UNANSWERED and await _cancelled_in_handover(dispatcher, request, try_until_ns):
                 request = request.redirected()
             elif outcome in REFUSALS and not repeated and await unconfirmed.may_explain(request):
                 request, repeated = _repeat_after_release(dispatcher, request), True
@@ -133,8 +139,21 @@ async def _pause_before_redirect(dispatcher: Dispatcher, request: Acquire, redir
     # Only immediate refusals count. A long waiter must follow each leader change promptly.
     redirects = 1 if now - request.sent_ns > RETRY_MAX_NS else redirects + 1
     if pause_ns := retry_pause_ns(redirects):
-        await asyncio.sleep(min(jitter(pause_ns), request.send_by_ns - now) / SECOND)
+        await asyncio.sleep(min(jitter(pause_ns), (request.send_by_ns or NEVER_NS) - now) / SECOND)
     return redirects
+
+
+async def _cancelled_in_handover(dispatcher: Dispatcher, request: Acquire, until_ns: int) -> bool:
+    """Return whether a lost try-acquire may be repeated, because no grant of it exists or can still be made.
+
+    A call without a claim is the contract's `acquire`, which must report every lost request as indeterminate.
+    """
+    claim, session = request.claim, request.session
+    if request.wait_end_ns or not (claim and claim.cancel and session and session.handed_over):
+        return False
+    if confirmed := await dispatcher.wait_for_successor(claim.cancel, until_ns):
+        claim.cancel = None
+    return confirmed
 
 
 def _repeat_after_release(dispatcher: Dispatcher, refused: Acquire) -> Acquire:
@@ -226,6 +245,8 @@ def _failed(dispatcher: Dispatcher, request: Acquire, error: BaseException) -> B
         error._asked_ns = request.started_ns
     if request.claim is not None:
         request.claim.first_ns = request.first_ns
-    elif (events := dispatcher.settings.events) is not None:
+        return error
+    dispatcher.settings.note_failure(error)
+    if (events := dispatcher.settings.events) is not None:
         events.failed(request.keys, error, dispatcher.clock() - request.started_ns)
     return error

@@ -104,6 +104,11 @@ class Connection:
         return self.failed or (self.session is not None and self.session.open)
 
     @property
+    def is_down(self) -> bool:
+        """Whether an attempt has failed since the search for the leader began, and none has succeeded since."""
+        return self.failed and not (self.session is not None and self.session.open)
+
+    @property
     def error(self) -> CloseReason | None:
         """Why there is no session: the latest failure, or else an unfinished lookup."""
         if self._error is None and self.resolver.blocked_until_ns == NEVER_NS:

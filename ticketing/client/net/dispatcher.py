@@ -31,7 +31,7 @@ from ticketing.client.net.session import FLUSH_S, RESPONSE_NS, Session, SessionL
 from ticketing.client.net.timer import SCAN_NS, DeadlineTimer
 from ticketing.client.options.settings import Settings
 from ticketing.client.system.futures import running_loop
-from ticketing.protocol.frames import AUTH_FAILED, CANCEL, RELEASE, UNSUPPORTED
+from ticketing.protocol.frames import AUTH_FAILED, CANCEL, NOT_HELD, RELEASE, RELEASED, UNSUPPORTED
 from ticketing.units import NEVER_NS, SECOND
 
 DRAIN_S = 5.0
@@ -283,6 +283,19 @@ class Dispatcher:
                     self._changed.clear()
                     await self._changed.wait()
         return self.pool.is_ready
+
+    async def wait_for_successor(self, cancel: Retryable, end_ns: int) -> bool:
+        """Return whether a leader confirms the cancel by `end_ns`. Give up early if no leader can be expected."""
+        pool = self.pool
+        cancel.wait(self.loop).add_done_callback(lambda _: self._changed.set())
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout((end_ns - self.clock()) / SECOND):
+                while cancel.outcome is None and not self.closing:
+                    if not (pool.is_ready or pool.search.expects_successor()):
+                        break
+                    self._changed.clear()
+                    await self._changed.wait()
+        return cancel.outcome in (RELEASED, NOT_HELD)
 
     def refuse_acquires(self) -> None:
         """Fail unsent and future acquires, and cancel the sent ones."""

@@ -142,6 +142,11 @@ class ConnectionPool:
         """Explain why the leader is unreachable, as a suffix for an error message."""
         found = [f"{each.address}: {error.detail}" for each in self.connections if (error := each.error)]
         found += [
+            f"{each.address}: {session.describe_handshake('yet')}"
+            for each in self.connections
+            if not each.error and (session := each.session) and session.in_handshake
+        ]
+        found += [
             f"{each.address}: the node has stopped responding"
             for each in self.sessions
             if each.health.in_doubt and not each.retired_ns
@@ -202,6 +207,8 @@ class ConnectionPool:
         """Stop using a session whose node responded that it does not lead."""
         if session.role == FOLLOWER:
             return
+        if session is self.leader_session:
+            self.search.begin_handover(session.node)
         session.role = FOLLOWER
         if self.leader == session.node:
             self.leader = None
@@ -230,6 +237,8 @@ class ConnectionPool:
             if self._settings.events is not None:
                 lasted = self._settings.clock() - session.opened_ns
                 self._settings.events.emit(EventKind.SESSION_ENDED, b"", session.address, lasted)
+            if session is self.leader_session and session.handed_over:
+                self.search.begin_handover(session.node)
             self._update()
 
     def check_domain(self, session: Session) -> bool:

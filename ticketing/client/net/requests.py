@@ -62,6 +62,10 @@ class Carrier(Protocol):
     health: Health
     round_trip_ns: int
 
+    @property
+    def handed_over(self) -> bool:
+        """Whether the node closed the session because it no longer leads."""
+
     def abandon(self, request: Acquire, cancel: Retryable) -> None:
         """Cancel a sent acquire."""
 

@@ -12,12 +12,15 @@ from ticketing.clock import Clock
 from ticketing.units import NEVER_NS, SECOND
 
 SEARCH_NS = 3 * SECOND
+HANDOVER_NS = SECOND
+"""How long a successor may take to be named, after a leader has said that it no longer leads."""
 
 
 class LeaderSearch:
     """The first seconds without a leader: after the start, after losing its session, and after a freeze.
 
-    During a longer outage the search is over, so that a try-acquire fails at once.
+    During a longer outage the search is over, so that a try-acquire fails at once. It ends early if no node names a
+    leader, except in a *handover*: the second after a leader has said that it no longer leads. A crash starts none.
     """
 
     def __init__(
@@ -35,6 +38,10 @@ class LeaderSearch:
         self._started_ns = 0
         self._awake_ns = NEVER_NS
         """The last time that the process was seen running without a leader. `NEVER_NS` while it has one."""
+        self._hopeless = False
+        self._handover_ends_ns = 0
+        self._predecessor = ""
+        """The node that began the latest handover. It may refuse new sessions while it still votes."""
 
     def is_active(self) -> bool:
         """Return whether a try-acquire should wait."""
@@ -50,16 +57,35 @@ class LeaderSearch:
         """Start the search, or end it early if it is `hopeless` once every address has been tried."""
         if self._awake_ns == NEVER_NS:
             self._start(self._clock())
-        if self.is_active() and hopeless and all(each.attempted for each in self._connections):
+        active, self._hopeless = self.is_active(), hopeless
+        if active and self._may_end_early():
             self._active = False
+
+    def begin_handover(self, predecessor: str) -> None:
+        """Start the search again, because the leader has said that it no longer leads."""
+        self._start(self._clock())
+        self._handover_ends_ns, self._predecessor = self._started_ns + HANDOVER_NS, predecessor
+        for connection in self._connections:
+            connection.skip_backoff()  # In a rolling restart, the successor may be the node that has just returned.
+
+    def expects_successor(self) -> bool:
+        """Return whether the search goes on, and enough nodes may be running to elect a leader."""
+        configured = [each for each in self._connections if each.configured]
+        down = {each.address for each in configured if each.is_down and each.node != self._predecessor}
+        return self.is_active() and 2 * len(down) <= len({each.address for each in configured})
+
+    def _may_end_early(self) -> bool:
+        if self._clock() < self._handover_ends_ns and self.expects_successor():
+            return False
+        return self._hopeless and all(each.attempted for each in self._connections)
 
     def stop(self) -> None:
         """End the search, because the leader is connected or the pool is closing."""
-        self._active, self._awake_ns = False, NEVER_NS
+        self._active, self._awake_ns, self._handover_ends_ns = False, NEVER_NS, 0
         self._timer.stop()
 
     def _start(self, now: int) -> None:
-        self._active = True
+        self._active, self._hopeless = True, False
         self._started_ns = self._awake_ns = now
         self._timer.wake_by(now + SECOND)
         for connection in self._connections:
@@ -74,8 +100,8 @@ class LeaderSearch:
         # A DNS lookup has its own time limit.
         resolved = [each.resolver.blocked_until_ns for each in self._connections if not each.failed]
         end_ns = max([self._started_ns, *resolved]) + SEARCH_NS
-        if now < end_ns:
-            self._timer.wake_by(end_ns)
+        if now < end_ns and not self._may_end_early():
+            self._timer.wake_by(self._handover_ends_ns if now < self._handover_ends_ns else end_ns)
         else:
             self._active = False
             self._on_timeout()

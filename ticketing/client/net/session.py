@@ -343,6 +343,19 @@ class Session(asyncio.BufferedProtocol):
         if handshake.rest and self.open:
             self.data_received(handshake.rest)
 
+    @property
+    def in_handshake(self) -> bool:
+        """Whether the transport is connected, and the node has not admitted the client yet."""
+        return self._transport is not None and not self.open
+
+    def describe_handshake(self, when: str) -> str:
+        """Say what the handshake waits for. A node with TLS is silent towards a client without it."""
+        if self._handshake.banner is not None:
+            return f"no first line from the server {when}"
+        plain = self._transport is not None and self._transport.get_extra_info("sslcontext") is None
+        advice = "; it may expect TLS, so check `tls` in client.toml or in the broker's options"
+        return f"no banner from the server {when}{advice if plain else ''}"
+
     def _send_clock_sample(self) -> None:
         """Tell the node this client's clock, so that it can rank delayed repeats and knows that the client runs."""
         if self.banner.scheduling and self._transport is not None and not self.paused:
@@ -691,12 +704,7 @@ class Session(asyncio.BufferedProtocol):
             return
         if not self.open:
             if now >= self._step_by_ns:
-                line = "banner" if self._handshake.banner is None else "first line"
-                detail = f"no {line} from the server within {STEP_NS // SECOND} s"
-                transport = self._transport
-                if line == "banner" and transport and transport.get_extra_info("sslcontext") is None:
-                    detail += "; it may expect TLS"
-                self.close("timeout", detail)
+                self.close("timeout", self.describe_handshake(f"within {STEP_NS // SECOND} s"))
             else:
                 self._timer.wake_by(self._step_by_ns)
             return
@@ -773,6 +781,14 @@ class Session(asyncio.BufferedProtocol):
         self._in_flight.forget(request)
 
     # --- Closing
+
+    @property
+    def handed_over(self) -> bool:
+        """Whether the node closed the session because it no longer leads. A crash or a lone node's stop is not that."""
+        if not self.closed.done():
+            return False
+        kind, superseded = self.closed.result().kind, self._superseded_by_ns != NEVER_NS
+        return kind in ("M", frames.NO_LEADER) or (kind == frames.SHUTTING_DOWN and superseded)
 
     def close(self, kind: str, detail: str, *, flush: bool = False) -> None:
         """Close the session and hand its requests back. With `flush`, buffered bytes may still reach the server."""
