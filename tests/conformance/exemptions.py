@@ -31,6 +31,7 @@ _HANDOVER = (
     "a_try_that_a_handover_cuts_off_is_repeated_after_its_cancel",
     "a_handover_redials_the_nodes_that_were_down",
     "a_try_fails_at_once_if_too_few_nodes_run_to_elect_a_successor",
+    "a_broker_that_connects_during_a_handover_waits_for_the_successor",
     "no_try_fails_in_a_rolling_restart",
     "a_short_wait_names_tls_when_the_server_sends_no_banner",
     "a_refusal_is_an_outage_once_any_other_call_has_reported_one",

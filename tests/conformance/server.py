@@ -109,6 +109,7 @@ class Session(asyncio.Protocol):
             head += "+i" if server.scheduling and server.readers and server.inspection else ""
             head += "+m" if server.exact_waits else ""
             head += "+f" if server.queue_full else ""
+            head += "+o" if server.in_outage else ""
             head += "+s" if server.standalone else ""
             head += f"+d={server.domain}" if server.domain else ""
             head += f"+n={server.address}"
@@ -211,6 +212,8 @@ class Server:
         self.inspection = True
         self.exact_waits = False
         self.queue_full = False
+        self.in_outage = False
+        """The banner says that the node has known no leader for seconds."""
         self.round_trip_s = 0.0
         """Delays everything that the server sends."""
         self.scripts_inspections = False

@@ -135,7 +135,31 @@ async def a_handover_redials_the_nodes_that_were_down(ctx: Context) -> None:
     assert await (await lock.ticket()).released()
 
 
+@scenario(SECTION)
+async def a_broker_that_connects_during_a_handover_waits_for_the_successor(ctx: Context) -> None:
+    for old_leader in ({"leader": None}, {"banner": wire.text("E", "shutting_down")}):
+        first = await ctx.server(**old_leader)
+        second, third = [await ctx.server(leader=None, answers=grant_everything) for _ in range(2)]
+        lock = (await ctx.broker(first, second, third)).lock("key", wait=0)
+        await asyncio.gather(first.session(), second.opened(), third.opened())
+        await asyncio.sleep(ELECTION_S)
+        second.name_leader(second.address)
+        assert await (await lock.ticket()).released()
+
+
 # --- A real outage
+
+
+@scenario(SECTION)
+async def a_broker_that_connects_during_an_outage_fails_its_try_at_once(ctx: Context) -> None:
+    async def measure(first: dict[str, bool], *, in_outage: bool) -> float:
+        servers = [await ctx.server(leader=None, in_outage=in_outage, **each) for each in (first, {}, {})]
+        began = now()
+        assert await verdict((await ctx.broker(*servers)).lock("key", wait=0)) == ("not_connected", True)
+        return now() - began
+
+    await fails_at_once(lambda: measure({"refuses_connections": True}, in_outage=False))  # a crash, just now
+    await fails_at_once(lambda: measure({}, in_outage=True))
 
 
 @scenario(SECTION)

@@ -9,6 +9,7 @@ from ticketing.client.net.connection import Connection
 from ticketing.client.net.health import DOUBT_NS
 from ticketing.client.net.timer import DeadlineTimer
 from ticketing.clock import Clock
+from ticketing.protocol.frames import SHUTTING_DOWN
 from ticketing.units import NEVER_NS, SECOND
 
 SEARCH_NS = 3 * SECOND
@@ -20,7 +21,8 @@ class LeaderSearch:
     """The first seconds without a leader: after the start, after losing its session, and after a freeze.
 
     During a longer outage the search is over, so that a try-acquire fails at once. It ends early if no node names a
-    leader, except in a *handover*: the second after a leader has said that it no longer leads. A crash starts none.
+    leader, except in a *handover*: the second after a leader has said that it no longer leads, or after the broker has
+    connected in the middle of such a change. A crash starts none.
     """
 
     def __init__(
@@ -39,9 +41,8 @@ class LeaderSearch:
         self._awake_ns = NEVER_NS
         """The last time that the process was seen running without a leader. `NEVER_NS` while it has one."""
         self._hopeless = False
-        self._handover_ends_ns = 0
         self._predecessor = ""
-        """The node that began the latest handover. It may refuse new sessions while it still votes."""
+        """The node whose word began this search, if any. It may refuse new sessions while it still votes."""
 
     def is_active(self) -> bool:
         """Return whether a try-acquire should wait."""
@@ -64,7 +65,7 @@ class LeaderSearch:
     def begin_handover(self, predecessor: str) -> None:
         """Start the search again, because the leader has said that it no longer leads."""
         self._start(self._clock())
-        self._handover_ends_ns, self._predecessor = self._started_ns + HANDOVER_NS, predecessor
+        self._predecessor = predecessor
         for connection in self._connections:
             connection.skip_backoff()  # In a rolling restart, the successor may be the node that has just returned.
 
@@ -75,17 +76,28 @@ class LeaderSearch:
         return self.is_active() and 2 * len(down) <= len({each.address for each in configured})
 
     def _may_end_early(self) -> bool:
-        if self._clock() < self._handover_ends_ns and self.expects_successor():
+        if not (self._hopeless and all(each.attempted for each in self._connections)):
             return False
-        return self._hopeless and all(each.attempted for each in self._connections)
+        handover = self._predecessor or self._arrived_in_handover()
+        return not (handover and self._clock() < self._started_ns + HANDOVER_NS and self.expects_successor())
+
+    def _arrived_in_handover(self) -> bool:
+        """Return whether a node has only just lost its leader, and that leader has not crashed."""
+        sessions = [each.session for each in self._connections if each.session and each.session.open]
+        just_lost = any(
+            each.opened_ns >= self._started_ns and each.domain and not each.banner.leaderless
+            for each in sessions
+        )
+        refusals = [each.error.kind for each in self._connections if each.is_down and each.error]
+        return just_lost and (not refusals or SHUTTING_DOWN in refusals)
 
     def stop(self) -> None:
         """End the search, because the leader is connected or the pool is closing."""
-        self._active, self._awake_ns, self._handover_ends_ns = False, NEVER_NS, 0
+        self._active, self._awake_ns = False, NEVER_NS
         self._timer.stop()
 
     def _start(self, now: int) -> None:
-        self._active, self._hopeless = True, False
+        self._active, self._hopeless, self._predecessor = True, False, ""
         self._started_ns = self._awake_ns = now
         self._timer.wake_by(now + SECOND)
         for connection in self._connections:
@@ -101,7 +113,8 @@ class LeaderSearch:
         resolved = [each.resolver.blocked_until_ns for each in self._connections if not each.failed]
         end_ns = max([self._started_ns, *resolved]) + SEARCH_NS
         if now < end_ns and not self._may_end_early():
-            self._timer.wake_by(self._handover_ends_ns if now < self._handover_ends_ns else end_ns)
+            handover_ends_ns = self._started_ns + HANDOVER_NS
+            self._timer.wake_by(handover_ends_ns if now < handover_ends_ns else end_ns)
         else:
             self._active = False
             self._on_timeout()
