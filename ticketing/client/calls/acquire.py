@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from ticketing.client.calls.failures import failure, unusable_grant
+from ticketing.client.calls.interruptions import interrupted
 from ticketing.client.calls.leader_check import check_busy, end_wait
 from ticketing.client.errors import (
     IndeterminateCancelledError,
@@ -242,7 +243,7 @@ def _undo(dispatcher: Dispatcher, request: Acquire) -> bool:
 def _failed(dispatcher: Dispatcher, request: Acquire, error: BaseException) -> BaseException:
     """Report a failure, or save the queue position for a `Lock` call, which may go on and reports its own end."""
     if dispatcher.closing and isinstance(error, TicketError):
-        error._asked_ns = request.started_ns
+        interrupted(error, dispatcher.settings, request.started_ns)
     if request.claim is not None:
         request.claim.first_ns = request.first_ns
         return error

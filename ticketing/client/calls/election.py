@@ -20,6 +20,9 @@ If the work lets the error of step 2 escape, it only reports our own stop. That 
 error of step 3 means that a last save did not run, so the caller gets it as the cause. Both errors say that the broker
 is closed. Only the time of the call separates them, so `_interrupted_by_closing` compares it with that of step 2.
 
+The ended wait can reach the work before the cancellation or the event does, and step 3 then runs at once. So that error
+counts as the request to stop too, if the work wraps the later refusal. A loop that merely tries again does not wrap it.
+
 Blocking work has one more clean case. Its event interrupts nothing, so a healthy loop of `stop.wait(5)` and `with lock`
 also reaches step 3. There, the refusal is a failure only if the work wraps it in an error of its own.
 
@@ -43,11 +46,19 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple, NoReturn, TypeVar, cast
 
-from ticketing.client.errors import BrokerClosed, TicketError, TicketErrorKind, caused_by_closing
+from ticketing.client.calls.interruptions import Interruptions, of_work
+from ticketing.client.errors import (
+    BrokerClosed,
+    IndeterminateCancelledError,
+    TicketError,
+    TicketErrorKind,
+    caused_by_closing,
+)
 from ticketing.client.net.connection import jitter
 from ticketing.client.runtime.open_work import Candidate
 from ticketing.client.runtime.runtime import POLL_S, Runtime
 from ticketing.client.system.cancellation import Canceller
+from ticketing.client.system.threads import new_event
 from ticketing.client.ticket import Ticket
 from ticketing.units import NEVER_NS
 
@@ -148,19 +159,24 @@ async def _run(work: Callable[[Ticket], Awaitable[T]], ticket: Ticket, canceller
     """Run the work in the calling task, and cancel it when it must stop."""
     runtime = ticket._runtime
     watcher = asyncio.create_task(_cancel_when_over(ticket, canceller), name="ticketing election")
+    outer, calls = of_work.get(), Interruptions(runtime.settings)
     try:
+        of_work.set(calls)
         result = None if runtime.refusing else await work(ticket)  # a shutdown can overtake the grant
         return _Outcome(result, shutting_down=runtime.refusing)
     except Exception as error:
         # A lock that cancelled work asks for belongs to its clean-up, so its refusal is a failure.
         told_ns = watcher.result() if canceller.withdraw() else NEVER_NS
-        clean = not canceller.cancelled_by_others() and _interrupted_by_closing(error, told_ns)
+        cancelled = told_ns != NEVER_NS and isinstance(error, IndeterminateCancelledError)
+        excused = cancelled or _interrupted_by_closing(error, told_ns, calls.first_ns)
+        clean = excused and not canceller.cancelled_by_others()
         return _Outcome(error=error, shutting_down=runtime.refusing, clean=clean)
     except asyncio.CancelledError:
         if not canceller.withdraw():
             raise
         return _Outcome(shutting_down=runtime.refusing)
     finally:
+        of_work.set(outer)  # Not `reset`: the garbage collector may run this in another context.
         canceller.withdraw()
         if not watcher.get_loop().is_closed():
             watcher.cancel()
@@ -182,7 +198,7 @@ async def _cancel_when_over(ticket: Ticket, canceller: Canceller) -> int:
 
 def _run_sync(work: Callable[[Ticket, threading.Event], T], ticket: Ticket) -> _Outcome:
     """Run the work on the calling thread, and set its event when it must stop."""
-    runtime, stop, ended, told_ns = ticket._runtime, threading.Event(), False, NEVER_NS
+    runtime, stop, ended, told_ns = ticket._runtime, new_event(), False, NEVER_NS
 
     # Setting the event takes a lock that the application can hold, so the background thread must not do it.
     def watch() -> None:
@@ -194,28 +210,34 @@ def _run_sync(work: Callable[[Ticket, threading.Event], T], ticket: Ticket) -> _
 
     if runtime.refusing:  # a shutdown has overtaken the grant
         return _Outcome(shutting_down=True)
+    outer, calls = of_work.get(), Interruptions(runtime.settings)
     try:
+        of_work.set(calls)
         threading.Thread(target=watch, name="ticketing-election", daemon=True).start()
         return _Outcome(work(ticket, stop), shutting_down=runtime.refusing)
     except Exception as error:
         # An event interrupts nothing, so ordinary work may well ask for another lock after it is set.
-        clean = caused_by_closing(error) or _interrupted_by_closing(error, told_ns)
+        clean = caused_by_closing(error) or _interrupted_by_closing(error, told_ns, calls.first_ns)
         return _Outcome(error=error, shutting_down=runtime.refusing, clean=clean)
     finally:
         ended = True
+        of_work.set(outer)
         ticket._lease.notify()
 
 
-def _interrupted_by_closing(error: BaseException, told_ns: int) -> bool:
-    """Return whether an error only reports that the shutdown ended calls from before the request to stop."""
+def _interrupted_by_closing(error: BaseException, told_ns: int, interrupted_ns: int) -> bool:
+    """Return whether an error only reports that the shutdown ended calls from before the request to stop.
+
+    That request came at `told_ns`. For a wrapped error, it came no later than the first interrupted call's end.
+    """
     seen = set()  # `raise error from error` makes a cycle
     while not caused_by_closing(error):
         if isinstance(error, BaseExceptionGroup):
-            return all(_interrupted_by_closing(each, told_ns) for each in error.exceptions)
+            return all(_interrupted_by_closing(each, told_ns, interrupted_ns) for each in error.exceptions)
         if error.__cause__ is None or id(error) in seen:
             return False
         seen.add(id(error))
-        error = error.__cause__
+        error, told_ns = error.__cause__, min(told_ns, interrupted_ns)
     return cast("TicketError", error)._asked_ns <= told_ns
 
 

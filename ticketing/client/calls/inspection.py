@@ -7,6 +7,7 @@ import contextlib
 from functools import lru_cache
 
 from ticketing.client.calls.failures import refusal_error
+from ticketing.client.calls.interruptions import interrupted
 from ticketing.client.errors import (
     OUT_OF_SCOPE,
     AccessDenied,
@@ -62,7 +63,7 @@ async def next_change(key: bytes, version: int, dispatcher: Dispatcher) -> KeySt
 
 async def _ask(dispatcher: Dispatcher, key: bytes, version: int, token: int, within_s: float) -> Response:
     """Follow the leader until it answers. Return the state, `BUSY`, or None when the time is over."""
-    pool = dispatcher.pool
+    pool, asked_ns = dispatcher.pool, dispatcher.clock()
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(within_s):
             while not dispatcher.closing:
@@ -81,7 +82,7 @@ async def _ask(dispatcher: Dispatcher, key: bytes, version: int, token: int, wit
                 if isinstance(response, KeyInfo) or response == BUSY:
                     return response
                 await asyncio.sleep(jitter(_RETRY_PAUSE_S))
-            raise BrokerClosed("the broker is closed")
+            raise interrupted(BrokerClosed("the broker is closed"), dispatcher.settings, asked_ns)
     return None
 
 

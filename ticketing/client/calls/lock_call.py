@@ -19,6 +19,7 @@ from ticketing.client.blocks.decorator import Keys
 from ticketing.client.calls.acquire import acquire, conclude, give_up, report_asked
 from ticketing.client.calls.failures import describe_keys
 from ticketing.client.calls.inspection import explain_timeout
+from ticketing.client.calls.interruptions import interrupted
 from ticketing.client.errors import (
     OUT_OF_SCOPE,
     AccessDenied,
@@ -356,6 +357,8 @@ class LockCall:
                         warning.cancel()
             raise await self._explained(dispatcher, self._whole_timeout(dispatcher, refused=refused))  # noqa: TRY301 - reported like any other failure
         except BaseException as error:
+            if dispatcher.closing and isinstance(error, Indeterminate):  # also while it confirms a cancel
+                interrupted(error, dispatcher.settings, self._deadline_ns - options.wait_ns)
             self._report_failure(error)
             raise
 

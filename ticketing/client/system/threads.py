@@ -10,6 +10,7 @@ from __future__ import annotations
 import _socket
 import contextlib
 import importlib
+import math
 import os
 import sys
 import threading
@@ -146,6 +147,9 @@ _relay = _Relay()
 
 
 _FREE_THREADED = "t" in getattr(sys, "abiflags", "")
+_SLICE_S = 0.5
+_monotonic = time.monotonic
+"""Bound at import, so that a timeout still ends while an application's test freezes the clock."""
 
 
 def new_signal() -> tuple[Callable[[], object], Callable[[], object]]:
@@ -160,13 +164,26 @@ def new_signal() -> tuple[Callable[[], object], Callable[[], object]]:
     return partial(_wait_in_slices, lock.acquire) if _FREE_THREADED else lock.acquire, lock.release
 
 
-def _wait_in_slices(acquire: Callable[..., bool]) -> None:
-    """Wake twice a second, so that Python can run signal handlers.
+def _wait_in_slices(wait: Callable[..., bool], timeout: float | None = None) -> bool:
+    """Wake twice a second, so that Python can run signal handlers. Return False after the timeout.
 
     On a free-threaded build, a signal that arrives just as a wait begins does not interrupt that wait.
     """
-    while not acquire(timeout=0.5):
-        pass
+    end_s = math.inf if timeout is None else _monotonic() + timeout
+    while (left_s := end_s - _monotonic()) > _SLICE_S:
+        if wait(timeout=_SLICE_S):
+            return True
+    return wait(timeout=max(0, left_s))
+
+
+class _SlicedEvent(threading.Event):
+    def wait(self, timeout: float | None = None) -> bool:
+        return _wait_in_slices(super().wait, timeout)
+
+
+def new_event() -> threading.Event:
+    """Return an event for the application, whose `wait` never holds up a signal handler."""
+    return _SlicedEvent() if _FREE_THREADED else threading.Event()
 
 
 def call_application(callback: Callable[[], object]) -> None:
