@@ -7,11 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.conformance.vectors import HTTP_STATUS
 from tests.gateway.support import certificates
 from tests.support.waiting import eventually
-from ticketing import TicketErrorKind
+from ticketing.client import TicketError
 from ticketing.gateway.openapi import document
-from ticketing.gateway.operations import PROBLEMS
+from ticketing.gateway.problems import problem_for
 from ticketing.gateway.settings import GatewayLimits
 from ticketing.protocol.handshake import Banner, build_banner
 
@@ -32,8 +33,12 @@ def test_reference_is_current():
     assert stored == document(), "run: python -m ticketing.gateway.openapi > docs/reference/openapi.json"
 
 
-def test_every_client_error_has_a_problem():
-    assert set(PROBLEMS) == set(TicketErrorKind)
+@pytest.mark.parametrize(
+    "case", HTTP_STATUS["cases"], ids=lambda case: f"{case['kind']}-{case['unavailable']}"
+)
+def test_client_error_has_its_released_status(case):
+    error = TicketError(case["kind"], "failed", unavailable=case["unavailable"])
+    assert problem_for(error).status == case["gateway"]
 
 
 def test_default_limits_fit_the_documented_open_file_limit():

@@ -696,7 +696,7 @@ def _lock_options(
     other_limits: bool = False,
 ) -> LockOptions:
     wait_ns = NEVER_NS if wait is None or wait == math.inf else arguments.nanoseconds("wait", wait)
-    lease_s = arguments.lease_seconds(lease)
+    lease_s = arguments.lease_seconds(lease, new_grant=True)
     budget_ns = arguments.budget_ns(budget, lease_s)
     return LockOptions(
         limit,
@@ -717,7 +717,7 @@ _cached_lock_options = lru_cache(maxsize=256, typed=True)(_lock_options)
 
 
 def _validate(key: str, wait: Seconds, lease: Seconds, budget: Seconds) -> tuple[bytes, int, int, int]:
-    wait_ns, lease_s = arguments.wait_ns(wait), arguments.lease_seconds(lease)
+    wait_ns, lease_s = arguments.wait_ns(wait), arguments.lease_seconds(lease, new_grant=True)
     budget_ns = arguments.budget_ns(budget, lease_s)
     return arguments.key_bytes(key), wait_ns, lease_s, budget_ns
 

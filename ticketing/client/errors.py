@@ -47,6 +47,19 @@ class TicketErrorKind(StrEnum):
     """The lease was lost inside a `broker.lock()` block."""
 
 
+_HTTP_STATUS = {
+    TicketErrorKind.TIMEOUT: 423,
+    TicketErrorKind.BUSY: 429,
+    # The program or its configuration is wrong, so a retry does not help.
+    TicketErrorKind.INVALID_INPUT: 500,
+    TicketErrorKind.AUTH: 500,
+    TicketErrorKind.DENIED: 500,
+    TicketErrorKind.CONFLICT: 500,
+    TicketErrorKind.UNSUPPORTED: 500,
+}
+"""Every other kind, and every outage, is 503. All libraries test against tests/conformance/vectors/http_status.json."""
+
+
 class TicketError(Exception):
     """Base class of all client errors. Programs should check the class or `kind`, not the message."""
 
@@ -66,6 +79,15 @@ class TicketError(Exception):
 
     def __str__(self) -> str:
         return self.message
+
+    @property
+    def http_status(self) -> int:
+        """The status with which a web service should answer a request that failed with this error.
+
+        It is 423 for a held key or a full queue, 429 for overload or a quota, and 500 for a mistake in the program
+        or its configuration. An outage, a lost lease and every other error that a retry may cure are 503.
+        """
+        return 503 if self.unavailable else _HTTP_STATUS.get(self.kind, 503)
 
 
 class _FixedKindError(TicketError):
@@ -167,8 +189,8 @@ class Unsupported(_FixedKindError):  # noqa: N818
     kind = TicketErrorKind.UNSUPPORTED
 
 
-class InvalidInputError(TicketError):
-    """An argument was refused before anything was sent."""
+class InvalidInputError(TicketError, ValueError):
+    """An argument was refused before anything was sent. It is also a `ValueError`."""
 
     def __init__(self, message: str, field: str, value: object, allowed: str) -> None:
         super().__init__(TicketErrorKind.INVALID_INPUT, message)

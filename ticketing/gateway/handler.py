@@ -11,9 +11,9 @@ from ticketing.gateway.connections import Caller
 from ticketing.gateway.health import Readiness
 from ticketing.gateway.models import Acquire, Health, Watch
 from ticketing.gateway.openapi import document
-from ticketing.gateway.operations import PROBLEMS, Call
+from ticketing.gateway.operations import Call
 from ticketing.gateway.parsing import client_token, read_body
-from ticketing.gateway.problems import Problem, ProblemError
+from ticketing.gateway.problems import Problem, ProblemError, problem_for
 from ticketing.gateway.responses import json_response, send_json
 from ticketing.gateway.routes import ROUTES, Route
 from ticketing.gateway.settings import GatewaySettings
@@ -103,7 +103,7 @@ class Handler:
             return token_rejected(entry.token)
         if self._brokers.closed and isinstance(error, Indeterminate):
             return stopping()  # Closing the broker has cancelled the acquire.
-        return ProblemError(PROBLEMS[error.kind], str(error))
+        return ProblemError(problem_for(error), str(error))
 
 
 def _find_route(request: web.BaseRequest) -> Route:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from msgspec import UNSET
 
 from ticketing import client
-from ticketing.client import TicketBroker, TicketError, TicketErrorKind
+from ticketing.client import TicketBroker, TicketError
 from ticketing.clock import best_effort_elapsed_ns
 from ticketing.gateway.models import (
     Acquire,
@@ -30,23 +30,6 @@ from ticketing.gateway.problems import Problem, ProblemError
 from ticketing.units import MS, RATE_PER_MILLE
 
 LEADER_WAIT_S = 3.0
-
-PROBLEMS = {
-    TicketErrorKind.TIMEOUT: Problem.TIMEOUT,
-    TicketErrorKind.BUSY: Problem.BUSY,
-    TicketErrorKind.INDETERMINATE: Problem.INDETERMINATE,
-    TicketErrorKind.IO: Problem.INDETERMINATE,
-    TicketErrorKind.INSUFFICIENT_LEASE: Problem.INSUFFICIENT_LEASE,
-    TicketErrorKind.INVALID_INPUT: Problem.INVALID_INPUT,
-    TicketErrorKind.AUTH: Problem.AUTH,
-    TicketErrorKind.DENIED: Problem.DENIED,
-    TicketErrorKind.PROTOCOL: Problem.UNAVAILABLE,
-    TicketErrorKind.NOT_CONNECTED: Problem.UNAVAILABLE,
-    TicketErrorKind.CLOSED: Problem.UNAVAILABLE,
-    TicketErrorKind.CONFLICT: Problem.CONFLICT,
-    TicketErrorKind.UNSUPPORTED: Problem.UNSUPPORTED,
-    TicketErrorKind.LEASE_LOST: Problem.NOT_HELD,
-}
 
 
 class Call(NamedTuple):
@@ -82,8 +65,7 @@ async def acquire(call: Call, body: Acquire) -> Grant:
     try:
         ticket = await lock.acquire()
     except TicketError as error:
-        # An outage must not look like a held key or a quota. From an acquire, `io` means that no node is trusted.
-        if error.kind == "io" or (error.unavailable and error.kind != "indeterminate"):
+        if error.kind == "io":  # From an acquire, it means that no node is trusted, so nothing was sent.
             raise ProblemError(Problem.UNAVAILABLE, str(error)) from None
         raise
     # Nothing may suspend between this check and the write of the response.

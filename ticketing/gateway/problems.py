@@ -8,6 +8,7 @@ from http import HTTPStatus
 import msgspec
 from aiohttp import web
 
+from ticketing.client import TicketError, TicketErrorKind
 from ticketing.gateway.models import ProblemDetails
 
 MEDIA_TYPE = "application/problem+json"
@@ -47,6 +48,25 @@ HEADERS = {
     Problem.BUSY: {"Retry-After": "1"},
     Problem.UNAVAILABLE: {"Retry-After": "1"},
 }
+
+_BY_STATUS = {each.status: each for each in (Problem.TIMEOUT, Problem.BUSY, Problem.UNAVAILABLE)}
+_FOR_THE_HOLDER = {
+    TicketErrorKind.INVALID_INPUT: Problem.INVALID_INPUT,
+    TicketErrorKind.AUTH: Problem.AUTH,
+    TicketErrorKind.DENIED: Problem.DENIED,
+    TicketErrorKind.CONFLICT: Problem.CONFLICT,
+    TicketErrorKind.UNSUPPORTED: Problem.UNSUPPORTED,
+    TicketErrorKind.INSUFFICIENT_LEASE: Problem.INSUFFICIENT_LEASE,
+    TicketErrorKind.LEASE_LOST: Problem.NOT_HELD,
+    TicketErrorKind.INDETERMINATE: Problem.INDETERMINATE,
+    TicketErrorKind.IO: Problem.INDETERMINATE,
+}
+"""A service hides these behind 500 or 503. The gateway's caller uses the lock itself, so it must tell them apart."""
+
+
+def problem_for(error: TicketError) -> Problem:
+    """Return the problem with the error's own `http_status`, unless the caller needs a more exact one."""
+    return _FOR_THE_HOLDER.get(error.kind) or _BY_STATUS[error.http_status]
 
 
 class ProblemError(Exception):

@@ -197,13 +197,20 @@ def wait_ns(value: Seconds) -> int:
     return amount
 
 
-def lease_seconds(value: Seconds) -> int:
-    """Round a lease up to whole seconds and check that it is 1 to 250."""
+def lease_seconds(value: Seconds, *, new_grant: bool = False) -> int:
+    """Round a lease up to whole seconds and check that it is 1 to 250. A `new_grant` can have `auto_extend`."""
     if type(value) is int and LEASE_MIN <= value <= LEASE_MAX:
         return value
     seconds = wire_seconds(nanoseconds("lease", value))
     if not LEASE_MIN <= seconds <= LEASE_MAX:
-        raise invalid("lease", value, LEASE_RANGE, f"{value!r} is outside the range of {LEASE_RANGE}")
+        problem = f"{value!r} is outside the range of {LEASE_RANGE}"
+        if seconds > LEASE_MAX and new_grant:
+            problem += (
+                f"; to hold a key for up to {seconds} s, use `lock(key, lease=30, auto_extend={seconds})`"
+            )
+        elif seconds > LEASE_MAX:
+            problem += "; to hold the key for longer, extend it again before the lease ends"
+        raise invalid("lease", value, LEASE_RANGE, problem)
     return seconds
 
 
