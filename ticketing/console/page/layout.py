@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 
+from ticketing.console.columns import Span, fit_columns, overflow
 from ticketing.console.page.blocks import (
     WIDE,
     Block,
@@ -166,28 +167,14 @@ class Layout:
 
     def _widths(self, values: dict[Column, list[Cell]]) -> dict[Column, int] | None:
         """Choose the columns and their widths, or return None if the required ones do not fit."""
-        full = {
-            column: max(len(column.title), *(width_of(cell.text) for cell in cells))
-            for column, cells in values.items()
-        }
-        least = {
-            column: min(width, max(column.cut_to, len(column.title)))
-            if column.cut_to and (column.wraps or not self._wide)
-            else width
-            for column, width in full.items()
-        }
-
-        def spare() -> int:
-            return self._width - sum(least.values()) - len(_GAP) * (len(least) - 1)
-
-        while spare() < 0:
-            minor = max(reversed(least), key=lambda column: column.rank)
-            if self._wide or not minor.rank:
-                return None
-            del least[minor]
-        while spare() > 0 and (cut := [column for column in least if least[column] < full[column]]):
-            least[min(cut, key=least.__getitem__)] += 1
-        return least
+        spans: dict[Column, Span] = {}
+        for column, cells in values.items():
+            full = max(len(column.title), *(width_of(cell.text) for cell in cells))
+            may_shrink = column.cut_to and (column.wraps or not self._wide)
+            least = min(full, max(column.cut_to, len(column.title))) if may_shrink else full
+            spans[column] = Span(least, full, 0 if self._wide else column.rank)
+        widths = fit_columns(spans, self._width, len(_GAP))
+        return None if overflow(widths, self._width, len(_GAP)) > 0 else widths
 
     def _row(self, widths: dict[Column, int], row: Sequence[Cell]) -> Iterator[Line]:
         stacks = [

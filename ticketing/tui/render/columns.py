@@ -1,4 +1,4 @@
-"""Tables that drop their least important columns to fit a width."""
+"""The rows of the dashboard's tables, whose column widths do not depend on the values."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
+from ticketing.console.columns import Span, fit_columns, overflow
 from ticketing.console.text import Cell, Glyphs, Line, Tone, fit
 
 
@@ -26,18 +27,14 @@ class Column(NamedTuple):
 @lru_cache(maxsize=32)
 def column_widths(columns: tuple[Column, ...], width: int) -> dict[Column, int]:
     """Return the columns that fit into `width`, in order, with their widths. One space separates them."""
-    widths = {column: column.min_width for column in columns}
-
-    def spare() -> int:
-        return width - sum(widths.values()) - len(widths) + 1
-
-    while spare() < 0 and (least_important := max(reversed(widths), key=lambda column: column.rank)).rank:
-        del widths[least_important]
-    while spare() < 0 and any(widths.values()):
+    spans = {
+        each: Span(each.min_width, each.max_width if each.grow else each.min_width, each.rank, each.grow)
+        for each in columns
+    }
+    widths = fit_columns(spans, width, 1)
+    # A row of the dashboard cannot wrap, so the widest columns give way.
+    while overflow(widths, width, 1) > 0 and any(widths.values()):
         widths[max(widths, key=widths.__getitem__)] -= 1
-    while spare() > 0 and (growing := [c for c in widths if c.grow and widths[c] < c.max_width]):
-        for column in growing:
-            widths[column] += min(column.grow, column.max_width - widths[column], spare())
     return widths
 
 
