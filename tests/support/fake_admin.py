@@ -176,9 +176,9 @@ def error(status: int, code: str, message: str, **more: Any) -> tuple[int, dict[
     return status, {"error": {"code": code, "message": message, "hint": "", **more}}
 
 
-def node_status(number: int, *, leads: int = 1, **more: Any) -> dict[str, Any]:
+def node_status(number: int, *, leads: int = 1, size: int = 3, **more: Any) -> dict[str, Any]:
     """Return the status of a healthy node."""
-    others = [n for n in (1, 2, 3) if n != number]
+    others = [n for n in range(1, size + 1) if n != number]
     own: dict[str, Any] = {
         "place": f"node-{number}",
         "node_id": str(number),

@@ -1,4 +1,4 @@
-"""A model of a cluster's state, which `FakeAdmin` serves as the admin API."""
+"""A cluster whose locks and leader a test can change. `support.fake_admin` builds its responses and serves them."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import unquote
 
-from tests.support.fake_admin import TOKEN, FakeAdmin, Request, error
+from tests.support import fake_admin
+from tests.support.fake_admin import TOKEN, FakeAdmin, Request, error, member, node_status
 from ticketing.admin.client import AdminAccess, Reply
 from ticketing.admin.errors import AdminError
 from ticketing.tui.model import ClusterView, NodeView
@@ -41,20 +42,13 @@ class Lock:
     waiters: list[Waiter] = field(default_factory=list)
 
     def to_json(self, wall_ms: int) -> dict[str, Any]:
-        first = self.waiters[0].waited_ms if self.waiters else None
-        return {
-            "key": self.key,
-            "token": str(self.token),
-            "owner": self.owner,
-            "name": self.name,
-            "remote": self.remote,
-            "lease_s": self.lease_s,
-            "lease_left_ms": self.lease_left_ms,
-            "renewal": self.renewal,
-            "granted_at_ms": wall_ms - self.held_ms,
-            "waiting": len(self.waiters),
-            "longest_wait_ms": first,
-        }
+        fields = {name: value for name, value in vars(self).items() if name not in ("held_ms", "waiters")}
+        return fake_admin.lock(
+            **fields,
+            granted_at_ms=wall_ms - self.held_ms,
+            waiting=len(self.waiters),
+            longest_wait_ms=self.waiters[0].waited_ms if self.waiters else None,
+        )
 
 
 @dataclass
@@ -62,6 +56,7 @@ class FakeNode:
     """One node. It does not respond while `responsive` is cleared."""
 
     name: str
+    number: int
     node_id: int
     address: str = "127.0.0.1:7225"
     up: bool = True
@@ -88,12 +83,11 @@ class FakeCluster:
     """Nodes that share one lock table and at most one leader."""
 
     def __init__(self, size: int = 3) -> None:
-        self.nodes = {f"node-{n}": FakeNode(f"node-{n}", n) for n in range(1, size + 1)}
+        self.nodes = {f"node-{n}": FakeNode(f"node-{n}", n, n) for n in range(1, size + 1)}
         self.leader: str | None = "node-1"
         self.term = 4
         self.locks: dict[str, Lock] = {}
         self.counters: dict[str, int] = {"lock_granted": 0, "lock_handed_over": 0, "lock_timeout": 0}
-        self.gate = "open"
         self.wall_ms = 1_796_051_000_000
         self.changes: list[dict[str, Any]] = []
         self.transfer_error = ""
@@ -222,60 +216,24 @@ class FakeCluster:
         return ClusterView(views)
 
     def status(self, node: FakeNode) -> dict[str, Any]:
-        leads = self.leader == node.name
-        alive = sum(other.up for other in self.nodes.values())
-        body: dict[str, Any] = {
-            "format": 1,
-            "version": "0.1.0",
-            "place": node.name,
-            "standalone": False,
-            "node_id": str(node.node_id),
-            "incarnation": str(1_000 + node.node_id),
-            "domain": f"{FIRST_TOKEN}.0123456789abcdef",
-            "wall_ms": self.wall_ms,
-            "role": "leader" if leads else "follower",
-            "serving": leads,
-            "leader": None,
-            "stopping": False,
-            "serves_in_s": 0,
-            "membership": {"state": "", "waiting_for": []},
-            "sessions": {"open": 12, "unauthenticated": 0},
-            "counters": dict(self.counters) if leads else {},
-            "clock": {
-                "gate": self.gate,
-                "delta_ms": 500,
-                "peers": [
-                    {"place": other.name, "verdict": "inside", "difference_ms": 0.4, "error_ms": 0.2}
-                    for other in self.nodes.values()
-                    if other is not node
-                ],
-            },
-            "raft": {
-                "term": str(self.term),
-                "commit_index": "104233",
-                "applied_index": "104233",
-                "last_index": "104233",
-                "joint": False,
-                "transferring": False,
-                "redundancy": alive - (len(self.nodes) // 2 + 1),
-                "members": [
-                    {
-                        "place": other.name,
-                        "node_id": str(other.node_id),
-                        "role": "voter",
-                        "admin": other.address,
-                        "linked": other.up,
-                        "lag": 0 if leads else None,
-                    }
-                    for other in self.nodes.values()
-                ],
-            },
-            "locks": {"held": len(self.locks), "next_token": str(FIRST_TOKEN + 5_000)},
-            "process": {
-                "client_connections": 12,
-                "loop_busy": 0.07,
-                "certificate_ends_ms": self.wall_ms + 300 * 86_400_000,
-            },
+        leads, nodes = self.leader == node.name, self.nodes.values()
+        body = node_status(
+            node.number,
+            leads=node.number if leads else 0,
+            size=len(nodes),
+            node_id=str(node.node_id),
+            incarnation=str(100 + node.node_id),
+            counters=dict(self.counters) if leads else {},
+            locks={"held": len(self.locks), "next_token": str(FIRST_TOKEN + 5_000)},
+        )
+        body["process"] |= {"loop_busy": 0.07, "certificate_ends_ms": self.wall_ms + 300 * 86_400_000}
+        body["raft"] |= {
+            "term": str(self.term),
+            "redundancy": sum(each.up for each in nodes) - (len(nodes) // 2 + 1),
+            "members": [
+                member(each.number, each.node_id) | {"admin": each.address, "linked": each.up}
+                for each in nodes
+            ],
         }
         if leads:
             waited = [len(lock.waiters) for lock in list(self.locks.values()) if lock.waiters]

@@ -31,7 +31,7 @@ def output(*locks, **changes):
 def test_nodes_have_the_leaders_measurements():
     leader, follower, down = output(node_3=None)["nodes"]
     assert (leader["clock_difference_ms"], leader["clock_error_ms"]) == (0, None)
-    assert [follower[key] for key in ("clock_difference_ms", "lag", "certificate_days")] == [0.4, 0, 300]
+    assert [follower[key] for key in ("clock_difference_ms", "lag", "certificate_days")] == [1.5, 0, 300]
     assert (down["reachable"], down["error"]) == (False, "connection refused")
 
 
