@@ -23,6 +23,7 @@ from ticketing.client.errors import (
 from ticketing.client.fake_ticket import FakeTicket
 from ticketing.client.key_state import Holder, KeyState
 from ticketing.client.lock import Lock
+from ticketing.client.mutex import Mutex
 from ticketing.client.system.name_conflict import check_name_conflict
 from ticketing.client.telemetry import Counters, Event, EventKind
 from ticketing.client.ticket import Lost, Ticket
@@ -46,6 +47,7 @@ __all__ = [
     "LockConflict",
     "LockTimeout",
     "Lost",
+    "Mutex",
     "NotConnected",
     "QueueFull",
     "ServerBusy",

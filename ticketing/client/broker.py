@@ -26,6 +26,7 @@ from ticketing.client.grants.holdings import callers_holdings, related_holdings
 from ticketing.client.grants.lease import LeaseState
 from ticketing.client.key_state import KeyState
 from ticketing.client.lock import Lock
+from ticketing.client.mutex import Mutex
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.domain import DomainTracker
 from ticketing.client.net.reasons import CloseReason, LookupPending
@@ -332,6 +333,26 @@ class TicketBroker:
         if note != "":
             options = replace(options, note=arguments.note_text(note))
         return Lock(self._get_runtime, keys, options)
+
+    def mutex(
+        self,
+        key: str,
+        *,
+        wait: Seconds | None = None,
+        lease: Seconds = 30,
+        auto_extend: bool | Seconds = True,
+        reentrant: bool = False,
+        note: str = "",
+        max_waiting: int | None = None,
+    ) -> Mutex:
+        """Return a lock for blocking code, with the methods of `threading.Lock` and of redis-py's lock.
+
+        The arguments are those of `lock`, but the default wait has no limit. `wait` applies to a `with` block, which
+        raises `LockTimeout`, and to an `acquire` without a timeout, which returns False.
+        """
+        options: dict[str, Any] = {"auto_extend": auto_extend, "note": note, "max_waiting": max_waiting}
+        new_lock = partial(self.lock, key, lease=lease, reentrant=reentrant, **options)
+        return Mutex(key, new_lock, self.inspect_sync, wait, reentrant)
 
     async def lead(
         self, key: str, work: Callable[[Ticket], Awaitable[T]], *, lease: Seconds = 30, note: str = ""
