@@ -18,7 +18,7 @@ EXTRAS = SETTINGS["optional-dependencies"]
 OWN = {"ticketing", "saro_ticketing"}
 LIGHT = ("client", "inputs", "protocol")
 """Packages that import only the standard library."""
-DRIVERS = {"asyncpg", "psycopg", "sqlalchemy"}
+DRIVERS = {"asyncpg", "django", "psycopg", "sqlalchemy"}
 """Imported only when the application already uses them."""
 WITH_AIOHTTP = {"yarl"}
 

@@ -6,6 +6,7 @@ from sqlalchemy import URL
 from tests.support import mysql
 from tests.support.mysql import mysql_socket
 from tests.support.postgres import USER, postgres
+from ticketing.testing import TemporaryNode
 
 __all__ = ["mysql_socket", "postgres"]
 
@@ -32,3 +33,9 @@ def mysql_url(mysql_socket):
     return URL.create(
         "mysql+pymysql", database=mysql.new_database(mysql_socket), query={"unix_socket": mysql_socket}
     )
+
+
+@pytest.fixture(scope="package")
+def node():
+    with TemporaryNode() as node:
+        yield node

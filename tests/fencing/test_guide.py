@@ -42,9 +42,9 @@ def create_seats(connection):
 
 
 @pytest.fixture(scope="module")
-def broker():
-    with TemporaryNode() as node:
-        yield node.broker()
+def broker(node):
+    with node.broker() as broker:
+        yield broker
 
 
 async def run_example(source, url, broker):

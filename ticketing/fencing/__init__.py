@@ -1,6 +1,7 @@
 """Reject database writes from a holder whose lease has expired. See docs/guides/fencing.md.
 
-Call `advance_mark` first in the transaction that writes your data, and release the lock after the commit or rollback.
+`fenced_transaction` locks, begins, advances the marks, commits and releases. In a transaction of your own, call
+`advance_mark` first, and release the lock after the commit or rollback.
 """
 
 from ticketing.fencing.asynchronous import (
@@ -10,6 +11,7 @@ from ticketing.fencing.asynchronous import (
     create_marks_async,
 )
 from ticketing.fencing.blocking import advance_mark, advance_marks, check_mark, create_marks
+from ticketing.fencing.fenced import fenced_transaction, fenced_transaction_async
 from ticketing.fencing.marks import (
     TABLE,
     NoTransactionError,
@@ -31,5 +33,7 @@ __all__ = [
     "check_mark_async",
     "create_marks",
     "create_marks_async",
+    "fenced_transaction",
+    "fenced_transaction_async",
     "marks_schema",
 ]

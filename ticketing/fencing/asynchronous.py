@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ticketing.fencing.blocking import create_marks, fence
-from ticketing.fencing.drivers import is_a, libpq_in_transaction, pyformat, returns_row, unsupported
+from ticketing.fencing.drivers import LIBPQ_IDLE, is_a, pyformat, returns_row, unsupported
 from ticketing.fencing.marks import (
     POSTGRESQL,
     TABLE,
@@ -23,10 +23,10 @@ from ticketing.fencing.marks import (
 
 async def create_marks_async(connection: Any, *, table: str = TABLE) -> None:
     """Like `create_marks`, for any connection that `advance_mark_async` accepts."""
-    if _is_asyncpg(connection) or is_a(connection, "psycopg", "AsyncConnection"):
+    if is_asyncpg(connection) or is_a(connection, "psycopg", "AsyncConnection"):
         await connection.execute(marks_schema(POSTGRESQL, table))
     else:
-        await _sqlalchemy(connection).run_sync(create_marks, table=table)
+        await sqlalchemy_owner(connection).run_sync(create_marks, table=table)
 
 
 async def advance_mark_async(
@@ -63,12 +63,12 @@ async def advance_marks_async(
 async def _fence(
     connection: Any, keys: list[str], token: int, table: str, idle_timeout: float | None, *, shared: bool
 ) -> None:
-    if _is_asyncpg(connection):
+    if is_asyncpg(connection):
         execute = _execute_asyncpg
     elif is_a(connection, "psycopg", "AsyncConnection"):
         execute = _execute_psycopg
     else:
-        await _sqlalchemy(connection).run_sync(fence, keys, token, table, idle_timeout, shared=shared)
+        await sqlalchemy_owner(connection).run_sync(fence, keys, token, table, idle_timeout, shared=shared)
         return
     statements = mark_statements(POSTGRESQL, table, shared=shared)
     for statement in idle_statements(POSTGRESQL, idle_timeout):
@@ -90,26 +90,35 @@ async def _execute_psycopg(connection: Any, statement: str, parameters: dict[str
     from psycopg.rows import tuple_row
 
     if connection.autocommit:
-        if connection.pgconn.pipeline_status:
-            async with connection.pipeline():  # Refresh the transaction status.
-                pass
-        require_transaction(libpq_in_transaction(connection))
+        require_transaction(await libpq_status_async(connection) != LIBPQ_IDLE)
     async with AsyncCursor(connection, row_factory=tuple_row) as cursor:
         await cursor.execute(pyformat(statement), parameters)
         return await cursor.fetchone() if returns_row(statement) else None
 
 
-def _is_asyncpg(connection: object) -> bool:
+async def libpq_status_async(connection: Any) -> int:
+    """Like `libpq_status`, for a psycopg `AsyncConnection`."""
+    if connection.pgconn.pipeline_status:
+        async with connection.pipeline():
+            pass
+    return int(connection.info.transaction_status)
+
+
+def is_asyncpg(connection: object) -> bool:
+    """Whether this is an asyncpg connection, perhaps from a pool."""
     return is_a(connection, "asyncpg", "Connection") or is_a(
         connection, "asyncpg.pool", "PoolConnectionProxy"
     )
 
 
-def _sqlalchemy(connection: Any) -> Any:
+def sqlalchemy_owner(connection: Any) -> Any:
+    """Return the `AsyncConnection` or `AsyncSession`, or raise `TypeError` for any other object."""
     if is_a(connection, "sqlalchemy.ext.asyncio", "async_scoped_session"):
         return connection()
     if is_a(connection, "sqlalchemy.ext.asyncio", "AsyncConnection", "AsyncSession"):
         return connection
     raise unsupported(
-        connection, "asyncpg, psycopg or SQLAlchemy; for blocking connections and Django use advance_mark"
+        connection,
+        "asyncpg, psycopg or SQLAlchemy; for blocking connections and Django use advance_mark"
+        " or fenced_transaction",
     )

@@ -14,7 +14,8 @@ from typing import Any, NamedTuple
 
 from ticketing.fencing.marks import DIALECTS, MYSQL, POSTGRESQL, SQLITE
 
-_LIBPQ_IDLE = 0
+LIBPQ_IDLE = 0
+LIBPQ_IN_TRANSACTION = 2
 
 
 class Database(NamedTuple):
@@ -36,11 +37,7 @@ class Database(NamedTuple):
             return self.driver.in_transaction or not autocommit
         if autocommit is not True:
             return True
-        if is_a(self.driver, "psycopg", "Connection") and self.driver.pgconn.pipeline_status:
-            # libpq updates the transaction status only at a sync point, which a nested pipeline sends.
-            with self.driver.pipeline():
-                pass
-        return hasattr(self.driver, "info") and libpq_in_transaction(self.driver)
+        return hasattr(self.driver, "info") and libpq_status(self.driver) != LIBPQ_IDLE
 
 
 def adapt(connection: Any, table: str) -> Database:
@@ -59,7 +56,7 @@ def adapt(connection: Any, table: str) -> Database:
         if is_a(connection, f"{package}.connections", "Connection"):
             plain = sys.modules[f"{package}.cursors"].Cursor
             return _dbapi(MYSQL, partial(connection.cursor, plain), connection)
-    if _is_django(connection):
+    if is_django(connection):
         dialect = _dialect(connection.vendor)
         connection.ensure_connection()
         # Django's cursor translates errors and refuses to run in a broken `atomic` block.
@@ -67,12 +64,13 @@ def adapt(connection: Any, table: str) -> Database:
     if is_a(connection, "sqlalchemy.orm", "scoped_session"):
         connection = connection()
     if is_a(connection, "sqlalchemy.orm", "Session"):
-        connection = _session_connection(connection, table)
+        connection = session_connection(connection, table)
     if is_a(connection, "sqlalchemy", "Connection"):
         return _sqlalchemy(connection)
     raise unsupported(
         connection,
-        "sqlite3, psycopg, PyMySQL, mysqlclient, Django or SQLAlchemy; for asyncio use advance_mark_async",
+        "sqlite3, psycopg, PyMySQL, mysqlclient, Django or SQLAlchemy; for asyncio use advance_mark_async"
+        " or fenced_transaction_async",
     )
 
 
@@ -81,15 +79,19 @@ def is_a(value: object, module: str, *classes: str) -> bool:
     return isinstance(value, tuple(getattr(sys.modules.get(module), name, ()) for name in classes))
 
 
-def _is_django(connection: object) -> bool:
+def is_django(connection: object) -> bool:
     """Whether this is `django.db.connection` or an item of `django.db.connections`."""
     proxy = is_a(connection, "django.utils.connection", "ConnectionProxy") and hasattr(connection, "vendor")
     return proxy or is_a(connection, "django.db.backends.base.base", "BaseDatabaseWrapper")
 
 
-def libpq_in_transaction(connection: Any) -> bool:
-    """Whether a psycopg connection has an open transaction."""
-    return bool(connection.info.transaction_status != _LIBPQ_IDLE)
+def libpq_status(connection: Any) -> int:
+    """Return the transaction status of a psycopg or psycopg2 connection."""
+    if is_a(connection, "psycopg", "Connection") and connection.pgconn.pipeline_status:
+        # libpq updates the transaction status only at a sync point, which a nested pipeline sends.
+        with connection.pipeline():
+            pass
+    return int(connection.info.transaction_status)
 
 
 def pyformat(statement: str) -> str:
@@ -149,7 +151,7 @@ def _sqlalchemy(connection: Any) -> Database:
     )
 
 
-def _session_connection(session: Any, table: str) -> Any:
+def session_connection(session: Any, table: str) -> Any:
     """Use the session's default bind, else the marks table's bind, else the only engine in `binds`."""
     from sqlalchemy.exc import UnboundExecutionError
 

@@ -97,8 +97,11 @@ class StaleTokenError(Exception):
         key: The lock's key.
         token: The rejected fencing token.
         mark: The highest token that has written, or None if its row is not visible.
+        http_status: 503, as for any lost lease.
 
     """
+
+    http_status = 503
 
     def __init__(self, key: str, token: int, mark: int | None) -> None:
         # Pickling rebuilds the exception from `args`.
@@ -118,9 +121,11 @@ class StaleSnapshotError(Exception):
     Roll back. The same ticket can repeat the transaction.
     """
 
+    http_status = 503
+
 
 class NoTransactionError(Exception):
-    """The connection is in autocommit mode, so the mark would not protect the write that follows it."""
+    """No transaction joins the mark to the write: the connection autocommits, or a fenced transaction ended early."""
 
 
 class TicketLike(Protocol):

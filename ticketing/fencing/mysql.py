@@ -23,6 +23,18 @@ from ticketing.fencing.marks import (
 _RECORD_CHANGED = 1020
 _UNKNOWN_VARIABLE = 1193
 _NO_SUCH_SAVEPOINT = 1305
+_IN_TRANSACTION = 1568
+
+
+def is_open(database: Database) -> bool:
+    """Return whether a transaction has begun. The server then refuses to set the next one's access mode."""
+    try:
+        database.execute("SET TRANSACTION READ WRITE", {})
+    except Exception as error:
+        if not _has_code(error, _IN_TRANSACTION):
+            raise
+        return True
+    return False
 
 
 def limit_idle_time(database: Database, idle_timeout: float | None) -> None:
