@@ -9,14 +9,12 @@ import sqlite3
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from aiohttp import web
 
-from ticketing import LeaseLost, Lock, LockTimeout, ServerBusy, Ticket, TicketBroker, TicketError
-from ticketing.fencing import StaleTokenError, advance_marks, create_marks
-
-T = TypeVar("T")
+from ticketing import LeaseLost, Lock, Ticket, TicketBroker, TicketError
+from ticketing.fencing import StaleTokenError, advance_marks, create_marks, fenced_transaction
 
 HOLD_S = 600
 """How long a customer has to pay. A hold is a row and not a lock, so it outlasts this process and the cluster."""
@@ -64,26 +62,29 @@ class Sales:
         with self._transaction() as db:
             return _read_order(db, order_id)
 
-    def hold(self, ticket: Ticket, order_id: str, seats: list[int], customer: str) -> Order | None:
+    def hold(self, lock: Lock, order_id: str, seats: list[int], customer: str) -> Order | None:
         """Return the order with this id. If there is none, create it, or return None if a seat is taken."""
-        with self._transaction(ticket) as db:
+        with self._connect() as db, fenced_transaction(lock, db):
             if not _taken(db, seats) and _read_order(db, order_id) is None:
                 row = (order_id, customer, json.dumps(seats), time.time() + self._hold_s)
                 db.execute("INSERT INTO orders VALUES (?, ?, ?, 'held', ?)", row)
                 db.executemany("INSERT INTO holds VALUES (?, ?)", [(seat, order_id) for seat in seats])
             return _read_order(db, order_id)
 
-    def finish(self, ticket: Ticket, order: Order, state: str) -> Order:
+    def finish(self, lock: Lock, order: Order, state: str) -> Order:
         """End a hold as `paid` or `cancelled`, unless it has expired or ended. Return the order as it is then."""
-        with self._transaction(ticket) as db:
+        with self._connect() as db, fenced_transaction(lock, db):
             state = "expired" if time.time() >= order.expires_at else state
             if _end_hold(db, order.id, state) and state == "paid":
                 _record_sale(db, order.seats, order.customer)
             return _read_order(db, order.id) or order
 
+    def _connect(self) -> closing[sqlite3.Connection]:
+        return closing(sqlite3.connect(self._path, timeout=30))
+
     @contextmanager
     def _transaction(self, ticket: Ticket | None = None) -> Iterator[sqlite3.Connection]:
-        with closing(sqlite3.connect(self._path, timeout=30)) as db, db:
+        with self._connect() as db, db:
             if ticket is not None:
                 advance_marks(db, ticket)
             yield db
@@ -154,32 +155,14 @@ def lock_seats(broker: TicketBroker, seats: list[int], wait: float, max_waiting:
 
 async def book(broker: TicketBroker, sales: Sales, seats: list[int], customer: str) -> dict[int, str | None]:
     """Sell all the seats unless one is taken, and return their owners. Repeating a call is safe."""
-    owners: dict[int, str | None] = {}
-    try:
-        # Seats want wait=0. A waiting set reserves its free seats too, and so does each set that waits behind it, so
-        # one slow payment could block a whole row.
-        async with lock_seats(broker, seats, wait=0) as ticket:
-            owners = await asyncio.to_thread(sales.owners, ticket, seats)
-            if not owners:
-                await pay_while_held(ticket)
-                await asyncio.to_thread(sales.sell, ticket, seats, customer)
-                owners = dict.fromkeys(seats, customer)
-    except TicketError:
-        if not owners:  # A recorded sale stands, even if the release failed.
-            raise
-    return owners
-
-
-async def write_under(lock: Lock, write: Callable[..., T], *arguments: object) -> T:
-    """Run one fenced transaction under a lock. Its result stands, even if the release fails."""
-    results: list[T] = []
-    try:
-        async with lock as ticket:
-            results.append(await asyncio.to_thread(write, ticket, *arguments))
-    except TicketError:
-        if not results:
-            raise
-    return results[0]
+    # Seats want wait=0. A waiting set reserves its free seats too, and so does each set that waits behind it, so one
+    # slow payment could block a whole row. `close` releases in the background, so it cannot fail a recorded sale.
+    with closing(await lock_seats(broker, seats, wait=0).acquire()) as ticket:
+        if owners := await asyncio.to_thread(sales.owners, ticket, seats):
+            return owners
+        await pay_while_held(ticket)
+        await asyncio.to_thread(sales.sell, ticket, seats, customer)
+        return dict.fromkeys(seats, customer)
 
 
 async def hold(
@@ -189,7 +172,7 @@ async def hold(
     if order := await asyncio.to_thread(sales.order, order_id):
         overdue = order.state == "held" and time.time() >= order.expires_at
         return await cancel(broker, sales, order) if overdue else order
-    return await write_under(lock_seats(broker, seats, wait=0), sales.hold, order_id, seats, customer)
+    return await asyncio.to_thread(sales.hold, lock_seats(broker, seats, wait=0), order_id, seats, customer)
 
 
 async def pay(broker: TicketBroker, sales: Sales, order: Order) -> Order:
@@ -209,7 +192,7 @@ async def _finish(broker: TicketBroker, sales: Sales, order: Order, state: str) 
         # This may wait, because it reserves only seats that nobody else can have.
         # It has no limit, or the buyers who still try for these seats would get their holder refused.
         lock = lock_seats(broker, order.seats, wait=2, max_waiting=None)
-        order = await write_under(lock, sales.finish, order, state)
+        order = await asyncio.to_thread(sales.finish, lock, order, state)
     # The stored state is final, so a repeated request completes whatever a crash has interrupted here.
     await call_provider("capture" if order.state == "paid" else "void", order.id)
     return order
@@ -275,15 +258,12 @@ def _error(status: int, text: str) -> web.Response:
 async def answer_lock_errors(
     request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
-    """Choose the status of a request that changed no seat. An outage can also be a `LockTimeout`, so it comes first."""
+    """Answer a request that changed no seat."""
     try:
         return await handler(request)
     except (TicketError, StaleTokenError) as error:
-        if isinstance(error, StaleTokenError) or error.unavailable:
-            return _error(503, str(error))
-        if isinstance(error, LockTimeout):
-            return _error(423, "one of these seats is being booked")
-        return _error(429 if isinstance(error, ServerBusy) else 503, str(error))
+        status = error.http_status
+        return _error(status, "one of these seats is being booked" if status == 423 else str(error))
 
 
 async def serve(sales: Sales, port: int) -> None:

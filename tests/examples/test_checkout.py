@@ -15,7 +15,7 @@ from examples.seat_booking import HOLD_S, Sales, cancel, hold, pay
 from tests.examples.booking import recorded_sales, service
 from tests.support.waiting import eventually
 from ticketing.config.edit import set_values
-from ticketing.fencing import StaleTokenError
+from ticketing.fencing import StaleTokenError, advance_mark
 from ticketing.operate.local.cluster import DevCluster
 from ticketing.testing import TemporaryNode
 
@@ -136,13 +136,12 @@ async def test_a_repeated_payment_completes_an_interrupted_capture(broker, sales
     )
 
 
-async def test_a_holder_that_outlives_its_lease_cannot_write_a_hold(broker, node, sales):
-    stale = await broker.lock("seat/1", auto_extend=False).acquire()
-    node.expire("seat/1")
-    await cancel(broker, sales, await hold(broker, sales, "b", [1], "ben"))
+async def test_a_holder_with_a_stale_token_cannot_write_a_hold(broker, sales, database):
+    with closing(sqlite3.connect(database)) as db, db:
+        advance_mark(db, "seat/1", 2**53 - 1)
     with pytest.raises(StaleTokenError):
-        sales.hold(stale, "a", [1], "anna")
-    assert not await stale.release()
+        await hold(broker, sales, "a", [1], "anna")
+    assert sales.order("a") is None
 
 
 async def test_each_request_gets_the_same_status_when_it_is_repeated(node, database, monkeypatch):

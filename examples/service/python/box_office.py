@@ -11,32 +11,13 @@ from pathlib import Path
 
 from aiohttp import web
 
-from ticketing import (
-    BrokerClosed,
-    InvalidInputError,
-    LockTimeout,
-    ServerBusy,
-    Ticket,
-    TicketBroker,
-    TicketError,
-)
+from ticketing import BrokerClosed, InvalidInputError, Ticket, TicketBroker, TicketError
 
 PORT = int(os.environ.get("PORT", "8080"))
 LEASE_SECONDS = int(os.environ.get("LEASE_SECONDS", "5"))
 DRAIN_SECONDS = int(os.environ.get("DRAIN_SECONDS", "20"))
 PAYMENT_MS = int(os.environ.get("PAYMENT_MS", "200"))
 REPORT_FILE = Path(os.environ.get("REPORT_FILE", "report.txt"))
-
-
-def status_of(error: TicketError) -> int:
-    """Choose the status of a failed sale. An outage can also be a `LockTimeout`, so it comes first."""
-    if error.unavailable:
-        return 503
-    if isinstance(error, LockTimeout):
-        return 423
-    if isinstance(error, ServerBusy):
-        return 429
-    return 400 if isinstance(error, InvalidInputError) else 503
 
 
 async def sell(broker: TicketBroker, request: web.Request) -> web.Response:
@@ -52,7 +33,10 @@ async def sell(broker: TicketBroker, request: web.Request) -> web.Response:
             print(f"sold seat {seat}", flush=True)
     except TicketError as error:
         if receipt is None:
-            return web.Response(status=status_of(error), text="the seat was not sold\n")
+            status = (
+                400 if isinstance(error, InvalidInputError) else error.http_status
+            )  # The buyer chose the key.
+            return web.Response(status=status, text="the seat was not sold\n")
         print(f"the sale stands, although its release failed: {error}", file=sys.stderr)
     return web.Response(text=f"{receipt}\n")
 
