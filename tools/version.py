@@ -21,6 +21,7 @@ PLACES = {
     "tests/jvm/shop/pom.xml": _MAVEN,
     "ticketing/deploy/chart/Chart.yaml": r"^(?:version|appVersion): ",
     "docs/guides/java.md": _MAVEN,
+    "docs/guides/moving.md": _MAVEN,
     "docs/guides/testing.md": _MAVEN,
     "README.md": _STATUS_ROW,
     "docs/getting-started.md": f"{_STATUS_ROW}|^ticketing ",

@@ -1,0 +1,51 @@
+"""The Python samples of docs/guides/moving.md. Each other language's package tests run its own sample."""
+
+import shutil
+
+import psycopg
+import pytest
+import redis
+
+from tests.support.needs import missing
+from tests.support.postgres import (
+    USER,
+    postgres,  # noqa: F401 (a fixture)
+)
+from tests.support.runbook import examples
+from tests.support.waiting import until_sync
+from ticketing import LockTimeout
+
+pytestmark = pytest.mark.process
+
+
+def test_the_sample_for_redis_py_prints_what_the_page_says(apps):
+    (source,), (output,) = (examples("moving.md", "From redis-py", kind) for kind in ("python", "text"))
+    assert apps.python("-c", source) == output
+
+
+def test_the_sample_for_advisory_locks_makes_a_fenced_write(apps, postgres):  # noqa: F811
+    url = f"host={postgres.folder} dbname={postgres.new_database()} user={USER}"
+    (source,) = examples("moving.md", "From advisory locks")
+    with psycopg.connect(url, autocommit=True) as db:
+        db.execute("CREATE TABLE invoices AS SELECT false AS sent")
+        apps.python("-c", source.replace("connect(", f"connect({url!r}, "))
+        assert db.execute("SELECT sent, key FROM invoices, ticketing_marks").fetchall() == [
+            (True, "invoices")
+        ]
+
+
+def test_the_version_with_both_locks_excludes_both_neighbours(apps, rival):
+    if not shutil.which("redis-server"):
+        missing("Redis is not installed (Debian: apt-get install redis-server)")
+    apps.start("redis-server", "--port", "0", "--unixsocket", "socket", "--save", "")
+    until_sync((apps.folder / "socket").exists, "Redis listens")
+    with redis.Redis(unix_socket_path=str(apps.folder / "socket")) as old:
+        names, held = {"r": old, "broker": rival}, []
+        exec(examples("moving.md", "Cut over without two holders")[0], names)
+        names["book"](1, lambda _: held.extend([old.lock("seat:1").locked(), rival.mutex("seat:1").locked()]))
+        with old.lock("seat:1"), pytest.raises(redis.exceptions.LockError):
+            names["book"](1, held.append)
+        with rival.mutex("seat:1"), pytest.raises(LockTimeout):
+            names["book"](1, held.append)
+        assert held == [True, True]
+        assert not old.lock("seat:1").locked()
