@@ -9,6 +9,7 @@ from ticketing.raft.messages import (
     AppendEntries,
     AppendRefusal,
     AppendReply,
+    LogTail,
     Message,
     PreVoteAnswer,
     PreVoteRequest,
@@ -26,9 +27,10 @@ from ticketing.raft.types import Configuration, ConfigurationChange, Member
 
 naturals = st.integers(0, 2**63 - 1)
 entries = st.builds(WireEntry, naturals, st.integers(0, 2), st.binary(max_size=40), naturals)
+tails = st.builds(LogTail, naturals, naturals, st.lists(entries, max_size=4))
 messages = st.one_of(
     st.builds(PreVoteRequest, naturals, naturals, naturals),
-    st.builds(PreVoteAnswer, naturals, naturals, st.booleans()),
+    st.builds(PreVoteAnswer, naturals, naturals, st.booleans(), st.none() | tails),
     st.builds(VoteRequest, naturals, naturals, naturals, st.booleans()),
     st.builds(VoteAnswer, naturals, st.booleans()),
     st.builds(AppendEntries, *[naturals] * 5, st.lists(entries, max_size=4)),

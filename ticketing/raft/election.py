@@ -31,6 +31,8 @@ _LEADER = Role.LEADER
 
 CAMPAIGN_STAGGER_NS = 5 * MS
 """Long enough for a PreVote and a vote request between the zones of one region."""
+FUTILE_CAMPAIGNS = 3
+"""A member that has campaigned this often since it last knew a leader may be unable to reach a majority."""
 
 
 class Election:
@@ -41,6 +43,7 @@ class Election:
     """
 
     __slots__ = (
+        "_campaigns",
         "_log_needed",
         "_replica",
         "_votes",
@@ -61,6 +64,8 @@ class Election:
         self.barriers_lost: list[int] = []
         self.heard_ns = self.heard_term = 0
         self._votes: dict[Member, bool] = {}
+        self._campaigns = 0
+        """The campaigns since this member last led or heard a leader."""
         self._log_needed = False
         """We refused a vote because our log is newer, and have heard no leader since."""
         self.deadline_ns = 0
@@ -80,7 +85,7 @@ class Election:
         self.role = _FOLLOWER
         self.leader = leader
         self.heard_ns, self.heard_term = now_ns, term
-        self._log_needed = False
+        self._campaigns, self._log_needed = 0, False
         self._restart_timer(now_ns)
 
     def enter_term(self, term: int, now_ns: int) -> None:
@@ -153,6 +158,7 @@ class Election:
         self._restart_timer(now_ns)
         self.leader = None
         self.role = role
+        self._campaigns += 1
         # `outcome` counts this vote only if we are a voter.
         self._votes = {replica.me: True}
         log = replica.log
@@ -177,6 +183,7 @@ class Election:
                 self._campaign(Role.CANDIDATE, transfer=False, now_ns=now_ns)
             else:
                 self.role = Role.LEADER
+                self._campaigns = 0
                 self.leader = self._replica.me
                 self.leader_state = LeaderState(self._replica, now_ns)
 
@@ -194,6 +201,8 @@ class Election:
         if message.term > self._replica.term:
             self.enter_term(message.term, now_ns)
         elif self.role is Role.PRE_CANDIDATE and message.prospective == self._replica.term + 1:
+            if message.tail is not None:
+                self._replica.extend(message.tail, now_ns)
             self._votes[sender] = message.granted
             self._count(now_ns)
 
@@ -211,10 +220,21 @@ class Election:
         """Say whether we would grant the vote, without changing term or vote (thesis 9.6)."""
         replica = self._replica
         granted = message.term >= replica.term and not self._leader_is_alive(now_ns)
+        tail = None
         if granted and self._is_behind(message.last_index, message.last_term):
             granted = False
             self._campaign_instead_of(sender, now_ns)
-        replica.send(sender, PreVoteAnswer(replica.term, message.term + 1, granted))
+            if self._may_block_elections():
+                tail = replica.tail_after(message.last_index, message.last_term, now_ns)
+        replica.send(sender, PreVoteAnswer(replica.term, message.term + 1, granted, tail))
+
+    def _may_block_elections(self) -> bool:
+        """Return whether our newer log may keep out the only members that can reach a majority.
+
+        With three voters it cannot, because we and the pre-candidate are a majority.
+        """
+        newest = self._replica.configurations.newest
+        return self._campaigns >= FUTILE_CAMPAIGNS and max(len(newest.voters), len(newest.outgoing)) > 3
 
     def _campaign_instead_of(self, lagging: Member, now_ns: int) -> None:
         """Campaign soon, because the first member to time out lacks entries, as a batched one usually does.

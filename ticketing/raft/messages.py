@@ -34,12 +34,22 @@ class PreVoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=Fal
     last_term: Natural
 
 
+class LogTail(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The entries that follow a pre-candidate's last one in the sender's log."""
+
+    prev_index: Natural
+    prev_term: Natural
+    entries: list[WireEntry]
+
+
 class PreVoteAnswer(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
     """The response to a PreVote for the term `prospective`."""
 
     term: Natural
     prospective: Natural
     granted: bool
+    tail: LogTail | None = None
+    """What the pre-candidate lacks, from a member that cannot win itself. Versions up to 1.4 omit and ignore this."""
 
 
 class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
@@ -122,9 +132,21 @@ Message: TypeAlias = (
 _encoder = msgspec.msgpack.Encoder()
 _change_decoder = msgspec.msgpack.Decoder(ConfigurationChange)
 
-encode: Callable[[Message], bytes] = _encoder.encode
 decode: Callable[[bytes | bytearray | memoryview], Message] = msgspec.msgpack.Decoder(Message).decode
 """Raises `msgspec.DecodeError` for an invalid message."""
+
+
+def encode(message: Message) -> bytes:
+    """Encode a message."""
+    return encode_extended(message, 3) if type(message) is PreVoteAnswer else _encoder.encode(message)
+
+
+def encode_extended(message: msgspec.Struct, released: int) -> bytes:
+    """Encode a tagged message that has gained fields. While those are empty, it keeps its first `released` only."""
+    values = msgspec.structs.astuple(message)
+    if any(values[released:]):
+        return _encoder.encode(message)
+    return _encoder.encode((message.__struct_config__.tag, *values[:released]))  # An array omits no default.
 
 
 def encode_change(change: ConfigurationChange) -> bytes:

@@ -12,6 +12,7 @@ from ticketing.raft.messages import (
     AppendEntries,
     AppendRefusal,
     AppendReply,
+    LogTail,
     Message,
     WireEntry,
     decode_change,
@@ -125,6 +126,31 @@ class Replica:
         if commit > self.commit_index:
             self.commit_index = commit
         return AppendReply(self.term, message.round, match, log.last_index)
+
+    def wire_entries(self, first: int, last: int, now_ns: int) -> list[WireEntry]:
+        """Return the entries from `first` to `last` with their ages."""
+        entries = []
+        for entry in self.log.entries(first, last):
+            # A timestamp can be later than `now_ns`. Age 0 is always safe, since it can only lengthen a lease.
+            age_us = (now_ns - entry.stamp_ns) // 1000 if now_ns > entry.stamp_ns else 0
+            entries.append(WireEntry(entry.term, entry.kind, entry.data, age_us))
+        return entries
+
+    def tail_after(self, index: int, term: int, now_ns: int) -> LogTail | None:
+        """Return one message's worth of the entries that follow this one, or None if the log has none."""
+        log = self.log
+        if index >= log.last_index or not log.contains(index, term):
+            return None
+        last = max(index + 1, log.last_fitting(index + 1, self.settings.message_bytes_max))
+        return LogTail(index, term, self.wire_entries(index + 1, last, now_ns))
+
+    def extend(self, tail: LogTail, now_ns: int) -> None:
+        """Append another member's entries if they follow our last one. This truncates and commits nothing.
+
+        By log matching (thesis 3.5), the log is then still a prefix of some leader's, which is all that safety needs.
+        """
+        if tail.prev_index == self.log.last_index and tail.prev_term == self.log.last_term:
+            self._store(tail.prev_index, tail.entries, now_ns)
 
     def _store(self, previous: int, entries: list[WireEntry], now_ns: int) -> None:
         """Append the missing `entries` after index `previous`, truncating any conflicting suffix."""

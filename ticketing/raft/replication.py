@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import deque
 from operator import attrgetter
 
-from ticketing.raft.messages import AppendEntries, AppendRefusal, AppendReply, WireEntry
+from ticketing.raft.messages import AppendEntries, AppendRefusal, AppendReply
 from ticketing.raft.progress import Flow, Progress, ProgressView
 from ticketing.raft.quorum import EVERYTHING, reached, reached_by_both
 from ticketing.raft.replica import Replica
@@ -419,11 +419,7 @@ class Replication:
         if message is None or first != self._built_first or last != self._built_last:
             replica = self._replica
             log = replica.log
-            entries = []
-            for entry in log.entries(first, last):
-                # A timestamp can be later than `now_ns`. Age 0 is always safe, since it can only lengthen a lease.
-                age_us = (now_ns - entry.stamp_ns) // 1000 if now_ns > entry.stamp_ns else 0
-                entries.append(WireEntry(entry.term, entry.kind, entry.data, age_us))
+            entries = replica.wire_entries(first, last, now_ns)
             message = AppendEntries(
                 replica.term, self.round, first - 1, log.term_at(first - 1), replica.commit_index, entries
             )

@@ -7,7 +7,14 @@ impossible message closes its sender's link, instead of breaking an invariant an
 from __future__ import annotations
 
 from ticketing.raft.membership import check_configuration
-from ticketing.raft.messages import AppendEntries, AppendRefusal, AppendReply, Message
+from ticketing.raft.messages import (
+    AppendEntries,
+    AppendRefusal,
+    AppendReply,
+    Message,
+    PreVoteAnswer,
+    WireEntry,
+)
 from ticketing.raft.replica import Replica
 from ticketing.raft.replication import Replication
 from ticketing.raft.types import Base, InvalidMessageError
@@ -31,6 +38,8 @@ def check_message(replica: Replica, replication: Replication | None, message: Me
         _check_term(replica.term, message.term)
     if type(message) is AppendEntries:
         _check_append(replica, message)
+    elif type(message) is PreVoteAnswer and message.tail is not None:
+        _check_terms(message.tail.prev_term, message.tail.entries, message.term)
     elif replication is None or message.term != replica.term:
         return
     elif type(message) is AppendReply or type(message) is AppendRefusal:
@@ -54,13 +63,7 @@ def _check_append(replica: Replica, message: AppendEntries) -> None:
     last = message.prev_index + len(message.entries)
     if last >= NUMBER_MAX or message.round >= NUMBER_MAX:
         raise InvalidMessageError(f"entries up to index {last} in round {message.round}")
-    term = message.prev_term
-    for entry in message.entries:
-        if entry.term < term:
-            raise InvalidMessageError(f"an entry of term {entry.term} after one of term {term}")
-        term = entry.term
-    if term > message.term:
-        raise InvalidMessageError(f"an entry of term {term}, in term {message.term}")
+    _check_terms(message.prev_term, message.entries, message.term)
     commit = replica.commit_index
     if message.term >= replica.term and message.prev_index < commit < last:
         # Entries through our commit index are skipped, so check the one after them. A deposed leader's log may
@@ -71,6 +74,16 @@ def _check_append(replica: Replica, message: AppendEntries) -> None:
             raise InvalidMessageError(
                 f"an entry of term {following.term} after the committed one of term {known}"
             )
+
+
+def _check_terms(term: int, entries: list[WireEntry], sender_term: int) -> None:
+    """Check the entries that follow one of `term`."""
+    for entry in entries:
+        if entry.term < term:
+            raise InvalidMessageError(f"an entry of term {entry.term} after one of term {term}")
+        term = entry.term
+    if term > sender_term:
+        raise InvalidMessageError(f"an entry of term {term}, in term {sender_term}")
 
 
 def _check_response(last_index: int, round_: int, message: AppendReply | AppendRefusal) -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from ticketing.raft.messages import encode_extended
+
 
 class ClockProbe(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """Requests a peer's clock readings, about once a second."""
@@ -30,16 +32,12 @@ class ClockReply(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 ClockMessage = ClockProbe | ClockReply
 
-_encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[ClockMessage] = msgspec.msgpack.Decoder(ClockMessage)
 
 
 def encode(message: ClockMessage) -> bytes:
     """Return the payload of a clock frame."""
-    if isinstance(message, ClockReply) and not message.synchronised:
-        # Without chrony, a reply keeps its released bytes. msgspec omits no default from an array.
-        return _encoder.encode(msgspec.to_builtins(message)[:-1])
-    return _encoder.encode(message)
+    return encode_extended(message, 5 if isinstance(message, ClockReply) else 2)
 
 
 def decode(payload: bytes | memoryview) -> ClockMessage:

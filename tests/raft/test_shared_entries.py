@@ -1,0 +1,90 @@
+"""A voter whose newer log blocks elections shares its entries with the pre-candidate.
+
+Invariant: the receiver only appends, right after its last entry. It never truncates, commits or follows the sender.
+"""
+
+import msgspec
+import pytest
+
+from tests.raft.driver import FIVE, THREE, A, B, C, Driver, commands
+from ticketing.raft.election import FUTILE_CAMPAIGNS
+from ticketing.raft.messages import LogTail, PreVoteAnswer, PreVoteRequest, decode, encode
+from ticketing.raft.types import RaftSettings
+from ticketing.units import MS
+
+
+def orphan(me, count, *, campaigns=1, configuration=FIVE, settings=None):
+    """Return a member that got `count` entries from C, and has campaigned in vain since."""
+    driver = Driver(me, configuration, settings)
+    driver.append(C, 2, (1, 1), commands(*[2] * count))
+    for _ in range(campaigns):
+        driver.time_out()
+    return driver
+
+
+def ask(sender, candidate):
+    raft = candidate.raft
+    return sender.exchange(raft.me, PreVoteRequest(raft.term, raft.last_index, raft.last_term))
+
+
+def test_pre_candidate_appends_what_it_lacks_and_then_gets_the_pre_vote():
+    ahead, behind = orphan(A, 4, campaigns=FUTILE_CAMPAIGNS), orphan(B, 1)
+    refusal = ask(ahead, behind)
+    assert not refusal.granted
+    behind.receive(A, refusal)
+    assert behind.log() == ahead.log()
+    assert (behind.raft.commit_index, behind.raft.leader, behind.raft.term) == (1, None, 2)
+    assert ask(ahead, behind).granted
+
+
+def test_long_tail_arrives_in_bounded_messages():
+    settings = RaftSettings(message_bytes_max=1)
+    ahead, behind = orphan(A, 4, campaigns=FUTILE_CAMPAIGNS, settings=settings), orphan(B, 1)
+    for length in (2, 3, 4):
+        behind.receive(A, ask(ahead, behind))
+        assert len(behind.log()) == length
+
+
+def test_shared_entries_keep_their_age():
+    ahead, behind = orphan(A, 2, campaigns=FUTILE_CAMPAIGNS), orphan(B, 1)
+    behind.now = ahead.now
+    behind.receive(A, ask(ahead, behind))
+    late_ns = behind.raft._replica.log.last_stamp_ns - ahead.raft._replica.log.last_stamp_ns
+    assert 0 <= late_ns < 10 * MS
+
+
+@pytest.mark.parametrize(("configuration", "campaigns"), [(THREE, 9), (FIVE, FUTILE_CAMPAIGNS - 1)])
+def test_member_that_may_still_win_shares_nothing(configuration, campaigns):
+    ahead = orphan(A, 4, campaigns=campaigns, configuration=configuration)
+    assert ask(ahead, orphan(B, 1, configuration=configuration)) == PreVoteAnswer(2, 3, granted=False)
+
+
+def test_log_that_has_diverged_gets_nothing():
+    ahead = orphan(A, 4, campaigns=FUTILE_CAMPAIGNS)
+    assert ahead.exchange(B, PreVoteRequest(2, 2, 1)).tail is None
+
+
+@pytest.mark.parametrize("previous", [(2, 2), (4, 2), (3, 1)])
+def test_tail_that_does_not_follow_the_last_entry_is_ignored(previous):
+    behind = orphan(B, 2)
+    before = behind.log()
+    behind.receive(A, PreVoteAnswer(2, 3, False, LogTail(*previous, commands(2, 2))))
+    assert behind.log() == before
+
+
+def test_member_that_has_found_a_leader_ignores_a_late_tail():
+    behind = orphan(B, 1)
+    behind.append(C, 2, (2, 2))
+    behind.receive(A, PreVoteAnswer(2, 3, False, LogTail(2, 2, commands(2))))
+    assert behind.log() == [(2, 2)]
+
+
+def test_version_1_4_reads_the_answer_and_sends_one_without_a_tail():
+    class Released(msgspec.Struct, array_like=True, tag=2):
+        term: int
+        prospective: int
+        granted: bool
+
+    with_tail, released = PreVoteAnswer(2, 3, False, LogTail(2, 2, commands(2))), Released(2, 3, False)
+    assert msgspec.msgpack.decode(encode(with_tail), type=Released) == released
+    assert encode(decode(msgspec.msgpack.encode(released))) == msgspec.msgpack.encode(released)
