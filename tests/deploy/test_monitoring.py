@@ -109,6 +109,34 @@ def test_each_alert_fires_for_its_condition_only(tmp_path):
         subprocess.run(["promtool", *command.split()], cwd=out, timeout=60, check=True)
 
 
+@pytest.mark.slow
+def test_the_alert_on_redundancy_names_its_cause(tmp_path):
+    need_prometheus()
+    out = deploy(init(tmp_path, ("a", "b", "c")), "monitoring", "--job", "locks")
+    (group,) = yaml.safe_load((out / "ticketing.rules.yml").read_text())["groups"]
+    (rule,) = (rule for rule in group["rules"] if rule["alert"] == "TicketingNoRedundancy")
+    tests = []
+    for limited, reason in (
+        ("1x20", "Cause: clock."),
+        ("0x20", "A node is missing, and one more crash loses all locks."),
+    ):
+        values = HEALTHY | {"redundancy a": "0x20", 'redundancy_limited a cause="clock"': limited}
+        summary = f"One more failure stops all grants. {reason} Run `ticketing status`."
+        alert = {
+            "exp_labels": {"severity": "critical", "job": "locks", "instance": "a"},
+            "exp_annotations": rule["annotations"] | {"summary": summary},
+        }
+        tests.append(
+            {
+                "interval": "1m",
+                "input_series": [{"series": series(name), "values": each} for name, each in values.items()],
+                "alert_rule_test": [{"alertname": rule["alert"], "eval_time": "20m", "exp_alerts": [alert]}],
+            }
+        )
+    (out / "tests.yml").write_text(json.dumps({"rule_files": ["ticketing.rules.yml"], "tests": tests}))
+    subprocess.run(["promtool", "test", "rules", "tests.yml"], cwd=out, timeout=60, check=True)
+
+
 def test_alerts_link_to_a_hosted_manual(tmp_path):
     page = "https://docs.example/operations/runbooks.html"
     out = deploy(init(tmp_path, ("a",)), "monitoring", "--runbook-url", page)

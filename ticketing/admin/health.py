@@ -16,7 +16,16 @@ from ticketing.admin.power_cut import SET_AUTO_RECOVER, MajorityOutlook, majorit
 from ticketing.inputs.platforms import Platform
 from ticketing.protocol.fields import AHEAD_MAX_S
 from ticketing.reports.diagnosis import ClusterState, Diagnosis, serving_leader
-from ticketing.reports.models import NAMED_CREDENTIALS, ClockStatus, NodeList, NodeStatus, RetiredHost, to_int
+from ticketing.reports.models import (
+    NAMED_CREDENTIALS,
+    ClockStatus,
+    NodeList,
+    NodeStatus,
+    RedundancyLimit,
+    RetiredHost,
+    to_int,
+)
+from ticketing.reports.redundancy import consequence, problems, repairs
 
 AHEAD_NOTICE_S = 120
 RENEWAL_HINT = "run `ticketing cert rotate`, with `--ca` if `ticketing cert show` says that the CA expires"
@@ -87,6 +96,13 @@ class ClusterHealth(msgspec.Struct, frozen=True):
     diagnosis: Diagnosis
     majority_recovery: MajorityOutlook | msgspec.UnsetType = msgspec.UNSET
     """Present if a node runs with `recover_with = "majority"`."""
+    redundancy_limit: RedundancyLimit | msgspec.UnsetType = msgspec.UNSET
+    """Present if faults of links, clocks or disks lower the redundancy."""
+
+    @property
+    def grants(self) -> bool:
+        """Whether a leader answers and grants locks. `served` is also true while its clock gate is closed."""
+        return self.served and self.diagnosis.state is ClusterState.SERVING
 
 
 class NodeClock(ClockStatus, frozen=True):
@@ -149,6 +165,7 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
         findings=findings,
         diagnosis=diagnosis,
         majority_recovery=majority_outlook(replies) or msgspec.UNSET,
+        redundancy_limit=limit if (limit := leader.raft.redundancy_limit).causes else msgspec.UNSET,
     )
 
 
@@ -252,12 +269,21 @@ def _service_findings(
         yield Finding("not_serving", diagnosis.summary)
     elif not leader.serving:
         yield Finding("not_serving", f"the leader's admin API does not respond ({diagnosis.cause})")
-    if leader.raft.redundancy == 0 and size > 1:
-        yield Finding("no_redundancy", _next_failure(statuses))
+    limit = leader.raft.redundancy_limit
+    if not limit.causes:
+        if leader.raft.redundancy == 0 and size > 1:
+            yield Finding("no_redundancy", _next_failure(statuses))
+    elif diagnosis.state is ClusterState.SERVING:
+        message = f"{consequence(limit)}, because {problems(limit.causes)}; {repairs(limit.causes)}"
+        yield (
+            Finding("reduced_redundancy", message, "notice")
+            if leader.raft.redundancy
+            else Finding("no_redundancy", message)
+        )
 
 
 def _next_failure(statuses: Sequence[NodeStatus]) -> str:
-    """Describe what one more failure would do to a cluster without redundancy."""
+    """Describe what one more failure would do, if the leader gives no reason. Versions up to 1.4 never do."""
     failed = ", ".join(status.place for status in statuses if status.disk_fault)
     if failed and all(status.membership.majority for status in statuses):
         return (

@@ -37,6 +37,7 @@ from ticketing.node.membership.replacement import LEARNER_SILENT_NS
 from ticketing.node.membership.shutdown import Shutdown
 from ticketing.node.membership.stop_approval import PendingStops
 from ticketing.node.membership.stopped_peers import StoppedPeers
+from ticketing.node.membership.voter_faults import VoterFaults
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.links import Peers
 from ticketing.node.peers.rollback_detection import RollbackDetector, next_resumes
@@ -117,9 +118,10 @@ class Node:
         self.rejoin = RejoinDriver(local, shell, peers, self.addresses)
         stops = PendingStops()
         self._stopped = stopped = StoppedPeers()
-        self._probes = probes = ClockProbes(local, shell, peers, clock)
+        faults = VoterFaults(local, clock, self._disk_faults)
+        self._probes = probes = ClockProbes(local, shell, peers, clock, faults)
         self.leadership = leadership = Leadership(
-            local, shell, clients, peers, clock, snapshots, stops, journal, records, probes.send_due
+            local, shell, clients, peers, clock, snapshots, stops, faults, journal, records, probes.send_due
         )
         self.shutdown = Shutdown(
             local,
@@ -175,9 +177,7 @@ class Node:
         )
         self.router = PeerRouter(shell, peers, iteration, self.raft_inbox, self._frame_handlers())
         peers.attach(self.handshakes, link_events, snapshots, self.router)
-        self._status = status = StatusReporter(
-            local, shell, clients, peers, clock, leadership, self._disk_faults
-        )
+        self._status = status = StatusReporter(local, shell, clients, peers, clock, leadership, faults)
         self.event_source = EventSource(local, shell, events, peers, clock, leadership, status)
         self.reports = Queries(local, shell, clients, leadership, snapshots, status, self.event_source)
         self.history = HistoryQueries(local, shell, leadership, self._activity)
@@ -273,7 +273,7 @@ class Node:
     def _housekeeping(self, now_ns: int) -> None:
         local = self.local
         self.peers.tick(now_ns)
-        self._probes.send_due()
+        self._probes.tick()
         self.clients.tick(now_ns)
         if not local.settings.standalone:
             self._maintain_membership(now_ns)

@@ -96,6 +96,24 @@ class Member(NamedAddresses, frozen=True):
     lag: Count | None = None
 
 
+class Cause(Model, frozen=True):
+    """A lasting fault that lowers the redundancy."""
+
+    code: str = ""
+    """`link`, `clock`, `time_source` or `disk`."""
+    nodes: tuple[str, ...] = ()
+
+
+class RedundancyLimit(Model, frozen=True):
+    """Why the redundancy is lower than the number of running voters would allow. It is empty otherwise."""
+
+    causes: tuple[Cause, ...] = ()
+    without: tuple[str, ...] = ()
+    """Nodes whose loss would stop the grants. Empty if the faults can stop them already."""
+    by_count: Count | None = None
+    """What the redundancy would be without any fault."""
+
+
 class RaftStatus(Model, frozen=True):
     """A member's Raft state. It is empty on a node that is not a member."""
 
@@ -108,6 +126,7 @@ class RaftStatus(Model, frozen=True):
     redundancy: Count | None = None
     """How many more voters may fail. Negative when this node cannot reach a majority."""
     members: tuple[Member, ...] = ()
+    redundancy_limit: RedundancyLimit = RedundancyLimit()
 
     @property
     def voters(self) -> list[Member]:
@@ -687,6 +706,8 @@ class CanStop(Model, frozen=True):
     can_stop: bool = False
     reason: str | None = None
     redundancy_after: Count | None = None
+    causes: tuple[Cause, ...] | msgspec.UnsetType = msgspec.UNSET
+    """Present if the only obstacle is that the remaining majority could not grant locks, which `--force` overrides."""
 
 
 class Checksum(Model, frozen=True):

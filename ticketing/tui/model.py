@@ -60,6 +60,7 @@ class ClusterView:
         self.faults = [
             *self.health.faults,
             *self.health.warnings,
+            *(finding.message for finding in self.health.findings if finding.code == "reduced_redundancy"),
             *clock_faults(self.leader, proven_only=True),
         ]
 

@@ -42,10 +42,22 @@ def apart(number):
     return body
 
 
+def cut_link(number):
+    body = voter(number, leads=1, **NAMED)
+    limit = {
+        "causes": [{"code": "link", "nodes": ["node-2", "node-3"]}],
+        "without": ["node-1"],
+        "by_count": 1,
+    }
+    body["raft"] |= {"redundancy": 0, "redundancy_limit": limit}
+    return body
+
+
 CLUSTERS = {
     "healthy": ([voter(number, leads=1, **NAMED) for number in (1, 2, 3)], 0),
     "degraded": ([degraded(1), degraded(2), None], 0),
-    "clocks_apart": ([apart(1), apart(2), apart(3)], 0),
+    "clocks_apart": ([apart(1), apart(2), apart(3)], 7),
+    "cut_link": ([cut_link(1), cut_link(2), cut_link(3)], 0),
     "lost": ([voter(1, restarted=[2, 3], **NAMED), outsider(2, members=[1]), outsider(3, members=[1])], 7),
     "silent": ([None, None, None], 7),
 }

@@ -249,8 +249,8 @@ def test_failed_disk_is_no_redundancy_if_grants_need_a_majority_of_disks(size, m
     answer = cluster.leader.up.operations.can_stop(cluster.leader.spec.name)
     assert (answer["can_stop"], answer["redundancy_after"]) == (tolerated > 0, 0)
     if not tolerated:
-        assert f"{broken[0].spec.name}: cannot write" in answer["reason"]
-        assert any("majority of working disks" in fault for fault in cluster_health(replies(cluster)).faults)
+        assert {"code": "disk", "nodes": [broken[-1].spec.name]} in answer["causes"]
+        assert "no_redundancy" in [finding.code for finding in cluster_health(replies(cluster)).findings]
     # The chart's hook lets a node with a failed disk go unless this is negative.
     assert cluster.leader.up.operations.can_stop(broken[0].spec.name)["redundancy_after"] >= 0
     for machine in broken:

@@ -7,8 +7,7 @@ import pytest
 from tests.node.clock.machines import S
 from tests.node.membership.model import TICK, ModelCluster, join_request
 from ticketing.node.membership.actions import Done, ProposeChange, SendAccepted
-from ticketing.node.membership.liveness import redundancy
-from ticketing.node.membership.messages import StopRequest, StopResponse
+from ticketing.node.membership.messages import IfHalting, StopRequest, StopResponse
 from ticketing.node.membership.stop_approval import (
     STAYED_NS,
     RequestApproval,
@@ -195,7 +194,7 @@ def respond(attempt: StopAttempt, refusal: str = "", /, **changes: object) -> No
 class TestAttempt:
     def test_process_stops_after_approval(self) -> None:
         attempt = StopAttempt(0, 25 * S)
-        assert step(attempt, 0) == RequestApproval(member(1), StopRequest(2, 2000, TERM))
+        assert step(attempt, 0) == RequestApproval(member(1), StopRequest(2, 2000, TERM, IfHalting.DELAY))
         respond(attempt)
         stop = step(attempt, TICK)
         assert isinstance(stop, StopNow)
@@ -254,30 +253,3 @@ class TestAttempt:
         step(attempt, 0)
         respond(attempt, **changes)
         assert not isinstance(step(attempt, TICK), StopNow)
-
-
-class TestRedundancy:
-    @pytest.mark.parametrize(
-        ("voters", "alive", "expected"),
-        [
-            (3, 3, 1),
-            (3, 2, 0),
-            (3, 1, -1),
-            (5, 5, 2),
-            (5, 4, 1),
-            (5, 3, 0),
-            (5, 2, -1),
-            (5, 0, -3),
-            (1, 1, 0),
-        ],
-    )
-    def test_failures_until_the_domain_is_lost(self, voters: int, alive: int, expected: int) -> None:
-        configuration = Configuration(tuple(member(n) for n in range(voters)))
-        assert redundancy(configuration, lambda m: m.node_id < alive) == expected
-
-    def test_joint_configuration_uses_the_weaker_half(self) -> None:
-        old = (member(1), member(2), member(3))
-        new = (member(1), member(4), member(3))
-        dead = {member(2)}
-        assert redundancy(Configuration(new), lambda m: m not in dead) == 1
-        assert redundancy(Configuration(new, old), lambda m: m not in dead) == 0

@@ -47,7 +47,7 @@ def status(
 ) -> Result:
     """Show the health of the cluster and its nodes.
 
-    If the cluster grants no locks, this prints the cause and the next step. Exits with 7 if no leader is serving.
+    If the cluster grants no locks, this prints the cause and the next step, and exits with 7.
     """
     interval_s = interval(every)
 
@@ -63,11 +63,13 @@ def status(
             if context.json or not is_terminal():
                 raise AdminError(error.code, str(error), advice) from None
             return Result({}, (), ExitCode.UNREACHABLE, page=silence_page(replies, advice))
-        code = ExitCode.UNHEALTHY if check and (health.faults or health.warnings) else ExitCode.DONE
+        code = ExitCode.DONE if health.grants else ExitCode.UNREACHABLE
+        if check and health.served and (health.faults or health.warnings):
+            code = ExitCode.UNHEALTHY  # Also while the clocks are apart, as released.
         return Result(
             msgspec.to_builtins(health),
             _show(health),
-            code if health.served else ExitCode.UNREACHABLE,
+            code,
             page=status_page(health, replies, wide=wide),
             wide=wide,
         )

@@ -17,8 +17,9 @@ from ticketing.inputs.platforms import Platform
 from ticketing.operate.diagnostics.down_nodes import hidden_nodes, hidden_remedy
 from ticketing.reports.diagnosis import ClusterState, serving_leader
 from ticketing.reports.models import LockStats, NodeStatus, parse
+from ticketing.reports.redundancy import consequence, problems, repairs
 
-_IN_THE_VERDICT = ("not_serving", "no_redundancy", "unreachable")
+_IN_THE_VERDICT = ("not_serving", "no_redundancy", "reduced_redundancy", "unreachable")
 _COLUMNS = (
     Column("NODE", cut_to=16),
     Column("ROLE"),
@@ -76,6 +77,11 @@ def verdict(health: ClusterHealth, replies: Sequence[Reply]) -> Page:
     elif not health.served:
         yield Verdict(Tone.WARN, f"{name} has a leader, but this machine cannot reach its admin port.")
         yield detail(sentence(diagnosis.cause))
+    elif (limit := leader.raft.redundancy_limit).causes:
+        yield Verdict(Tone.WARN, f"{name} is serving, but {text(consequence(limit))}.")
+        yield detail(sentence(text(problems(limit.causes))))
+        if health.redundancy:
+            yield detail(f"It can still lose {health.redundancy} of its {size} nodes.")
     elif health.redundancy == 0 and size > 1:
         yield Verdict(Tone.WARN, f"{name} is serving, but one more failure would stop it.")
     elif any(map(_needs_attention, health.findings)) or clock_faults(leader, proven_only=True):
@@ -102,7 +108,7 @@ def warnings(health: ClusterHealth) -> Page:
 
 def _needs_attention(finding: Finding) -> bool:
     # A failed history passes `status --check`, but rows are being lost, and it is the first sign of a full disk.
-    return finding.level != "notice" or finding.code == "history_failed"
+    return finding.level != "notice" or finding.code in ("history_failed", "reduced_redundancy")
 
 
 def next_steps(health: ClusterHealth, replies: Sequence[Reply]) -> Page:
@@ -111,6 +117,10 @@ def next_steps(health: ClusterHealth, replies: Sequence[Reply]) -> Page:
     leader = serving_leader(statuses_of(replies)) or NodeStatus()
     if health.diagnosis.advice:
         yield health.diagnosis.advice
+    elif causes := leader.raft.redundancy_limit.causes:
+        yield sentence(text(f"{repairs(causes)}, then check the result:"))
+        only_clocks = all(cause.code in ("clock", "time_source") for cause in causes)
+        yield Command("ticketing clock" if only_clocks else "ticketing doctor")
     elif wrong := clock_faults(leader, proven_only=True):
         yield Verdict(Tone.WARN, sentence("; ".join(wrong)))
         yield "Fix time synchronization on that host, and check the result:"

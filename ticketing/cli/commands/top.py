@@ -99,7 +99,7 @@ def _one_frame(access: AdminAccess, query: Query, *, ascii_only: bool) -> Result
     state = DashboardState(query, glyphs_for(sys.stdout.encoding, os.environ, ascii_only=ascii_only))
     snapshot = asyncio.run(read_once(access, state))
     code = ExitCode.DONE
-    if not snapshot.cluster.leader.serving:
+    if not snapshot.cluster.health.grants:
         code = ExitCode.REFUSED if snapshot.cluster.refused else ExitCode.UNREACHABLE
 
     def text() -> Lines:

@@ -9,6 +9,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from msgspec import UNSET
+
 from ticketing import features
 from ticketing.locks.commands import ChangeOwner, Revoke
 from ticketing.locks.manager.leader_changes.step_down import LOST
@@ -27,12 +29,14 @@ from ticketing.node.membership.liveness import ClusterView
 from ticketing.node.membership.messages import TEXT_MAX
 from ticketing.node.membership.shutdown import Shutdown
 from ticketing.node.membership.stop_approval import FIRST_SECOND_NS
+from ticketing.node.membership.verdict import predict
 from ticketing.node.settings import NodeSpec
 from ticketing.node.shell import Shell
 from ticketing.node.state.checksums import ChecksumCallback, Checksums
 from ticketing.node.state.local import LocalProcess
 from ticketing.raft.types import Member
 from ticketing.reports import models
+from ticketing.reports.redundancy import halting_refusal
 from ticketing.units import MS
 
 _TRANSFER_REFUSALS = {
@@ -225,18 +229,14 @@ class Commands:
             return as_json(models.CanStop(can_stop=True, reason=f"{name} has no voter"))
         reason = coordinator.stop_refusal(record.member, view, now_ns)
         reason = reason or self._rejoin_obstacle(record.member, view, now_ns)
-        spare = view.redundancy(now_ns, without=[record.member])
-        if spare >= 0 and (failed := self._disks.unable_to_cover(view.configuration, view.me, now_ns)):
-            spare_disks = view.redundancy(now_ns, without=[record.member, *failed])
-            spare = max(0, spare_disks)  # A negative value means that no majority would run.
-            if spare_disks < 0 and reason is None:
-                reason = (
-                    'too few working disks would remain: with recover_with = "majority", grants and extensions need'
-                    f" a majority of them ({_describe_faults(failed, view)}); free or repair the disks first"
-                )
-        return as_json(
-            models.CanStop(can_stop=reason is None, reason=reason, redundancy_after=max(spare, -1))
-        )
+        causes = () if reason else view.halting_causes(record.member, now_ns)
+        reason = halting_refusal(causes) if causes else reason
+        conditions = view.conditions(now_ns)
+        after = predict(conditions._replace(alive=conditions.alive - {record.member}))
+        spare = (
+            max(0, after.redundancy) if after.by_count >= 0 else -1
+        )  # -1 means that no majority would run.
+        return as_json(models.CanStop(reason is None, reason, spare, causes or UNSET))
 
     def _rejoin_obstacle(self, stopping: Member, view: ClusterView, now_ns: int) -> str | None:
         """A voter's next process must record the domain, and some leader must store the new membership."""
@@ -263,6 +263,7 @@ class Commands:
         *,
         again: bool = False,
         discard: bool = False,
+        may_halt: bool = False,
     ) -> None:
         """Stop this process if the leader approves. `again` requests a restart. See `Shutdown.request_stop`."""
         self._check_own(name)
@@ -270,10 +271,13 @@ class Commands:
         if coordinator is not None:
             # A transfer drops the queues, so skip it if the next leader would refuse. A fresh term is no obstacle.
             view = coordinator.view()._replace(ready=True, since_ns=now_ns - FIRST_SECOND_NS)
-            if (refusal := coordinator.stop_refusal(view.me, view, now_ns)) is not None:
+            refusal = coordinator.stop_refusal(view.me, view, now_ns)
+            if refusal is None and not may_halt:
+                refusal = coordinator.approvals.halting(view.me, view, now_ns)
+            if refusal is not None:
                 done(False, refusal)
                 return
-        self._shutdown.request_stop(now_ns, done, restart=again, discard=discard)
+        self._shutdown.request_stop(now_ns, done, restart=again, discard=discard, may_halt=may_halt)
 
     def stop_at_once(self, name: str | None, *, discard: bool = False) -> None:
         """Stop this process without approval. With `discard`, it saves no state."""

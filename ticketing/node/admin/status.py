@@ -16,7 +16,7 @@ from ticketing import features
 from ticketing.locks.manager.stats import BOUNDS_S, Durations
 from ticketing.locks.table.table import LockTable
 from ticketing.node.admin.preconditions import contact
-from ticketing.node.bootstrap.disk_faults import DiskFaults
+from ticketing.node.bootstrap.covers import all_keep_covers
 from ticketing.node.bootstrap.driver import BootstrapDriver
 from ticketing.node.bootstrap.journal import LeaseJournal
 from ticketing.node.bootstrap.majority import silence_needed_ns
@@ -26,13 +26,14 @@ from ticketing.node.clock.view import ClockView
 from ticketing.node.leader.state import gate_open
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.membership.coordinator import Coordinator
-from ticketing.node.membership.liveness import redundancy
 from ticketing.node.membership.node_lists import NodeLists
 from ticketing.node.membership.rejoin import Rejoin
 from ticketing.node.membership.replacement import ReplacementView
 from ticketing.node.membership.resize import final_voters, is_proposed, open_resize
 from ticketing.node.membership.shutdown import Shutdown
 from ticketing.node.membership.stopped_peers import StoppedPeers
+from ticketing.node.membership.verdict import Conditions, Verdict, predict, spare_voters
+from ticketing.node.membership.voter_faults import VoterFaults, describe_causes
 from ticketing.node.peers.links import Peers
 from ticketing.node.peers.rollback_detection import resume_count
 from ticketing.node.settings import NodeList
@@ -86,14 +87,14 @@ class StatusReporter:
         peers: Peers,
         clock: ClockGate,
         leadership: Leadership,
-        disks: DiskFaults,
+        faults: VoterFaults,
     ) -> None:
         self._local, self._shell = local, shell
         self._clients = clients
         self._peers = peers
         self._clock = clock
         self._leadership = leadership
-        self._disks = disks
+        self._faults = faults
 
     def status(
         self, membership: models.MembershipStatus, loop: models.LoopStatus, shutdown: Shutdown
@@ -236,6 +237,7 @@ class StatusReporter:
         records = (
             record for record in self._local.member_records if record.member in raft.configuration.members()
         )
+        verdict = self._verdict(raft)
         return models.RaftStatus(
             term=str(raft.term),
             commit_index=str(raft.commit_index),
@@ -243,7 +245,8 @@ class StatusReporter:
             last_index=str(raft.last_index),
             joint=raft.configuration.joint,
             transferring=raft.transferring is not None,
-            redundancy=self.redundancy(raft),
+            redundancy=verdict.redundancy,
+            redundancy_limit=self._limit(verdict),
             members=tuple(self._member(raft, record) for record in records),
         )
 
@@ -265,26 +268,38 @@ class StatusReporter:
         )
 
     def redundancy(self, raft: Raft) -> int:
-        """Return how many more voters may fail. It is negative if this node cannot hear a majority.
+        """Return how many more voters may fail. It is negative only if this node cannot hear a majority."""
+        return self._verdict(raft).redundancy
 
-        A voter can be heard although it is stopping or does not replicate. Only the leader knows that. If grants
-        need a majority of the disks, a voter whose disk has failed is no spare either.
-        """
+    def _verdict(self, raft: Raft) -> Verdict:
+        """A voter can be heard although it is stopping or does not replicate. Only the leader knows that."""
         now_ns, coordinator = self._shell.elapsed_ns(), self._leadership.coordinator
-        since_ns = now_ns - HEARD_NS
+        configuration, since_ns = raft.configuration, now_ns - HEARD_NS
         heard = {incarnation for incarnation, at_ns in self._peers.heard_ns.items() if at_ns >= since_ns}
-        silent = [
-            each for each in raft.configuration.members() if each != raft.me and each.incarnation not in heard
-        ]
-        spare = redundancy(raft.configuration, lambda voter: voter not in silent)
-        if spare <= 0:
-            return spare
-        failed = self._disks.unable_to_cover(raft.configuration, raft.me, now_ns)
+        alive = frozenset(
+            each for each in configuration.members() if each == raft.me or each.incarnation in heard
+        )
+        if (spare := spare_voters(configuration, alive)) < 0:
+            return Verdict(spare, spare)
         if coordinator is not None and raft.role is Role.LEADER:
-            spare = coordinator.view().redundancy(now_ns, without=failed)
+            verdict = predict(coordinator.view().conditions(now_ns))
         else:
-            spare = redundancy(raft.configuration, lambda voter: voter not in silent and voter not in failed)
-        return max(0, spare)  # Commands take a negative value for a lost majority.
+            faults, covers = self._faults.current(now_ns), all_keep_covers(configuration.members())
+            verdict = predict(Conditions(configuration, alive, faults, raft.leader, covers))
+        # Commands take a negative value for a lost majority.
+        return verdict._replace(redundancy=max(0, verdict.redundancy))
+
+    def _limit(self, verdict: Verdict) -> models.RedundancyLimit:
+        """A voter that returns is not linked to all others at once. That keeps the redundancy low, but is no fault."""
+        assert self._local.member is not None
+        members, now_ns = self._local.member.state.members, self._shell.elapsed_ns()
+        causes = describe_causes(verdict.causes, members)
+        names = (name for cause in causes for name in cause.nodes)
+        if not causes or any(self._faults.has_just_returned(name, now_ns) for name in names):
+            return models.RedundancyLimit()
+        return models.RedundancyLimit(
+            causes, tuple(sorted(map(members.name_of, verdict.without))), verdict.by_count
+        )
 
     def gate(self) -> str:
         """Return whether this node could grant as leader: open, closed, or unknown for a non-member.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from ticketing.node.bootstrap.covers import all_keep_covers
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.links import Peers
 from ticketing.node.shell import Shell
@@ -53,7 +52,3 @@ class DiskFaults:
             for voter in (*configuration.voters, *configuration.outgoing)
         }
         return {voter: fault for voter, fault in faults.items() if fault}
-
-    def unable_to_cover(self, configuration: Configuration, me: Member, now_ns: int) -> dict[Member, str]:
-        """Return the same if covers limit grants. A leader then needs a majority of voters whose disks work."""
-        return self.of_voters(configuration, me, now_ns) if all_keep_covers(configuration.members()) else {}

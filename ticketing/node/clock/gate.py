@@ -106,6 +106,11 @@ class ClockGate:
         elif clock.sampled_ns is None or now_ns - clock.sampled_ns > SAMPLE_VALID_NS:
             clock.probe_due_ns = now_ns
 
+    def hurry(self, peer: int, now_ns: int) -> None:
+        """Make a watched peer's next probe due now."""
+        if peer in self._peers:
+            self._peers[peer].probe_due_ns = now_ns
+
     def forget(self, peer: int) -> None:
         """Stop probing a peer and drop its samples."""
         self._open = None
@@ -278,6 +283,11 @@ class ClockGate:
             return False
         difference_ns, error_ns = measured
         return abs(difference_ns) + error_ns <= self.delta_ns // 2 and clock.rate_outside(now_ns) is not True
+
+    def agrees(self, peer: int, now_ns: int, wall_ns: int) -> bool:
+        """Return whether a peer counts for our gate now."""
+        clock = self._peers.get(peer)
+        return clock is not None and self._inside(clock, now_ns, wall_ns)
 
     def within_delta(self, peer: int, now_ns: int, wall_ns: int) -> bool | None:
         """Return whether a peer's wall clock is provably within Δ (not Δ/2) of ours, for bootstrap.

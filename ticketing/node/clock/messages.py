@@ -7,6 +7,16 @@ import msgspec
 from ticketing.raft.messages import encode_extended
 
 
+class FaultReport(msgspec.Struct, frozen=True, array_like=True):
+    """What has been wrong at the sender for some seconds. Peers are given by node name."""
+
+    unreached: tuple[str, ...] = ()
+    """They have answered no probe."""
+    clocks_apart: tuple[str, ...] = ()
+    """They answer, but would not count for the sender's clock gate."""
+    time_source_fails: bool = False
+
+
 class ClockProbe(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """Requests a peer's clock readings, about once a second."""
 
@@ -14,6 +24,8 @@ class ClockProbe(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """The sender's elapsed time just before sending. The reply echoes it as an id."""
     inside: bool | None = None
     """Whether the sender's clock gate is open, or None if it does not know yet."""
+    faults: FaultReport | None = None
+    """Versions up to 1.4 omit and ignore this."""
 
 
 class ClockReply(msgspec.Struct, frozen=True, array_like=True, tag=2):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from ticketing import features
 from ticketing.locks.manager.manager import LockManager
@@ -19,6 +19,7 @@ from ticketing.node.leader.summaries import QueueSummary, ReceivedSummary, Summa
 from ticketing.node.membership.coordinator import Coordinator
 from ticketing.node.membership.liveness import ClusterView
 from ticketing.node.membership.stop_approval import PendingStops
+from ticketing.node.membership.voter_faults import LASTING_NS, VoterFaults
 from ticketing.node.peers.links import Peers
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots.manager import SnapshotManager
@@ -47,6 +48,7 @@ class Leadership:
         clock: ClockGate,
         snapshots: SnapshotManager,
         stops: PendingStops,
+        faults: VoterFaults,
         journal: LeaseJournal,
         records: DomainRecords,
         send_probes: Callable[[], None],
@@ -57,6 +59,7 @@ class Leadership:
         self._clock = clock
         self._snapshots = snapshots
         self._stops = stops
+        self._faults = faults
         self._journal = journal
         self._records = records
         self._send_probes = send_probes
@@ -73,6 +76,8 @@ class Leadership:
         self.closing: list[tuple[LockManager, list[ManagerSession]]] = []
         """Lock managers of past terms that are still refusing their waiters, each with sessions to close then."""
         self._started_ns = self._next_transfer_ns = shell.elapsed_ns()
+        self._outlier_since_ns: int | None = None
+        """Since when this leader's clock gate has been closed while another voter's was open."""
         self.synced_term = -1
         """The applied term at the last `sync`, or -1 during a transition, which needs a `sync` in every iteration.
 
@@ -183,6 +188,7 @@ class Leadership:
                 self._peers,
                 self._snapshots,
                 self._stops,
+                self._faults,
                 lambda: max(groups.level_in_flight(), token_raise.level_in_flight),
                 clients.tokens.outdated_among,
                 now_ns,
@@ -285,22 +291,22 @@ class Leadership:
 
     def transfer_if_unfit(self, raft: Raft, disks: DiskFaults, now_ns: int) -> None:
         """Transfer leadership if this leader has a wrong clock, outdated tokens, or cannot write to `state/`."""
+        gate_closed = self.serving is not None and not self.serving.lock_manager.gate_open
+        if not gate_closed:
+            self._outlier_since_ns = None
         if self.coordinator is None or now_ns < self._next_transfer_ns:
             return
-        gate_closed = self.serving is not None and not self.serving.lock_manager.gate_open
         tokens, disk_fault = self._clients.tokens, self._shell.disk_fault()
         if not (gate_closed or tokens.overdue or disk_fault):
             return
         now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
-        view, configuration = self.coordinator.view(), raft.configuration
+        view = self.coordinator.view()
         successors, better = view.successors(now_ns), []
         event, why = "own clock outside: giving the lead away", "has a clock that disagrees with the majority"
         if gate_closed:
-            # This leader grants nothing, so a good clock is enough.
-            healthy = self._clock.healthier_voters(
-                now_ns, wall_ns, raft.me, configuration.voters, configuration.outgoing
-            )
-            better = [voter for voter in healthy if voter in successors]
+            # This leader grants nothing, so a good clock is enough. A working disk is better still.
+            better = [voter for voter in self._better_clocks(raft, now_ns, wall_ns) if voter in successors]
+            better.sort(key=lambda voter: bool(disks.failed(voter.incarnation, now_ns)))
         if not better and (tokens.overdue or disk_fault):
             event = "transferring leadership"
             why = "has missed a change of tokens" if tokens.overdue else "cannot write its state directory"
@@ -310,6 +316,24 @@ class Leadership:
             refused = self.transfer_to(better[0], now_ns)
             message = f"This node {why}. Transferring leadership."
             self._shell.log("audit", event, message=message, to=view.name_of(better[0]), refused=refused)
+
+    def _better_clocks(self, raft: Raft, now_ns: int, wall_ns: int) -> Sequence[Member]:
+        """Return the voters whose gates are open while ours is closed.
+
+        At first a majority must say so. If it lasts, one is enough, because this leader may not reach the others.
+        """
+        voters, outgoing = raft.configuration.voters, raft.configuration.outgoing
+        clocks = (
+            {} if gate_open(self._clock, raft, now_ns, wall_ns) else self._clock.verdicts(now_ns, wall_ns)
+        )
+        inside = [
+            each for each in voters if each.incarnation in clocks and clocks[each.incarnation].reports_inside
+        ]
+        self._outlier_since_ns = (self._outlier_since_ns or now_ns) if inside else None
+        lasting = now_ns - (self._outlier_since_ns or now_ns) >= LASTING_NS
+        return self._clock.healthier_voters(now_ns, wall_ns, raft.me, voters, outgoing) or (
+            inside if lasting else ()
+        )
 
     def _is_fit(self, voter: Member, view: ClusterView, disks: DiskFaults, now_ns: int, wall_ns: int) -> bool:
         """Return whether a voter is fit in every respect. Any other would hand leadership back."""

@@ -9,11 +9,13 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from ticketing import features
+from ticketing.node.bootstrap.covers import all_keep_covers
 from ticketing.node.membership.actions import Done, ProposeChange, SendAccepted, Transfer
 from ticketing.node.membership.liveness import ClusterView, MemberView
 from ticketing.node.membership.messages import JoinAccepted, JoinRequest, JoinResponse, StopRequest, encode
 from ticketing.node.membership.replacement import Replacement, ReplacementView
 from ticketing.node.membership.stop_approval import PendingStops, StopApprovals
+from ticketing.node.membership.voter_faults import VoterFaults
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.links import Peers
 from ticketing.node.shell import Shell
@@ -48,6 +50,7 @@ class Coordinator:
         peers: Peers,
         snapshots: SnapshotManager,
         stops: PendingStops,
+        faults: VoterFaults,
         level_in_flight: Callable[[], int],
         outdated_among: Callable[[Iterable[str]], list[str]],
         now_ns: int,
@@ -57,6 +60,7 @@ class Coordinator:
         self._peers = peers
         self._snapshots = snapshots
         self._stops = stops
+        self._faults = faults
         self._level_in_flight = level_in_flight
         self._outdated_among = outdated_among
         self._since_ns = now_ns
@@ -91,6 +95,8 @@ class Coordinator:
             outdated=self._outdated_among(record.place for record in self._state.members.records),
             leaving=self.approvals.approved(voters),
             stopping=tuple(voter for voter in voters if self._stops.wants_to_stop(voter, now_ns)),
+            faults=self._faults.current(now_ns),
+            covers=all_keep_covers(configuration.members()),
         )
         # A stopping leader counts as lost once it has a successor or is nearly out of time. If all voters want to
         # stop, it stays and approves one, which can lead when it is back. Otherwise all would time out together.
@@ -180,7 +186,7 @@ class Coordinator:
         self._peers.send(request.incarnation, PeerKind.LEAVE, encode(response))
 
     def stop_refusal(self, member: Member, view: ClusterView, now_ns: int) -> str | None:
-        """Return why a member could not stop now, without approving anything."""
+        """Return why a member could not stop now even if it may halt the grants, without approving anything."""
         return self.approvals.could_stop(member, view, self.replacement.stop_obstacle(view, now_ns), now_ns)
 
     def replacements(self, now_ns: int) -> list[ReplacementView]:

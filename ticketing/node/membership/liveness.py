@@ -8,13 +8,16 @@ stall.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections import Counter
+from collections.abc import Container, Iterable, Mapping
 from typing import NamedTuple
 
+from ticketing.node.membership.verdict import Conditions, Fault, halting_causes
+from ticketing.node.membership.voter_faults import describe_causes
 from ticketing.node.settings import NodeList
 from ticketing.node.state.members import Members
-from ticketing.raft.quorum import majority
 from ticketing.raft.types import Configuration, Member
+from ticketing.reports.models import Cause
 from ticketing.units import SECOND
 
 SILENT_NS = 1 * SECOND
@@ -74,6 +77,9 @@ class ClusterView(NamedTuple):
     """The feature level of the grants that may be held or in flight. An older version could not follow the log."""
     outdated: Container[str] = ()
     """The nodes that have missed a change of tokens."""
+    faults: frozenset[Fault] = frozenset()
+    covers: bool = False
+    """Grants need a majority of working disks."""
 
     @property
     def stable(self) -> bool:
@@ -109,27 +115,34 @@ class ClusterView(NamedTuple):
         """Return the voters that are not alive. In a joint configuration, consider the incoming voters."""
         return [voter for voter in self.configuration.voters if not self.alive(voter, now_ns)]
 
-    def redundancy(self, now_ns: int, without: Container[Member] = ()) -> int:
-        """Return how many more of the live voters may fail, besides those in `without`."""
-        return redundancy(
-            self.configuration, lambda voter: voter not in without and self.alive(voter, now_ns)
-        )
+    def conditions(self, now_ns: int) -> Conditions:
+        """Return the input of the verdict."""
+        alive = frozenset(member for member in self.configuration.members() if self.alive(member, now_ns))
+        return Conditions(self.configuration, alive, self.faults, self.me, self.covers)
+
+    def halting_causes(self, stopping: Member, now_ns: int) -> tuple[Cause, ...]:
+        """Return why the other voters could not grant locks after a stop, although they are a majority."""
+        return describe_causes(halting_causes(self.conditions(now_ns), stopping), self.members)
 
     def successors(self, now_ns: int) -> list[Member]:
-        """Return the voters that can take over leadership and keep it: current tokens first, then the longest log.
+        """Return the voters that can take over leadership, best first: current tokens, fewest faults, longest log.
 
         Every transfer uses this rule: for an operator, a shutdown, a replacement or a wrong clock.
         """
         others = (voter for voter in self.configuration.voters if voter not in (self.me, *self.stopping))
         eligible = (voter for voter in others if self.alive(voter, now_ns) and self.peers[voter].can_lead)
+        among_live = (
+            each.voters for each in self.faults if all(self.alive(one, now_ns) for one in each.voters)
+        )
+        faults = Counter(voter for voters in among_live for voter in voters)
         return sorted(
-            eligible, key=lambda voter: (self.name_of(voter) in self.outdated, -self.peers[voter].match)
+            eligible,
+            key=lambda voter: (self.name_of(voter) in self.outdated, faults[voter], -self.peers[voter].match),
         )
 
     def name_of(self, member: Member) -> str:
         """Return a member's node name, or its id if it has no record."""
-        record = self.members.find(member)
-        return record.place if record is not None else str(member)
+        return self.members.name_of(member)
 
     def names_of(self, members: Iterable[Member]) -> str:
         """Return the node names for a message."""
@@ -152,12 +165,3 @@ class ClusterView(NamedTuple):
             return "it is unknown"
         link = "a link is up" if peer.linked else "no link"
         return f"{link}, last message {(now_ns - peer.heard_ns) / SECOND:.1f} s ago"
-
-
-def redundancy(configuration: Configuration, alive: Callable[[Member], bool]) -> int:
-    """Return how many more voters may fail, taking the weaker half of a joint configuration.
-
-    0 means that one more failure ends the domain. A negative value means that no majority is alive.
-    """
-    halves = (configuration.voters, configuration.outgoing or configuration.voters)
-    return min(sum(map(alive, half)) - majority(len(half)) for half in halves)

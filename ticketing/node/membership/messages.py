@@ -12,7 +12,7 @@ sender and its domain. Newer formats only append fields, which are omitted on ol
 
 from __future__ import annotations
 
-from enum import StrEnum
+from enum import IntEnum, StrEnum
 from typing import Annotated
 
 import msgspec
@@ -21,6 +21,7 @@ from ticketing.node.peers.handshake import FORMAT
 from ticketing.node.state.initial import FIRST_TOKEN_MAX, DomainId
 from ticketing.node.state.members import MemberRecord
 from ticketing.protocol.fields import address_problem
+from ticketing.raft.messages import encode_extended
 
 TEXT_MAX = 256
 LONG_TEXT_MAX = 512
@@ -147,6 +148,16 @@ class DialMe(msgspec.Struct, frozen=True, array_like=True, tag=6):
             raise ValueError(f"invalid address in a dial request: {problem}")
 
 
+class IfHalting(IntEnum):
+    """What a leader does with a stop after which a majority would run, but could not grant locks."""
+
+    APPROVE = 0
+    """The operator has forced the stop. Versions up to 1.4 ask for nothing else."""
+    DELAY = 1
+    """A signal stops the process after its time limit in any case."""
+    REFUSE = 2
+
+
 class StopRequest(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """A voter asks for approval to stop."""
 
@@ -154,6 +165,8 @@ class StopRequest(msgspec.Struct, frozen=True, array_like=True, tag=1):
     incarnation: U64
     term: U64
     """The sender's Raft term."""
+    if_halting: int = 0
+    """An `IfHalting`. It is a plain number, so that a later version can add values."""
 
 
 class StopResponse(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -179,7 +192,7 @@ def encode(message: MembershipMessage | StopMessage, link_format: int = FORMAT) 
     if link_format < 2 and isinstance(message, JoinResponse):
         former = _JoinResponse1(message.incarnation, message.verdict, message.text, message.leader)
         return _encoder.encode(former)
-    return _encoder.encode(message)
+    return encode_extended(message, 3) if isinstance(message, StopRequest) else _encoder.encode(message)
 
 
 def decode_membership(payload: bytes | memoryview) -> MembershipMessage:

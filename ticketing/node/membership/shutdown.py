@@ -94,17 +94,23 @@ class Shutdown:
             self._start(attempt, now_ns)
 
     def request_stop(
-        self, now_ns: int, done: Callable[[bool, str], None], *, restart: bool, discard: bool = False
+        self,
+        now_ns: int,
+        done: Callable[[bool, str], None],
+        *,
+        restart: bool,
+        discard: bool = False,
+        may_halt: bool = False,
     ) -> None:
         """Stop only if the leader approves in time. Call `done` once with the decision and its reason.
 
-        With `restart`, the exit status asks the supervisor to start a new process.
+        With `restart`, the exit status asks the supervisor to start a new process. For `may_halt`, see `StopAttempt`.
         """
         self._callbacks.append(done)
         if not self.stopping:
             self._restart, self._discard = restart, discard
             timeout_ns = min(APPROVAL_TIMEOUT_NS, self._local.settings.stop_wait_ns)
-            self._start(StopAttempt(now_ns, timeout_ns, optional=True), now_ns)
+            self._start(StopAttempt(now_ns, timeout_ns, optional=True, may_halt=may_halt), now_ns)
 
     def _start(self, attempt: StopAttempt, now_ns: int) -> None:
         self._stops.own = attempt
@@ -137,14 +143,14 @@ class Shutdown:
         )
         match action:
             case TransferLeadership():
-                self._broadcast_request(raft)
+                self._broadcast_request(raft, attempt)
                 refused = self._transfer_leadership(now_ns)
                 if refused not in self._transfers_logged:
                     self._transfers_logged.add(refused)
                     message = "Cannot transfer leadership yet." if refused else "Transferring leadership."
                     self._shell.log("info", "giving the lead away", message=message, refused=refused)
             case RequestApproval():
-                self._broadcast_request(raft)
+                self._broadcast_request(raft, attempt)
             case KeepRunning(reason):
                 self._stops.own = None
                 self._restart = self._discard = self._clients.stopping = False
@@ -160,9 +166,9 @@ class Shutdown:
                 self._notify(reason, approved=not warning)
                 self.exit(0, reason)
 
-    def _broadcast_request(self, raft: Raft) -> None:
+    def _broadcast_request(self, raft: Raft, attempt: StopAttempt) -> None:
         """Tell every member, or two stopping nodes could pass leadership back and forth and approve nothing."""
-        request = encode(StopRequest(*raft.me, raft.term))
+        request = encode(StopRequest(*raft.me, raft.term, attempt.if_halting))
         for member in raft.configuration.members():
             if member != raft.me:
                 self._peers.send(member.incarnation, PeerKind.LEAVE, request)

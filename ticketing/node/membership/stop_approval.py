@@ -1,7 +1,8 @@
 """Decide when a voter may stop without leaving the domain short of a majority.
 
 A stopped voter is missing until it resumes or a new process replaces it. The leader counts a voter as missing from
-the moment of approval, and approves only while a majority would stay alive.
+the moment of approval, and approves only while a majority would stay alive. That majority must also be able to grant
+locks (see `verdict`), unless the request says otherwise.
 
 An approval is valid only in its term. A new leader knows nothing of it, so it approves no stop in its first second.
 By then a stopped voter shows as silent.
@@ -12,9 +13,10 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ticketing.node.membership.liveness import ClusterView
-from ticketing.node.membership.messages import LONG_TEXT_MAX, StopRequest, StopResponse
+from ticketing.node.membership.messages import LONG_TEXT_MAX, IfHalting, StopRequest, StopResponse
 from ticketing.raft.quorum import majority
 from ticketing.raft.types import Member
+from ticketing.reports.redundancy import halting_refusal
 from ticketing.units import MS, SECOND
 
 FIRST_SECOND_NS = 1 * SECOND
@@ -56,16 +58,20 @@ class StopApprovals:
         """Respond to a stop request. `busy` comes from `Replacement.stop_obstacle`, and `term` is the leader's.
 
         Each repetition is judged again, because other voters may have failed since. A voter that was approved once
-        still counts as leaving, because that response may yet arrive. So does one that only waits for another's
-        snapshot: it will stop eventually, so it keeps its position.
+        still counts as leaving, because that response may yet arrive. So does one that is only delayed:
+        it will stop eventually, so it keeps its position.
         """
         member = Member(request.node_id, request.incarnation)
         refusal = self.refusal(member, view, busy, now_ns)
         if request.term != term:
             refusal = "the request is from another term"
+        if refusal is None and request.if_halting == IfHalting.REFUSE:
+            refusal = self.halting(member, view, now_ns)
         if refusal is None and view.configuration.is_voter(member):
             self._approved[member] = now_ns
-            refusal = self._reason_to_delay(member, view, now_ns)
+            refusal = self._reason_to_delay(
+                member, view, now_ns, to_grant=request.if_halting == IfHalting.DELAY
+            )
         return StopResponse(request.node_id, request.incarnation, term, (refusal or "")[:LONG_TEXT_MAX])
 
     def refusal(self, member: Member, view: ClusterView, busy: str | None, now_ns: int) -> str | None:
@@ -83,8 +89,15 @@ class StopApprovals:
         return self._obstacle(member, view, busy, now_ns) or self._reason_to_delay(member, view, now_ns)
 
     @staticmethod
-    def _reason_to_delay(member: Member, view: ClusterView, now_ns: int) -> str | None:
-        """Return a reason if the remaining majority could not commit until a snapshot completes.
+    def halting(member: Member, view: ClusterView, now_ns: int) -> str | None:
+        """Return a reason if the majority that remains without a voter could not grant locks."""
+        causes = view.halting_causes(member, now_ns) if view.configuration.is_voter(member) else ()
+        return halting_refusal(causes) if causes else None
+
+    def _reason_to_delay(
+        self, member: Member, view: ClusterView, now_ns: int, *, to_grant: bool = False
+    ) -> str | None:
+        """Return a reason if the remaining majority needs a snapshot to commit, or with `to_grant` a repair.
 
         Do not delay if another voter is waiting to stop. Its timeout could end the domain, which is worse than a
         pause.
@@ -92,8 +105,10 @@ class StopApprovals:
         voters = view.configuration.voters
         left = [voter for voter in voters if voter != member and view.alive(voter, now_ns)]
         behind = [voter for voter in left if voter != view.me and view.peers[voter].needs_snapshot]
-        if len(left) - len(behind) >= majority(len(voters)) or any(voter in view.stopping for voter in left):
+        if any(voter in view.stopping for voter in left):
             return None
+        if len(left) - len(behind) >= majority(len(voters)):
+            return self.halting(member, view, now_ns) if to_grant else None
         return f"{view.name_of(behind[0])} needs a snapshot first, or grants would pause"
 
     @staticmethod
@@ -156,8 +171,14 @@ class StopNow(NamedTuple):
 class StopAttempt:
     """The stopping process's side. The node keeps voting and replicating until it exits."""
 
-    def __init__(self, now_ns: int, stop_wait_ns: int, *, optional: bool = False) -> None:
-        """An `optional` stop is abandoned at the timeout. Any other proceeds without approval."""
+    def __init__(
+        self, now_ns: int, stop_wait_ns: int, *, optional: bool = False, may_halt: bool = False
+    ) -> None:
+        """An `optional` stop is abandoned at the timeout. Any other proceeds without approval.
+
+        With `may_halt`, it is enough that a majority keeps running, even one that cannot grant locks.
+        """
+        self.if_halting = IfHalting.APPROVE if may_halt else IfHalting.REFUSE if optional else IfHalting.DELAY
         self.until_ns = now_ns + stop_wait_ns
         self.optional = optional
         self._asked: Member | None = None
@@ -217,7 +238,7 @@ class StopAttempt:
             return None  # A late approval would count this process as lost for nothing.
         self._asked = leader
         self._request_ns = now_ns + REQUEST_EVERY_NS
-        return RequestApproval(leader, StopRequest(me.node_id, me.incarnation, term))
+        return RequestApproval(leader, StopRequest(me.node_id, me.incarnation, term, self.if_halting))
 
     def receive(
         self,

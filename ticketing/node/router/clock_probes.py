@@ -1,12 +1,15 @@
-"""Exchange the clock samples on which the clock gate rests."""
+"""Exchange the clock samples on which the clock gate rests, and with them the reports of lasting faults."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from ticketing.node.clock import messages as clock_messages
 from ticketing.node.clock.gate import ClockGate, read_together
 from ticketing.node.leader.state import settled_gate
+from ticketing.node.membership.voter_faults import VoterFaults
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.links import Peers
 from ticketing.node.router.dispatch import PeerFrame
@@ -22,6 +25,7 @@ class ClockProbes:
     _shell: Shell
     _peers: Peers
     _clock: ClockGate
+    _faults: VoterFaults
 
     def watch(self, incarnation: int, now_ns: int) -> None:
         """Probe a peer now, and regularly from now on."""
@@ -40,8 +44,22 @@ class ClockProbes:
         if isinstance(message, clock_messages.ClockProbe):
             reply = self._clock.answer(incarnation, message, now_ns, wall_ns, now_ns, wall_ns)
             self._peers.send(incarnation, PeerKind.CLOCK, clock_messages.encode(reply))
+            if self._faults.receive(incarnation, message.faults):
+                # Our sample is outdated. A leader would take itself for the outlier, and give way for nothing.
+                self._clock.hurry(incarnation, now_ns)
+                self.send_due()
         else:
+            self._faults.responded(frame.peer.place)
             self._clock.reply(incarnation, message, now_ns, wall_ns)
+
+    def tick(self) -> None:
+        """Observe this node's faults and send the due probes. Whoever may lead learns of a change at once."""
+        now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
+        member = self._local.member
+        if self._faults.observe(now_ns, wall_ns) and member is not None:
+            for voter in (member.raft.leader,) if member.raft.leader else member.raft.configuration.voters:
+                self._clock.hurry(voter.incarnation, now_ns)
+        self.send_due()
 
     def send_due(self) -> None:
         """Send the clock probes that are due, and forget the clocks of unreachable non-members."""
@@ -51,6 +69,7 @@ class ClockProbes:
             if self._peers.is_up(incarnation):
                 now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
                 probe = self._clock.probe(incarnation, now_ns, wall_ns, self._gate_state(now_ns, wall_ns))
+                probe = replace(probe, faults=self._faults.own)
                 self._peers.send(incarnation, PeerKind.CLOCK, clock_messages.encode(probe))
             elif self._local.member_records and not self._is_member(incarnation):
                 self._clock.forget(incarnation)  # Nobody dials a removed node, so its exit is never seen.

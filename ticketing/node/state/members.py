@@ -131,6 +131,11 @@ class Members:
         record = self._records.get(member.node_id)
         return record if record is not None and record.incarnation == member.incarnation else None
 
+    def name_of(self, member: Member) -> str:
+        """Return a member's node name, or its id if it has no record."""
+        record = self.find(member)
+        return record.place if record is not None else str(member)
+
     def by_incarnation(self, incarnation: int) -> MemberRecord | None:
         """Return the record with this incarnation, if any."""
         for record in self._records.values():

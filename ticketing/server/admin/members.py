@@ -84,6 +84,8 @@ class LeaveBody(CommandBody):
     """Exit with the status that makes the supervisor restart the node."""
     resume: bool = True
     """False saves no state, so that the next process starts empty."""
+    may_halt: bool = False
+    """Approve the stop even if the remaining majority could not grant locks."""
 
 
 class MemberRoutes:
@@ -188,7 +190,11 @@ class MemberRoutes:
                 return {"leave": False, "stopping": True}
             decision = await await_callback(
                 lambda done: self._node.operations.leave(
-                    body.place, lambda *result: done(result), again=body.again, discard=not body.resume
+                    body.place,
+                    lambda *result: done(result),
+                    again=body.again,
+                    discard=not body.resume,
+                    may_halt=body.may_halt,
                 ),
                 STOP_TIMEOUT_S,
             )

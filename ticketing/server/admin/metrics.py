@@ -18,6 +18,7 @@ from aiohttp import web
 
 from ticketing.locks.manager.stats import BOUNDS_S
 from ticketing.node.admin.status import Statistics
+from ticketing.node.membership.verdict import FaultKind
 from ticketing.reports.models import ClockStatus, NodeStatus, ProcessStatus, RaftStatus
 from ticketing.server.node_api import NodeApi
 from ticketing.server.settings import ServerSettings
@@ -56,7 +57,10 @@ METRICS = {
     "raft_applied_index": MetricSpec("Index of the last log entry applied here"),
     "raft_last_index": MetricSpec("Index of the last entry in this node's log"),
     "raft_joint": MetricSpec("1 while a voter is being replaced"),
-    "redundancy": MetricSpec("Further voters that can fail; negative if this node sees no majority"),
+    "redundancy": MetricSpec(
+        "Further voters that can fail before grants stop; negative if this node sees no majority"
+    ),
+    "redundancy_limited": MetricSpec("1 while this kind of fault lowers the redundancy", label="cause"),
     "member_linked": MetricSpec("1 while the link to the voter is up", label="place"),
     "member_heard_seconds": MetricSpec("Time since the voter's last message", label="place"),
     "member_lag_entries": MetricSpec("Entries unacknowledged by the voter (leader only)", label="place"),
@@ -64,7 +68,9 @@ METRICS = {
     "clock_gate_open": MetricSpec("1 while this node's clock checks allow grants"),
     "clock_gate_closings": MetricSpec("Times that the clock checks stopped grants", "counter"),
     "clock_steps": MetricSpec("Jumps of this host's wall clock", "counter"),
-    "clock_delta_seconds": MetricSpec("Largest allowed clock difference (cluster.delta_ms)"),
+    "clock_delta_seconds": MetricSpec(
+        "cluster.delta_ms; a clock may differ from the leader's by half of this"
+    ),
     "clock_difference_seconds": MetricSpec("The peer's wall clock minus this node's", label="place"),
     "clock_error_seconds": MetricSpec("Uncertainty of the clock difference", label="place"),
     "clock_round_trip_seconds": MetricSpec("Round-trip time to the peer", label="place"),
@@ -227,6 +233,7 @@ def _token_values(stats: Statistics, settings: ServerSettings) -> Values:
 
 def _raft_values(raft: RaftStatus) -> Values:
     learners = [member for member in raft.members if member.role == "learner"]
+    causes = {cause.code for cause in raft.redundancy_limit.causes}
     return {
         "raft_term": raft.term,
         "raft_commit_index": raft.commit_index,
@@ -234,6 +241,7 @@ def _raft_values(raft: RaftStatus) -> Values:
         "raft_last_index": raft.last_index,
         "raft_joint": raft.joint,
         "redundancy": raft.redundancy,
+        "redundancy_limited": {kind.value: kind in causes for kind in FaultKind},
         "member_linked": _by_node((voter.place, voter.linked) for voter in raft.voters),
         "member_heard_seconds": _by_node((voter.place, _seconds(voter.heard_ms)) for voter in raft.voters),
         "member_lag_entries": _by_node((voter.place, voter.lag) for voter in raft.voters),

@@ -27,8 +27,8 @@ app = new_app()
 def can_stop(node: Node = None, *, context: AdminContext) -> Result:
     """Check whether a node can stop safely.
 
-    Without a node, check each node separately. Changes nothing, and exits with 9 if a node cannot stop now, or
-    if a full or failed disk would keep it from rejoining.
+    Without a node, check each node separately. Changes nothing, and exits with 9 if the other nodes could not
+    grant locks without it, or if a full or failed disk would keep it from rejoining.
     """
     access = context.access
     nodes, leader = access.nodes if node is None else [find_node(access, node)], LeaderClient(access)

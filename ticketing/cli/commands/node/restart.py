@@ -10,16 +10,18 @@ import contextlib
 import os
 import signal
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
+import msgspec
 import typer
 
 from ticketing.admin.client import AdminAccess, fetch_status, fetch_statuses
 from ticketing.admin.health import ClusterHealth, cluster_health
 from ticketing.admin.leader import LeaderClient
 from ticketing.cli.arguments import seconds
-from ticketing.cli.commands.node.stop import NoResume, stop_node, wait_until_unlocked
+from ticketing.cli.commands.node.stop import FORCE_HINT, Force, NoResume, stop_node, wait_until_unlocked
 from ticketing.cli.commands.node.transfer_leader import require_leader, transfer
 from ticketing.cli.options import (
     AdminContext,
@@ -68,6 +70,7 @@ def restart(
         bool, typer.Option("--supervised", help="Leave starting to a supervisor such as systemd.")
     ] = False,
     no_resume: NoResume = False,
+    force: Force = False,
     wait: Annotated[str, typer.Option(metavar="DURATION", help="Time for each node to rejoin.")] = "300",
     reason: Reason = "",
     *,
@@ -80,8 +83,8 @@ def restart(
     A node that runs from this cluster directory is started again in the background, and logs to node.log in its
     directory. Any other node exits with 13, and the command waits for its supervisor or for you to start it.
 
-    Exits with 9 if the cluster is unhealthy, and with 7 if a node does not rejoin in time. If the command is
-    interrupted, run it again.
+    Exits with 9 if the cluster is unhealthy or could not grant locks without one of the nodes, and with 7 if a node
+    does not rejoin in time. If the command is interrupted, run it again.
     """
     wait_s = seconds(wait, "--wait", 1, 86_400)
     access, cluster = context.access, context.root
@@ -95,13 +98,17 @@ def restart(
         steps.showing(as_json=context.json),
     ):
         done = [] if supervised else _finish_interrupted(access, cluster, wait_s)
-        leader = _require_healthy(access, discard=no_resume).leader
-        names = sorted(set(names) - {row["place"] for row in done}, key=lambda name: (name == leader, name))
+        health = _require_healthy(access, discard=no_resume)
+        names = sorted(
+            set(names) - {row["place"] for row in done}, key=lambda name: (name == health.leader, name)
+        )
+        if health.redundancy_limit is not msgspec.UNSET and not force:
+            _require_dispensable(access, names)
         # Check that every local node can be started again before stopping the first.
         successors = {name: None if supervised else _successor(cluster, name) for name in names}
         steps.plan([_STEP.format(name) for name in names])
         done += [
-            _restart(access, name, successor, wait_s, reason, discard=no_resume)
+            _restart(access, name, successor, wait_s, reason, discard=no_resume, force=force)
             for name, successor in successors.items()
         ]
     restarted = [row["place"] for row in done]
@@ -150,14 +157,35 @@ def _require_healthy(access: AdminAccess, *, discard: bool) -> ClusterHealth:
         hint = f"to restart it anyway, {how}"
         raise CommandFailed("a standalone node loses its locks when it restarts without resuming", hint=hint)
     # A restart is one way to make a node load new credentials.
+    harmless = ["credentials_differ", "domain_refused"]
+    if _spare_voters(health):
+        harmless.append(
+            "no_redundancy"
+        )  # The leader then decides for each node, so the faulty one can restart.
     if faults := [
-        found.message
-        for found in health.findings
-        if not found.warning and found.code not in ("credentials_differ", "domain_refused")
+        found.message for found in health.findings if not found.warning and found.code not in harmless
     ]:
         message = f"cannot restart nodes while the cluster is unhealthy: {'; '.join(faults)}"
         raise CommandFailed(message, ExitCode.UNHEALTHY, hint="run `ticketing doctor`")
     return health
+
+
+def _spare_voters(health: ClusterHealth) -> int | None:
+    """Return how many voters run beyond a majority, whatever their links, clocks and disks."""
+    return health.redundancy if health.redundancy_limit is msgspec.UNSET else health.redundancy_limit.by_count
+
+
+def _require_dispensable(access: AdminAccess, names: Sequence[str]) -> None:
+    """Fail before the first stop if a later one would halt the grants."""
+    for name in names:
+        if (answer := _ask_can_stop(access, name)).causes:
+            raise CommandFailed(
+                f"cannot restart {name}: {answer.reason}", ExitCode.UNHEALTHY, hint=FORCE_HINT
+            )
+
+
+def _ask_can_stop(access: AdminAccess, name: str) -> CanStop:
+    return parse(CanStop, LeaderClient(access).get("/v1/can-stop", {"place": name}))
 
 
 def _restart(
@@ -168,6 +196,7 @@ def _restart(
     reason: str,
     *,
     discard: bool,
+    force: bool,
 ) -> dict[str, Any]:
     steps.begin(_STEP.format(name))
     started_s = time.monotonic()
@@ -179,10 +208,10 @@ def _restart(
             steps.waiting("Transferring its leadership.")
             leader = transfer(access, name, None, reason)
             steps.waiting(plain=f"Transferred leadership from {name} to {leader}.")
-        _wait_until_stoppable(access, name)
+        _wait_until_stoppable(access, name, force=force)
     steps.waiting("Stopping it.")
     if successor is None:
-        stop_node(access, name, address, reason=reason, supervised=True, discard=discard)
+        stop_node(access, name, address, reason=reason, supervised=True, discard=discard, force=force)
         steps.waiting(
             "Waiting for it to be started on its host.",
             plain=f"Stopped {name}. Waiting for it to be started on its host.",
@@ -193,7 +222,7 @@ def _restart(
     with contextlib.suppress(FileExistsError):
         (folder / MARKER).touch(exist_ok=False)  # This form does not follow a symbolic link.
     with caught_signals() as interrupted:
-        stop_node(access, name, address, reason=reason, discard=discard)
+        stop_node(access, name, address, reason=reason, discard=discard, force=force)
         wait_until_unlocked(folder, pid)
         steps.waiting("Starting it.")
         start_nodes([successor])
@@ -205,11 +234,11 @@ def _restart(
     return row
 
 
-def _wait_until_stoppable(access: AdminAccess, name: str) -> None:
+def _wait_until_stoppable(access: AdminAccess, name: str, *, force: bool) -> None:
     reason = None
     for _ in attempts(CAN_STOP_S, 0.3):
-        answer = parse(CanStop, LeaderClient(access).get("/v1/can-stop", {"place": name}))
-        if answer.can_stop:
+        answer = _ask_can_stop(access, name)
+        if answer.can_stop or (force and answer.causes):
             return
         if answer.reason != reason:
             reason = answer.reason
@@ -221,13 +250,13 @@ def _wait_until_stoppable(access: AdminAccess, name: str) -> None:
 def _wait_until_rejoined(
     access: AdminAccess, name: str, old: NodeStatus, wait_s: float, started_s: float
 ) -> dict[str, Any]:
-    """Wait until the node's new process votes and the cluster tolerates as many failures as before."""
+    """Wait until the node's new process votes, and all other voters run."""
     tolerated = len(access.nodes) - majority(len(access.nodes))
     for _ in attempts(wait_s, 0.3):
         replies = fetch_statuses(access, timeout_s=1.0)
         node = next(reply.status for reply in replies if reply.name == name) or old
         votes = node.process_identity != old.process_identity and node.role in ("follower", "leader")
-        if votes and cluster_health(replies).redundancy == tolerated:
+        if votes and _spare_voters(cluster_health(replies)) == tolerated:
             took_s = round(time.monotonic() - started_s, 1)
             how = "resumed" if node.node_id == old.node_id else "rejoined"
             steps.finish(

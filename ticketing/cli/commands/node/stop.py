@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -42,7 +43,7 @@ from ticketing.operate.confirm import confirm, name_cluster
 from ticketing.operate.local.processes import node_pid
 from ticketing.operate.polling import attempts
 from ticketing.reports.diagnosis import clock_time
-from ticketing.reports.models import NodeStatus, to_int
+from ticketing.reports.models import CanStop, NodeStatus, parse, to_int
 
 APPROVAL_S = 45.0
 """Longer than a node's `stop_wait_s` (25 s by default), within which it decides whether it may stop."""
@@ -55,6 +56,12 @@ NoResume = Annotated[
     typer.Option("--no-resume", help="Save no state, so that the next process starts without the locks."),
 ]
 
+Force = Annotated[
+    bool,
+    typer.Option("--force", help="Stop even if a bad link, clock or disk then halts the grants."),
+]
+FORCE_HINT = "add --force to accept that no locks are granted while it is down"
+
 app = new_app()
 
 
@@ -63,6 +70,7 @@ def stop(
     node: Node = None,
     everything: Annotated[bool, typer.Option("--all", help="Stop every node.")] = False,
     no_resume: NoResume = False,
+    force: Force = False,
     reason: Reason = "",
     yes: Yes = False,
     *,
@@ -70,8 +78,9 @@ def stop(
 ) -> Result:
     """Stop a node, or the whole cluster.
 
-    One node stops only with the leader's approval. If the cluster would lose its majority, the node keeps running and
-    the exit code is 1. --all needs no approval and asks for confirmation.
+    One node stops only with the leader's approval. If the other nodes could not grant locks without it, the node keeps
+    running and the exit code is 1. --force still needs a running majority. --all needs no approval and asks for
+    confirmation.
 
     A node saves its state when it stops, and can resume within node.resume_within_s (15 minutes by default). While
     all nodes are down, nobody can extend a lease, so a holder keeps its lock only for the rest of its lease.
@@ -85,7 +94,7 @@ def stop(
         results = _stop_all(access, yes=yes, reason=reason, discard=no_resume)
     else:
         name, address = find_node(access, node)
-        stop_node(access, name, address, reason=reason, discard=no_resume)
+        stop_node(access, name, address, reason=reason, discard=no_resume, force=force)
         results = {name: None}
     stopped = [name for name, error in results.items() if error is None]
     for name in stopped:
@@ -112,30 +121,47 @@ def stop_node(
     reason: str,
     supervised: bool = False,
     discard: bool = False,
+    force: bool = False,
 ) -> None:
     """Stop one node with the leader's approval and wait until it is gone.
 
     A `supervised` node exits with the code that tells its supervisor to start it again. With `discard`, the node
-    saves no state.
+    saves no state. With `force`, the remaining majority need not be able to grant locks.
     """
     status = fetch_status(access, address)
-    body = _stop_request(name, status, reason, discard=discard) | ({"again": True} if supervised else {})
+    body = _stop_request(name, status, reason, discard=discard)
+    body |= {key: True for key, wanted in (("again", supervised), ("may_halt", force)) if wanted}
     try:
         call(access, address, "POST", "/v1/leave", body, timeout_s=APPROVAL_S)
     except AdminError as error:
         if error.code == "no_leave":
-            raise CommandFailed(
-                f"cannot stop {name} now: {str(error).removeprefix(f'{address}: ')}",
-                hint="the node keeps running; `ticketing node can-stop` shows when it can stop",
-            ) from None
-        if not (supervised and old_nodes.lacks_parameter(error)):
+            hint = (
+                FORCE_HINT
+                if _needs_force(access, name)
+                else "`ticketing node can-stop` shows when it can stop"
+            )
+            message = f"cannot stop {name} now: {str(error).removeprefix(f'{address}: ')}"
+            raise CommandFailed(message, hint=f"the node keeps running; {hint}") from None
+        if not ((force or supervised) and old_nodes.lacks_parameter(error)):
             raise
+        if force:  # A node up to version 1.4 asks only for a running majority anyway.
+            stop_node(access, name, address, reason=reason, supervised=supervised, discard=discard)
+            return
         warn(
             f"{name} runs an older version that exits with code 0; start it yourself if its supervisor does not"
         )
         stop_node(access, name, address, reason=reason)
     else:
         wait_until_gone(access, name, address, status)
+
+
+def _needs_force(access: AdminAccess, name: str) -> bool:
+    """Ask each node once, because the refusal may be that there is no leader to wait for."""
+    for _, address in access.nodes:
+        with contextlib.suppress(AdminError):
+            answer = call(access, address, "GET", f"/v1/can-stop?place={name}", timeout_s=1.0)
+            return bool(parse(CanStop, answer).causes)
+    return False
 
 
 def _stop_request(name: str, status: NodeStatus, reason: str, *, discard: bool) -> dict[str, object]:

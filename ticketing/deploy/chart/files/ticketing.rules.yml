@@ -26,7 +26,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: One more crash loses all locks. Restart or replace the missing node.
+          summary: >-
+            One more failure stops all grants.
+            {{- range printf "ticketing_redundancy_limited{job='%s',instance='%s'} == 1" $labels.job $labels.instance | query }}
+            Cause: {{ .Labels.cause }}.
+            {{- else }} A node is missing, and one more crash loses all locks.{{ end }} Run `ticketing status`.
           runbook_url: "<<runbooks>>#ticketingnoredundancy"
       - alert: TicketingRolloutStuck
         # The series exists only while the Helm chart's pre-stop hook waits.
