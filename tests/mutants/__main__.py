@@ -9,15 +9,25 @@ import time
 from concurrent.futures import FIRST_COMPLETED, wait
 
 from tests.mutants import seeds
-from tests.mutants.catalog import MUTANTS
+from tests.mutants.catalog import MUTANTS, verdict
 from tests.mutants.catalog.majority import HAZARD_OF
 from tests.mutants.mutant import ROOT, Mutant
 from tests.mutants.profiles import PROFILES, fitting_seed
 from tests.mutants.search import first_catch, workers
 from tests.sim.majority import seed_with
+from tests.sim.verdict import FIRST_SEED
 
 BATCH = 8
 """Seeds for each task. Loading a mutant costs about half a seed."""
+
+
+def _candidate(mutant: Mutant, entry: seeds.Recorded, number: int) -> int:
+    """Return a seed of the kind of run that can expose a mutant."""
+    if mutant in HAZARD_OF:
+        return seed_with(HAZARD_OF[mutant], number)
+    if mutant in verdict.MUTANTS:
+        return FIRST_SEED + number
+    return fitting_seed(PROFILES[mutant.name], number) if mutant.name in PROFILES else entry.candidate(number)
 
 
 def refresh(wanted: list[Mutant], minutes: float, jobs: int) -> bool:
@@ -36,12 +46,9 @@ def refresh(wanted: list[Mutant], minutes: float, jobs: int) -> bool:
         if batches[mutant] == 1 and entry.seed is not None:
             return mutant, [entry.seed]
         entry.searched += BATCH
-        numbers = range(entry.searched - BATCH, entry.searched)
-        if mutant in HAZARD_OF:
-            return mutant, [seed_with(HAZARD_OF[mutant], number) for number in numbers]
-        if mutant.name in PROFILES:
-            return mutant, [fitting_seed(PROFILES[mutant.name], number) for number in numbers]
-        return mutant, [entry.candidate(number) for number in numbers]
+        return mutant, [
+            _candidate(mutant, entry, number) for number in range(entry.searched - BATCH, entry.searched)
+        ]
 
     with workers(jobs) as pool:
         while True:
@@ -68,8 +75,8 @@ def refresh(wanted: list[Mutant], minutes: float, jobs: int) -> bool:
                     del batches[mutant]
                 seeds.save(recorded)
     for mutant, count in batches.items():
-        verdict = f"SURVIVED {recorded[mutant.name].searched} seeds" if count else "NOT TRIED"
-        print(f"{mutant.name:36} {verdict}")
+        outcome = f"SURVIVED {recorded[mutant.name].searched} seeds" if count else "NOT TRIED"
+        print(f"{mutant.name:36} {outcome}")
     if batches:
         names = " ".join(mutant.name for mutant in batches)
         print(f"{len(batches)} of {len(wanted)} not caught. To continue: python -m tests.mutants {names}")

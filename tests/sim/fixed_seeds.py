@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from tests.sim.majority import FIRST_SEED
+from tests.sim import majority, verdict
 
 QUICK = range(20)
 CAMPAIGN = range(20, 500)
-MAJORITY = range(FIRST_SEED, FIRST_SEED + 24)
+MAJORITY = range(majority.FIRST_SEED, majority.FIRST_SEED + 24)
+VERDICT = range(verdict.FIRST_SEED, verdict.FIRST_SEED + 24)

@@ -8,11 +8,17 @@ import time
 import traceback
 from typing import NamedTuple
 
-from tests.sim.majority import FIRST_SEED, MajorityScenario
+from tests.sim import majority, verdict
 from tests.sim.scenario import Scenario
 
 VARIANT = 1_000_000
 """Seeds that differ by a multiple of this share their nodes, clients and fault rates, but not their events."""
+SCENARIOS = (
+    (verdict.FIRST_SEED, verdict.VerdictScenario),
+    (majority.FIRST_SEED, majority.MajorityScenario),
+    (0, Scenario),
+)
+"""Each kind of run with its first seed."""
 
 
 class Result(NamedTuple):
@@ -65,7 +71,7 @@ def run_seed(seed: int, *, log: bool = False, digest: bool = False, messages: bo
             print(line)
         summed.update(line.encode())
 
-    kind = MajorityScenario if seed >= FIRST_SEED else Scenario
+    kind = next(kind for first, kind in SCENARIOS if seed >= first)
     scenario = kind(seed % VARIANT, log=say if log or digest else None, messages=messages)
     if seed >= VARIANT:
         scenario.world.rng.seed(seed)

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from ticketing.node.shell import Shell
 
 SLOW_NS = 5 * S
+SPACE_AGAIN_NS = 2 * S
+"""A node with a full disk checks this often whether it has been freed."""
 LOCK_RESPONSES = (b"A", b"G", b"T", b"R", b"N", b"X")
 """Opcodes of the responses that depend on lock state."""
 FALSE_ALARMS = frozenset(
@@ -48,12 +50,20 @@ WHOLE_STREAM = (PeerKind.HANDSHAKE, PeerKind.SNAPSHOT)
 _decode_leases = msgspec.msgpack.Decoder(tuple[LeaseBound, bool, int, int, bytes | None]).decode
 
 
+class _Write(NamedTuple):
+    run: Callable[[], object]
+    done: Callable[[], None]
+    needs_space: bool
+
+
 class Disk:
     """The files of one `state/` directory, which outlive processes."""
 
     def __init__(self) -> None:
         self.files: dict[str, bytes] = {}
         self.boots = 0
+        self.full = False
+        """No new file fits. `leases.json` is written in place, so it still takes writes, and so do removals."""
 
     def lease_bound(self, now_ns: int) -> LeaseBound | None:
         """Model `ticketing.server.state_dir.LeaseFile.read`."""
@@ -151,8 +161,9 @@ class SimShell:
         self.snapshot_fills = False
         """Whether a slow snapshot fills the buffers on its path, as a large one would."""
         self._failed_until_ns = 0
-        self._writes: deque[tuple[Callable[[], object], Callable[[], None]]] = deque()
+        self._writes: deque[_Write] = deque()
         """Disk operations run one at a time."""
+        self._found_full = False
         self._rng = Random(world.rng.getrandbits(64))
 
     def random_bytes(self, count: int) -> bytes:
@@ -293,22 +304,23 @@ class SimShell:
     def store(self, name: str, content: bytes, done: Callable[[], None]) -> None:
         self.acts += 1
         self.on_store(name)
-        self._on_disk(lambda files: files.update({name: content}), done)
+        self._on_disk(lambda files: files.update({name: content}), done, needs_space=True)
 
     def store_lease_bound(self, bound: LeaseBound, done: Callable[[], None], *, final: bool = False) -> None:
         boots, now_ns = self.disk.boots, self.elapsed_ns()
 
         def write(files: dict[str, bytes]) -> None:
             files[LEASES] = msgspec.msgpack.encode((bound, final, boots, now_ns, files.get(RECORD)))
+            self._check_space()
 
         if not final:
             self._on_disk(write, done)
-        elif self.world.now >= self._failed_until_ns:
+        elif self.world.now >= self._failed_until_ns and not any(map(self._lacks_space, self._writes)):
             self._on_disk(write, done)
             self._finish_writes(len(self._writes))  # A stopping process waits for its disk.
 
     def save_at_exit(self, parts: Callable[[], Iterator[bytes] | None], until_ms: int) -> None:
-        if self.world.now >= self._failed_until_ns:
+        if self.world.now >= self._failed_until_ns and not self.disk.full:
             content = (self.disk.files[LEASES], self.disk.boots, list(parts()))
             self.disk.files[SAVED] = msgspec.msgpack.encode(content)
 
@@ -316,7 +328,13 @@ class SimShell:
         self._on_disk(lambda files: files.pop(name, None), lambda: None)
 
     def disk_fault(self) -> str:
-        return "the disk has failed" if self._writes and self.world.now < self._failed_until_ns else ""
+        if self._writes and self.world.now < self._failed_until_ns:
+            return "the disk has failed"
+        return (
+            "the disk is full"
+            if self._found_full or (self._writes and self._lacks_space(self._writes[0]))
+            else ""
+        )
 
     def fail_disk(self, for_ns: int) -> None:
         """Let no write finish for a while."""
@@ -325,29 +343,51 @@ class SimShell:
 
     def crash(self) -> None:
         """The write in progress may or may not have reached the disk, and no later one has."""
-        if self._writes and self.world.now >= self._failed_until_ns and self.world.chance(0.5):
+        if self._can_write() and self.world.chance(0.5):
             self._finish_writes(1)
         self._writes.clear()
 
-    def _on_disk(self, write: Callable[[dict[str, bytes]], object], done: Callable[[], None]) -> None:
-        self._writes.append((partial(write, self.disk.files), done))
+    def _check_space(self, *, again: bool = False) -> None:
+        """Model `ticketing.server.disk.DiskWriter.check_space`."""
+        if self.disk.full and self.process.alive and (again or not self._found_full):
+            self.world.after(SPACE_AGAIN_NS, lambda: self._check_space(again=True))
+        self._found_full = self.disk.full
+
+    def _lacks_space(self, write: _Write) -> bool:
+        return write.needs_space and self.disk.full
+
+    def _can_write(self) -> bool:
+        return (
+            bool(self._writes)
+            and self.world.now >= self._failed_until_ns
+            and not self._lacks_space(self._writes[0])
+        )
+
+    def _on_disk(
+        self,
+        write: Callable[[dict[str, bytes]], object],
+        done: Callable[[], None],
+        *,
+        needs_space: bool = False,
+    ) -> None:
+        self._writes.append(_Write(partial(write, self.disk.files), done, needs_space))
         if len(self._writes) == 1:
             self.world.after(self.world.between(*self.disk_ns), self._next_write)
 
     def _next_write(self) -> None:
-        if self._writes and self.world.now >= self._failed_until_ns:
+        if self._can_write():
             self._finish_writes(1)
         if self._writes:
+            retry_ns = self.world.now + S * self._lacks_space(self._writes[0])
             self.world.at(
-                max(self.world.now, self._failed_until_ns) + self.world.between(*self.disk_ns),
-                self._next_write,
+                max(retry_ns, self._failed_until_ns) + self.world.between(*self.disk_ns), self._next_write
             )
 
     def _finish_writes(self, count: int) -> None:
         for _ in range(count):
-            write, done = self._writes.popleft()
-            write()
-            self.process.call(done)
+            write = self._writes.popleft()
+            write.run()
+            self.process.call(write.done)
 
     def stop(self, status: int, reason: str) -> None:
         if not self.stopped:

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from tests.sim.campaign import Campaign
-from tests.sim.fixed_seeds import CAMPAIGN, MAJORITY, QUICK
+from tests.sim.fixed_seeds import CAMPAIGN, MAJORITY, QUICK, VERDICT
 
 
 @pytest.mark.parametrize(
@@ -25,6 +25,15 @@ def test_no_seed_violates_an_invariant(seeds: range) -> None:
     assert campaign.totals["grants"] > 9 * len(seeds)
     assert campaign.totals["elections"] > 2 * len(seeds)
     assert all(campaign.totals[name] for name in ("conflicts", "changes", "snapshots", "resumes"))
+
+
+@pytest.mark.slow
+def test_the_verdict_holds_when_nodes_are_lost() -> None:
+    violations: list[str] = []
+    campaign = Campaign(say=violations.append)
+    campaign.run(VERDICT[0], VERDICT[-1], jobs=2)
+    assert not violations, "replay with: python -m tests.sim --seed N"
+    assert campaign.totals["elections"] > campaign.count == len(VERDICT)
 
 
 @pytest.mark.slow

@@ -1,6 +1,6 @@
 """Plausible mistakes that a review could miss and that the simulator must catch."""
 
-from tests.mutants.catalog import clocks, locks, majority, node, raft, resuming
+from tests.mutants.catalog import clocks, locks, majority, node, raft, resuming, verdict
 
 MUTANTS = (
     *raft.MUTANTS,
@@ -9,4 +9,5 @@ MUTANTS = (
     *node.MUTANTS,
     *resuming.MUTANTS,
     *majority.MUTANTS,
+    *verdict.MUTANTS,
 )

@@ -1,0 +1,226 @@
+"""Runs that put the verdict to the test: inject lasting faults, read "it can lose N nodes", and lose nodes.
+
+They have their own seeds, from `FIRST_SEED` on, and check four properties in both recovery modes:
+- After the loss of any N nodes, or after an approved stop, the others grant a lock.
+- The verdict counts every running node that the leader hears. If it names a fatal loss, that loss stops the grants.
+- Each cause that it gives is a fault that was injected.
+- Once all is repaired, it promises the most again.
+"""
+
+from __future__ import annotations
+
+from itertools import combinations
+
+from tests.sim.clients.behaviour import Behaviour
+from tests.sim.majority import MajorityScenario
+from tests.sim.scenario import Machine
+from tests.sim.swarm import Swarm
+from tests.sim.world import MS, S, Violation
+from ticketing.node.bootstrap.journal import REWRITE_NS
+from ticketing.raft.types import MIB
+from ticketing.reports.models import RaftStatus
+
+FIRST_SEED = 2 * 10**12
+NOTICED_NS = 8 * S
+"""A fault must last 3 s, and so must the closed gate of a leader that then has to give way."""
+GRANTS_WITHIN_NS = 15 * S
+"""An election, a transfer of leadership, and a client's search for the new leader."""
+REPAIRED_WITHIN_NS = 40 * S
+FAULTS = {
+    "link": "link",
+    "one way": "link",
+    "clock": "clock",
+    "chrony": "time_source",
+    "failed disk": "disk",
+    "full disk": "disk",
+    "frozen": "",
+}
+"""The cause that the verdict may give for each. A frozen node only counts as lost."""
+
+
+class VerdictScenario(MajorityScenario):
+    def __init__(self, seed, **options) -> None:
+        super().__init__(seed, **options)
+        self._injected: list[tuple[str, set[str]]] = []
+        self.history.bounds_are_wide = False  # A lease beyond the stored limits gets `B`.
+        if self.world.chance(0.5):
+            self._opted_out.update(self.machines.values())
+
+    def _draw_swarm(self) -> Swarm:
+        swarm = super()._draw_swarm()
+        swarm.nodes, swarm.log_keep_bytes, swarm.start_within_ns = self.world.rng.choice((3, 5)), MIB, 5 * MS
+        return swarm
+
+    def run(self) -> None:
+        world = self.world
+        self.loop_profile.slow_down()
+        self._require_full_redundancy()
+        self._grants(lease_s=1)  # The disks store this lease, so that the load needs none of them.
+        for _ in range(world.rng.choice((1, 2, 2, 2, 3))):
+            self._inject(world.rng.choice(tuple(FAULTS)))
+        world.run(
+            world.now + NOTICED_NS + REWRITE_NS * any(FAULTS[kind] == "disk" for kind, _ in self._injected)
+        )
+        if (verdict := self._verdict()) is not None:
+            self._check_reason(verdict)
+            if verdict.redundancy_limit.without or not verdict.redundancy_limit.causes:  # It grants as it is.
+                world.rng.choice((self._lose_promised, self._lose_promised, self._lose_fatal, self._stop))(
+                    verdict
+                )
+        self._repair()
+        self._check_history()
+
+    # --- faults
+
+    def _inject(self, kind: str) -> None:
+        """Faults prefer the followers, because the leader would notice its own at once."""
+        world, leader = self.world, self.machines[self.leader().machine]
+        among = [each for each in self.machines.values() if each is not leader or world.chance(0.4)]
+        machine, other = world.rng.sample(among, 2)
+        names = {machine.name, other.name} if FAULTS[kind] == "link" else {machine.name}
+        self._injected.append((kind, names))
+        world.say("world", "lasting fault", f"{kind}: {' '.join(sorted(names))}")
+        match kind:
+            case "link" | "one way":
+                self.network.cut(machine.name, other.name)
+                if kind == "link":
+                    self.network.cut(other.name, machine.name)
+            case "clock":
+                machine.clock.set_wall(world.rng.choice((-600 * MS, 5 * S, 3600 * S)))
+            case "chrony":
+                machine.process.node.clock.set_source_status(False)
+            case "failed disk":
+                self._fail_disk(machine.process)
+            case "full disk":
+                machine.disk.full = True
+            case _:
+                machine.process.freeze()
+
+    def _fail_disk(self, process) -> None:
+        """Renew a short failure, because a write that has begun waits for the whole of it."""
+        if not self.healing and process.alive:
+            process.shell.fail_disk(4 * S)
+            self.world.after(3 * S, lambda: self._fail_disk(process))
+
+    def _with(self, *kinds: str) -> list[set[str]]:
+        return [names for kind, names in self._injected if kind in kinds]
+
+    def _repair(self) -> None:
+        """A node that starts with a full disk must wait, and join once the disk is freed."""
+        self.healing = True
+        self._bring_back()
+        for process in self.running():
+            process.node.clock.set_source_status(None)
+        self._pass(0, 3000)
+        for machine in self.machines.values():
+            machine.disk.full = False
+        self._require_full_redundancy()
+
+    # --- the verdict
+
+    def _verdict(self) -> RaftStatus | None:
+        """Return what the leader says, if it serves with an open gate."""
+        awake = (process.node.status() for process in self.running() if not process.paused)
+        serving = [status.raft for status in awake if status.serving and status.clock.gate == "open"]
+        return max(serving, key=lambda raft: int(raft.term), default=None)
+
+    def _require_full_redundancy(self) -> None:
+        def full() -> bool:
+            verdict = self._verdict()
+            return verdict is not None and verdict.redundancy == self.swarm.nodes // 2
+
+        self.until(full, REPAIRED_WITHIN_NS)
+        if not full():
+            raise Violation("no false alarm", f"without any fault, the verdict is {self._verdict()}")
+
+    def _check_reason(self, verdict: RaftStatus) -> None:
+        limit, leader = verdict.redundancy_limit, self.leader().machine
+        cut = self._with("link", "one way")
+        heard = [each for each in self._awake() if {each.name, leader} not in cut]
+        by_count = limit.by_count if limit.causes else verdict.redundancy
+        if by_count != len(heard) - self.swarm.nodes // 2 - 1:
+            raise Violation("the verdict counts every node", f"{by_count} with {len(heard)} nodes")
+        for cause in limit.causes:
+            named = set(cause.nodes)
+            faulty = self._with(*(kind for kind in FAULTS if FAULTS[kind] == cause.code))
+            if not (named in faulty or (cause.code == "clock" and named & set().union(*faulty))):
+                raise Violation("each cause is true", f"{cause} among {self._injected}")
+
+    def _awake(self) -> list[Machine]:
+        return [self.machines[process.machine] for process in self.running() if not process.paused]
+
+    # --- losses
+
+    def _lose_promised(self, verdict: RaftStatus) -> None:
+        lost = self._worst_loss(verdict.redundancy)
+        self._lose(lost)
+        if not self._grants(lease_s=5):
+            names = [machine.name for machine in lost]
+            raise Violation(
+                "the verdict never promises too much", f"no grant without {names}: {self._injected}"
+            )
+
+    def _lose_fatal(self, verdict: RaftStatus) -> None:
+        """Nodes that the leader does not hear count as lost, so they are lost here too."""
+        without, leader, cut = (
+            verdict.redundancy_limit.without,
+            self.leader().machine,
+            self._with("link", "one way"),
+        )
+        if without and self._is_certain():
+            self._lose([each for each in self._awake() if each.name in without or {each.name, leader} in cut])
+            if self._grants(lease_s=5):
+                raise Violation(
+                    "the verdict never promises too little", f"a grant without {without}: {self._injected}"
+                )
+
+    def _is_certain(self) -> bool:
+        """A full disk takes leases until its fencing tokens run out. Some mixes are fatal only under some leaders."""
+        links, disks = self._with("link", "one way"), self._with("failed disk")
+        depends_on_the_election = links and (len(self._injected) > 2 or (disks and not self._opted_out))
+        return not self._with("full disk") and not depends_on_the_election
+
+    def _stop(self, _verdict: RaftStatus) -> None:
+        (machine,) = self._worst_loss(1)
+        self._away.add(machine)
+        machine.process.request_stop(again=False)
+        self.until(lambda: not machine.process.alive or not machine.process.asked, 6 * S)
+        if not self._grants(lease_s=5):
+            raise Violation(
+                "an approved stop halts no grants", f"no grant without {machine.name}: {self._injected}"
+            )
+
+    def _worst_loss(self, count: int) -> tuple[Machine, ...]:
+        """Usually lose the leader and the healthy nodes, so that the faulty ones must carry on."""
+        faulty, leader = set().union(*(names for _, names in self._injected)), self.leader().machine
+        losses = list(combinations(self._awake(), count))
+        self.world.rng.shuffle(losses)
+        if self.world.chance(0.8):
+            losses.sort(
+                key=lambda lost: sum(2 * (each.name in faulty) - (each.name == leader) for each in lost)
+            )
+        return losses[0]
+
+    def _lose(self, machines) -> None:
+        """Lose them under load, so that the survivors' logs differ."""
+        load = self._behaviour(lease_s=1)
+        load.outstanding, load.think_ns, load.hold_ns = 10, (MS, 4 * MS), (MS, 10 * MS)
+        self.new_client(load)
+        self.until(lambda: self.clients[-1].grants > 10, 5 * S)
+        self._away.update(machines)
+        for machine in machines:
+            machine.process.kill(power=self.world.chance(0.5))
+        self.clients[-1].vanish(power=False)
+
+    def _grants(self, lease_s: int) -> bool:
+        """Return whether a new client gets a lock. A lease that is longer than all before needs working disks."""
+        self.new_client(self._behaviour(lease_s))
+        client = self.clients[-1]
+        self.until(lambda: client.grants > 0, GRANTS_WITHIN_NS)
+        client.vanish(power=False)
+        return client.grants > 0
+
+    def _behaviour(self, lease_s: int) -> Behaviour:
+        behaviour = Behaviour.well_behaved(self.world)
+        behaviour.keys, behaviour.leases, behaviour.waits, behaviour.extend = 1_000, (lease_s,), (0,), 0.0
+        return behaviour
