@@ -8,6 +8,7 @@ import sys
 import threading
 import warnings
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -93,7 +94,9 @@ def test_tickets_dropped_just_before_exit_are_released(
 
 async def test_finished_release_keeps_no_reference_to_the_broker(threaded):
     broker = TicketBroker([threaded.address])
-    ticket = await asyncio.to_thread(broker.acquire_sync, "key-0", 5, 30, 0)
+    # The thread must exit. On a free-threaded build, an idle thread keeps the objects that it has created alive.
+    with ThreadPoolExecutor(1) as pool:
+        ticket = pool.submit(broker.acquire_sync, "key-0", 5, 30, 0).result()
     gc.disable()
     try:
         assert await ticket.release() is True
