@@ -45,3 +45,14 @@ def test_error_for_a_long_lease_gives_a_call_that_works(threaded):
                 ticket.extend_sync(600)
             with pytest.raises(InvalidInputError, match=r"1 to 250 s$"):
                 ticket.extend_sync(0)
+
+
+def test_error_for_an_unusable_ca_names_the_file_that_chose_it(tmp_path, monkeypatch):
+    monkeypatch.delenv("TICKETING_TLS", raising=False)
+    config, ca = tmp_path / "client.toml", tmp_path / "ca.pem"
+    config.write_text('addrs = ["127.0.0.1:1"]\ntls = "ca.pem"\n')
+    ca.write_text("no certificate")
+    for options, named in (({}, True), ({"tls": ca}, False)):
+        with pytest.raises(TicketError, match="not a usable CA file") as caught:
+            TicketBroker.from_config(config, **options)
+        assert (caught.value.kind, str(config) in str(caught.value)) == ("io", named)

@@ -137,7 +137,12 @@ class TicketBroker:
         if (ca_pem := options.pop("ca_pem", None)) is not None:
             options["tls"] = tls_modes.with_ca(options.get("tls"), ca_pem)
         file = ConfigFile(path, {name: options.pop(name) for name in Configured._fields if name in options})
-        broker = cls(**file.read()._asdict(), **options)
+        try:
+            broker = cls(**file.read()._asdict(), **options)
+        except TicketError as error:
+            if error.kind == "io" and file.tls_source:  # the CA file is unusable
+                raise TicketError(error.kind, f"{file.tls_source}: {error}") from error.__cause__
+            raise
         if file.found_file:
             broker._follow(file)
         for warning in file.warnings:

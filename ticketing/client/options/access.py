@@ -115,6 +115,8 @@ class ConfigFile:
         self._flags = flags
         self.warnings: tuple[object, ...] = ()
         self.found_file = False
+        self.tls_source = ""
+        """The file that has chosen the TLS mode, unless something overrides it."""
         self._path = None if path is None else os.fspath(path)
         self._overrides = overrides
         self._environment = dict(os.environ)
@@ -141,4 +143,6 @@ class ConfigFile:
         # Without this, a deleted file would send the search on to the file of another cluster.
         self._path = None if found.file is None else str(found.file)
         self.found_file, self.warnings = found.file is not None, found.warnings
+        overridden = "tls" in self._overrides or flags.tls or self._environment.get("TICKETING_TLS")
+        self.tls_source = "" if overridden else self._path or ""
         return Configured(found.addrs, found.token, found.tls)._replace(**self._overrides)
