@@ -209,7 +209,7 @@ def test_a_blocking_leader_is_told_to_stop_and_stands_again(threaded):
 
 @pytest.mark.parametrize("drains", [False, True])
 def test_closing_or_draining_stops_a_blocking_leader_and_frees_its_key(threaded, monkeypatch, drains):
-    monkeypatch.setattr("ticketing.client.runtime.runtime.STEP_DOWN_S", 4)  # for a busy machine
+    monkeypatch.setattr("ticketing.client.runtime.shutdown.STEP_DOWN_S", 4)  # for a busy machine
     leading, stopped = threading.Event(), []
 
     def work(_ticket, stop):
@@ -230,7 +230,7 @@ def test_closing_or_draining_stops_a_blocking_leader_and_frees_its_key(threaded,
 
 
 async def test_closing_lets_a_leader_on_the_same_loop_release(threaded, monkeypatch):
-    monkeypatch.setattr("ticketing.client.runtime.runtime.STEP_DOWN_S", 4)
+    monkeypatch.setattr("ticketing.client.runtime.shutdown.STEP_DOWN_S", 4)
     leading = asyncio.Event()
 
     async def work(_ticket):

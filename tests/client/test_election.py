@@ -20,7 +20,7 @@ from ticketing.protocol import frames
 @pytest.fixture(autouse=True)
 def _no_step_down_time(monkeypatch):
     """Work that ends within close's half second would hide a close that does not wait for it."""
-    monkeypatch.setattr("ticketing.client.runtime.runtime.STEP_DOWN_S", 0)
+    monkeypatch.setattr("ticketing.client.runtime.shutdown.STEP_DOWN_S", 0)
 
 
 @pytest.fixture
@@ -272,7 +272,7 @@ async def test_a_close_does_not_interrupt_the_cleanup_of_a_cancelled_leader(brok
 async def test_a_drain_cancels_work_that_has_carried_on_after_a_cancellation(
     broker, locks, leader, monkeypatch
 ):
-    monkeypatch.setattr("ticketing.client.runtime.runtime.STEP_DOWN_S", 4)  # for a busy machine
+    monkeypatch.setattr("ticketing.client.runtime.shutdown.STEP_DOWN_S", 4)  # for a busy machine
     leader.task.cancel()
     await soon(lambda: leader.stopping)
     assert not await broker.drain(0.1), "the caller must learn that a save may have been cut short"
@@ -422,7 +422,7 @@ def test_a_signal_handler_can_shut_down_a_blocking_election(threaded, leads, cal
 )
 def test_an_election_on_a_daemon_thread_ends_quietly_at_exit(threaded, leads, election):
     program = f"""
-        sys.modules["ticketing.client.runtime.runtime"].STEP_DOWN_S = 4  # for a busy machine
+        sys.modules["ticketing.client.runtime.shutdown"].STEP_DOWN_S = 4  # for a busy machine
         thread = threading.Thread(target=lambda: {election}, daemon=True)
         thread.start()
         sys.stdin.read()

@@ -306,7 +306,7 @@ MUTANTS = (
         "dropped-broker-not-closed",
         "pending_releases_are_written_however_the_broker_stops",
         "client/broker.py",
-        "runtime.close_soon()\n            if connected",
+        "shutdown.close_soon(runtime)\n            if connected",
         "if connected",
     ),
     Mutant(

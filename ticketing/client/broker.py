@@ -38,8 +38,8 @@ from ticketing.client.options.access import ClusterAccess, ConfigFile, Configure
 from ticketing.client.options.arguments import Seconds
 from ticketing.client.options.settings import DIRECT_CONNECTIONS, Settings
 from ticketing.client.options.tls import TlsMode
-from ticketing.client.runtime import process
-from ticketing.client.runtime.runtime import Runtime, Work
+from ticketing.client.runtime import process, shutdown
+from ticketing.client.runtime.runtime import Phase, Runtime, Work
 from ticketing.client.system.futures import running_loop
 from ticketing.client.system.threads import GlobalLock
 from ticketing.client.telemetry import ClientLogger, EventEmitter, OnEvent
@@ -630,7 +630,7 @@ class TicketBroker:
         timeout_s = arguments.nanoseconds("timeout", timeout) / SECOND
         self._closed = True
         runtime = self._own_runtime()
-        return runtime is None or await runtime.drain(timeout_s)
+        return runtime is None or await shutdown.drain(runtime, timeout_s)
 
     def drain_sync(self, timeout: Seconds) -> bool:
         """Blocking form of `drain`."""
@@ -639,7 +639,7 @@ class TicketBroker:
             runtime.check_may_block()
         self._closed = True
         runtime = self._own_runtime()
-        return runtime is None or runtime.drain_sync(timeout_s)
+        return runtime is None or shutdown.drain_sync(runtime, timeout_s)
 
     async def aclose(self) -> None:
         """Refuse new acquires, wait up to 5 s for releases in progress, and stop the connections and the thread.
@@ -650,7 +650,7 @@ class TicketBroker:
         """
         self._closed = True
         if runtime := self._own_runtime():
-            await runtime.aclose()
+            await shutdown.aclose(runtime)
 
     def close(self) -> None:
         """Blocking form of `aclose`."""
@@ -658,7 +658,7 @@ class TicketBroker:
             runtime.check_may_block()
         self._closed = True
         if runtime := self._own_runtime():
-            runtime.close()
+            shutdown.close(runtime)
 
     async def __aenter__(self) -> TicketBroker:
         return self
@@ -677,9 +677,9 @@ class TicketBroker:
         self.close()
 
     def __del__(self) -> None:
-        if not sys.is_finalizing() and (runtime := self._own_runtime()) and not runtime.closing:
+        if not sys.is_finalizing() and (runtime := self._own_runtime()) and runtime.phase < Phase.CLOSING:
             connected = any(each.pool.connections and not each.closing for each in runtime.dispatchers())
-            runtime.close_soon()
+            shutdown.close_soon(runtime)
             if connected:
                 warnings.warn(f"{self!r} was never closed", ResourceWarning, source=self, stacklevel=2)
 
@@ -698,7 +698,7 @@ class TicketBroker:
             if self._closed:
                 raise BrokerClosed("the broker is closed")
             if self._runtime is not None:
-                self._runtime.disown()
+                process.disown(self._runtime)
             runtime = self._runtime = Runtime(self._settings, self._domains, loop)
         # `close` takes no lock, so that signal handlers can call it. It may have missed the new runtime.
         self._close_if_requested(runtime)
@@ -706,7 +706,7 @@ class TicketBroker:
 
     def _close_if_requested(self, runtime: Runtime) -> None:
         if self._closed:
-            runtime.close_soon()
+            shutdown.close_soon(runtime)
 
 
 def _lock_options(

@@ -352,7 +352,7 @@ async def test_cancelled_close_still_stops_the_thread(
     ticket = await asyncio.to_thread(broker.acquire_sync, "key-0", 5, 30, 0)
     (thread,) = [t for t in set(threading.enumerate()) - before if t.name == "ticketing-loop"]
     threaded.server.answer = lambda request: None
-    monkeypatch.setattr("ticketing.client.runtime.runtime.DRAIN_S", 0.5)
+    monkeypatch.setattr("ticketing.client.runtime.shutdown.DRAIN_S", 0.5)
     ticket.close()
     closing = asyncio.ensure_future(broker.aclose())
     await run_pending()

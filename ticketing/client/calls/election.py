@@ -55,8 +55,9 @@ from ticketing.client.errors import (
     caused_by_closing,
 )
 from ticketing.client.net.connection import jitter
+from ticketing.client.runtime import shutdown
 from ticketing.client.runtime.open_work import Candidate
-from ticketing.client.runtime.runtime import POLL_S, Runtime
+from ticketing.client.runtime.runtime import Runtime
 from ticketing.client.system.cancellation import Canceller
 from ticketing.client.system.threads import new_event
 from ticketing.client.ticket import Ticket
@@ -111,7 +112,7 @@ async def lead(
     finally:
         runtime.work.candidates.discard(candidate)
         if candidate.must_close:
-            await runtime.aclose()
+            await shutdown.aclose(runtime)
 
 
 def lead_sync(
@@ -142,7 +143,7 @@ def lead_sync(
             ticket.close()  # a signal handler raised between the grant and its block
         runtime.work.candidates.discard(candidate)
         if candidate.must_close:
-            runtime.close()
+            shutdown.close(runtime)
 
 
 def _pause_after(error: TicketError, runtime: Runtime) -> float:
@@ -191,7 +192,7 @@ async def _cancel_when_over(ticket: Ticket, canceller: Canceller) -> int:
         time_is_up = runtime.shared.loop.time() >= (runtime.work.time_up_at or math.inf)
         if runtime.refusing and (time_is_up or not canceller.cancelled_by_others()):
             break
-        await asyncio.sleep(POLL_S)
+        await asyncio.sleep(shutdown.POLL_S)
     canceller.cancel()
     return runtime.settings.clock()
 

@@ -5,11 +5,18 @@ from __future__ import annotations
 import atexit
 import contextlib
 import threading
+from functools import partial
 
-from ticketing.client.errors import caused_by_closing
-from ticketing.client.runtime.runtime import running
+from ticketing.client.errors import BrokerClosed, caused_by_closing
+from ticketing.client.net.dispatcher import DRAIN_S
+from ticketing.client.net.retries import all_answered
+from ticketing.client.runtime import shutdown
+from ticketing.client.runtime.runtime import Phase, Runtime, running
 from ticketing.client.system.reporter import flush_reports
 from ticketing.client.system.threads import after_fork
+
+_disowned: list[Runtime] = []
+"""The parent's runtimes, kept alive because their finalizers would modify selectors that the parent still uses."""
 
 
 def install_hooks() -> None:
@@ -23,7 +30,21 @@ def install_hooks() -> None:
 
 def _after_fork() -> None:
     for runtime in list(running):
-        runtime.disown()
+        disown(runtime)
+
+
+def disown(runtime: Runtime) -> None:
+    """In a forked child, drop the copies of the parent's sockets and disable the runtime."""
+    if runtime not in running:
+        return
+    running.discard(runtime)
+    _disowned.append(runtime)
+    runtime.domains.listeners.clear()
+    for connection in runtime.direct.connections:
+        connection.transport.drop_socket()
+    for dispatcher in runtime.dispatchers():
+        dispatcher.closing = dispatcher.retries.stopped = True
+        dispatcher.pool.drop_sockets()
 
 
 def _end_daemon_threads_quietly() -> None:
@@ -41,15 +62,27 @@ def _end_daemon_threads_quietly() -> None:
 
 
 def _after_main_thread() -> None:
+    """Finish a close that has begun, or else deliver the queued releases. Other threads keep using the broker."""
     _end_daemon_threads_quietly()
     for runtime in list(running):
         if not runtime.inherited:
-            runtime.prepare_for_exit()
+            finish = shutdown.wait_closed if runtime.phase >= Phase.CLOSING else _deliver_releases
+            with contextlib.suppress(BrokerClosed):
+                runtime.background.call_sync(partial(finish, runtime))
     flush_reports()
+
+
+async def _deliver_releases(runtime: Runtime) -> None:
+    shared = runtime.shared
+    if runtime.fast_path is not None and not runtime.fast_path.loop.is_running():
+        runtime.fast_path.take_over_requests(final=True)
+    deadline = shared.loop.time() + DRAIN_S
+    await all_answered([each for direct in runtime.direct.connections for each in direct.releases()], DRAIN_S)
+    await shared.drain(deadline - shared.loop.time())
 
 
 def _after_all_threads() -> None:
     for runtime in list(running):
         if not runtime.inherited:
-            runtime.close()
+            shutdown.close(runtime)
     flush_reports()

@@ -7,7 +7,9 @@
 - The fast path, if the caller runs on its loop, unless only the background thread is connected.
 - The background thread.
 
-An acquire departs from this order where it must follow an earlier one (invariant 8).
+An acquire departs from this order where it must follow an earlier one (invariant 7).
+
+`shutdown.py` drains and closes a runtime, and `process.py` handles forks and the exit.
 
 Invariants, each tested in tests/client/lifecycle or tests/frameworks:
 
@@ -20,17 +22,16 @@ Invariants, each tested in tests/client/lifecycle or tests/frameworks:
    or closes.
 5. A forked child sends nothing on the parent's sockets or about the parent's tickets. It starts its own runtime.
 6. A lease lost inside a block is reported on exit: `Ticket` logs a warning, and `Lock` also raises `LeaseLost`.
-7. No close cuts a running drain short, and a leader that closes its own broker still releases its key.
-8. A loop's unread acquires of one key use one dispatcher, because two sessions would not keep their order.
+7. A loop's unread acquires of one key use one dispatcher, because two sessions would not keep their order.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
+from enum import IntEnum
 from functools import partial
 from typing import Any, NoReturn, TypeVar
 
@@ -39,7 +40,7 @@ from ticketing.client.grants.auto_extend import AutoExtender
 from ticketing.client.grants.lease import LeaseState
 from ticketing.client.grants.unconfirmed import UnconfirmedReleases
 from ticketing.client.net.direct import DirectPool
-from ticketing.client.net.dispatcher import DRAIN_S, Dispatcher
+from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.domain import DomainTracker
 from ticketing.client.net.requests import UNANSWERED, Retryable
 from ticketing.client.net.retries import all_answered
@@ -50,8 +51,7 @@ from ticketing.client.runtime.fast_path import FastPath
 from ticketing.client.runtime.open_work import OpenWork
 from ticketing.client.runtime.waiting import WaitingCalls
 from ticketing.client.system.futures import post, running_loop
-from ticketing.client.system.reporter import FLUSH_S, flush_reports
-from ticketing.client.system.threads import GlobalLock, flush_relayed, green_library
+from ticketing.client.system.threads import GlobalLock, green_library
 from ticketing.protocol.fields import escaped
 
 T = TypeVar("T")
@@ -59,22 +59,28 @@ Work = Callable[[Dispatcher], Coroutine[Any, Any, T]]
 
 FAST_PATH_CALLS = 100
 """A later loop gets a vacant fast path after this many calls, so per-request loops open no connections."""
-STEP_DOWN_S = 0.5
-"""How long closing waits for the work of an election to stop and release, which spares its successor a lease."""
-POLL_S = 0.02
-"""A shutdown polls for the end of the open work, which keeps it off the path of every release."""
 _SEARCHED_MAX = 256
 """A new acquire follows a longer queue of unsent ones whatever their keys, because each search would stall the loop."""
 
 running: set[Runtime] = set()
 """The runtimes that `process.py` looks after when the process forks or exits."""
-_disowned: list[Runtime] = []
-"""The parent's runtimes, kept alive because their finalizers would modify selectors that the parent still uses."""
 _attaching = GlobalLock()
 
 
+class Phase(IntEnum):
+    """How far the shutdown of a runtime has come."""
+
+    OPEN = 0
+    REFUSING = 1
+    """Acquires fail, and the work of every election is told to stop. Open tickets are still extended."""
+    CLOSING = 2
+    """The background thread waits for the running drains, and for the leaders to step down."""
+    DISCONNECTING = 3
+    """Nothing waits for open work any more. The last releases are sent, and the thread stops."""
+
+
 class Runtime:
-    """Chooses the connection for each request, and shuts everything down. Any thread may use it."""
+    """Chooses the connection for each request. Any thread may use it."""
 
     def __init__(
         self, settings: Settings, domains: DomainTracker, loop: asyncio.AbstractEventLoop | None
@@ -82,18 +88,16 @@ class Runtime:
         """`loop` is the loop of the broker's first call, or None if that call is blocking."""
         self.settings = settings
         self.domains = domains
-        self.closing = False
-        self.refusing = False
-        """The broker drains or closes, so it grants nothing more."""
-        self._disconnecting = False
-        """The shutdown has stopped waiting for open work."""
+        self._phases = {Phase.OPEN}
+        """Every phase entered so far. Unlike an assignment, a late `add` from another thread cannot undo one."""
+        self.close_task: asyncio.Task[None] | None = None
         self.work = OpenWork()
         self.waiting = WaitingCalls()
         self.fast_path: FastPath | None = None
         self.detours: Detours = {}
         self.pid = os.getpid()
-        self._background = BackgroundLoop()
-        self.shared = Dispatcher(self._background.loop, settings, domains)
+        self.background = BackgroundLoop()
+        self.shared = Dispatcher(self.background.loop, settings, domains)
         """The background thread's dispatcher. It connects when it first has a request."""
         self.extender = AutoExtender(self.shared)
         self.extenders: tuple[AutoExtender, ...] = (self.extender,)
@@ -101,7 +105,6 @@ class Runtime:
         self.direct = DirectPool(self.shared)
         self.unconfirmed = UnconfirmedReleases(settings)
         self._calls: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, int] = weakref.WeakKeyDictionary()
-        self._shutdown: asyncio.Task[None] | None = None
         domains.listeners.add(self._domain_replaced)
         running.add(self)
         self._first_loop = loop if loop is not None and self._attach(loop) else None
@@ -110,6 +113,20 @@ class Runtime:
     def inherited(self) -> bool:
         """Whether this is a forked child's copy. Process IDs also reveal forks that skip Python's fork hooks."""
         return self.pid != os.getpid()
+
+    @property
+    def phase(self) -> Phase:
+        """How far the shutdown has come."""
+        return max(self._phases.copy())
+
+    @property
+    def refusing(self) -> bool:
+        """Whether the broker drains or closes, so that it grants nothing more."""
+        return len(self._phases) > 1
+
+    def enter(self, phase: Phase) -> None:
+        """Advance the shutdown to this phase, unless it is further already."""
+        self._phases.add(phase)
 
     # --- Choosing a connection
 
@@ -160,7 +177,7 @@ class Runtime:
                 self._attach(loop)
         if keys:
             return self._detour(work, discard, loop, keys)
-        return self._background.call(partial(work, self.shared), discard)
+        return self.background.call(partial(work, self.shared), discard)
 
     def _dispatcher_in_order(
         self, loop: asyncio.AbstractEventLoop, keys: tuple[bytes, ...]
@@ -185,10 +202,10 @@ class Runtime:
         loop: asyncio.AbstractEventLoop,
         keys: tuple[bytes, ...],
     ) -> T:
-        detour = self.detours.get(id(loop)) or Detour(self.detours, id(loop), self._background, self.shared)
+        detour = self.detours.get(id(loop)) or Detour(self.detours, id(loop), self.background, self.shared)
         number = detour.add(keys)
         try:
-            return await self._background.call(partial(work, self.shared), discard)
+            return await self.background.call(partial(work, self.shared), discard)
         finally:
             detour.discard(number)
 
@@ -197,8 +214,8 @@ class Runtime:
         self.check_may_block()
         start = partial(work, self.shared)
         if (events := self.settings.events) is None:
-            return self._background.call_sync(start, discard)
-        return events.after_sync(partial(self._background.call_sync, start, discard), discard)
+            return self.background.call_sync(start, discard)
+        return events.after_sync(partial(self.background.call_sync, start, discard), discard)
 
     def start_release(
         self,
@@ -278,7 +295,7 @@ class Runtime:
 
     def wait_sync(self, request: Retryable) -> None:
         """Block until a request has an outcome or the runtime stops. Call `check_may_block` first."""
-        self._background.wait_sync(request.subscribe)
+        self.background.wait_sync(request.subscribe)
 
     def mark_unsettled(self, until_ns: int) -> None:
         """Make `settled` return False until then, because a grant that no caller knows of may exist."""
@@ -328,6 +345,11 @@ class Runtime:
             self.extenders = (fast.extender, self.extender)
         return post(self.shared.loop, fast.supervise)
 
+    def last_fast_path(self) -> FastPath | None:
+        """Once the runtime is `refusing`: return its fast path, including one that is being attached right now."""
+        with _attaching.held:
+            return self.fast_path
+
     def _detach(self) -> None:
         self.extenders = (self.extender,)  # first, because another loop may attach right after the next line
         self.fast_path = None
@@ -335,170 +357,3 @@ class Runtime:
     def _domain_replaced(self) -> None:
         for dispatcher in self.dispatchers():
             post(dispatcher.loop, dispatcher.pool.close_outdated)
-
-    # --- Shutdown
-
-    async def drain(self, timeout_s: float) -> bool:
-        """Implement `TicketBroker.drain`."""
-        deadline = self._start_drain(timeout_s)
-        if self.work.leave_close_to_election():
-            self.close_soon()
-            return False
-        try:
-            return await self._wait_for_drains()
-        finally:
-            if self._end_drain(deadline):
-                await self.aclose()
-
-    def drain_sync(self, timeout_s: float) -> bool:
-        """Blocking form of `drain`."""
-        deadline = self._start_drain(timeout_s)
-        if self._leave_close_to_election_sync():
-            self.close_soon()
-            return False
-        try:
-            return self._background.call_sync(self._wait_for_drains)
-        except BrokerClosed:
-            return self.work.holds_nothing()
-        finally:
-            if self._end_drain(deadline):
-                self.close()
-
-    async def aclose(self) -> None:
-        """Shut down and wait. If the caller is cancelled, the shutdown continues in the background."""
-        if self.work.leave_close_to_election():
-            self._refuse_new_work()
-            return
-        fast = self.fast_path
-        if fast is not None and fast.loop is running_loop() and not self._is_draining():
-            fast.start_closing()
-        self.close_soon()
-        with contextlib.suppress(BrokerClosed):
-            await self._background.call(self._wait_closed)
-        self._background.join()
-
-    def close(self) -> None:
-        """Shut down and block until that is done."""
-        if self._leave_close_to_election_sync():
-            return
-        fast = self.fast_path
-        if fast is not None:
-            fast.close_unless_running_elsewhere()
-        self.close_soon()
-        with contextlib.suppress(BrokerClosed):
-            self._background.call_sync(self._wait_closed)
-        self._background.join()
-        flush_relayed(FLUSH_S)  # the background thread cannot wait for greenlets
-
-    def close_soon(self) -> None:
-        """Start shutting down without waiting. Safe in a finalizer."""
-        self.closing = True
-        self._refuse_new_work()
-        post(self.shared.loop, self._start_shutdown)
-
-    def _leave_close_to_election_sync(self) -> bool:
-        if not self.work.callers_candidates():
-            return False
-        self._refuse_new_work()
-        # A signal handler may have paused a standby whose grant is just arriving.
-        with contextlib.suppress(BrokerClosed):
-            self._background.call_sync(partial(asyncio.sleep, POLL_S))
-        return self.work.leave_close_to_election()
-
-    def _start_drain(self, timeout_s: float) -> float:
-        """Return the drain's deadline. It is recorded first, because the end of an election often leads to a close."""
-        self.work.drain_deadlines.append(deadline := self.shared.loop.time() + timeout_s)
-        if timeout_s:
-            self.work.time_up_at = max(self.work.drain_deadlines.copy())
-        self._refuse_new_work()
-        return deadline
-
-    def _end_drain(self, deadline: float) -> bool:
-        """Return whether the caller must close the broker. An interrupted drain leaves that to another that runs."""
-        self.work.drain_deadlines.remove(deadline)
-        return not self._is_draining()
-
-    def _is_draining(self) -> bool:
-        return not self._disconnecting and self.work.is_draining(self.shared.loop.time())
-
-    async def _wait_for_drains(self) -> bool:
-        """Wait until the open work has ended or no drain has time left. Return whether the process holds nothing."""
-        await asyncio.sleep(POLL_S)  # another thread may be making a ticket of its grant
-        while self._is_draining():  # noqa: ASYNC110
-            await asyncio.sleep(POLL_S)
-        return self.work.holds_nothing()
-
-    def _refuse_new_work(self) -> None:
-        """Refuse new acquires, end the waiting ones, and tell the work of every election to stop."""
-        self.refusing = True
-        for dispatcher in self.dispatchers():
-            dispatcher.closing = True  # at once, because its loop may be busy
-            post(dispatcher.loop, dispatcher.refuse_acquires)
-        post(self.shared.loop, self._close_direct_connections)
-        for candidate in self.work.candidates.copy():
-            if term := candidate.term:
-                term.notify()
-
-    def _close_direct_connections(self) -> None:
-        for connection in self.direct.connections:
-            connection.close("the client closed the connection")
-
-    def _start_shutdown(self) -> asyncio.Task[None]:
-        if self._shutdown is None:
-            self._shutdown = self.shared.loop.create_task(self._shut_down())
-        return self._shutdown
-
-    async def _wait_closed(self) -> None:
-        await asyncio.shield(self._start_shutdown())
-
-    async def _shut_down(self) -> None:
-        shared = self.shared
-        try:
-            if self.work.drain_deadlines:
-                await self._wait_for_drains()
-            deadline, stepped_down_by = shared.loop.time() + DRAIN_S, shared.loop.time() + STEP_DOWN_S
-            while self.work.has_leader() and shared.loop.time() < stepped_down_by:  # noqa: ASYNC110
-                await asyncio.sleep(POLL_S)
-            self._disconnecting = True
-            with _attaching.held:
-                fast = self.fast_path
-            if fast is not None:
-                await fast.shut_down()
-            await shared.close(deadline - shared.loop.time())
-            if unanswered := list(shared.retries.open):
-                self.settings.logger.warning("closed with %d releases or cancels unanswered", len(unanswered))
-            for request in unanswered:
-                shared.retries.finish(request, UNANSWERED)
-            for request in list(fast.dispatcher.retries.open) if fast else ():
-                request.resolve(UNANSWERED)
-            flush_reports()  # This blocks the loop, which has nothing left to do.
-        finally:
-            running.discard(self)
-            shared.loop.stop()
-
-    def prepare_for_exit(self) -> None:
-        """Deliver queued releases when the main thread exits. Other threads keep using the broker."""
-        with contextlib.suppress(BrokerClosed):
-            self._background.call_sync(self._wait_closed if self.closing else self._deliver_releases)
-
-    async def _deliver_releases(self) -> None:
-        if self.fast_path is not None and not self.fast_path.loop.is_running():
-            self.fast_path.take_over_requests(final=True)
-        deadline = self.shared.loop.time() + DRAIN_S
-        await all_answered(
-            [each for direct in self.direct.connections for each in direct.releases()], DRAIN_S
-        )
-        await self.shared.drain(deadline - self.shared.loop.time())
-
-    def disown(self) -> None:
-        """In a forked child, drop the copies of the parent's sockets and disable this runtime."""
-        if self not in running:
-            return
-        running.discard(self)
-        _disowned.append(self)
-        self.domains.listeners.clear()
-        for connection in self.direct.connections:
-            connection.transport.drop_socket()
-        for dispatcher in self.dispatchers():
-            dispatcher.closing = dispatcher.retries.stopped = True
-            dispatcher.pool.drop_sockets()
