@@ -1,10 +1,12 @@
 """Elections combined with draining, closing, cancellation, signals and lost leases."""
 
+import _thread
 import asyncio
 import contextlib
 import signal
 import subprocess
 import sys
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -410,6 +412,19 @@ def test_a_signal_handler_can_shut_down_a_blocking_election(threaded, leads, cal
     """
     with candidate(threaded, program, leads=leads) as process:
         process.send_signal(signal.SIGTERM)
+
+
+def test_the_stop_event_of_a_free_threaded_build_notices_a_signal_that_did_not_wake_it(threaded, monkeypatch):
+    def work(_ticket, stop):
+        assert not stop.wait(0)
+        threading.Timer(0.05, _thread.interrupt_main).start()  # marks a signal as pending, and sends none
+        stop.wait(60)
+
+    monkeypatch.setattr("ticketing.client.system.threads._FREE_THREADED", True)
+    began = time.monotonic()
+    with TicketBroker([threaded.address]) as broker, pytest.raises(KeyboardInterrupt):
+        broker.lead_sync("key", work)
+    assert time.monotonic() - began < 50
 
 
 @pytest.mark.parametrize("leads", [False, True])

@@ -359,3 +359,20 @@ def test_forked_child_leaves_the_connection_alone(threaded, broker):
     assert os.waitpid(child, 0)[1] == 0
     assert session not in [request.session for request in threaded.server.log if request.key == b"child"]
     assert lent(threaded, broker) is session
+
+
+def test_try_that_a_handover_cuts_off_gets_its_key_although_the_lost_request_was_granted(threaded, broker):
+    session, respond = lent(threaded, broker), threaded.server.answer
+
+    def grant_unseen(request):
+        request.session.send(frames.encode_moved(threaded.address))
+        request.session.cut()
+        respond(request)
+        unseen.append(threaded.locks.holder(b"key"))
+
+    unseen, lost = [], intercept(threaded, threaded.server.log[-2].opcode, grant_unseen)
+    with broker.lock("key", wait=0):
+        assert lost[0].session is session
+        assert threaded.locks.holder(b"key") not in (None, *unseen)
+    assert unseen != [None]
+    assert threaded.locks.holder(b"key") is None
