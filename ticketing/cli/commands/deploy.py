@@ -21,7 +21,7 @@ from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.inputs.layout import CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE
 from ticketing.inputs.platforms import in_pod, pod_at
-from ticketing.operate.lookup import HERE, Found, admin_access, announce, locate_local_nodes
+from ticketing.operate.lookup import HERE, Found, Need, admin_access, announce, locate_nodes
 from ticketing.paths import exists, is_file
 
 if TYPE_CHECKING:
@@ -236,7 +236,7 @@ def _read(
     from ticketing.config.directory.cluster import ClusterDirectory
     from ticketing.deploy.cluster import read_cluster
 
-    found = locate_local_nodes(given and given.expanduser(), context.invocation.context, whole=True)
+    found = locate_nodes(given and given.expanduser(), context.invocation.context, Need.LOCAL_DIRECTORY)
     found = found or Found(Path("." if is_file(Path(CLIENT_FILE)) else CLUSTER_FOLDER), HERE)
     if is_file(found.folder / NODE_FILE) and not node_files(found.folder):
         found = found._replace(path=ClusterDirectory(found.folder).root)

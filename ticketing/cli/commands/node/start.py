@@ -25,7 +25,7 @@ from ticketing.inputs.problems import ConfigError
 from ticketing.operate.local.foreground import run_in_foreground
 from ticketing.operate.local.nodes import LocalNodes
 from ticketing.operate.local.startup import WAIT_S, Startup
-from ticketing.operate.lookup import Found, announce, locate_local_nodes
+from ticketing.operate.lookup import Found, Need, announce, locate_nodes
 from ticketing.operate.process_control import in_terminal_foreground
 
 _LOG_FORMATS = ("text", "json", "auto")
@@ -103,7 +103,7 @@ def start(
         raise usage_error(
             "a node cannot run in the cli container, because its peers could not reach it", hint=hint
         )
-    found = locate_local_nodes(config, context.invocation.context)
+    found = locate_nodes(config, context.invocation.context, Need.LOCAL_NODES)
     config, cluster = _locate(config, found)
     if everything and cluster is not None:
         local, notes = LocalNodes.find(cluster, *options), []

@@ -1,0 +1,96 @@
+"""Read the connection settings of the cluster that `search` selects."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from ticketing.console.errors import ADDRS_VARIABLE, warn
+from ticketing.inputs import client_file
+from ticketing.inputs.client_file import Access, AdminSettings, ConnectionFlags
+from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
+from ticketing.inputs.problems import ConfigError
+from ticketing.operate.lookup.found import JOB_VARIABLE, Found
+from ticketing.operate.lookup.job import with_outer_flags
+from ticketing.operate.lookup.search import context_hint, has_addresses, locate, node_files_in
+from ticketing.paths import exists, is_dir, is_file
+
+if TYPE_CHECKING:
+    from ticketing.admin.client import AdminAccess
+    from ticketing.config.load import LoadedNode
+
+
+def client_settings(flags: ConnectionFlags) -> Access:
+    """Return the addresses, client token and TLS mode of the selected cluster, or raise `ConfigError`."""
+    found = None if has_addresses(flags) else locate(flags)
+    if not has_addresses(flags) and (found is None or found.source == JOB_VARIABLE):
+        flags = with_outer_flags(flags)
+    if found is not None and (node := _node_instead(found)):
+        from ticketing.config.node_access import access_from_node
+
+        return client_file.override(access_from_node(node)[0], flags, os.environ, Path.cwd())
+    try:
+        return client_file.find_access(_with_context(flags, found), os.environ, Path.cwd())
+    except ConfigError as error:
+        if found is None and not has_addresses(flags):
+            error.hint = context_hint() or error.hint
+        raise
+
+
+def admin_settings(flags: ConnectionFlags) -> AdminSettings:
+    """Return the admin addresses and credentials of the selected cluster, or raise `ConfigError`."""
+    found = locate(flags) if flags.admin_config is None else None
+    if found is not None and (node := _node_instead(found)):
+        from ticketing.config.node_access import access_from_node
+
+        return access_from_node(node)[1]
+    try:
+        return client_file.find_admin(_with_context(flags, found), os.environ, Path.cwd())
+    except ConfigError as error:
+        if flags == ConnectionFlags() and os.access(NODE_FILE, os.R_OK):
+            error.hint = "to use the node.toml in this directory instead, add `--config .`"
+        elif found is None and flags.admin_config is None and has_addresses(flags):
+            error.hint = (
+                f"{ADDRS_VARIABLE} names only client ports, and turns off the current context;"
+                " add --context, --config or --admin-config"
+            )
+        elif found is None and flags.admin_config is None:
+            error.hint = context_hint() or error.hint
+        raise
+
+
+def admin_access(flags: ConnectionFlags) -> AdminAccess:
+    """Find and read `admin.toml`, and print any warnings about it. Commands use `AdminContext` instead."""
+    return load_admin(flags)[0]
+
+
+def load_admin(flags: ConnectionFlags) -> tuple[AdminAccess, Path]:
+    """Return what `admin_access` does, and the path of the file."""
+    from ticketing.admin.client import AdminAccess  # `--help` needs neither asyncio nor ssl.
+
+    found = admin_settings(flags)
+    for problem in found.warnings:
+        warn(str(problem))
+    return AdminAccess(found.nodes, found.token, found.tls), found.file.absolute()
+
+
+def _with_context(flags: ConnectionFlags, found: Found | None) -> ConnectionFlags:
+    """Pass a context or the job's cluster to `client_file`, which finds the files of the other steps by itself."""
+    if found is not None and (found.context or found.source == JOB_VARIABLE):
+        return flags._replace(config=str(found.path))
+    return flags
+
+
+def _node_instead(found: Found) -> LoadedNode | None:
+    """Load a node of the selected directory, if the selection is `node.toml` or has no connection files."""
+    path, files = found.path, []
+    if path.name == NODE_FILE and is_file(path):
+        files = [path]
+    elif is_dir(path) and not (exists(path / CLIENT_FILE) or exists(path / ADMIN_FILE)):
+        files = node_files_in(path)
+    if not files:
+        return None
+    from ticketing.config.load import load_node
+
+    return load_node(files[0].absolute())
