@@ -31,7 +31,7 @@ def test_example_parses_and_ctrl_c_exits_quietly(run_cli, monkeypatch, path):
         raise KeyboardInterrupt
 
     monkeypatch.setattr(Command, "invoke", interrupt)
-    monkeypatch.setattr("ticketing.cli.quick.run_without_typer", lambda _: None)
+    monkeypatch.setattr("ticketing.cli.quick.parse_lock_command", lambda _: None)
     line = re.split(r" [>&|]", help_page(CONTEXTS[path]).example[0])[0]
     assert run_cli(*shlex.split(line.removeprefix("Example: ticketing "))) == (130, "", "")
 

@@ -12,7 +12,7 @@ from ticketing.cli.arguments import Invocation
 from ticketing.cli.context import Context
 from ticketing.cli.option_table import LOCK_COMMANDS
 from ticketing.cli.options import lock_command
-from ticketing.cli.quick import node_to_start, run_without_typer
+from ticketing.cli.quick import node_to_start, parse_lock_command
 
 
 def any_output_format():
@@ -25,7 +25,9 @@ def parse_with_argparse(words):
         any_output_format(),
         mock.patch(f"ticketing.cli.locking.{words[0]}.execute", return_value=0) as execute,
     ):
-        run_without_typer(Invocation.split(words))
+        invocation = Invocation.split(words)
+        if command := parse_lock_command(invocation):
+            command(invocation)
     return execute.call_args
 
 

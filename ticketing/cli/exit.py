@@ -10,7 +10,7 @@ from ticketing.console import output
 from ticketing.console.errors import CommandFailed, ExitCode, as_failure, report_error, say
 
 
-def run_command(command: Callable[[Invocation], int | None], invocation: Invocation) -> int | None:
+def run_command(command: Callable[[Invocation], int], invocation: Invocation) -> int:
     """Run a command and report what it raises. Only `--debug` shows a traceback."""
     lines_before = output.lines_written
     try:

@@ -6,7 +6,11 @@ import gc
 import io
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+
+TYPE_CHECKING = False  # Importing `typing` here would delay the handling of Ctrl-C.
+if TYPE_CHECKING:
+    from ticketing.cli.arguments import Invocation
 
 INTERRUPTED = 130
 NOT_INSTALLED = 2
@@ -45,40 +49,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if arguments is None:
         _handle_early_signals(words)
     try:
-        from ticketing.cli.arguments import Invocation
-        from ticketing.cli.exit import run_command
-        from ticketing.cli.quick import (
-            explain_without_typer,
-            node_to_start,
-            run_without_typer,
-            warn_of_double_installation,
-        )
-        from ticketing.console.errors import ExitCode
-
-        invocation = Invocation.split(words)
-        code = run_command(run_without_typer, invocation)
-        quick = code is not None
-        if file := node_to_start(invocation):
-            from ticketing.operate.local.in_process import run_in_process
-
-            code = run_command(lambda _: run_in_process(file), invocation)
-        if code is None:
-            warn_of_double_installation(invocation)  # not for the lock commands, whose output cron would mail
-            try:
-                from ticketing.cli.app import run_with_typer
-            except ModuleNotFoundError:
-                if (code := run_command(explain_without_typer, invocation)) is None:
-                    raise
-            else:
-                code = run_command(run_with_typer, invocation) or 0
-        # A job's own exit code 130 is a plain integer, and is not an interruption.
-        if code is ExitCode.INTERRUPTED or (code == INTERRUPTED and invocation.command is None):
-            raise KeyboardInterrupt  # noqa: TRY301
-        if quick and arguments is None:
-            # All output is flushed and all connections are closed. Interpreter shutdown would double the run time.
-            os._exit(code)
-        if arguments is None:
-            gc.freeze()  # The collections at shutdown would take a tenth of a command's time.
+        return _run(words, own_process=arguments is None)
     except KeyboardInterrupt:
         if arguments is None:
             from ticketing.operate.process_control import exit_by_signal
@@ -96,7 +67,51 @@ def main(arguments: Sequence[str] | None = None) -> int:
             "in the checkout, run `pip install './clients/python[server]'`.\n"
         )
         return NOT_INSTALLED
+
+
+def _run(words: Sequence[str], *, own_process: bool) -> int:
+    """Run the command. `own_process` says that the process ends with it, which is not so in tests."""
+    from ticketing.cli.arguments import Invocation
+    from ticketing.cli.exit import run_command
+    from ticketing.cli.quick import LockCommand
+    from ticketing.console.errors import ExitCode
+
+    invocation = Invocation.split(words)
+    command = _choose(invocation)
+    code = run_command(command, invocation)
+    # A job's own exit code 130 is a plain integer, and is not an interruption.
+    if code is ExitCode.INTERRUPTED or (code == INTERRUPTED and invocation.command is None):
+        raise KeyboardInterrupt
+    if own_process and isinstance(command, LockCommand):
+        # All output is flushed and all connections are closed. Interpreter shutdown would double the run time.
+        os._exit(code)
+    if own_process:
+        gc.freeze()  # The collections at shutdown would take a tenth of a command's time.
     return code
+
+
+def _choose(invocation: Invocation) -> Callable[[Invocation], int]:
+    """Return the function that runs this command line. Raise `ModuleNotFoundError` if it needs a missing package.
+
+    typer can run every command. The first two choices only save the time to import it, and the last is for the client's
+    install, which lacks it.
+    """
+    from ticketing.cli import quick
+
+    if lock_command := quick.parse_lock_command(invocation):
+        return lock_command
+    if file := quick.node_to_start(invocation):
+        from ticketing.operate.local.in_process import run_in_process
+
+        return lambda _: run_in_process(file)
+    quick.warn_of_double_installation(invocation)  # not for the lock commands, whose output cron would mail
+    try:
+        from ticketing.cli.app import run_with_typer
+    except ModuleNotFoundError:
+        if explain := quick.explanation_for(invocation):
+            return explain
+        raise
+    return run_with_typer
 
 
 def _fill_closed_streams() -> None:

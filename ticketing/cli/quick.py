@@ -10,6 +10,7 @@ import argparse
 import functools
 import importlib
 import os
+from collections.abc import Callable
 from pathlib import Path
 
 from ticketing.cli.arguments import Invocation
@@ -21,8 +22,28 @@ from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE
 from ticketing.operate.lookup import context_path
 
 
-def run_without_typer(invocation: Invocation) -> int | None:
-    """Return the exit code, or None if typer must handle this command line."""
+class LockCommand:
+    """`acquire`, `extend`, `release` or `run`, with its parsed options."""
+
+    def __init__(self, name: str, options: argparse.Namespace) -> None:
+        self._name = name
+        self._options = options
+
+    def __call__(self, invocation: Invocation) -> int:
+        """Run the command and return its exit code."""
+        options = self._options
+        if options.context is not None:
+            options.config = str(context_path(options.context, config=options.config, uses_addresses=True))
+            invocation = invocation._replace(context=options.context)
+        suggest_cluster(context=options.context, config=options.config, addrs=options.addr or ())
+        context = Context(invocation, "json" if options.json else options.output)
+        del options.json, options.output, options.context
+        module = importlib.import_module(f"ticketing.cli.locking.{self._name}")
+        return context.run(lambda: module.execute(options, context))
+
+
+def parse_lock_command(invocation: Invocation) -> LockCommand | None:
+    """Return None for another command, and for help and syntax errors."""
     name, *words = invocation.words or [""]
     if name not in LOCK_COMMANDS or "--" in words:
         return None
@@ -44,15 +65,8 @@ def run_without_typer(invocation: Invocation) -> int | None:
     # Before Python 3.13, argparse turns `--key=--` into an empty list.
     if any(word.startswith("-") for word in arguments) or any(word.endswith("=--") for word in words):
         return None
-    if options.context is not None:
-        options.config = str(context_path(options.context, config=options.config, uses_addresses=True))
-        invocation = invocation._replace(context=options.context)
-    suggest_cluster(context=options.context, config=options.config, addrs=options.addr or ())
-    context = Context(invocation, "json" if options.json else options.output)
-    del options.json, options.output, options.context
     options.arguments = arguments
-    module = importlib.import_module(f"ticketing.cli.locking.{name}")
-    return context.run(lambda: module.execute(options, context))
+    return LockCommand(name, options)
 
 
 def node_to_start(invocation: Invocation) -> Path | None:
@@ -64,16 +78,23 @@ def node_to_start(invocation: Invocation) -> Path | None:
     return None
 
 
-def explain_without_typer(invocation: Invocation) -> int | None:
-    """Print the version, or a lock command's help or syntax error. Return None for any other command."""
-    name, *words = invocation.words or [""]
+def explanation_for(invocation: Invocation) -> Callable[[Invocation], int] | None:
+    """Return what prints the version, or a lock command's help or syntax error, where typer is not installed."""
+    name, *_ = invocation.words or [""]
     if name in ("--version", "version"):
-        from ticketing.cli.version import version_line
+        return _print_version
+    return _explain_lock_command if name in LOCK_COMMANDS else None
 
-        write_line(version_line())
-        return ExitCode.DONE
-    if name not in LOCK_COMMANDS:
-        return None
+
+def _print_version(_: Invocation) -> int:
+    from ticketing.cli.version import version_line
+
+    write_line(version_line())
+    return ExitCode.DONE
+
+
+def _explain_lock_command(invocation: Invocation) -> int:
+    name, *words = invocation.words
     if not {"-h", "--help"} & set(words):
         hint = syntax_hint(invocation.words) or f"see `ticketing {name} --help`"
         raise usage_error("an option is unknown or lacks its value", hint=hint)

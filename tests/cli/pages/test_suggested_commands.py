@@ -101,7 +101,7 @@ def test_a_variable_or_an_address_never_leads_to_another_cluster(
 
 
 def test_a_command_that_typer_parses_notices_an_address_too(monkeypatch):
-    monkeypatch.setattr("ticketing.cli.quick.run_without_typer", lambda _invocation: None)
+    monkeypatch.setattr("ticketing.cli.quick.parse_lock_command", lambda _invocation: None)
     shown = on_terminal("acquire", "k", "--wait", "0", "--addr", "127.0.0.1:26300")
     assert "`ticketing --config CLUSTER_DIR status`" in "\n".join(shown.lines)
 
