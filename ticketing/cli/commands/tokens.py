@@ -1,4 +1,7 @@
-"""The `ticketing token` commands. They name secrets by fingerprint and never print one."""
+"""The `ticketing token` commands. They identify secrets by fingerprint and never print one.
+
+An unnamed token has full rights and only a fingerprint. A named token can be limited, and `name` always means its name.
+"""
 
 from __future__ import annotations
 
@@ -17,13 +20,11 @@ from ticketing.config.credentials.named_files import name_of_secret, token_names
 from ticketing.config.credentials.secret_files import (
     KINDS,
     add_secret,
-    by_fingerprint,
     partly_added,
-    remove_secrets,
     secrets_of,
     user_file,
 )
-from ticketing.config.directory.cluster import ROTATION_PREFIX, ClusterDirectory, Rotation
+from ticketing.config.directory.cluster import ROTATION_PREFIX, ClusterDirectory
 from ticketing.config.models import CLIENT, READ_ONLY, SECRET_CHARS_MIN, NamedToken
 from ticketing.console.errors import CommandFailed, ExitCode, say, usage_error, warn
 from ticketing.console.page.blocks import Column, Page, Table, Verdict, done
@@ -33,18 +34,15 @@ from ticketing.console.words import counted
 from ticketing.inputs.files import read_text
 from ticketing.inputs.problems import ConfigError
 from ticketing.inputs.values import trim
-from ticketing.operate.confirm import confirm, name_cluster
-from ticketing.operate.credentials import named, tokens
+from ticketing.operate.confirm import name_cluster
+from ticketing.operate.credentials import named, removal, tokens
 from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.rollout import (
-    Disconnect,
-    Outcome,
     Policy,
     require_no_replacement,
     roll_out,
 )
 from ticketing.operate.credentials.rotation import run_rotation
-from ticketing.operate.remote.push import ssh_targets
 from ticketing.server.fingerprints import fingerprint
 
 app = new_app(no_args_is_help=True)
@@ -128,10 +126,10 @@ def list_tokens(kind: Kind = "client", wide: Wide = False, *, context: Directory
     ]
     named_rows = [] if kind == "peer" else named.listing(cluster)
     header = ("NODE", "TOKEN", "CURRENT" if kind == "peer" else f"IN {kind}.toml")
-    lines: Lines = table(header, [(node, name, "yes" if used else "") for node, name, used in rows])
+    lines: Lines = table(header, [(node, digest, "yes" if used else "") for node, digest, used in rows])
     if named_rows:
         lines = [*lines, "", *named.listing_table(named_rows, len(cluster.nodes()))]
-    unnamed_rows = [{"place": node, "fingerprint": name, "used": used} for node, name, used in rows]
+    unnamed_rows = [{"place": node, "fingerprint": digest, "used": used} for node, digest, used in rows]
     page = _list_page(kind, rows, named_rows, len(cluster.nodes()))
     return Result({"kind": kind, "tokens": unnamed_rows, "named": named_rows}, lines, page=page, wide=wide)
 
@@ -140,8 +138,8 @@ def _list_page(
     kind: str, rows: list[tuple[str, str, bool]], named_rows: list[dict[str, Any]], size: int
 ) -> Page:
     nodes: dict[tuple[str, bool], list[str]] = {}
-    for node, name, used in rows:
-        nodes.setdefault((name, used), []).append(node)
+    for node, digest, used in rows:
+        nodes.setdefault((digest, used), []).append(node)
     holders = [*nodes.values(), *(row["places"] for row in named_rows)]
     if not holders:
         yield f"The nodes' files have no {kind} token."
@@ -159,8 +157,8 @@ def _list_page(
             named.NODES,
         ),
         [
-            (name, "yes" if used else "no", named.holders(names, size))
-            for (name, used), names in nodes.items()
+            (digest, "yes" if used else "no", named.holders(names, size))
+            for (digest, used), names in nodes.items()
         ],
     )
     yield ""
@@ -223,7 +221,7 @@ def _add_unnamed(context: DirectoryContext, kind: str, source: Path | None, out:
         if limited := name_of_secret(cluster.all_nodes(), secret):
             message = f"that secret belongs to the token {limited}, which would get full rights"
             raise usage_error(message, hint="omit --from to generate a new one")
-        name = fingerprint(secret)
+        added = fingerprint(secret)
         changed = [node.name for node in nodes if secret not in secrets_of(node, kind)]
         changes = add_secret(nodes, kind, secret)
         if out is not None:
@@ -231,10 +229,10 @@ def _add_unnamed(context: DirectoryContext, kind: str, source: Path | None, out:
         if kind == "peer" and changed:
             cluster.operations.rotations.pop(kind, None)  # That rotation's secret is no longer the newest.
         cluster.commit(changes)
-        outcome = roll_out(cluster, f"{kind} token {name} added", Policy.RELOAD_ONLY, tokens_changed=True)
-        use_command = command_line(["token", "use", name, "--kind", kind], context.folder)
-        fields = {"kind": kind, "fingerprint": name, "changed": changed, "nodes": outcome.nodes}
-        lines = [f"{kind} token {name} added to the files of {', '.join(changed) or 'no further node'}"]
+        outcome = roll_out(cluster, f"{kind} token {added} added", Policy.RELOAD_ONLY, tokens_changed=True)
+        use_command = command_line(["token", "use", added, "--kind", kind], context.folder)
+        fields = {"kind": kind, "fingerprint": added, "changed": changed, "nodes": outcome.nodes}
+        lines = [f"{kind} token {added} added to the files of {', '.join(changed) or 'no further node'}"]
         switched = None
         try:
             if file and (rejections := tokens.rejections(file, kind, secret)):
@@ -300,7 +298,7 @@ def export(context: DirectoryContext) -> Result:
 
 @app.command(epilog=example("ticketing token use 3fa1c2d4"))
 def use(
-    name: Annotated[str, typer.Argument(metavar="TOKEN", help=_FINGERPRINT_HELP)],
+    prefix: Annotated[str, typer.Argument(metavar="TOKEN", help=_FINGERPRINT_HELP)],
     kind: Kind = "client",
     *,
     context: DirectoryContext,
@@ -314,7 +312,7 @@ def use(
         raise usage_error("only nodes use peer secrets, so there is no file to switch")
     name_cluster(cluster)
     with cluster.lock():
-        secret, file = _find(cluster, kind, name), user_file(cluster.root, kind)
+        secret, file = tokens.find_secret(cluster, kind, prefix), user_file(cluster.root, kind)
         if file is None:
             raise usage_error(
                 f"{cluster.root} has no {kind}.toml", hint="pass the cluster directory with --dir"
@@ -376,89 +374,13 @@ def remove(
     name_cluster(cluster)
     with cluster.lock():
         if not selectors:
-            confirm(
-                "Nodes will close the sessions of every token that was removed or rotated out.",
-                cluster=cluster,
-                yes=yes,
-            )
-            reason = "closing removed tokens' sessions"
-            outcome = roll_out(
-                cluster, reason, Policy.BEST_EFFORT, tokens_changed=True, disconnect=Disconnect()
-            )
-            return outcome.result({}, ())
+            return removal.disconnect_removed(cluster, yes=yes)
         require_no_replacement(cluster)
-        if target := (name, None) if name is not None else _find_named(cluster, kind, which):
-            return named.remove(cluster.whole(), *target, disconnect=disconnect, yes=yes)
-        removed = (
-            tokens.old_secrets(cluster, kind)
-            if which is None
-            else [_find(cluster, kind, which, or_name=True)]
-        )
-        names = [fingerprint(secret) for secret in removed]
-        changed = [node.name for node in cluster.nodes() if set(removed) & set(secrets_of(node, kind))]
-        fields: dict[str, object] = {"kind": kind, "fingerprints": names, "changed": changed}
-        if not changed:
-            failure = CommandFailed("there is no old token to remove", ExitCode.NOTHING_HELD)
-            return Outcome().result(fields, ())._replace(failure=failure)
-        _remove(cluster, kind, removed, keep_current=old, disconnect=disconnect, yes=yes)
-        reason = f"{kind} token {', '.join(names)} removed"
-        policy, closing = (
-            (Policy.BEST_EFFORT, Disconnect(removed)) if disconnect else (Policy.RELOAD_ONLY, None)
-        )
-        outcome = roll_out(cluster, reason, policy, tokens_changed=True, disconnect=closing)
-    return outcome.result(fields, [f"{reason} from the files of {', '.join(changed)}"])
-
-
-def _find_named(cluster: ClusterDirectory, kind: str, which: str | None) -> tuple[str, str | None] | None:
-    """Return the named token that TOKEN selects, if it selects one."""
-    nodes = cluster.nodes()
-    if which is None or kind == "peer" or not (matches := named.select(nodes, which)):
-        return None
-    if len(matches) > 1 or any(other.startswith(which.lower()) for other in by_fingerprint(nodes, kind)):
-        raise usage_error("TOKEN matches several fingerprints", hint="give more of its characters")
-    return matches[0]
-
-
-def _remove(
-    cluster: ClusterDirectory,
-    kind: str,
-    removed: list[str],
-    *,
-    keep_current: bool,
-    disconnect: bool,
-    yes: bool,
-) -> None:
-    nodes, current = cluster.nodes(), tokens.current_secret(cluster, kind)
-    keep = current if keep_current else None
-    if kind == "peer":
-        keep = next(
-            (secret for secret in by_fingerprint(nodes, kind).values() if secret not in removed), None
-        )
-    elif current in removed:
-        raise CommandFailed(
-            f"{kind}.toml uses that token", hint="switch to another with `ticketing token use`"
-        )
-    remove_secrets(nodes, kind, removed, keep)  # Fails before the operator is asked.
-    names = [fingerprint(secret) for secret in removed]
-    confirm(
-        tokens.removal_question(f"{kind} token {', '.join(names)}", disconnect=disconnect),
-        cluster=cluster,
-        yes=yes,
-    )
-    rotations = cluster.operations.rotations
-    if kind == "peer" and keep:
-        tokens.require_peer_secret_loaded(cluster, keep)
-        if ssh_targets(cluster.root):
-            roll_out(cluster, "Checking the nodes", Policy.EVERY_NODE)
-            rotations[kind] = Rotation(names[0], fingerprint(keep))
-            tokens.switch_peer_secret(cluster, keep)
-    if (
-        kind in rotations
-        and cluster.path == cluster.root
-        and {rotations[kind].old, rotations[kind].new} & set(names)
-    ):
-        del rotations[kind]  # This removal completes or cancels it.
-    cluster.commit(remove_secrets(cluster.nodes(), kind, removed, keep))
+        if name is not None:
+            return named.remove(cluster.whole(), name, None, disconnect=disconnect, yes=yes)
+        if which is not None:
+            return removal.remove_matching(cluster, kind, which, disconnect=disconnect, yes=yes)
+        return removal.remove_old(cluster, kind, disconnect=disconnect, yes=yes)
 
 
 def _open(context: DirectoryContext, kind: str, name: str | None = None) -> ClusterDirectory:
@@ -480,17 +402,3 @@ def _read_token(path: Path) -> str:
             f"--from {path}: the token must be one word of at least {SECRET_CHARS_MIN} characters"
         )
     return secret
-
-
-def _find(cluster: ClusterDirectory, kind: str, prefix: str, *, or_name: bool = False) -> str:
-    known = by_fingerprint(cluster.nodes(), kind)
-    matches = [secret for name, secret in known.items() if prefix and name.startswith(prefix.lower())]
-    if len(matches) != 1:
-        names = token_names(cluster.nodes()) if or_name else []
-        expected = f"a name ({', '.join(names)}) or a prefix" if names else "a prefix"
-        # The argument is not echoed, because people paste the token itself here.
-        raise usage_error(
-            f"TOKEN must be {expected} of exactly one fingerprint: {', '.join(known) or 'there are none'}",
-            hint="`ticketing token list` shows all tokens",
-        )
-    return matches[0]

@@ -9,6 +9,7 @@ from pathlib import Path
 from ticketing.admin.client import AdminAccess, fetch_statuses
 from ticketing.admin.errors import AdminError
 from ticketing.client.options.tls import context
+from ticketing.config.credentials.named_files import token_names
 from ticketing.config.credentials.secret_files import (
     add_secret,
     by_fingerprint,
@@ -53,6 +54,21 @@ def current_secret(cluster: ClusterDirectory, kind: str) -> str | None:
         return token_in_use(file, nodes, kind) if file else None
     rotating_to = by_fingerprint(nodes, kind).get(cluster.operations.rotations.get(kind, Rotation()).new)
     return rotating_to or partly_added(nodes, kind) or next(reversed(secrets_of(nodes[0], kind)), None)
+
+
+def find_secret(cluster: ClusterDirectory, kind: str, prefix: str, *, or_name: bool = False) -> str:
+    """Return the unnamed token whose fingerprint starts with `prefix`. `or_name` lists the names in the error too."""
+    known = by_fingerprint(cluster.nodes(), kind)
+    matches = [secret for name, secret in known.items() if prefix and name.startswith(prefix.lower())]
+    if len(matches) != 1:
+        names = token_names(cluster.nodes()) if or_name else []
+        expected = f"a name ({', '.join(names)}) or a prefix" if names else "a prefix"
+        # The argument is not echoed, because people paste the token itself here.
+        raise usage_error(
+            f"TOKEN must be {expected} of exactly one fingerprint: {', '.join(known) or 'there are none'}",
+            hint="`ticketing token list` shows all tokens",
+        )
+    return matches[0]
 
 
 def old_secrets(cluster: ClusterDirectory, kind: str) -> list[str]:
