@@ -47,13 +47,17 @@ SHARED = {
 } | {"--dir": CONFIG}
 """The options that may also stand before the command, by spelling."""
 
+WAIT_S = 5
+"""The default of `--wait`."""
+_LEASE_S = 30
+
 _CONNECTION = (CONFIG, ADDR, TOKEN_FILE, TLS, ALLOW_FUTURE_DOMAIN)
 _LEASE = (
     Option(
         "--lease",
         "DURATION",
         f"The lock expires after this long, {LEASE_MIN} to {LEASE_MAX} s, unless extended.",
-        "30",
+        str(_LEASE_S),
     ),
     Option("--budget", "DURATION", "Fail if less than this remains of the lease when it is granted.", "0"),
 )
@@ -89,7 +93,10 @@ ARGUMENTS = {
 LOCK_COMMANDS = {
     "acquire": (
         Option(
-            "--wait", "DURATION", f"Wait this long for the lock, at most {WAIT_MAX} s. 0 tries once.", "5"
+            "--wait",
+            "DURATION",
+            f"Wait this long for the lock, at most {WAIT_MAX} s. 0 tries once.",
+            str(WAIT_S),
         ),
         *_LEASE,
         *_MODE,
@@ -100,7 +107,11 @@ LOCK_COMMANDS = {
         OUTPUT,
     ),
     "run": (
-        Option("--wait", "DURATION", "Wait this long for the lock. Default: 5 s, or 0 with --hold-at-least."),
+        Option(
+            "--wait",
+            "DURATION",
+            f"Wait this long for the lock. Default: {WAIT_S} s, or 0 with --hold-at-least.",
+        ),
         Option("--max-time", "DURATION", "Stop CMD after this long. Default: 0, no limit."),
         Option(
             "--hold-at-least",
@@ -120,7 +131,10 @@ LOCK_COMMANDS = {
     ),
     "extend": (
         Option(
-            "--lease", "DURATION", f"The lock expires this long from now, {LEASE_MIN} to {LEASE_MAX} s.", "30"
+            "--lease",
+            "DURATION",
+            f"The lock expires this long from now, {LEASE_MIN} to {LEASE_MAX} s.",
+            str(_LEASE_S),
         ),
         KEY,
         *_CONNECTION,

@@ -1,23 +1,27 @@
-"""The schemas of a node's files. `make docs` builds the reference from these docstrings."""
+"""The schemas of a node's files. `make docs` builds the reference from these docstrings.
+
+A default is written once: in the settings that the running node reads, or here if the node has no such setting.
+"""
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Annotated
 
 import msgspec
 
 from ticketing.inputs.layout import STATE_FOLDER
-from ticketing.node.settings import Generation, NodeLimits
+from ticketing.node.settings import Generation, NodeSettings
 from ticketing.node.state.initial import FIRST_TOKEN_MAX
-from ticketing.raft.types import MIB, RaftSettings
-from ticketing.server.settings import HistorySettings, ShellLimits
-from ticketing.units import MS
+from ticketing.raft.types import MIB
+from ticketing.server.settings import ServerSettings
+from ticketing.units import MS, SECOND
 
 RECOVER_WITH = ("all", "majority")
-_RAFT = RaftSettings()
-_LIMITS = NodeLimits()
-_SHELL = ShellLimits()
-_HISTORY = HistorySettings()
+RECOVER_WITH_DEFAULT = "all"
+_NODE = NodeSettings(place="", places=())
+_SERVER = ServerSettings(node=_NODE, listen_client="", state_dir=Path())
+_RAFT, _LIMITS, _SHELL, _HISTORY = _NODE.raft, _NODE.limits, _SERVER.limits, _SERVER.history
 
 HOUR_MS = 3_600_000
 
@@ -56,15 +60,15 @@ class ClusterTable(msgspec.Struct, frozen=True, kw_only=True):
     """A label such as `production`, shown by `status`, `top` and every confirmation. It needs nodes of 1.2 or later."""
     generation: Generation = 0
     """The version of the node list, set by `node replace` and `resize`. Nodes use the highest that they know."""
-    delta_ms: Annotated[int, msgspec.Meta(ge=10, le=60_000)] = 500
+    delta_ms: Annotated[int, msgspec.Meta(ge=10, le=60_000)] = _NODE.delta_ns // MS
     """Twice the clock limit: the leader grants locks only while a majority is within half of this."""
-    first_token: Annotated[int, msgspec.Meta(ge=0, le=FIRST_TOKEN_MAX)] = 0
+    first_token: Annotated[int, msgspec.Meta(ge=0, le=FIRST_TOKEN_MAX)] = _NODE.first_token_floor
     """Lowest fencing token of a new domain."""
-    auto_recover: bool = False
+    auto_recover: bool = _NODE.auto_recover
     """After a lost majority, form a new domain without an operator if every node still has its own state.
     `ticketing init` sets it to true.
     """
-    recover_with: str = "all"
+    recover_with: str = RECOVER_WITH_DEFAULT
     """Which nodes `auto_recover` needs: `all` or a `majority`. Version 1.2 rejects this key."""
 
 
@@ -75,15 +79,15 @@ class NodeTable(msgspec.Struct, frozen=True, kw_only=True):
     """This node's name in `cluster.nodes`."""
     state: str = STATE_FOLDER
     """State directory. It must survive restarts and belong to one node."""
-    rejoin: bool = True
+    rejoin: bool = _NODE.rejoin
     """Join as a new member, without an operator, after a restart that cannot resume."""
-    insecure: bool = False
+    insecure: bool = _SERVER.insecure
     """Allow non-loopback addresses without TLS or client tokens."""
-    legacy_resend: bool = False
+    legacy_resend: bool = _NODE.legacy_resend
     """Return the existing grant when a 0.3.0 client resends. Unsafe if applications fork after importing it."""
-    refuse_legacy_clients: bool = False
+    refuse_legacy_clients: bool = _NODE.refuse_legacy_clients
     """Close sessions that send the legacy `A` frame (npm 0.1.0, PyPI and crate 0.3.0)."""
-    stop_wait_s: Annotated[int, msgspec.Meta(ge=0, le=600)] = 25
+    stop_wait_s: Annotated[int, msgspec.Meta(ge=0, le=600)] = _NODE.stop_wait_ns // SECOND
     """How long a stopping node waits for the leader's approval."""
     resume_within_s: Annotated[int, msgspec.Meta(ge=0, le=86_400)] = 900
     """How long after a clean stop the node can resume its saved state. With 0, it saves nothing and starts empty."""
@@ -133,25 +137,25 @@ class TlsTable(msgspec.Struct, frozen=True, kw_only=True):
 class AdminTable(msgspec.Struct, frozen=True, kw_only=True):
     """The admin API."""
 
-    metrics_open: bool = False
+    metrics_open: bool = _SERVER.metrics_open
     """Serve `/metrics` without the admin token."""
 
 
 class ClockTable(msgspec.Struct, frozen=True, kw_only=True):
     """Optional checks of the wall clock."""
 
-    chronyc: str = ""
+    chronyc: str = _SERVER.chronyc
     """Name or path of `chronyc`. If set, the clock counts as wrong unless chrony reports it synchronised."""
-    require_authenticated: bool = False
+    require_authenticated: bool = _SERVER.clock_require_authenticated
     """Require that chrony's sources use NTS or a key. Needs `chronyc`."""
 
 
 class LogTable(msgspec.Struct, frozen=True, kw_only=True):
     """Logging to standard error."""
 
-    format: str = "auto"
+    format: str = _SERVER.log_format
     """`text`, `json` or `auto` (text on a terminal)."""
-    level: str = "info"
+    level: str = _SERVER.log_level
     """`debug`, `info`, `warning` or `error`."""
 
 
@@ -216,7 +220,7 @@ class RaftTable(msgspec.Struct, frozen=True, kw_only=True):
     """Log kept for lagging followers."""
     learner_log_bytes_max: Bytes = _RAFT.learner_log_bytes_max
     """Log kept while a new member catches up."""
-    snapshot_bytes_per_s: Bytes = 64 * MIB
+    snapshot_bytes_per_s: Bytes = _NODE.snapshot_bytes_per_s
     """Snapshot transfer rate."""
 
 

@@ -9,6 +9,7 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
+from ticketing.locks.manager.admission.capacity import ManagerLimits
 from ticketing.node.state_files import LeaseBound, StoredCover
 from ticketing.protocol.rights import Rights
 from ticketing.raft.types import MIB, RaftSettings
@@ -21,6 +22,7 @@ CLOCK_GENERATION_MAX = 2_000_000_000
 """The highest generation that a command takes from its clock. The rest of the range is left for counting."""
 SIZES = (3, 5)
 """The numbers of nodes that a cluster can have."""
+_MANAGER = ManagerLimits()
 
 Generation = Annotated[int, msgspec.Meta(ge=0, le=GENERATION_MAX)]
 
@@ -100,11 +102,11 @@ def cluster_digest(nodes: Sequence[NodeSpec], *, delta_ms: int, first_token: int
 class NodeLimits(msgspec.Struct, frozen=True, kw_only=True):
     """Capacity limits. An acquire that would exceed one gets `B`."""
 
-    waiters_per_session: int = 50_000
-    waiters_per_key: int = 100_000
-    waiters: int = 200_000
-    keys: int = 1_000_000
-    refuse_in_rush: bool = False
+    waiters_per_session: int = _MANAGER.waiters_per_session
+    waiters_per_key: int = _MANAGER.waiters_per_key
+    waiters: int = _MANAGER.waiters
+    keys: int = _MANAGER.keys
+    refuse_in_rush: bool = _MANAGER.refuse_in_rush
     sessions: int = 20_000
     held_back: int = 100_000
     """Requests that a new leader defers until its first entry is applied."""

@@ -17,7 +17,7 @@ from ticketing.cli.commands.first_token import parse_first_token
 from ticketing.cli.completers import choices
 from ticketing.cli.options import example, new_app
 from ticketing.config.directory.create import Cluster, plan_cluster, write_cluster
-from ticketing.config.models import RECOVER_WITH
+from ticketing.config.models import RECOVER_WITH, RECOVER_WITH_DEFAULT
 from ticketing.console.errors import CONFIG_VARIABLE, suggest_cluster, usage_error, whole_number
 from ticketing.console.page.blocks import (
     Command,
@@ -88,7 +88,7 @@ def init(
             help="The nodes that automatic recovery needs: all, or majority.",
             autocompletion=choices(*RECOVER_WITH),
         ),
-    ] = "all",
+    ] = RECOVER_WITH_DEFAULT,
     auth: Annotated[
         bool,
         typer.Option("--auth/--no-auth", help="Require a client token. --no-auth works only on loopback."),

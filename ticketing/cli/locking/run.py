@@ -9,9 +9,9 @@ from pathlib import Path
 from ticketing.cli.arguments import parse_key, seconds
 from ticketing.cli.context import Context
 from ticketing.cli.locking.acquire import acquire, parse_job, parse_request
+from ticketing.cli.option_table import WAIT_S
 
 DURATION_MAX_S = 365 * 86_400
-WAIT_S = 5
 
 
 def execute(options: Namespace, context: Context) -> int:

@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 
 from ticketing.config.directory.templates import admin_toml, client_toml, node_toml
+from ticketing.config.models import RECOVER_WITH_DEFAULT
 from ticketing.config.topology import certificate_hosts, parse_host, size_error
 from ticketing.inputs.addresses import (
     ADMIN_OFFSET,
@@ -54,7 +55,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     peer_secret: str
     admin_token: str
     auto_recover: bool = False
-    recover_with: str = "all"
+    recover_with: str = RECOVER_WITH_DEFAULT
     name: str = ""
     ssh_user: str = ""
     """If set, `admin.toml` gets an SSH target for each node."""

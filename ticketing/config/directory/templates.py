@@ -6,10 +6,15 @@ from collections.abc import Sequence
 
 import tomli_w
 
+from ticketing.config.models import ClusterTable, NodeFile, NodeTable
 from ticketing.config.topology import node_addresses, wildcard_listeners
 from ticketing.inputs.addresses import parse_address
+from ticketing.inputs.client_models import PushTable
+from ticketing.inputs.layout import REMOTE_FOLDER
 from ticketing.node.settings import NodeSpec
 
+_FILE = NodeFile(node=NodeTable(place=""), cluster=ClusterTable(nodes=()))
+"""A `node.toml` with every default."""
 _WITH_MAJORITY = """\
 # A majority of the nodes is enough for that. See docs/operations/quorum-loss.md#recover-with-a-majority.
 recover_with = "majority"
@@ -44,23 +49,22 @@ def node_toml(
 # This node's name in [[cluster.nodes]].
 {_keys(place=node.name)}
 # The state directory must survive restarts. Never share it or copy it between hosts.
-state = "state"
-
+{_keys(state=_FILE.node.state)}
 # If a restarted node cannot resume, rejoin the cluster automatically. With false, that needs an operator.
-# rejoin = true
+{_defaults(_FILE.node, "rejoin")}
 
 # How long a stopping node waits for the leader's approval. Give the supervisor a longer timeout (60 s).
-# stop_wait_s = 25
+{_defaults(_FILE.node, "stop_wait_s")}
 
 # After a clean stop, the node can resume its saved state within this time. Leases keep running. 0 turns that off.
-# resume_within_s = 900
+{_defaults(_FILE.node, "resume_within_s")}
 
 # Return the existing grant when a 0.3.0 client resends a request.
 # This is safe only if no application forks after importing that client.
-# legacy_resend = false
+{_defaults(_FILE.node, "legacy_resend")}
 
 # Close sessions that use the legacy acquire frame: the unsafe npm client 0.1.0, but also 0.3.0 clients.
-# refuse_legacy_clients = false
+{_defaults(_FILE.node, "refuse_legacy_clients")}
 {_INSECURE if insecure else ""}
 # This section must be identical on all nodes.
 [cluster]
@@ -68,14 +72,14 @@ state = "state"
 {"" if name else "# "}{_keys(name=name or "production")}
 # The leader grants locks only while a majority of wall clocks are within half of this value of its own.
 # A large value hides broken time synchronisation. A small value stops grants on a slow network.
-# delta_ms = 500
+{_defaults(_FILE.cluster, "delta_ms")}
 
 # The lowest fencing token of a new domain (one cluster lifetime). Set it only if a database already holds
 # tokens above Unix seconds x 2^20. Clients refuse a value that is more than 60 days ahead.
 {"" if first_token else "# "}{_keys(first_token=first_token)}
 # After a power cut or another loss of the majority, form a new domain without an operator, provided that every
 # node is back with its own state directory. The locks are lost all the same.
-{"auto_recover = true" if auto_recover else "# auto_recover = false"}
+{"auto_recover = true" if auto_recover else _defaults(_FILE.cluster, "auto_recover")}
 {_WITH_MAJORITY if recover_with == "majority" else ""}
 # `ticketing node replace` and `ticketing resize` maintain the node list and each `generation`.
 {entries}
@@ -99,38 +103,30 @@ state = "state"
 
 [admin]
 # Serve /metrics without the admin token. Metrics contain no lock keys or client names.
-# metrics_open = false
+{_defaults(_FILE.admin, "metrics_open")}
 
 [clock]
 # Set to "chronyc" to consult chrony. A leader whose chrony is unsynchronised or silent transfers leadership.
 # If that applies to all nodes, no lock is granted.
-# chronyc = ""
+{_defaults(_FILE.clock, "chronyc")}
 
 # Also require that chrony's sources use NTS or a key.
-# require_authenticated = false
+{_defaults(_FILE.clock, "require_authenticated")}
 
 [log]
 # "text", "json" or "auto" (text on a terminal, JSON lines otherwise).
-# format = "auto"
-# level = "info"
+{_defaults(_FILE.log, "format", "level")}
 
 # An acquire beyond these limits fails as busy. Each waiter and each held key takes up to 1 KiB.
 [limits]
-# waiters_per_session = 50000
-# waiters_per_key = 100000
-# waiters = 200000
-# keys = 1000000
-# sessions = 20000
-# refuse_in_rush = false
+{_defaults(_FILE.limits, "waiters_per_session", "waiters_per_key", "waiters")}
+{_defaults(_FILE.limits, "keys", "sessions", "refuse_in_rush")}
 
 # The defaults suit nodes in one region. Shorter timeouts replace a dead leader sooner, but cause more
 # needless elections on busy hosts.
 [raft]
-# heartbeat_ms = 50
-# leader_lease_ms = 400
-# election_timeout_min_ms = 400
-# election_timeout_max_ms = 800
-# quorum_check_ms = 800
+{_defaults(_FILE.raft, "heartbeat_ms", "leader_lease_ms")}
+{_defaults(_FILE.raft, "election_timeout_min_ms", "election_timeout_max_ms", "quorum_check_ms")}
 """
 
 
@@ -164,15 +160,20 @@ def admin_toml(nodes: Sequence[NodeSpec], *, token: str, tls: bool, ssh_user: st
 {_keys(token=token)}
 # Takes the same values as in client.toml.
 {_keys(tls="ca/ca.pem" if tls else "off")}
-# `ticketing config push` copies the files of each node that has `ssh` set to /var/lib/ticketing/NAME on its
+# `ticketing config push` copies the files of each node that has `ssh` set to {REMOTE_FOLDER}/NAME on its
 # host. Set `directory` next to `ssh` for another path.
 {entries}
 {prefix}[push]
 # The user who owns a newly created node directory.
-# owner = "ticketing"
+{_defaults(PushTable(), "owner")}
 
 # Use `sudo -n` on the hosts. This is needed unless you log in as root or as the owner.
-{prefix}{_keys(sudo=ssh_user not in ("", "root", "ticketing"))}"""
+{prefix}{_keys(sudo=ssh_user not in ("", "root", PushTable().owner))}"""
+
+
+def _defaults(table: object, *keys: str) -> str:
+    """Show keys with their defaults, as comments."""
+    return "\n".join(f"# {_keys(**{key: getattr(table, key)}).rstrip()}" for key in keys)
 
 
 def _keys(**values: object) -> str:

@@ -8,9 +8,10 @@ from itertools import chain
 
 from ticketing.locks.commands import Cancel, ChangeOwner, Grant, LockCommand, RaiseTokens, Revoke
 from ticketing.locks.manager import views
+from ticketing.locks.manager.admission.capacity import ManagerLimits
 from ticketing.locks.manager.admission.classify import Admission
 from ticketing.locks.manager.admission.group import GroupAdmission
-from ticketing.locks.manager.admission.limits import ManagerLimits, QueueLimits
+from ticketing.locks.manager.admission.limits import QueueLimits
 from ticketing.locks.manager.admission.plain import ContendedAdmission, FreeKeyAdmission
 from ticketing.locks.manager.admission.postponed import Postponed
 from ticketing.locks.manager.admission.refusals import Refusals

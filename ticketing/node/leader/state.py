@@ -7,7 +7,7 @@ from typing import Any
 
 from ticketing.locks.codec import ENTRY_OVERHEAD_MAX, encode_commands, size_of
 from ticketing.locks.commands import LockCommand
-from ticketing.locks.manager.admission.limits import ManagerLimits
+from ticketing.locks.manager.admission.capacity import ManagerLimits
 from ticketing.locks.manager.manager import LockManager
 from ticketing.locks.manager.stats import LockStats
 from ticketing.node.bootstrap.records import DomainRecords

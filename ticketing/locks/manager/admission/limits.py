@@ -3,22 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
 
+from ticketing.locks.manager.admission.capacity import ManagerLimits
 from ticketing.locks.manager.output.replies import Replies
 from ticketing.locks.manager.queues.rush import Rush
 from ticketing.locks.manager.queues.wait_queue import WaitQueues
 from ticketing.locks.manager.records import ActiveKey, Waiter
-
-
-class ManagerLimits(NamedTuple):
-    """Capacity limits. An acquire that would exceed one receives `B`."""
-
-    waiters_per_session: int = 50_000
-    waiters_per_key: int = 100_000
-    waiters: int = 200_000
-    keys: int = 1_000_000
-    refuse_in_rush: bool = False
 
 
 class QueueLimits:
