@@ -6,6 +6,7 @@ import pytest
 
 from tests.support.fake_admin import node_status, running
 from ticketing.cli.main import main
+from ticketing.operate.local.cluster import DevCluster
 
 
 @pytest.fixture
@@ -32,3 +33,11 @@ def fake_admin(isolated, tmp_path, monkeypatch):
 def run_cli(capsys):
     """Run a command in this process and return its exit code, standard output and standard error."""
     return lambda *words: (main(words), *capsys.readouterr())
+
+
+@pytest.fixture(scope="module")
+def standalone():
+    """A real standalone node that is serving."""
+    with DevCluster(1) as cluster:
+        cluster.wait_for(cluster.view, "the node", within_s=60)
+        yield cluster
