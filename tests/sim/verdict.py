@@ -17,6 +17,7 @@ from tests.sim.scenario import Machine
 from tests.sim.swarm import Swarm
 from tests.sim.world import MS, S, Violation
 from ticketing.node.bootstrap.journal import REWRITE_NS
+from ticketing.node.clock.samples import SAMPLE_VALID_NS
 from ticketing.raft.types import MIB
 from ticketing.reports.models import RaftStatus
 
@@ -143,8 +144,20 @@ class VerdictScenario(MajorityScenario):
         for cause in limit.causes:
             named = set(cause.nodes)
             faulty = self._with(*(kind for kind in FAULTS if FAULTS[kind] == cause.code))
-            if not (named in faulty or (cause.code == "clock" and named & set().union(*faulty))):
+            if not (any(map(self._is_outlier, named)) if cause.code == "clock" else named in faulty):
                 raise Violation("each cause is true", f"{cause} among {self._injected}")
+
+    def _is_outlier(self, name: str) -> bool:
+        """A right clock is an outlier too, if at least as many wrong ones agree with each other."""
+        walls = [machine.clock.wall_ns() for machine in self._awake()]
+
+        def company(wall_ns: int) -> int:
+            return sum(abs(other - wall_ns) < 250 * MS for other in walls)
+
+        own = company(self.machines[name].clock.wall_ns())
+        return own < len(walls) and (
+            {name} in self._with("clock") or sum(company(each) >= own for each in walls) > own
+        )
 
     def _awake(self) -> list[Machine]:
         return [self.machines[process.machine] for process in self.running() if not process.paused]
@@ -211,6 +224,7 @@ class VerdictScenario(MajorityScenario):
         for machine in machines:
             machine.process.kill(power=self.world.chance(0.5))
         self.clients[-1].vanish(power=False)
+        self.world.run(self.world.now + SAMPLE_VALID_NS)  # Until then, a lost node's clock still counts.
 
     def _grants(self, lease_s: int) -> bool:
         """Return whether a new client gets a lock. A lease that is longer than all before needs working disks."""

@@ -58,8 +58,8 @@ class StopApprovals:
         """Respond to a stop request. `busy` comes from `Replacement.stop_obstacle`, and `term` is the leader's.
 
         Each repetition is judged again, because other voters may have failed since. A voter that was approved once
-        still counts as leaving, because that response may yet arrive. So does one that is only delayed:
-        it will stop eventually, so it keeps its position.
+        still counts as leaving, because that response may yet arrive. So does one that is only delayed: it will stop
+        eventually, so it keeps its position.
         """
         member = Member(request.node_id, request.incarnation)
         refusal = self.refusal(member, view, busy, now_ns)

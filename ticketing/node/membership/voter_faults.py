@@ -79,10 +79,8 @@ class VoterFaults:
             name for name in self._absent_ns if self._failing_ns.get((FaultKind.LINK, name), 0) < ABSENT_NS
         }
         self._absent_ns = {name: self._absent_ns[name] if name in present else now_ns for name in others}
-        before, self.own = (
-            self.own,
-            self._report([each for each in failing if self._failing_ns[each] >= LASTING_NS]),
-        )
+        before = self.own
+        self.own = self._report([each for each in failing if self._failing_ns[each] >= LASTING_NS])
         return self.own != before
 
     @staticmethod
