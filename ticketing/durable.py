@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import errno
+import fcntl
 import os
 import tempfile
 from pathlib import Path
+
+_CANNOT_FLUSH = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)
+"""How a file system says that it does not implement F_FULLFSYNC."""
 
 
 def write_atomically(
@@ -23,7 +28,7 @@ def write_atomically(
             os.fchmod(descriptor, mode)
             file.write(content)
             file.flush()
-            os.fsync(descriptor)
+            sync_file(descriptor)
         temporary.replace(path)
     finally:
         temporary.unlink(missing_ok=True)
@@ -34,6 +39,18 @@ def sync_folder(folder: Path) -> None:
     """Make the creation and deletion of files durable. Blocks on the disk."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(descriptor)
+        sync_file(descriptor)
     finally:
         os.close(descriptor)
+
+
+def sync_file(descriptor: int) -> None:
+    """Make an open file's content durable. Blocks on the disk, and raises `OSError` on failure."""
+    os.fsync(descriptor)
+    # On macOS, fsync(2) leaves the data in the drive's cache.
+    if (flush_drive := getattr(fcntl, "F_FULLFSYNC", None)) is not None:
+        try:
+            fcntl.fcntl(descriptor, flush_drive)
+        except OSError as error:
+            if error.errno not in _CANNOT_FLUSH:
+                raise

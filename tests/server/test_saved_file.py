@@ -64,6 +64,7 @@ def directory(request, tmp_path, machine, monkeypatch):
         monkeypatch.setattr(seal, "_statx", None)
     monkeypatch.setattr(state_dir, "boot_identity", lambda: "boot")
     monkeypatch.setattr(state_dir, "host_identity", lambda: "host")
+    monkeypatch.setattr(state_dir, "hardware_identity", str)
     folder = tmp_path / "node" / "state"
     folder.mkdir(parents=True)
     (folder / RECORD).write_text('{"incarnation": "1"}')

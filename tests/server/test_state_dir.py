@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 
+from ticketing import durable
 from ticketing.durable import write_atomically
 from ticketing.node.settings import NodeSettings, NodeSpec, OperatorCommand
 from ticketing.node.state_files import REPLACE
@@ -77,6 +80,26 @@ def test_failed_write_keeps_the_old_content(tmp_path: Path, monkeypatch: pytest.
         write_atomically(tmp_path / "record.json", b"second")
     assert (tmp_path / "record.json").read_bytes() == b"first"
     assert len(list(tmp_path.iterdir())) == 1
+
+
+@pytest.mark.parametrize("failure", [0, errno.ENOTSUP, errno.EIO])
+def test_macos_also_flushes_the_drive(tmp_path, monkeypatch, failure):
+    flushed = []
+
+    def control(descriptor, command):
+        flushed.append((os.fstat(descriptor).st_ino, command))
+        if failure:
+            raise OSError(failure, "failed")
+
+    monkeypatch.setattr(durable, "fcntl", SimpleNamespace(F_FULLFSYNC=51, fcntl=control))
+    file = tmp_path / "record.json"
+    if failure == errno.EIO:
+        with pytest.raises(OSError, match="failed"):
+            write_atomically(file, b"x")
+        assert not file.exists()
+    else:
+        write_atomically(file, b"x")
+        assert flushed == [(file.stat().st_ino, 51), (tmp_path.stat().st_ino, 51)]
 
 
 def test_removing_a_missing_file_is_harmless(tmp_path: Path) -> None:

@@ -30,6 +30,7 @@ def folder(request, tmp_path, monkeypatch):
     if request.param == "none":
         monkeypatch.setattr(seal, "_statx", None)
     monkeypatch.setattr(state_dir, "host_identity", lambda: "host")
+    monkeypatch.setattr(state_dir, "hardware_identity", str)
     folder = tmp_path / "state"
     folder.mkdir()
     record(folder)

@@ -13,6 +13,7 @@ import msgspec
 import pytest
 
 from tests.support.file_times import wait_for_a_new_file_time
+from ticketing import macos
 from ticketing.durable import write_atomically
 from ticketing.node.state_files import LEASES, RECORD, Epoch, LeaseBound
 from ticketing.server import seal, state_dir
@@ -246,6 +247,31 @@ def reboot(monkeypatch, host):
     monkeypatch.setattr(state_dir, "host_identity", lambda: host)
 
 
+@pytest.mark.parametrize(
+    ("writer", "reader", "same"),
+    [
+        (("home", "mac"), ("office", "mac"), True),
+        (("", "mac"), ("", "mac"), True),
+        (("home", "mac"), ("home", "another mac"), False),
+        # Version 1.4 stores no hardware id, and macOS may fail to give one.
+        (("home", ""), ("home", "mac"), True),
+        (("home", "mac"), ("home", ""), True),
+        (("home", ""), ("office", "mac"), False),
+        (("home", "mac"), ("office", ""), False),
+    ],
+)
+def test_a_mac_is_known_by_its_hardware_or_else_by_its_name(folder, monkeypatch, writer, reader, same):
+    monkeypatch.setattr(state_dir, "host_identity", lambda: writer[0])
+    monkeypatch.setattr(state_dir, "hardware_identity", lambda: writer[1])
+    LeaseFile(folder).write(BOUND, 1_000, final=False)
+    assert (stored(folder)["host"], "hardware" in stored(folder)) == (writer[0], bool(writer[1]))
+    reboot(monkeypatch, reader[0])
+    monkeypatch.setattr(state_dir, "hardware_identity", lambda: reader[1])
+    leases = LeaseFile(folder)
+    assert (not leases.examine(1_000)[1], not leases.may_run_elsewhere()) == (same, same)
+    assert not leases.recovery_obstacle
+
+
 @pytest.mark.parametrize("final", [True, False])
 @pytest.mark.parametrize(
     ("writer", "reader", "reason"),
@@ -311,8 +337,9 @@ def test_damaged_file_never_gives_another_bound(folder):
             assert LeaseFile(folder).read(1_000) == (BOUND if damaged == whole else None)
 
 
-def test_boot_identity_includes_time_namespace_offsets(tmp_path):
-    assert bool(boot_identity()) == (sys.platform == "linux")
+def test_boot_identity_includes_time_namespace_offsets(tmp_path, monkeypatch):
+    assert bool(boot_identity()) == (sys.platform in ("linux", "darwin"))
+    monkeypatch.setattr(macos, "boot_session", str)
     assert boot_identity(tmp_path) == ""
     (tmp_path / "sys/kernel/random").mkdir(parents=True)
     (tmp_path / "sys/kernel/random/boot_id").write_text("abc\n")

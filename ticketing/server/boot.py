@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from ticketing import macos
 from ticketing.paths import exists
 
 
@@ -15,5 +16,5 @@ def boot_identity(proc: Path = Path("/proc")) -> str:
         boot_id = (proc / "sys/kernel/random/boot_id").read_text().strip()
         shifts = offsets.read_text().split() if exists(offsets) else []
     except OSError:
-        return ""
+        return macos.boot_session()
     return " ".join([boot_id, *shifts]) if boot_id else ""

@@ -1,6 +1,7 @@
 """Identify the host and the file system under `state/`. See docs/internals/recovery.md.
 
 The first row that applies gives the host's identity. A container that shares the host's name counts as the host.
+A Mac also has a `hardware_identity`.
 
 | The node runs  | Condition                              | Identity            | Reason                               |
 | -------------- | -------------------------------------- | ------------------- | ------------------------------------ |
@@ -21,6 +22,7 @@ import re
 import socket
 from pathlib import Path
 
+from ticketing import macos
 from ticketing.paths import exists
 
 HOST_ID = "TICKETING_HOST_ID"
@@ -42,7 +44,18 @@ def host_identity(root: Path = _ROOT) -> str:
 
     The value is a hash, because machine-id(5) asks programs not to store the id itself.
     """
-    source = os.environ.get(HOST_ID, "").strip() or _built_in_identity(root)
+    return _hashed(os.environ.get(HOST_ID, "").strip() or _built_in_identity(root))
+
+
+def hardware_identity() -> str:
+    """Return a value that identifies a Mac under any name, or "". A Mac's name changes with its network.
+
+    It is separate from `host_identity`, which older versions compare with their own.
+    """
+    return "" if os.environ.get(HOST_ID, "").strip() else _hashed(macos.hardware_id())
+
+
+def _hashed(source: str) -> str:
     return hashlib.sha256(os.fsencode(f"ticketing host {source}")).hexdigest()[:32] if source else ""
 
 

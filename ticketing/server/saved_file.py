@@ -18,7 +18,7 @@ from pathlib import Path
 
 import msgspec
 
-from ticketing.durable import sync_folder
+from ticketing.durable import sync_file, sync_folder
 from ticketing.node.settings import NodeSettings
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots import saved_state
@@ -58,7 +58,7 @@ class SavedFile:
                     file.write(_PART.pack(len(part), zlib.crc32(part)))
                     file.write(part)
                 file.flush()
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
             sync_folder(self._folder)
         except OSError:
             with contextlib.suppress(OSError):

@@ -17,7 +17,7 @@ from typing import Annotated, NamedTuple, TypeVar
 import msgspec
 
 from ticketing.clock import elapsed_ns
-from ticketing.durable import sync_folder
+from ticketing.durable import sync_file, sync_folder
 from ticketing.node.settings import NODES, NodeList, NodeSettings, OperatorCommand
 from ticketing.node.state_files import (
     FLOOR,
@@ -32,7 +32,7 @@ from ticketing.node.state_files import (
 from ticketing.protocol.fields import TOKEN_LIMIT
 from ticketing.server import seal
 from ticketing.server.boot import boot_identity
-from ticketing.server.host import HOST_ID, host_identity, shared_file_system
+from ticketing.server.host import HOST_ID, hardware_identity, host_identity, shared_file_system
 
 _T = TypeVar("_T")
 
@@ -210,6 +210,12 @@ class _StoredBound(msgspec.Struct):
     """The seal's change time, which tells seals apart on a file system without birth times."""
     claimed: bool = False
     """The parent directory named this directory as the one in use."""
+    hardware: str | msgspec.UnsetType = msgspec.UNSET
+    """Only on macOS. If the reader has one too, it outranks `host`."""
+
+    @property
+    def names_its_host(self) -> bool:
+        return bool(self.host or self.hardware)
 
 
 class CleanStop(NamedTuple):
@@ -243,6 +249,7 @@ class LeaseFile:
         self._folder = folder
         self._path = folder / LEASES
         self._boot, self._host = boot_identity(), host_identity()
+        self._hardware = hardware_identity()
         self._shared = shared_file_system(folder)
         self._record_missing = False
 
@@ -254,7 +261,7 @@ class LeaseFile:
                 f"its state directory is on a network file system ({self._shared}),"
                 " where a file lock does not prove that the old process has exited"
             )
-        if not self._host:
+        if not self._host and not self._hardware:
             return f"nothing identifies its host (set {HOST_ID}, or mount the host's /etc/machine-id)"
         return (
             f"its {RECORD} has been deleted (a restart of the node writes it again)"
@@ -273,7 +280,7 @@ class LeaseFile:
             return None, ""
         # A clean stop proves the exit on any host, unless another host can still write to the directory.
         if not self._same_host(stored) and (self._shared or not stored.final):
-            writer = "another host" if stored.host else "a process that did not identify its host"
+            writer = "another host" if stored.names_its_host else "a process that did not identify its host"
             return None, self.recovery_obstacle or (
                 f"its state directory was last written by {writer}, and the old process may still be running"
             )
@@ -312,13 +319,19 @@ class LeaseFile:
     def may_run_elsewhere(self) -> bool:
         """Return whether the file names another host, whose process has not recorded a clean stop."""
         stored = self._decode()
-        return stored is not None and bool(stored.host) and not stored.final and not self._same_host(stored)
+        return (
+            stored is not None and stored.names_its_host and not stored.final and not self._same_host(stored)
+        )
 
     def _same_boot(self, stored: _StoredBound) -> bool:
         return bool(self._boot) and stored.boot == self._boot
 
     def _same_host(self, stored: _StoredBound) -> bool:
-        return self._same_boot(stored) or (bool(self._host) and stored.host == self._host)
+        if self._same_boot(stored):
+            return True
+        if self._hardware and stored.hardware:
+            return stored.hardware == self._hardware
+        return bool(self._host) and stored.host == self._host
 
     def _is_original(self, stored: _StoredBound, *, allow_newer_seal: bool, directory: int = 0) -> bool:
         """Return whether the files are the ones that the last process left here.
@@ -382,7 +395,9 @@ class LeaseFile:
         self._record_missing = not record
         record += "" if final else _FROM_EXIT
         sealed = seal.renew(self._folder), seal.changed_ns(self._folder), seal.is_claimed(self._folder)
-        stored = _StoredBound(bound, final, self._boot, now_ns, record, self._host, *sealed)
+        stored = _StoredBound(
+            bound, final, self._boot, now_ns, record, self._host, *sealed, self._hardware or msgspec.UNSET
+        )
         content = msgspec.json.encode(stored)
         data = msgspec.json.encode(_Leases(zlib.crc32(content), msgspec.Raw(content)))
         seal_synced = False
@@ -404,7 +419,7 @@ class LeaseFile:
             # Pad instead of truncating, so that one system call replaces the whole content.
             file.write(data.ljust(size))
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         if new_file or not seal_synced:
             sync_folder(self._folder)  # After a power cut, the seal must be the one that the file names.
 

@@ -1,5 +1,6 @@
 """In-memory nodes on virtual time whose `state/` is a real directory."""
 
+import fcntl
 import json
 import os
 from functools import partial
@@ -48,4 +49,6 @@ def use_real_files(monkeypatch):
     monkeypatch.setattr(fake_shell, "Machine", Host)
     monkeypatch.setattr(state_dir, "boot_identity", None)
     monkeypatch.setattr(state_dir, "host_identity", None)
+    monkeypatch.setattr(state_dir, "hardware_identity", str)
     monkeypatch.setattr(os, "fsync", lambda _descriptor: None)
+    monkeypatch.delattr(fcntl, "F_FULLFSYNC", raising=False)

@@ -16,6 +16,7 @@ import msgspec
 from ticketing.config.directory.templates import admin_toml, client_toml, node_toml
 from ticketing.config.models import RECOVER_WITH_DEFAULT
 from ticketing.config.topology import certificate_hosts, parse_host, size_error
+from ticketing.durable import sync_file
 from ticketing.inputs.addresses import (
     ADMIN_OFFSET,
     CLIENT_PORT,
@@ -215,7 +216,7 @@ def write_secret(path: Path, content: bytes) -> None:
     with os.fdopen(descriptor, "wb") as file:
         file.write(content)
         file.flush()
-        os.fsync(descriptor)
+        sync_file(descriptor)
 
 
 def make_folder(path: Path) -> None:

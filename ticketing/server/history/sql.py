@@ -22,8 +22,10 @@ _ALL_BLOCKS = f"""WITH RECURSIVE blocks (block) AS (
 ) SELECT block FROM blocks"""  # noqa: S608
 
 # Exclusive mode needs no shared memory, whose mapping would kill the process if the disk failed.
+# Without `fullfsync`, a power cut during a checkpoint can corrupt the database on macOS. Other systems ignore it.
 SCHEMA = f"""
 PRAGMA locking_mode = EXCLUSIVE;
+PRAGMA fullfsync = ON;
 PRAGMA auto_vacuum = FULL;
 PRAGMA journal_mode = WAL;
 PRAGMA journal_size_limit = 4194304;
