@@ -13,7 +13,7 @@ from pathlib import Path
 
 from ticketing.cli.locking import job_guard
 from ticketing.cli.locking.job_guard import FRAME, Launch, Message, read_exactly
-from ticketing.cli.locking.process_tree import ProcessTree, descendants, has_pending_sigterm
+from ticketing.cli.locking.process_tree import ProcessTree, descendants, has_pending_sigterm, has_proc
 from ticketing.console.errors import CommandFailed, warn
 from ticketing.operate.process_control import adopt_orphans, has_terminal
 
@@ -72,6 +72,11 @@ class Child:
                 else:
                     self._take_over(self._tree)
 
+    def remember_processes(self) -> None:
+        """Call this regularly. On macOS, it is the only way to find a process after its parent has exited."""
+        if self._tree is not None:
+            self._tree.remember()
+
     def shares_our_group(self) -> bool:
         """Return whether the command gets the terminal's signals. One like timeout(1) leaves our process group."""
         with contextlib.suppress(ProcessLookupError, PermissionError):
@@ -106,8 +111,9 @@ class Child:
 
     def any_running(self) -> bool:
         """Return whether a process of the job may still be running."""
-        if self._tree is not None and self._tree.root == os.getpid() and not self._empty:
-            # A scan that finds nothing is proof: every descendant has an ancestor that only we can reap.
+        if self._tree is not None and not self._reading and not self._empty:
+            # The guard is gone. A scan that finds nothing is proof on Linux, where every descendant has an ancestor
+            # that only we can reap.
             found = self._tree.pids()
             for pid in found:
                 with contextlib.suppress(ChildProcessError):
@@ -144,7 +150,9 @@ class Child:
             tree.first_exited = True
             self.exited.set_result(number)
         elif message == Message.EMPTY:
-            self._empty = True
+            self._empty = (
+                has_proc() or not tree.pids()
+            )  # On macOS, we may know orphans that the guard does not.
             self._stop_reading()
 
     def _stop_reading(self) -> None:
@@ -183,11 +191,11 @@ def inherited_environment() -> dict[str, str]:
 
 
 def _python_set_the_locale() -> bool:
-    if sys.version_info < (3, 14):
-        # The C locale also turns on UTF-8 mode. From 3.15, that mode is the default and says nothing.
-        return bool(sys.flags.utf8_mode) and "PYTHONUTF8" not in os.environ
     import ctypes
 
+    if not hasattr(ctypes.pythonapi, "PyConfig_Get"):  # New in Python 3.14.
+        # The C locale also turns on UTF-8 mode. From 3.15, that mode is the default and says nothing.
+        return bool(sys.flags.utf8_mode) and "PYTHONUTF8" not in os.environ
     read_option = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_char_p)(("PyConfig_Get", ctypes.pythonapi))
     return bool(read_option(b"coerce_c_locale"))
 

@@ -170,7 +170,7 @@ class Guard:
                     tree.first_exited = True
                     self._report(Message.EXITED, os.waitstatus_to_exitcode(exited[1]))
         except ChildProcessError:
-            return tree.group_remains()
+            return tree.orphans_remain()
         return True
 
     def _report(self, message: Message, number: int = 0) -> None:

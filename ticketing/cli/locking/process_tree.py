@@ -10,9 +10,12 @@ from collections.abc import Collection, Iterable, Iterator
 GUARD_NAME = "job_guard"
 """The process name of a job's guard."""
 
+_Process = tuple[int, int, str]
+"""A process's id, its parent's id, and its name."""
+
 
 class ProcessTree:
-    """The processes of a job: the descendants of `root`. Without /proc, only the first process or its group."""
+    """The processes of a job: the descendants of `root`, as far as the system shows them."""
 
     def __init__(self, root: int, first: int, *, own_group: bool) -> None:
         """`own_group` says whether the job's first process leads a process group."""
@@ -24,10 +27,19 @@ class ProcessTree:
         self._own_group = own_group
         self._terminated: set[int] = set()
         """The processes that have had a SIGTERM from this object."""
+        self._seen = _SeenProcesses()
 
     def pids(self) -> list[int]:
-        """List the processes, including zombies."""
-        return list(descendants(self.root, self.skip))
+        """List the processes. On Linux, that includes zombies."""
+        return list(_below(self.root, self._scan(), self.skip))
+
+    def remember(self) -> None:
+        """Note the present processes, on a system where they leave the tree when their parent exits."""
+        if not has_proc():
+            self.pids()
+
+    def _scan(self) -> Iterable[_Process]:
+        return _processes() if has_proc() else self._seen.scan(self.root, self.skip)
 
     def signal_first(self, *numbers: int) -> bool:
         """Signal the first process, or its group. Return False instead if its id may have been reused."""
@@ -45,8 +57,9 @@ class ProcessTree:
 
     def kill(self) -> None:
         """Send SIGKILL to each process."""
+        self.remember()
         self.signal_first(signal.SIGKILL)
-        for pid in descendants(self.root, self.skip):
+        for pid in _below(self.root, self._scan(), self.skip):
             _send(pid, signal.SIGKILL)
 
     def terminate(self, *, again: bool = True) -> None:
@@ -61,7 +74,7 @@ class ProcessTree:
         for guard in guards:  # Before their supervisors, which look for this signal when they get theirs.
             _send(guard, signal.SIGTERM)
         spared = nested if again else nested | self._terminated
-        reached_first = self.signal_first(signal.SIGTERM, signal.SIGCONT)
+        reached_first = self.first not in spared and self.signal_first(signal.SIGTERM, signal.SIGCONT)
         for pid in pids:
             if pid in spared:
                 _send(pid, signal.SIGCONT)
@@ -76,31 +89,61 @@ class ProcessTree:
 
     def _nested_jobs(self) -> tuple[list[int], set[int]]:
         """Return other guards and their processes. An orphaned guard has no supervisor to pass a signal on."""
-        processes = list(_processes())
+        processes = list(self._scan())
         parents = {pid: parent for pid, parent, name in processes if name == GUARD_NAME}
         ours = set(_below(self.root, processes, self.skip))
         guards = [guard for guard, parent in parents.items() if parent in ours and parent not in parents]
         return guards, {pid for guard in guards for pid in _below(guard, processes, ())}
 
-    def group_remains(self) -> bool:
-        """Return whether the job's own group has a member, on systems where orphans leave the tree."""
-        if self._own_group and not has_proc():
+    def orphans_remain(self) -> bool:
+        """Return whether a process is left that we saw or that is in the job's own group, if orphans leave the tree."""
+        if has_proc():
+            return False
+        if self._own_group:
             with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS gives EPERM for zombies.
                 os.killpg(self.first, 0)
                 return True
-        return False
+        return bool(self.pids())
+
+
+class _SeenProcesses:
+    """Follows descendants on macOS, where the system adopts orphans. It misses one that was orphaned between scans."""
+
+    def __init__(self) -> None:
+        self._root = 0
+        self._started: dict[int, tuple[int, int] | None] = {}
+        """The start times, which tell a process from a later one with its id."""
+
+    def scan(self, root: int, skip: Collection[int]) -> list[_Process]:
+        """List the living descendants of `root` and of earlier ones. An orphan counts as a child of `root`."""
+        from ticketing import macos  # Linux does not need it, and a lock command must start quickly.
+
+        if root != self._root:
+            self._root, self._started[root] = root, macos.start_time(root)
+        alive = {pid: time for pid, time in self._started.items() if time and macos.start_time(pid) == time}
+        parents, waiting = dict.fromkeys(alive, root), list(alive)
+        while waiting:
+            for child in macos.children(parent := waiting.pop()):
+                if child not in alive and child not in skip and (started := macos.start_time(child)):
+                    alive[child] = started
+                    waiting.append(child)
+                parents[child] = parent
+        self._started = dict(alive)
+        guard = [b"-m", GUARD_NAME.encode()]
+        return [
+            (pid, parents[pid], GUARD_NAME if macos.arguments(pid)[-4:-2] == guard else "")
+            for pid in alive
+            if pid != root
+        ]
 
 
 def descendants(root: int, skip: Collection[int] = ()) -> Iterator[int]:
-    """Yield a process's descendants, parents first, without the subtrees of `skip`. Zombies are included.
-
-    Each is yielded as soon as it is read, so that the caller can kill a process that keeps forking and exiting.
-    Without /proc there are none.
-    """
-    return _below(root, _processes(), skip)
+    """Yield a process's present descendants, without the subtrees of `skip`."""
+    return _below(root, _processes() if has_proc() else _SeenProcesses().scan(root, skip), skip)
 
 
-def _below(root: int, processes: Iterable[tuple[int, int, str]], skip: Collection[int]) -> Iterator[int]:
+def _below(root: int, processes: Iterable[_Process], skip: Collection[int]) -> Iterator[int]:
+    """Yield each descendant as soon as it is read, so that the caller can kill one that keeps forking and exiting."""
     found = {root}
     unplaced: dict[
         int, list[int]
@@ -153,17 +196,15 @@ def _send(pid: int, *numbers: int) -> None:
             os.kill(pid, number)
 
 
-def _processes() -> Iterator[tuple[int, int, str]]:
-    """Yield each process with its parent and its name. This avoids pathlib, which would slow the guard's start."""
-    if not has_proc():
-        return
+def _processes() -> Iterator[_Process]:
+    """Yield each process in /proc. This avoids pathlib, which would slow the guard's start."""
     with os.scandir("/proc") as entries:
         for entry in entries:
             if entry.name.isdigit() and (process := _read_process(int(entry.name))):
                 yield process
 
 
-def _read_process(pid: int) -> tuple[int, int, str] | None:
+def _read_process(pid: int) -> _Process | None:
     with contextlib.suppress(OSError), open(f"/proc/{pid}/stat", "rb", buffering=0) as file:  # noqa: PTH123
         start, _, rest = file.read(512).rpartition(b")")
         if fields := rest.split():

@@ -157,6 +157,7 @@ class Supervisor:
         child, watch, kills, timed_out = self._child, self._watch, 0, False
         while True:
             child.read_reports()  # After a suspension, our timer can fire before the event loop reads them.
+            child.remember_processes()
             if child.expired and not watch.terminating:
                 watch.expired = True
                 warn(f"the lease ran out while this process was suspended or blocked: killed {self._name}")
