@@ -133,8 +133,8 @@ def with_cluster(text: str, *, terminal: bool = True) -> str:
     return re.sub(_COMMAND, with_options, text)
 
 
-def say(text: str, level: str = "info") -> None:
-    """Print a message on standard error, fitted to it if it is a terminal. A failure does not stop the command."""
+def say(text: str, level: str = "info", *, wrap: bool = True) -> None:
+    """Print a message on standard error. `wrap` fits it to a terminal. A failure does not stop the command."""
     text = with_cluster(text, terminal=_on_terminal())
     if level != "info" and is_journal(sys.stderr):
         text = with_priority(level, text)
@@ -142,9 +142,8 @@ def say(text: str, level: str = "info") -> None:
         if _writers:
             _writers[-1](text)
         else:
-            sys.stderr.write(
-                _fitted(text) + "\n"
-            )  # One write, so that lines from several threads do not mix.
+            # One write, so that lines from several threads do not mix.
+            sys.stderr.write((_fitted(text) if wrap else text) + "\n")
             sys.stderr.flush()
 
 

@@ -27,7 +27,8 @@ def name_cluster(cluster: AdminAccess | ClusterDirectory, root: Path | None = No
     _named = True
     where = (root or cluster.nodes[0][1]) if isinstance(cluster, AdminAccess) else cluster.root.absolute()
     name = _name(cluster)
-    say(f"Cluster: {text(name)} ({where})" if name else f"Cluster: {where}")
+    path = text(str(where))  # It may be long and contain spaces, and people copy it.
+    say(f"Cluster: {text(name)} ({path})" if name else f"Cluster: {path}", wrap=False)
 
 
 def confirm(question: str, *, cluster: AdminAccess | ClusterDirectory, yes: bool) -> None:

@@ -145,6 +145,12 @@ def test_a_terminal_gets_live_steps(fake_admin):
     ]
 
 
+def test_the_clusters_path_is_never_wrapped(fake_admin, tmp_path):
+    forms(fake_admin, serves_in_s=0)
+    shown = on_terminal("form", "--first", "--yes", columns=30)
+    assert shown.steps[0] == f"Cluster: {tmp_path / 'cluster'}"
+
+
 def test_a_failed_step_keeps_its_obstacle(fake_admin, monkeypatch):
     monkeypatch.setattr("ticketing.operate.membership.form.WITHIN_S", 0)
     fake_admin.statuses(waiting(1), waiting(2), waiting(3))
