@@ -5,7 +5,6 @@ from __future__ import annotations
 import ast
 import os
 import tempfile
-import tomllib
 from pathlib import Path
 
 from setuptools import setup
@@ -15,6 +14,8 @@ PROJECT = Path(__file__).parent
 
 def compiled_modules() -> list[str]:
     """Return the paths to compile, relative to the project root."""
+    import tomllib  # An old Python must get through this file, so that pip can name the version that it needs.
+
     project = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))
     paths: list[Path] = []
     for pattern in project["tool"]["ticketing"]["compiled"]:

@@ -9,6 +9,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
 from ticketing import __version__
 
@@ -99,6 +100,28 @@ def test_the_client_with_its_server_extra_equals_the_server() -> None:
     client = tomllib.loads((PROJECT / "clients/python/pyproject.toml").read_text(encoding="utf-8"))["project"]
     assert client["optional-dependencies"]["server"] == SETTINGS["dependencies"]
     assert (client["scripts"], client["entry-points"]) == (SETTINGS["scripts"], SETTINGS["entry-points"])
+
+
+@pytest.mark.parametrize(
+    ("system", "machine", "allowed"),
+    [("darwin", "x86_64", False), ("darwin", "arm64", True), ("linux", "x86_64", True)],
+)
+def test_an_intel_mac_gets_a_cryptography_that_has_a_wheel(system, machine, allowed) -> None:
+    platform = {"sys_platform": system, "platform_machine": machine}
+    ranges = [
+        each.specifier
+        for each in map(Requirement, SETTINGS["dependencies"])
+        if each.name == "cryptography" and (not each.marker or each.marker.evaluate(platform))
+    ]
+    assert all("48.0.1" in each for each in ranges)
+    assert all("49.0.0" in each for each in ranges) == allowed
+
+
+@pytest.mark.parametrize("file", ["setup.py", "clients/python/setup.py"])
+def test_an_old_python_gets_as_far_as_pips_version_check(file) -> None:
+    module = ast.parse((PROJECT / file).read_bytes(), feature_version=(3, 8))
+    imports = [ast.unparse(node) for node in module.body if isinstance(node, ast.Import | ast.ImportFrom)]
+    assert [line for line in imports if "tomllib" in line or "ticketing" in line] == []
 
 
 def test_client_alias_and_fencing_load_without_dependencies() -> None:

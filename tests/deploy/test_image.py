@@ -15,6 +15,8 @@ def test_pins_satisfy_the_project():
     pins = {canonicalize_name(name): version for name, version in pairs}
     for text in (*project["project"]["dependencies"], *project["build-system"]["requires"], "mypy"):
         wanted = Requirement(text)
+        if wanted.marker and not wanted.marker.evaluate({"sys_platform": "linux"}):
+            continue
         pin = pins.get(canonicalize_name(wanted.name))
         assert pin, f"{wanted.name} has no pin: run `make constraints`"
         assert pin in wanted.specifier, f"the pin {pin} does not satisfy {text}: run `make constraints`"
