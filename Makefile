@@ -4,7 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 
-.PHONY: demo help helm test test-slow test-deploy test-deploy-short test-kubernetes test-bounds test-matrix test-slow-on-image test-windows build-rust test-rust build-typescript test-typescript build-go test-go lint-go-benchmark build-jvm test-jvm lint-jvm-benchmark check format docs build-dist dist site screenshots sim bench bench-peers compiled test-compiled constraints mutants chaos clean
+.PHONY: demo help helm test test-slow test-deploy test-deploy-short test-kubernetes test-bounds test-matrix test-slow-on-image test-windows test-macos test-macos-all test-pinned build-rust test-rust build-typescript test-typescript build-go test-go lint-go-benchmark build-jvm test-jvm lint-jvm-benchmark check format docs build-dist dist site screenshots sim bench bench-peers compiled test-compiled constraints mutants chaos clean
 
 demo: $(STAMP) ## Show locking, failover and fencing
 	$(BIN)/ticketing demo
@@ -55,6 +55,22 @@ test-bounds: $(STAMP) ## Follow the README with the oldest dependencies and the 
 # Runs the Python client on a Windows interpreter under Wine, which is not Windows. Needs Wine and micromamba.
 test-windows: $(STAMP) ## Test the Python client under Wine
 	$(BIN)/python -m tests.windows
+
+# An imitation on Linux, which is not macOS (tests/README.md). Needs root, `ip` and a C compiler.
+test-macos: $(STAMP) ## Follow the README and test the platform's code on an imitated Mac
+	tests/macos/imitate $(BIN)/pytest -q $(MACOS_TESTS)
+
+MACOS_TESTS := tests/macos tests/server/test_host.py tests/server/test_state_dir*.py tests/server/test_saved_file.py tests/cli/inspect/test_form.py
+
+test-macos-all: $(STAMP) ## Run the quick tests on an imitated Mac
+	tests/macos/imitate $(MAKE) test
+
+# Celery holds the tests' python-dateutil at 2.9, and users get a later one.
+PINNED := build/pinned
+test-pinned: $(STAMP) ## Test the reading of times with the python-dateutil of constraints.txt
+	rm -rf $(PINNED)
+	$(BIN)/python -m pip install --quiet --target $(PINNED) --constraint constraints.txt python-dateutil
+	PYTHONPATH=$(CURDIR)/$(PINNED) $(BIN)/pytest -q tests/compatibility/test_times.py tests/cli/inspect/test_period.py
 
 # Compiles what test-rust runs.
 build-rust:
@@ -313,4 +329,4 @@ $(STAMP): pyproject.toml
 	touch $(STAMP)
 
 clean: ## Delete everything that make has built
-	rm -rf $(VENV) $(COMPILED) $(SITE) dist build/runtimes build/venvs build/site build/windows build/helm build/syft build/constraints clients/rust/target clients/go/build clients/jvm/target clients/jvm/*/target $(addprefix $(TYPESCRIPT)/,node_modules dist build) .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) $(COMPILED) $(SITE) dist build/runtimes build/venvs build/site build/windows build/helm build/syft build/constraints $(PINNED) clients/rust/target clients/go/build clients/jvm/target clients/jvm/*/target $(addprefix $(TYPESCRIPT)/,node_modules dist build) .mypy_cache .ruff_cache .pytest_cache .hypothesis

@@ -191,6 +191,7 @@ def test_closed_pipe_exits_quietly(words: list[str]) -> None:
     assert (done.returncode, done.stderr) == (141, "")
 
 
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="this system has no /dev/full")
 @pytest.mark.parametrize("words", [["config", "show", "--addr", "a:1"], ["acquire", "--help"]], ids=" ".join)
 def test_full_disk_is_an_error(words: list[str]) -> None:
     full = os.open("/dev/full", os.O_WRONLY)

@@ -6,9 +6,11 @@ import pytest
 
 from tests.compatibility.surface import live_surface, static_surface
 from tests.support.cluster import Cluster
+from ticketing import macos
 
 RELEASED = set(Path(__file__).with_name("released.txt").read_text().splitlines())
 LIVE = {line for line in RELEASED if line.startswith(("json ", "route ", "metric ", "file "))}
+ONLY_ON_LINUX = {"file node-N/.state.claim", "metric ticketing_resident_bytes gauge"}
 
 
 def test_python_names_commands_exit_codes_and_config_keys_stay():
@@ -19,8 +21,9 @@ def test_python_names_commands_exit_codes_and_config_keys_stay():
 @pytest.mark.process
 async def test_routes_json_keys_metrics_and_files_stay(tmp_path):
     cluster = Cluster(tmp_path / "cluster")
+    expected = LIVE - ONLY_ON_LINUX if macos.PRESENT else LIVE
     try:
         cluster.start()
-        assert sorted(LIVE - set(await live_surface(cluster))) == []
+        assert sorted(expected - set(await live_surface(cluster))) == []
     finally:
         cluster.end()

@@ -52,7 +52,7 @@ def as_user(user: int, action: Callable[[], object]) -> str:
 @pytest.fixture
 def home() -> Iterator[Path]:
     """A directory that all users can enter, unlike pytest's own."""
-    folder = Path(tempfile.mkdtemp(prefix="ticketing-owners-"))
+    folder = Path(tempfile.mkdtemp(prefix="ticketing-owners-")).resolve()
     folder.chmod(0o755)
     yield folder
     shutil.rmtree(folder)

@@ -4,7 +4,6 @@
 """
 
 import os
-import re
 import shutil
 import signal
 import sys
@@ -16,12 +15,12 @@ import pytest
 
 from tests.support.cluster import port_is_free
 from tests.support.needs import missing
-from tests.support.new_user import ALTERNATE_SCREEN, PROJECT, NewUser, code_blocks
+from tests.support.new_user import PROJECT, NewUser, code_blocks, follow_the_readme
 from ticketing.server.state_dir import running_pid
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 
-(_, INSTALL), *README = code_blocks("README.md")
+_, INSTALL = code_blocks("README.md")[0]
 DEFAULT_PORTS = [first + node for first in (5225, 6225, 7225) for node in range(3)]
 
 
@@ -52,20 +51,8 @@ def user(installed):
     shutil.rmtree(installed.home / "ticketing-cluster", ignore_errors=True)
 
 
-def typed(kind, text):
-    """Return what a reader types for a code block."""
-    if kind == "console":
-        return "".join(re.findall(r"^\$ (.*\n)", text, re.MULTILINE))
-    return text if kind == "sh" else f"python <<'EOF'\n{text}EOF\n"
-
-
 def test_the_readme(user):
-    output = user.type("".join(typed(*block) for block in README))
-    assert ALTERNATE_SCREEN.decode() in output
-    from_the_cli = re.search(r"^\d{10,}$", output, re.MULTILINE)[0]
-    assert f"fencing token: {int(from_the_cli) + 1}\n" in output
-    for verdict in ("The cluster is healthy", "The clocks agree", "node-2 is replaced", "released"):
-        assert verdict in output
+    follow_the_readme(user.type)
 
 
 def test_getting_started(user):

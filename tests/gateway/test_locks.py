@@ -184,6 +184,7 @@ async def test_disconnect_leaves_the_queue(api, cluster, key, extra):
     await queued(cluster, key, 0)
 
 
+@pytest.mark.skipif(not hasattr(socket, "TCP_INFO"), reason="this system does not show a connection's state")
 async def test_grant_is_released_if_the_loop_has_not_seen_the_disconnect(
     api, cluster, start, key, monkeypatch
 ):

@@ -10,6 +10,8 @@ import sys
 import termios
 from pathlib import Path
 
+from ticketing import macos
+
 TIMEOUT_S = 60.0
 
 
@@ -18,6 +20,8 @@ def command(*words):
 
 
 def alive(pid):
+    if macos.PRESENT:
+        return macos.start_time(int(pid)) is not None
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] not in "ZX"
     except OSError:

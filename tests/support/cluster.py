@@ -30,6 +30,7 @@ from typing import Any, NamedTuple
 
 from tests.support.source_tree import PROJECT
 from tests.support.waiting import until, until_async
+from ticketing import macos
 
 HOST = "127.0.0.1"
 COMMAND = (sys.executable, "-m", "ticketing")
@@ -159,7 +160,7 @@ class NodeProcess:
         """Send SIGSTOP and wait until the process has stopped."""
         self.signal(signal.SIGSTOP)
         self.paused = True
-        await until(lambda: _state(self.pid) == "T", f"{self.place} is stopped")
+        await until(lambda: _is_stopped(self.pid), f"{self.place} is stopped")
 
     def resume(self) -> None:
         """Send SIGCONT."""
@@ -351,9 +352,11 @@ def occupied(address: str) -> Iterator[None]:
         yield
 
 
-def _state(pid: int) -> str:
+def _is_stopped(pid: int) -> bool:
+    if macos.PRESENT:
+        return os.waitpid(pid, os.WUNTRACED | os.WNOHANG)[0] == pid
     stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii")
-    return stat.rpartition(")")[2].split()[0]
+    return stat.rpartition(")")[2].split()[0] == "T"
 
 
 _PR_SET_PDEATHSIG = 1
@@ -361,7 +364,8 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def die_with_parent() -> None:
-    _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    if hasattr(_libc, "prctl"):
+        _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 async def until_queued(cluster: Cluster, key: str, waiters: int) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import socket
 from pathlib import Path
 
 import pytest
@@ -29,6 +30,14 @@ def need_namespaces() -> None:
         missing("network namespaces need root")
     if shutil.which("ip") is None:
         missing("network namespaces need the command `ip` (Debian: apt-get install iproute2)")
+
+
+def need_second_loopback_address() -> None:
+    """Skip the test unless 127.0.0.2 is local. On macOS, only 127.0.0.1 is."""
+    try:
+        socket.create_server(("127.0.0.2", 0)).close()
+    except OSError:
+        pytest.skip("the loopback interface has only one address")
 
 
 def libfaketime() -> str:

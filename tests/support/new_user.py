@@ -59,34 +59,53 @@ class NewUser:
         shutil.rmtree(self.home / "checkout")
 
     def type(self, script):
-        """Run commands on a terminal and return the output. Quit the dashboard once it shows a follower."""
-        terminal, child_side = pty.openpty()
-        termios.tcsetwinsize(terminal, (40, 140))
-        streams = dict.fromkeys(("stdin", "stdout", "stderr"), child_side)
-        shell = subprocess.Popen(
-            ["bash", "-ec", script],
-            cwd=self.home,
-            env=self.environment,
-            start_new_session=True,
-            **streams,
-            **unprivileged(),
-        )
-        output, quit_sent, deadline = b"", False, time.monotonic() + TIMEOUT_S
-        try:
-            while time.monotonic() < deadline:
-                exited = shell.poll() is not None
-                if select.select([terminal], [], [], 0.1)[0]:
-                    output += os.read(terminal, 1 << 16)
-                elif exited:
-                    break
-                if not quit_sent and b"follower" in output.partition(ALTERNATE_SCREEN)[2]:
-                    quit_sent = os.write(terminal, b"q")
-        finally:
-            if shell.poll() is None:
-                os.killpg(shell.pid, signal.SIGKILL)
-            os.close(terminal)
-            os.close(child_side)
-        text = output.decode(errors="replace").replace("\r\n", "\n")
-        assert shell.wait() == 0, text[-4000:]
-        assert "Traceback" not in text, text[-4000:]
-        return text
+        return type_on_terminal(script, cwd=self.home, env=self.environment, **unprivileged())
+
+
+def type_on_terminal(script, **popen):
+    """Run commands on a terminal and return the output. Quit the dashboard once it shows a follower."""
+    terminal, child_side = pty.openpty()
+    termios.tcsetwinsize(terminal, (40, 140))
+    streams = dict.fromkeys(("stdin", "stdout", "stderr"), child_side)
+    shell = subprocess.Popen(
+        ["bash", "-ec", script],
+        start_new_session=True,
+        **streams,
+        **popen,
+    )
+    output, quit_sent, deadline = b"", False, time.monotonic() + TIMEOUT_S
+    try:
+        while time.monotonic() < deadline:
+            exited = shell.poll() is not None
+            if select.select([terminal], [], [], 0.1)[0]:
+                output += os.read(terminal, 1 << 16)
+            elif exited:
+                break
+            if not quit_sent and b"follower" in output.partition(ALTERNATE_SCREEN)[2]:
+                quit_sent = os.write(terminal, b"q")
+    finally:
+        if shell.poll() is None:
+            os.killpg(shell.pid, signal.SIGKILL)
+        os.close(terminal)
+        os.close(child_side)
+    text = output.decode(errors="replace").replace("\r\n", "\n")
+    assert shell.wait() == 0, text[-4000:]
+    assert "Traceback" not in text, text[-4000:]
+    return text
+
+
+def _typed(kind, text):
+    """Return what a reader types for a code block."""
+    if kind == "console":
+        return "".join(re.findall(r"^\$ (.*\n)", text, re.MULTILINE))
+    return text if kind == "sh" else f"python <<'EOF'\n{text}EOF\n"
+
+
+def follow_the_readme(type_script):
+    """Type the README's commands after the installation, and check what they print."""
+    output = type_script("".join(_typed(*block) for block in code_blocks("README.md")[1:]))
+    assert ALTERNATE_SCREEN.decode() in output
+    from_the_cli = re.search(r"^\d{10,}$", output, re.MULTILINE)[0]
+    assert f"fencing token: {int(from_the_cli) + 1}\n" in output
+    for verdict in ("The cluster is healthy", "The clocks agree", "node-2 is replaced", "released"):
+        assert verdict in output

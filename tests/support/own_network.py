@@ -13,7 +13,6 @@ import fcntl
 import os
 import socket
 import struct
-import sys
 from collections.abc import Iterator
 
 _CLONE_NEWNET = 0x40000000
@@ -29,9 +28,10 @@ _shared: int | None = None
 def leave_shared_network() -> bool:
     """Gives the calling thread, and whatever it starts from now on, a loopback of its own; False where it may not."""
     global _shared
-    if not sys.platform.startswith("linux"):
+    try:
+        shared = os.open(_OF_THIS_THREAD, os.O_RDONLY | os.O_CLOEXEC)
+    except FileNotFoundError:
         return False
-    shared = os.open(_OF_THIS_THREAD, os.O_RDONLY | os.O_CLOEXEC)
     if _libc.unshare(_CLONE_NEWNET):
         os.close(shared)
         return False

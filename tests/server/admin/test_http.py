@@ -17,6 +17,7 @@ from aiohttp import web
 from tests.server.scripted import ScriptedServer, scripted_server
 from tests.support import raw_http
 from tests.support.certificates import Authority
+from tests.support.needs import need_second_loopback_address
 from tests.support.raw_http import TOKEN
 from ticketing.reports.models import NodeStatus
 from ticketing.server.admin import app as app_module
@@ -285,6 +286,7 @@ def test_flood_evicts_only_its_own_connections(
     on_loop: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A distant operator has sent nothing yet when the flood arrives."""
+    need_second_loopback_address()
     monkeypatch.setattr(connections_module, "CONNECTIONS_MAX", 3)
 
     async def scenario() -> None:

@@ -1,0 +1,1 @@
+"""The product on macOS, or on its imitation."""
