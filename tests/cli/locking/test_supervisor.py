@@ -265,10 +265,12 @@ os._exit(0)
 def test_lock_is_kept_while_a_process_cannot_be_killed(run):
     options = {"lease_s": 2, "grace_s": 0.4, "max_time_s": 0.5, "extend": True, "extends": True}
     running = run("sh", "-c", "echo $$ > $MARK; read line", unkillable=True, **options)
-    until_sync(lambda: running.lock_events().count("extended") >= 3)
+    warning = next(line for line in running.process.stderr if "cannot kill" in line)
+    extensions = running.lock_events().count("extended")
+    until_sync(lambda: running.lock_events().count("extended") > extensions)
     assert "released" not in running.lock_events()
-    code, _, err = running.finish("\n")
-    assert (code, running.lock_events()[-1], f"({running.marks()[0]})" in err) == (124, "released", True)
+    code = running.finish("\n")[0]
+    assert (code, running.lock_events()[-1], f"({running.marks()[0]})" in warning) == (124, "released", True)
 
 
 @pytest.mark.parametrize(
