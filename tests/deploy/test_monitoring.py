@@ -39,6 +39,7 @@ HEALTHY = {
     "client_connections_max a": "100x20",
     'lock_events_total a event="expired"': "7x20",
     'lock_events_total a event="granted"': "0+9x20",
+    'client_events_total a event="wrong_token"': "7x20",
 }
 CASES = [
     ({}, []),
@@ -62,6 +63,10 @@ CASES = [
     ({"client_connections a": "95x20"}, ["ConnectionsNearLimit"]),
     ({'lock_events_total a event="expired"': "0+1x20"}, ["LeasesExpiring"]),
     ({'lock_events_total a event="busy_keys"': "0+1x20"}, ["RequestsRefused"]),
+    ({'client_events_total b event="wrong_token"': "0x13 20+20x6"}, ["AuthenticationFailing"]),
+    ({'client_events_total b event="wrong_token"': "0x15 3x4"}, []),  # One mistyped token.
+    ({'client_events_total b event="wrong_token"': "0+20x17 340x2"}, []),  # The token has been corrected.
+    ({'client_events_total b event="auth_failed"': "0+9x20"}, []),  # An HTTP check of the client port.
     ({"longest_limited_wait_seconds a": "25 3 " * 10 + "25"}, ["LongWait"]),  # Waiters time out and return.
     (  # The leader changes.
         {"longest_limited_wait_seconds a": "25x17 stale", "longest_limited_wait_seconds b": "_x18 0 25 25"},

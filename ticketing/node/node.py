@@ -177,7 +177,9 @@ class Node:
         )
         self.router = PeerRouter(shell, peers, iteration, self.raft_inbox, self._frame_handlers())
         peers.attach(self.handshakes, link_events, snapshots, self.router)
-        self._status = status = StatusReporter(local, shell, clients, peers, clock, leadership, faults)
+        self._status = status = StatusReporter(
+            local, shell, clients, peers, clock, leadership, faults, self._activity.failed_waits
+        )
         self.event_source = EventSource(local, shell, events, peers, clock, leadership, status)
         self.reports = Queries(local, shell, clients, leadership, snapshots, status, self.event_source)
         self.history = HistoryQueries(local, shell, leadership, self._activity)

@@ -21,6 +21,7 @@ class ClientSession(ManagerSession):
         "handshake",
         "io",
         "legacy",
+        "opened_ns",
         "probed_ns",
         "reads_denied",
         "remote",
@@ -45,6 +46,7 @@ class ClientSession(ManagerSession):
         self.closing = b""
         """The final frame, if the session is queued for closing. Its requests are no longer served."""
         self.decoder = RequestDecoder()
+        self.opened_ns = now_ns
         self.heard_ns = now_ns
         self.written_ns = now_ns
         self.probed_ns = 0

@@ -27,6 +27,9 @@ NONCE_BYTES = 32
 NONCE_CHARS_MIN = 16
 """Clients refuse a shorter nonce, because it could repeat and allow a replay."""
 
+DIGEST_CHARS = 43
+"""The length of a client's response."""
+
 REFUSAL_DELAY_S = 1.0
 """Delay before the response to a wrong client token or admin token."""
 
@@ -297,7 +300,7 @@ class ServerHandshake(_Handshake):
     - `bad_frame`: write that error and close.
     """
 
-    __slots__ = ("_nonce", "banner", "outcome", "token_number", "tokens")
+    __slots__ = ("_nonce", "banner", "outcome", "token_number", "tokens", "well_formed")
 
     def __init__(self, banner: bytes, nonce: str, tokens: Sequence[str]) -> None:
         """`banner` must contain `nonce`. With no `tokens`, the empty client token is accepted."""
@@ -310,6 +313,8 @@ class ServerHandshake(_Handshake):
         self.outcome: str | None = None
         self.token_number = -1
         """The index of the matching client token."""
+        self.well_formed = False
+        """After `auth_failed`: the response looks like a digest, so it came from a client of this protocol."""
         self._step(Event.BANNER)
 
     def feed(self, data: bytes) -> None:
@@ -331,6 +336,7 @@ class ServerHandshake(_Handshake):
             self.outcome = OK
         else:
             self._step(Event.REFUSED)
+            self.well_formed = len(response) == DIGEST_CHARS and response.translate(None, b"-_").isalnum()
             self.detail = f"wrong token{_hint(response)}"
             self.outcome = AUTH_FAILED
         self._buffer = b""

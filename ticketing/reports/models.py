@@ -289,6 +289,26 @@ class Sessions(Model, frozen=True):
     legacy: Count | None = None
 
 
+class WrongTokens(Model, frozen=True):
+    """A run of handshakes with a wrong client token. It is empty if there was none in the last two minutes."""
+
+    count: Count = 0
+    first_ago_ms: Number = 0
+    last_ago_ms: Number = 0
+    sources: dict[str, Count] = msgspec.field(default_factory=dict)
+    """Counts for the most recent IP addresses."""
+
+
+class ClientEvidence(Model, frozen=True):
+    """What a node sees of its clients. Versions up to 1.4 send none of it, and the defaults raise no alarm."""
+
+    silent_ms: Number = 0
+    """For how long no client has sent anything. Like `present_ms`, it starts again with each leader."""
+    present_ms: Number = 0
+    """For how long running clients that seek the leader have been connected."""
+    wrong_tokens: WrongTokens = WrongTokens()
+
+
 class TokenStatus(Model, frozen=True):
     """How a node's client and admin tokens compare with those of its peers."""
 
@@ -308,6 +328,18 @@ class WaitHistogram(Model, frozen=True):
     """The longest wait recorded in each bucket."""
 
 
+class StuckKey(Model, frozen=True):
+    """A key that has not changed hands while many callers timed out on it. It is empty if there is none."""
+
+    key: str = ""
+    name: str = ""
+    """The holder's name."""
+    held_ms: Number = 0
+    waiting: Count = 0
+    timeouts: Count = 0
+    """In the last 30 to 60 s."""
+
+
 class LockStats(Model, frozen=True):
     """Lock totals. Only the leader reports queues and waits."""
 
@@ -320,6 +352,7 @@ class LockStats(Model, frozen=True):
     semaphores: Count | None = None
     permits: Count | None = None
     readers: Count | None = None
+    stuck: StuckKey = StuckKey()
 
 
 class ProcessStatus(Model, frozen=True):
@@ -384,6 +417,7 @@ class NodeStatus(Model, frozen=True):
     membership: MembershipStatus = MembershipStatus()
     addresses: Addresses = Addresses()
     sessions: Sessions = Sessions()
+    clients: ClientEvidence = ClientEvidence()
     tokens: TokenStatus = TokenStatus()
     links: Links = Links()
     counters: dict[str, Count] = msgspec.field(default_factory=dict)

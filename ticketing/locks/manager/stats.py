@@ -94,6 +94,8 @@ class LockStats:
         self.key_timeouts: dict[bytes, int] = {}
         self.key_refusals: dict[bytes, int] = {}
         """The waiting time, timeouts and refusals of each key since the node's housekeeping last emptied them."""
+        self.key_failed_waits: dict[bytes, int] = {}
+        """The same for timeouts after a limited wait. A try-acquire and a standby expect theirs."""
         self.silent_clients: deque[tuple[ManagerSession, bytes]] = deque(maxlen=SILENT_CLIENTS_MAX)
         """The sessions that no event has reported yet, each with the key that first skipped one of its waiters."""
         self.waits = Durations()

@@ -59,7 +59,7 @@ class Activity:
         self.recorder = Recorder(shell)
         self.grants, self.wait_ns, self.timeouts = KeyTotals(), KeyTotals(), KeyTotals()
         """Grants count when they end."""
-        self.refusals = KeyTotals()
+        self.refusals, self.failed_waits = KeyTotals(), KeyTotals()
         self.window_since_ns = self._current_since_ns = shell.elapsed_ns()
         self._revocations: dict[int, Cause] = {}
         self._second_ends_ns = 0
@@ -76,7 +76,7 @@ class Activity:
         if not leading or now_ns - self._current_since_ns >= WINDOW_NS:
             self.window_since_ns = self._current_since_ns if leading else now_ns
             self._current_since_ns = now_ns
-            for totals in (self.grants, self.wait_ns, self.timeouts, self.refusals):
+            for totals in (self.grants, self.wait_ns, self.timeouts, self.refusals, self.failed_waits):
                 totals.next_window()
         if self._expiries and now_ns >= self._second_ends_ns:
             if (skipped := self._expiries - EXPIRIES_PER_S) > 0:
@@ -91,6 +91,7 @@ class Activity:
             (self.wait_ns, self._stats.key_wait_ns),
             (self.timeouts, self._stats.key_timeouts),
             (self.refusals, self._stats.key_refusals),
+            (self.failed_waits, self._stats.key_failed_waits),
         ):
             if sums:
                 totals.add(sums)

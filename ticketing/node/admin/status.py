@@ -15,7 +15,9 @@ from msgspec.structs import replace
 from ticketing import features
 from ticketing.locks.manager.stats import BOUNDS_S, Durations
 from ticketing.locks.table.table import LockTable
+from ticketing.node.admin.activity import KeyTotals
 from ticketing.node.admin.preconditions import contact
+from ticketing.node.admin.stuck_keys import stuck_key
 from ticketing.node.bootstrap.covers import all_keep_covers
 from ticketing.node.bootstrap.driver import BootstrapDriver
 from ticketing.node.bootstrap.journal import LeaseJournal
@@ -88,6 +90,7 @@ class StatusReporter:
         clock: ClockGate,
         leadership: Leadership,
         faults: VoterFaults,
+        failed_waits: KeyTotals,
     ) -> None:
         self._local, self._shell = local, shell
         self._clients = clients
@@ -95,6 +98,7 @@ class StatusReporter:
         self._clock = clock
         self._leadership = leadership
         self._faults = faults
+        self._failed_waits = failed_waits
 
     def status(
         self, membership: models.MembershipStatus, loop: models.LoopStatus, shutdown: Shutdown
@@ -124,6 +128,7 @@ class StatusReporter:
             sessions=models.Sessions(
                 clients.ready_count, clients.unauthenticated_count, clients.legacy_count
             ),
+            clients=clients.evidence(self._shell.elapsed_ns()),
             tokens=models.TokenStatus(
                 settings.token_revision,
                 clients.tokens.overdue,
@@ -160,8 +165,13 @@ class StatusReporter:
         manager, waits = self._leadership.leader.lock_manager, self._leadership.stats.waits
         bounds_ms, maxima_ms = (bound_s * 1_000 for bound_s in BOUNDS_S), (ns / MS for ns in waits.maxima_ns)
         histogram = models.WaitHistogram(tuple(bounds_ms), tuple(waits.counts), tuple(maxima_ms))
+        stuck = stuck_key(table, manager, self._failed_waits.totals(), self._shell.wall_ns() // MS)
         return replace(
-            totals, waiting=manager.waiting, keys_waited_for=manager.keys_waited_for, waits=histogram
+            totals,
+            waiting=manager.waiting,
+            keys_waited_for=manager.keys_waited_for,
+            waits=histogram,
+            stuck=stuck,
         )
 
     def membership(

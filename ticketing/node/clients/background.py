@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict, deque
 from collections.abc import Iterator
 
+from ticketing.node.clients.evidence import Presence
 from ticketing.node.clients.output import SessionOutput
 from ticketing.node.clients.sessions import SessionTable
 from ticketing.node.session import ClientSession
@@ -41,10 +42,13 @@ class _Source:
 class BackgroundWork:
     """Queues work for many sessions, and does a bounded part of it in each iteration."""
 
-    def __init__(self, shell: Shell, sessions: SessionTable, output: SessionOutput) -> None:
+    def __init__(
+        self, shell: Shell, sessions: SessionTable, output: SessionOutput, presence: Presence
+    ) -> None:
         self._shell = shell
         self._sessions = sessions
         self._output = output
+        self._presence = presence
         self.pending = False
         """False if `run` certainly has nothing to do."""
         self._by_source: dict[str, _Source] = {}
@@ -137,6 +141,7 @@ class BackgroundWork:
         for _ in range(min(SCAN_SLICE, self._scan_left)):
             self._scan_left -= 1
             session = scan.popleft()
+            self._presence.note(session)  # Also once after its end, so that short sessions count.
             if session.ended:
                 continue
             if now_ns - session.written_ns >= KEEPALIVE_NS - SCAN_NS:

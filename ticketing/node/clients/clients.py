@@ -7,6 +7,7 @@ from collections.abc import Callable
 from ticketing.locks.manager.session import PROBED
 from ticketing.node.clients.access import SessionAccess
 from ticketing.node.clients.background import BackgroundWork
+from ticketing.node.clients.evidence import Presence, WrongTokens
 from ticketing.node.clients.output import SessionOutput
 from ticketing.node.clients.requests import LeaseCover, Requests, State
 from ticketing.node.clients.sessions import SessionTable
@@ -24,6 +25,7 @@ from ticketing.protocol.handshake import (
     first_line,
     new_nonce,
 )
+from ticketing.reports.models import ClientEvidence
 from ticketing.units import SECOND
 
 ELECTION_NS = 2 * SECOND
@@ -40,7 +42,7 @@ class Clients:
         self._address = address
         self._domain: str | None = None
         """`<first token>.<domain id>` once this process is a member of a domain."""
-        self._outage_ns = shell.elapsed_ns()
+        self._outage_ns = now_ns = shell.elapsed_ns()
         """From this time on, the lack of a serving leader counts as an outage."""
         self.stopping = False
         """The process is shutting down, so it refuses new sessions. Open ones are served as before."""
@@ -49,6 +51,7 @@ class Clients:
         self.counters: dict[str, int] = {
             "sessions_opened": 0,
             "auth_failed": 0,
+            "wrong_token": 0,  # `auth_failed` without other protocols, and without tokens that this node lacks.
             "not_leading": 0,
             "held_back_full": 0,
             "busy_disk": 0,
@@ -62,7 +65,9 @@ class Clients:
         self.access = access = SessionAccess()
         self.output = output = SessionOutput(shell, self.counters)
         self.sessions = sessions = SessionTable(shell, output)
-        self.sliced = BackgroundWork(shell, sessions, output)
+        self._presence = Presence(now_ns)
+        self._wrong_tokens = WrongTokens()
+        self.sliced = BackgroundWork(shell, sessions, output, self._presence)
         self.requests = Requests(settings, shell, sessions, output, access, self.counters, leases)
         self.tokens = TokenSync(settings, shell, access, self.sliced)
         if settings.standalone:
@@ -84,7 +89,9 @@ class Clients:
         """Record the serving leader, or None, and start announcing it to all sessions with `L`."""
         if address != self.requests.leader_address:
             self.requests.leader_address = address
-            self._outage_ns = self._shell.elapsed_ns() + ELECTION_NS
+            now_ns = self._shell.elapsed_ns()
+            self._outage_ns = now_ns + ELECTION_NS
+            self._presence.restart(now_ns)
             self.sliced.announce(address)
 
     def set_domain(self, domain: str | None) -> None:
@@ -115,6 +122,13 @@ class Clients:
     def unauthenticated_count(self) -> int:
         """Connections that have not authenticated yet."""
         return len(self.sessions.opening)
+
+    def evidence(self, now_ns: int) -> ClientEvidence:
+        """Return what this node sees of its clients' troubles."""
+        presence = self._presence
+        return ClientEvidence(
+            presence.silent_ms(now_ns), presence.present_ms(now_ns), self._wrong_tokens.describe(now_ns)
+        )
 
     # --- connection lifecycle
 
@@ -238,9 +252,13 @@ class Clients:
             # The token may be a current one that this node lacks. Another node can tell.
             reason = frames.NOT_ACTIVE if self.tokens.lacks_client_tokens else frames.AUTH_FAILED
             self._refuse(session, reason, handshake.detail)
+            # A load balancer's HTTP check fails here too, but it presents no token.
+            if reason == frames.AUTH_FAILED and handshake.well_formed:
+                self._note_wrong_token(session)
             return b""
         if outcome == OK and not self.access.accepts(handshake.token_number):
             self._refuse(session, frames.AUTH_FAILED, "the token is removed in a peer's newer files")
+            self._note_wrong_token(session)
             return b""
         if outcome != OK:
             self.counters["bad_frame"] += 1
@@ -272,6 +290,10 @@ class Clients:
         self._shell.write(session, first_line(self.leader_address))
         session.written_ns = self._shell.elapsed_ns()
         return handshake.rest
+
+    def _note_wrong_token(self, session: ClientSession) -> None:
+        self.counters["wrong_token"] += 1
+        self._wrong_tokens.add(session.source, session.opened_ns)
 
     def _refuse(self, session: ClientSession, reason: str, detail: str) -> None:
         self.counters["auth_failed"] += 1

@@ -16,6 +16,8 @@ def status_json(status: NodeStatus) -> dict[str, Any]:
     body = as_json(status)
     if not status.leader.place:
         body["leader"] = None
+    if not status.locks.stuck.key:
+        del body["locks"]["stuck"]
     if not status.is_member:
         body["raft"] = body["locks"] = None
         del body["serves_in_s"]

@@ -111,6 +111,14 @@ groups:
         annotations:
           summary: Requests keep being refused ({{ $labels.event }}). Check the load and the limits in node.toml.
           runbook_url: "<<runbooks>>#ticketingrequestsrefused"
+      - alert: TicketingAuthenticationFailing
+        # One mistyped token stays in the window for only two minutes.
+        expr: sum by (job) (rate(ticketing_client_events_total{job="<<job>>", event="wrong_token"}[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Clients keep presenting a wrong token. Run `ticketing status` for their addresses.
+          runbook_url: "<<runbooks>>#ticketingauthenticationfailing"
       - alert: TicketingLongWait
         # The age drops whenever a waiter times out or the leader changes, so the rule takes its recent peak.
         expr: max by (job) (max_over_time(ticketing_longest_limited_wait_seconds{job="<<job>>"}[2m])) > 10
