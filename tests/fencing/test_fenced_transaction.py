@@ -8,7 +8,6 @@ import gc
 import itertools
 import pickle
 import signal
-import sqlite3
 import subprocess
 import sys
 import warnings
@@ -496,20 +495,20 @@ def garbage():
         gc.collect()
 
 
-@on(("sqlite", "sqlite3"))
+@on(("sqlite", "sqlite3"), ("sqlite", "django"))
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
 @pytest.mark.parametrize("fails", [False, True])
 def test_a_signal_at_any_point_ends_the_transaction_and_then_releases(
     till, node, garbage, monkeypatch, fails
 ):
     def sell():
-        with contextlib.suppress(BusinessError), fenced_transaction(broker.lock("seat"), db):
-            db.execute("INSERT INTO sold VALUES (NULL)")
+        with contextlib.suppress(BusinessError), fenced_transaction(broker.lock("seat"), till.connection):
+            driver.execute("INSERT INTO sold VALUES (NULL)")
             if fails:
                 raise BusinessError
 
     def note_release(ticket):
-        early.append(db.in_transaction)
+        early.append(driver.in_transaction)
         let_go(ticket)
 
     class ExceptAtAThrow(Interrupter):
@@ -519,21 +518,30 @@ def test_a_signal_at_any_point_ends_the_transaction_and_then_releases(
             if not (event == "call" and frame.f_code.co_name == "_steps" and sys.exception()):
                 super().__call__(frame, event, argument)
 
-    early, let_go, kept = [], Ticket._let_go, []
-    monkeypatch.setattr(Ticket, "_let_go", note_release)
-    connecting = sqlite3.connect(till.engine.url.database, check_same_thread=False)
-    with node.broker(direct_connections=0) as broker, contextlib.closing(connecting) as db:
-        db.execute("PRAGMA synchronous = OFF")
+    async def scenario():
+        nonlocal driver
+        kept, driver = [], till.connection
+        driver.cursor().execute("PRAGMA synchronous = OFF")
+        if till.driver == "django":
+            till.connection.force_debug_cursor = False
+            driver = driver.connection  # Other threads release too, and Django gives each its own connection.
         sell()
         for point in itertools.count():
-            interrupter = ExceptAtAThrow(point, TimeoutError())
+            interrupter = ExceptAtAThrow(
+                point, KeyboardInterrupt() if till.driver == "django" else TimeoutError()
+            )
             kept.append(arrives(interrupter, lambda: interrupter.run(sell)))  # noqa: B023
             if interrupter.raised_in is None:
                 break
-            assert not db.in_transaction, interrupter.raised_in
-            until_sync(lambda: not broker.inspect_sync("seat").holders, interrupter.raised_in, step_s=0.001)
+            assert not driver.in_transaction, interrupter.raised_in
+            until_sync(lambda: not broker.inspect_sync("seat").holders, interrupter.raised_in, 15, 0.001)
             assert not any(early), interrupter.raised_in
-    assert point > 100
+        assert point > 100
+
+    driver, early, let_go = None, [], Ticket._let_go
+    monkeypatch.setattr(Ticket, "_let_go", note_release)
+    with node.broker(direct_connections=0) as broker:
+        till.run(scenario)
 
 
 @on(("postgresql", "asyncpg"))

@@ -218,13 +218,15 @@ class _Django:
         self._connection, self._table = connection, table
         self._depth = len(blocks)
         self._block = transaction.atomic(connection.alias)
+        self._restores_autocommit = False
         self._manual = False
         """Whether autocommit is off, so that `atomic` only makes a savepoint."""
 
     def begin(self) -> None:
         self._manual = not self._depth and not self._connection.get_autocommit()
+        self._restores_autocommit = not (self._depth or self._manual)
         self._block.__enter__()
-        if not (self._depth or self._manual):
+        if self._restores_autocommit:
             self._connection.on_commit(
                 self._note_commit
             )  # before the application's callbacks, which may raise
@@ -257,7 +259,11 @@ class _Django:
         if len(self._connection.atomic_blocks) > self._depth:
             self._block.__exit__(UnwindError, UnwindError(), None)
         if not self._depth and self._connection.connection is not None:
+            # A signal handler can interrupt `atomic` between its steps.
+            self._connection.in_atomic_block = False
             self._connection.rollback()
+            if self._restores_autocommit:
+                self._connection.set_autocommit(True)
 
 
 class SqlAlchemy:
