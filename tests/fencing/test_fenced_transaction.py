@@ -327,7 +327,8 @@ def test_a_frozen_holder_sells_nothing(till, broker, node, idle_timeout):
 def test_sales_stand_when_the_leader_and_then_the_cluster_die(till, make_cluster):
     async def scenario():
         cluster = make_cluster()
-        leader = await cluster.wait_healthy()
+        cluster.start()
+        leader = await cluster.wait_healthy(90)
         async with TicketBroker.from_config(cluster.folder) as broker:
             async with till.fenced(broker.lock("seat")):
                 await till.sell(1)

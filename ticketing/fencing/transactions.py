@@ -163,9 +163,12 @@ class _DbApi:
         self.committed = True
 
     def roll_back(self) -> None:
-        if self._implicit:
+        if self._database.dialect == SQLITE and not self._database.driver.in_transaction:
+            if self._implicit:  # SQLite has rolled back by itself, and sqlite3 does not begin again then.
+                self._database.execute("BEGIN", {})
+        elif self._implicit:
             self._database.driver.rollback()
-        elif self._database.dialect != SQLITE or self._database.driver.in_transaction:
+        else:
             self._database.execute("ROLLBACK", {})
 
 
