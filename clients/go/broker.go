@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -30,6 +31,8 @@ type Broker struct {
 	wake       chan struct{}
 	drain      sync.Once // The first Drain or Close decides how long the work gets, and later ones wait for it.
 	close      func() error
+
+	warnedOfUnit atomic.Bool
 
 	mu        sync.Mutex
 	engine    engine
@@ -70,7 +73,7 @@ func New(config Config, options ...BrokerOption) (*Broker, error) {
 		config.TLS = TLS(absolute(string(config.TLS)))
 	}
 	config.Addrs = append([]string(nil), config.Addrs...)
-	return start(func() (Config, *Error) { return config, nil }, options)
+	return start(&access{read: func() (Config, *Error) { return config, nil }}, options)
 }
 
 // FromConfig returns a broker for the cluster that the `ticketing` command would use.
@@ -84,11 +87,11 @@ func FromConfig(path string, options ...BrokerOption) (*Broker, error) {
 	if err != nil {
 		return nil, err
 	}
-	return start(file.read, options)
+	return start(&access{read: file.read, tlsSource: file.tlsSource()}, options)
 }
 
-func start(read func() (Config, *Error), options []BrokerOption) (*Broker, error) {
-	b := &Broker{access: &access{read: read}, wake: make(chan struct{}, 1)}
+func start(access *access, options []BrokerOption) (*Broker, error) {
+	b := &Broker{access: access, wake: make(chan struct{}, 1)}
 	for _, option := range options {
 		option(&b.settings)
 	}
@@ -199,6 +202,7 @@ func (b *Broker) WaitReady(ctx context.Context) error {
 				err = e.refusal
 			case ended != nil:
 				err = newError(ErrNotConnected, "the broker is not ready: %s", e.whyNoLeader()).because(ended)
+				e.noteOutage(err)
 			default:
 				if e.changed == nil {
 					e.changed = make(chan struct{})

@@ -16,8 +16,6 @@ import (
 	"sync"
 	"unicode"
 	"unicode/utf8"
-
-	"github.com/BurntSushi/toml"
 )
 
 // Config says how to reach a cluster.
@@ -98,7 +96,8 @@ type target struct {
 
 // access keeps the last usable target.
 type access struct {
-	read func() (Config, *Error)
+	read      func() (Config, *Error)
+	tlsSource string // where the user sets tls, such as " in /etc/client.toml"; empty for a Config
 
 	mu      sync.Mutex
 	last    target
@@ -133,21 +132,21 @@ func (a *access) load() (t target, err *Error) {
 	case t.mode.strength() < a.last.mode.strength():
 		return t, invalid("tls", string(t.mode), "as strong as before; restart the program to weaken it")
 	case t.mode.isFile() || t.mode.isPEM():
-		return t, t.loadCA(a.last)
+		return t, t.loadCA(a.last, a.tlsSource)
 	case t.mode.strength() > 0:
 		t.tls = &tls.Config{InsecureSkipVerify: t.mode == TLSInsecureSkipVerify}
 	}
 	return t, nil
 }
 
-func (t *target) loadCA(last target) *Error {
+func (t *target) loadCA(last target, tlsSource string) *Error {
 	var err error
 	source := "the CA file " + string(t.mode)
 	if t.mode.isPEM() {
 		source, t.ca = "the text given to CAPEM", []byte(t.mode[len(pemPrefix):])
 	} else if t.ca, err = readFile(string(t.mode)); err != nil {
-		return newError(ErrIO, "cannot read the CA file: %v; tls must be off, system-roots, insecure-skip-verify "+
-			"or the path of the cluster's ca.pem", err).because(err)
+		return newError(ErrIO, "cannot read the CA file: %v; tls%s must be off, system-roots, insecure-skip-verify "+
+			"or the path of the cluster's ca.pem", err, tlsSource).because(err)
 	}
 	if last.ca != nil && bytes.Equal(t.ca, last.ca) {
 		t.tls = last.tls
@@ -220,7 +219,10 @@ func (f *configFile) read() (config Config, err *Error) {
 			return config, err
 		}
 		if config.Addrs == nil {
-			config.Addrs = file.Addrs
+			if config.Addrs, err = parseAddresses(file.Addrs, canonicalAddress); err != nil {
+				err.message = f.path + " has " + err.message
+				return config, err
+			}
 		}
 		config.Token, config.TLS = cmp.Or(config.Token, file.Token), cmp.Or(config.TLS, file.TLS)
 	}
@@ -228,34 +230,38 @@ func (f *configFile) read() (config Config, err *Error) {
 	return config, err
 }
 
-const checkHint = "; `ticketing config check` explains what is wrong"
+func (f *configFile) tlsSource() string {
+	if f.path == "" || f.overrides.TLS != "" {
+		return " (TICKETING_TLS)"
+	}
+	return " in " + f.path
+}
 
 func (f *configFile) readTOML() (config Config, problem *Error) {
 	text, err := readText(f.path)
 	if err != nil {
 		return config, f.problem("cannot read the configuration: %v; pass the path of the cluster's client.toml", err).because(err)
 	}
-	// The parser would match a struct's fields regardless of case, which no other library does.
-	var table map[string]any
-	if _, err := toml.Decode(strings.TrimPrefix(text, byteOrderMark), &table); err != nil {
-		syntax, _ := err.(toml.ParseError) // Its own message could quote the client token.
-		return config, f.problem("%s is invalid at line %d"+checkHint, f.path, syntax.Position.Line)
+	table, line, cause := parseTOML(strings.TrimPrefix(text, byteOrderMark))
+	if cause != "" {
+		return config, f.problem("%s is invalid at line %d: %s; correct that line", f.path, line, cause)
 	}
 	var tokenFile string
 	config.TLS = TLSOff
 	fields := map[string]*string{"token": &config.Token, "token_file": &tokenFile, "tls": (*string)(&config.TLS)}
 	for _, key := range slices.Sorted(maps.Keys(table)) {
-		valid := false
+		valid, expected := false, "a string in quotes that is not empty"
 		switch field := fields[key]; {
 		case key == "addrs":
 			config.Addrs, valid = stringList(table[key])
+			expected = "a list of strings in quotes"
 		case field == nil:
-			return config, f.problem("%s has the unknown key %s"+checkHint, f.path, key)
+			return config, f.problem("%s has the unknown key %s; use addrs, token, token_file or tls", f.path, key)
 		default:
 			*field, valid = table[key].(string)
 		}
 		if !valid || key == "tls" && (config.TLS == "" || config.TLS.isPEM()) {
-			return config, f.problem("%s has an invalid value for %s"+checkHint, f.path, key)
+			return config, f.problem("%s has an invalid value for %s: it must be %s", f.path, key, expected)
 		}
 	}
 	if config.TLS.isFile() {

@@ -4,11 +4,15 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"log/slog"
+	"net"
 	"os"
 	"path/filepath"
 	"reflect"
 	"strings"
 	"testing"
+	"time"
 )
 
 // inEmptyHome runs a test in a directory with the given files, without the user's own settings.
@@ -59,24 +63,33 @@ func TestFindingTheConfiguration(t *testing.T) {
 
 func TestABadConfigurationSaysWhatIsWrongAndShowsNoSecret(t *testing.T) {
 	for want, text := range (texts{
-		"no cluster is configured here": "",
-		"invalid at line 2":             "addrs = ['a']\ntoken = hunter2",
-		"unknown key tokn":              "addrs = ['a']\ntokn = 'hunter2'",
-		"unknown key Token":             "addrs = ['a']\nToken = 'hunter2'",
-		"both token and token_file":     "addrs = ['a']\ntoken = 'hunter2'\ntoken_file = 't'",
-		"cannot read the token_file":    "addrs = ['a']\ntoken_file = 't'",
-		"at least one":                  "token = 'hunter2'",
-		"...@a":                         "addrs = ['tcp://me:hunter2@a']",
-		"larger than 1 MiB":             strings.Repeat("#", 1<<20+1),
+		"no cluster is configured here":        "",
+		"invalid at line 2":                    "addrs = ['a']\ntoken = hunter2",
+		"unknown key tokn":                     "addrs = ['a']\ntokn = 'hunter2'",
+		"unknown key Token":                    "addrs = ['a']\nToken = 'hunter2'",
+		"both token and token_file":            "addrs = ['a']\ntoken = 'hunter2'\ntoken_file = 't'",
+		"cannot read the token_file":           "addrs = ['a']\ntoken_file = 't'",
+		"at least one":                         "token = 'hunter2'",
+		"...@a":                                "addrs = ['tcp://me:hunter2@a']",
+		"line 2: expected value":               "addrs = ['a']\ntoken = hunter",
+		"line 2: Key (hidden) has already":     "addrs = ['a']\naddrs = ['a']",
+		"line 1: it has the character U+201C":  "token = \u201chunter2\u201d",
+		"limit of 16 levels":                   strings.Repeat("a.", 20_000) + "a = 1",
+		"line 2: it is nested":                 "token = 'hunter2'\naddrs = " + strings.Repeat("[", 17),
+		"line 1: it is nested":                 "a = " + strings.Repeat("{a = ", 20_000),
+		"unknown key a;":                       strings.Repeat("a.", 15) + "a = '''" + strings.Repeat("[.", 99) + "'''",
+		"value for token: it must be a string": "addrs = ['a']\ntoken = 1",
+		"larger than 1 MiB":                    strings.Repeat("#", 1<<20+1),
 	}) {
 		t.Run(want, func(t *testing.T) {
 			files := texts{}
 			if text != "" {
 				files["client.toml"] = text
 			}
-			inEmptyHome(t, files, nil)
+			home := inEmptyHome(t, files, nil)
 			_, err := FromConfig("")
-			if !errors.Is(err, ErrInvalidInput) || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hunter") {
+			if !errors.Is(err, ErrInvalidInput) || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hunter") ||
+				!strings.Contains(err.Error(), filepath.Join(home, "client.toml")) {
 				t.Errorf("got %v", err)
 			}
 		})
@@ -144,5 +157,26 @@ func TestClientTOMLIsReadAsInEveryLibrary(t *testing.T) {
 				t.Errorf("got %+v, %v", got, err)
 			}
 		})
+	}
+}
+
+func TestAShortWaitNamesAMissingTLSSetting(t *testing.T) {
+	silent, err := net.Listen("tcp", "127.0.0.1:0") // A node with TLS waits for the client too.
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close()
+	home := inEmptyHome(t, texts{"client.toml": fmt.Sprintf("addrs = '%s'", silent.Addr())}, nil)
+	broker, err := FromConfig("", WithLogger(slog.New(slog.DiscardHandler)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer broker.Close()
+	for connected := false; !connected; time.Sleep(time.Millisecond) {
+		broker.do(func(e *engine) { connected = e.slots[0].pending != "" })
+	}
+	_, err = broker.Lock(t.Context(), "key", MaxWait(time.Millisecond))
+	if want := "if the node uses TLS, set tls in " + filepath.Join(home, "client.toml"); !strings.Contains(fmt.Sprint(err), want) {
+		t.Errorf("got %v", err)
 	}
 }

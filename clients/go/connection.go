@@ -90,7 +90,7 @@ func (b *Broker) open(sl *slot, t target) (c *connection, g greeting, failure *E
 			<-closed.Done()
 			socket.Close()
 		})
-		if g, failure = b.handshake(c, t.tls, host, token); failure == nil {
+		if g, failure = b.handshake(sl, c, t.tls, host, token); failure == nil {
 			return c, g, nil
 		}
 		if c.close(); failure.Kind != ErrAuth {
@@ -115,16 +115,21 @@ func rootCause(err error) error {
 	return err
 }
 
-func (b *Broker) handshake(c *connection, config *tls.Config, host, token string) (g greeting, failure *Error) {
-	hint := "; if the node uses TLS, set tls"
+func (b *Broker) handshake(sl *slot, c *connection, config *tls.Config, host, token string) (g greeting, failure *Error) {
+	var hint string
 	if config != nil {
-		if failure = c.secure(config, host); failure != nil {
+		if failure = c.secure(config, host, b.access.tlsSource); failure != nil {
 			return g, failure
 		}
-		g.verified, hint = !config.InsecureSkipVerify, ""
+		g.verified = !config.InsecureSkipVerify
+	} else {
+		// A node with TLS waits for the client to speak first, and a short wait ends before this dial does.
+		hint = "; if the node uses TLS, set tls" + b.access.tlsSource
+		b.do(func(*engine) { sl.pending = "it is connected, but has sent no banner yet" + hint })
 	}
 	c.input = bufio.NewReaderSize(c.stream, 2*wire.MaxReplyBytes)
 	line, failure := c.readLine("banner", hint)
+	b.do(func(*engine) { sl.pending = "" })
 	if failure != nil {
 		return g, failure
 	}
@@ -163,7 +168,7 @@ func (b *Broker) handshake(c *connection, config *tls.Config, host, token string
 	return g, nil
 }
 
-func (c *connection) secure(config *tls.Config, host string) *Error {
+func (c *connection) secure(config *tls.Config, host, tlsSource string) *Error {
 	config = config.Clone()
 	config.ServerName = host
 	stream := tls.Client(c.socket, config)
@@ -171,10 +176,11 @@ func (c *connection) secure(config *tls.Config, host string) *Error {
 	c.socket.SetDeadline(time.Now().Add(stepTimeout))
 	err := stream.Handshake()
 	if untrusted := new(*tls.CertificateVerificationError); errors.As(err, untrusted) {
-		return newError(ErrIO, "its certificate is not trusted: %v; set tls to the cluster's ca.pem, and use an "+
-			"address that the certificate names", (*untrusted).Err)
+		return newError(ErrIO, "its certificate is not trusted: %v; set tls%s to the cluster's ca.pem, and use an "+
+			"address that the certificate names", (*untrusted).Err, tlsSource)
 	} else if err != nil {
-		return newError(ErrNotConnected, "the TLS handshake failed: %v; check that the node uses TLS", rootCause(err))
+		return newError(ErrNotConnected, "the TLS handshake failed: %v; check that the node uses TLS, or turn off tls%s",
+			rootCause(err), tlsSource)
 	}
 	return nil
 }

@@ -14,6 +14,7 @@ const (
 	lookupPatience  = 250 * time.Millisecond // when an earlier answer exists
 	nextIPDelay     = 250 * time.Millisecond
 	tryWindow       = 3 * time.Second
+	handoverTime    = time.Second // for which a try-acquire follows a planned change of leader
 	doubtAfter      = 4 * time.Second
 	silenceLimit    = 10 * time.Second
 	replyGrace      = 5 * time.Second // after an acquire's wait
@@ -57,6 +58,7 @@ type engine struct {
 
 	pool
 	route
+	handover
 	overload
 
 	calls       int // open acquires
@@ -83,6 +85,7 @@ func (e *engine) start(now instant, addresses []string) {
 	e.explanations = map[string]*inspection{}
 	e.failures = map[string]*Error{}
 	e.windowTimer.run = e.flush
+	e.handoverTimer.run = e.flush
 	e.huntTimer.run = e.hunt
 	e.openWindow()
 	e.configure(addresses)

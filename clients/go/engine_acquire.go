@@ -34,6 +34,10 @@ type acquire struct {
 	roundTrip   time.Duration // of the latest request's session
 	overtimeEnd instant       // see park
 
+	// A try-acquire is repeated only in a handover.
+	repeatUntil instant
+	unseen      bool // its latest request may have been granted, and the cancel is still open
+
 	queue     *list.List
 	element   *list.Element
 	parkedAt  instant
@@ -87,6 +91,8 @@ func (e *engine) dispatch(a *acquire) {
 		s = e.anyMember()
 	}
 	switch {
+	case a.unseen && (e.now >= a.repeatUntil || s == nil && !e.windowOpen()):
+		e.abandon(a, a.indeterminate("the leader changed, and no new one confirmed the cancel in time"))
 	case s == nil && a.try() && !e.windowOpen():
 		e.conclude(a, nil, e.notConnected(a))
 	case s == nil && e.now >= a.deadline && !e.windowOpen():
@@ -133,6 +139,11 @@ func (a *acquire) precedes(other *list.Element) bool {
 // gets a little overtime, because neither the first handshake nor a planned leader change is an outage.
 func (e *engine) park(a *acquire) {
 	if e.enlist(a, &e.unsent); a.try() {
+		if a.unseen {
+			e.timers.set(&a.timer, a.repeatUntil)
+		} else if e.now < a.notBefore {
+			e.timers.set(&a.timer, a.notBefore)
+		}
 		return
 	}
 	due := a.deadline
@@ -229,7 +240,10 @@ func (e *engine) unlist(a *acquire) {
 
 func (e *engine) conclude(a *acquire, t *Ticket, err *Error) {
 	e.unlist(a)
-	e.uncountWaiting(a, err)
+	e.uncountWaiting(a)
+	if !a.overLimit {
+		e.noteOutage(err)
+	}
 	e.calls--
 	event := Event{Kind: EventFailed, Duration: e.now - a.began}
 	switch {
@@ -273,7 +287,7 @@ func (e *engine) acquireAnswered(a *acquire, r *wire.Reply) error {
 		a.refusals++
 		a.notBefore = e.now + retryDelay(a.refusals)
 		e.notLeading(s)
-		if a.try() && a.refusals > 1 {
+		if a.try() && !e.followsHandover(a) {
 			e.conclude(a, nil, newError(ErrNotConnected, "cannot try %s: the leader is changing; try again", quoted(keys)))
 		}
 		e.dispatch(a)
@@ -361,10 +375,13 @@ func (e *engine) withdraw(a *acquire) *command {
 // askAgain repeats a request under a new owner, once the old one can no longer be granted.
 func (e *engine) askAgain(a *acquire) {
 	c := e.withdraw(a)
-	c.deadline, a.blocker = never, c
+	c.deadline, a.blocker, a.unseen = never, c, a.try()
+	if a.try() {
+		e.markUnconfirmed(c, a.frame.Keys) // Another try-acquire must not mistake an unseen grant for another holder.
+	}
 	e.park(a)
 	c.then(func(_ bool, err *Error) {
-		a.blocker = nil
+		a.blocker, a.unseen = nil, false
 		if err != nil {
 			e.abandon(a, err)
 		}
@@ -376,7 +393,7 @@ func (e *engine) askAgain(a *acquire) {
 // acquireLost handles the end of a call's session.
 func (e *engine) acquireLost(a *acquire, failure *Error) {
 	switch {
-	case !a.try():
+	case !a.try(), a.session.handedOn && e.followsHandover(a):
 		e.askAgain(a)
 	case failure != nil && failure.Kind == ErrAuth:
 		e.abandon(a, newError(ErrAuth, "cannot lock %s: %s", quoted(a.frame.Keys), failure.message))
@@ -443,7 +460,7 @@ func (e *engine) interrupt(a *acquire, deadline bool) {
 		}
 	case a.check != nil:
 		e.timers.set(&a.timer, e.now+holderTimeout)
-	case a.session != nil:
+	case a.session != nil || a.unseen:
 		e.abandon(a, a.indeterminate("the context's deadline passed").because(context.DeadlineExceeded))
 	case a.queue == &e.backlog && e.current != nil && e.now < e.current.stallsAt():
 		// A timeout would claim that the key is held.

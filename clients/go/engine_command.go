@@ -213,6 +213,7 @@ func (e *engine) finish(c *command, held bool, err *Error) {
 		return
 	}
 	c.finished = true
+	e.noteOutage(err)
 	e.timers.stop(&c.timer)
 	if c.element != nil {
 		e.commands.Remove(c.element)

@@ -294,3 +294,17 @@ func TestTheLimitOnWaitingCountsEachKeyOfLimitedCalls(t *testing.T) {
 		t.Errorf("%v still count", m.engine().waiting.byKey)
 	}
 }
+
+func TestARefusalIsMarkedFromAnyCallsOutageUntilTheLeaderSpeaks(t *testing.T) {
+	m, _ := newRush(t)
+	m.lock("key", MaxWaiting(1))
+	m.step()
+	m.delay = 2 * time.Second
+	unlimited := m.lock("other", MaxWait(modelStep))
+	m.wantTimeout(m.lock("key", MaxWaiting(1)), false)
+	m.run(time.Second)
+	m.wantTimeout(unlimited, true)
+	m.wantTimeout(m.lock("key", MaxWaiting(1)), true)
+	m.run(1500 * time.Millisecond)
+	m.wantTimeout(m.lock("key", MaxWaiting(1)), false)
+}

@@ -36,6 +36,8 @@ type slot struct {
 	session  *session
 	dialling bool
 	dialedAt instant
+	failedAt instant // when a dial last failed
+	pending  string  // what the dial waits for, if that may explain a call's failure
 	removed  bool
 	retry    timer
 	backoff  time.Duration
@@ -167,7 +169,9 @@ func (e *engine) opened(sl *slot, g greeting, l link) *session {
 	if old != nil && !s.ended {
 		e.replace(old, s)
 	}
-	e.reroute()
+	if e.reroute(); s == e.current {
+		e.waiting.outage = false
+	}
 	return s
 }
 
@@ -176,6 +180,7 @@ func (e *engine) dialFailed(sl *slot, err *Error) {
 	if sl.removed {
 		return
 	}
+	sl.failedAt = e.now
 	e.noteFailure(sl.address, err)
 	e.redialLater(sl)
 	e.lostTouch(sl.address)
@@ -233,11 +238,17 @@ func (e *engine) describeFailures() string {
 	var reasons []string
 	where := map[string][]string{}
 	for _, sl := range e.slots {
-		if failure := e.failures[sl.address]; failure != nil && !slices.Contains(where[failure.message], sl.address) {
-			if where[failure.message] == nil {
-				reasons = append(reasons, failure.message)
+		var reason string
+		if failure := e.failures[sl.address]; failure != nil {
+			reason = failure.message
+		} else if len(e.sessions) == 0 { // A session shows that the TLS setting is right.
+			reason = sl.pending
+		}
+		if reason != "" && !slices.Contains(where[reason], sl.address) {
+			if where[reason] == nil {
+				reasons = append(reasons, reason)
 			}
-			where[failure.message] = append(where[failure.message], sl.address)
+			where[reason] = append(where[reason], sl.address)
 		}
 	}
 	for i, reason := range reasons {

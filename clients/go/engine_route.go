@@ -17,6 +17,7 @@ type route struct {
 	changed chan struct{} // if not nil, WaitReady is waiting for it to be closed
 
 	// A try-acquire may wait for a connection to the leader while the try window is open.
+	windowStart instant
 	windowEnd   instant
 	windowTimer timer
 	named       bool // a node has named a leader since the window opened
@@ -173,6 +174,7 @@ func (e *engine) reroute() {
 		e.repeatCommands(func(last *session) bool { return !e.leads(last) })
 	}
 	if s := e.current; s != nil {
+		e.handoverEnd = 0
 		if s.leader == s.Node {
 			e.leaveOldLeaders()
 		}
@@ -201,7 +203,8 @@ func (e *engine) announce() {
 }
 
 func (e *engine) openWindow() {
-	e.windowEnd, e.named = e.now+tryWindow, false
+	e.windowStart, e.windowEnd, e.named = e.now, e.now+tryWindow, false
+	e.timers.set(&e.handoverTimer, e.now+handoverTime)
 	e.timers.set(&e.windowTimer, e.windowEnd)
 	for _, sl := range e.slots {
 		sl.tried = false
@@ -216,7 +219,7 @@ func (e *engine) windowOpen() bool {
 		}
 		untried = untried || !sl.tried
 	}
-	return e.now < e.windowEnd && (untried || e.named)
+	return e.now < e.windowEnd && (e.named || (untried || e.now < e.handoverEnd || e.arrivedInHandover()) && !e.noSuccessor())
 }
 
 // resolved ends a slot's name look-up, whose time does not count towards the try window.

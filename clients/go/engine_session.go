@@ -29,6 +29,7 @@ type session struct {
 	slot     *slot
 	output   []byte
 	ended    bool
+	handedOn bool // the node ended the session in a planned change of leader
 	openedAt instant
 	readAt   instant
 	heardAt  instant // when the node named its leader
@@ -152,6 +153,7 @@ func (e *engine) received(s *session, input []byte) (used int) {
 		e.reroute()
 	}
 	if s == e.current {
+		e.waiting.outage = false
 		e.leaveDeadSessions()
 	}
 	e.retire(s)
@@ -168,6 +170,8 @@ func (e *engine) handle(s *session, r *wire.Reply) error {
 		e.hear(s, r.Text, false)
 		e.reroute()
 	case wire.Moved:
+		s.handedOn = true
+		e.resigned(s)
 		if s.Domain == e.domain && s.Domain.Name != "" {
 			e.demote(s.Node)
 			e.hear(s, r.Text, false)
@@ -175,6 +179,10 @@ func (e *engine) handle(s *session, r *wire.Reply) error {
 		e.end(s, nil)
 		e.reroute()
 	case wire.Failed:
+		if r.Text == "no_leader" {
+			e.resigned(s)
+		}
+		s.handedOn = r.Text == "no_leader" || r.Text == "shutting_down" && e.leader != "" && e.leader != s.Node
 		e.broke(s, failureOf(r.Text))
 	default:
 		s.overdue = false
@@ -191,7 +199,9 @@ func failureOf(reason string) *Error {
 	if reason == "auth_failed" {
 		return newError(ErrAuth, "the client token is missing, wrong or removed (auth_failed); use the one in the cluster's client.toml")
 	}
-	return newError(ErrNotConnected, "the node closed the session with %q", reason)
+	err := newError(ErrNotConnected, "the node closed the session with %q", reason)
+	err.stopping = reason == "shutting_down"
+	return err
 }
 
 var errWrongKey = errors.New("a reply has another key than its request")
@@ -223,6 +233,7 @@ func (e *engine) match(s *session, r *wire.Reply) error {
 // notLeading handles a V reply.
 func (e *engine) notLeading(s *session) {
 	leader := e.leader
+	e.resigned(s)
 	if s.Domain == e.domain {
 		e.demote(s.Node)
 	}

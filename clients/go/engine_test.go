@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -240,5 +241,21 @@ func TestALastSaveThatOutrunsTheDrainIsNotCutShort(t *testing.T) {
 	save := m.lock("key")
 	if e.beginDraining(); !order.err.cutShort || save.err.cutShort {
 		t.Errorf("got %#v and %#v", order.err, save.err)
+	}
+}
+
+func TestAutomaticExtensionStopsAtItsLimit(t *testing.T) {
+	m := newModel(t, 0)
+	limited := m.held("limited", Lease(3*time.Second), AutoExtendFor(10*time.Second))
+	unlimited := m.held("unlimited", Lease(3*time.Second), AutoExtendFor(time.Second), AutoExtend(true))
+	if m.run(limited.since + 11*time.Second - m.now); !limited.held() {
+		t.Fatal("the lease ended before its limit:", limited.lost)
+	}
+	m.run(2*time.Second + 10*modelStep)
+	if limited.held() || !strings.Contains(limited.lost.message, "AutoExtendFor") || m.grants["limited"] != nil {
+		t.Errorf("a lease after the limit, the loss is %v and the leader has %v", limited.lost, m.grants["limited"])
+	}
+	if !unlimited.held() {
+		t.Error(unlimited.lost)
 	}
 }

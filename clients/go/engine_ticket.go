@@ -12,6 +12,7 @@ type holding struct {
 	since      instant
 	timer      timer
 	autoExtend bool
+	renewUntil instant // the limit of AutoExtendFor
 	renewAfter instant // delays an automatic extension after a failed one
 	extensions []*command
 
@@ -35,7 +36,7 @@ func (e *engine) hold(values context.Context, t *Ticket, r *request, end instant
 	for _, outer := range r.outer {
 		t.outer = append(t.outer, outer.context)
 	}
-	t.since, t.autoExtend = e.now, !r.manual
+	t.since, t.autoExtend, t.renewUntil = e.now, r.extendFor > 0, e.now+min(r.extendFor, never-e.now)
 	t.end.Store(int64(end))
 	t.context = newTicketContext(values, t)
 	t.timer.run = func() { e.tend(t) }
@@ -50,16 +51,18 @@ func (e *engine) tend(t *Ticket) {
 	}
 	end := t.leaseEnd()
 	if e.now >= end {
-		t.expired = true
-		if t.autoExtend {
-			e.lose(t, "no extension was confirmed in time")
-		} else {
+		switch t.expired = true; {
+		case !t.autoExtend:
 			e.lose(t, "it expired")
+		case end >= t.renewUntil && len(t.extensions) == 0:
+			e.lose(t, "it expired after the limit of AutoExtendFor")
+		default:
+			e.lose(t, "no extension was confirmed in time")
 		}
 		return
 	}
 	renewAt := max(end-seconds(t.lease)*2/3, t.renewAfter)
-	if !t.autoExtend || len(t.extensions) > 0 {
+	if !t.autoExtend || len(t.extensions) > 0 || e.now >= t.renewUntil {
 		e.timers.set(&t.timer, end)
 	} else if e.now < renewAt {
 		e.timers.set(&t.timer, min(renewAt, end))

@@ -3,17 +3,21 @@ package ticketing
 // waitingCalls counts the open calls that have the option MaxWaiting.
 type waitingCalls struct {
 	byKey map[string]int // An idle key has no entry.
-	// outageAt is when one of them last failed as unavailable, or 0 if the leader has spoken since.
-	outageAt instant
+	// outage says that some call has failed as unavailable, and that the leader has not spoken since.
+	outage bool
+}
+
+// noteOutage must see every error before its caller does, except for the refusals of this file.
+func (e *engine) noteOutage(err *Error) {
+	if err != nil && err.Unavailable {
+		e.waiting.outage = true
+	}
 }
 
 // countWaiting counts a new call on each of its keys, or returns its refusal.
 func (e *engine) countWaiting(a *acquire) *Error {
 	if a.maxWaiting == nil {
 		return nil
-	}
-	if e.current != nil && e.current.readAt > e.waiting.outageAt {
-		e.waiting.outageAt = 0
 	}
 	for _, key := range a.frame.Keys {
 		if e.waiting.byKey[key] >= *a.maxWaiting {
@@ -27,13 +31,11 @@ func (e *engine) countWaiting(a *acquire) *Error {
 	return nil
 }
 
-func (e *engine) uncountWaiting(a *acquire, err *Error) {
+func (e *engine) uncountWaiting(a *acquire) {
 	if !a.counted {
 		return
 	}
-	if a.counted = false; err != nil && err.Unavailable {
-		e.waiting.outageAt = e.now
-	}
+	a.counted = false
 	for _, key := range a.frame.Keys {
 		if e.waiting.byKey[key]--; e.waiting.byKey[key] == 0 {
 			delete(e.waiting.byKey, key)
@@ -41,10 +43,10 @@ func (e *engine) uncountWaiting(a *acquire, err *Error) {
 	}
 }
 
-// tooManyWaiting reports an outage if a try-acquire would, or if an admitted call just has.
+// tooManyWaiting reports an outage if a try-acquire would, or if another call just has.
 func (e *engine) tooManyWaiting(a *acquire, key string) *Error {
 	advice := "try again later, or raise the limit"
-	unavailable := e.waiting.outageAt != 0 || e.current == nil && !e.windowOpen()
+	unavailable := e.waiting.outage || e.current == nil && !e.windowOpen()
 	if unavailable {
 		advice = e.whyNoLeader()
 	}

@@ -67,6 +67,7 @@ type Error struct {
 	message   string
 	cause     error
 	queueFull bool
+	stopping  bool // the node refused or closed a session because it is shutting down
 	cutShort  bool // the call was already waiting when a drain or close told the leaders to stop
 }
 
@@ -80,6 +81,55 @@ func (e *Error) Is(target error) bool {
 
 // Unwrap returns the underlying error, if there is one.
 func (e *Error) Unwrap() error { return e.cause }
+
+// HTTPStatus returns the status with which a web service should answer after this error. See the function [HTTPStatus].
+func (e *Error) HTTPStatus() int {
+	if e.Unavailable {
+		return statusUnavailable
+	}
+	return e.Kind.HTTPStatus()
+}
+
+// HTTPStatus returns the status of an error of this kind that is not [ErrUnavailable].
+func (k Kind) HTTPStatus() int {
+	switch k {
+	case ErrTimeout:
+		return statusLocked
+	case ErrBusy:
+		return statusTooManyRequests
+	case ErrInvalidInput, ErrAuth, ErrDenied, ErrConflict, ErrUnsupported:
+		return statusInternalError
+	}
+	return statusUnavailable
+}
+
+// Importing net/http for these would make every program larger.
+const (
+	statusOK              = 200
+	statusLocked          = 423
+	statusTooManyRequests = 429
+	statusInternalError   = 500
+	statusUnavailable     = 503
+)
+
+// HTTPStatus returns the status with which a web service should answer after a call has returned err: 200 for nil,
+// 423 if the key is held, 429 for [ErrBusy], 503 for an outage, a shutdown, a lost lease or a stale fencing token, and
+// 500 for a mistake in the program or its settings.
+//
+// The first error in err's tree that has a method HTTPStatus() int decides, so your own errors can have one too. Any
+// other error is 500.
+func HTTPStatus(err error) int {
+	var known interface{ HTTPStatus() int }
+	switch {
+	case err == nil:
+		return statusOK
+	case errors.As(err, &known):
+		return known.HTTPStatus()
+	case errors.Is(err, ErrUnavailable):
+		return statusUnavailable
+	}
+	return statusInternalError
+}
 
 func newError(kind Kind, format string, args ...any) *Error {
 	return &Error{Kind: kind, Unavailable: kind == ErrNotConnected, message: fmt.Sprintf(format, args...)}

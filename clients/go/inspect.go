@@ -100,6 +100,9 @@ func (b *Broker) poll(ctx context.Context, key string, version, token uint64, li
 		b.do(func(e *engine) { q = e.inspect(key, version, token, limit) })
 		select {
 		case <-q.done:
+			if q.err != nil {
+				b.do(func(e *engine) { e.noteOutage(q.err) })
+			}
 			return q, q.err.orNil()
 		case <-ctx.Done():
 			b.do(func(e *engine) { e.endInspection(q, nil, nil) })
@@ -110,7 +113,7 @@ func (b *Broker) poll(ctx context.Context, key string, version, token uint64, li
 
 // Adopt takes over a grant that another program has detached, and restarts its lease. It fails with
 // [ErrLeaseLost] if the token no longer holds the key. Of the options it uses only [Lease], which cannot shorten
-// the grant's own, [AutoExtend] and [ConfirmRelease].
+// the grant's own, [AutoExtend], [AutoExtendFor] and [ConfirmRelease].
 func (b *Broker) Adopt(ctx context.Context, key string, token uint64, options ...Option) (*Ticket, error) {
 	r, invalidOption := b.newRequest(ctx, []string{key}, append([]Option{Lease(time.Second)}, options...))
 	if invalidOption != nil {

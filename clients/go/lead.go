@@ -33,12 +33,8 @@ func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context
 	defer stop(nil)
 	b.do(func(*engine) { b.elections[term] = stop })
 	defer b.do(func(*engine) { delete(b.elections, term) })
-	warn := func(message string, reason error) {
-		b.do(func(e *engine) { e.report.log(valuesOf(ctx), slog.LevelWarn, message, "key", key, "reason", reason) })
-	}
 	for {
-		var failure error // of the work
-		closed := closedError()
+		var failure, excused error // of the work
 		again := false
 		t, err := b.Lock(ctx, key, options...)
 		if err == nil {
@@ -56,12 +52,14 @@ func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context
 				if result != nil && !refused && !repeatsStop(result, work) {
 					failure = result
 				} else if result != nil && result != work.Err() && result != context.Cause(work) {
-					warn("the leader's work was cut short", result)
-					closed = newError(ErrClosed, "closing the broker cut the leader's work short: %v", result)
+					excused = result
 				}
 				return result
 			})
 			b.do(func(*engine) { again = t.lost != nil || t.unproven && err != nil })
+			if excused != nil {
+				b.warnOfExcused(ctx, key, excused)
+			}
 		} else if _, own := err.(*Error); own && !errors.Is(err, context.DeadlineExceeded) {
 			// Any other error wraps the context's cause, which may be another call's outage, as in an errgroup.
 			again = errors.Is(err, ErrUnavailable) || errors.Is(err, ErrBusy) && !errors.Is(err, ErrTimeout) ||
@@ -72,17 +70,33 @@ func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context
 			if t == nil && !again {
 				failure = err
 			}
-			if failure == nil {
-				return closed
+			if failure == nil && excused != nil {
+				return newError(ErrClosed, "closing the broker cut the leader's work short: %v", excused)
+			} else if failure == nil {
+				return closedError()
 			}
 			return newError(ErrClosed, "the election failed while the broker was closing: %v", failure).because(failure)
 		case !again || stopped && failure != nil:
 			return err
 		case !stopped: // Otherwise the next Lock returns the context's error.
-			warn("standing for election again", err)
+			b.do(func(e *engine) {
+				e.report.log(valuesOf(ctx), slog.LevelWarn, "standing for election again", "key", key, "reason", err)
+			})
 			sleep(term, time.Second)
 		}
 	}
+}
+
+// warnOfExcused logs an error that counts as a clean stop, because a failed last save can look the same. It waits for
+// the log handler, since the broker's own reporter may have stopped, and the program may be about to exit.
+func (b *Broker) warnOfExcused(ctx context.Context, key string, err error) {
+	message := "the leader's work was cut short"
+	if b.accepting.Err() != nil {
+		message = "the work stopped while the broker was closing"
+	}
+	own := startReporter(b.settings.logger, nil)
+	own.log(valuesOf(ctx), slog.LevelWarn, message, "key", key, "reason", err)
+	own.stop()()
 }
 
 // excuseCaller reports whether the caller is the work of a leader that holds its key, and notes that on the ticket.

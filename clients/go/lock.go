@@ -25,7 +25,7 @@ func (b *Broker) Lock(ctx context.Context, key string, options ...Option) (*Tick
 
 // TryLock is like [Broker.Lock] but does not queue: it fails with [ErrTimeout] if the key is not free. It allows
 // the broker 3 s to connect or reconnect, and during a longer outage it fails at once with [ErrNotConnected].
-// Every error that an outage causes is also [ErrUnavailable].
+// It follows a planned change of leader. Every error that an outage causes is also [ErrUnavailable].
 func (b *Broker) TryLock(ctx context.Context, key string, options ...Option) (*Ticket, error) {
 	return b.Lock(ctx, key, append(slices.Clip(options), MaxWait(0))...)
 }

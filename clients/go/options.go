@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -25,13 +26,13 @@ type options struct {
 	shared      bool
 	otherLimits bool
 	note        string
-	manual      bool
+	extendFor   time.Duration // 0 turns automatic extension off
 	unconfirmed bool
 	outer       []*Ticket
 }
 
 // Lease sets how long the lock outlives a holder that has crashed or is cut off. It is rounded up to whole
-// seconds, and may be up to 250 s.
+// seconds, and may be up to 250 s. The work may take longer, because the broker extends the lease.
 func Lease(d time.Duration) Option { return func(o *options) { o.lease = d } }
 
 // MaxWait bounds the wait without a deadline in the context, for when that context also governs the work. The call
@@ -65,7 +66,16 @@ func AllowOtherLimits() Option { return func(o *options) { o.otherLimits = true 
 func Note(text string) Option { return func(o *options) { o.note = text } }
 
 // AutoExtend says whether the broker extends the lease until it is released. The default is true.
-func AutoExtend(on bool) Option { return func(o *options) { o.manual = !on } }
+func AutoExtend(on bool) Option {
+	if on {
+		return AutoExtendFor(never)
+	}
+	return AutoExtendFor(0)
+}
+
+// AutoExtendFor stops automatic extension d after the grant, so that hung work cannot hold its lock for ever. The lock
+// is then lost within one more lease, unless the work calls [Ticket.Extend]. It replaces an earlier [AutoExtend].
+func AutoExtendFor(d time.Duration) Option { return func(o *options) { o.extendFor = d } }
 
 // ConfirmRelease says whether [Ticket.Release] waits for the leader's reply. The default is true. With false,
 // it acts like [Ticket.ReleaseNoWait].
@@ -89,7 +99,7 @@ type request struct {
 func isSemaphore(limit uint16) bool { return limit != 0 && limit != wire.SharedLimit }
 
 func (b *Broker) newRequest(ctx context.Context, keys []string, given []Option) (r request, err *Error) {
-	r.broker, r.wait, r.lease = b, never, DefaultLease
+	r.broker, r.wait, r.lease, r.extendFor = b, never, DefaultLease, never
 	for _, option := range given {
 		option(&r.options)
 	}
@@ -97,10 +107,13 @@ func (b *Broker) newRequest(ctx context.Context, keys []string, given []Option) 
 	if f.Keys, err = checkKeys(keys); err != nil {
 		return r, err
 	}
-	if f.Lease, err = checkLease(r.lease); err != nil {
+	if f.Lease, err = b.checkLease(ctx, r.lease); err != nil {
 		return r, err
 	}
+	b.checkUnit(ctx, "the limit of AutoExtendFor", r.extendFor)
 	switch {
+	case r.extendFor < 0:
+		return r, invalid("auto_extend", r.extendFor, "0 or more")
 	case r.wait < 0:
 		return r, invalid("wait", r.wait, "0 or more")
 	case r.maxWaiting != nil && *r.maxWaiting < 1:
@@ -172,9 +185,26 @@ func checkKeys(keys []string) (distinct []string, err *Error) {
 	return distinct, nil
 }
 
-func checkLease(lease time.Duration) (uint16, *Error) {
+func (b *Broker) checkLease(ctx context.Context, lease time.Duration) (uint16, *Error) {
 	if lease <= 0 || lease > wire.MaxLeaseSeconds*time.Second {
-		return 0, invalid("lease", lease, "from 1 to 250 s")
+		err := invalid("lease", lease, "from 1 to 250 s")
+		if lease > 0 {
+			err.message += fmt.Sprintf("; for longer work, lock with a short lease and AutoExtendFor(%d*time.Second), "+
+				"which extends it for that long", lease/time.Second)
+		}
+		return 0, err
 	}
+	b.checkUnit(ctx, "the lease", lease)
 	return wholeSeconds(lease), nil
+}
+
+// checkUnit warns once about a number without a unit, which Go takes for nanoseconds. An error would break the
+// programs that work with this mistake.
+func (b *Broker) checkUnit(ctx context.Context, what string, d time.Duration) {
+	if d <= 0 || d >= time.Millisecond || b.warnedOfUnit.Swap(true) {
+		return
+	}
+	message := fmt.Sprintf("%s is only %d ns, so the lock may end much earlier than you intend; "+
+		"give it a unit, as in %d*time.Second", what, d, d)
+	b.do(func(e *engine) { e.report.log(valuesOf(ctx), slog.LevelWarn, message) })
 }

@@ -248,3 +248,22 @@ func TestNodeADrainThatEndsALeadersWaitIsACleanStop(t *testing.T) {
 		}
 	}
 }
+
+func TestNodeAnExcusedErrorIsLoggedBeforeLeadReturnsAlthoughTheBrokerHasClosed(t *testing.T) {
+	for _, wrapped := range []bool{false, true} {
+		var log strings.Builder
+		broker, err := ticketing.FromConfig("", ticketing.WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+		must(t, err)
+		err = broker.Lead(t.Context(), fmt.Sprint(t.Name(), wrapped), func(ctx context.Context, _ *ticketing.Ticket) error {
+			closed := make(chan error)
+			go func() { closed <- broker.Close() }()
+			if <-closed; wrapped {
+				return fmt.Errorf("not saved: %w", ctx.Err())
+			}
+			return ctx.Err()
+		})
+		if errors.Unwrap(err) != nil || strings.Contains(log.String(), "stopped while the broker was closing") != wrapped {
+			t.Errorf("wrapped: %v, but Lead returned %v and logged %q", wrapped, err, log.String())
+		}
+	}
+}

@@ -91,7 +91,7 @@ func (t *Ticket) Remaining() (left time.Duration) {
 //
 // It fails with [ErrLeaseLost], or with [ErrIO] if no leader answers within 5 s.
 func (t *Ticket) Extend(ctx context.Context, lease time.Duration) error {
-	length, err := checkLease(lease)
+	length, err := t.broker.checkLease(ctx, lease)
 	if err != nil {
 		return err
 	}

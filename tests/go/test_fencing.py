@@ -10,6 +10,7 @@ import pytest
 
 from tests.conformance.vectors import MARKS
 from tests.go.toolchain import PROJECT, run_with_go
+from tests.support.fenced_sales import FencedSaleChecks
 from tests.support.fenced_writes import marks, python_ticket, until_one_transaction_waits, write
 from tests.support.postgres import (
     USER,
@@ -157,3 +158,15 @@ def test_another_table_has_the_same_schema(go, db, key):
     token = int(go("lock", keys=[key]))
     assert [go("begin", table="shop.marks"), go("commit")] == ["ok", "ok"]
     assert (marks(db, "shop.marks"), marks(db)) == ({key: token}, {})
+
+
+class TestTransaction(FencedSaleChecks):
+    drivers = ("sql", "sql-conn", "sql-func", "pgx", "pgxpool", "gorm")
+
+    @pytest.fixture(params=drivers)
+    def driver(self, request):
+        return request.param
+
+    @pytest.fixture
+    def seller_command(self, program):
+        return [program, "sell"]

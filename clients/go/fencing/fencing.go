@@ -1,8 +1,9 @@
 // Package fencing makes PostgreSQL reject the writes of a holder that has outlived its lease.
 //
-// The database keeps a mark for each key: the highest fencing token that has written under it. Call [Advance]
-// first in each transaction, and release the lock only after the commit or the rollback. The table and its locks
-// are the same as in the other ticketing libraries, so programs in several languages can share them.
+// The database keeps a mark for each key: the highest fencing token that has written under it. [Transaction] takes a
+// lock and commits one fenced transaction under it. If you manage the transaction yourself, call [Advance] first in it,
+// and release the lock only after the commit or the rollback. The table and its locks are the same as in the other
+// ticketing libraries, so programs in several languages can share them.
 package fencing
 
 import (
@@ -12,6 +13,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"ticketing"
 )
 
 // DefaultTable is the name of the marks table without the [Table] option.
@@ -34,6 +37,9 @@ type StaleTokenError struct {
 func (e *StaleTokenError) Error() string {
 	return fmt.Sprintf("fencing: token %d for %q is stale: token %d has already written; roll back", e.Token, e.Key, e.Mark)
 }
+
+// HTTPStatus returns 503, as for a lost lease. [ticketing.HTTPStatus] calls it.
+func (e *StaleTokenError) HTTPStatus() int { return ticketing.ErrLeaseLost.HTTPStatus() }
 
 // An Option changes how marks are kept.
 type Option func(*options)

@@ -91,18 +91,13 @@ func except(expected, err error) error {
 func sellSeat(broker *ticketing.Broker) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		token, err := sell(r.Context(), broker, r.PathValue("seat"))
-		outage := errors.Is(err, ticketing.ErrUnavailable)
-		switch {
+		switch status := ticketing.HTTPStatus(err); {
 		case err == nil:
 			fmt.Fprint(w, token)
-		case errors.Is(err, ticketing.ErrInvalidInput):
+		case errors.Is(err, ticketing.ErrInvalidInput): // The key comes from the buyer.
 			http.Error(w, "That is not a seat.", http.StatusBadRequest)
-		case errors.Is(err, ticketing.ErrTimeout) && !outage:
-			http.Error(w, "Another buyer has this seat. Choose another.", http.StatusLocked)
-		case errors.Is(err, ticketing.ErrBusy) && !outage:
-			http.Error(w, "Too many buyers are waiting. Try again later.", http.StatusTooManyRequests)
 		default:
-			http.Error(w, "The box office is not available. Try again.", http.StatusServiceUnavailable)
+			http.Error(w, http.StatusText(status), status)
 		}
 	}
 }

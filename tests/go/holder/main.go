@@ -1,5 +1,5 @@
 // A lock holder that fences its transactions, for test_fencing.py. Its arguments are "sql", "pgx" or "gorm", and a
-// PostgreSQL URL. It answers each JSON command with one line.
+// PostgreSQL URL. It answers each JSON command with one line. With the argument "sell", it is the program of seller.go.
 package main
 
 import (
@@ -23,6 +23,7 @@ import (
 
 type command struct {
 	Do, Table string
+	SQL       string
 	Keys      []string
 	Limit     int
 	Shared    bool
@@ -85,6 +86,10 @@ var _ = func(tx pgx.Tx) error { return fencing.AdvancePgx(ctx, tx, nil) }
 func main() {
 	broker := must(ticketing.FromConfig(""))
 	defer broker.Close()
+	if os.Args[1] == "sell" {
+		sell(broker, os.Args[2])
+		return
+	}
 	var ticket fencing.Grant
 	var commit func() error
 	pool, begin := connect(os.Args[1], os.Args[2])

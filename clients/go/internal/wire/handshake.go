@@ -31,6 +31,7 @@ type Banner struct {
 
 	ExactWaits bool // the node accepts Acquire.WaitMS
 	QueueFull  bool // the node accepts AppendReadsQueueFull
+	Leaderless bool // the node has known no serving leader for 2 s
 }
 
 // ParseBanner parses a banner without its line break.
@@ -60,7 +61,7 @@ func ParseBanner(line string) (Banner, error) {
 	}
 	b.Domain.Standalone = has["s"] && b.Domain.Name != ""
 	b.Current = has["x"] && has["w"] && has["r"] && has["i"]
-	b.ExactWaits, b.QueueFull = has["m"], has["f"]
+	b.ExactWaits, b.QueueFull, b.Leaderless = has["m"], has["f"], has["o"]
 	return b, nil
 }
 

@@ -1,0 +1,224 @@
+package fencing
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"fmt"
+	"reflect"
+)
+
+// This file recognises the transactions of pgx and GORM by their shape, so that the module depends on neither.
+// tests/go/test_fencing.py runs it against both.
+
+// A runner runs one statement. If mark is not nil, it receives the statement's result.
+type runner func(mark *int64, statement string, args ...any) error
+
+// Commit keeps out pools and bare connections.
+type (
+	sqlTx interface {
+		ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
+		// GORM's QueryRowContext hides a failure to prepare the statement, and its Scan then panics.
+		QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
+		Commit() error
+	}
+	pgxCommitter interface{ Commit(context.Context) error }
+	scanner      interface{ Scan(...any) error }
+)
+
+func runnerFor(ctx context.Context, given any) (runner, error) {
+	tx := given
+	if pool := gormPool(given); pool != nil {
+		if err := gormError(given); err != nil {
+			return nil, fmt.Errorf("fencing: the transaction has already failed: %w", err)
+		}
+		tx = pool
+	}
+	if !isNil(tx) {
+		switch tx := tx.(type) {
+		case sqlTx:
+			return sqlRunner(ctx, tx), nil
+		case pgxCommitter:
+			if run := pgxRunner(ctx, reflect.ValueOf(tx)); run != nil {
+				return run, nil
+			}
+		}
+	}
+	return nil, fmt.Errorf("fencing: this %T is not an open transaction; begin one, and pass its *sql.Tx, "+
+		"pgx.Tx or *gorm.DB", given)
+}
+
+// field returns an exported field of the struct that v points to, or the zero Value.
+func field(v reflect.Value, name string) reflect.Value {
+	if v.Kind() != reflect.Pointer || v.Elem().Kind() != reflect.Struct {
+		return reflect.Value{}
+	}
+	return v.Elem().FieldByName(name)
+}
+
+func sqlRunner(ctx context.Context, tx sqlTx) runner {
+	return func(mark *int64, statement string, args ...any) error {
+		if mark == nil {
+			_, err := tx.ExecContext(ctx, statement, args...)
+			return err
+		}
+		rows, err := tx.QueryContext(ctx, statement, args...)
+		if err != nil {
+			return err
+		}
+		if !rows.Next() {
+			return cmp.Or(rows.Err(), sql.ErrNoRows)
+		}
+		return cmp.Or(rows.Scan(mark), rows.Close())
+	}
+}
+
+// pgxRunner returns nil if tx lacks the methods of a pgx.Tx. Their results have types that only pgx can name.
+func pgxRunner(ctx context.Context, tx reflect.Value) runner {
+	exec, queryRow := tx.MethodByName("Exec"), tx.MethodByName("QueryRow")
+	if !runsSQL(exec, 2, reflect.TypeFor[error]()) || !runsSQL(queryRow, 1, reflect.TypeFor[scanner]()) {
+		return nil
+	}
+	return func(mark *int64, statement string, args ...any) error {
+		in := []reflect.Value{reflect.ValueOf(ctx), reflect.ValueOf(statement), reflect.ValueOf(args)}
+		if mark != nil {
+			return queryRow.CallSlice(in)[0].Interface().(scanner).Scan(mark)
+		}
+		err, _ := exec.CallSlice(in)[1].Interface().(error)
+		return err
+	}
+}
+
+// runsSQL reports whether a method takes a context, a statement and its arguments, and has the given results.
+func runsSQL(method reflect.Value, results int, last reflect.Type) bool {
+	if !method.IsValid() {
+		return false
+	}
+	t := method.Type()
+	return t.NumIn() == 3 && t.IsVariadic() && t.In(0) == reflect.TypeFor[context.Context]() &&
+		t.In(1) == reflect.TypeFor[string]() && t.In(2) == reflect.TypeFor[[]any]() &&
+		t.NumOut() == results && t.Out(results-1).Implements(last)
+}
+
+type (
+	beginner[Tx any] func(context.Context) (Tx, error)
+
+	gormDB[DB any] interface {
+		WithContext(context.Context) DB
+		Begin(...*sql.TxOptions) DB
+		Commit() DB
+		Rollback() DB
+	}
+)
+
+// beginnerFor returns the function that begins a transaction on db, which must not be in one.
+func beginnerFor[Tx any](ctx context.Context, db any) (beginner[Tx], error) {
+	var begin beginner[Tx]
+	connection := db
+	switch db := db.(type) {
+	case func(context.Context) (Tx, error):
+		begin = db
+	case interface {
+		BeginTx(context.Context, *sql.TxOptions) (Tx, error)
+	}:
+		begin = func(ctx context.Context) (Tx, error) { return db.BeginTx(ctx, nil) }
+	case interface {
+		Begin(context.Context) (Tx, error)
+	}:
+		begin = db.Begin
+	case gormDB[Tx]:
+		if pool := gormPool(db); pool != nil {
+			connection = pool
+			begin = func(ctx context.Context) (Tx, error) {
+				tx := any(db.WithContext(ctx)).(gormDB[Tx]).Begin()
+				return tx, gormError(tx)
+			}
+		}
+	}
+	if isNil(db) {
+		return nil, fmt.Errorf("fencing: this %T is nil; open the database first", db)
+	}
+	switch open, err := inTransaction(ctx, connection); {
+	case err != nil:
+		return nil, fmt.Errorf("fencing: cannot use this %T: %w", db, err)
+	case open:
+		return nil, fmt.Errorf("fencing: this %T is already in a transaction, whose commit would come after the "+
+			"release; pass the pool, or use Advance in your own transaction", db)
+	case begin == nil:
+		return nil, fmt.Errorf("fencing: cannot begin a %v on a %T; use a *sql.Tx with a *sql.DB, a pgx.Tx with a pgx "+
+			"pool or connection, or a *gorm.DB with a *gorm.DB", reflect.TypeFor[Tx](), db)
+	}
+	return begin, nil
+}
+
+// inTransaction costs nothing for a pool, so the callers that a rush refuses do not reach the database.
+func inTransaction(ctx context.Context, db any) (bool, error) {
+	switch db := db.(type) {
+	case sqlTx, pgxCommitter:
+		return true, nil
+	case *sql.Conn:
+		// The driver is unknown, so only the server can say whether two statements share a transaction.
+		var began [2]string
+		for i := range began {
+			if err := db.QueryRowContext(ctx, "SELECT transaction_timestamp()::text").Scan(&began[i]); err != nil {
+				return false, err
+			}
+		}
+		return began[0] == began[1], nil
+	}
+	// A *pgxpool.Conn leads to a *pgx.Conn, which leads to the connection that knows the server's state.
+	for _, name := range []string{"Conn", "PgConn"} {
+		if method := reflect.ValueOf(db).MethodByName(name); method.IsValid() &&
+			method.Type().NumIn() == 0 && method.Type().NumOut() == 1 {
+			db = method.Call(nil)[0].Interface()
+		}
+	}
+	connection, single := db.(interface{ TxStatus() byte })
+	return single && connection.TxStatus() != 'I', nil
+}
+
+// endsOf returns the two ways to end a transaction, or nil for an unknown type. Both pgx and lib/pq report a commit that
+// PostgreSQL has turned into a rollback, because work ignored a failed statement.
+func endsOf[Tx any](ctx context.Context, given Tx) (commit, rollback func() error) {
+	switch tx := any(given).(type) {
+	case driver.Tx:
+		return tx.Commit, tx.Rollback
+	case interface {
+		pgxCommitter
+		Rollback(context.Context) error
+	}:
+		return func() error { return tx.Commit(ctx) }, func() error { return tx.Rollback(ctx) }
+	case gormDB[Tx]:
+		return func() error { return gormError(tx.Commit()) }, func() error { return gormError(tx.Rollback()) }
+	}
+	return nil, nil
+}
+
+// withContext gives a GORM transaction the context of its statements. The other drivers take it as an argument.
+func withContext[Tx any](ctx context.Context, tx Tx) Tx {
+	if db, ok := any(tx).(gormDB[Tx]); ok {
+		return db.WithContext(ctx)
+	}
+	return tx
+}
+
+// gormPool returns the pool, connection or transaction behind a *gorm.DB, and nil for another type.
+func gormPool(db any) any {
+	if pool := field(field(reflect.ValueOf(db), "Statement"), "ConnPool"); pool.IsValid() {
+		return pool.Interface()
+	}
+	return nil
+}
+
+func gormError(db any) (err error) {
+	if failure := field(reflect.ValueOf(db), "Error"); failure.IsValid() {
+		err, _ = failure.Interface().(error)
+	}
+	return err
+}
+
+func isNil(v any) bool {
+	value := reflect.ValueOf(v)
+	return v == nil || value.Kind() == reflect.Pointer && value.IsNil()
+}

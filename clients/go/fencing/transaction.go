@@ -1,0 +1,101 @@
+package fencing
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"ticketing"
+)
+
+// A Locker takes the lock of a [Transaction].
+type Locker func(context.Context) (*ticketing.Ticket, error)
+
+// Lock returns a Locker that calls [ticketing.Broker.Lock].
+func Lock(broker *ticketing.Broker, key string, options ...ticketing.Option) Locker {
+	return LockAll(broker, []string{key}, options...)
+}
+
+// LockAll returns a Locker that calls [ticketing.Broker.LockAll].
+func LockAll(broker *ticketing.Broker, keys []string, options ...ticketing.Option) Locker {
+	return func(ctx context.Context) (*ticketing.Ticket, error) { return broker.LockAll(ctx, keys, options...) }
+}
+
+// Transaction takes a lock, begins a transaction, advances the marks, calls work, commits and releases the lock.
+//
+// It returns nil if the database committed, and otherwise an error. Only a connection that breaks during the commit
+// leaves the outcome unknown; the error is then the driver's. It rolls back if work fails or panics, if ctx ends, or if
+// the lease is lost. It never repeats work, and does not wait for the reply to the release.
+//
+// The type of db decides the type of work's transaction:
+//
+//	*sql.DB or *sql.Conn               *sql.Tx
+//	*pgxpool.Pool or *pgx.Conn         pgx.Tx
+//	*gorm.DB                           *gorm.DB
+//	func(context.Context) (Tx, error)  Tx, which is one of these or embeds one
+//
+// Use the function to choose an isolation level, and pass its context to the driver. Transaction refuses a db that is
+// already in a transaction, because that commit would come after the release. Work must not commit or roll back.
+func Transaction[Tx any](
+	ctx context.Context, lock Locker, db any, work func(context.Context, Tx, *ticketing.Ticket) error, options ...Option,
+) error {
+	if _, err := apply(options); err != nil {
+		return err
+	}
+	begin, err := beginnerFor[Tx](ctx, db)
+	if err != nil {
+		return err
+	}
+	ticket, err := lock(ctx)
+	if err != nil {
+		return err
+	}
+	// The result of Do would include that of the release, whose failure the broker logs.
+	_ = ticket.Do(ctx, func(ctx context.Context, ticket *ticketing.Ticket) error {
+		defer ticket.ReleaseNoWait()
+		err = transact(ctx, ticket, begin, work, options)
+		return nil
+	})
+	return err
+}
+
+func transact[Tx any](
+	ctx context.Context, ticket *ticketing.Ticket, begin beginner[Tx],
+	work func(context.Context, Tx, *ticketing.Ticket) error, options []Option,
+) error {
+	// ctx may end the wait for a connection, but nothing later. database/sql would roll back in a goroutine of its
+	// own, which the release could overtake, and an interrupted commit has no known outcome.
+	lasting, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	keep := context.AfterFunc(ctx, cancel)
+	tx, err := begin(lasting)
+	if keep(); err != nil {
+		return withLoss(fmt.Errorf("fencing: cannot begin a transaction: %w", cmp.Or(ctx.Err(), err)), ticket)
+	}
+	commit, rollback := endsOf(lasting, tx)
+	if commit == nil {
+		return fmt.Errorf("fencing: cannot commit a %T; begin a *sql.Tx, a pgx.Tx or a GORM transaction", tx)
+	}
+	defer rollback() // After a commit this does nothing. If it fails, the first error matters more.
+
+	tx = withContext(ctx, tx)
+	if err = Advance(ctx, tx, ticket, options...); err == nil {
+		err = work(ctx, tx, ticket)
+	}
+	if err == nil && ctx.Err() != nil {
+		err = fmt.Errorf("fencing: rolled back, because the context ended or the ticket was given up: %w", ctx.Err())
+	}
+	if err != nil {
+		return withLoss(err, ticket)
+	}
+	return commit()
+}
+
+// withLoss adds a lost lease to an error, which often says only that a context has ended.
+func withLoss(err error, ticket *ticketing.Ticket) error {
+	if lost := ticket.Err(); lost != nil && !errors.Is(err, lost) {
+		return errors.Join(err, lost)
+	}
+	return err
+}
