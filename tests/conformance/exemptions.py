@@ -40,10 +40,6 @@ _NOT_BUILT_YET = {
     "rust": _HANDOVER,
     #
     "jvm": _HANDOVER,
-    #
-    "typescript": _HANDOVER,
-    #
-    "go": _HANDOVER,
 }
 EXEMPT = {name for names in (_NOT_FOR_NEWER_LIBRARIES | _NOT_FOR_FIRST_LIBRARIES).values() for name in names}
 

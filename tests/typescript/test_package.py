@@ -17,6 +17,7 @@ import psycopg
 import pytest
 
 from tests.examples.service import SERVICES, ServiceChecks, assert_quoted
+from tests.support.fenced_sales import FencedSaleChecks
 from tests.support.fenced_writes import until_one_transaction_waits
 from tests.support.needs import missing
 from tests.support.new_user import PROJECT, code_blocks
@@ -386,3 +387,15 @@ def test_any_query_function_works_but_only_in_a_transaction(script, python):
     assert script("marksSchema({ table: 'marks; DROP TABLE other' })") == "InvalidInputError"
     assert script(f"await db.query('BEGIN'); {call.format(rows)} await db.query('COMMIT')") is None
     assert python.execute("SELECT * FROM other").fetchall() == [("seat", top)]
+
+
+class TestTransaction(FencedSaleChecks):
+    drivers = ("pool", "client", "knex", "drizzle", "typeorm")
+
+    @pytest.fixture(params=drivers)
+    def driver(self, request):
+        return request.param
+
+    @pytest.fixture
+    def seller_command(self, project):
+        return ["node", shutil.copy(INSTALLED / "seller.mjs", project)]

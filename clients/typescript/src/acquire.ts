@@ -6,6 +6,7 @@ import { type AcquireFields, encodeAcquire, WAIT_S_MAX } from "./core/frames.js"
 import { grantEnd } from "./core/lease.js";
 import type { Stamp } from "./core/table.js";
 import { checkLeader } from "./leader-check.js";
+import { HANDOVER_MS } from "./net/pool.js";
 import { type AcquireCaller, CHECK_MS, type Session } from "./net/session.js";
 import { RETRY_MS, type Retry } from "./retrier.js";
 import { Alarm, keepProcessAlive, letProcessExit, noticeFreeze } from "./runtime/alarms.js";
@@ -68,7 +69,12 @@ type Phase =
   /** A try-acquire was refused as busy, which a leader without a majority does too. */
   | { readonly name: "refused"; readonly stopCheck: () => void }
   /** The request was lost. The next one must wait for the cancel, or both could be granted. */
-  | { readonly name: "cancelling"; readonly cancel: Retry; readonly reason: string }
+  | {
+      readonly name: "cancelling";
+      readonly cancel: Retry;
+      readonly reason: string;
+      readonly giveUpAt: number;
+    }
   | { readonly name: "done" };
 
 const PAUSED: Phase = { name: "paused" };
@@ -99,6 +105,10 @@ class Acquisition implements AcquireCaller {
   #counted = false;
   /** The caller has left, but its request awaits a reply that is about to come. */
   #left = false;
+  /** `maxWaiting` or overload has refused the call, which says nothing new about the cluster. */
+  #refused = false;
+  /** Until when a try-acquire follows a planned change of leader. Its first setback sets this. */
+  #repeatUntil: number | undefined;
   #overtimeEnd: number | undefined;
   #patienceMs = CHECK_MS;
   #backoff: Backoff | undefined;
@@ -127,6 +137,7 @@ class Acquisition implements AcquireCaller {
       this.#ask(this.#began);
       return;
     }
+    this.#refused = true;
     // A caller that retries at once must not keep the event loop from serving the holders and reading replies.
     setImmediate(() => this.#fail(refusal));
   }
@@ -186,8 +197,8 @@ class Acquisition implements AcquireCaller {
 
   #enter(phase: Phase, alarmAt?: number): void {
     const { observers, backlog } = this.client.cluster;
-    if (phase.name === "unsent") observers.add(this.#clusterChanged);
-    else if (this.#phase.name === "unsent") observers.delete(this.#clusterChanged);
+    if (this.#observes(phase)) observers.add(this.#clusterChanged);
+    else if (this.#observes(this.#phase)) observers.delete(this.#clusterChanged);
     if (phase.name !== this.#phase.name) {
       if (phase.name === "throttled") backlog.add(this.#clusterChanged, now());
       else if (this.#phase.name === "throttled") backlog.delete(this.#clusterChanged);
@@ -198,8 +209,13 @@ class Acquisition implements AcquireCaller {
     else this.#alarm.set(alarmAt);
   }
 
+  #observes({ name }: Phase): boolean {
+    return name === "unsent" || (name === "cancelling" && this.isTry);
+  }
+
   readonly #clusterChanged = (): void => {
     if (this.#phase.name === "unsent" || this.#phase.name === "throttled") this.#ask(now());
+    else this.#awaitCancel(now());
   };
 
   /** @param readSince The sockets have been read since this time, so only silence until then proves anything. */
@@ -208,7 +224,7 @@ class Acquisition implements AcquireCaller {
     const { cluster } = client;
     const before = this.#phase;
     const session =
-      this.#repeats > 0
+      this.#repeats > 0 || this.isTry
         ? cluster.leaderSession(time, this.#freezesBefore)
         : cluster.anySession(time, this.#freezesBefore);
     // Choosing a session can notify the observers, which may have moved this call on.
@@ -293,23 +309,30 @@ class Acquisition implements AcquireCaller {
 
   #askAgain(refusedAtOnce: boolean): void {
     const time = now();
+    const sendBy = () => (this.isTry ? this.#repeatBy(time) : this.#sendBy(time));
     if (this.#repeats++ === 0) {
+      if (this.isTry) this.#repeatBy(time);
       this.#ask(time);
-    } else if (this.isTry || time >= this.#sendBy(time)) {
+    } else if (time >= sendBy()) {
       this.#fail(this.#unreachable());
     } else if (refusedAtOnce) {
       this.#backoff ??= new Backoff(10, 200);
-      this.#enter(PAUSED, Math.min(this.#sendBy(time), time + this.#backoff.next()));
+      this.#enter(PAUSED, Math.min(sendBy(), time + this.#backoff.next()));
     } else {
       this.#backoff?.reset();
       this.#ask(time);
     }
   }
 
+  #repeatBy(time: number): number {
+    this.#repeatUntil ??= time + HANDOVER_MS;
+    return this.#repeatUntil;
+  }
+
   #ring(time: number): void {
     const phase = this.#phase;
     if (this.#left) this.#end();
-    else if (phase.name === "cancelling") this.#fail(this.#indeterminate(phase.reason));
+    else if (phase.name === "cancelling") this.#awaitCancel(time);
     else if (phase.name !== "sent") this.#ask(now(), time);
     else if (time < this.#nextLook(phase)) this.#alarm.set(this.#nextLook(phase));
     else if (time >= phase.leaveAt && !this.isTry) this.#recover(phase, "another node became the leader");
@@ -373,33 +396,49 @@ class Acquisition implements AcquireCaller {
 
   /** The request may have been granted, but its reply will not be read. */
   #recover(sent: Sent, reason: string): void {
-    if (this.isTry) {
+    const time = now();
+    if (this.isTry && !(this.client.cluster.handedOn(sent.session) && time < this.#repeatBy(time))) {
       this.#fail(this.#indeterminate(reason));
       return;
     }
     this.#enter(PAUSED);
-    const giveUpAt = Math.max(this.#deadline, now()) + this.#patienceMs;
-    const cancel = this.#cancel(sent, undefined, Math.max(giveUpAt, now() + RETRY_MS), (error) => {
+    const giveUpAt = this.isTry ? this.#repeatBy(time) : Math.max(this.#deadline, time) + this.#patienceMs;
+    const cancel = this.#cancel(sent, undefined, Math.max(giveUpAt, time + RETRY_MS), this.isTry, (error) => {
       if (this.#phase.name !== "cancelling") return;
       this.#enter(PAUSED);
       if (error) this.#fail(error.kind === "io" ? this.#indeterminate(reason) : error);
       else this.#askAgain(false);
     });
-    if (this.#phase === PAUSED) this.#enter({ name: "cancelling", cancel, reason }, giveUpAt);
+    if (this.#phase === PAUSED) this.#enter({ name: "cancelling", cancel, reason, giveUpAt });
     else cancel.limit(now() + RETRY_MS);
+    this.#awaitCancel(time);
   }
 
+  /** A try-acquire waits for its cancel no longer than an unsent one would wait for a leader. */
+  #awaitCancel(time: number): void {
+    const { cluster } = this.client;
+    const searchEnd = this.isTry && !cluster.leaderSession(time) ? cluster.graceEnd(time) : Infinity;
+    const phase = this.#phase;
+    if (phase.name !== "cancelling") return;
+    const giveUpAt = Math.min(phase.giveUpAt, searchEnd);
+    if (time >= giveUpAt) this.#fail(this.#indeterminate(phase.reason));
+    else this.#alarm.set(giveUpAt);
+  }
+
+  /** @param holdsBackTries An unseen grant would make the next try-acquire report the key as held by someone else. */
   #cancel(
     { session, owner }: Sent,
     via: Session | undefined,
     until: number,
+    holdsBackTries: boolean,
     then: (error?: TicketError) => void,
   ): Retry {
     const { client } = this;
     const reporter = this.#reporter;
     const [key] = this.demand.keys;
     session.abandon(owner);
-    return client.retrier.submit({
+    let end = () => {};
+    const retry = client.retrier.submit({
       request: { op: "cancel", id: owner, key },
       domain: session.domain?.text,
       until,
@@ -407,9 +446,17 @@ class Acquisition implements AcquireCaller {
       settle(result) {
         const error = result instanceof TicketError ? result : undefined;
         if (error && error.kind !== "denied") reporter.warnBlocked(error);
+        end();
         then(error);
       },
     });
+    if (holdsBackTries) {
+      const ended = new Promise<void>((resolve) => {
+        end = resolve;
+      });
+      client.addUnconfirmed(this.demand.keys, { retry, limit: undefined, ended });
+    }
+    return retry;
   }
 
   /** Takes back a request that nobody waits for any more. */
@@ -420,16 +467,7 @@ class Acquisition implements AcquireCaller {
       else sent.session.fail(`a cancel was unanswered for ${CANCEL_MS / 1000} s`);
     });
     lastResort.set(now() + CANCEL_MS);
-    let end = () => {};
-    const ended = new Promise<void>((resolve) => {
-      end = resolve;
-    });
-    const retry = this.#cancel(sent, sent.session, now() + RETRY_MS, () => {
-      lastResort.clear();
-      end();
-    });
-    // An unseen grant would make the caller's next try-acquire report the key as held by someone else.
-    this.client.addUnconfirmed(this.demand.keys, { retry, limit: undefined, ended });
+    this.#cancel(sent, sent.session, now() + RETRY_MS, true, () => lastResort.clear());
   }
 
   readonly #brokerClosing = (): void => {
@@ -476,7 +514,8 @@ class Acquisition implements AcquireCaller {
   /** Runs once, when the caller stops waiting. */
   #report(event: "acquired" | "failed", detail: string, unavailable: boolean): void {
     const time = now();
-    if (this.#counted) this.client.waitingCalls.delete(this.demand.keys, unavailable ? time : undefined);
+    if (this.#counted) this.client.waitingCalls.delete(this.demand.keys);
+    if (unavailable && !this.#refused) this.client.cluster.noteOutage();
     this.#reporter.emit(event, detail, time - this.#began, { unavailable });
   }
 

@@ -6,6 +6,7 @@ import { acquire, type Demand } from "./acquire.js";
 import { Client } from "./client.js";
 import {
   checkDuration,
+  checkExtension,
   checkFlag,
   checkFunction,
   checkKey,
@@ -23,7 +24,7 @@ import { explainTimeout, HolderLookups } from "./explanation.js";
 import { adopt, inspect, watch } from "./inspection.js";
 import { Access } from "./net/access.js";
 import { findConfig } from "./net/config.js";
-import type { ConnectionSettings } from "./net/settings.js";
+import type { SettingsSource } from "./net/settings.js";
 import type {
   Abortable,
   BrokerOptions,
@@ -33,6 +34,7 @@ import type {
   LockOptions,
   ReadyOptions,
   SemaphoreOptions,
+  WaitOptions,
   WatchOptions,
 } from "./options.js";
 import { keepProcessAlive, letProcessExit, noticeFreeze } from "./runtime/alarms.js";
@@ -48,7 +50,7 @@ export type Work<T> = (ticket: Ticket) => T | PromiseLike<T>;
 const BROKER_OPTIONS = ["addrs", "token", "tls", "name", "logger", "onEvent", "allowFutureDomain"];
 
 /** How `fromConfig` tells the constructor where the settings came from. */
-const sources = new WeakMap<BrokerOptions, () => Promise<ConnectionSettings>>();
+const sources = new WeakMap<BrokerOptions, SettingsSource>();
 
 /**
  * The connections to one cluster. Create one for the whole process.
@@ -113,7 +115,7 @@ export class TicketBroker {
    * @throws TicketError `busy` under lasting overload.
    */
   async lock(keys: Keys, options: LockOptions = {}): Promise<Ticket> {
-    return this.#waitFor(lockDemand(keys, options), options.inside);
+    return this.#waitFor(lockDemand(keys, options), options);
   }
 
   /**
@@ -122,7 +124,9 @@ export class TicketBroker {
    */
   async tryLock(keys: Keys, options: Omit<LockOptions, "waitMs"> = {}): Promise<Ticket | null> {
     try {
-      return (await acquire(this.#client, tryDemand(keys, options))) ?? null;
+      const demand = tryDemand(keys, options);
+      this.#client.telemetry.checkUnits(options);
+      return (await acquire(this.#client, demand)) ?? null;
     } catch (error) {
       if (error instanceof LockTimeoutError && !error.unavailable && !options.signal?.aborted) return null;
       throw error;
@@ -144,7 +148,7 @@ export class TicketBroker {
 
   /** Like `lock`, for one of the `limit` permits of a semaphore. */
   async semaphore(name: string, options: SemaphoreOptions): Promise<Ticket> {
-    return this.#waitFor(semaphoreDemand(name, options), options.inside);
+    return this.#waitFor(semaphoreDemand(name, options), options);
   }
 
   /** Like `withLock`, for one of the `limit` permits of a semaphore. */
@@ -204,9 +208,10 @@ export class TicketBroker {
    */
   async adopt(key: string, token: bigint, options: HoldOptions = {}): Promise<Ticket> {
     checkOptions(options, HOLD_OPTIONS);
+    this.#client.telemetry.checkUnits(options);
     return adopt(this.#client, checkKey(key), checkToken(token), {
       leaseS: options.leaseMs === undefined ? undefined : checkLease(options.leaseMs),
-      autoExtend: checkFlag("autoExtend", options.autoExtend, true),
+      autoExtendMs: checkExtension(options),
       confirmRelease: checkFlag("confirmRelease", options.confirmRelease, true),
       signal: options.signal,
     });
@@ -237,6 +242,7 @@ export class TicketBroker {
     keepProcessAlive();
     check();
     await within(timeoutMs, ready, () => {
+      cluster.noteOutage();
       throw new TicketError("not_connected", `the broker is not ready: ${cluster.explain()}`);
     }).finally(() => {
       unsubscribe();
@@ -271,7 +277,9 @@ export class TicketBroker {
     return this.close();
   }
 
-  async #waitFor(demand: Demand, inside: unknown): Promise<Ticket> {
+  async #waitFor(demand: Demand, options: WaitOptions): Promise<Ticket> {
+    const { inside } = options;
+    this.#client.telemetry.checkUnits(options);
     const began = now();
     const ticket = await acquire(this.#client, demand);
     if (ticket) return ticket;

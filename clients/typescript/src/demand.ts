@@ -3,6 +3,7 @@
 import type { Demand } from "./acquire.js";
 import {
   checkDuration,
+  checkExtension,
   checkFlag,
   checkKey,
   checkKeys,
@@ -19,11 +20,11 @@ import { Ticket } from "./ticket.js";
 
 export const DEFAULT_MS = 30_000;
 const INSIDE_MAX = 32;
-export const HOLD_OPTIONS = ["leaseMs", "autoExtend", "confirmRelease", "signal"];
+export const HOLD_OPTIONS = ["leaseMs", "autoExtend", "autoExtendMs", "confirmRelease", "signal"];
 const COMMON_OPTIONS = [...HOLD_OPTIONS, "maxWaiting", "minWorkBudgetMs", "note", "inside"];
 const TRY_OPTIONS = [...COMMON_OPTIONS, "shared"];
-const LOCK_OPTIONS = ["waitMs", ...TRY_OPTIONS];
-const SEMAPHORE_OPTIONS = ["limit", "allowOtherLimits", "waitMs", ...COMMON_OPTIONS];
+export const LOCK_OPTIONS = ["waitMs", ...TRY_OPTIONS];
+export const SEMAPHORE_OPTIONS = ["limit", "allowOtherLimits", "waitMs", ...COMMON_OPTIONS];
 
 export function lockDemand(keys: unknown, options: LockOptions): Demand {
   checkOptions(options, LOCK_OPTIONS);
@@ -71,7 +72,7 @@ function demand(keys: Demand["keys"], limit: number, otherLimits: boolean, optio
     waitMs: checkDuration("waitMs", waitMs, 0, Infinity),
     maxWaiting: options.maxWaiting === undefined ? undefined : checkMaxWaiting(options.maxWaiting),
     minWorkBudgetMs: checkDuration("minWorkBudgetMs", minWorkBudgetMs, 0, leaseS * 1000),
-    autoExtend: checkFlag("autoExtend", options.autoExtend, true),
+    autoExtendMs: checkExtension(options),
     confirmRelease: checkFlag("confirmRelease", options.confirmRelease, true),
     signal,
   };

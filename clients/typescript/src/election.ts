@@ -1,6 +1,14 @@
 import type { Client } from "./client.js";
 import { Backoff } from "./core/backoff.js";
-import { brokerClosed, cutShort, type ErrorKind, messageOf, quote, TicketError } from "./core/errors.js";
+import {
+  brokerClosed,
+  CAUSES_MAX,
+  cutShort,
+  type ErrorKind,
+  messageOf,
+  quote,
+  TicketError,
+} from "./core/errors.js";
 import { Reporter } from "./runtime/telemetry.js";
 import { checkingController, onAbort, sleep } from "./runtime/waiting.js";
 import type { Ticket } from "./ticket.js";
@@ -14,13 +22,11 @@ interface Term {
 }
 
 /**
- * What an error of the work says. An `echo` only repeats the request to stop. An `effect` is what the stop does to
+ * What an error of the work says. An `echo` is the request to stop itself. An `effect` is what the stop does to
  * ordinary work, but a last save could end like that too, so it is logged. Both are a clean stop.
  */
 type Meaning = "echo" | "effect" | "failure";
 
-/** Bounds the search through an error's causes, which may form a cycle. */
-const CAUSES_MAX = 8;
 /** Failures that pass without anyone changing the program or its settings. */
 const PASSING: readonly ErrorKind[] = ["busy", "indeterminate", "insufficient_lease"];
 
@@ -54,7 +60,11 @@ export async function lead(
       const problem = `the leader's work for ${quote(ticket.key)} ${outcome} as its term ended: ${messageOf(error)}`;
       const reporter = new Reporter(client.telemetry, ticket.keys);
       if (client.closing && !stop?.aborted) {
-        if (meaning === "effect") reporter.warn(problem);
+        if (meaning === "effect") {
+          const name = Object(error).name ?? "Error";
+          reporter.warnAlways(`the work stopped while the broker was closing: ${name}: ${messageOf(error)}`);
+          await client.telemetry.flush();
+        }
         throw new TicketError("closed", problem, meaning === "failure" ? { cause: error } : {});
       }
       if (meaning === "echo") continue;
@@ -93,11 +103,12 @@ function meaningOf(error: unknown, reasons: readonly unknown[], depth = 0): Mean
   if (error === undefined || depth === CAUSES_MAX) return "failure";
   if (reasons.includes(error)) return "echo";
   const { name, code, cause } = Object(error);
-  if (cause !== undefined) return meaningOf(cause, reasons, depth + 1);
+  // This is how Node's own functions reject with a signal's reason.
+  if (depth === 0 && name === "AbortError" && cause !== undefined && reasons.includes(cause)) return "echo";
+  if (cause !== undefined) return meaningOf(cause, reasons, depth + 1) === "failure" ? "failure" : "effect";
   // Work that asks for a lock after the stop, and wraps the refusal, reports a last step that it could not do.
   if (error instanceof TicketError)
     return cutShort.has(error) || (depth === 0 && error.kind === "closed") ? "effect" : "failure";
-  // A `DOMException` is the reason of another signal, to which the work may have forwarded the stop.
-  if (name === "AbortError") return error instanceof DOMException ? "effect" : "echo";
-  return code === "ERR_CANCELED" ? "echo" : "failure";
+  // The work may have forwarded the stop to another signal.
+  return name === "AbortError" || code === "ERR_CANCELED" ? "effect" : "failure";
 }

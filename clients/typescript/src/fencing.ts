@@ -5,7 +5,7 @@ import { quote } from "./core/errors.js";
 import { jsonFields } from "./core/json.js";
 
 const IDLE_TIMEOUT_MS_MAX = 86_400_000;
-const TRANSACTION_ID = "SELECT txid_current()::text AS value";
+export const TRANSACTION_ID = "SELECT txid_current()::text AS value";
 
 /** Runs a statement and returns the `value` of its first row. Numbers travel as text, because drivers convert a bigint differently. */
 type Read = (sql: string) => Promise<string | undefined>;
@@ -45,9 +45,15 @@ export interface FenceOptions extends MarksOptions {
   readonly idleTimeoutMs?: number | undefined;
 }
 
+interface CheckedOptions extends FenceOptions {
+  readonly table: string;
+}
+
 /** A later holder has already written. Roll back, and lock again to retry. */
 export class StaleTokenError extends Error {
   override readonly name = "StaleTokenError";
+  /** 503, as for a lost lease. */
+  declare httpStatus: number;
 
   constructor(
     readonly key: string,
@@ -63,6 +69,9 @@ export class StaleTokenError extends Error {
     return { ...jsonFields(this), message: this.message };
   }
 }
+
+// On the prototype, so that the error's JSON has only its own fields.
+StaleTokenError.prototype.httpStatus = 503;
 
 /** The statements did not run in one transaction, so the mark would not protect the write that follows. */
 export class NoTransactionError extends Error {
@@ -94,10 +103,23 @@ export async function advanceMarks(
   ticket: Fenced,
   options: FenceOptions = {},
 ): Promise<void> {
+  await fence(database, ticket, checkFenceOptions(options));
+}
+
+export function checkFenceOptions(options: FenceOptions): CheckedOptions {
   checkOptions(options, ["table", "idleTimeoutMs"]);
   const table = tableName(options);
   const { idleTimeoutMs } = options;
   if (idleTimeoutMs !== undefined) checkDuration("idleTimeoutMs", idleTimeoutMs, 1, IDLE_TIMEOUT_MS_MAX);
+  return { table, idleTimeoutMs };
+}
+
+/** Advances the marks, and returns the transaction's id. */
+export async function fence(
+  database: Database,
+  ticket: Fenced,
+  { table, idleTimeoutMs }: CheckedOptions,
+): ReturnType<Read> {
   const token = checkToken(ticket?.token);
   const keys = markKeys(ticket);
   const read = reader(database);
@@ -117,6 +139,7 @@ export async function advanceMarks(
     if (mark === undefined) throw unreadable();
     if (BigInt(mark) > token) throw new StaleTokenError(key, token, BigInt(mark));
   }
+  return transaction;
 }
 
 /**
@@ -177,7 +200,7 @@ function runner(database: Database): (sql: string) => PromiseLike<unknown> {
   throw unreadable();
 }
 
-function reader(database: Database): Read {
+export function reader(database: Database): Read {
   const run = runner(database);
   return async (sql) => {
     const result = await run(sql);

@@ -1,6 +1,7 @@
 export { type Keys, TicketBroker, type Work } from "./broker.js";
 export {
   type ErrorKind,
+  httpStatus,
   InvalidInputError,
   LeaseLostError,
   LockTimeoutError,
@@ -22,3 +23,9 @@ export type { TlsMode } from "./net/settings.js";
 export type * from "./options.js";
 export type { BrokerEvent, DetailedEvent, Logger } from "./runtime/telemetry.js";
 export { type ExtendOptions, type ReleaseOptions, Ticket } from "./ticket.js";
+export {
+  fencedTransaction,
+  type TransactionOf,
+  type TransactionOptions,
+  type TransactionSource,
+} from "./transaction.js";

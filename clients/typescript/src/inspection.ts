@@ -47,7 +47,7 @@ export async function inspect(client: Client, key: string, query: Query): Promis
   const patience = version === AT_ONCE ? {} : { attemptMs: () => POLL_MS };
   const { answer } = await send(
     client,
-    { request, domain: undefined, until: now() + withinMs, ...patience },
+    { request, domain: undefined, until: now() + withinMs, optional: withinMs < RETRY_MS, ...patience },
     signal,
   );
   if (answer.type === "state") return answer.state;
@@ -82,7 +82,7 @@ export async function* watch(
   }
 }
 
-export interface Adoption extends Pick<Terms, "autoExtend" | "confirmRelease"> {
+export interface Adoption extends Pick<Terms, "autoExtendMs" | "confirmRelease"> {
   readonly leaseS: number | undefined;
   readonly signal: AbortSignal | undefined;
 }

@@ -29,6 +29,11 @@ export interface HoldOptions extends Abortable {
   readonly leaseMs?: number | undefined;
   /** Extend the lease until the release. Default: true. */
   readonly autoExtend?: boolean | undefined;
+  /**
+   * Stop extending this long after the grant, so that hung work cannot hold its lock for ever.
+   * The lock is then lost within one more lease. Default: no limit.
+   */
+  readonly autoExtendMs?: number | undefined;
   /** Make the release wait for the leader's reply. Default: true. */
   readonly confirmRelease?: boolean | undefined;
 }

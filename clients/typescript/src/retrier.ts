@@ -37,6 +37,8 @@ export interface Plan {
   readonly via?: Session | undefined;
   /** Whether the process may exit while the request is open. */
   readonly background?: boolean;
+  /** Whether the request only adds detail to an error, so that a missing reply shows no outage. */
+  readonly optional?: boolean;
   /** Called at most once, and never before `submit` has returned. */
   settle(result: Success | TicketError): void;
 }
@@ -164,6 +166,7 @@ export class Retry implements RepeatableCaller {
       this.#until = now() + AFTER_FREEZE_MS;
     }
     if (time >= this.#until) {
+      if (!this.plan.optional) this.cluster.noteOutage();
       this.#finish(this.#unanswered());
     } else if (this.#resumeAt !== undefined || !last) {
       const session = this.cluster.lastResort(now());

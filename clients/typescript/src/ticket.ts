@@ -32,7 +32,8 @@ export interface Terms {
   readonly keys: readonly [string, ...string[]];
   readonly limit: number;
   readonly leaseS: number;
-  readonly autoExtend: boolean;
+  /** For how long after the grant the lease is extended. */
+  readonly autoExtendMs: number;
   readonly confirmRelease: boolean;
 }
 
@@ -72,7 +73,7 @@ export class Ticket {
 
   readonly #client: Issuer;
   readonly #reporter: Reporter;
-  readonly #terms: Omit<Terms, "keys" | "autoExtend">;
+  readonly #terms: Omit<Terms, "keys" | "autoExtendMs">;
   readonly #grantedAt = now();
   readonly #alarm = new Alarm(() => this.#ring(), "urgent");
   #end: number;
@@ -82,6 +83,7 @@ export class Ticket {
   #released = false;
   #detached = false;
   #extending: boolean;
+  readonly #extendUntil: number;
   /** The unanswered automatic extensions. Only stalls lead to more than one. */
   #extensions: Submitted[] = [];
   #extendNotBefore = 0;
@@ -107,7 +109,8 @@ export class Ticket {
     // A copy, because `terms` also refers to the caller's signal.
     this.#terms = { limit: terms.limit, leaseS: terms.leaseS, confirmRelease: terms.confirmRelease };
     this.#end = end;
-    this.#extending = terms.autoExtend;
+    this.#extending = terms.autoExtendMs > 0;
+    this.#extendUntil = this.#grantedAt + terms.autoExtendMs;
     client.cluster.domainObservers.add(this.#domainChanged);
     client.tickets.add(this);
     this.#ring();
@@ -151,6 +154,7 @@ export class Ticket {
   async extend(options: ExtendOptions = {}): Promise<boolean> {
     checkOptions(options, ["leaseMs", "signal"]);
     const leaseS = options.leaseMs === undefined ? this.#terms.leaseS : checkLease(options.leaseMs);
+    this.#reporter.telemetry.checkUnits(options);
     options.signal?.throwIfAborted();
     if (this.lost) return false;
     if (this.#released || this.#release) {
@@ -325,7 +329,7 @@ export class Ticket {
   }
 
   #nextExtensionAt(stalled = false): number {
-    if (!this.#extending || this.#client.closed) return Infinity;
+    if (!this.#extending || this.#client.closed || this.#lookedAt >= this.#extendUntil) return Infinity;
     // After a stall another is likely, and Node may not read the sockets in between. Every pause must then be used.
     if (stalled) return this.#extendNotBefore;
     if (this.#extensions.length > 0) return Infinity;
@@ -349,7 +353,9 @@ export class Ticket {
   #checkExpiry(): void {
     if (this.#loss || this.#released || now() < this.#end) return;
     let cause = "it ran out";
-    if (this.#extending) {
+    if (this.#extending && this.#end >= this.#extendUntil && this.#extensions.length === 0) {
+      cause = "it ran out after the limit of autoExtendMs";
+    } else if (this.#extending) {
       cause =
         this.#extensions.length > 0
           ? `no extension was confirmed in time (${this.#client.cluster.explain()})`

@@ -5,32 +5,25 @@ import type { Cluster } from "./net/cluster.js";
 export class WaitingCalls {
   /** An idle key has no entry. */
   readonly #byKey = new Map<string, number>();
-  /** When one of them last failed as unavailable, unless the leader has spoken since. */
-  #outageAt: number | undefined;
 
   constructor(private readonly cluster: Cluster) {}
 
   /** Counts a new call on each of its keys, or returns its refusal. */
   add(keys: readonly string[], limit: number, time: number): LockTimeoutError | undefined {
     const { cluster } = this;
-    const leader = cluster.leaderSession(time);
-    if (leader && this.#outageAt !== undefined && leader.readAt > this.#outageAt) this.#outageAt = undefined;
     const full = keys.find((key) => (this.#byKey.get(key) ?? 0) >= limit);
     if (full === undefined) {
       for (const key of keys) this.#byKey.set(key, (this.#byKey.get(key) ?? 0) + 1);
       return undefined;
     }
-    // This is an outage if an admitted call has just reported one, or if a try-lock would.
-    const unavailable = this.#outageAt !== undefined || (!leader && time >= cluster.graceEnd(time));
+    const unavailable = cluster.inOutage(time);
     const cause = `the limit maxWaiting: ${limit} is reached, because that many calls of this broker already wait for ${quote(full)}`;
     const remedy = unavailable ? cluster.explain() : "try again later, or raise the limit";
     const message = `cannot lock ${keys.map(quote).join(", ")}: ${cause}; ${remedy}`;
     return new LockTimeoutError(message, undefined, { unavailable });
   }
 
-  /** @param outageAt The time, if the call has failed as unavailable. */
-  delete(keys: readonly string[], outageAt: number | undefined): void {
-    this.#outageAt = outageAt ?? this.#outageAt;
+  delete(keys: readonly string[]): void {
     for (const key of keys) {
       const count = (this.#byKey.get(key) ?? 0) - 1;
       if (count > 0) this.#byKey.set(key, count);

@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { type AddressInfo, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { type TestContext, test } from "node:test";
@@ -61,11 +63,16 @@ test("variables alone are enough", async (context) => {
 
 test("an invalid file is named with its problem, but never with its token", async (context) => {
   const problems = {
-    'addrs = ["a"]\ntoken = "secret': /line 2 is not valid TOML/,
+    'addrs = ["a"]\ntoken = "secret': /line 2 is not valid TOML: unfinished string/,
     'addrs = ["a"]\ntsl = "ca.pem"': /"tsl" is not one of/,
     'addrs = ["a"]\ntls = true': /tls is not a string/,
     'addrs = ["a"]\ntoken = "secret"\ntoken_file = "t"': /both token and token_file/,
     'token = "secret"': /invalid addrs/,
+    "token = \u201csecret\u201d": /line 1 .* U\+201C outside a string/,
+    'addrs = ["a"]\ntoken_file = "client.toml/t"': /cannot read its token_file/,
+    [`${"a.".repeat(20_000)}a = 1`]: /line 1 .* limit of 16 levels/,
+    [`token = "secret"\naddrs = ${"[".repeat(17)}`]: /line 2 .* limit of 16 levels/,
+    [`${"a.".repeat(15)}a = """${"[.".repeat(500_000)}"""`]: /"a" is not one of/,
     [`# ${"x".repeat(1 << 20)}`]: /at most 1 MiB/,
   };
   for (const [text, problem] of Object.entries(problems)) {
@@ -85,6 +92,19 @@ test("a CA in memory that is not PEM is refused by name", () => {
       message: /use caFile/,
     });
   }
+});
+
+test("a short wait names a missing TLS setting", async (context) => {
+  const silent = createServer().listen(0, "127.0.0.1"); // A node with TLS waits for the client too.
+  await once(silent, "listening");
+  context.after(() => silent.close());
+  const addrs = `addrs = "127.0.0.1:${(silent.address() as AddressInfo).port}"`;
+  const path = join(folderWith(context, { "client.toml": addrs }), "client.toml");
+  await using broker = await TicketBroker.fromConfig({ path });
+  await once(silent, "connection");
+  await assert.rejects(broker.lock("key", { waitMs: 1 }), ({ message }: Error) =>
+    message.includes(`if the node uses TLS, set tls in ${path}`),
+  );
 });
 
 interface Vector {

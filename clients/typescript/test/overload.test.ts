@@ -196,6 +196,31 @@ test("a loop that retries after the limit on waiting lets the holder release", a
   assert.ok(refusals > 0);
 });
 
+test("a refusal is marked from any call's outage until the leader speaks", async (context) => {
+  const { cluster, broker } = await connect(context);
+  const holder = await broker.lock("key");
+  const admitted = broker.withLock("key", { maxWaiting: 1 }, () => {});
+  const refusal = () => broker.lock("key", { maxWaiting: 1 }).catch((error) => error.unavailable);
+  assert.equal(await refusal(), false);
+  const silence = [...cluster.sockets.keys()];
+  for (const socket of silence) socket.cork();
+  await assert.rejects(broker.lock("other", { waitMs: 1 }), { unavailable: true });
+  assert.equal(await refusal(), true);
+  for (const socket of silence) socket.uncork();
+  await holder.extend();
+  assert.equal(await refusal(), false);
+  await Promise.all([holder.release(), admitted]);
+});
+
+test("automatic extension stops at its limit", async (context) => {
+  const { cluster, broker } = await connect(context);
+  ignoreStalls(context);
+  const ticket = await broker.lock("key", { leaseMs: 1000, autoExtendMs: 900 });
+  await until(() => ticket.lost);
+  assert.match(ticket.signal.reason.message, /limit of autoExtendMs/);
+  assert.equal(cluster.served, "WXX");
+});
+
 test("the limit on waiting must be a positive integer", async (context) => {
   const { broker } = await connect(context);
   for (const maxWaiting of [0, -1, 1.5, Number.NaN, "1" as never, null as never]) {

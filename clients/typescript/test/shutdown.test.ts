@@ -18,6 +18,7 @@ const ENDINGS: Record<string, (signal: AbortSignal) => unknown> = {
   "is aborted in node-fetch": () => Promise.reject(Object.assign(new Error(), { name: "AbortError" })),
   fails: () => Promise.reject(failure),
 };
+const SILENT = ["returns", "throws the reason", "wraps the reason"];
 
 for (const stop of ["abort", "drain", "close", "abort and drain"]) {
   for (const lease of ["held", "revoked", "lost"]) {
@@ -40,9 +41,11 @@ for (const stop of ["abort", "drain", "close", "abort and drain"]) {
         assert.deepEqual([terms, cluster.held.size], [1, 0]);
         if (stop.includes("abort")) {
           const logged = warnings.filter((line) => line.includes("leader's work"));
-          assert.deepEqual([error, logged.length], [undefined, name === "fails" ? 1 : 0]);
+          assert.deepEqual([error, logged.length], [undefined, SILENT.includes(name) ? 0 : 1]);
         } else {
           assert.deepEqual([error.kind, error.cause], ["closed", name === "fails" ? failure : undefined]);
+          const logged = warnings.filter((line) => line.includes("stopped while the broker was closing"));
+          assert.equal(logged.length, SILENT.includes(name) || name === "fails" ? 0 : 1);
         }
       });
     }

@@ -5,23 +5,13 @@ import { appendFile } from "node:fs/promises";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
 import { setTimeout } from "node:timers/promises";
-import { TicketBroker, TicketError } from "ticketing-client";
+import { httpStatus, InvalidInputError, TicketBroker, TicketError } from "ticketing-client";
 
 const port = Number(process.env.PORT ?? 8080);
 const leaseMs = Number(process.env.LEASE_SECONDS ?? 5) * 1000;
 const drainMs = Number(process.env.DRAIN_SECONDS ?? 20) * 1000;
 const paymentMs = Number(process.env.PAYMENT_MS ?? 200);
 const reportFile = process.env.REPORT_FILE ?? "report.txt";
-
-function statusOf(error: unknown): number {
-  if (error instanceof URIError) return 400;
-  if (error instanceof Error && error.name === "AbortError") return statusOf(error.cause);
-  if (!(error instanceof TicketError)) return 500;
-  if (error.unavailable) return 503;
-  if (error.kind === "busy") return 429;
-  if (error.kind === "timeout") return 423;
-  return error.kind === "invalid_input" ? 400 : 503;
-}
 
 async function sellSeat(broker: TicketBroker, request: IncomingMessage, response: ServerResponse) {
   const name = request.method === "POST" && request.url?.match(/^\/seats\/([^/?]+)$/)?.[1];
@@ -41,7 +31,8 @@ async function sellSeat(broker: TicketBroker, request: IncomingMessage, response
     });
   } catch (error) {
     if (response.writableEnded || error === disconnected.signal.reason) return;
-    response.writeHead(statusOf(error)).end();
+    const badName = error instanceof URIError || error instanceof InvalidInputError;
+    response.writeHead(badName ? 400 : httpStatus(error)).end();
     if (response.statusCode === 500) console.error(error);
   }
 }

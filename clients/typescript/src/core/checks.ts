@@ -35,7 +35,26 @@ export function checkDuration(field: string, ms: unknown, least: number, most: n
 
 /** Returns the lease in whole seconds, rounded up. */
 export function checkLease(ms: unknown): number {
-  return Math.ceil(checkDuration("leaseMs", ms, 1, LEASE_S_MAX * 1000) / 1000);
+  const most = LEASE_S_MAX * 1000;
+  if (typeof ms === "number" && ms > most) {
+    const remedy = `for longer work, lock with a short lease and autoExtendMs: ${ms}, which extends it for that long`;
+    throw new InvalidInputError("leaseMs", quote(ms), `1 to ${most} milliseconds`, remedy);
+  }
+  return Math.ceil(checkDuration("leaseMs", ms, 1, most) / 1000);
+}
+
+/** Returns for how many milliseconds after its grant a lease is extended. */
+export function checkExtension({
+  autoExtend,
+  autoExtendMs,
+}: {
+  autoExtend?: unknown;
+  autoExtendMs?: unknown;
+}): number {
+  const on = checkFlag("autoExtend", autoExtend, true);
+  if (autoExtendMs === undefined) return on ? Infinity : 0;
+  if (!on) throw invalid("autoExtendMs", autoExtendMs, "no value beside autoExtend: false");
+  return checkDuration("autoExtendMs", autoExtendMs, 0, Infinity);
 }
 
 export function checkLimit(limit: unknown): number {

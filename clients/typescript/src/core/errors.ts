@@ -23,6 +23,8 @@ export class TicketError extends Error {
   override readonly name: string = "TicketError";
   /** True if the cluster did not answer. A `timeout` without this mark means that the leader found the key in use. */
   readonly unavailable: boolean;
+  /** The status with which a web service should answer: 423, 429, 503, or 500 for a mistake in the program or its settings. */
+  declare httpStatus: number;
 
   constructor(
     readonly kind: ErrorKind,
@@ -39,6 +41,46 @@ export class TicketError extends Error {
   }
 }
 
+const STATUSES: Partial<Record<ErrorKind, number>> = {
+  timeout: 423,
+  busy: 429,
+  auth: 500,
+  conflict: 500,
+  denied: 500,
+  invalid_input: 500,
+  unsupported: 500,
+};
+
+Object.defineProperty(TicketError.prototype, "httpStatus", {
+  get(this: TicketError) {
+    return (!this.unavailable && STATUSES[this.kind]) || 503;
+  },
+  // Programs have long put a status of their own on the errors that they catch.
+  set(value: number) {
+    Object.defineProperty(this, "httpStatus", {
+      value,
+      writable: true,
+      enumerable: true,
+      configurable: true,
+    });
+  },
+});
+
+/** Bounds a search through an error's causes, which may form a cycle. */
+export const CAUSES_MAX = 8;
+
+/**
+ * Returns the `httpStatus` of an error or of its nearest `cause` that has one, and otherwise 500.
+ * It therefore also finds the lost lease behind the `AbortError` of a call that got the ticket's signal.
+ */
+export function httpStatus(error: unknown): number {
+  let current = Object(error);
+  for (let depth = 0; depth < CAUSES_MAX; depth++, current = Object(current.cause)) {
+    if (Number.isInteger(current.httpStatus)) return current.httpStatus;
+  }
+  return 500;
+}
+
 /** An argument was refused before anything was sent. */
 export class InvalidInputError extends TicketError {
   override readonly name = "InvalidInputError";
@@ -47,8 +89,9 @@ export class InvalidInputError extends TicketError {
     readonly field: string,
     readonly value: string,
     readonly range: string,
+    remedy?: string,
   ) {
-    super("invalid_input", `invalid ${field} ${value}: expected ${range}`);
+    super("invalid_input", `invalid ${field} ${value}: expected ${range}${remedy ? `; ${remedy}` : ""}`);
   }
 }
 

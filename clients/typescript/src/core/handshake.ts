@@ -14,6 +14,8 @@ export interface Banner {
   readonly exactWaits: boolean;
   /** Whether it can say that a refusal is due to the length of a queue. */
   readonly queueFull: boolean;
+  /** Whether the node has known no serving leader for 2 s. */
+  readonly leaderless: boolean;
   /** Absent until the node is a member. */
   readonly domain: Domain | undefined;
   /** The address that the node advertises, which leader hints use. */
@@ -28,6 +30,7 @@ export function parseBanner(line: string): Banner {
       "protocol",
       `the server sent ${quote(line)} instead of a ticketing banner; check that this is a node's client port`,
     );
+  if (line === "Eshutting_down") throw closedBy("shutting_down");
   const [, head, nonce] = /^TICKETING\/(\S*) (.*)$/s.exec(line) ?? [];
   if (head === undefined || nonce === undefined || nonce.length < NONCE_LENGTH_MIN) throw invalid();
   const fields = head.split("+").slice(1);
@@ -44,6 +47,7 @@ export function parseBanner(line: string): Banner {
     supported: ["x", "w", "r", "i"].every((flag) => fields.includes(flag)),
     exactWaits: fields.includes("m"),
     queueFull: fields.includes("f"),
+    leaderless: fields.includes("o"),
     domain,
     node,
     nonce,
@@ -63,12 +67,21 @@ export function parseVerdict(line: string): string | undefined {
     : malformed(`the line ${quote(line)} in the handshake`);
 }
 
+/** The errors of the sessions that a node refused or closed because it is shutting down. */
+export const stopping = new WeakSet<TicketError>();
+
 /** Explains the reason of an `E` frame. */
 export function closedBy(reason: string): TicketError {
-  return reason === "auth_failed"
-    ? new TicketError(
-        "auth",
-        "the client token is missing, wrong or removed (auth_failed); use the token from the cluster's client.toml",
-      )
-    : new TicketError("not_connected", `the node closed the session with the reason ${quote(reason)}`);
+  if (reason === "auth_failed") {
+    return new TicketError(
+      "auth",
+      "the client token is missing, wrong or removed (auth_failed); use the token from the cluster's client.toml",
+    );
+  }
+  const error = new TicketError(
+    "not_connected",
+    `the node closed the session with the reason ${quote(reason)}`,
+  );
+  if (reason === "shutting_down") stopping.add(error);
+  return error;
 }

@@ -9,7 +9,7 @@ import { InvalidInputError, messageOf, TicketError } from "../core/errors.js";
 import type { Telemetry } from "../runtime/telemetry.js";
 import { within } from "../runtime/waiting.js";
 import { readText, readTextSync } from "./files.js";
-import { type ConnectionSettings, isTlsWord, type TlsMode } from "./settings.js";
+import { type ConnectionSettings, isTlsWord, type SettingsSource, type TlsMode } from "./settings.js";
 
 export interface Tls {
   readonly context: SecureContext;
@@ -39,7 +39,7 @@ export class Access {
 
   constructor(
     settings: ConnectionSettings,
-    private readonly reread: (() => Promise<ConnectionSettings>) | undefined,
+    private readonly reread: SettingsSource | undefined,
     private readonly telemetry: Telemetry,
   ) {
     this.addresses = parseAddresses(settings.addrs);
@@ -49,11 +49,16 @@ export class Access {
     try {
       this.#useTls(mode, isFile(mode) ? readTextSync(mode.caFile) : inlineCa(mode));
     } catch (cause) {
-      throw unusable(mode, cause);
+      throw unusable(mode, cause, this.tlsSetting);
     }
     if (this.#mode === "insecure-skip-verify") {
       telemetry.log("warn", "certificates are not verified, so anyone on the path can pose as a node");
     }
+  }
+
+  /** Names the TLS setting for an error message. */
+  get tlsSetting(): string {
+    return this.reread?.tlsFile ? `tls in ${this.reread.tlsFile}` : "tls";
   }
 
   /** Reads the files again, and waits at most `ms` for that. An unusable file changes nothing. */
@@ -79,7 +84,7 @@ export class Access {
       const ca = isFile(mode) ? await readText(mode.caFile) : inlineCa(mode);
       if (ca === undefined ? mode !== this.#mode : ca !== this.#ca) this.#useTls(mode, ca);
     } catch (cause) {
-      throw unusable(mode, cause);
+      throw unusable(mode, cause, this.tlsSetting);
     }
     this.#mode = mode;
     if (settings) {
@@ -134,12 +139,12 @@ function systemRoots(): string | undefined {
   return bundle === undefined ? undefined : readFileSync(bundle, "utf8");
 }
 
-function unusable(mode: Mode, cause: unknown): TicketError {
+function unusable(mode: Mode, cause: unknown, setting: string): TicketError {
   if (inlineCa(mode) !== undefined) {
     const range = "the contents of the cluster's ca.pem; for a path, use caFile";
     return new InvalidInputError("tls.ca", `(${messageOf(cause)})`, range);
   }
   const file = isFile(mode) ? `the CA file ${mode.caFile}` : "the system's root certificates";
-  const message = `cannot use ${file}: ${messageOf(cause)}; give the path of the cluster's ca.pem`;
+  const message = `cannot use ${file}: ${messageOf(cause)}; set ${setting} to the path of the cluster's ca.pem`;
   return new TicketError("io", message, { cause });
 }

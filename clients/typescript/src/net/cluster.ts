@@ -36,6 +36,9 @@ export class Cluster {
   /** The session with the leader. It changes rarely, so that a caller's requests stay in order. */
   #route: Session | undefined;
   #refusal: TicketError | undefined;
+  /** When a call last failed as unavailable, and when an earlier session with the leader last delivered bytes. */
+  #outageAt = -Infinity;
+  #heardAt = -Infinity;
   #turn = 0;
   #notifying = false;
   #stale = false;
@@ -50,9 +53,11 @@ export class Cluster {
       notLeader: (session) => {
         // Every waiter gets this reply, and an update visits every waiter, so only the first may cause one.
         const led = this.leads(session);
+        if (led) this.#pool.startHandover(session.node, now());
         this.#depose(session);
         if (led) this.#update();
       },
+      resigned: (session) => this.leads(session) && this.#pool.startHandover(session.node, now()),
       orphaned: (session, grant) => options.orphaned(grant, session.domain?.text),
       windowOpened: () => this.backlog.windowOpened(now()),
       doubtChanged: () => this.#update(),
@@ -129,12 +134,39 @@ export class Cluster {
     return this.#pool.graceEnd(this.#members().some((session) => session.hint !== undefined));
   }
 
+  /** Whether a session has ended in a planned change of leader. */
+  handedOn(session: Session): boolean {
+    const { farewell } = session;
+    if (farewell === "shutting_down") return this.#leader !== undefined && !this.leads(session);
+    return farewell === "moved" || farewell === "no_leader";
+  }
+
+  /** A call is about to fail as unavailable. */
+  noteOutage(): void {
+    this.#outageAt = now();
+  }
+
+  /** Whether a call has reported an outage since the leader last spoke, or a try-acquire would report one now. */
+  inOutage(time: number): boolean {
+    const leader = this.leaderSession(time);
+    if (this.#outageAt > Math.max(this.#heardAt, leader?.readAt ?? -Infinity)) return true;
+    return !leader && time >= this.graceEnd(time);
+  }
+
   /** Says why no request reaches the leader, for an error message. */
   explain(): string {
     const failures = [...this.#pool.failures].map(([address, error]) => `${address}: ${error.message}`);
     const foreign = [...this.#sessions].filter(([session]) => !this.#isMember(session));
+    // A session shows that the TLS setting is right.
+    const pending = this.#pool.links
+      .filter(
+        ({ address, pending }) =>
+          pending && this.#sessions.size === 0 && !this.#pool.failures.has(address.text),
+      )
+      .map(({ address, pending }) => `${address.text}: ${pending}`);
     const details = [
       ...failures,
+      ...new Set(pending),
       ...foreign.map(([, link]) => `${link.address.text}: not in the cluster's domain`),
     ];
     let summary = `the leader ${this.#leader} ${this.#route ? "did not answer" : "is not reachable"}`;
@@ -306,8 +338,13 @@ export class Cluster {
     const old = this.#route;
     if (!old || !usable(old)) this.#route = [...this.#sessions.keys()].findLast(usable);
     if (old && !this.#route) this.#pool.startGrace(time);
-    if (this.#route) this.#pool.endSearch();
-    else this.#pool.search(this.#leader);
+    if (old && old !== this.#route) this.#heardAt = Math.max(this.#heardAt, old.readAt);
+    if (this.#route) {
+      this.#pool.endSearch();
+      this.#pool.endHandover();
+    } else {
+      this.#pool.search(this.#leader);
+    }
     this.#pool.maintain(time, this.#leader);
     this.#refusal = this.#sessions.size === 0 ? this.#pool.refusal() : undefined;
     this.#notify();

@@ -1,10 +1,10 @@
 import { stat } from "node:fs/promises";
 import { dirname, join, resolve } from "node:path";
-import { parse, TomlError } from "smol-toml";
 import { parseAddresses, trim } from "../core/address.js";
 import { InvalidInputError, messageOf, quote } from "../core/errors.js";
 import { readText } from "./files.js";
-import { type ConnectionSettings, isTlsWord, type TlsMode } from "./settings.js";
+import { type ConnectionSettings, isTlsWord, type SettingsSource, type TlsMode } from "./settings.js";
+import { parseToml } from "./toml.js";
 
 const FILE_NAME = "client.toml";
 const KEYS = ["addrs", "token", "token_file", "tls"];
@@ -21,7 +21,7 @@ export async function findConfig(
   overrides: Overrides,
   env: NodeJS.ProcessEnv = process.env,
   here: string = process.cwd(),
-): Promise<() => Promise<ConnectionSettings>> {
+): Promise<SettingsSource> {
   const addrs = overrides.addrs ?? (env.TICKETING_ADDRS || undefined);
   const token = overrides.token ?? (env.TICKETING_TOKEN || undefined);
   const tls = overrides.tls ?? (env.TICKETING_TLS ? tlsMode(env.TICKETING_TLS, here) : undefined);
@@ -37,20 +37,19 @@ export async function findConfig(
     const range = `a path, TICKETING_CONFIG, TICKETING_ADDRS, or one of the files ${candidates.join(", ")}`;
     throw new InvalidInputError("path", "(no client.toml was found)", range);
   }
-  return async () => {
+  const read = async () => {
     try {
       const written = await readClientFile(file);
       return { addrs: addrs ?? written.addrs, token: token ?? written.token, tls: tls ?? written.tls };
     } catch (error) {
-      // The parser's own message quotes the line, which may hold the token.
-      const problem = error instanceof TomlError ? `line ${error.line} is not valid TOML` : messageOf(error);
       throw new InvalidInputError(
         "path",
-        `${quote(file)} (${problem})`,
+        `${JSON.stringify(file)} (${messageOf(error)})`,
         "a valid client.toml or its directory",
       );
     }
   };
+  return Object.assign(read, { tlsFile: tls === undefined ? file : undefined });
 }
 
 function searchPath(env: NodeJS.ProcessEnv, here: string): string[] {
@@ -74,7 +73,7 @@ function tlsMode(text: string, folder: string): TlsMode {
 }
 
 async function readClientFile(file: string): Promise<ConnectionSettings> {
-  const table = parse(await readText(file));
+  const table = parseToml(await readText(file));
   const unknown = Object.keys(table).find((key) => !KEYS.includes(key));
   if (unknown !== undefined) throw new Error(`the key ${quote(unknown)} is not one of ${KEYS.join(", ")}`);
   const text = (key: string, fallback = "") => {
@@ -93,7 +92,15 @@ async function readClientFile(file: string): Promise<ConnectionSettings> {
   const folder = dirname(file);
   return {
     addrs: addresses.map((address) => address.text),
-    token: tokenFile ? (await readText(resolve(folder, tokenFile))).replace(/\n+$/, "") : text("token"),
+    token: tokenFile ? await readToken(resolve(folder, tokenFile)) : text("token"),
     tls: tlsMode(text("tls", "off"), folder),
   };
+}
+
+async function readToken(file: string): Promise<string> {
+  try {
+    return (await readText(file)).replace(/\n+$/, "");
+  } catch (cause) {
+    throw new Error(`cannot read its token_file ${file}: ${messageOf(cause)}`, { cause });
+  }
 }

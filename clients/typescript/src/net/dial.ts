@@ -22,6 +22,12 @@ export interface Connection {
   readonly roundTripMs: number;
 }
 
+export interface Progress {
+  readonly tlsSetting: string;
+  /** Receives what the dial waits for, if that may explain why a call fails meanwhile. */
+  pending(reason: string | undefined): void;
+}
+
 const STEP_MS = 3000;
 const NEXT_IP_MS = 250;
 
@@ -31,10 +37,11 @@ export async function dial(
   tls: Tls | undefined,
   token: string,
   signal: AbortSignal,
+  progress: Progress,
 ): Promise<Connection> {
-  const step = <T>(what: string, work: Promise<T>) =>
+  const step = <T>(what: string, work: Promise<T>, hint = "") =>
     within(STEP_MS, abortable(work, signal), () => {
-      throw new TicketError("not_connected", `no ${what} within ${STEP_MS / 1000} s`);
+      throw new TicketError("not_connected", `no ${what} within ${STEP_MS / 1000} s${hint}`);
     });
   signal.throwIfAborted();
   const race = new ConnectRace(ips, address.port);
@@ -42,9 +49,11 @@ export async function dial(
   try {
     socket = await step("connection", race.winner);
     if (tls) socket = await step("TLS handshake", secure(socket, address.host, tls));
-    const banner = parseBanner(
-      await step(tls ? "banner" : "banner (does the node use TLS?)", readLine(socket)),
-    );
+    // A node with TLS waits for the client to speak first, and a short wait ends before this step does.
+    const hint = tls ? "" : `; if the node uses TLS, set ${progress.tlsSetting}`;
+    progress.pending(`it is connected, but has sent no banner yet${hint}`);
+    const line = await step("banner", readLine(socket), hint).finally(() => progress.pending(undefined));
+    const banner = parseBanner(line);
     if (!banner.supported) {
       throw new TicketError(
         "unsupported",

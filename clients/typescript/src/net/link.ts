@@ -35,7 +35,11 @@ export class Link {
   dialledAt = -Infinity;
   /** When a dial last succeeded or failed. */
   triedAt = -Infinity;
+  /** When a dial last failed. */
+  failedAt = -Infinity;
   preparing = false;
+  /** What the current dial waits for, if that may explain why a call fails. */
+  pending: string | undefined;
   #dialling: AbortController | undefined;
   #acceptedToken: string | undefined;
   #stopped = false;
@@ -104,6 +108,7 @@ export class Link {
 
   fail(error: TicketError): void {
     if (this.#stopped) return;
+    this.failedAt = now();
     this.#backOff();
     this.events.failed(this, error);
   }
@@ -156,7 +161,12 @@ export class Link {
     let rejection: unknown;
     for (const token of tokens[1] === this.#acceptedToken ? tokens.toReversed() : tokens) {
       try {
-        const connection = await dial(this.address, ips, tls, token, signal);
+        const connection = await dial(this.address, ips, tls, token, signal, {
+          tlsSetting: this.access.tlsSetting,
+          pending: (reason) => {
+            this.pending = reason;
+          },
+        });
         this.#acceptedToken = token;
         return connection;
       } catch (error) {

@@ -1,5 +1,6 @@
 import { type Address, isLoopback, parseAddress } from "../core/address.js";
 import type { TicketError } from "../core/errors.js";
+import { stopping } from "../core/handshake.js";
 import { refusal } from "../core/refusal.js";
 import { Alarm } from "../runtime/alarms.js";
 import { now } from "../runtime/clock.js";
@@ -17,6 +18,8 @@ export interface PoolEvents {
 
 const UNLISTED_MAX = 8;
 const GRACE_MS = 3000;
+/** For how long a try-acquire follows a planned change of leader. */
+export const HANDOVER_MS = 1000;
 const FAST_SEARCHES = 20;
 
 /** Decides which addresses to dial: the configured ones, hinted ones, and a load balancer again. */
@@ -32,6 +35,8 @@ export class Pool {
   #searches = 0;
   #graceFrom = now();
   #graceEnd = this.#graceFrom + GRACE_MS;
+  /** A planned change of leader. Only the old leader's own word begins one, so a crash fails a try-acquire no later. */
+  #handover: { readonly from: string | undefined; readonly at: number } | undefined;
 
   constructor(
     private readonly access: Access,
@@ -95,10 +100,24 @@ export class Pool {
     this.#graceEnd = Math.max(this.#graceEnd, time + GRACE_MS);
   }
 
+  /** A leader has given up its leadership. In a rolling restart, the next may be the node that has just come back. */
+  startHandover(from: string | undefined, time: number): void {
+    this.#handover = { from, at: time };
+    for (const link of this.links) link.hurry();
+  }
+
+  endHandover(): void {
+    this.#handover = undefined;
+  }
+
   graceEnd(leaderNamed: boolean): number {
     if (this.links.some((link) => link.preparing && this.#delaysGrace(link))) return Infinity;
+    if (leaderNamed) return this.#graceEnd;
+    if (this.#noSuccessor()) return -Infinity;
     const allTried = this.links.every((link) => link.triedAt >= this.#graceFrom);
-    return allTried && !leaderNamed ? -Infinity : this.#graceEnd;
+    if (!allTried) return this.#graceEnd;
+    const handoverAt = this.#handover?.at ?? (this.#arrivedInHandover() ? this.#graceFrom : -Infinity);
+    return Math.min(handoverAt + HANDOVER_MS, this.#graceEnd);
   }
 
   refusal(): TicketError | undefined {
@@ -108,6 +127,27 @@ export class Pool {
   stop(): void {
     this.endSearch();
     for (const link of this.links) link.stop();
+  }
+
+  /** Whether a handover has found too few nodes running to elect a leader. Fewer than three addresses prove nothing. */
+  #noSuccessor(): boolean {
+    const { length } = this.access.addresses;
+    if (!this.#handover || length < 3) return false;
+    const { from, at } = this.#handover;
+    // The old leader refuses new sessions while it stops, but it still votes.
+    const isDown = (link: Link) =>
+      this.#isListed(link) && !leadsTo(link, from) && !link.session && link.failedAt >= at;
+    return 2 * this.links.filter(isDown).length > length;
+  }
+
+  /** Whether new sessions have found a cluster that has only just lost its leader, and not through a crash. */
+  #arrivedInHandover(): boolean {
+    const justLost = this.links.some(
+      ({ session }) => session?.domain && session.openedAt >= this.#graceFrom && !session.leaderless,
+    );
+    const failures = [...this.failures.values()];
+    const down = failures.filter((error) => !stopping.has(error)).length;
+    return justLost && (down === 0 || (down < failures.length && 2 * down <= this.access.addresses.length));
   }
 
   /** Only the first look-up counts, or a dead name server would make try-acquires wait throughout an outage. */

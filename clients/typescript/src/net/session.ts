@@ -37,6 +37,8 @@ export interface SessionEvents {
   namedLeader(session: Session, leader: string): void;
   /** The node has answered that it does not lead. */
   notLeader(session: Session): void;
+  /** The node is closing the session because it does not lead. */
+  resigned(session: Session): void;
   /** A grant has arrived for an acquire that nobody waits for. */
   orphaned(session: Session, grant: Grant): void;
   windowOpened(): void;
@@ -62,12 +64,16 @@ export class Session {
   readonly node: string | undefined;
   readonly domain: Domain | undefined;
   readonly exactWaits: boolean;
+  /** Whether the node had been without a leader for 2 s when the session opened. */
+  readonly leaderless: boolean;
   /** How many acquires were written. */
   acquiresSent = 0;
   readonly openedAt = now();
   /** The leader that this node named last, and when. */
   hint: { readonly leader: string; readonly at: number } | undefined;
   open = true;
+  /** The reason that the node gave for closing the session: `moved`, or that of its `E` frame. */
+  farewell: string | undefined;
   readonly #socket: Socket;
   readonly #decoder = new Decoder();
   readonly #table: RequestTable<AcquireCaller, RepeatableCaller>;
@@ -93,6 +99,7 @@ export class Session {
     this.node = banner.node;
     this.domain = banner.domain;
     this.exactWaits = banner.exactWaits;
+    this.leaderless = banner.leaderless;
     this.#socket = socket;
     this.#table = new RequestTable(roundTripMs);
     this.#write(hello, this.openedAt);
@@ -267,8 +274,14 @@ export class Session {
       if (this.#overdueAt !== undefined && time - this.#overdueAt >= DOUBT_MS) this.#overdueAt = undefined;
       this.#write(encodeClockSample(time), time);
     } else if (reply.type === "error") {
+      this.farewell = reply.text;
+      if (reply.text === "no_leader") this.events.resigned(this);
       this.close(closedBy(reply.text));
     } else {
+      if (reply.type === "moved") {
+        this.farewell = "moved";
+        this.events.resigned(this);
+      }
       this.events.namedLeader(this, reply.text);
       if (reply.type === "moved") this.fail(`the leader moved to ${reply.text}`);
     }

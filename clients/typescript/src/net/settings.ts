@@ -20,3 +20,10 @@ export interface ConnectionSettings {
 export function isTlsWord(value: unknown): value is Extract<TlsMode, string> {
   return value === "off" || value === "system-roots" || value === "insecure-skip-verify";
 }
+
+/** Reads the settings again. */
+export interface SettingsSource {
+  (): Promise<ConnectionSettings>;
+  /** The `client.toml` that decides the TLS mode, if one does. */
+  readonly tlsFile?: string | undefined;
+}

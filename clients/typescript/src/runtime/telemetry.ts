@@ -44,6 +44,8 @@ type Hook = (event: DetailedEvent) => unknown;
 type Flags = Partial<Pick<DetailedEvent, "unavailable" | "endsHold">>;
 
 const QUEUE_MAX = 10_000;
+/** A lease lasts a second at least, so nobody means a shorter one than this. */
+const PLAUSIBLE_MS = 100;
 const SLICE_MS = 2;
 const FLUSH_MS = 1000;
 const debug = debuglog("ticketing");
@@ -54,7 +56,7 @@ export class Reporter {
   readonly #context: AsyncResource | undefined;
 
   constructor(
-    private readonly telemetry: Telemetry,
+    readonly telemetry: Telemetry,
     private readonly keys: readonly string[],
   ) {
     if (telemetry.observed) this.#context = new AsyncResource("ticketing.call");
@@ -64,10 +66,8 @@ export class Reporter {
     this.telemetry.log("warn", message, this.#context);
   }
 
-  /** Reports an error of the application that no call can reject with. It must show even without a logger. */
   warnAlways(message: string): void {
-    if (this.telemetry.hasLogger) this.warn(message);
-    else process.emitWarning(message, "TicketingWarning");
+    this.telemetry.warnAlways(message, this.#context);
   }
 
   /** A release or cancel has failed. */
@@ -93,6 +93,7 @@ export class Telemetry {
   #dropped = 0;
   #scheduled = false;
   #failureLogged = false;
+  #warnedOfUnit = false;
 
   constructor(logger: Logger | undefined, onEvent: Hook | undefined) {
     this.hasLogger = logger !== undefined;
@@ -103,6 +104,27 @@ export class Telemetry {
 
   log(level: keyof Logger, message: string, context?: AsyncResource): void {
     this.#enqueue(() => this.#logger[level](`ticketing: ${message}`), context);
+  }
+
+  /** Reports a mistake or error of the application that no call can reject with. It must show even without a logger. */
+  warnAlways(message: string, context?: AsyncResource): void {
+    if (this.hasLogger) this.log("warn", message, context);
+    else process.emitWarning(message, "TicketingWarning");
+  }
+
+  /** Warns once about seconds in place of milliseconds. An error would break the programs that work with this mistake. */
+  checkUnits(options: { leaseMs?: number | undefined; autoExtendMs?: number | undefined }): void {
+    this.#checkUnit("leaseMs", options.leaseMs);
+    this.#checkUnit("autoExtendMs", options.autoExtendMs);
+  }
+
+  #checkUnit(name: string, ms = Infinity): void {
+    if (this.#warnedOfUnit || !(ms > 0 && ms < PLAUSIBLE_MS)) return;
+    this.#warnedOfUnit = true;
+    const remedy = `for ${ms} s, write ${name}: ${ms * 1000}`;
+    this.warnAlways(
+      `${name}: ${ms} is in milliseconds, so the lock may end much earlier than you intend; ${remedy}`,
+    );
   }
 
   emit(

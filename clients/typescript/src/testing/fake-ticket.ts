@@ -35,7 +35,7 @@ export function fakeTicket(keys: Keys, options: FakeTicketOptions = {}): FakeTic
     keys: checkKeys(keys),
     limit: checkFlag("shared", options.shared, false) ? SHARED : EXCLUSIVE,
     leaseS: checkLease(DEFAULT_MS),
-    autoExtend: true,
+    autoExtendMs: Infinity,
     confirmRelease: true,
   };
   const token = checkToken(options.token ?? ++lastToken);

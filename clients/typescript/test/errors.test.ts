@@ -1,0 +1,55 @@
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+import { setTimeout } from "node:timers/promises";
+import { httpStatus, LockTimeoutError, StaleTokenError, TicketError } from "../src/index.js";
+import { fakeTicket } from "../src/testing/index.js";
+import { connect } from "./model-cluster.js";
+
+test("an error has the HTTP status of every library", () => {
+  const vectors = join(__dirname, "../../../../tests/conformance/vectors/http_status.json");
+  const { cases } = JSON.parse(readFileSync(vectors, "utf8"));
+  assert.ok(cases.length > 0);
+  for (const { kind, unavailable, status } of cases) {
+    const error = new TicketError(kind, "", { unavailable });
+    assert.deepEqual([error.httpStatus, httpStatus(new Error("", { cause: error }))], [status, status], kind);
+  }
+  const cycle = new Error();
+  cycle.cause = cycle;
+  assert.deepEqual(
+    [new StaleTokenError("key", 1n, 2n), cycle, null, "text"].map(httpStatus),
+    [503, 500, 500, 500],
+  );
+});
+
+test("an abort that a lost lease causes is 503", async () => {
+  const ticket = fakeTicket("key");
+  ticket.lose();
+  assert.equal(await setTimeout(1, 0, { signal: ticket.signal }).catch(httpStatus), 503);
+});
+
+test("the status is not in an error's JSON, and a program can still set its own", () => {
+  const error = new LockTimeoutError("held");
+  assert.ok(!("httpStatus" in error.toJSON()));
+  assert.equal(Object.assign(error, { httpStatus: 409 }).toJSON().httpStatus, 409);
+});
+
+test("a long lease is refused with its remedy", async (context) => {
+  const { broker } = await connect(context);
+  await assert.rejects(broker.lock("key", { leaseMs: 600_000 }), {
+    field: "leaseMs",
+    message: /autoExtendMs: 600000/,
+  });
+  for (const options of [{ autoExtendMs: -1 }, { autoExtendMs: 5000, autoExtend: false }]) {
+    await assert.rejects(broker.lock("key", options), { field: "autoExtendMs" });
+  }
+});
+
+test("a lease in seconds works, and gets one warning even without a logger", async (context) => {
+  const { broker } = await connect(context, { logger: undefined });
+  const warn = context.mock.method(process, "emitWarning", () => {});
+  for (const leaseMs of [100, 30, 5]) await (await broker.lock("key", { leaseMs })).release();
+  assert.equal(warn.mock.callCount(), 1);
+  assert.match(String(warn.mock.calls[0]?.arguments[0]), /write leaseMs: 30000/);
+});
