@@ -67,10 +67,14 @@ impl State {
             Some(source) => source.read(self.given.clone())?,
             None => self.given.clone(),
         };
-        let addresses = arguments::addresses(found.addrs.unwrap_or_default())?;
+        let blame = |error| match &self.source {
+            Some(source) => source.blame(&self.given, error),
+            None => error,
+        };
+        let addresses = arguments::addresses(found.addrs.unwrap_or_default()).map_err(blame)?;
         let mode = found.tls.unwrap_or_default();
         if first || (mode != self.mode && mode.verifies()) {
-            self.tls = Connector::new(&mode)?.map(Arc::new);
+            self.tls = Connector::new(&mode).map_err(blame)?.map(Arc::new);
             self.mode = mode;
         }
         let tokens = arguments::token_spellings(found.token.unwrap_or_default());

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::{MILLISECOND, Nanos, SECOND, less_drift};
-use crate::core::UNSENT_MAX;
 use crate::core::lease::LeaseState;
 use crate::core::requests::{Claim, Grant, Outcome};
 use crate::core::types::RequestId;
+use crate::core::{HANDOVER, UNSENT_MAX};
 use crate::error::{CUT_SHORT, TicketError, outage};
 use crate::events::Call;
 use crate::explain::explain;
@@ -62,6 +62,17 @@ impl Overtime {
     }
 }
 
+/// When a try-acquire first got `V` or lost its request in a handover.
+#[derive(Default)]
+pub(crate) struct Setback(Option<Nanos>);
+
+impl Setback {
+    /// Records a setback, and returns when the try-acquire must stop repeating.
+    pub(crate) fn limit(&mut self, handle: &Handle) -> Nanos {
+        *self.0.get_or_insert_with(|| handle.now()) + HANDOVER
+    }
+}
+
 /// Cancels the request if the future is dropped before it takes the outcome.
 struct PendingAcquire<'a> {
     handle: &'a Handle,
@@ -88,15 +99,20 @@ impl Drop for PendingAcquire<'_> {
 
 pub(crate) async fn acquire(handle: &Arc<Handle>, args: AcquireArgs) -> Result<Ticket, TicketError> {
     let call = handle.call(&args.claim.keys).map(Call::asked);
-    let outcome = request(handle, &args, false).await;
+    let outcome = request(handle, &args, false, &mut Setback::default()).await;
     match finish(handle, &args, outcome, call) {
-        Ok(ticket) => Ok(ticket.with_upkeep(false)),
+        Ok(ticket) => Ok(ticket.with_upkeep(0)),
         Err(error) => Err(explain(handle, &args.claim, error).await),
     }
 }
 
-/// Sends requests until one gets an outcome other than `V`. `repeat` says that the call has sent one before.
-pub(crate) async fn request(handle: &Handle, args: &AcquireArgs, repeat: bool) -> Result<Outcome, TicketError> {
+/// Sends requests until one gets an outcome other than `V`, or the time is up. `repeat` says that the call has sent one before.
+pub(crate) async fn request(
+    handle: &Handle,
+    args: &AcquireArgs,
+    repeat: bool,
+    setback: &mut Setback,
+) -> Result<Outcome, TicketError> {
     let wait_end = if args.wait == 0 { 0 } else { args.claim.deadline };
     // A try-acquire would find its key still held by a release that no caller waited for.
     if args.wait == 0 {
@@ -125,18 +141,13 @@ pub(crate) async fn request(handle: &Handle, args: &AcquireArgs, repeat: bool) -
         if outcome != Outcome::NotLeading {
             return Ok(outcome);
         }
-        let limit = overtime.limit(handle, wait_end);
-        if wait_end != 0 && handle.now() >= limit {
-            return Ok(Outcome::WaitExpired);
+        let limit = if wait_end == 0 { setback.limit(handle) } else { overtime.limit(handle, wait_end) };
+        if handle.now() >= limit {
+            return Ok(if wait_end == 0 { Outcome::NotLeading } else { Outcome::WaitExpired });
         }
         // A `V` after a long wait is a new leader change. Backing off would risk the queue position.
         retries = if wait_end != 0 && handle.now() - now > RETRY_MAX { 1 } else { retries + 1 };
         if retries > 1 {
-            if wait_end == 0 {
-                return Err(TicketError::NotConnected {
-                    detail: "two nodes in a row were not the leader; retry, or use a wait above 0".to_owned(),
-                });
-            }
             let pause = handle.with(|core| core.pool.jittered(retry_pause(retries)));
             let left = limit.saturating_sub(handle.now());
             tokio::time::sleep(Duration::from_nanos(pause.min(left))).await;
@@ -155,7 +166,7 @@ pub(crate) fn finish(
         Outcome::Granted(grant) => into_ticket(handle, args, grant),
         outcome => {
             let (problems, open) = handle.with(|core| (core.pool.last_problems(), ensure_granting(core).is_ok()));
-            Err(failure(args, &outcome, problems, open))
+            Err(handle.reported(failure(args, &outcome, problems, open)))
         }
     });
     match (&result, call) {
@@ -228,7 +239,13 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, problems: String, open: bool) 
                  leader reads them for seconds; retry later, or make fewer calls at once"
             ),
         },
-        Outcome::NoSession | Outcome::NotLeading => TicketError::NotConnected {
+        Outcome::NotLeading => TicketError::NotConnected {
+            detail: format!(
+                "cannot acquire '{key}': the nodes did not agree on a leader within {} s; retry, or use a wait above 0",
+                HANDOVER / SECOND
+            ),
+        },
+        Outcome::NoSession => TicketError::NotConnected {
             detail: format!(
                 "cannot acquire '{key}': not connected to the leader{problems}; check `ticketing status`"
             ),

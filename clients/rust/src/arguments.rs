@@ -12,6 +12,8 @@ use crate::protocol::fields::{
 };
 
 const SHOWN_BYTES_MAX: usize = 160;
+const LONG_LEASE_REMEDY: &str =
+    "; for longer work, keep a short lease, which `lock` extends, and limit the total time with `auto_extend_for`";
 
 fn invalid(field: &'static str, value: impl Into<String>, range: impl Into<String>) -> TicketError {
     TicketError::InvalidInput { field, value: value.into(), range: range.into() }
@@ -114,7 +116,8 @@ pub(crate) fn wait(value: Duration) -> Result<Nanos, TicketError> {
 pub(crate) fn lease(value: Duration) -> Result<u16, TicketError> {
     let rounded = rounded_up(value);
     if !(LEASE_MIN..=LEASE_MAX).contains(&rounded) {
-        return Err(invalid("lease", seconds(value), format!("{LEASE_MIN} to {LEASE_MAX} s")));
+        let remedy = if rounded > LEASE_MAX { LONG_LEASE_REMEDY } else { "" };
+        return Err(invalid("lease", seconds(value), format!("{LEASE_MIN} to {LEASE_MAX} s{remedy}")));
     }
     Ok(u16::try_from(rounded).unwrap_or(u16::MAX))
 }
@@ -187,7 +190,7 @@ mod tests {
         assert_eq!(lease(millis(1_001)), Ok(2));
         assert_eq!(lease(millis(250_000)), Ok(250));
         assert_eq!(rejection(lease(millis(0))), ("lease", "0 s".into(), "1 to 250 s".into()));
-        assert!(lease(millis(250_001)).is_err());
+        assert!(rejection(lease(millis(250_001))).2.contains("auto_extend_for"));
         assert!(lease(Duration::MAX).is_err());
         assert_eq!(budget(millis(0), 1), Ok(0));
         assert_eq!(budget(millis(2_000), 2), Ok(2 * SECOND));

@@ -1,18 +1,19 @@
 //! Finds and reads `client.toml` as the `ticketing` command does.
 
 use std::collections::HashMap;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
 use crate::address::{self, is_padding};
 use crate::error::TicketError;
+use crate::files;
 use crate::tls::{Tls, TlsMode};
 
 const FILE: &str = "client.toml";
 const KEYS: [&str; 4] = ["addrs", "token", "token_file", "tls"];
-const FILE_BYTES_MAX: u64 = 1 << 20;
+/// Limit on nested brackets, and on the parts of a dotted key.
+const NESTING_MAX: usize = 16;
 
 /// Connection settings from one or more sources. This has no `Debug`, because the client token is a secret.
 #[derive(Clone, Default)]
@@ -77,13 +78,31 @@ impl Source {
         self.file.is_some() && !self.read_a_pipe
     }
 
-    /// Fills what `given` lacks from the environment, and then from the file.
-    pub(crate) fn read(&mut self, given: Connection) -> Result<Connection, TicketError> {
-        let found = given.or(Connection {
+    /// Adds the file's name to an error about a setting, if the file gave that setting.
+    pub(crate) fn blame(&self, given: &Connection, mut error: TicketError) -> TicketError {
+        let overrides = self.with_environment(given.clone());
+        let (text, file) = match (&mut error, &self.file) {
+            (TicketError::InvalidInput { field: "addrs", value, .. }, Some(file)) if overrides.addrs.is_none() => {
+                (value, file)
+            }
+            (TicketError::Io { detail }, Some(file)) if overrides.tls.is_none() => (detail, file),
+            _ => return error,
+        };
+        *text += &format!(" (set in '{}')", file.display());
+        error
+    }
+
+    fn with_environment(&self, given: Connection) -> Connection {
+        given.or(Connection {
             addrs: self.environment.get("TICKETING_ADDRS").map(|list| vec![list.clone()]),
             token: self.environment.get("TICKETING_TOKEN").cloned(),
             tls: self.environment.get("TICKETING_TLS").map(|text| tls_mode(text, &self.directory)),
-        });
+        })
+    }
+
+    /// Fills what `given` lacks from the environment, and then from the file.
+    pub(crate) fn read(&mut self, given: Connection) -> Result<Connection, TicketError> {
+        let found = self.with_environment(given);
         match self.file.clone() {
             _ if found.addrs.is_some() && found.token.is_some() && found.tls.is_some() => Ok(found),
             Some(file) => match self.read_file(&file) {
@@ -101,6 +120,9 @@ impl Source {
 
     fn read_file(&mut self, file: &Path) -> Result<Connection, String> {
         let content = self.read_text(file)?;
+        if let Some(line) = too_deep(&content) {
+            return Err(format!("line {line} is nested deeper than the limit of {NESTING_MAX} levels"));
+        }
         let table: Table = content.parse().map_err(|error: toml::de::Error| {
             // The error's own text quotes the line, which may hold the client token.
             let before = error.span().and_then(|span| content.get(..span.start)).unwrap_or_default();
@@ -143,20 +165,47 @@ impl Source {
 
     /// Reads UTF-8 text with any line endings.
     fn read_text(&mut self, path: &Path) -> Result<String, String> {
-        let mut content = Vec::new();
-        std::fs::File::open(path)
-            .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content))
-            .map_err(|error| error.to_string())?;
+        let content = files::read(path)?;
         self.read_a_pipe |= !path.is_file();
-        if content.len() as u64 > FILE_BYTES_MAX {
-            return Err("it is larger than 1 MiB; check that this is the right file".to_owned());
-        }
         if content.starts_with(&[0xff, 0xfe]) || content.starts_with(&[0xfe, 0xff]) {
             return Err("it is UTF-16, as Windows PowerShell writes it; save it as UTF-8".to_owned());
         }
         let text = String::from_utf8(content).map_err(|_| "it is not UTF-8; save it as UTF-8")?;
         Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
     }
+}
+
+/// Returns the first line with more nested brackets or key parts than the limit, outside strings and comments.
+fn too_deep(text: &str) -> Option<usize> {
+    let (bytes, mut at, mut depth, mut dots) = (text.as_bytes(), 0, 0_usize, 0);
+    while let Some(&byte) = bytes.get(at) {
+        match byte {
+            b'[' | b'{' => depth += 1,
+            b']' | b'}' => depth = depth.saturating_sub(1),
+            b'.' => dots += 1,
+            b',' | b'=' | b'\n' => dots = 0,
+            b'#' => at += bytes[at..].iter().take_while(|byte| **byte != b'\n').count() - 1,
+            b'"' | b'\'' => at += string_length(&bytes[at..]) - 1,
+            _ => {}
+        }
+        if depth > NESTING_MAX || dots >= NESTING_MAX {
+            return Some(text[..at].matches('\n').count() + 1);
+        }
+        at += 1;
+    }
+    None
+}
+
+/// The length of the TOML string at the start of `bytes`, with its quotes.
+fn string_length(bytes: &[u8]) -> usize {
+    let quote = bytes[0];
+    let delimiter = &bytes[..if bytes.starts_with(&[quote; 3]) { 3 } else { 1 }];
+    let mut at = delimiter.len();
+    while at < bytes.len() && !bytes[at..].starts_with(delimiter) {
+        at += if bytes[at] == b'\\' && quote == b'"' { 2 } else { 1 };
+    }
+    // A multi-line string may end in quotes of its own.
+    at + bytes.iter().skip(at).take_while(|byte| **byte == quote).count()
 }
 
 fn tls_mode(text: &str, folder: &Path) -> Tls {
@@ -185,7 +234,9 @@ mod tests {
             std::fs::write(root.join(path), content).unwrap();
         }
         let environment = variables.iter().map(|(name, value)| (*name, (*value).to_owned()));
-        let found = Source::new(None, root.clone(), environment).read(Connection::default());
+        let mut source = Source::new(None, root.clone(), environment);
+        let checked = crate::access::Access::new(Connection::default(), Some(source.clone()));
+        let found = checked.and_then(|_| source.read(Connection::default()));
         std::fs::remove_dir_all(root).ok();
         found.map_err(|error| error.to_string())
     }
@@ -195,7 +246,7 @@ mod tests {
         let files = [
             (
                 "ticketing-cluster/client.toml",
-                "\u{feff}addrs = ['cluster']\r\ntoken_file = 't'\r\ntls = 'ca.pem'\r\n",
+                "\u{feff}addrs = ['cluster']\r\ntoken_file = 't'\r\ntls = 'insecure-skip-verify'\r\n",
             ),
             ("ticketing-cluster/t", "secret\r\n"),
             ("other/client.toml", "addrs = 'other'"),
@@ -205,9 +256,7 @@ mod tests {
             (found.addrs.unwrap(), found.token.unwrap()),
             (vec!["cluster".to_owned()], "secret".to_owned())
         );
-        assert!(
-            matches!(found.tls, Some(Tls::Mode(TlsMode::Ca(path))) if path.ends_with("ticketing-cluster/ca.pem"))
-        );
+        assert!(found.tls == Some(Tls::Mode(TlsMode::InsecureSkipVerify)));
         let found = read("named", &files, &[("TICKETING_CONFIG", "other"), ("TICKETING_TOKEN", "own")]).unwrap();
         assert_eq!((found.addrs.unwrap(), found.token.unwrap()), (vec!["other".to_owned()], "own".to_owned()));
         assert_eq!(read("none", &[], &[("TICKETING_ADDRS", "a,b")]).unwrap().addrs.unwrap(), ["a,b"]);
@@ -259,10 +308,39 @@ mod tests {
             ("token = 's3cret'", "addrs must list"),
             ("addrs = ['a']\ntoken = 's3cret'\ntoken_file = 't'", "cannot be combined"),
             ("addrs = ['a']\ntls = false", "tls must be text"),
+            ("addrs = ['a:0']", "port"),
+            ("addrs = []", "at least one"),
+            ("addrs = ['a']\ntls = 'ca.pem'", "cannot load the CA file"),
+            (&format!("addrs = ['a']\n{}a = 1", "a.".repeat(16)), "line 2 is nested deeper than the limit of 16"),
+            (&format!("{}a = 1", "a.".repeat(15)), "'a' is unknown"),
+            (&format!("addrs = {}", "[".repeat(100_000)), "nested deeper"),
+            (&format!("a = \"\"\"\n\\\"\"\"\"\" # '\nb = {}", "{".repeat(17)), "line 3 is nested deeper"),
+            (&"#".repeat((1 << 20) + 1), "larger than 1 MiB"),
         ] {
             let error = read("invalid", &[(FILE, content)], &[]).err().unwrap();
             assert!(error.contains(problem) && error.contains(FILE) && !error.contains("s3cret"), "{error}");
         }
         assert!(read("missing", &[], &[]).err().unwrap().contains("looked for"));
+        let error = read("variable", &[(FILE, "addrs = 'a'")], &[("TICKETING_ADDRS", "a:0")]).err().unwrap();
+        assert!(!error.contains(FILE), "{error}");
+    }
+
+    #[test]
+    fn the_limits_spare_strings_and_comments_and_cover_the_ca_file() {
+        let deep = "[{.".repeat(20);
+        for token in [format!("'{deep}'"), format!("\"\\\"{deep}\""), format!("'''\n'{deep}''''")] {
+            let content = format!("# {deep}\naddrs = ['a']\ntoken = {token}");
+            assert!(read("spared", &[(FILE, &content)], &[]).unwrap().token.unwrap().contains(&deep));
+        }
+        let files = [(FILE, "addrs = 'a'\ntls = 'ca.pem'"), ("ca.pem", &"\n".repeat((1 << 20) + 1))];
+        assert!(read("large", &files, &[]).err().unwrap().contains("larger than 1 MiB"));
+    }
+
+    #[test]
+    fn variables_need_no_usable_home_or_file() {
+        let home = ("HOME", "/dev/null");
+        assert!(read("home", &[], &[home, ("TICKETING_ADDRS", "a")]).is_ok());
+        let all = [home, ("TICKETING_ADDRS", "a"), ("TICKETING_TOKEN", "t"), ("TICKETING_TLS", "off")];
+        assert!(read("unused", &[(FILE, "not TOML")], &all).is_ok());
     }
 }

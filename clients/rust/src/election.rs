@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use crate::clock::{SECOND, timeout};
 use crate::error::{CUT_SHORT, TicketError, TicketErrorKind};
 use crate::lock::Lock;
+use crate::logging::warn_of_hidden_error;
 use crate::shared::Handle;
 use crate::ticket::Ticket;
 
@@ -66,7 +67,7 @@ impl Lock {
     ///
     /// The work must end when [`Term::stopped`] resolves. The election then releases the lock. If the lease was lost,
     /// it discards the work's result and stands again, because a failure may have been the first sign of the loss.
-    /// Otherwise it returns that result. The request's wait, `max_waiting` and `auto_extend` do not apply.
+    /// Otherwise it returns that result. The request's wait, `max_waiting`, `auto_extend` and `auto_extend_for` do not apply.
     ///
     /// A shutdown discards the result too, so use [`try_lead`](Self::try_lead) for work that can fail.
     ///
@@ -80,10 +81,9 @@ impl Lock {
         // Nothing tells whether a `T` is an error, but one without content cannot be.
         let discard = |_| {
             if size_of::<T>() > 0 {
-                log!(
-                    Warn,
-                    "`lead` discarded the result of work that was stopped; use `try_lead` to see its errors"
-                );
+                let message =
+                    "`lead` discarded the result of work that was stopped; use `try_lead` to see its errors";
+                warn_of_hidden_error(module_path!(), message.to_owned());
             }
         };
         self.stand(work, |_| None, discard).await
@@ -98,6 +98,8 @@ impl Lock {
     /// whose text includes it. The election logs it, and quotes it in `Closed`. The refusal of a later call is returned,
     /// because that call may have been a last save.
     ///
+    /// If the program has no logger, these errors go to standard error.
+    ///
     /// # Errors
     ///
     /// Those of [`lead`](Self::lead).
@@ -107,7 +109,9 @@ impl Lock {
     ) -> Result<Result<T, E>, TicketError> {
         let discard = |result| {
             if let Err(error) = result {
-                log!(Warn, "a leader's work failed, and its lease was lost or its election dropped: {error}");
+                let message =
+                    format!("a leader's work failed, and its lease was lost or its election dropped: {error}");
+                warn_of_hidden_error(module_path!(), message);
             }
         };
         self.stand(work, |result| result.as_ref().err().map(|error| format!("{error:#}")), discard).await
@@ -139,7 +143,10 @@ impl Lock {
                     let error = stopped.and_then(error_text);
                     // The error has a type of the application's, so only its text shows where it came from.
                     if let Some(error) = error.as_ref().filter(|error| error.contains(CUT_SHORT)) {
-                        log!(Warn, "closing the broker cut the leader's work short: {error}");
+                        warn_of_hidden_error(
+                            module_path!(),
+                            format!("the work stopped while the broker was closing: {error}"),
+                        );
                         detail += &format!(", which cut the leader's work short: {error}");
                         ended.result = None;
                     }

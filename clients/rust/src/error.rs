@@ -200,6 +200,26 @@ impl TicketError {
         }
     }
 
+    /// The status with which a web service should answer a request that failed with this error.
+    ///
+    /// It is 503 for an error that [is unavailable](Self::is_unavailable). Otherwise it is 423 for `Timeout`, 429 for
+    /// `Busy`, 500 for the service's own mistakes (`InvalidInput`, `Auth`, `Denied`, `Conflict` and `Unsupported`), and
+    /// 503 for the rest, which a later request may not meet.
+    #[must_use]
+    pub fn http_status(&self) -> u16 {
+        match self {
+            _ if self.is_unavailable() => 503,
+            Self::Timeout { .. } => 423,
+            Self::Busy { .. } => 429,
+            Self::InvalidInput { .. }
+            | Self::Auth { .. }
+            | Self::Denied { .. }
+            | Self::Conflict { .. }
+            | Self::Unsupported { .. } => 500,
+            _ => 503,
+        }
+    }
+
     pub(crate) fn not_queued(detail: &str) -> Self {
         Self::Timeout { detail: format!("{NOT_QUEUED}{detail}") }
     }
@@ -257,4 +277,38 @@ impl TicketError {
 /// Marks an error's detail as that of an outage.
 pub(crate) fn outage(detail: &str) -> String {
     format!("{UNAVAILABLE}{detail}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::TicketError::*;
+    use super::outage;
+
+    #[test]
+    fn every_shared_vector_gives_the_common_http_status() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/conformance/vectors/http_status.json");
+        let vectors: serde_json::Value = serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
+        for case in vectors["cases"].as_array().unwrap() {
+            let detail = || if case["unavailable"] == true { outage("why") } else { "why".to_owned() };
+            let errors = [
+                Timeout { detail: detail() },
+                Busy { detail: detail() },
+                Indeterminate { detail: detail() },
+                InsufficientLease { detail: detail() },
+                InvalidInput { field: "key", value: detail(), range: detail() },
+                Auth { detail: detail() },
+                Protocol { detail: detail() },
+                Io { detail: detail() },
+                NotConnected { detail: detail() },
+                Closed { detail: detail() },
+                Conflict { detail: detail() },
+                Unsupported { detail: detail() },
+                Denied { detail: detail() },
+                LeaseLost { detail: detail() },
+            ];
+            let error = errors.iter().find(|error| case["kind"] == error.kind().as_str()).unwrap();
+            assert_eq!(case["unavailable"], error.is_unavailable(), "{case}");
+            assert_eq!(case["status"], error.http_status(), "{case}");
+        }
+    }
 }

@@ -87,7 +87,9 @@ async fn pause(handle: &Handle, time: Nanos) {
 
 /// A `token` other than 0 lists only that holder.
 pub(crate) async fn inspect(handle: &Handle, key: &Key, token: u64) -> Result<KeyState, TicketError> {
-    ask(handle, key, AT_ONCE, token, RETRY_TIMEOUT, &mut Asked::default()).await
+    ask(handle, key, AT_ONCE, token, RETRY_TIMEOUT, &mut Asked::default())
+        .await
+        .map_err(|error| handle.reported(error))
 }
 
 async fn ask(

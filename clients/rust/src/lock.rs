@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::acquire::{AcquireArgs, Overtime, finish, request};
+use crate::acquire::{AcquireArgs, Overtime, Setback, finish, request};
 use crate::arguments;
 use crate::clock::{Nanos, SECOND, nanos};
 use crate::core::RETRY_TIMEOUT;
@@ -21,8 +21,8 @@ use crate::error::TicketError;
 use crate::events::Call;
 use crate::explain::explain;
 use crate::holdings::Site;
-use crate::protocol::fields::WAIT_MAX;
-use crate::shared::{Handle, ensure_granting};
+use crate::protocol::fields::{WAIT_MAX, escaped};
+use crate::shared::{Handle, ensure_granting, refused};
 use crate::ticket::Ticket;
 use crate::waiting::Waiting;
 
@@ -50,7 +50,7 @@ pub struct Lock {
     pub(crate) max_waiting: Option<usize>,
     lease: Duration,
     min_work_budget: Duration,
-    auto_extend: bool,
+    extend_for: Duration,
     confirm_release: bool,
     shared: bool,
     allow_other_limits: bool,
@@ -68,7 +68,7 @@ impl Lock {
             max_waiting: None,
             lease: DEFAULT_TIME,
             min_work_budget: Duration::ZERO,
-            auto_extend: true,
+            extend_for: Duration::MAX,
             confirm_release: true,
             shared: false,
             note: String::new(),
@@ -81,6 +81,7 @@ impl Lock {
     ///
     /// When the wait is over, the call takes one more round trip to tell a held key from an outage, and 0.5 s if the
     /// leader is silent. A call also gets up to 0.5 s more while the broker is connecting or the leader changes.
+    /// A single attempt waits and repeats through a planned change of leader, for about a second.
     /// In a burst of thousands of calls it waits until it can be sent, so even the shortest wait gets a free key.
     pub fn wait(self, wait: Duration) -> Self {
         Self { wait, ..self }
@@ -97,6 +98,8 @@ impl Lock {
     }
 
     /// Sets the lease, from 1 to 250 s. The default is 30 s.
+    ///
+    /// The lease is how long a crashed holder blocks the key. [`auto_extend_for`](Self::auto_extend_for) limits a live one.
     pub fn lease(self, lease: Duration) -> Self {
         Self { lease, ..self }
     }
@@ -110,7 +113,15 @@ impl Lock {
     ///
     /// A task on the broker's runtime does this. Extensions can fail, so watch [`Ticket::wait_lost`].
     pub fn auto_extend(self, auto_extend: bool) -> Self {
-        Self { auto_extend, ..self }
+        self.auto_extend_for(if auto_extend { Duration::MAX } else { Duration::ZERO })
+    }
+
+    /// Extends the lease only for this long after the grant, so that hung work cannot keep the key for ever.
+    ///
+    /// The ticket is then lost within one more lease, unless you extend or release it. This and
+    /// [`auto_extend`](Self::auto_extend) replace each other.
+    pub fn auto_extend_for(self, limit: Duration) -> Self {
+        Self { extend_for: limit, ..self }
     }
 
     /// Sets whether [`Ticket::release`] waits for the server's reply. The default is true.
@@ -172,7 +183,7 @@ impl Lock {
             log!(Warn, "the lock at {} waits for its own task: {nested}; {NESTED_HINT}", self.site);
         }
         let call = handle.call(&args.claim.keys).map(Call::asked);
-        let waiting = match max_waiting.map(|limit| Waiting::begin(handle, &args.claim, limit)).transpose() {
+        let waiting = match max_waiting.map(|limit| admit(handle, &args.claim, limit)).transpose() {
             Ok(waiting) => waiting,
             Err(refusal) => {
                 // A caller that retries at once would otherwise keep the holder from running.
@@ -182,9 +193,7 @@ impl Lock {
         };
         let outcome = request_until_deadline(handle, &args).await;
         let result = finish(handle, &args, outcome, call);
-        if let Some(waiting) = waiting {
-            waiting.end(result.as_ref().err());
-        }
+        drop(waiting);
         let mut ticket = match result {
             Ok(ticket) => ticket,
             Err(mut error) => {
@@ -199,21 +208,41 @@ impl Lock {
         };
         ticket.confirm_release = self.confirm_release;
         ticket.add_to_holdings(args.claim, self.site);
-        Ok(ticket.with_upkeep(self.auto_extend))
+        Ok(ticket.with_upkeep(nanos(self.extend_for)))
     }
+}
+
+/// Counts a call towards `max_waiting`. Fails if `limit` calls wait for one of its keys, or the broker takes no calls.
+fn admit<'a>(handle: &'a Handle, claim: &'a Claim, limit: usize) -> Result<Waiting<'a>, TicketError> {
+    handle.bind()?;
+    let in_outage = handle.with(|core| {
+        ensure_granting(core)?;
+        core.pool.refusal().map_or(Ok(core.pool.is_in_outage()), |reason| Err(refused(reason)))
+    })?;
+    handle.waiting_calls.admit(&claim.keys, limit).map_err(|full| {
+        let cause = format!(
+            "the limit max_waiting({limit}) is reached, because that many calls of this broker already wait for '{}'",
+            escaped(full.as_bytes())
+        );
+        if !in_outage {
+            return TicketError::not_queued(&format!("{cause}; retry later, or raise the limit"));
+        }
+        let problems = handle.with(|core| core.pool.last_problems());
+        TicketError::unavailable(format!("{cause}, and no leader answers{problems}; check `ticketing status`"))
+    })
 }
 
 /// Repeats the request when the server's longest wait is over, and when the request is lost.
 async fn request_until_deadline(handle: &Handle, args: &AcquireArgs) -> Result<Outcome, TicketError> {
     let deadline = args.claim.deadline;
-    let (mut repeat, mut overtime) = (false, Overtime::default());
+    let (mut repeat, mut overtime, mut setback) = (false, Overtime::default(), Setback::default());
     loop {
         let wait_end = deadline.min(handle.now() + WAIT_MAX * SECOND);
-        match request(handle, args, repeat).await? {
+        match request(handle, args, repeat, &mut setback).await? {
             Outcome::Timeout if wait_end < deadline && handle.now() < deadline => {}
             Outcome::Interrupted { owner, domain } => {
-                let limit = overtime.limit(handle, deadline);
-                if let Err(outcome) = confirm_cancel(handle, &args.claim, owner, domain, limit).await {
+                let limit = if args.wait == 0 { setback.limit(handle) } else { overtime.limit(handle, deadline) };
+                if let Err(outcome) = confirm_cancel(handle, args, owner, domain, limit).await {
                     return Ok(outcome);
                 }
             }
@@ -226,7 +255,7 @@ async fn request_until_deadline(handle: &Handle, args: &AcquireArgs) -> Result<O
 /// Repeats a lost request's cancel until the leader answers it. An error is the call's final outcome.
 async fn confirm_cancel(
     handle: &Handle,
-    claim: &Claim,
+    AcquireArgs { claim, wait, .. }: &AcquireArgs,
     owner: u64,
     domain: Option<DomainName>,
     deadline: Nanos,
@@ -245,8 +274,11 @@ async fn confirm_cancel(
         if !submitted {
             return Err(Outcome::Lost);
         }
+        let disconnected =
+            handle.until(|core| &core.effects.readiness, |core| core.pool.is_disconnected().then_some(()));
         let response = tokio::select! {
             response = response => response,
+            () = disconnected, if *wait == 0 => return Err(Outcome::Lost),
             () = handle.shutting_down() => return Err(Outcome::Lost),
         };
         match response {

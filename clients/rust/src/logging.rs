@@ -1,5 +1,6 @@
 //! Passes log records to the application's logger through a [`Backlog`].
 
+use std::io::Write as _;
 use std::panic::Location;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -21,7 +22,8 @@ macro_rules! log {
 }
 
 struct Record {
-    level: log::Level,
+    /// `None` for a warning that goes to standard error.
+    level: Option<log::Level>,
     module: &'static str,
     site: &'static Location<'static>,
     created: Instant,
@@ -39,6 +41,7 @@ impl Receiver for Logger {
         if created.elapsed() > LATE {
             message += &format!(" ({:.1} s ago)", created.elapsed().as_secs_f64());
         }
+        let Some(level) = level else { return drop(writeln!(std::io::stderr(), "ticketing: warning: {message}")) };
         log::logger().log(
             &log::Record::builder()
                 .level(level)
@@ -58,7 +61,27 @@ impl Receiver for Logger {
 
 #[track_caller]
 pub(crate) fn push(level: log::Level, module: &'static str, message: String) {
+    BACKLOG.push(Record {
+        level: Some(level),
+        module,
+        site: Location::caller(),
+        created: Instant::now(),
+        message,
+    });
+}
+
+/// Warns of an error of the application that no caller receives, on standard error if no logger takes any record.
+///
+/// The program may be about to exit, so this waits briefly for the output.
+#[track_caller]
+pub(crate) fn warn_of_hidden_error(module: &'static str, message: String) {
+    let level = match log::max_level() {
+        log::LevelFilter::Off => None,
+        log::LevelFilter::Error => return,
+        _ => Some(log::Level::Warn),
+    };
     BACKLOG.push(Record { level, module, site: Location::caller(), created: Instant::now(), message });
+    flush(LATE);
 }
 
 /// Waits until the queued records are written, or for `limit`.

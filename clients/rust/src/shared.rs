@@ -157,20 +157,24 @@ pub(crate) struct Handle {
     /// Never locked together with the core.
     holdings: Mutex<Holdings>,
     /// Never locked together with the core.
-    waiting_calls: Mutex<WaitingCalls>,
+    pub(crate) waiting_calls: WaitingCalls,
 }
 
 impl Handle {
     pub(crate) fn new(shared: Arc<Shared>, unusable: Option<TicketError>) -> Arc<Self> {
-        Arc::new(Self { shared, unusable, holdings: Mutex::default(), waiting_calls: Mutex::default() })
+        Arc::new(Self { shared, unusable, holdings: Mutex::default(), waiting_calls: WaitingCalls::default() })
     }
 
     pub(crate) fn holdings(&self) -> MutexGuard<'_, Holdings> {
         self.holdings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn waiting_calls(&self) -> MutexGuard<'_, WaitingCalls> {
-        self.waiting_calls.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Returns an error that is on its way to a caller, and remembers if it reports an outage.
+    pub(crate) fn reported(&self, error: TicketError) -> TicketError {
+        if error.is_unavailable() {
+            self.with(|core| core.pool.outage_reported = true);
+        }
+        error
     }
 
     pub(crate) fn now(&self) -> Nanos {
@@ -274,7 +278,7 @@ pub(crate) fn refused(end: &CloseReason) -> TicketError {
         CloseKind::Auth => TicketError::Auth { detail: end.detail.clone() },
         CloseKind::Domain => TicketError::Protocol { detail },
         CloseKind::Protocol => TicketError::Protocol { detail: hinted },
-        CloseKind::Tls | CloseKind::Io | CloseKind::Closed | CloseKind::Redial => {
+        CloseKind::Tls | CloseKind::Io | CloseKind::Handover | CloseKind::Closed | CloseKind::Redial => {
             TicketError::Io { detail: hinted }
         }
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::arguments;
-use crate::clock::SECOND;
+use crate::clock::{NEVER, Nanos, SECOND};
 use crate::core::lease::{Inner, LeaseState};
 use crate::core::requests::{Claim, Retry};
 use crate::core::types::{Key, Response};
@@ -281,7 +281,7 @@ impl Ticket {
         if response == Response::Denied {
             return TicketError::denied(operation, &key);
         }
-        self.handle.with(|core| {
+        self.handle.reported(self.handle.with(|core| {
             if let Some(reason) = core.pool.refused_token() {
                 return TicketError::Auth {
                     detail: format!("cannot {operation} '{key}': {}; {result}", reason.detail),
@@ -291,7 +291,7 @@ impl Ticket {
             TicketError::Io {
                 detail: outage(&format!("cannot {operation} '{key}': {cause}; try again, or {result}")),
             }
-        })
+        }))
     }
 
     fn begin_release(&self) -> Result<ReleaseProgress, TicketError> {
@@ -375,7 +375,7 @@ impl Ticket {
         if let Some(call) = ticket.handle.call(&ticket.keys) {
             ticket.report_to(call);
         }
-        Ok(Some(ticket.with_upkeep(true)))
+        Ok(Some(ticket.with_upkeep(NEVER)))
     }
 
     pub(crate) fn state(&self) -> &LeaseState {
@@ -386,9 +386,9 @@ impl Ticket {
         *self.state.call() = Some(call);
     }
 
-    /// Watches the lease, and with `extend` extends it, until the ticket is released, dropped or lost.
-    pub(crate) fn with_upkeep(self, extend: bool) -> Self {
-        upkeep::start(&self.handle, &self.state, extend);
+    /// Watches the lease until the ticket is released, dropped or lost, and extends it for at most `extend_for`.
+    pub(crate) fn with_upkeep(self, extend_for: Nanos) -> Self {
+        upkeep::start(&self.handle, &self.state, extend_for);
         self
     }
 

@@ -24,14 +24,15 @@ const EXTEND_PAUSE: Nanos = SECOND / 20;
 /// Starts the task, if the lease is extended automatically or has a hook to report to.
 ///
 /// The task runs on the broker's runtime, so the caller's runtime may be idle, blocked or gone.
-pub(crate) fn start(handle: &Arc<Handle>, state: &Arc<LeaseState>, extend: bool) {
-    if !extend && handle.events().is_none() {
+pub(crate) fn start(handle: &Arc<Handle>, state: &Arc<LeaseState>, extend_for: Nanos) {
+    if extend_for == 0 && handle.events().is_none() {
         return;
     }
-    state.inner().warn_of_loss = extend;
+    let extend_until = if extend_for == 0 || extend_for >= NEVER { extend_for } else { handle.now() + extend_for };
+    state.inner().extend_until = extend_until;
     let mut spare = runtime::Handle::try_current().ok();
     if let Some(runtime) = handle.with(|core| core.runtime().cloned()).or_else(|| spare.take()) {
-        runtime.spawn(Upkeep { broker: Arc::downgrade(handle), state: state.clone(), extend, spare }.run());
+        runtime.spawn(Upkeep { broker: Arc::downgrade(handle), state: state.clone(), extend_until, spare }.run());
     }
 }
 
@@ -39,7 +40,8 @@ struct Upkeep {
     /// Weak, so that the last ticket's drop closes the broker.
     broker: Weak<Handle>,
     state: Arc<LeaseState>,
-    extend: bool,
+    /// No extension starts from this time on.
+    extend_until: Nanos,
     /// The caller's runtime, which takes over if the broker's shuts down.
     spare: Option<runtime::Handle>,
 }
@@ -65,14 +67,15 @@ impl Upkeep {
                 let inner = self.state.inner();
                 (inner.expiry, u64::from(inner.lease) * SECOND)
             };
-            let idle = self.extend && open.is_none();
+            let idle = now < self.extend_until && open.is_none();
             let due = if idle { expiry.saturating_sub(lease / 3 * 2).max(not_before) } else { NEVER };
             if now >= due {
                 not_before = now + EXTEND_PAUSE;
                 match handle.bind().and_then(|()| begin_extension(&handle, &self.state, None, true)) {
                     Ok(response) => open = response,
+                    Err(_) if handle.with(|core| core.pool.closing) => self.extend_until = 0,
                     // The table is full, or the runtime is shutting down.
-                    Err(_) => self.extend = !handle.with(|core| core.pool.closing),
+                    Err(_) => {}
                 }
                 continue;
             }
@@ -83,7 +86,7 @@ impl Upkeep {
                 Some(response) = response => {
                     open = None;
                     if response == Ok(Response::Denied) {
-                        self.extend = false;
+                        self.extend_until = 0;
                         log!(Warn, "{}", TicketError::denied("extend", &escaped(self.state.key.as_bytes())));
                     }
                 }
@@ -98,7 +101,7 @@ impl Drop for Upkeep {
     fn drop(&mut self) {
         if let Some(runtime) = self.spare.take() {
             let (broker, state) = (self.broker.clone(), self.state.clone());
-            runtime.spawn(Self { broker, state, extend: self.extend, spare: None }.run());
+            runtime.spawn(Self { broker, state, extend_until: self.extend_until, spare: None }.run());
         }
     }
 }

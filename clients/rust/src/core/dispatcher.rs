@@ -144,7 +144,10 @@ impl Dispatcher {
         }
         let (lost, unanswered) = session.drain(env.now);
         let deadline = env.now + RETRY_TIMEOUT;
-        for lost in lost {
+        let handover = session.close_reason.as_ref().is_some_and(|reason| reason.kind == CloseKind::Handover);
+        for mut lost in lost {
+            lost.resumable |=
+                handover && self.acquires.requests.get(&lost.request).is_some_and(|one| one.claim.resumable);
             if let Some(reason) = session.close_reason.as_ref().filter(|reason| reason.kind == CloseKind::Auth) {
                 // A legacy server rejects the client token late, but it has processed no request. Other servers do
                 // this when the token is removed, and a grant may then exist that this client cannot cancel.

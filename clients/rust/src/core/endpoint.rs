@@ -27,6 +27,8 @@ pub(super) struct Endpoint {
     pub(super) refusal: Option<CloseReason>,
     /// Consecutive attempts that opened no session.
     pub(super) failures: u32,
+    /// When the latest of those ended.
+    pub(super) failed_at: Option<Nanos>,
     /// How often this address rejected the client token. It selects the next spelling to try.
     pub(super) rejections: usize,
     /// Skip the current back-off, because this node has just become the leader.
@@ -57,6 +59,7 @@ impl Endpoint {
             self.backoff = first;
         }
         self.failures = if lasted.is_some() { 0 } else { self.failures + 1 };
+        self.failed_at = (self.failures > 0).then_some(now);
         self.refusal = self.last_error.clone().filter(|error| {
             matches!(error.kind, CloseKind::Auth | CloseKind::Protocol | CloseKind::Domain | CloseKind::Tls)
         });

@@ -32,8 +32,8 @@ pub(crate) struct Inner {
     /// The longest lease requested. An unanswered extension may have been applied.
     pub(crate) longest: u16,
     pub(crate) lost: bool,
-    /// The lease is extended automatically, so its holder expects no loss.
-    pub(crate) warn_of_loss: bool,
+    /// When automatic extension stops. If this is not 0, the holder expects no loss, and is warned of one.
+    pub(crate) extend_until: Nanos,
     /// The holder has released, dropped or detached the ticket, which ends its upkeep.
     pub(crate) given_up: bool,
     /// An election's work holds the ticket, and is told to stop when the broker closes.
@@ -61,7 +61,7 @@ impl LeaseState {
             lease,
             longest: lease,
             lost: false,
-            warn_of_loss: false,
+            extend_until: 0,
             given_up: false,
             leads: false,
             awaits_drain: false,
@@ -109,11 +109,14 @@ impl LeaseState {
             return false;
         }
         inner.lost = true;
-        if std::mem::take(&mut inner.warn_of_loss) {
+        let extend_until = std::mem::take(&mut inner.extend_until);
+        if extend_until > 0 {
+            let remedy =
+                if now >= extend_until { "raise `auto_extend_for`" } else { "do not block the broker's runtime" };
             log!(
                 Warn,
                 "the lease of '{}' was lost while its ticket was in use, so another client may hold the key; stop the \
-                 work at `Ticket::wait_lost`, and do not block the broker's runtime",
+                 work at `Ticket::wait_lost`, and {remedy}",
                 escaped(self.key.as_bytes())
             );
         }

@@ -11,6 +11,7 @@ mod effects;
 mod endpoint;
 mod env;
 mod explanations;
+mod handover;
 pub(crate) mod inspections;
 mod leader;
 pub(crate) mod lease;
@@ -37,6 +38,7 @@ use self::dispatcher::Dispatcher;
 use self::effects::Effects;
 pub(crate) use self::effects::{Deferred, Task};
 use self::env::Env;
+pub(crate) use self::handover::HANDOVER;
 use self::inspections::Inspection;
 use self::lease::{Inner, LeaseState};
 use self::pool::{Pool, PoolEvent};
@@ -288,6 +290,7 @@ impl Core {
         self.check_health(now);
         self.handle_events(id, now);
         self.check_health(now);
+        self.pool.heard_from(id);
     }
 
     fn handle_events(&mut self, id: SessionId, now: Nanos) {

@@ -10,10 +10,11 @@ use tokio::sync::Notify;
 use super::checks::CHECK_TIMEOUT;
 use super::domain::{Domains, Verdict};
 use super::endpoint::Endpoint;
+use super::handover::Handover;
 use super::leader::{LeaderTracker, Sessions};
 use super::redial::RedialTimer;
 use super::requests::RETRY_TIMEOUT;
-use super::session::{IDLE_TIMEOUT, Item, Role, Session, StatusEvent};
+use super::session::{IDLE_TIMEOUT, Item, NO_BANNER, Role, Session, StatusEvent};
 use super::types::{CloseKind, CloseReason, ConnectionId, SessionId};
 use crate::address::is_loopback;
 use crate::clock::{NEVER, Nanos, SECOND};
@@ -77,6 +78,9 @@ pub(crate) struct Pool {
     refusal: Option<CloseReason>,
     /// Set until a search for the leader succeeds or fails.
     search_deadline: Option<Nanos>,
+    handover: Option<Handover>,
+    /// A caller got an error that is unavailable, and the leader has sent nothing since.
+    pub(crate) outage_reported: bool,
     /// Sessions and dials call `check_health` every few seconds, so a longer gap means that the process was frozen.
     checked: Nanos,
     redial: RedialTimer,
@@ -97,6 +101,8 @@ impl Pool {
             leader: LeaderTracker::default(),
             refusal: None,
             search_deadline: None,
+            handover: None,
+            outage_reported: false,
             checked: 0,
             redial: RedialTimer::default(),
             events: VecDeque::new(),
@@ -129,7 +135,7 @@ impl Pool {
     }
 
     pub(super) fn is_searching(&self) -> bool {
-        self.search_deadline.is_some()
+        self.search_deadline.is_some() || self.handover.is_some()
     }
 
     /// Whether a session reaches a serving leader.
@@ -142,9 +148,17 @@ impl Pool {
         !self.is_ready() && !self.is_searching()
     }
 
-    /// When bytes last arrived from the leader.
-    pub(crate) fn leader_heard_at(&self) -> Option<Nanos> {
-        Some(self.sessions.get(&self.leader_session()?)?.last_received)
+    /// Whether a call has just reported an outage, or a try-acquire would.
+    pub(crate) fn is_in_outage(&self) -> bool {
+        self.outage_reported || self.is_disconnected()
+    }
+
+    /// Any byte from the leader ends a reported outage. A legacy server stands in for the leader.
+    pub(super) fn heard_from(&mut self, id: SessionId) {
+        if self.outage_reported {
+            let leads = |one: &Session| one.open && (one.role == Role::Leader || !one.extended);
+            self.outage_reported = !self.sessions.get(&id).is_some_and(leads);
+        }
     }
 
     /// The best session to the node that a hint names as the leader. It may be in doubt, so use it only for requests
@@ -182,7 +196,11 @@ impl Pool {
 
     /// Each address's latest error, as a suffix for error messages.
     pub(crate) fn last_problems(&self) -> String {
-        let describe = |one: &Endpoint| Some(format!("{}: {}", one.address, one.last_error.as_ref()?.detail));
+        let describe = |one: &Endpoint| {
+            let silent = one.session.and_then(|id| self.sessions.get(&id)).is_some_and(Session::awaits_banner);
+            let problem = if silent { NO_BANNER } else { &one.last_error.as_ref()?.detail };
+            Some(format!("{}: {problem}", one.address))
+        };
         let mut problems: Vec<String> = self.connections.iter().filter_map(describe).collect();
         problems.dedup();
         if problems.is_empty() { String::new() } else { format!(" ({})", problems.join("; ")) }
@@ -236,7 +254,7 @@ impl Pool {
     pub(super) fn stop(&mut self) -> Sessions {
         self.events.extend(self.connections.drain(..).map(|connection| PoolEvent::Wake(connection.wake)));
         self.leader = LeaderTracker::default();
-        self.refusal = None;
+        (self.refusal, self.handover) = (None, None);
         std::mem::take(&mut self.sessions)
     }
 
@@ -448,7 +466,7 @@ impl Pool {
     pub(super) fn resolving(&mut self, id: ConnectionId, resolving: bool, now: Nanos) {
         let Some(connection) = find(&mut self.connections, id) else { return };
         connection.resolving = resolving;
-        if !connection.attempted && self.is_searching() {
+        if !connection.attempted && self.search_deadline.is_some() {
             self.search_deadline = Some(now + SEARCH);
             self.events.push_back(PoolEvent::RoutesChanged);
         }
@@ -457,16 +475,36 @@ impl Pool {
     pub(super) fn on_status(&mut self, id: SessionId, event: StatusEvent, now: Nanos) {
         match event {
             StatusEvent::Ready => self.on_ready(id, now),
-            StatusEvent::LeaderHint(address) => self.on_hint(id, &address, now),
-            StatusEvent::Moved(address) => {
+            StatusEvent::LeaderHint(address) => {
+                if self.sessions.get(&id).is_some_and(|one| one.node() != address) {
+                    self.begin_handover(id, now);
+                }
                 self.on_hint(id, &address, now);
-                self.close_session(id, CloseKind::Io, &format!("the server redirected to {address}"));
+            }
+            StatusEvent::Moved(address) => {
+                self.begin_handover(id, now);
+                self.on_hint(id, &address, now);
+                self.close_session(id, CloseKind::Handover, &format!("the server redirected to {address}"));
+            }
+            StatusEvent::NoLeader => {
+                self.begin_handover(id, now);
+                self.close_session(id, CloseKind::Handover, "the server closed the session: no_leader");
+            }
+            StatusEvent::ShuttingDown => {
+                let node = self.sessions.get(&id).map(Session::node);
+                let replaced =
+                    self.leader.address().map_or(self.handover.is_some(), |leader| Some(leader) != node);
+                let kind = if replaced { CloseKind::Handover } else { CloseKind::Io };
+                self.close_session(id, kind, "the server closed the session: shutting_down");
             }
             // A deposed leader sends one `V` per waiter. Only the first changes the routes.
             StatusEvent::NotLeader if self.sessions.get(&id).is_some_and(|one| one.role == Role::Follower) => {
                 return;
             }
-            StatusEvent::NotLeader => self.leader.not_leader(&mut self.sessions, id),
+            StatusEvent::NotLeader => {
+                self.begin_handover(id, now);
+                self.leader.not_leader(&mut self.sessions, id);
+            }
             StatusEvent::Serves => {
                 self.follow_domain(id);
             }
@@ -474,11 +512,29 @@ impl Pool {
         self.update_routes();
     }
 
-    /// Ends a search and redials load balancers when due. Returns when to call it again.
+    /// Begins a handover if this session was the leader's. Its node has just said that it does not lead.
+    fn begin_handover(&mut self, id: SessionId, now: Nanos) {
+        let Some(session) = self.sessions.get(&id).filter(|one| one.extended && one.role == Role::Leader) else {
+            return;
+        };
+        self.handover = Some(Handover { began: now, from: session.node().to_owned() });
+        // In a rolling restart, the next leader may be the node that was restarted before this one.
+        for one in self.connections.iter_mut().filter(|one| one.session.is_none()) {
+            one.urgent = true;
+            self.events.push_back(PoolEvent::Wake(one.wake.clone()));
+        }
+    }
+
+    /// Ends a search or a handover, and redials load balancers when due. Returns when to call it again.
     pub(super) fn seek_leader(&mut self, now: Nanos) -> Nanos {
         let ready = self.is_ready();
+        let over =
+            |one: &mut Handover| ready || now >= one.ends() || one.is_hopeless(&self.connections, &self.sessions);
+        if self.handover.take_if(over).is_some() && !ready {
+            self.events.push_back(PoolEvent::Unavailable);
+        }
         let named = self.leader.address().is_some() && self.sessions.values().any(|one| one.open);
-        let exhausted = !named && self.connections.iter().all(|one| one.attempted);
+        let exhausted = !named && self.handover.is_none() && self.connections.iter().all(|one| one.attempted);
         let resolving = self.connections.iter().any(|one| one.resolving && !one.attempted);
         if self
             .search_deadline
@@ -494,7 +550,8 @@ impl Pool {
         } else if self.redial.tick(self.leader.address(), &mut self.random, now) {
             self.redial_one();
         }
-        self.redial.due().min(self.search_deadline.filter(|_| !resolving).unwrap_or(NEVER))
+        let search_ends = self.search_deadline.filter(|_| !resolving).unwrap_or(NEVER);
+        self.redial.due().min(search_ends).min(self.handover.as_ref().map_or(NEVER, Handover::ends))
     }
 
     /// Open sessions, oldest first, whose node has another address than the configured one that was dialled.
@@ -557,7 +614,7 @@ impl Pool {
         if self.leader.address() != Some(address) {
             self.connections
                 .iter_mut()
-                .for_each(|one| one.urgent = one.session.is_none() && one.node() == address);
+                .for_each(|one| one.urgent |= one.session.is_none() && one.node() == address);
         }
         if !self.leader.hint(&mut self.sessions, &self.domains, id, address, now) {
             self.dial_hinted(id, address);

@@ -24,6 +24,10 @@ use crate::protocol::frames::{self, AT_ONCE, BUSY, DENIED, EXTENDED, NOT_LEADING
 use crate::protocol::handshake::{Banner, ClientHandshake, Verdict};
 use crate::protocol::key_state;
 
+/// A node with TLS waits for the client to speak first, and a client without TLS waits for the node.
+pub(super) const NO_BANNER: &str = "connected, but the server has sent no banner; it may be frozen, or expect TLS, so \
+                                    check the `tls` setting";
+
 /// Applies separately to TCP connect, TLS, the banner and the first line.
 pub(crate) const HANDSHAKE_TIMEOUT: Nanos = 3 * SECOND;
 /// Closes a silent session. A server writes at least every 3 s.
@@ -77,6 +81,10 @@ pub(crate) enum StatusEvent {
     LeaderHint(String),
     /// `M`: a leader hint that also closes the session.
     Moved(String),
+    /// `E no_leader`
+    NoLeader,
+    /// `E shutting_down`
+    ShuttingDown,
     /// `V`: this node is not the leader.
     NotLeader,
     /// The session's first grant, which proves that its node serves.
@@ -183,7 +191,7 @@ pub(crate) struct Session {
     /// Counts down, because the ids of inspections count up.
     probe_id: u64,
     pending: Pending,
-    pub(super) last_received: Nanos,
+    last_received: Nanos,
     /// The start time that the latest new `W` stated, and when the latest request without one was written.
     latest_start: Nanos,
     undated_at: Option<Nanos>,
@@ -250,6 +258,10 @@ impl Session {
     /// The address that leader hints use for this node.
     pub(crate) fn node(&self) -> &str {
         self.banner.as_ref().and_then(|banner| banner.node_address.as_deref()).unwrap_or(&self.address)
+    }
+
+    pub(super) fn awaits_banner(&self) -> bool {
+        !self.open && self.handshake.banner().is_none()
     }
 
     /// Whether the node supports `W`.
@@ -449,6 +461,8 @@ impl Session {
                 self.status(StatusEvent::LeaderHint(address.to_owned()));
             }
             Reply::Moved(address) => self.status(StatusEvent::Moved(address.to_owned())),
+            Reply::Error(frames::NO_LEADER) => self.status(StatusEvent::NoLeader),
+            Reply::Error(frames::SHUTTING_DOWN) => self.status(StatusEvent::ShuttingDown),
             Reply::Error(reason) => self.refused(reason),
         }
     }
@@ -729,7 +743,7 @@ impl Session {
             request: Some(id),
             key: claim.key.clone(),
             limit: claim.permits(),
-            // A try-acquire has no time to repeat.
+            // A try-acquire repeats only in a handover.
             resumable: claim.resumable && wait > 0,
             lease,
             sent: now,
@@ -848,11 +862,8 @@ impl Session {
         }
         if !self.open {
             if now >= self.handshake_deadline {
-                let line = if self.handshake.banner().is_none() { "banner" } else { "first line" };
-                self.fail(
-                    CloseKind::Io,
-                    format!("the server sent no {line} within {} s", HANDSHAKE_TIMEOUT / SECOND),
-                );
+                let late = format!("the server sent no first line within {} s", HANDSHAKE_TIMEOUT / SECOND);
+                self.fail(CloseKind::Io, if self.awaits_banner() { NO_BANNER } else { &late });
             } else {
                 self.wake_at = self.handshake_deadline;
             }

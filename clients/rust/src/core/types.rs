@@ -71,6 +71,8 @@ pub(crate) enum CloseKind {
     Tls,
     /// The connection broke, a deadline passed, or the server closed the session.
     Io,
+    /// The server closed the session, and said that it does not lead.
+    Handover,
     /// The broker was closed.
     Closed,
     /// The pool closed the session to look for the leader behind a load balancer.

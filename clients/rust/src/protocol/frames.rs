@@ -49,15 +49,17 @@ pub(crate) const ERROR: u8 = b'E';
 pub(crate) const NEWLINE: u8 = b'\n';
 
 pub(crate) const AUTH_FAILED: &str = "auth_failed";
+pub(crate) const NO_LEADER: &str = "no_leader";
+pub(crate) const SHUTTING_DOWN: &str = "shutting_down";
 /// Every reason that a server gives in `E`.
 pub(crate) const ERROR_REASONS: [&str; 9] = [
     AUTH_FAILED,
     "auth_timeout",
     "bad_frame",
     "bad_key",
-    "no_leader",
+    NO_LEADER,
     "not_active",
-    "shutting_down",
+    SHUTTING_DOWN,
     "slow_consumer",
     "too_many_sessions",
 ];

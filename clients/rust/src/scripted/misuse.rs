@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::server::LockServer;
 use super::{NANOS, SECOND, broker, runtime, until};
 use crate::clock::Clock;
-use crate::{Lock, TicketBroker};
+use crate::{Lock, Ticket, TicketBroker};
 
 struct Warnings(Mutex<Vec<String>>);
 
@@ -82,4 +82,40 @@ fn a_lease_that_ends_during_the_work_is_logged_once() {
     });
     assert_eq!([revoked().len(), blocked().len(), kept().len()], [1, 1, 0]);
     assert!(revoked()[0].starts_with("src/core/lease.rs: "), "a record names its own source: {:?}", revoked());
+}
+
+#[test]
+fn automatic_extension_stops_at_its_limit_and_the_warning_names_the_option() {
+    let (server, ahead, warnings) = (LockServer::start(), Arc::new(AtomicU64::new(0)), warnings_about("hung"));
+    runtime().block_on(async {
+        let builder = TicketBroker::builder().addrs([&server.address]).clock(Clock::moved(ahead.clone()));
+        let broker = builder.connect().unwrap();
+        let limited = |key| broker.lock(key).lease(240 * SECOND).auto_extend_for(150 * SECOND);
+        let (hung, healthy) =
+            (limited("hung").await.unwrap(), limited("healthy").auto_extend(true).await.unwrap());
+        let extended = |ticket: &Ticket| ticket.conservative_remaining() > 160 * SECOND;
+        ahead.store(100 * NANOS, Ordering::Relaxed);
+        until("both are extended", || extended(&hung) && extended(&healthy)).await;
+        ahead.store(240 * NANOS, Ordering::Relaxed);
+        until("the unlimited one is extended", || extended(&healthy)).await;
+        ahead.store(360 * NANOS, Ordering::Relaxed);
+        assert!(hung.lost() && healthy.held());
+    });
+    assert!(matches!(&warnings()[..], [one] if one.contains("raise `auto_extend_for`")), "{:?}", warnings());
+}
+
+#[test]
+fn a_call_on_a_runtime_that_has_ended_no_longer_counts_as_waiting() {
+    let server = LockServer::start();
+    runtime().block_on(async {
+        let (broker, other) = (broker(&[&server]), runtime());
+        let held = broker.lock("seat").await.unwrap();
+        let seat = broker.lock("seat").max_waiting(1);
+        other.spawn(seat.clone().into_future());
+        until("the call queues", || server.waiting("seat") == 1).await;
+        assert!(seat.clone().await.unwrap_err().is_not_queued());
+        tokio::task::spawn_blocking(|| drop(other)).await.unwrap();
+        drop(held);
+        drop(seat.await.unwrap());
+    });
 }

@@ -10,7 +10,7 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::post;
-use ticketing::{Term, Ticket, TicketBroker, TicketError, TicketErrorKind};
+use ticketing::{Term, Ticket, TicketBroker, TicketError};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -25,12 +25,9 @@ struct BoxOffice {
 }
 
 fn status_of(error: TicketError) -> StatusCode {
-    match error.kind() {
-        _ if error.is_unavailable() => StatusCode::SERVICE_UNAVAILABLE,
-        TicketErrorKind::InvalidInput => StatusCode::BAD_REQUEST,
-        TicketErrorKind::Timeout => StatusCode::LOCKED,
-        TicketErrorKind::Busy => StatusCode::TOO_MANY_REQUESTS,
-        _ => StatusCode::SERVICE_UNAVAILABLE,
+    match error {
+        TicketError::InvalidInput { field: "key", .. } => StatusCode::BAD_REQUEST, // The buyer chose the seat's name.
+        _ => StatusCode::from_u16(error.http_status()).expect("a valid status"),
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod acquires;
 mod checks;
+mod handover;
 mod harness;
 mod overload;
 mod retries;

@@ -18,8 +18,10 @@ fn banner_and_first_line_have_three_seconds_each() {
     harness.advance(200 * MILLISECOND);
     assert!(harness.is_closed(session));
     let session = harness.connect(0);
+    let names_tls = |harness: &Harness| harness.core.pool.last_problems().contains("expect TLS");
+    assert!(names_tls(&harness), "a wait may end before the handshake does");
     harness.advance(3_100 * MILLISECOND);
-    assert!(harness.is_closed(session));
+    assert!(harness.is_closed(session) && names_tls(&harness));
 }
 
 #[test]
