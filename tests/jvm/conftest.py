@@ -31,11 +31,11 @@ KOTLIN_POM = f"""
 </build>
 """
 IMPORTS = """
-java.sql.* java.time.* java.util.* java.util.concurrent.* ticketing.* ticketing.shedlock.* ticketing.spring.*
+java.sql.* javax.sql.DataSource java.time.* java.util.* java.util.concurrent.* ticketing.* ticketing.shedlock.* ticketing.spring.*
 net.javacrumbs.shedlock.core.* net.javacrumbs.shedlock.spring.annotation.*
 org.springframework.beans.factory.annotation.* org.springframework.context.annotation.*
 org.springframework.jdbc.core.* org.springframework.scheduling.annotation.* org.springframework.stereotype.*
-org.springframework.transaction.annotation.* org.springframework.http.* org.springframework.web.server.*
+org.springframework.http.*
 org.springframework.web.bind.annotation.*
 """
 TEST_IMPORTS = """

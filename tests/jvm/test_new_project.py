@@ -17,6 +17,7 @@ import pytest
 
 from tests.conformance.clusters import STARTUP_S
 from tests.examples.service import SERVICES, ServiceChecks, assert_quoted
+from tests.jvm.fenced_transaction import FencedTransactionChecks
 from tests.jvm.guide import blocks
 from tests.jvm.maven import BOOT_3, BOOT_4, coordinates, java_options, run_maven, run_tests, with_dependencies
 from tests.support.cluster import Cluster
@@ -193,6 +194,10 @@ def test_the_idle_timeout_ends_a_frozen_java_transaction(holder, node, db):
     node.expire("idle")
     write(f"{db.info.dsn} options='-c lock_timeout=60s'", python_ticket(node, "idle"))
     assert holder("commit") == "error"
+
+
+class TestFencedTransaction(FencedTransactionChecks):
+    pass
 
 
 @pytest.mark.parametrize("boot", [BOOT_3, BOOT_4])

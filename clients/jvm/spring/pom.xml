@@ -31,6 +31,12 @@
       <version>3.5.6</version>
       <optional>true</optional>
     </dependency>
+    <dependency>
+      <groupId>org.springframework</groupId>
+      <artifactId>spring-jdbc</artifactId>
+      <version>6.2.11</version>
+      <optional>true</optional>
+    </dependency>
     <!-- Only Boot4HealthIndicator uses Spring Boot 4. Everything else is compiled for 3.5 and runs on both. -->
     <dependency>
       <groupId>org.springframework.boot</groupId>

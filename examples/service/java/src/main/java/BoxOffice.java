@@ -14,6 +14,7 @@ import java.time.Duration;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
+import ticketing.InvalidInputException;
 import ticketing.LockRequest;
 import ticketing.Ticket;
 import ticketing.TicketBroker;
@@ -122,15 +123,10 @@ public final class BoxOffice {
       }
     } catch (InterruptedException e) {
       return new Answer(503, "the payment was stopped; try again");
+    } catch (InvalidInputException e) { // The buyer chose the seat's name, and so the key.
+      return new Answer("key".equals(e.field()) ? 400 : e.httpStatus(), e.getMessage());
     } catch (TicketException e) {
-      int status =
-          switch (e.kind()) {
-            case INVALID_INPUT -> 400;
-            case TIMEOUT -> 423;
-            case BUSY -> 429;
-            default -> 503;
-          };
-      return new Answer(e.isUnavailable() ? 503 : status, e.getMessage());
+      return new Answer(e.httpStatus(), e.getMessage());
     }
   }
 

@@ -18,7 +18,8 @@ import ticketing.TicketException.Kind;
 final class Access {
   private static final int FILE_BYTES_MAX = 1 << 20;
 
-  record Settings(List<String> addresses, String token, Tls tls) {}
+  /** The origin names the file that set the TLS mode, for an error. It may be empty. */
+  record Settings(List<String> addresses, String token, Tls tls, String tlsOrigin) {}
 
   record Target(
       List<String> addresses,
@@ -81,9 +82,10 @@ final class Access {
           Kind.IO,
           "cannot use the CA file "
               + tls
-              + " ("
+              + settings.tlsOrigin
+              + ": "
               + e
-              + "); tls must be off, system-roots, insecure-skip-verify or the path of the cluster's ca.pem",
+              + "; tls must be off, system-roots, insecure-skip-verify or the path of the cluster's ca.pem",
           e);
     }
   }

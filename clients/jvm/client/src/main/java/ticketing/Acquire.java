@@ -63,6 +63,9 @@ final class Acquire extends Request {
   /** Whether the call is one of the engine's {@link WaitingCalls}. */
   private boolean counted;
 
+  /** When a try-lock stops following a change of leader. Its first setback sets this. */
+  private long tryEnds = Time.NEVER;
+
   private long owner;
   private long sentAt;
   private long replyDue;
@@ -89,7 +92,7 @@ final class Acquire extends Request {
     if (request.maxWaiting > 0 && !engine.draining && engine.pool.refusal() == null) {
       TicketException refusal = engine.waitingCalls.add(request);
       if (refusal != null) {
-        fail(refusal);
+        conclude(refusal); // A refusal is no evidence of an outage, or its mark would feed itself.
         return;
       }
       counted = true;
@@ -164,6 +167,10 @@ final class Acquire extends Request {
       engine.backlog.remove(this);
       graceFrom = timers.now;
     }
+    if (wait == 0 && cancel != null && !mayAwaitCancel()) {
+      fail(indeterminate("the cluster has not confirmed its cancel"));
+      return;
+    }
     if (wait == 0 && !engine.pool.searching()) {
       fail(notConnected(engine.pool.trouble()));
       return;
@@ -171,9 +178,21 @@ final class Acquire extends Request {
     engine.unsent.add(this);
     if (timers.now >= deadline && mayOutlastWait()) {
       timers.set(this, timers.now + ON_TIME);
+    } else if (wait == 0 && cancel != null) {
+      timers.set(this, tryEnds);
     } else {
       timers.set(this, timers.now < retryAt ? Math.min(retryAt, deadline) : deadline);
     }
+  }
+
+  private boolean mayAwaitCancel() {
+    return timers.now < tryEnds && engine.pool.searching() && !engine.pool.lacksMajority();
+  }
+
+  /** Notes a try-lock's setback, and returns whether it may ask again. */
+  private boolean mayRepeatTry() {
+    tryEnds = Math.min(tryEnds, timers.now + Handover.MAX);
+    return timers.now < tryEnds;
   }
 
   private boolean isOutOfTime() {
@@ -441,8 +460,9 @@ final class Acquire extends Request {
   }
 
   private void redirect() {
-    if (wait == 0 && redirected) {
-      fail(notConnected(engine.pool.trouble()));
+    if (wait == 0 && !mayRepeatTry()) {
+      fail(
+          notConnected("the nodes did not agree on a leader within 1 s; try again, or use a wait"));
       return;
     }
     redirected = true;
@@ -451,7 +471,7 @@ final class Acquire extends Request {
     if (timers.now - sentAt > BACK_OFF_MAX) {
       resetBackOff();
     }
-    retryAt = timers.now + backOff();
+    retryAt = Math.min(tryEnds, timers.now + backOff());
     dispatch();
   }
 
@@ -462,8 +482,13 @@ final class Acquire extends Request {
     }
   }
 
-  /** Gives up the open request. A waiter asks again when the request is cancelled. */
+  /**
+   * Gives up the open request. A waiter asks again when the request is cancelled, and so does a
+   * try-lock in a handover.
+   */
   void unanswered(String reason) {
+    boolean repeats = wait != 0 || session.handedOver && mayRepeatTry();
+    redirected |= wait == 0;
     boolean sameDomain = engine.pool.domain == null || engine.pool.domain.equals(session.domain);
     stopInspecting();
     detach();
@@ -475,7 +500,7 @@ final class Acquire extends Request {
       }
       engine.submit(cancel);
     }
-    if (wait == 0 || isOutOfTime()) {
+    if (!repeats || isOutOfTime()) {
       fail(indeterminate(reason));
     } else if (!done) {
       dispatch();
@@ -548,9 +573,11 @@ final class Acquire extends Request {
     if (cause.kind() == Kind.CLOSED && !timedOut) {
       error.cutShortSince = began;
     }
-    if (counted && error.isUnavailable()) {
-      engine.waitingCalls.noteOutage();
-    }
+    engine.outageReported |= error.isUnavailable();
+    conclude(error);
+  }
+
+  private void conclude(TicketException error) {
     stop();
     report(Event.Type.FAILED, error.outcome());
     result.completeExceptionally(error);

@@ -18,7 +18,7 @@ final class Adoption {
     this.engine = engine;
     this.key = key;
     this.token = token;
-    inspection = new Inspection(engine, key, Wire.AT_ONCE, token, deadline);
+    inspection = new Inspection(engine, key, Wire.AT_ONCE, token, deadline).forCaller();
   }
 
   void start() {

@@ -41,6 +41,10 @@ final class ConfigFile implements Supplier<Access.Settings> {
     addresses = Access.trim(environment.getOrDefault("TICKETING_ADDRS", ""));
     token = environment.getOrDefault("TICKETING_TOKEN", "");
     tls = Access.trim(environment.getOrDefault("TICKETING_TLS", ""));
+    if (!addresses.isEmpty() && !token.isEmpty() && !tls.isEmpty()) {
+      path = null; // A file has nothing to add, and a service may be unable to search for one.
+      return;
+    }
     String named =
         given == null
             ? environment.getOrDefault("TICKETING_CONFIG", "")
@@ -70,8 +74,7 @@ final class ConfigFile implements Supplier<Access.Settings> {
 
   @Override
   public Access.Settings get() {
-    boolean unused = path == null || !addresses.isEmpty() && !token.isEmpty() && !tls.isEmpty();
-    TomlTable file = parse(unused ? "" : text(path));
+    TomlTable file = parse(path == null ? "" : text(path));
     for (TomlKey key : file.keys(false)) {
       if (!KEYS.contains(key.get(0))) {
         throw invalid("the key " + key + " is unknown");
@@ -80,16 +83,26 @@ final class ConfigFile implements Supplier<Access.Settings> {
     return new Access.Settings(
         addresses.isEmpty() ? addresses(file) : List.of(addresses),
         token.isEmpty() ? token(file) : token,
-        tls.isEmpty() ? tls(file) : Tls.parse(tls));
+        tls.isEmpty() ? tls(file) : Tls.parse(tls),
+        tls.isEmpty() ? origin() : "");
+  }
+
+  private String origin() {
+    return " (set in " + path + ")";
   }
 
   private TomlTable parse(String text) {
+    long line = TomlNesting.tooDeep(text);
+    if (line > 0) {
+      throw invalid(
+          "line " + line + " is nested deeper than the limit of " + TomlNesting.MAX + " levels");
+    }
     // The parser's own message could quote the client token.
     try {
       return TOML.readFromString(text);
     } catch (TomlLocalParseException e) {
       throw invalid("line " + e.getLineNumber() + " is not TOML");
-    } catch (TomlException | StackOverflowError e) {
+    } catch (TomlException e) {
       throw invalid("it is not TOML, or repeats a key");
     }
   }
@@ -102,7 +115,14 @@ final class ConfigFile implements Supplier<Access.Settings> {
     } else {
       items.add(string("addrs", listed));
     }
-    return Addresses.parseStrictly(items);
+    try {
+      return Addresses.parseStrictly(items);
+    } catch (InvalidInputException e) {
+      InvalidInputException named =
+          new InvalidInputException(e.field(), e.value(), e.range() + origin());
+      named.setStackTrace(e.getStackTrace());
+      throw named;
+    }
   }
 
   private Tls tls(TomlTable file) {
@@ -155,7 +175,7 @@ final class ConfigFile implements Supplier<Access.Settings> {
     } catch (CharacterCodingException e) {
       throw invalid(file.getFileName() + " must be saved as UTF-8");
     } catch (IOException e) {
-      throw invalid("reading failed with " + e);
+      throw invalid("reading " + file.getFileName() + " failed with " + e);
     }
   }
 

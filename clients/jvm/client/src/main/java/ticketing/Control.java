@@ -134,6 +134,7 @@ final class Control extends Request {
     if (timers.now < deadline) {
       dispatch();
     } else {
+      engine.outageReported |= opcode != 'C';
       String action = opcode == 'X' ? "extension" : opcode == 'R' ? "release" : "cancel";
       fail(
           TicketException.unavailable(

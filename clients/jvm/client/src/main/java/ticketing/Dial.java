@@ -19,7 +19,6 @@ import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Iterator;
 import java.util.List;
-import java.util.function.LongConsumer;
 import javax.net.ssl.SSLEngine;
 import javax.net.ssl.SSLException;
 import javax.net.ssl.SSLParameters;
@@ -28,6 +27,10 @@ import ticketing.TicketException.Kind;
 
 /** Connects and authenticates, on a thread of its own, so that TLS never delays the I/O thread. */
 final class Dial {
+  /** A node with TLS waits for the client to speak first, and a client without TLS for the node. */
+  static final String NO_BANNER =
+      "has accepted the connection but sent no banner; it may be frozen, or expect TLS, so check the tls setting";
+
   private static final long STEP = 3 * Time.SECOND;
   private static final long NEXT_ADDRESS = 250 * Time.MS;
   private static final Duration FUTURE_MAX = Duration.ofDays(60);
@@ -38,23 +41,23 @@ final class Dial {
   private final Access.Target target;
   private final Selector selector;
 
-  /** Is told when a wait for the network begins, and {@link Time#NEVER} when it ends. */
-  private final LongConsumer blockedAt;
+  /** This thread only reports its progress there, in the volatile fields. */
+  private final Pool.Slot slot;
 
-  private Dial(String address, Access.Target target, Selector selector, LongConsumer blockedAt) {
-    this.address = address;
+  private Dial(Pool.Slot slot, Access.Target target, Selector selector) {
+    address = slot.address;
     this.target = target;
     this.selector = selector;
-    this.blockedAt = blockedAt;
+    this.slot = slot;
   }
 
   /** Returns an authenticated connection. A permanent failure is a {@link TicketException}. */
-  static Opened open(
-      String address, List<InetAddress> hosts, Access.Target target, LongConsumer blockedAt)
+  static Opened open(Pool.Slot slot, List<InetAddress> hosts, Access.Target target)
       throws IOException {
+    String address = slot.address;
     for (String token : target.tokens()) {
       try (Selector selector = Selector.open()) {
-        Opened opened = new Dial(address, target, selector, blockedAt).attempt(hosts, token);
+        Opened opened = new Dial(slot, target, selector).attempt(hosts, token);
         if (opened != null) {
           return opened;
         }
@@ -168,7 +171,9 @@ final class Dial {
     while (link.handshaking()) {
       exchange(link, deadline, "TLS handshake");
     }
+    slot.awaitsBanner = target.context() == null;
     String first = line(link, "banner");
+    slot.awaitsBanner = false;
     if (first.matches("E[a-z_]+")) {
       throw new IOException("the node sent " + first.substring(1));
     }
@@ -229,9 +234,9 @@ final class Dial {
   }
 
   private boolean select(long until) throws IOException {
-    blockedAt.accept(Time.now());
+    slot.blockedAt = Time.now();
     int ready = selector.select(key -> {}, Math.max(1, (until - Time.now()) / Time.MS + 1));
-    blockedAt.accept(Time.NEVER);
+    slot.blockedAt = Time.NEVER;
     if (Thread.currentThread().isInterrupted()) {
       throw new InterruptedIOException("the broker is closing");
     }

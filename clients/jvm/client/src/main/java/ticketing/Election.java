@@ -7,6 +7,7 @@ import java.util.Arrays;
 import java.util.Set;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Consumer;
 import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 import ticketing.TicketBroker.LeaderTask;
@@ -35,6 +36,7 @@ final class Election {
   private final Elections elections;
   private final TicketBroker broker;
   private final Reports reports;
+  private final Consumer<String> lastWarnings = Reports.lastWarnings();
   private final LockRequest request;
   private final LeaderTask task;
 
@@ -175,9 +177,12 @@ final class Election {
     }
     if (isStopped()) {
       if (failure == null && thrown != null && !(thrown instanceof InterruptedException)) {
-        reports.log(
-            Level.WARNING,
-            "the shutdown cut the leader's task for '" + request.key() + "' short: " + thrown);
+        lastWarnings.accept(
+            "the work stopped while the broker was closing: "
+                + thrown
+                + " (the leader's task for '"
+                + request.key()
+                + "')");
       }
       throw stopped(thrown, failure);
     }

@@ -44,6 +44,9 @@ final class Engine {
 
   boolean closing;
 
+  /** Whether a caller got an error that is unavailable, and the leader has sent nothing since. */
+  boolean outageReported;
+
   /** Whether a cancel waits for the replies to earlier ones. */
   boolean cancelsDeferred;
 
@@ -183,6 +186,7 @@ final class Engine {
       close(session, e.getMessage());
     }
     routesChanged |= doubted;
+    outageReported = outageReported && (session.closed || !pool.leads(session));
   }
 
   private void handle(Session session, Reply reply) throws ProtocolException {
@@ -195,10 +199,20 @@ final class Engine {
       }
       case 'L' -> pool.hinted(session, reply.text());
       case 'M' -> {
+        session.handedOver = true;
+        pool.beginHandover(session);
         pool.hinted(session, reply.text());
         close(session, "the leader is " + reply.text());
       }
-      case 'E' -> close(session, "the node sent " + reply.text());
+      case 'E' -> {
+        if ("no_leader".equals(reply.text())) {
+          session.handedOver = true;
+          pool.beginHandover(session);
+        } else if ("shutting_down".equals(reply.text())) {
+          session.handedOver = pool.hasSuccessor(session);
+        }
+        close(session, "the node sent " + reply.text());
+      }
       default -> {
         session.overdueAt = Time.NEVER;
         match(session, reply);

@@ -371,7 +371,7 @@ final class EventLoop implements Shell {
       List<InetAddress> hosts = resolver.resolve(Wire.host(slot.address));
       slot.blockedAt = Time.NEVER;
       post(() -> engine.pool.lookedUp(slot));
-      Dial.Opened opened = Dial.open(slot.address, hosts, target, time -> slot.blockedAt = time);
+      Dial.Opened opened = Dial.open(slot, hosts, target);
       if (!post(() -> attach(slot, opened))) {
         Link.closeQuietly(opened.link().channel);
       }

@@ -10,9 +10,12 @@ import java.time.Duration;
 import java.util.Arrays;
 import java.util.Comparator;
 import java.util.List;
+import java.util.Objects;
 import java.util.OptionalInt;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
+import javax.sql.DataSource;
+import org.jspecify.annotations.Nullable;
 
 /**
  * Makes PostgreSQL reject the transactions of a stale holder. Every ticketing library uses the same
@@ -84,6 +87,100 @@ public final class Fencing {
         + " (key text COLLATE \"C\" PRIMARY KEY, token bigint NOT NULL)";
   }
 
+  /** The work of a fenced transaction. It must neither commit nor roll back. */
+  @FunctionalInterface
+  public interface Work<T extends @Nullable Object, E extends Exception> {
+    /** Runs at most once. Only what it writes through this connection is fenced. */
+    T call(Connection connection, Ticket ticket) throws InterruptedException, SQLException, E;
+  }
+
+  /** Like {@link Work}, without a result. */
+  @FunctionalInterface
+  public interface VoidWork<E extends Exception> {
+    /** Runs at most once. Only what it writes through this connection is fenced. */
+    void run(Connection connection, Ticket ticket) throws InterruptedException, SQLException, E;
+  }
+
+  /** One transaction of a framework that begins and ends transactions itself. */
+  public interface Transaction {
+    /** Begins a new transaction and returns its connection. A failure must leave nothing open. */
+    Connection begin() throws SQLException;
+
+    /** Commits, and throws only if that fails. */
+    void commit() throws SQLException;
+
+    /** Rolls back. This also follows a commit that has failed. */
+    void rollback() throws SQLException;
+  }
+
+  /**
+   * Locks, begins a transaction, advances the marks, runs the work, commits and releases. The call
+   * returns if the commit succeeded, and throws if it did not. Only a connection that breaks during
+   * the commit leaves the outcome unknown, and an interrupt breaks that of a virtual thread.
+   *
+   * <p>The call borrows a connection only after the grant, so waiters do not drain the pool. It
+   * does not wait for the reply to the release, and only logs a later loss or a failed release.
+   *
+   * @return the work's result
+   * @throws TicketException as {@link TicketBroker#lock(LockRequest)} does, or of kind {@code
+   *     LEASE_LOST} if the lease ended before the commit
+   * @throws StaleTokenException if a later holder has written. The work has not run.
+   * @throws InvalidInputException if the connection is in a transaction or is not to PostgreSQL
+   * @throws InterruptedException if the thread is interrupted before the commit
+   * @throws SQLException also if the work has caught an SQL error, which aborts the transaction
+   */
+  public <T extends @Nullable Object, E extends Exception> T callInTransaction(
+      TicketBroker broker, LockRequest request, DataSource pool, Work<T, E> work)
+      throws InterruptedException, SQLException, E {
+    return callInTransaction(
+        broker, request, new JdbcTransaction(Objects.requireNonNull(pool, "pool")), work);
+  }
+
+  /**
+   * Like {@link #callInTransaction(TicketBroker, LockRequest, DataSource, Work)}, on this
+   * connection. It stays open, and keeps its autocommit mode.
+   */
+  public <T extends @Nullable Object, E extends Exception> T callInTransaction(
+      TicketBroker broker, LockRequest request, Connection connection, Work<T, E> work)
+      throws InterruptedException, SQLException, E {
+    return callInTransaction(broker, request, new JdbcTransaction(connection), work);
+  }
+
+  /**
+   * Like {@link #callInTransaction(TicketBroker, LockRequest, DataSource, Work)}, in a framework's
+   * transaction.
+   */
+  public <T extends @Nullable Object, E extends Exception> T callInTransaction(
+      TicketBroker broker, LockRequest request, Transaction transaction, Work<T, E> work)
+      throws InterruptedException, SQLException, E {
+    return FencedTransaction.run(this, broker.lock(request), transaction, work);
+  }
+
+  /**
+   * Like {@link #callInTransaction(TicketBroker, LockRequest, DataSource, Work)}, without a result.
+   */
+  public <E extends Exception> void runInTransaction(
+      TicketBroker broker, LockRequest request, DataSource pool, VoidWork<E> work)
+      throws InterruptedException, SQLException, E {
+    callInTransaction(broker, request, pool, withoutResult(work));
+  }
+
+  /**
+   * Like {@link #callInTransaction(TicketBroker, LockRequest, Connection, Work)}, without a result.
+   */
+  public <E extends Exception> void runInTransaction(
+      TicketBroker broker, LockRequest request, Connection connection, VoidWork<E> work)
+      throws InterruptedException, SQLException, E {
+    callInTransaction(broker, request, connection, withoutResult(work));
+  }
+
+  private static <E extends Exception> Work<@Nullable Void, E> withoutResult(VoidWork<E> work) {
+    return (connection, ticket) -> {
+      work.run(connection, ticket);
+      return null;
+    };
+  }
+
   /**
    * Checks and raises the ticket's marks. A reader's ticket only checks them. Call it first in the
    * transaction, and release the ticket only after the commit or rollback.
@@ -98,10 +195,7 @@ public final class Fencing {
           "in autocommit mode",
           "in a transaction, or the mark would not protect your write");
     }
-    if (!"PostgreSQL".equals(connection.getMetaData().getDatabaseProductName())) {
-      throw new InvalidInputException(
-          "connection", connection.getMetaData().getDatabaseProductName(), "to PostgreSQL");
-    }
+    requirePostgres(connection);
     if (idleMs > 0) {
       execute(connection, "SET LOCAL idle_in_transaction_session_timeout = " + idleMs, "", 0);
     }
@@ -113,6 +207,13 @@ public final class Fencing {
       if (mark > ticket.token() || !ticket.isShared() && mark != ticket.token()) {
         throw new StaleTokenException(key, ticket.token(), mark);
       }
+    }
+  }
+
+  static void requirePostgres(Connection connection) throws SQLException {
+    String product = connection.getMetaData().getDatabaseProductName();
+    if (!"PostgreSQL".equals(product)) {
+      throw new InvalidInputException("connection", product, "to PostgreSQL");
     }
   }
 

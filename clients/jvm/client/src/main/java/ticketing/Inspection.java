@@ -26,6 +26,8 @@ class Inspection extends Request {
   private long retryAt;
 
   /** Without a deadline this is a watch, which ends only when the version differs. */
+  private boolean hasCaller;
+
   Inspection(Engine engine, String key, long version, long token, long deadline) {
     super(engine);
     this.key = key;
@@ -97,6 +99,12 @@ class Inspection extends Request {
     }
   }
 
+  /** Marks an inspection whose error the application sees. */
+  Inspection forCaller() {
+    hasCaller = true;
+    return this;
+  }
+
   void replied(Session from, Reply reply) throws ProtocolException {
     char opcode = reply.opcode();
     KeyState state = opcode == 'S' ? reply.state() : null;
@@ -138,6 +146,7 @@ class Inspection extends Request {
 
   @Override
   void fail(TicketException error) {
+    engine.outageReported |= hasCaller && error.isUnavailable();
     abandon();
     result.completeExceptionally(error);
   }

@@ -64,7 +64,7 @@ final class Lease extends Timers.Task {
     domain = Objects.requireNonNull(engine.pool.domain);
     timers = engine.timers;
     grantedAt = timers.now;
-    autoExtend = request.autoExtend;
+    autoExtend = request.extendFor > 0;
   }
 
   /** Allows for a server whose clock runs faster than this one. */
@@ -141,12 +141,12 @@ final class Lease extends Timers.Task {
   @Override
   void onTimer() {
     if (isLost(timers.now)) {
-      lose(false, "its lease ran out before it was extended or released");
+      lose(false, ranOut("it was extended or released"));
     } else if (is(State.UNCERTAIN)) {
       timers.set(this, end);
     } else if (is(State.HELD)) {
       long extendAt =
-          autoExtend && !extending && !engine.closing
+          autoExtend && !extending && !engine.closing && !isPastLimit()
               ? Math.max(retryAt, end - request.leaseSeconds * Time.SECOND * 2 / 3)
               : Time.NEVER;
       timers.set(this, extendAt <= timers.now ? end : Math.min(end, extendAt));
@@ -168,8 +168,20 @@ final class Lease extends Timers.Task {
       engine.leases.remove(this);
       lost.complete(false);
     } else {
-      lose(false, "its lease ran out before it was extended or released");
+      lose(false, ranOut("it was extended or released"));
     }
+  }
+
+  private boolean isPastLimit() {
+    return timers.now - grantedAt >= request.extendFor;
+  }
+
+  private String ranOut(String step) {
+    return "its lease ran out before "
+        + step
+        + (request.extendFor > 0 && isPastLimit()
+            ? ", because the work outlasted the limit of withAutoExtendFor; raise that if the work was healthy"
+            : "");
   }
 
   /** Resumes the upkeep after an error has cut any step short. */
@@ -267,7 +279,7 @@ final class Lease extends Timers.Task {
     if (held) {
       released();
     } else {
-      lose(false, "its lease ran out before the release");
+      lose(false, ranOut("the release"));
     }
     if (!gone) {
       engine.releaseUnconfirmed(token, request.keys);

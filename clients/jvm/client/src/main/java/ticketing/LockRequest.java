@@ -28,7 +28,10 @@ public final class LockRequest {
   long budget;
   String note = "";
   boolean otherLimits;
-  boolean autoExtend = true;
+
+  /** For how long after the grant the lease is extended. */
+  long extendFor = Time.NEVER;
+
   boolean confirmRelease = true;
   boolean interruptOnLoss;
   List<Lease> outer = List.of();
@@ -99,7 +102,10 @@ public final class LockRequest {
     return with(copy -> copy.maxWaiting = calls);
   }
 
-  /** Sets the lease, which is rounded up to 1 to 250 whole seconds. The default is 30 s. */
+  /**
+   * Sets the lease, which is rounded up to 1 to 250 whole seconds. The default is 30 s. It is how
+   * long a crashed holder blocks the key; {@link #withAutoExtendFor} limits a live one.
+   */
   public LockRequest withLease(Duration lease) {
     return with(copy -> copy.leaseSeconds = leaseSeconds(lease));
   }
@@ -129,7 +135,19 @@ public final class LockRequest {
 
   /** Sets whether the broker extends the lease until the release. The default is true. */
   public LockRequest withAutoExtend(boolean extend) {
-    return with(copy -> copy.autoExtend = extend);
+    return with(copy -> copy.extendFor = extend ? Time.NEVER : 0);
+  }
+
+  /**
+   * Extends the lease only for this long after the grant, so that hung work cannot keep the key for
+   * ever. The ticket is then lost within one more lease, unless you extend or release it. This and
+   * {@link #withAutoExtend} replace each other.
+   */
+  public LockRequest withAutoExtendFor(Duration limit) {
+    if (limit.isNegative()) {
+      throw new InvalidInputException("auto_extend", limit, "0 or more");
+    }
+    return with(copy -> copy.extendFor = Time.nanos(limit));
   }
 
   /** Sets whether {@link Ticket#close} waits for the cluster's reply. The default is true. */
@@ -202,7 +220,10 @@ public final class LockRequest {
   static int leaseSeconds(Duration lease) {
     long nanos = Time.nanos(lease);
     if (nanos <= 0 || nanos > 250 * Time.SECOND) {
-      throw new InvalidInputException("lease", lease, "from 1 to 250 s, after rounding up");
+      String remedy =
+          "; for longer work, keep a short lease, which the broker extends, and limit the total time with LockRequest.withAutoExtendFor";
+      throw new InvalidInputException(
+          "lease", lease, "from 1 to 250 s, after rounding up" + (nanos > 0 ? remedy : ""));
     }
     return (int) Time.secondsRoundedUp(nanos);
   }
@@ -215,7 +236,7 @@ public final class LockRequest {
     copy.budget = budget;
     copy.note = note;
     copy.otherLimits = otherLimits;
-    copy.autoExtend = autoExtend;
+    copy.extendFor = extendFor;
     copy.confirmRelease = confirmRelease;
     copy.interruptOnLoss = interruptOnLoss;
     copy.outer = outer;

@@ -24,6 +24,11 @@ final class Pool {
     final boolean learned;
     @Nullable Session session;
     @Nullable TicketException failure;
+    long failedAt;
+
+    /** The node that the latest session reached. */
+    @Nullable String node;
+
     boolean dialling;
     boolean lookingUp;
 
@@ -38,6 +43,9 @@ final class Pool {
      * it.
      */
     volatile long blockedAt = Time.NEVER;
+
+    /** Whether the dial is connected without TLS and has no banner yet. Its thread sets it. */
+    volatile boolean awaitsBanner;
 
     int failures;
     long dialAt;
@@ -59,6 +67,7 @@ final class Pool {
   private boolean verified;
   private boolean hadLeader;
   private long searchEnd;
+  private @Nullable Handover handover;
   private long leaderlessAt;
   private long redialAt;
   private int redials;
@@ -172,6 +181,7 @@ final class Pool {
 
   /** Handles {@code V}. */
   void notLeading(Session session) {
+    beginHandover(session);
     if (session.node.equals(session.hint)) {
       session.hint = null;
     }
@@ -188,6 +198,29 @@ final class Pool {
               .findAny()
               .orElse(null));
     }
+  }
+
+  /** Begins a handover if this is the leader's session. Its node has said that it does not lead. */
+  void beginHandover(Session session) {
+    if (leads(session)) {
+      handover = new Handover(timers.now, session.node);
+      // In a rolling restart, the next leader may be the node that was restarted before this one.
+      slots.forEach(slot -> slot.dialAt = 0);
+    }
+  }
+
+  /** Returns whether another node leads in place of this session's, or is about to. */
+  boolean hasSuccessor(Session session) {
+    return leader == null ? isHandingOver() : !leads(session);
+  }
+
+  private boolean isHandingOver() {
+    return handover != null && timers.now < handover.began() + Handover.MAX && !lacksMajority();
+  }
+
+  /** Returns whether the dials since the leader stepped down show that it can have no successor. */
+  boolean lacksMajority() {
+    return handover != null && handover.isHopeless(addresses, slots);
   }
 
   private void setLeader(@Nullable String address) {
@@ -213,7 +246,7 @@ final class Pool {
         || warmingUp()
         || slots.stream().anyMatch(slot -> slot.lookingUp && !slot.tried)
         || timers.now < searchEnd
-            && (leader != null || slots.stream().anyMatch(slot -> !slot.tried));
+            && (leader != null || isHandingOver() || slots.stream().anyMatch(slot -> !slot.tried));
   }
 
   /** Returns whether a first dial is making progress. A new JVM needs up to seconds to load TLS. */
@@ -224,6 +257,9 @@ final class Pool {
 
   private void noteLeader() {
     boolean has = leaderSession() != null;
+    if (has) {
+      handover = null;
+    }
     if (hadLeader != has) {
       hadLeader = has;
       engine.routesChanged();
@@ -264,8 +300,13 @@ final class Pool {
         leader == null ? "no node names a leader" : "the leader " + leader + " is not connected";
     return known
         + slots.stream()
-            .filter(slot -> slot.failure != null)
-            .map(slot -> "; " + slot.failure.getMessage())
+            .filter(slot -> slot.failure != null || slot.awaitsBanner)
+            .map(
+                slot ->
+                    "; "
+                        + (slot.failure == null
+                            ? slot.address + " " + Dial.NO_BANNER
+                            : slot.failure.getMessage()))
             .distinct()
             .collect(Collectors.joining())
         + "; check the cluster with `ticketing status`";
@@ -289,6 +330,7 @@ final class Pool {
       engine.shell.log(Level.WARNING, failure.getMessage());
     }
     endDial(slot, failure);
+    slot.failedAt = timers.now;
     backOff(slot);
     if (slot.learned && slot.session == null && !slot.address.equals(leader)) {
       remove(slot);
@@ -302,6 +344,7 @@ final class Pool {
       slot.session.replaced = true;
     }
     slot.session = session;
+    slot.node = session.node;
     session.replaced = !slots.contains(slot);
     sessions.add(session);
   }
@@ -325,6 +368,7 @@ final class Pool {
     slot.lookingUp = false;
     slot.tried = true;
     slot.fresh = false;
+    slot.awaitsBanner = false;
     slot.failure = failure;
     engine.routesChanged();
   }

@@ -8,13 +8,14 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.ExecutorService;
+import java.util.function.Consumer;
 import java.util.logging.LogRecord;
 import java.util.logging.Logger;
 
 /** Passes log records and events to the application's code, each on a thread of its own. */
 final class Reports {
   private static final String NAME = "ticketing";
-  private static final System.Logger LOG = System.getLogger(NAME);
+  static final System.Logger LOG = System.getLogger(NAME);
 
   /** Only the JDK's own back end accepts a record's time. */
   private static final boolean JDK_LOGGING =
@@ -49,6 +50,29 @@ final class Reports {
             LOG.log(level, message);
           }
         });
+  }
+
+  /**
+   * Returns a function that warns on the calling thread, so that the warning survives the broker's
+   * close and the JVM's exit. The JDK's logging drops its handlers in a shutdown hook of its own. A
+   * warning that they would have shown then goes to standard error.
+   */
+  static Consumer<String> lastWarnings() {
+    boolean shown = reachesJdkHandler();
+    return message -> {
+      LOG.log(Level.WARNING, message);
+      if (shown && !reachesJdkHandler() && LOG.isLoggable(Level.WARNING)) {
+        System.err.println("ticketing: warning: " + message);
+      }
+    };
+  }
+
+  private static boolean reachesJdkHandler() {
+    Logger logger = JDK_LOGGING && LOG.isLoggable(Level.WARNING) ? Logger.getLogger(NAME) : null;
+    while (logger != null && logger.getHandlers().length == 0) {
+      logger = logger.getUseParentHandlers() ? logger.getParent() : null;
+    }
+    return logger != null;
   }
 
   Observer.Registration add(Observer observer) {

@@ -54,6 +54,9 @@ final class Session {
    */
   int staleness;
 
+  /** Whether the node has ended the session, and does not lead. */
+  boolean handedOver;
+
   boolean replaced;
   boolean closed;
 

@@ -24,6 +24,11 @@ public final class StaleTokenException extends RuntimeException {
     this.mark = mark;
   }
 
+  /** Returns 503, the {@linkplain TicketException#httpStatus status} of a lost lease. */
+  public int httpStatus() {
+    return 503;
+  }
+
   /** Returns the mark's key. */
   public String key() {
     return key;

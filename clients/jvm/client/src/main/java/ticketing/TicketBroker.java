@@ -79,7 +79,8 @@ public final class TicketBroker implements AutoCloseable {
    * Like {@link #lock(LockRequest)}, but the default wait is zero, and the result is empty if the
    * leader says that the key is taken, or if the call is not allowed to queue.
    *
-   * @throws TicketException that {@link TicketException#isUnavailable} if no leader answers
+   * @throws TicketException that {@link TicketException#isUnavailable} if no leader answers. The
+   *     call waits and repeats through a planned change of leader, for about a second.
    */
   public Optional<Ticket> tryLock(LockRequest request) throws InterruptedException {
     try {
@@ -332,7 +333,8 @@ public final class TicketBroker implements AutoCloseable {
 
   private Call<KeyState> inspection(String key) {
     LockRequest.checkKey(key);
-    Inspection inspection = new Inspection(engine, key, Wire.AT_ONCE, 0, Time.now() + INSPECT);
+    Inspection inspection =
+        new Inspection(engine, key, Wire.AT_ONCE, 0, Time.now() + INSPECT).forCaller();
     return call(inspection.result, () -> engine.submit(inspection), inspection::abandon);
   }
 
@@ -439,7 +441,7 @@ public final class TicketBroker implements AutoCloseable {
             "addrs", addresses, "absent if a configuration file is given");
       }
       Access.Settings explicit =
-          new Access.Settings(addresses == null ? List.of() : addresses, "", Tls.OFF);
+          new Access.Settings(addresses == null ? List.of() : addresses, "", Tls.OFF, "");
       Supplier<Access.Settings> source =
           addresses == null ? new ConfigFile(config, environment) : () -> explicit;
       EventLoop loop =
@@ -470,7 +472,8 @@ public final class TicketBroker implements AutoCloseable {
         return new Access.Settings(
             found.addresses(),
             token == null ? found.token() : token,
-            tls == null ? found.tls() : tls);
+            tls == null ? found.tls() : tls,
+            tls == null ? found.tlsOrigin() : "");
       };
     }
 

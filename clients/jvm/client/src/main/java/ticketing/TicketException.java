@@ -76,10 +76,29 @@ public class TicketException extends RuntimeException {
 
   /**
    * Returns whether the call failed because the cluster did not answer. The error then says nothing
-   * about who holds the key, so a web service should answer 503.
+   * about who holds the key.
    */
   public boolean isUnavailable() {
     return unavailable;
+  }
+
+  /**
+   * Returns the status with which a web service should answer a request that failed with this
+   * error. It is 503 if the error {@link #isUnavailable}. Otherwise it is 423 for {@code TIMEOUT},
+   * 429 for {@code BUSY}, 500 for the service's own mistakes, and 503 for the other kinds, which a
+   * later request may not meet.
+   */
+  public int httpStatus() {
+    if (unavailable) {
+      return 503;
+    }
+    return switch (kind) {
+      case TIMEOUT -> 423;
+      case BUSY -> 429;
+      case INVALID_INPUT, AUTH, DENIED, CONFLICT, UNSUPPORTED -> 500;
+      case LEASE_LOST, INSUFFICIENT_LEASE, INDETERMINATE, IO, PROTOCOL, NOT_CONNECTED, CLOSED ->
+          503;
+    };
   }
 
   /** Only a leader's verdict, or the caller's own limit, may become false or an empty result. */
@@ -134,6 +153,15 @@ public class TicketException extends RuntimeException {
         "cannot lock '"
             + key
             + "': this broker is overloaded, because its calls keep arriving faster than the leader reads them; try again later, or make fewer calls at once");
+  }
+
+  static TicketException rolledBack(String key, @Nullable Throwable cause) {
+    return new TicketException(
+        Kind.LEASE_LOST,
+        "the lease on '"
+            + key
+            + "' ended before the commit, so the transaction was rolled back; try again",
+        cause);
   }
 
   static TicketException lost(String key) {

@@ -12,19 +12,12 @@ final class WaitingCalls {
 
   private final Engine engine;
 
-  /** When one of them last failed as unavailable, unless the leader has spoken since. */
-  private long outageAt = Time.NEVER;
-
   WaitingCalls(Engine engine) {
     this.engine = engine;
   }
 
   /** Counts a new call on each of its keys, or returns its refusal. */
   @Nullable TicketException add(LockRequest request) {
-    Session leader = outageAt == Time.NEVER ? null : engine.pool.leaderSession();
-    if (leader != null && leader.heardAt > outageAt) {
-      outageAt = Time.NEVER;
-    }
     for (String key : request.keys) {
       if (byKey.getOrDefault(key, 0) >= request.maxWaiting) {
         return refusal(request, key);
@@ -39,11 +32,7 @@ final class WaitingCalls {
         key -> byKey.computeIfPresent(key, (same, count) -> count > 1 ? count - 1 : null));
   }
 
-  void noteOutage() {
-    outageAt = engine.timers.now;
-  }
-
-  /** This is an outage if an admitted call has just reported one, or if a try-lock would. */
+  /** This is an outage if any call has just reported one, or if a try-lock would. */
   private TicketException refusal(LockRequest request, String key) {
     String cause =
         "cannot lock '"
@@ -53,7 +42,7 @@ final class WaitingCalls {
             + ") is reached, because that many calls of this broker already wait for '"
             + key
             + "'; ";
-    if (outageAt == Time.NEVER && engine.pool.searching()) {
+    if (!engine.outageReported && engine.pool.searching()) {
       return new TicketException(Kind.TIMEOUT, cause + "try again later, or raise the limit");
     }
     String trouble = engine.pool.leaderSession() == null ? engine.pool.trouble() : Acquire.SILENCE;

@@ -20,6 +20,7 @@ import java.util.OptionalInt;
 import java.util.Queue;
 import java.util.Random;
 import java.util.Set;
+import java.util.function.BooleanSupplier;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
@@ -42,6 +43,7 @@ class EngineTest {
     final Map<Long, Long> tokenOfOwner = new HashMap<>();
     final Set<Long> cancelled = new HashSet<>();
     final Set<Long> firsts = new HashSet<>();
+    final List<String> logs = new ArrayList<>();
     String lastText = "";
     long tokens;
     long roundTrip;
@@ -68,7 +70,9 @@ class EngineTest {
     }
 
     @Override
-    public void log(Level level, String message) {}
+    public void log(Level level, String message) {
+      logs.add(message);
+    }
 
     @Override
     public void event(Event.Type type, String subject, long nanos, Origin origin, String outcome) {}
@@ -174,6 +178,8 @@ class EngineTest {
       } else if (opcode == 'C') {
         cancelled.add(bytes.getLong(1));
         reply(frame, tokenOfOwner.remove(bytes.getLong(1)) == null ? 'N' : 'R', bytes.getLong(1));
+      } else if (opcode == 'X') {
+        reply(frame, tokenOfOwner.containsValue(bytes.getLong(1)) ? 'X' : 'N', bytes.getLong(1));
       } else if (opcode == 'R') {
         reply(frame, tokenOfOwner.values().remove(bytes.getLong(1)) ? 'R' : 'N', bytes.getLong(1));
       }
@@ -215,6 +221,49 @@ class EngineTest {
       assertEquals(held, Set.copyOf(world.tokenOfOwner.values()), "seed " + seed);
       assertTrue(
           starts.containsAll(world.firsts), "a repeat changed its start time with seed " + seed);
+    }
+  }
+
+  @Test
+  void automaticExtensionStopsAtItsLimit() {
+    World world = new World(1);
+    LockRequest request =
+        LockRequest.of("k")
+            .withLease(Duration.ofSeconds(1))
+            .withAutoExtendFor(Duration.ofSeconds(3));
+    Acquire hung = world.acquire(request);
+    Acquire healthy = world.acquire(request.withAutoExtend(true));
+    world.run(3500);
+    assertFalse(hung.result.join().lost.isDone());
+    world.run(600);
+    assertTrue(hung.result.join().lost.getNow(false));
+    assertFalse(healthy.result.join().lost.isDone());
+    assertTrue(world.logs.toString().contains("withAutoExtendFor"), world.logs::toString);
+  }
+
+  @Test
+  void anyCallsOutageMarksRefusalsUntilTheLeaderSpeaks() {
+    for (boolean inspects : List.of(true, false)) {
+      World world = new World(1);
+      world.run(30);
+      LockRequest limited = LockRequest.of("k").withMaxWaiting(1);
+      BooleanSupplier marked =
+          () ->
+              ((TicketException) world.acquire(limited).result.handle((lease, e) -> e).join())
+                  .isUnavailable();
+      world.acquire(limited);
+      assertFalse(marked.getAsBoolean());
+      if (inspects) {
+        world.engine.submit(
+            new Inspection(world.engine, "k", Wire.AT_ONCE, 0, world.engine.timers.now)
+                .forCaller());
+      } else {
+        world.rush(1, 10);
+      }
+      world.pause(600);
+      assertTrue(marked.getAsBoolean());
+      world.engine.received(world.engine.pool.leaderSession(), ByteBuffer.wrap(new byte[] {'\n'}));
+      assertFalse(marked.getAsBoolean());
     }
   }
 

@@ -9,8 +9,11 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.grack.nanojson.JsonObject;
 import com.grack.nanojson.JsonParser;
+import java.net.InetAddress;
+import java.net.ServerSocket;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.HexFormat;
 import java.util.List;
 import java.util.Locale;
@@ -70,6 +73,98 @@ class SettingsTest {
             : vector.getString("tls"),
         target.tls().toString(),
         name);
+  }
+
+  private static Access.Target read(Path folder, String content, Map<String, String> variables)
+      throws Exception {
+    Files.writeString(folder.resolve("client.toml"), content);
+    return new Access(new ConfigFile(folder, variables), false).refresh(Assertions::fail);
+  }
+
+  @Test
+  void anErrorNamesTheFileAndTheCause(@TempDir Path folder) throws Exception {
+    Files.writeString(folder.resolve("large.pem"), "\n".repeat((1 << 20) + 1));
+    Map<String, String> causes =
+        Map.of(
+            "addrs = ['a:0']",
+            "a port from 1",
+            "token = 's3cret'",
+            "addrs",
+            "addrs = ['0.0.0.0']",
+            "wildcard",
+            "addrs = 'a'\ntls = 'ca.pem'",
+            "cannot use the CA file",
+            "addrs = 'a'\ntls = 'large.pem'",
+            "larger than 1 MiB",
+            "#".repeat((1 << 20) + 1),
+            "larger than 1 MiB",
+            "addrs = 'a'\n" + "a.".repeat(16) + "a = 1",
+            "line 2 is nested deeper than the limit of 16",
+            "a.".repeat(15) + "a = 1",
+            "is unknown",
+            "addrs = " + "[".repeat(100_000),
+            "nested deeper",
+            "a = \"\"\"\n\\\"\"\"\"\" # '\nb = " + "{".repeat(17),
+            "line 3 is nested deeper");
+    causes.forEach(
+        (content, cause) -> {
+          String message =
+              assertThrows(TicketException.class, () -> read(folder, content, Map.of()))
+                  .getMessage();
+          assertTrue(
+              message.contains(cause) && message.contains(folder.resolve("client.toml").toString()),
+              message);
+        });
+  }
+
+  @Test
+  void theNestingLimitSparesStringsAndComments(@TempDir Path folder) throws Exception {
+    String deep = "[{.".repeat(20);
+    for (String token : List.of("'%s'", "\"\\\"%s\"", "'''\n'%s''''")) {
+      String content = "# " + deep + "\naddrs = ['a']\ntoken = " + token.formatted(deep);
+      assertTrue(read(folder, content, Map.of()).tokens().get(0).contains(deep), token);
+    }
+  }
+
+  @Test
+  void variablesNeedNoUsableHome() {
+    var addresses = Map.of("HOME", "/dev/null", "TICKETING_ADDRS", "a");
+    var all =
+        Map.of(
+            "HOME",
+            "no\0path",
+            "TICKETING_ADDRS",
+            "a",
+            "TICKETING_TOKEN",
+            "t",
+            "TICKETING_TLS",
+            "off");
+    for (Map<String, String> variables : List.of(addresses, all)) {
+      assertEquals(List.of("a"), new ConfigFile(null, variables).get().addresses());
+    }
+  }
+
+  @Test
+  void aWaitThatEndsBeforeTheBannerNamesTls() throws Exception {
+    // Like a node with TLS, this accepts connections and waits for the client to speak.
+    try (ServerSocket silent = new ServerSocket(0, 50, InetAddress.getByName("127.0.0.1"));
+        TicketBroker broker =
+            TicketBroker.builder()
+                .addresses(List.of("127.0.0.1:" + silent.getLocalPort()))
+                .build()) {
+      LockRequest request = LockRequest.of("k").withWait(Duration.ofSeconds(1));
+      String message = assertThrows(TicketException.class, () -> broker.lock(request)).getMessage();
+      assertTrue(message.contains("TLS") && message.contains(":" + silent.getLocalPort()), message);
+    }
+  }
+
+  @Test
+  void aLongLeaseNamesTheOptionThatBoundsLongWork() {
+    var error =
+        assertThrows(
+            InvalidInputException.class,
+            () -> LockRequest.of("k").withLease(Duration.ofMinutes(10)));
+    assertTrue(error.getMessage().contains("withAutoExtendFor"), error.getMessage());
   }
 
   @Test

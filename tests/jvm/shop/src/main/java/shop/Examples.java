@@ -1,9 +1,8 @@
 package shop;
 
-import java.sql.Connection;
-import java.sql.DriverManager;
 import java.time.Duration;
 import java.util.concurrent.FutureTask;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import ticketing.LockRequest;
 import ticketing.TicketBroker;
 import ticketing.TicketException;
@@ -11,10 +10,9 @@ import ticketing.TicketException;
 /** Runs the guide's examples that need no Spring. Its argument is a JDBC URL. */
 public final class Examples {
   public static void main(String[] arguments) throws Exception {
-    try (TicketBroker broker = TicketBroker.fromConfig();
-        Connection db = DriverManager.getConnection(arguments[0])) {
+    try (TicketBroker broker = TicketBroker.fromConfig()) {
       Tour.locks(broker);
-      Seats.book(broker, db);
+      Seats.book(broker, new DriverManagerDataSource(arguments[0]));
       saveDuringADrain(broker);
     }
   }

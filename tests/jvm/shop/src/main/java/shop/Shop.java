@@ -14,7 +14,7 @@ import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.core.task.AsyncTaskExecutor;
 import org.springframework.expression.spel.standard.SpelExpressionParser;
 import org.springframework.integration.support.locks.LockRegistry;
-import org.springframework.web.server.ResponseStatusException;
+import ticketing.StaleTokenException;
 import ticketing.TicketBroker;
 import ticketing.TicketException;
 
@@ -23,7 +23,7 @@ import ticketing.TicketException;
 public class Shop {
   @Autowired private ApplicationContext context;
   @Autowired private BoxOffice office;
-  @Autowired private Outages outages;
+  @Autowired private LockErrors errors;
 
   public static void main(String[] arguments) throws Exception {
     BufferedReader input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
@@ -81,10 +81,10 @@ public class Shop {
     try {
       office.sell(seat, "process " + ProcessHandle.current().pid());
       return 200;
-    } catch (ResponseStatusException e) {
-      return e.getStatusCode().value();
+    } catch (StaleTokenException e) {
+      return errors.answer(e).getStatus();
     } catch (TicketException e) {
-      return outages.answer(e).getStatus();
+      return errors.answer(e).getStatus();
     }
   }
 }

@@ -4,6 +4,7 @@ import io.micrometer.core.instrument.binder.MeterBinder;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.Optional;
+import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
@@ -14,15 +15,18 @@ import org.springframework.boot.context.properties.EnableConfigurationProperties
 import org.springframework.context.ApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
+import org.springframework.context.annotation.Lazy;
 import org.springframework.core.env.Environment;
 import org.springframework.integration.support.locks.LockRegistry;
+import org.springframework.transaction.PlatformTransactionManager;
+import ticketing.Fencing;
 import ticketing.InvalidInputException;
 import ticketing.TicketBroker;
 import ticketing.Tls;
 
 /**
- * Provides a broker, a lock registry, a health indicator and metrics, unless the application has
- * its own or sets {@code ticketing.enabled=false}.
+ * Provides a broker, a lock registry, fenced transactions, a health indicator and metrics, unless
+ * the application has its own or sets {@code ticketing.enabled=false}.
  */
 @AutoConfiguration
 @ConditionalOnProperty(name = "ticketing.enabled", matchIfMissing = true)
@@ -66,6 +70,23 @@ public class TicketingAutoConfiguration {
   @ConditionalOnMissingBean(LockRegistry.class)
   TicketingLockRegistry ticketingLockRegistry(TicketBroker broker, TicketingProperties properties) {
     return new TicketingLockRegistry(broker, properties.keyPrefix(), properties.lease());
+  }
+
+  @Configuration(proxyBeanMethods = false)
+  @ConditionalOnClass(name = "org.springframework.jdbc.datasource.DataSourceUtils")
+  static class FencingConfiguration {
+    /** It is lazy, so an application that never asks for it may have no database, or several. */
+    @Bean
+    @Lazy
+    @ConditionalOnMissingBean
+    FencedTransactions ticketingFencedTransactions(
+        TicketBroker broker,
+        PlatformTransactionManager manager,
+        DataSource database,
+        ObjectProvider<Fencing> fencing) {
+      return new FencedTransactions(
+          broker, manager, database, fencing.getIfAvailable(() -> Fencing.DEFAULT));
+    }
   }
 
   @Configuration(proxyBeanMethods = false)
