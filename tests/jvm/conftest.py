@@ -31,7 +31,8 @@ KOTLIN_POM = f"""
 </build>
 """
 IMPORTS = """
-java.sql.* javax.sql.DataSource java.time.* java.util.* java.util.concurrent.* ticketing.* ticketing.shedlock.* ticketing.spring.*
+java.sql.* javax.sql.DataSource java.time.* java.util.* java.util.concurrent.* ticketing.*
+ticketing.shedlock.* ticketing.spring.*
 net.javacrumbs.shedlock.core.* net.javacrumbs.shedlock.spring.annotation.*
 org.springframework.beans.factory.annotation.* org.springframework.context.annotation.*
 org.springframework.jdbc.core.* org.springframework.scheduling.annotation.* org.springframework.stereotype.*

@@ -83,7 +83,8 @@ class FencedTransactionChecks:
         for way in WAYS:
             assert seller.ask(f"sell {way} {way}") == "sold"
             before = sales(db)
-            assert marks(db) == before and way in before
+            assert marks(db) == before
+            assert way in before
             db.execute("INSERT INTO ticketing_marks VALUES (%s, %s)", (f"stale/{way}", 2**62 - 1))
             failures = {
                 way: "SQL 23505",
