@@ -25,28 +25,10 @@ _NOT_FOR_NEWER_LIBRARIES = {
 _NOT_FOR_FIRST_LIBRARIES = {
     "the library supports servers before 0.2.0": ("a_server_before_0_2_0_is_refused_by_name",),
 }
-_HANDOVER = (
-    "tries_wait_for_a_successor_that_no_node_has_named_yet",
-    "a_try_follows_repeated_not_leading_replies_for_a_second",
-    "a_try_that_a_handover_cuts_off_is_repeated_after_its_cancel",
-    "a_handover_redials_the_nodes_that_were_down",
-    "a_try_fails_at_once_if_too_few_nodes_run_to_elect_a_successor",
-    "a_broker_that_connects_during_a_handover_waits_for_the_successor",
-    "no_try_fails_in_a_rolling_restart",
-    "a_short_wait_names_tls_when_the_server_sends_no_banner",
-    "a_refusal_is_an_outage_once_any_other_call_has_reported_one",
-)
-_NOT_BUILT_YET = {
-    "rust": _HANDOVER,
-    #
-    "jvm": _HANDOVER,
-}
 EXEMPT = {name for names in (_NOT_FOR_NEWER_LIBRARIES | _NOT_FOR_FIRST_LIBRARIES).values() for name in names}
 
 
 def exemption(library: Library, scenario: str) -> str:
     """Return why the scenario does not apply to the library, or an empty string if it does."""
-    if scenario in _NOT_BUILT_YET.get(library.name, ()):
-        return "the library does not follow this rule yet"
     table = _NOT_FOR_FIRST_LIBRARIES if library.first_release else _NOT_FOR_NEWER_LIBRARIES
     return next((reason for reason, names in table.items() if scenario in names), "")

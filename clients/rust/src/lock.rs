@@ -274,11 +274,11 @@ async fn confirm_cancel(
         if !submitted {
             return Err(Outcome::Lost);
         }
-        let disconnected =
-            handle.until(|core| &core.effects.readiness, |core| core.pool.is_disconnected().then_some(()));
+        let leaderless =
+            handle.until(|core| &core.effects.readiness, |core| (!core.pool.expects_leader()).then_some(()));
         let response = tokio::select! {
             response = response => response,
-            () = disconnected, if *wait == 0 => return Err(Outcome::Lost),
+            () = leaderless, if *wait == 0 => return Err(Outcome::Lost),
             () = handle.shutting_down() => return Err(Outcome::Lost),
         };
         match response {

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use super::endpoint::Endpoint;
 use super::leader::Sessions;
+use super::types::CloseKind;
 use crate::clock::{Nanos, SECOND};
 
 /// The longest handover. A try-acquire also repeats for this long after its first setback.
@@ -18,6 +19,19 @@ pub(super) struct Handover {
 }
 
 impl Handover {
+    /// The handover that a search which `began` then has run into, without the old leader's word.
+    ///
+    /// There is one if a node has only just lost its leader, and the dials show no crash.
+    pub(super) fn implied(began: Nanos, connections: &[Endpoint], sessions: &Sessions) -> Option<Self> {
+        let mut banners = sessions.values().filter(|one| one.opened >= Some(began)).flat_map(|one| &one.banner);
+        let just_lost = banners.any(|banner| banner.domain.is_some() && !banner.in_outage);
+        let down = || connections.iter().filter(|one| one.failed_at >= Some(began) && one.session.is_none());
+        let stopping =
+            down().find(|one| one.last_error.as_ref().is_some_and(|error| error.kind == CloseKind::Handover));
+        let from = stopping.map_or("", Endpoint::node).to_owned();
+        (just_lost && (stopping.is_some() || down().next().is_none())).then_some(Self { began, from })
+    }
+
     pub(super) fn ends(&self) -> Nanos {
         self.began + HANDOVER
     }

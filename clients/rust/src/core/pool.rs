@@ -78,7 +78,10 @@ pub(crate) struct Pool {
     refusal: Option<CloseReason>,
     /// Set until a search for the leader succeeds or fails.
     search_deadline: Option<Nanos>,
+    search_began: Nanos,
     handover: Option<Handover>,
+    /// The latest handover has found too few nodes for an election, and no leader has appeared since.
+    lacks_majority: bool,
     /// A caller got an error that is unavailable, and the leader has sent nothing since.
     pub(crate) outage_reported: bool,
     /// Sessions and dials call `check_health` every few seconds, so a longer gap means that the process was frozen.
@@ -101,7 +104,9 @@ impl Pool {
             leader: LeaderTracker::default(),
             refusal: None,
             search_deadline: None,
+            search_began: 0,
             handover: None,
+            lacks_majority: false,
             outage_reported: false,
             checked: 0,
             redial: RedialTimer::default(),
@@ -144,8 +149,13 @@ impl Pool {
     }
 
     /// Whether a try-acquire would fail at once for want of a leader.
-    pub(crate) fn is_disconnected(&self) -> bool {
+    fn is_disconnected(&self) -> bool {
         !self.is_ready() && !self.is_searching()
+    }
+
+    /// Whether a lost try-acquire may still find a leader to confirm its cancel.
+    pub(crate) fn expects_leader(&self) -> bool {
+        self.is_ready() || (self.is_searching() && !self.lacks_majority)
     }
 
     /// Whether a call has just reported an outage, or a try-acquire would.
@@ -455,7 +465,7 @@ impl Pool {
 
     /// Lets try-acquires wait while the pool looks for the leader.
     fn search(&mut self, now: Nanos) {
-        self.search_deadline = Some(now + SEARCH);
+        (self.search_began, self.search_deadline) = (now, Some(now + SEARCH));
         for one in &mut self.connections {
             one.attempted &= one.session.is_some_and(|id| self.sessions.contains_key(&id));
         }
@@ -528,13 +538,20 @@ impl Pool {
     /// Ends a search or a handover, and redials load balancers when due. Returns when to call it again.
     pub(super) fn seek_leader(&mut self, now: Nanos) -> Nanos {
         let ready = self.is_ready();
-        let over =
-            |one: &mut Handover| ready || now >= one.ends() || one.is_hopeless(&self.connections, &self.sessions);
-        if self.handover.take_if(over).is_some() && !ready {
+        let named = self.leader.address().is_some() && self.sessions.values().any(|one| one.open);
+        let exhausted = !named && self.connections.iter().all(|one| one.attempted);
+        let waited = self.handover.is_some();
+        if exhausted && !waited && self.search_deadline.is_some() {
+            self.handover = Handover::implied(self.search_began, &self.connections, &self.sessions);
+        }
+        let hopeless =
+            self.handover.as_ref().is_some_and(|one| one.is_hopeless(&self.connections, &self.sessions));
+        self.lacks_majority = !ready && (self.lacks_majority || hopeless);
+        self.handover.take_if(|one| ready || hopeless || now >= one.ends());
+        if waited && self.handover.is_none() && !ready {
             self.events.push_back(PoolEvent::Unavailable);
         }
-        let named = self.leader.address().is_some() && self.sessions.values().any(|one| one.open);
-        let exhausted = !named && self.handover.is_none() && self.connections.iter().all(|one| one.attempted);
+        let exhausted = exhausted && self.handover.is_none();
         let resolving = self.connections.iter().any(|one| one.resolving && !one.attempted);
         if self
             .search_deadline

@@ -390,6 +390,7 @@ impl Session {
         match reason {
             frames::AUTH_FAILED if self.handshake.has_token() => self.fail(CloseKind::Auth, TOKEN_REJECTED),
             frames::AUTH_FAILED => self.fail(CloseKind::Auth, TOKEN_MISSING),
+            frames::SHUTTING_DOWN => self.fail(CloseKind::Handover, "the server is shutting down"),
             _ => self.fail(CloseKind::Io, format!("the server closed the session: {reason}")),
         }
     }

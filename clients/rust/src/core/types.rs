@@ -71,7 +71,7 @@ pub(crate) enum CloseKind {
     Tls,
     /// The connection broke, a deadline passed, or the server closed the session.
     Io,
-    /// The server closed the session, and said that it does not lead.
+    /// The server said that it does not lead and closed the session, or refused a new session because it is stopping.
     Handover,
     /// The broker was closed.
     Closed,

@@ -31,6 +31,8 @@ pub(crate) struct Banner {
     pub(crate) milliseconds: bool,
     /// `+f`: the server can reply with `F`.
     pub(crate) queue_full: bool,
+    /// `+o`: the node has known no serving leader for 2 s.
+    pub(crate) in_outage: bool,
     /// `+s`
     pub(crate) standalone: bool,
     /// `<first token>.<16 lower-case hex digits>`; `None` without membership.
@@ -86,6 +88,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
         inspection: false,
         milliseconds: false,
         queue_full: false,
+        in_outage: false,
         standalone: false,
         domain: None,
         first_token: 0,
@@ -104,6 +107,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
             "i" => banner.inspection = true,
             "m" => banner.milliseconds = true,
             "f" => banner.queue_full = true,
+            "o" => banner.in_outage = true,
             "s" => banner.standalone = true,
             "d" => {
                 let (first_token, _) = parse_domain(content)

@@ -144,7 +144,7 @@ final class Acquire extends Request {
     }
     earlier.removeIf(release -> release.done || timers.now >= deadline);
     boolean blocked = cancel != null || !earlier.isEmpty() || timers.now < retryAt;
-    Session target = blocked || owner != 0 && isOutOfTime() ? null : engine.pool.route(!redirected);
+    Session target = blocked || owner != 0 && isOutOfTime() ? null : route();
     if (target == null) {
       delayed |= !blocked;
       awaitSession();
@@ -160,6 +160,11 @@ final class Acquire extends Request {
     if (target.timesWaits) {
       target.window.probeIfDue(engine, target, request.key());
     }
+  }
+
+  /** A try-lock goes only to the leader, because any other node would cost it a setback. */
+  private @Nullable Session route() {
+    return wait == 0 ? engine.pool.leaderSession() : engine.pool.route(!redirected);
   }
 
   private void awaitSession() {
@@ -488,7 +493,6 @@ final class Acquire extends Request {
    */
   void unanswered(String reason) {
     boolean repeats = wait != 0 || session.handedOver && mayRepeatTry();
-    redirected |= wait == 0;
     boolean sameDomain = engine.pool.domain == null || engine.pool.domain.equals(session.domain);
     stopInspecting();
     detach();

@@ -10,12 +10,14 @@ import org.jspecify.annotations.Nullable;
  * @param current whether the server has all the features of 0.2.0
  * @param timesWaits whether the server ends a wait to the millisecond
  * @param queueFull whether the server can reply with {@code F}
+ * @param inOutage whether the node has known no serving leader for 2 s
  * @param node the node's own client address
  */
 record Banner(
     boolean current,
     boolean timesWaits,
     boolean queueFull,
+    boolean inOutage,
     @Nullable Domain domain,
     String node,
     String nonce) {
@@ -72,6 +74,7 @@ record Banner(
         fields.containsAll(List.of("x", "w", "r", "i")),
         fields.contains("m"),
         fields.contains("f"),
+        fields.contains("o"),
         domain,
         node,
         line.substring(space + 1));

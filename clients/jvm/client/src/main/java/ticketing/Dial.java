@@ -37,6 +37,15 @@ final class Dial {
 
   record Opened(Link link, Banner banner, @Nullable String leader, long roundTrip) {}
 
+  /** The node refuses new sessions, because it is stopping. */
+  static final class Stopping extends IOException {
+    private static final long serialVersionUID = 1;
+
+    Stopping(String message) {
+      super(message);
+    }
+  }
+
   private final String address;
   private final Access.Target target;
   private final Selector selector;
@@ -175,7 +184,7 @@ final class Dial {
     String first = line(link, "banner");
     slot.awaitsBanner = false;
     if (first.matches("E[a-z_]+")) {
-      throw new IOException("the node sent " + first.substring(1));
+      throw refusal(first);
     }
     Banner banner = Banner.parse(first);
     if (!banner.current()) {
@@ -200,13 +209,18 @@ final class Dial {
       return null;
     }
     if (!last.isEmpty() && !(last.startsWith("L") && Wire.isAddress(last.substring(1)))) {
-      throw new IOException("the node sent " + last);
+      throw refusal(last);
     }
     return new Opened(
         link,
         banner,
         last.isEmpty() ? null : last.substring(1),
         Math.min(STEP, Time.now() - sentAt));
+  }
+
+  private static IOException refusal(String line) {
+    String message = "the node sent " + line.replaceFirst("^E(?=[a-z_]+$)", "");
+    return "Eshutting_down".equals(line) ? new Stopping(message) : new IOException(message);
   }
 
   private String line(Link link, String expected) throws IOException {

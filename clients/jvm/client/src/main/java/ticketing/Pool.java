@@ -26,8 +26,8 @@ final class Pool {
     @Nullable TicketException failure;
     long failedAt;
 
-    /** The node that the latest session reached. */
-    @Nullable String node;
+    /** The node that the latest session reached, and before that the address. */
+    String node;
 
     boolean dialling;
     boolean lookingUp;
@@ -53,6 +53,11 @@ final class Pool {
     Slot(String address, boolean learned) {
       this.address = address;
       this.learned = learned;
+      node = address;
+    }
+
+    boolean failedSince(long time) {
+      return failure != null && failedAt >= time;
     }
   }
 
@@ -66,6 +71,7 @@ final class Pool {
   private List<String> addresses = List.of();
   private boolean verified;
   private boolean hadLeader;
+  private long searchBegan;
   private long searchEnd;
   private @Nullable Handover handover;
   private long leaderlessAt;
@@ -215,6 +221,9 @@ final class Pool {
   }
 
   private boolean isHandingOver() {
+    if (handover == null) {
+      handover = Handover.implied(searchBegan, sessions, slots);
+    }
     return handover != null && timers.now < handover.began() + Handover.MAX && !lacksMajority();
   }
 
@@ -233,6 +242,7 @@ final class Pool {
   }
 
   void beginSearch() {
+    searchBegan = timers.now;
     searchEnd = timers.now + SEARCH;
     slots.forEach(slot -> slot.tried = false);
   }
@@ -246,7 +256,9 @@ final class Pool {
         || warmingUp()
         || slots.stream().anyMatch(slot -> slot.lookingUp && !slot.tried)
         || timers.now < searchEnd
-            && (leader != null || isHandingOver() || slots.stream().anyMatch(slot -> !slot.tried));
+            && (leader != null
+                || !lacksMajority() && slots.stream().anyMatch(slot -> !slot.tried)
+                || isHandingOver());
   }
 
   /** Returns whether a first dial is making progress. A new JVM needs up to seconds to load TLS. */

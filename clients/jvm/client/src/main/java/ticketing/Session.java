@@ -24,6 +24,10 @@ final class Session {
   final Banner.@Nullable Domain domain;
   final boolean timesWaits;
   final boolean queueFull;
+
+  /** Whether the node had only just lost its leader, if it named none when the session opened. */
+  final boolean recentlyLed;
+
   final long openedAt;
   final Window window;
   final Map<Long, Acquire> acquires = new LinkedHashMap<>();
@@ -66,6 +70,7 @@ final class Session {
     domain = banner.domain();
     timesWaits = banner.timesWaits();
     queueFull = banner.queueFull();
+    recentlyLed = domain != null && !banner.inOutage();
     window = new Window(roundTrip);
     openedAt = now;
     heardAt = now;

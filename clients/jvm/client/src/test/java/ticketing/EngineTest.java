@@ -30,7 +30,7 @@ import org.junit.jupiter.params.provider.CsvSource;
 /** Drives the engine with a simulated clock and a model of one leader. */
 class EngineTest {
   private static final Banner BANNER =
-      new Banner(true, true, true, new Banner.Domain("1.a", 1, false), "a:1", "");
+      new Banner(true, true, true, false, new Banner.Domain("1.a", 1, false), "a:1", "");
 
   private record Frame(Session session, ByteBuffer bytes) {}
 
@@ -334,7 +334,10 @@ class EngineTest {
     world.engine.settle();
     Session early =
         new Session(
-            world.dials.remove(0), new Banner(true, true, true, null, "a:1", ""), 0, Time.SECOND);
+            world.dials.remove(0),
+            new Banner(true, true, true, false, null, "a:1", ""),
+            0,
+            Time.SECOND);
     world.engine.opened(early, "a:1");
     assertTrue(early.closed);
     world.run(200);

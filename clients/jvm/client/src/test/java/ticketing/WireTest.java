@@ -216,6 +216,7 @@ class WireTest {
               false,
               false,
               false,
+              false,
               domain,
               fields.getString("node_address", ""),
               fields.getString("nonce")),
