@@ -34,9 +34,10 @@ class Seller:
         threading.Thread(target=self._read, daemon=True).start()
 
     def _read(self):
-        for line in self.process.stdout:
-            if line.startswith("> "):
-                self._answers.put(line[2:].strip())
+        with self.process.stdout as lines:
+            for line in lines:
+                if line.startswith("> "):
+                    self._answers.put(line[2:].strip())
 
     def tell(self, command):
         print(command, file=self.process.stdin, flush=True)

@@ -1,17 +1,18 @@
 //! Finds and reads `client.toml` as the `ticketing` command does.
 
 use std::collections::HashMap;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
 use crate::address::{self, is_padding};
 use crate::error::TicketError;
-use crate::files;
 use crate::tls::{Tls, TlsMode};
 
 const FILE: &str = "client.toml";
 const KEYS: [&str; 4] = ["addrs", "token", "token_file", "tls"];
+const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Limit on nested brackets, and on the parts of a dotted key.
 const NESTING_MAX: usize = 16;
 
@@ -82,8 +83,8 @@ impl Source {
     pub(crate) fn blame(&self, given: &Connection, mut error: TicketError) -> TicketError {
         let overrides = self.with_environment(given.clone());
         let (text, file) = match (&mut error, &self.file) {
-            (TicketError::InvalidInput { field: "addrs", value, .. }, Some(file)) if overrides.addrs.is_none() => {
-                (value, file)
+            (TicketError::InvalidInput { field: "addrs", range, .. }, Some(file)) if overrides.addrs.is_none() => {
+                (range, file)
             }
             (TicketError::Io { detail }, Some(file)) if overrides.tls.is_none() => (detail, file),
             _ => return error,
@@ -165,8 +166,14 @@ impl Source {
 
     /// Reads UTF-8 text with any line endings.
     fn read_text(&mut self, path: &Path) -> Result<String, String> {
-        let content = files::read(path)?;
+        let mut content = Vec::new();
+        std::fs::File::open(path)
+            .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content))
+            .map_err(|error| error.to_string())?;
         self.read_a_pipe |= !path.is_file();
+        if content.len() as u64 > FILE_BYTES_MAX {
+            return Err("it is larger than 1 MiB; check that this is the right file".to_owned());
+        }
         if content.starts_with(&[0xff, 0xfe]) || content.starts_with(&[0xfe, 0xff]) {
             return Err("it is UTF-16, as Windows PowerShell writes it; save it as UTF-8".to_owned());
         }
@@ -326,14 +333,12 @@ mod tests {
     }
 
     #[test]
-    fn the_limits_spare_strings_and_comments_and_cover_the_ca_file() {
+    fn the_nesting_limit_spares_strings_and_comments() {
         let deep = "[{.".repeat(20);
         for token in [format!("'{deep}'"), format!("\"\\\"{deep}\""), format!("'''\n'{deep}''''")] {
             let content = format!("# {deep}\naddrs = ['a']\ntoken = {token}");
             assert!(read("spared", &[(FILE, &content)], &[]).unwrap().token.unwrap().contains(&deep));
         }
-        let files = [(FILE, "addrs = 'a'\ntls = 'ca.pem'"), ("ca.pem", &"\n".repeat((1 << 20) + 1))];
-        assert!(read("large", &files, &[]).err().unwrap().contains("larger than 1 MiB"));
     }
 
     #[test]

@@ -20,7 +20,6 @@ mod error;
 mod events;
 mod exit_flush;
 mod explain;
-mod files;
 mod holdings;
 mod inspect;
 mod lock;

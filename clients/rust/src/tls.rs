@@ -12,7 +12,6 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::TlsConnector;
 
 use crate::error::TicketError;
-use crate::files::read;
 
 /// How connections are secured.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -156,6 +155,10 @@ fn system_roots() -> Result<RootCertStore, TicketError> {
         )));
     }
     Ok(roots)
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    std::fs::read(path).map_err(|error| error.to_string())
 }
 
 fn file_roots(path: &Path, pem: &Result<Vec<u8>, String>) -> Result<RootCertStore, TicketError> {
