@@ -12,6 +12,8 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ticketing.protocol.tls_errors import has_expired
+
 _HANDSHAKE_ROUNDS = 3
 """Enough round trips for TLS 1.2 and 1.3."""
 
@@ -23,6 +25,7 @@ class CertificateCheck(NamedTuple):
     """Why some peer or client would reject the certificate. Empty if all accept it."""
     expires_ms: int | None = None
     """The chain's earliest expiry in Unix milliseconds. None unless it passes ordinary, non-strict verification."""
+    expired: bool = False
 
     def is_worse_than(self, other: CertificateCheck) -> bool:
         """Whether replacing `other` with this certificate would lock out peers or clients."""
@@ -63,7 +66,8 @@ class NodeCertificate:
         try:
             connection, *_ = (self._handshake(self._client, host) for host in dict.fromkeys(hosts))
         except ssl.SSLError as error:
-            return CertificateCheck(f"peers and clients would reject the certificate: {_reason(error)}")
+            message = f"peers and clients would reject the certificate: {_reason(error)}"
+            return CertificateCheck(message, expired=has_expired(error))
         if not names_match_host(subject_names(connection.getpeercert() or {}), hosts[0]):
             return CertificateCheck(
                 f"peers would reject the certificate: subjectAltName must list {hosts[0]} exactly;"

@@ -134,7 +134,7 @@ def test_silent_and_stopped_nodes_get_a_reply_each(admin):
     with pytest.raises(AdminError) as raised:
         require_any(replies[1:])
     assert raised.value.code == "unreachable"
-    assert "ticketing node start --all" in raised.value.hint
+    assert "ticketing node start --all" in str(raised.value.hint)
 
 
 def test_authentication_failure_outranks_unreachable_nodes(admin):
@@ -176,7 +176,10 @@ def test_failed_lookups_are_not_mistaken_for_stopped_nodes(monkeypatch):
     slow_name_server(monkeypatch, 0)
     with pytest.raises(AdminError, match=r"the DNS lookup of gone\.test failed") as failed:
         require_any(fetch_statuses(AdminAccess((("node-1", "gone.test:7225"),), TOKEN)))
-    assert ("resolv.conf" in failed.value.hint, "ticketing form" in failed.value.hint) == (True, False)
+    assert ("resolv.conf" in str(failed.value.hint), "ticketing form" in str(failed.value.hint)) == (
+        True,
+        False,
+    )
 
 
 def test_blocking_call_works_inside_a_running_loop(admin):

@@ -52,7 +52,7 @@ def test_the_leader_of_the_newest_domain_and_term_wins(stale):
 def test_findings_about_one_node(third, expected):
     findings = cluster_health(replies(LEADER, SECOND, third)).findings
     assert [(finding.code, finding.level) for finding in findings] == expected
-    assert all("node-3" in finding.message for finding in findings)
+    assert all("node-3" in str(finding.message) for finding in findings)
 
 
 @pytest.mark.parametrize(
@@ -110,5 +110,5 @@ def test_an_outdated_admin_file_gets_advice_that_works_on_the_platform(host, pus
         for reply in replies(leader, SECOND, THIRD, None)
     ]
     (notice,) = (item for item in cluster_health(found).findings if item.code == "admin_file_outdated")
-    assert "node-4 was removed" in notice.message
-    assert ("config push" in notice.message) == pushes
+    assert "node-4 was removed" in str(notice.message)
+    assert ("config push" in str(notice.message)) == pushes

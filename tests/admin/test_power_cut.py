@@ -18,7 +18,7 @@ def node(number, *, auto_recover=True, body=None, **process):
 def answer(*bodies):
     found = list(recovery(replies(*bodies)))
     assert all(finding.hint for finding in found[1:])
-    return found[0].verdict, " ".join(finding.detail for finding in found)
+    return found[0].verdict, " ".join(str(finding.detail) for finding in found)
 
 
 def codes(*bodies):

@@ -60,7 +60,7 @@ def test_conflicting_selection_is_rejected(cluster: Path) -> None:
 def test_missing_configuration_suggests_init(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="no node is configured here") as error:
         choose_node(tmp_path)
-    assert "ticketing init" in error.value.hint
+    assert "ticketing init" in str(error.value.hint)
 
 
 def test_nodes_sort_numerically(tmp_path: Path) -> None:

@@ -5,7 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from rich.cells import cell_len
 
-from ticketing.console.page.blocks import WIDE, Column, Command, Facts, Table, Verdict, message
+from ticketing.advice import HINT, NO_SELECTION, cmd
+from ticketing.console.page.blocks import WIDE, Column, Facts, Table, Verdict, message
 from ticketing.console.page.layout import Layout
 from ticketing.console.text import ASCII, UNICODE, Cell, Tone, plain
 from ticketing.console.words import sentence
@@ -60,10 +61,10 @@ COMMAND = "ticketing node replace --node node-2 --host a-long-name.example --for
 @pytest.mark.parametrize(
     "page",
     [
-        [Command(COMMAND)],
+        [cmd.shell(COMMAND)],
         [f"If the host is gone for good, run `{COMMAND}`, and wait."],
-        message(f"hint: if the host is gone for good, run: {COMMAND}"),
-        message(f"hint: {COMMAND}"),
+        message(HINT + "if the host is gone for good, run: " + cmd.shell(COMMAND).unquoted, NO_SELECTION),
+        message(HINT + cmd.shell(COMMAND).unquoted, NO_SELECTION),
     ],
 )
 def test_a_command_is_never_broken(page, width):

@@ -6,9 +6,9 @@ import sys
 import pytest
 
 from tests.support.terminal import terminal
+from ticketing.advice import HINT, Selection, cmd
 from ticketing.console import errors, steps
-from ticketing.console.errors import CommandFailed, say, warn
-from ticketing.console.page.blocks import Command
+from ticketing.console.errors import CommandFailed, addressing, say, warn
 from ticketing.console.result import Result, print_result
 from ticketing.console.text import Cell
 
@@ -78,16 +78,15 @@ def test_describing_a_page_does_not_import_rich():
 @pytest.mark.parametrize(
     ("command", "suggested"),
     [
-        ("ticketing node replace --node 3", "ticketing --context prod node replace --node 3"),
-        ("ticketing status", "ticketing --context prod status"),
-        ("ticketing node start", "ticketing node start"),
-        ("ticketing init --tls", "ticketing init --tls"),
-        ("ticketing token rotate --dir prod", "ticketing token rotate --dir prod"),
+        (cmd.NODE_REPLACE(node=3), "ticketing --context prod node replace --node 3"),
+        (cmd.STATUS, "ticketing --context prod status"),
+        (cmd.NODE_START_ON_HOST, "ticketing node start"),
+        (cmd.CONTEXT_USE("test"), "ticketing context use test"),
+        (cmd.TOKEN_ROTATE(dir="prod"), "ticketing token rotate --dir prod"),
     ],
 )
 def test_a_suggested_command_keeps_the_context(command, suggested):
-    with terminal() as shown:
-        errors.suggest_cluster(context="prod")
-        say(f"hint: run `{command}`")
-        print_result(Result({}, (), page=[Command(command), Cell(f"`{command}`")]), as_json=False)
-    assert shown.lines == [f"hint: run `{suggested}`", f"  {suggested}", f"`{command}`"]
+    with terminal() as shown, addressing(errors.Audience(Selection(context="prod"))):
+        say(HINT + "run " + command)
+        print_result(Result({}, (), page=[command, Cell(str(command))]), as_json=False)
+    assert shown.lines == [f"hint: run `{suggested}`", f"  {suggested}", str(command)]

@@ -21,9 +21,21 @@ def init(parent, hosts):
 
 def deploy(directory, target, *options):
     """Run the command in this process and return its output directory."""
-    result = CliRunner().invoke(app, [target, "--dir", str(directory), *options], catch_exceptions=False)
-    assert result.exit_code == 0, result.output
+    result = _invoke(directory, target, *options)
+    assert result.return_value == 0, result.output
     return directory / "deploy" / target
+
+
+def refusal(directory, target, *options):
+    """Run a command that must fail with a usage error, and return what it printed."""
+    result = _invoke(directory, target, *options)
+    assert result.return_value == 2, result.output
+    return result.output
+
+
+def _invoke(directory, target, *options):
+    words = [target, "--dir", str(directory), *options]
+    return CliRunner().invoke(app, words, catch_exceptions=False, standalone_mode=False)
 
 
 def manifests(directory):

@@ -208,8 +208,8 @@ def test_log_follows_the_cause_but_not_a_countdown(namespace, monkeypatch):
     lines = []
     namespace.start_pod()
     monkeypatch.setattr(admin_pod, "say", lines.append)
-    for cause in ("recovers in 9 s", "recovers in 7 s", "needs an operator"):
-        diagnosis = Diagnosis(ClusterState.MAJORITY_LOST, cause)
+    for cause, left_s in (("recovers in 9 s", 9), ("recovers in 7 s", 7), ("needs an operator", 0)):
+        diagnosis = Diagnosis(ClusterState.MAJORITY_LOST, cause, remaining_s=left_s)
         monkeypatch.setattr(admin_plan, "diagnose_replies", lambda _, found=diagnosis: found)
         namespace.run_once()
     assert [line.partition(": ")[2] for line in lines] == ["recovers in 9 s.", "needs an operator."]

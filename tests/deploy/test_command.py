@@ -4,9 +4,8 @@ import shutil
 
 import pytest
 
-from tests.deploy.generate import deploy, init, pod_hosts
+from tests.deploy.generate import deploy, init, pod_hosts, refusal
 from ticketing.config.load import load_node
-from ticketing.inputs.problems import ConfigError
 
 TARGETS = ("systemd", "compose", "kubernetes --image test", "monitoring")
 
@@ -28,8 +27,7 @@ def test_edited_file_is_replaced_only_with_force(tmp_path):
     directory = init(tmp_path, pod_hosts())
     rules = deploy(directory, "monitoring") / "ticketing.rules.yml"
     rules.write_text("edited")
-    with pytest.raises(ConfigError, match="--force"):
-        deploy(directory, "monitoring")
+    assert "--force" in refusal(directory, "monitoring")
     assert rules.read_text() == "edited"
     deploy(directory, "monitoring", "--force")
     assert rules.read_text() != "edited"
@@ -51,15 +49,12 @@ def test_edited_file_is_replaced_only_with_force(tmp_path):
 )
 def test_unusable_hosts_and_options_are_refused(tmp_path, hosts, command):
     directory = init(tmp_path, hosts)
-    with pytest.raises(ConfigError):
-        deploy(directory, *command.split())
+    assert "error: " in refusal(directory, *command.split())
     assert not (directory / "deploy").exists()
 
 
 def test_missing_cluster_or_node_is_named(tmp_path):
-    with pytest.raises(ConfigError, match="nowhere"):
-        deploy(tmp_path / "nowhere", "systemd")
+    assert "nowhere" in refusal(tmp_path / "nowhere", "systemd")
     directory = init(tmp_path, pod_hosts())
     shutil.rmtree(directory / "node-2")
-    with pytest.raises(ConfigError, match="node-2"):
-        deploy(directory, "systemd")
+    assert "node-2" in refusal(directory, "systemd")

@@ -97,7 +97,7 @@ def test_missing_configuration_lists_the_search_path(tmp_path: Path) -> None:
         find_access(ConnectionFlags(), {"HOME": "/home/me"}, tmp_path)
     for name in ("client.toml", "ticketing-cluster/client.toml", "/home/me/.config/ticketing/client.toml"):
         assert name in str(error.value)
-    assert "ticketing init" in error.value.hint
+    assert "ticketing init" in str(error.value.hint)
     with pytest.raises(ConfigError, match="no such file"):
         find_access(ConnectionFlags(config="nowhere.toml"), {}, tmp_path)
 

@@ -31,7 +31,7 @@ def third_is_down(**more):
 def test_one_finding_gives_the_cause_the_risk_and_the_remedy(host, command):
     (found,) = problems([dataclasses.replace(reply, address=f"{host}:7225") for reply in third_is_down()])
     assert found.detail.startswith("is down (connection refused); one more node failure")
-    assert command in found.hint
+    assert command in str(found.hint)
 
 
 @pytest.mark.parametrize(("heard_ms", "advice"), [(100, "firewall"), (5_000, "node start")])
@@ -40,7 +40,7 @@ def test_linked_node_is_down_only_if_it_is_silent(heard_ms, advice):
     for body in others:
         body["raft"]["members"][2]["heard_ms"] = heard_ms
     (found,) = problems(replies(*others, None))
-    assert advice in found.hint
+    assert advice in str(found.hint)
 
 
 def test_diagnosis_gives_the_only_advice_without_a_majority():
@@ -76,6 +76,8 @@ def test_a_node_that_only_this_machine_cannot_reach_is_not_dead(hidden, majority
     process = {"recovery_obstacle": ""}
     bodies = (voter(number, leads=1, membership=membership, process=process) for number in (1, 2, 3))
     answers = replies(*(None if number in hidden else body for number, body in enumerate(bodies, 1)))
-    text = " ".join(f"{each.detail} {each.hint}" for each in [*problems(answers), *checks.recovery(answers)])
+    text = " ".join(
+        f"{each.detail!s} {each.hint!s}" for each in [*problems(answers), *checks.recovery(answers)]
+    )
     assert "check its address in admin.toml" in text
     assert [wrong for wrong in ("replace", "would not recover", "could not recover") if wrong in text] == []

@@ -113,7 +113,9 @@ def test_a_node_here_starts_unless_the_variable_names_another_cluster(
     with mock.patch("ticketing.operate.local.in_process.run_in_process", return_value=0) as run:
         run_cli("node", "start")
     assert run.call_args.args == (tmp_path / started,)
-    assert ("Cluster: production" in " ".join(run.call_args.kwargs["notes"])) == (cluster == "production")
+    assert ("Cluster: production" in " ".join(map(str, run.call_args.kwargs["notes"]))) == (
+        cluster == "production"
+    )
 
 
 @pytest.mark.usefixtures("current")

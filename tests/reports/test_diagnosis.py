@@ -7,9 +7,10 @@ import pytest
 from tests.support.statuses import outsider, voter
 from ticketing.admin import old_nodes
 from ticketing.inputs.platforms import Platform
-from ticketing.reports.diagnosis import FIRST_PRECONDITION, FORM, NO_OLD_NODE, diagnose
+from ticketing.reports.diagnosis import FIRST_PRECONDITION, NO_OLD_NODE, diagnose
 from ticketing.reports.models import NodeStatus, parse
 
+FORM = "ticketing form"
 START, STATUS, CLOCK = "ticketing node start", "ticketing status", "ticketing clock"
 SKEWED = {
     "gate": "closed",
@@ -24,10 +25,10 @@ def diagnosis_of(bodies, **options):
     diagnosis = diagnose(
         [parse(NodeStatus, body) for body in bodies], membership_of=old_nodes.membership, **options
     )
-    before, mentioned, after = str(diagnosis).partition(FORM)
+    before, mentioned, after = str(diagnosis.prose).partition(FORM)
     if mentioned:
         assert (FIRST_PRECONDITION if after.startswith(" --first") else NO_OLD_NODE) in before
-    assert diagnosis.command in diagnosis.advice
+    assert diagnosis.command in str(diagnosis.advice)
     return diagnosis
 
 
@@ -94,17 +95,6 @@ def test_the_addresses_reveal_the_platform(hosts, platform):
     assert Platform.of(f"{host}:7225" for host in hosts) is platform
 
 
-def test_no_advice_on_kubernetes_names_a_step_for_hosts():
-    def advice(platform):
-        texts = [
-            getattr(platform, name) for name, item in vars(Platform).items() if isinstance(item, property)
-        ]
-        return " ".join([*texts, platform.if_gone("node-2")])
-
-    for step in ("config push", "node start", "--host", "its service"):
-        assert (step in advice(Platform.HOSTS), step in advice(Platform.KUBERNETES)) == (True, False)
-
-
 def test_cause_has_the_countdown_and_the_missing_nodes():
     diagnosis = diagnosis_of([voter(1, serves_in_s=16.2)])
     assert (diagnosis.remaining_s, "17 s" in diagnosis.cause) == (16.2, True)
@@ -124,9 +114,9 @@ def test_majority_is_reported_lost_exactly_when_a_majority_has_restarted(size, o
             for visible in itertools.combinations(bodies, count):
                 diagnosis = diagnosis_of(visible)
                 assert (diagnosis.state == "majority_lost") == (len(restarted) > size // 2), fates
-                assert (FORM in diagnosis.advice) == (len(members) <= size // 2), fates
+                assert (FORM in str(diagnosis.advice)) == (len(members) <= size // 2), fates
 
 
 def test_ending_the_countdown_is_offered_only_if_the_node_supports_it():
-    assert FORM in diagnosis_of([voter(1, serves_in_s=9, membership={"has_permit": False})]).advice
-    assert FORM not in diagnosis_of([voter(1, serves_in_s=9)]).advice
+    assert FORM in str(diagnosis_of([voter(1, serves_in_s=9, membership={"has_permit": False})]).advice)
+    assert FORM not in str(diagnosis_of([voter(1, serves_in_s=9)]).advice)

@@ -33,8 +33,9 @@ def test_the_voter_represents_a_node_that_is_being_replaced():
 @settings(max_examples=100, deadline=None, derandomize=True)
 @given(corrupted(voter(1, leads=1)), corrupted(outsider(2, permit=True)))
 def test_any_status_gives_a_report(first, second):
-    for report in (cluster_health, clock_report):
-        assert len(msgspec.to_builtins(report(replies(first, second, None)))["nodes"]) == 3
+    answers = replies(first, second, None)
+    for report in (cluster_health(answers).as_json(), msgspec.to_builtins(clock_report(answers))):
+        assert len(report["nodes"]) == 3
 
 
 def test_canonically_equivalent_keys_never_look_the_same():

@@ -14,7 +14,6 @@ from rich.text import Text
 
 from tests.support.cluster import COMMAND, environment
 from ticketing.cli.main import main
-from ticketing.console import errors
 from ticketing.operate import confirm
 
 
@@ -61,7 +60,6 @@ def terminal(columns=80, **variables):
             contextlib.redirect_stderr(stream),
             mock.patch.dict(os.environ, usual | variables),
             mock.patch.object(confirm, "_named", False),
-            mock.patch.object(errors, "_selection", {}),
         ):
             yield shown
     finally:

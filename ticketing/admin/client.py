@@ -27,13 +27,15 @@ from ticketing.admin.errors import (
     DNS_HINT,
     EXPIRED_HINT,
     AdminError,
+    CertificateExpiredError,
     NameNotResolvedError,
-    says_expired,
     tls_reason,
 )
 from ticketing.admin.transport import ConnectFailedError, NotHttpError, Pool, Response
+from ticketing.advice import Prose, joined, prose_of
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.platforms import Platform, in_pod
+from ticketing.protocol.tls_errors import has_expired
 from ticketing.reports.diagnosis import ClusterState, Diagnosis, diagnose
 from ticketing.reports.models import ErrorBody, NodeStatus, parse
 
@@ -155,7 +157,7 @@ class AdminClient:
         except AdminError as error:
             if error.code not in ("unreachable", "not_leader"):
                 raise
-            raise AdminError("no_leader", f"{error} (reported as the leader)") from None
+            raise AdminError("no_leader", prose_of(error) + " (reported as the leader)") from None
 
     async def lines(self, address: str, path: str) -> AsyncGenerator[bytes, None]:
         """Yield the lines of a streaming response. Raise `AdminError` when it closes or falls silent."""
@@ -169,7 +171,7 @@ class AdminClient:
                     yield line + b"\n"
                 if len(rest) > LINE_BYTES_MAX:
                     raise _invalid_response(address, f"a line of more than {LINE_BYTES_MAX} bytes")
-        raise AdminError("unreachable", f"{address}: the stream closed")
+        raise AdminError("unreachable", "the stream closed", address=address)
 
     @asynccontextmanager
     async def _request(
@@ -183,17 +185,17 @@ class AdminClient:
             ) as response:
                 yield response
         except TimeoutError:
-            raise AdminError("unreachable", f"{address}: no answer within {timeout_s:.3g} s") from None
+            raise AdminError("unreachable", f"no answer within {timeout_s:.3g} s", address=address) from None
         except ConnectFailedError as error:
-            code = "tls" if isinstance(error.__cause__, ssl.SSLError) else "unreachable"
-            reason = _connect_reason(error.__cause__)
-            raise AdminError(
-                code, f"{address}: {reason}", EXPIRED_HINT if says_expired(reason) else ""
-            ) from None
+            cause, message = error.__cause__, _connect_reason(error.__cause__)
+            if has_expired(cause):
+                raise CertificateExpiredError("tls", message, EXPIRED_HINT, address=address) from None
+            code = "tls" if isinstance(cause, ssl.SSLError) else "unreachable"
+            raise AdminError(code, message, address=address) from None
         except NotHttpError:
             raise _invalid_response(address, "expected HTTP") from None
         except (OSError, ValueError):
-            raise AdminError("unreachable", f"{address}: the connection was lost") from None
+            raise AdminError("unreachable", "the connection was lost", address=address) from None
 
 
 def run_blocking(access: AdminAccess, work: Callable[[AdminClient], Awaitable[T]]) -> T:
@@ -255,35 +257,46 @@ def platform_of(replies: Iterable[Reply]) -> Platform:
     return Platform.of(reply.address for reply in replies)
 
 
+def any_expired(replies: Iterable[Reply]) -> bool:
+    """Return whether a request failed because a certificate has expired."""
+    return any(isinstance(reply.error, CertificateExpiredError) for reply in replies)
+
+
 def diagnose_replies(replies: Sequence[Reply]) -> Diagnosis:
     """Diagnose a cluster from the result of `fetch_statuses`."""
     if replies and all(isinstance(reply.error, NameNotResolvedError) for reply in replies):
         hint = _dns_hint(replies[0].address)
         advice = f"{hint[0].upper()}{hint[1:]}."
         return Diagnosis(ClusterState.NO_RESPONSE, "the DNS lookup of every node's name failed", advice)
-    if not statuses_of(replies) and any(says_expired(reply.error) for reply in replies):
-        cause, advice = "a certificate has expired, so new connections fail", f"To fix that, {EXPIRED_HINT}."
-        return Diagnosis(ClusterState.NO_RESPONSE, cause, advice, "ticketing cert rotate")
+    if not statuses_of(replies) and any_expired(replies):
+        cause = "a certificate has expired, so new connections fail"
+        return Diagnosis(ClusterState.NO_RESPONSE, cause, "To fix that, " + EXPIRED_HINT + ".")
     return diagnose(
         statuses_of(replies),
         [reply.name for reply in replies],
         platform=platform_of(replies),
         membership_of=old_nodes.membership,
+        read=old_nodes.with_commands,
     )
+
+
+def reasons_of(replies: Iterable[Reply]) -> Prose:
+    """Say why each of these nodes failed."""
+    return joined("; ", (f"{reply.name} " + prose_of(reply.error) for reply in replies if reply.error))
 
 
 def require_any(replies: list[Reply]) -> list[Reply]:
     """Return `replies`, or raise `AdminError` with each node's reason if no node responded."""
     if any(reply.body is not None for reply in replies):
         return replies
-    reasons = "; ".join(f"{reply.name} {reply.error}" for reply in replies)
-    if says_expired(reasons):
-        raise AdminError("tls", f"a certificate has expired: {reasons}", EXPIRED_HINT)
+    reasons = reasons_of(replies)
+    if any_expired(replies):
+        raise AdminError("tls", "a certificate has expired: " + reasons, EXPIRED_HINT)
     for reply in replies:
         if reply.error is not None and reply.error.refused:
             hint = reply.error.hint or "check that the token and the CA in admin.toml belong to this cluster"
-            raise AdminError(reply.error.code, f"authentication failed: {reasons}", hint)
-    raise AdminError("unreachable", f"no node responds: {reasons}", diagnose_replies(replies).advice)
+            raise AdminError(reply.error.code, "authentication failed: " + reasons, hint)
+    raise AdminError("unreachable", "no node responds: " + reasons, diagnose_replies(replies).advice)
 
 
 def with_query(path: str, query: Mapping[str, object]) -> str:
@@ -311,8 +324,8 @@ async def _prepare_name(address: str) -> None:
         )
     except OSError as error:
         if forwarded:
-            raise AdminError("unreachable", f"{address}: {error}") from None
-        raise NameNotResolvedError("unreachable", f"{address}: {error}", _dns_hint(address)) from None
+            raise AdminError("unreachable", str(error), address=address) from None
+        raise NameNotResolvedError("unreachable", str(error), _dns_hint(address), address=address) from None
 
 
 def _dns_hint(address: str) -> str:
@@ -341,13 +354,13 @@ async def _read_object(address: str, response: Response) -> dict[str, Any]:
     error = parse(ErrorBody, value.get("error"))
     if not error.code:
         raise _invalid_response(address, f"HTTP status {response.status}")
-    message = f"{address}: {error.message or error.code}"
-    raise AdminError(error.code, message, error.hint, error.leader, error.reason)
+    message, hint = map(old_nodes.with_commands, (error.message or error.code, error.hint))
+    raise AdminError(error.code, message, hint, error.leader, error.reason, address=address)
 
 
 def _invalid_response(address: str, reason: str) -> AdminError:
-    message = f"{address}: invalid admin API response: {reason}"
-    return AdminError("not_an_admin_plane", message, "check the address in admin.toml")
+    message = f"invalid admin API response: {reason}"
+    return AdminError("not_an_admin_plane", message, "check the address in admin.toml", address=address)
 
 
 def _connect_reason(error: BaseException | None) -> str:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from ticketing.advice import Prose, cmd
+
 if TYPE_CHECKING:
     import ssl
 
@@ -12,7 +14,7 @@ DNS_HINT = (
     "under Compose or Kubernetes, a node's name resolves only while its container runs"
 )
 EXPIRED_HINT = (
-    "run `ticketing cert rotate` (with --ca if `ticketing cert show` lists the CA as expired), or renew the"
+    "run " + cmd.CERT_ROTATE + " (with --ca if " + cmd.CERT_SHOW + " lists the CA as expired), or renew the"
     " certificate at your own CA; if the dates are valid, check this machine's clock"
 )
 
@@ -23,6 +25,7 @@ class AdminError(Exception):
     Attributes:
         code: An error code of the API, or one of the client's own: `unreachable` (no response), `tls` (the handshake
             failed) or `not_an_admin_plane` (the response is not from an admin API).
+        detail: The message without the `address` that precedes it.
         hint: What to do next. It may be empty.
         leader: With `not_leader`, the name and addresses of the leader, if the node knows them.
         reason: Why a membership command was refused, as a stable value. Nodes up to 0.2.0 give none.
@@ -30,9 +33,17 @@ class AdminError(Exception):
     """
 
     def __init__(
-        self, code: str, message: str, hint: str = "", leader: dict[str, Any] | None = None, reason: str = ""
+        self,
+        code: str,
+        message: Prose,
+        hint: Prose = "",
+        leader: dict[str, Any] | None = None,
+        reason: str = "",
+        *,
+        address: str = "",
     ) -> None:
-        super().__init__(message)
+        super().__init__(f"{address}: " + message if address else message)
+        self.detail = message
         self.code = code
         self.hint = hint
         self.leader = leader
@@ -48,9 +59,8 @@ class NameNotResolvedError(AdminError):
     """A node's host name could not be resolved, which says nothing about the node. The code is `unreachable`."""
 
 
-def says_expired(reason: object) -> bool:
-    """Return whether an error or its text has OpenSSL's words for an expired certificate or CA."""
-    return "certificate has expired" in str(reason)
+class CertificateExpiredError(AdminError):
+    """A node's certificate or its CA has expired. The code is `tls`."""
 
 
 def tls_reason(error: ssl.SSLError) -> str:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
+from functools import partial
 from typing import Any, Literal
 
 import msgspec
@@ -13,6 +14,7 @@ from ticketing import features
 from ticketing.admin import old_nodes
 from ticketing.admin.client import Reply, diagnose_replies, platform_of, statuses_of
 from ticketing.admin.power_cut import SET_AUTO_RECOVER, MajorityOutlook, majority_outlook, will_auto_recover
+from ticketing.advice import Prose, cmd, joined
 from ticketing.inputs.platforms import Platform
 from ticketing.protocol.fields import AHEAD_MAX_S
 from ticketing.reports.diagnosis import ClusterState, Diagnosis, serving_leader
@@ -26,9 +28,16 @@ from ticketing.reports.models import (
     to_int,
 )
 from ticketing.reports.redundancy import consequence, problems, repairs
+from ticketing.reports.remedies import (
+    RemoveInstallation,
+    RestartInTurn,
+    RestartNode,
+    UpdateAdminFile,
+    UpdateFiles,
+)
 
 AHEAD_NOTICE_S = 120
-RENEWAL_HINT = "run `ticketing cert rotate`, with `--ca` if `ticketing cert show` says that the CA expires"
+RENEWAL_HINT = "run " + cmd.CERT_ROTATE + ", with `--ca` if " + cmd.CERT_SHOW + " says that the CA expires"
 CERTIFICATE_WARNING_DAYS = 30
 DAY_MS = 86_400_000
 
@@ -44,8 +53,20 @@ class Finding(msgspec.Struct, frozen=True):
     """Something that an operator should know. Faults and warnings fail `status --check`, and notices do not."""
 
     code: str
-    message: str
+    problem: Prose
     level: Literal["fault", "warning", "notice"] = "fault"
+    nodes: tuple[str, ...] = ()
+    """The nodes that it is about, if it is not about the whole cluster."""
+    remedy: Prose = ""
+
+    @property
+    def message(self) -> Prose:
+        """The problem and its remedy."""
+        return joined("; ", filter(None, (self.problem, self.remedy)))
+
+    def as_json(self) -> dict[str, str]:
+        """Return the keys of JSON output."""
+        return {"code": self.code, "message": str(self.message), "level": self.level}
 
     @property
     def warning(self) -> bool:
@@ -104,6 +125,17 @@ class ClusterHealth(msgspec.Struct, frozen=True):
         """Whether a leader answers and grants locks. `served` is also true while its clock gate is closed."""
         return self.served and self.diagnosis.state is ClusterState.SERVING
 
+    def as_json(self) -> dict[str, Any]:
+        """Return the keys of JSON output."""
+        fields = {
+            name: value for name, value in msgspec.structs.asdict(self).items() if value is not msgspec.UNSET
+        }
+        fields |= {
+            "findings": [each.as_json() for each in self.findings],
+            "diagnosis": self.diagnosis.as_json(),
+        }
+        return {name: msgspec.to_builtins(value) for name, value in fields.items()}
+
 
 class NodeClock(ClockStatus, frozen=True):
     """One node in `clock -o json`."""
@@ -160,8 +192,8 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
         locks=locks if isinstance(locks, dict) else None,
         clock={"gate": leader.clock.gate, "delta_ms": leader.clock.delta_ms} if leader.serving else None,
         nodes=[_node_health(reply, leader) for reply in replies],
-        faults=[finding.message for finding in findings if finding.level == "fault"],
-        warnings=[finding.message for finding in findings if finding.level == "warning"],
+        faults=[str(finding.message) for finding in findings if finding.level == "fault"],
+        warnings=[str(finding.message) for finding in findings if finding.level == "warning"],
         findings=findings,
         diagnosis=diagnosis,
         majority_recovery=majority_outlook(replies) or msgspec.UNSET,
@@ -174,8 +206,8 @@ def cluster_name(statuses: Sequence[NodeStatus]) -> str:
     return ", ".join(sorted({status.process.cluster_name for status in statuses} - {""}))
 
 
-def clock_report(replies: Sequence[Reply]) -> ClockReport:
-    """Collect every node's clock measurements from the result of `fetch_statuses`."""
+def clock_report(replies: Sequence[Reply], *, without: Container[str] = ()) -> ClockReport:
+    """Collect the clock measurements from the result of `fetch_statuses`. No clock in `without` is a fault."""
     leader = serving_leader(statuses_of(replies)) or NodeStatus()
     nodes = [
         NodeClock(place=reply.name, error=str(reply.error))
@@ -185,7 +217,9 @@ def clock_report(replies: Sequence[Reply]) -> ClockReport:
         )
         for reply in replies
     ]
-    faults = clock_faults(leader) + [_unreachable(reply) for reply in replies if reply.status is None]
+    faults = clock_faults(leader, without=without) + [
+        _unreachable(reply) for reply in replies if reply.status is None
+    ]
     if leader.serving and leader.clock.gate != "open":
         faults.insert(
             0, f"the clock gate is {leader.clock.gate}: no lock is granted until a majority of clocks agree"
@@ -194,7 +228,7 @@ def clock_report(replies: Sequence[Reply]) -> ClockReport:
     return ClockReport(leader.place or None, leader.clock.gate, delta_ms, nodes, faults)
 
 
-def clock_faults(leader: NodeStatus, *, proven_only: bool = False) -> list[str]:
+def clock_faults(leader: NodeStatus, *, proven_only: bool = False, without: Container[str] = ()) -> list[str]:
     """Describe each clock that the leader cannot show to be within the limit, or only those that are provably wrong."""
     problems = {
         "outside": "is too far from the leader's",
@@ -205,7 +239,7 @@ def clock_faults(leader: NodeStatus, *, proven_only: bool = False) -> list[str]:
         f"the clock of {peer.place} {problems.get(peer.verdict, 'has no recent measurement')}"
         + ("" if peer.difference_ms is None else f" ({peer.difference_ms:+.1f} ms)")
         for peer in leader.clock.peers
-        if peer.verdict and peer.verdict != "inside"
+        if peer.verdict and peer.verdict != "inside" and peer.place not in without
         if peer.verdict in ("outside", "rate") or not proven_only
     ]
 
@@ -247,18 +281,19 @@ def _unreachable(reply: Reply) -> str:
 
 def _role_finding(reply: Reply, leader: NodeStatus) -> Finding | None:
     name, status = reply.name, reply.status
+    about = partial(Finding, nodes=(name,))
     if status is None:
-        return Finding("unreachable", _unreachable(reply))
+        return about("unreachable", _unreachable(reply))
     if status.stopping:
-        return Finding("stopping", f"{name} is stopping")
+        return about("stopping", f"{name} is stopping")
     if status.role == "candidate":
-        return Finding("candidate", f"{name} has no leader and is requesting votes")
+        return about("candidate", f"{name} has no leader and is requesting votes")
     if status.role == "learner":
-        return Finding("not_voter", f"{name} is catching up and does not vote yet")
+        return about("not_voter", f"{name} is catching up and does not vote yet")
     if status.role == "waiting":
-        return Finding("not_voter", f"{name} is running but has not joined the cluster")
+        return about("not_voter", f"{name} is running but has not joined the cluster")
     if leader.serving and status.domain != leader.domain:
-        return Finding("other_domain", f"{name} is in another domain, {status.domain}; restart it")
+        return about("other_domain", f"{name} is in another domain, {status.domain}", remedy="restart it")
     return None
 
 
@@ -268,18 +303,18 @@ def _service_findings(
     if diagnosis.state is not ClusterState.SERVING:
         yield Finding("not_serving", diagnosis.summary)
     elif not leader.serving:
-        yield Finding("not_serving", f"the leader's admin API does not respond ({diagnosis.cause})")
+        yield Finding("not_serving", "the leader's admin API does not respond (" + diagnosis.cause + ")")
     limit = leader.raft.redundancy_limit
     if not limit.causes:
         if leader.raft.redundancy == 0 and size > 1:
             yield Finding("no_redundancy", _next_failure(statuses))
     elif diagnosis.state is ClusterState.SERVING:
-        message = f"{consequence(limit)}, because {problems(limit.causes)}; {repairs(limit.causes)}"
-        yield (
-            Finding("reduced_redundancy", message, "notice")
-            if leader.raft.redundancy
-            else Finding("no_redundancy", message)
-        )
+        message = f"{consequence(limit)}, because {problems(limit.causes)}"
+        nodes = tuple(sorted({name for cause in limit.causes for name in cause.nodes}))
+        if leader.raft.redundancy:
+            yield Finding("reduced_redundancy", message, "notice", nodes, repairs(limit.causes))
+        else:
+            yield Finding("no_redundancy", message, "fault", nodes, repairs(limit.causes))
 
 
 def _next_failure(statuses: Sequence[NodeStatus]) -> str:
@@ -302,12 +337,12 @@ def _date_findings(leader: NodeStatus, *, allowed: bool) -> Iterator[Finding]:
     problem = f"fencing tokens are dated {ahead} ahead of the clock of {leader.place}"
     if ahead_s > AHEAD_MAX_S and not allowed:
         advice = "give clients allow_future_domain, and commands --allow-future-domain; `form` does not help"
-        yield Finding("domain_refused", f"{problem}, so clients refuse the cluster; {advice}")
+        yield Finding("domain_refused", f"{problem}, so clients refuse the cluster", remedy=advice)
     else:
         advice = (
             "until the clock catches up, only the state directories keep tokens rising, so do not lose them"
         )
-        yield Finding("domain_ahead", f"{problem}; {advice}", "notice")
+        yield Finding("domain_ahead", problem, "notice", remedy=advice)
 
 
 def _size_findings(leader: NodeStatus, statuses: Sequence[NodeStatus], listed: int) -> Iterator[Finding]:
@@ -317,21 +352,15 @@ def _size_findings(leader: NodeStatus, statuses: Sequence[NodeStatus], listed: i
     }
     wrong = ", ".join(f"{source} lists {size}" for source, size in sizes.items() if size != voters)
     if voters and wrong:
-        yield Finding(
-            "size_mismatch",
-            f"the number of voters is {voters}, but {wrong}; only `ticketing resize` changes it, so run or finish"
-            " that (see docs/operations/resize.md)",
-        )
+        remedy = "only " + cmd.RESIZE + " changes it, so run or finish that (see docs/operations/resize.md)"
+        yield Finding("size_mismatch", f"the number of voters is {voters}, but {wrong}", remedy=remedy)
 
 
 def _outdated_token_findings(statuses: Sequence[NodeStatus], platform: Platform) -> Iterator[Finding]:
     names = {status.place for status in statuses if status.tokens.outdated}
     for name in sorted(names.union(*(status.tokens.outdated_peers for status in statuses))):
-        yield Finding(
-            "tokens_outdated",
-            f"{name} has missed a change of tokens, so it cannot accept the new ones and avoids leading;"
-            f" {platform.update_files}",
-        )
+        message = f"{name} has missed a change of tokens, so it cannot accept the new ones and avoids leading"
+        yield Finding("tokens_outdated", message, nodes=(name,), remedy=UpdateFiles(platform))
 
 
 def _node_list_findings(statuses: Sequence[NodeStatus], platform: Platform) -> Iterator[Finding]:
@@ -346,16 +375,13 @@ def _node_list_findings(statuses: Sequence[NodeStatus], platform: Platform) -> I
         ago_s = max(0, now_ms - (last.last_attempt_ms or 0)) // 1_000
         message = (
             f"a replaced, removed or abandoned {last.place} at {last.address} tried to join and was refused"
-            f" (attempts: {sum(host.attempts for host in reports)}, the last {ago_s:.0f} s ago);"
-            f" {platform.remove_installation}"
+            f" (attempts: {sum(host.attempts for host in reports)}, the last {ago_s:.0f} s ago)"
         )
-        yield Finding("retired_host", message, "notice")
+        yield Finding("retired_host", message, "notice", remedy=RemoveInstallation(platform))
     if outdated := [status.place for status in statuses if status.membership.config_outdated]:
-        message = (
-            f"node.toml on {', '.join(outdated)} has an outdated node list;"
-            f" finish `ticketing node replace` or `ticketing resize`, or {platform.update_files}"
-        )
-        yield Finding("config_outdated", message, "notice")
+        message = f"node.toml on {', '.join(outdated)} has an outdated node list"
+        remedy = "finish " + cmd.NODE_REPLACE + " or " + cmd.RESIZE + ", or " + UpdateFiles(platform)
+        yield Finding("config_outdated", message, "notice", tuple(outdated), remedy)
 
 
 def _recovery_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
@@ -364,14 +390,15 @@ def _recovery_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
     if recovering and (unset := [status.place for status in statuses if not will_auto_recover(status)]):
         message = (
             f"auto_recover is not set on {', '.join(unset)}, so the cluster would not recover from a power cut"
-            f" by itself; {SET_AUTO_RECOVER}, or in none"
+            " by itself"
         )
-        yield Finding("auto_recover_differs", message, "notice")
+        yield Finding(
+            "auto_recover_differs", message, "notice", tuple(unset), f"{SET_AUTO_RECOVER}, or in none"
+        )
     for status in recovering:
         if reason := status.process.recovery_obstacle:
-            yield Finding(
-                "auto_recover_blocked", f"auto_recover cannot work on {status.place}: {reason}", "notice"
-            )
+            message = f"auto_recover cannot work on {status.place}: {reason}"
+            yield Finding("auto_recover_blocked", message, "notice", (status.place,))
 
 
 def _delta_findings(leader: NodeStatus, statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
@@ -385,11 +412,12 @@ def _delta_findings(leader: NodeStatus, statuses: Sequence[NodeStatus]) -> Itera
     ]
     if used and names:
         message = (
-            f"cluster.delta_ms on {', '.join(names)} is not in effect, because the cluster keeps the {used:g} ms with"
-            " which it formed; to apply it, run `ticketing node stop --all --no-resume`, which discards all locks,"
-            " and start the nodes again"
+            f"cluster.delta_ms on {', '.join(names)} is not in effect, because the cluster keeps the {used:g}"
+            " ms with which it formed"
         )
-        yield Finding("delta_not_applied", message, "notice")
+        stop = cmd.NODE_STOP(all=True, no_resume=True)
+        remedy = "to apply it, run " + stop + ", which discards all locks, and start the nodes again"
+        yield Finding("delta_not_applied", message, "notice", tuple(names), remedy)
 
 
 def _upgrade_findings(statuses: Sequence[NodeStatus], platform: Platform) -> Iterator[Finding]:
@@ -403,9 +431,9 @@ def _upgrade_findings(statuses: Sequence[NodeStatus], platform: Platform) -> Ite
     if names and len(statuses) > 1:
         message = (
             f"the upgrade needs one more restart of {', '.join(names)}, because a node that resumes keeps the previous"
-            f" version's features; {platform.restart_in_turn}"
+            " version's features"
         )
-        yield Finding("upgrade_unfinished", message, "notice")
+        yield Finding("upgrade_unfinished", message, "notice", tuple(names), RestartInTurn(platform))
 
 
 def _moved_findings(replies: Sequence[Reply], platform: Platform) -> Iterator[Finding]:
@@ -416,11 +444,8 @@ def _moved_findings(replies: Sequence[Reply], platform: Platform) -> Iterator[Fi
     for reply in replies if newest.generation else ():
         if reply.status is None and listed.get(reply.name) != reply.address:
             where = f"is at {listed[reply.name]}" if reply.name in listed else "was removed"
-            message = (
-                f"according to the other nodes, {reply.name} {where}, so admin.toml may be out of date;"
-                f" {platform.update_admin_file}"
-            )
-            yield Finding("admin_file_outdated", message, "notice")
+            message = f"according to the other nodes, {reply.name} {where}, so admin.toml may be out of date"
+            yield Finding("admin_file_outdated", message, "notice", (reply.name,), UpdateAdminFile(platform))
 
 
 def _credential_findings(statuses: Sequence[NodeStatus], platform: Platform) -> Iterator[Finding]:
@@ -436,7 +461,8 @@ def _credential_findings(statuses: Sequence[NodeStatus], platform: Platform) -> 
             )
             yield Finding(
                 "credentials_differ",
-                f"the nodes use different {label} ({details}); finish the rotation, or {platform.update_files}",
+                f"the nodes use different {label} ({details})",
+                remedy="finish the rotation, or " + UpdateFiles(platform),
             )
 
 
@@ -450,48 +476,40 @@ def _named_token_findings(statuses: Sequence[NodeStatus], platform: Platform) ->
     if not any(entries.values()):
         return
     if older := [node for node in loaded if node not in entries]:
-        message = f"the older version on {', '.join(older)} rejects named tokens; finish the upgrade"
-        yield Finding("named_tokens_unsupported", message, "warning")
+        message = f"the older version on {', '.join(older)} rejects named tokens"
+        yield Finding("named_tokens_unsupported", message, "warning", tuple(older), "finish the upgrade")
     if differing := set.union(*entries.values()) - set.intersection(*entries.values()):
         names = ", ".join(sorted({entry.partition(":")[0] for _, entry in differing}))
-        message = f"the nodes disagree on the named tokens {names}; {platform.update_files}"
-        yield Finding("credentials_differ", message)
+        message = f"the nodes disagree on the named tokens {names}"
+        yield Finding("credentials_differ", message, remedy=UpdateFiles(platform))
 
 
 def _process_findings(status: NodeStatus, platform: Platform) -> Iterator[Finding]:
     name, process, days = status.place, status.process, certificate_days(status)
+    about = partial(Finding, nodes=(name,))
     if process.certificate_fault:
         # Open links survive an invalid certificate but new ones fail, so this node must not be restarted.
-        yield Finding(
-            "certificate_invalid", f"{name} has an invalid certificate: {process.certificate_fault}"
-        )
+        yield about("certificate_invalid", f"{name} has an invalid certificate: {process.certificate_fault}")
     elif days is not None and days < CERTIFICATE_WARNING_DAYS:
-        message = f"the certificate of {name} expires in {int(days)} days; {RENEWAL_HINT}"
-        yield Finding("certificate_expiring", message, "warning")
+        message = f"the certificate of {name} expires in {int(days)} days"
+        yield about("certificate_expiring", message, "warning", remedy=RENEWAL_HINT)
     if status.disk_fault:
         message = (
             f"the disk of {name} is full or has failed ({status.disk_fault}); the node keeps running, but it could"
-            " not resume or rejoin after a restart, and while it leads, new locks can get `busy`; free or repair"
-            " the disk, or replace the node"
+            " not resume or rejoin after a restart, and while it leads, new locks can get `busy`"
         )
-        yield Finding("disk_failed", message)
+        yield about("disk_failed", message, remedy="free or repair the disk, or replace the node")
     if process.history_fault:
-        message = (
-            f"{name} cannot write its history ({process.history_fault}); locks are not affected; check the free"
-            " space and the permissions of its state directory"
-        )
-        yield Finding("history_failed", message, "notice")
+        message = f"{name} cannot write its history ({process.history_fault}); locks are not affected"
+        remedy = "check the free space and the permissions of its state directory"
+        yield about("history_failed", message, "notice", remedy=remedy)
     if process.reload_fault:
-        yield Finding(
-            "reload_failed", f"{name} could not reload its files: {process.reload_fault}", "warning"
-        )
+        yield about("reload_failed", f"{name} could not reload its files: {process.reload_fault}", "warning")
     if keys := ", ".join(process.restart_needed):
-        message = f"{name} needs a restart to apply {keys}; run {platform.restart_command(name)}"
-        yield Finding("restart_needed", message, "notice")
+        message = f"{name} needs a restart to apply {keys}"
+        yield about("restart_needed", message, "notice", remedy="run " + RestartNode(platform, name))
     if status.sessions.legacy:
         # Only a notice: supported clients use the legacy frame too, and the node cannot tell them from unsafe ones.
-        message = (
-            f"sessions on {name} that use the legacy acquire frame: {status.sessions.legacy};"
-            " check that their client is safe (see docs/reference/clients.md)"
-        )
-        yield Finding("legacy_sessions", message, "notice")
+        message = f"sessions on {name} that use the legacy acquire frame: {status.sessions.legacy}"
+        remedy = "check that their client is safe (see docs/reference/clients.md)"
+        yield about("legacy_sessions", message, "notice", remedy=remedy)

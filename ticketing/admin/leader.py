@@ -17,12 +17,14 @@ from ticketing.admin.client import (
     Reply,
     diagnose_replies,
     fetch_status,
+    reasons_of,
     require_any,
     run_blocking,
     statuses_of,
     with_query,
 )
 from ticketing.admin.errors import AdminError
+from ticketing.advice import cmd
 from ticketing.reports.models import NodeStatus, to_int
 
 WITHIN_S = 10.0
@@ -125,11 +127,8 @@ class LeaderClient:
         if not electing:
             require_any(failures)
         diagnosis = diagnose_replies(await client.call_all("/v1/status", timeout_s=min(within_s / 2, 1.0)))
-        reasons = "; ".join(f"{reply.name} {reply.error}" for reply in failures)
-        cause = diagnosis.summary if diagnosis.advice else reasons
-        raise AdminError(
-            "no_leader", f"no leader serves: {cause}", diagnosis.advice or "run `ticketing status`"
-        )
+        cause = diagnosis.summary if diagnosis.advice else reasons_of(failures)
+        raise AdminError("no_leader", "no leader serves: " + cause, diagnosis.advice or "run " + cmd.STATUS)
 
 
 def _rank(status: NodeStatus) -> tuple[object, ...]:

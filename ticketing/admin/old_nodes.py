@@ -13,6 +13,7 @@ from collections.abc import Container
 from typing import Any
 
 from ticketing.admin.errors import AdminError
+from ticketing.advice import Prose, cmd, joined
 from ticketing.reports.models import (
     NAMED_CREDENTIALS,
     Lock,
@@ -33,6 +34,16 @@ _REASONS = {
     "committing": r"being committed|already changing",
     "busy": r"one change at a time",
 }
+_QUOTED_COMMAND = re.compile(r"`ticketing ([^`\n]+)`")
+
+
+# Every release
+
+
+def with_commands(text: str) -> Prose:
+    """Return a text that a node sent, with its commands as values. A node cannot know how the operator selects it."""
+    pieces = _QUOTED_COMMAND.split(text)
+    return joined("", (cmd.parse(piece) if index % 2 else piece for index, piece in enumerate(pieces)))
 
 
 # The first build of 0.1.0

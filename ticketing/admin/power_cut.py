@@ -14,6 +14,7 @@ import msgspec
 
 from ticketing.admin import old_nodes
 from ticketing.admin.client import Reply, statuses_of
+from ticketing.advice import Prose, cmd
 from ticketing.reports.diagnosis import serving_leader
 from ticketing.reports.models import NodeStatus
 
@@ -28,7 +29,7 @@ class Obstacle(NamedTuple):
     """One reason why recovery would need an operator."""
 
     reason: str
-    remedy: str
+    remedy: Prose
     certain: bool = True
     """False if it only makes the outcome unknown."""
 
@@ -118,7 +119,7 @@ def _start_obstacles(status: NodeStatus) -> Iterator[Obstacle]:
             f"{name} may not start with its files ({process.reload_fault})", "fix those files", certain=False
         )
     if process.certificate_fault:
-        yield Obstacle(f"{name} could not connect with its certificate", "run `ticketing cert rotate`")
+        yield Obstacle(f"{name} could not connect with its certificate", "run " + cmd.CERT_ROTATE)
 
 
 def _evidence_obstacles(status: NodeStatus) -> Iterator[Obstacle]:
@@ -139,12 +140,12 @@ def _agreement_obstacles(statuses: Sequence[NodeStatus]) -> Iterator[Obstacle]:
     configured = sorted(leader.configured_names)
     if outside := [s.place for s in statuses if s.domain != leader.domain or s.node_id not in members]:
         reason = f"the current domain does not include {', '.join(outside)}"
-        yield Obstacle(reason, "follow the advice of `ticketing status`")
+        yield Obstacle(reason, "follow the advice of " + cmd.STATUS)
     elif sorted(member.place for member in leader.raft.members) != configured or any(
         member.role != "voter" for member in leader.raft.members
     ):
         # Recovery survives a rejoin, but not a replacement or a resize, and a status does not tell them apart.
-        remedy = "let it finish; `ticketing node list` shows it"
+        remedy: Prose = "let it finish; " + cmd.NODE_LIST + " shows it"
         yield Obstacle("a membership change is in progress", remedy, certain=False)
     configurations = {
         (status.membership.cluster, *sorted(DOMAIN_SETTINGS.intersection(status.process.restart_needed)))
@@ -156,4 +157,4 @@ def _agreement_obstacles(statuses: Sequence[NodeStatus]) -> Iterator[Obstacle]:
         yield Obstacle("the nodes would start with different [cluster] settings", remedy)
     if apart := [peer.place for peer in leader.clock.peers if peer.verdict == "outside"]:
         reason = f"the clock of {', '.join(apart)} is too far from that of {leader.place}"
-        yield Obstacle(reason, "run `ticketing clock` and check NTP on that host")
+        yield Obstacle(reason, "run " + cmd.CLOCK + " and check NTP on that host")

@@ -7,6 +7,7 @@ import itertools
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from ticketing.advice import NO_SELECTION, Selection
 from ticketing.cli.option_table import move_shared_options
 from ticketing.console.errors import usage_error, warn
 from ticketing.console.output import printable
@@ -28,6 +29,8 @@ class Invocation(NamedTuple):
     debug: bool
     context: str = ""
     """The value of `--context`, once the parser has turned it into `--config`."""
+    selection: Selection = NO_SELECTION
+    """What selects the cluster, once the parser has found out."""
 
     @property
     def asks_for_json(self) -> bool:

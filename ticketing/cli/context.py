@@ -6,7 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ticketing.cli.arguments import Invocation
-from ticketing.console.errors import note_format, usage_error
+from ticketing.cli.exit import run_command
+from ticketing.console.errors import Audience, addressing, usage_error
 from ticketing.console.result import Result, print_result
 
 
@@ -26,14 +27,16 @@ class Context:
         return self.output == "json"
 
     def run(self, command: Callable[[], Result | int]) -> int:
-        """Run a command, print the result that it returns, and return the exit code.
+        """Run a command, print its result or its error, and return the exit code.
 
         A command that streams calls `emit` instead, and returns only its exit code.
         """
         if self.output not in ("text", "json"):
             raise usage_error(f"--output must be text or json, not {self.output!r}")
-        note_format(as_json=self.json)
-        result = command()
+        with addressing(Audience(self.invocation.selection, self.json)):
+            return run_command(lambda _: self._finish(command()), self.invocation)
+
+    def _finish(self, result: Result | int) -> int:
         if isinstance(result, int):
             return result
         self.emit(result)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -42,8 +41,3 @@ class DirectoryContext(Context):
         """The selected directory."""
         found = locate_nodes(self.folder)
         return ClusterDirectory.open(found and found.folder)
-
-
-def command_line(words: list[str], directory: Path | None) -> str:
-    """Format a follow-up command that acts on the same directory."""
-    return shlex.join(["ticketing", *words, *(("--dir", str(directory)) if directory else ())])

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from ticketing.advice import cmd
 from ticketing.cli import option_table
 from ticketing.cli.completers import complete_node
 from ticketing.cli.context import Context
@@ -72,7 +73,7 @@ class AdminContext(Context):
     def whole_root(self) -> Path:
         """Like `root`, for a command that edits every node's files. Raises `ConfigError` for a lone node."""
         if self._from_node and self.root == self._loaded[1].parent:
-            hint = "pass that directory with --config; if it is lost, run `ticketing config rebuild`"
+            hint = "pass that directory with --config; if it is lost, run " + cmd.CONFIG_REBUILD
             raise config_error(
                 f"this command needs the cluster directory with its {ADMIN_FILE}, and {self.root} is only a node's",
                 hint=directory_hint(hint),

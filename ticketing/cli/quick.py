@@ -13,10 +13,11 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
+from ticketing.advice import Selection
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.context import Context
 from ticketing.cli.option_table import ARGUMENTS, CONTEXT, JSON, LOCK_COMMANDS, syntax_hint
-from ticketing.console.errors import ExitCode, suggest_cluster, usage_error, warn
+from ticketing.console.errors import ExitCode, usage_error, warn
 from ticketing.console.output import write_line
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE
 from ticketing.operate.lookup import context_path
@@ -35,8 +36,10 @@ class LockCommand:
         if options.context is not None:
             options.config = str(context_path(options.context, config=options.config, uses_addresses=True))
             invocation = invocation._replace(context=options.context)
-        suggest_cluster(context=options.context, config=options.config, addrs=options.addr or ())
-        context = Context(invocation, "json" if options.json else options.output)
+        selection = Selection.of(context=options.context, config=options.config, addrs=options.addr or ())
+        context = Context(
+            invocation._replace(selection=selection), "json" if options.json else options.output
+        )
         del options.json, options.output, options.context
         module = importlib.import_module(f"ticketing.cli.locking.{self._name}")
         return context.run(lambda: module.execute(options, context))

@@ -15,13 +15,14 @@ from typing import Annotated, Any, get_type_hints
 import typer
 from typer.core import TyperCommand, TyperGroup
 
+from ticketing.advice import Selection
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.completers import choices, complete_context, complete_key, complete_node
 from ticketing.cli.context import Context
 from ticketing.cli.help import render_help
 from ticketing.cli.option_table import CONTEXT, JSON, KEY, OUTPUT, Option, move_shared_options
 from ticketing.cli.suggestions import suggest_command
-from ticketing.console.errors import ExitCode, say, suggest_cluster, use_color
+from ticketing.console.errors import ExitCode, say, use_color
 from ticketing.console.output import write_line
 from ticketing.console.result import Result
 from ticketing.operate.lookup import context_path
@@ -106,14 +107,16 @@ class Command(_Help, TyperCommand):
                 name, config=ctx.params[self._config.name], uses_addresses=self._uses_addresses
             )
             ctx.params[self._config.name] = self._config.process_value(ctx, str(path))
-            ctx.obj = (ctx.obj or Invocation.split([]))._replace(context=name)
-        suggest_cluster(
-            context=name,
-            config=self._config and ctx.params[self._config.name],
-            admin_config=ctx.params.get("admin_config"),
-            addrs=(ctx.params["addr"] or ()) if self._uses_addresses else None,
-            finds_cluster=self._config is not None,
-        )
+        if (
+            self._config is not None
+        ):  # A command such as `init` looks for no cluster, whatever the variables say.
+            selection = Selection.of(
+                context=name,
+                config=ctx.params[self._config.name],
+                admin_config=ctx.params.get("admin_config"),
+                addrs=(ctx.params["addr"] or ()) if self._uses_addresses else None,
+            )
+            ctx.obj = (ctx.obj or Invocation.split([]))._replace(context=name or "", selection=selection)
         if (node := ctx.params.pop("node_argument", None)) is not None:
             if ctx.params[self._node.name]:
                 ctx.fail(f"The node is given twice, as an argument and with {self._node.opts[0]}.")

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from ticketing.admin.errors import AdminError
+from ticketing.advice import ERROR, prose_of
 from ticketing.cli.context import Context
 from ticketing.console.errors import CommandFailed, ExitCode, as_failure, say, usage_error, use_color
 from ticketing.console.output import write_line
@@ -39,7 +40,7 @@ def repeat(context: Context, fetch: Callable[[], Result], interval_s: float) -> 
                 raise
             begin()
             if clear or str(error) != last_error:
-                say(f"error: {error}")
+                say(ERROR + prose_of(error))
             last_error = str(error)
         else:
             begin()

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from enum import StrEnum
 
+from ticketing.advice import Phrase, Prose, cmd
 from ticketing.client.key_state import KeyState
 from ticketing.units import NEVER_NS
 
-OUT_OF_SCOPE = "the client token is limited to other keys; `ticketing token list` shows its prefixes"
+OUT_OF_SCOPE = "the client token is limited to other keys; " + cmd.TOKEN_LIST + " shows its prefixes"
 
 
 class TicketErrorKind(StrEnum):
@@ -67,18 +68,28 @@ class TicketError(Exception):
     """Whether no serving leader answered the call. The error then says nothing about who holds the key."""
     _asked_ns = NEVER_NS
     """For an acquire that a drain or close has ended: when its request began."""
+    _phrase: Phrase | None = None
+    """The message, if it suggests a command. The lock commands point that at their cluster."""
 
-    def __init__(self, kind: TicketErrorKind | str, message: str, *, unavailable: bool | None = None) -> None:
+    def __init__(
+        self, kind: TicketErrorKind | str, message: Prose, *, unavailable: bool | None = None
+    ) -> None:
         """`unavailable` defaults to the value of the class."""
         # Pickle rebuilds an exception from `args`.
-        super().__init__(kind, message)
+        super().__init__(kind, str(message))
         self.kind = kind if type(kind) is TicketErrorKind else TicketErrorKind(kind)
-        self.message = message
+        self.message = str(message)
+        if isinstance(message, Phrase):
+            self._phrase = message
         if unavailable is not None:
             self.unavailable = unavailable
 
     def __str__(self) -> str:
         return self.message
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # An older release may read the pickle, and has no `Phrase`.
+        return type(self), self.args, {name: value for name, value in vars(self).items() if name != "_phrase"}
 
     @property
     def http_status(self) -> int:
@@ -93,7 +104,7 @@ class TicketError(Exception):
 class _FixedKindError(TicketError):
     """An error whose class determines its kind."""
 
-    def __init__(self, *args: str, unavailable: bool | None = None) -> None:
+    def __init__(self, *args: Prose, unavailable: bool | None = None) -> None:
         # The message comes last, because pickle and Celery pass `args`, which starts with the kind.
         super().__init__(self.kind, args[-1] if args else self.kind.value, unavailable=unavailable)
 

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import msgspec
 
+from ticketing.advice import Command, cmd
 from ticketing.config.credentials.secret_files import KINDS, secrets_of, set_secrets
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.create import make_folder, write_secret
@@ -63,12 +64,12 @@ def unfinished_replacements(cluster: ClusterDirectory) -> dict[str, Path]:
     }
 
 
-def unfinished_changes(cluster: ClusterDirectory) -> dict[str, str]:
+def unfinished_changes(cluster: ClusterDirectory) -> dict[str, Command]:
     """Map each unfinished replacement or resize, such as `node-2 replacement`, to the command that resumes it."""
     resize, pending = cluster.operations.resize, cluster.operations.replacements
     names = {*unfinished_replacements(cluster), *(name for name in pending if pending[name].recorded)}
-    return ({"resize": "ticketing resize"} if resize else {}) | {
-        f"{name} replacement": f"ticketing node replace --node {name}"
+    return ({"resize": cmd.RESIZE} if resize else {}) | {
+        f"{name} replacement": cmd.NODE_REPLACE(node=name)
         for name in sorted(names - set(resize.directories if resize else ()))
     }
 

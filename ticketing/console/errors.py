@@ -5,28 +5,37 @@ from __future__ import annotations
 import contextlib
 import io
 import os
-import re
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from enum import IntEnum
+from typing import NamedTuple
 
 from ticketing.admin.errors import AdminError
+from ticketing.advice import (
+    ERROR,
+    HINT,
+    NO_SELECTION,
+    WARNING,
+    Prose,
+    Selection,
+    cmd,
+    prose_of,
+    render,
+)
 from ticketing.inputs.problems import ConfigError
 from ticketing.inputs.syslog import is_journal, with_priority
 
-CONFIG_VARIABLE = "TICKETING_CONFIG"
-ADDRS_VARIABLE = "TICKETING_ADDRS"
-CONTEXT_VARIABLE = "TICKETING_CONTEXT"
 
-_COMMAND = r"(?m)(?:^ *|`|: )ticketing (?=([^`\n]*))"
-_NAMES_NO_CLUSTER = r"(?!.*--(?:config|dir|admin-config|context|help)\b|node start$|config check)"
-"""A bare `node start` is for the node's own host, which has neither this machine's contexts nor its paths."""
-_READS_FILES = r"(?:token|cert|config|deploy|node start)\b"
-_CALLS_ADMIN_API = r"(?:status|doctor|clock|top|events|clients|locks|node|form|resize|support-bundle)\b"
+class Audience(NamedTuple):
+    """Who reads the messages on standard error."""
 
-_selection: dict[str, str] = {}
-_as_json = False
-_writers: list[Callable[[str], None]] = []
+    selection: Selection = NO_SELECTION
+    as_json: bool = False
+    write: Callable[[Prose], None] | None = None
+    """Takes the messages while something else draws on the terminal."""
+
+
+_audiences = [Audience()]
 
 
 class ExitCode(IntEnum):
@@ -67,7 +76,7 @@ class ExitCode(IntEnum):
 class CommandFailed(Exception):  # noqa: N818
     """Ends a command with a message, an exit code and a hint about what to do next."""
 
-    def __init__(self, message: str, code: int = ExitCode.FAILURE, *, hint: str = "") -> None:
+    def __init__(self, message: Prose, code: int = ExitCode.FAILURE, *, hint: Prose = "") -> None:
         super().__init__(message)
         self.code = code
         self.hint = hint
@@ -77,85 +86,45 @@ class CommandFailed(Exception):  # noqa: N818
         """The error code in JSON output. `--fail-code` changes only `code`."""
 
 
-def usage_error(message: str, *, hint: str = "") -> CommandFailed:
+def usage_error(message: Prose, *, hint: Prose = "") -> CommandFailed:
     """Return the failure for invalid arguments."""
     return CommandFailed(message, ExitCode.USAGE, hint=hint)
 
 
-def suggest_cluster(
-    *,
-    context: object = None,
-    config: object = None,
-    admin_config: object = None,
-    addrs: Sequence[str] | None = None,
-    finds_cluster: bool = True,
-) -> None:
-    """Repeat what selected the cluster in suggested commands from now on, or they could act on another cluster.
-
-    `addrs` is None if the command has no `--addr`. The variables count too, because they may have been set for this one
-    command, but not for a command that looks for no cluster, such as `init`.
-    """
-    global _selection  # noqa: PLW0603 - a process runs one command
-    given = {"--context": context, "--config": None if context else config, "--admin-config": admin_config}
-    if finds_cluster and not (context or config):
-        # The variable stays a variable, because `node start` and `deploy` rank it below the local nodes.
-        given[CONFIG_VARIABLE] = os.environ.get(CONFIG_VARIABLE)
-    if (
-        addrs is not None
-        and not any(given.values())
-        and (addrs or os.environ.get(ADDRS_VARIABLE, "").strip())
-    ):
-        # The suggested commands take no client address, so the user must say where that cluster's files are.
-        given["--config"] = "CLUSTER_DIR"
-    if finds_cluster and not any(given.values()):
-        given["--context"] = os.environ.get(CONTEXT_VARIABLE)
-    _selection = {flag: str(value) for flag, value in given.items() if value}
+@contextlib.contextmanager
+def addressing(new: Audience) -> Iterator[None]:
+    """Write the messages inside this block for `new`."""
+    _audiences.append(new)
+    try:
+        yield
+    finally:
+        _audiences.pop()
 
 
-def with_cluster(text: str, *, terminal: bool = True) -> str:
-    """Point the commands in a message at the selected cluster. A pipe gets no paths, because scripts match its text."""
-    given = {flag: value for flag, value in _selection.items() if terminal or flag == "--context"}
-    if not given:
-        return text
-    import shlex
-
-    def with_options(found: re.Match[str]) -> str:
-        options = dict(given)
-        if not re.match(f"{_NAMES_NO_CLUSTER}(?:{_READS_FILES}|{_CALLS_ADMIN_API})", found[1]):
-            return found[0]
-        if re.match(_READS_FILES, found[1]) and (admin_config := options.pop("--admin-config", "")):
-            options = options or {"--config": admin_config}
-        path = options.pop(CONFIG_VARIABLE, "")
-        variable = path and f"{CONFIG_VARIABLE}={shlex.quote(path)} "
-        flags = "".join(f"{flag} {shlex.quote(value)} " for flag, value in options.items())
-        return f"{found[0].removesuffix('ticketing ')}{variable}ticketing {flags}"
-
-    return re.sub(_COMMAND, with_options, text)
+def audience() -> Audience:
+    """Return who reads the messages now."""
+    return _audiences[-1]
 
 
-def say(text: str, level: str = "info", *, wrap: bool = True) -> None:
+def say(text: Prose, level: str = "info", *, wrap: bool = True) -> None:
     """Print a message on standard error. `wrap` fits it to a terminal. A failure does not stop the command."""
-    text = with_cluster(text, terminal=_on_terminal())
-    if level != "info" and is_journal(sys.stderr):
-        text = with_priority(level, text)
+    selection, _, write = audience()
     with contextlib.suppress(OSError, ValueError):
-        if _writers:
-            _writers[-1](text)
-        else:
-            # One write, so that lines from several threads do not mix.
-            sys.stderr.write((_fitted(text) if wrap else text) + "\n")
-            sys.stderr.flush()
-
-
-def note_format(*, as_json: bool) -> None:
-    """Record the output format of the command, for `person_reads`."""
-    global _as_json  # noqa: PLW0603 - a process runs one command
-    _as_json = as_json
+        if write is not None:
+            write(text)
+            return
+        if not _on_terminal():
+            selection, wrap = selection.without_paths(), False
+        line = _fitted(text, selection) if wrap else render(text, selection)
+        if level != "info" and is_journal(sys.stderr):
+            line = with_priority(level, line)
+        sys.stderr.write(line + "\n")  # One write, so that lines from several threads do not mix.
+        sys.stderr.flush()
 
 
 def person_reads() -> bool:
     """Return whether to add messages for people. A terminal merges both streams, so they would spoil JSON."""
-    return not _as_json and _on_terminal()
+    return not audience().as_json and _on_terminal()
 
 
 def _on_terminal() -> bool:
@@ -165,30 +134,20 @@ def _on_terminal() -> bool:
         return False
 
 
-def _fitted(text: str) -> str:
+def _fitted(text: Prose, selection: Selection) -> str:
     # `run` replaces the stream while it holds a lock, and then has no time to import rich.
-    if not (isinstance(sys.stderr, io.TextIOWrapper) and _on_terminal()):
-        return text
+    if not isinstance(sys.stderr, io.TextIOWrapper):
+        return render(text, selection)
     try:
         from ticketing.console.page.screen import Screen
     except ModuleNotFoundError:  # The client's install has no rich.
-        return text
-    return "\n".join(Screen(sys.stderr).render_message(text))
+        return render(text, selection)
+    return "\n".join(Screen(sys.stderr, selection).render_message(text))
 
 
-@contextlib.contextmanager
-def written_by(write: Callable[[str], None]) -> Iterator[None]:
-    """Hand all messages inside this block to `write`, which draws on standard error too."""
-    _writers.append(write)
-    try:
-        yield
-    finally:
-        _writers.pop()
-
-
-def warn(text: str) -> None:
+def warn(text: Prose) -> None:
     """Print a warning on standard error."""
-    say(f"warning: {text}", "warning")
+    say(WARNING + text, "warning")
 
 
 def admin_failure(error: AdminError) -> CommandFailed:
@@ -197,10 +156,10 @@ def admin_failure(error: AdminError) -> CommandFailed:
     if error.refused:
         code = ExitCode.REFUSED
     elif error.code in ("unreachable", "not_an_admin_plane", "no_leader", "not_leader"):
-        code, hint = ExitCode.UNREACHABLE, hint or "run `ticketing status` to see which nodes are running"
+        code, hint = ExitCode.UNREACHABLE, hint or "run " + cmd.STATUS + " to see which nodes are running"
     elif error.code == "indeterminate":
         code = ExitCode.INDETERMINATE
-    return CommandFailed(str(error), code, hint=hint)
+    return CommandFailed(prose_of(error), code, hint=hint)
 
 
 def as_failure(error: BaseException) -> CommandFailed:
@@ -210,7 +169,7 @@ def as_failure(error: BaseException) -> CommandFailed:
     if isinstance(error, AdminError):
         return admin_failure(error)
     if isinstance(error, ConfigError):
-        return usage_error("\n".join(map(str, error.problems)), hint=error.hint)
+        return usage_error(prose_of(error), hint=error.hint)
     message = f"unexpected {type(error).__name__}"
     if isinstance(error, OSError) and error.strerror:
         message = (f"{error.filename}: " if error.filename else "") + error.strerror.lower()
@@ -222,10 +181,11 @@ def report_error(error: BaseException) -> int:
     failure = as_failure(error)
     if failure.quiet:
         return failure.code
-    for problem in error.problems if isinstance(error, ConfigError) else [failure]:
-        say(f"error: {problem}", "error")
+    problems = map(str, error.problems) if isinstance(error, ConfigError) else [prose_of(failure)]
+    for problem in problems:
+        say(ERROR + problem, "error")
     if failure.hint:
-        say(f"hint: {failure.hint}", "error")
+        say(HINT + failure.hint, "error")
     return failure.code
 
 

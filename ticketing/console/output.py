@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from ticketing.advice import render
 from ticketing.console.errors import CommandFailed
 from ticketing.protocol.fields import escaped
 
@@ -46,10 +47,10 @@ def use_utf8() -> None:
 
 
 def write_json(value: Any) -> None:
-    """Write one JSON object on one line, in ASCII so that it works in every locale."""
+    """Write one JSON object on one line, in ASCII so that it works in every locale. A `Phrase` becomes plain text."""
     import json
 
-    write_line(json.dumps(value, ensure_ascii=True))
+    write_line(json.dumps(value, ensure_ascii=True, default=render))
 
 
 def printable(text: str) -> str:

@@ -6,7 +6,8 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from ticketing.console.errors import CommandFailed, ExitCode, say, with_cluster
+from ticketing.advice import WARNING, Prose, render
+from ticketing.console.errors import CommandFailed, ExitCode, audience, say
 from ticketing.console.output import is_terminal, write_json, write_line
 
 if TYPE_CHECKING:
@@ -16,19 +17,19 @@ if TYPE_CHECKING:
 class Note(NamedTuple):
     """A line for standard error."""
 
-    text: str
+    text: Prose
     level: str = "info"
 
 
-Lines = Iterable[str | Note]
-"""Plain text, in order: a string goes to standard output, and a `Note` to standard error."""
+Lines = Iterable[Prose | Note]
+"""Plain text, in order: a `Note` goes to standard error, and the rest to standard output."""
 
 
 class Result(NamedTuple):
     """The outcome of a command, in every output format."""
 
     json: Mapping[str, object]
-    text: Lines
+    text: Prose | Lines
     """What a pipe gets, so scripts depend on it. A string is one line. A generator runs only if it is printed."""
     code: int = ExitCode.DONE
     notes: Sequence[Note] = ()
@@ -48,11 +49,10 @@ def print_result(result: Result, *, as_json: bool) -> None:
     if as_json:
         write_json(result.json)
     elif result.page is not None and is_terminal():
-        from ticketing.console.page.blocks import reworded
         from ticketing.console.page.screen import Screen
 
-        screen = Screen(sys.stdout, ascii_only=result.ascii_only)
-        for line in screen.render(reworded(result.page, with_cluster), wide=result.wide):
+        screen = Screen(sys.stdout, audience().selection, ascii_only=result.ascii_only)
+        for line in screen.render(result.page, wide=result.wide):
             write_line(line)
     else:
         _print(result.text)
@@ -62,25 +62,24 @@ def print_result(result: Result, *, as_json: bool) -> None:
 def tell(lines: Iterable[str], page: Page) -> None:
     """Print evidence for a question on standard error: the page, with nothing cut, if that is a terminal."""
     if sys.stderr.isatty():
-        from ticketing.console.page.blocks import reworded
         from ticketing.console.page.screen import Screen
 
-        lines = ["\n".join(Screen(sys.stderr).render(reworded(page, with_cluster), wide=True))]
+        lines = ["\n".join(Screen(sys.stderr, audience().selection).render(page, wide=True))]
     for line in lines:
         say(line)
 
 
-def _print(lines: Lines) -> None:
-    for line in [lines] if isinstance(lines, str) else lines:
+def _print(lines: Prose | Lines) -> None:
+    for line in [lines] if isinstance(lines, Prose) else lines:
         if isinstance(line, Note):
             say(line.text, line.level)
         else:
-            write_line(line)
+            write_line(render(line))
 
 
-def warning(text: str) -> Note:
+def warning(text: Prose) -> Note:
     """Return the line that `errors.warn` would print."""
-    return Note(f"warning: {text}", "warning")
+    return Note(WARNING + text, "warning")
 
 
 def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> Iterator[str]:

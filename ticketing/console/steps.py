@@ -11,6 +11,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
+from ticketing.advice import Prose
 from ticketing.console import errors
 from ticketing.console.terminal import can_draw
 from ticketing.console.text import Tone
@@ -30,10 +31,10 @@ def showing(*, as_json: bool) -> Iterator[None]:
         return
     from ticketing.console.page.board import Board
 
-    _board = board = Board(sys.stderr)
+    _board = board = Board(sys.stderr, errors.audience().selection)
     tone = Tone.BAD
     try:
-        with errors.written_by(board.add_message):
+        with errors.addressing(errors.audience()._replace(write=board.add_message)):
             yield
         tone = Tone.GOOD
     finally:
@@ -61,10 +62,10 @@ def begin(step: str, *, plain: str = "") -> None:
         errors.say(plain)
 
 
-def waiting(*status: str, plain: str = "") -> None:
+def waiting(*status: Prose, plain: Prose = "") -> None:
     """Say what the current step is waiting for. This replaces what it said before."""
     if _board is not None:
-        _board.status = list(map(errors.with_cluster, status))
+        _board.status = status
     elif plain:
         errors.say(plain)
 

@@ -3,14 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import overload
+
+from ticketing.advice import Phrase, Prose, capitalized
 
 
-def sentence(text: str) -> str:
+@overload
+def sentence(text: str) -> str: ...
+@overload
+def sentence(text: Phrase) -> Phrase: ...
+def sentence(text: Prose) -> Prose:
     """Give a message a capital and a full stop, except where that would change a name, such as node-1, or a path."""
-    first = text.partition(" ")[0]
-    text = text[:1].upper() + text[1:] if first.rstrip(":,").isalpha() else text
-    ends_in_path = "/" in text.rpartition(" ")[2].strip("`)") and text[-1] not in "`)"
-    return text if ends_in_path or text.endswith((".", ":", "?")) else f"{text}."
+    plain = str(text)
+    ends_in_path = "/" in plain.rpartition(" ")[2].strip("`)") and plain[-1] not in "`)"
+    if plain.partition(" ")[0].rstrip(":,").isalpha():
+        text = capitalized(text)
+    return text if ends_in_path or plain.endswith((".", ":", "?")) else text + "."
 
 
 def counted(number: int, noun: str) -> str:

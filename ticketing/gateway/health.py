@@ -8,10 +8,10 @@ import time
 
 from ticketing.admin import names
 from ticketing.client import TicketError
-from ticketing.client.net.domain import DomainMatch, DomainTracker
+from ticketing.client.net.domain import DomainMatch, DomainTracker, dated_ahead
 from ticketing.client.options import tls
 from ticketing.gateway.settings import GatewaySettings
-from ticketing.gateway.token_check import silent_logger, with_flag_names
+from ticketing.gateway.token_check import ALLOW_AHEAD, silent_logger
 from ticketing.protocol.fields import split_address
 from ticketing.protocol.handshake import parse_banner
 from ticketing.server.log import Log
@@ -77,5 +77,5 @@ class Readiness:
             return f"{address}: no leader serves; run `ticketing status`"
         domains = DomainTracker(self._settings.allow_future_domain)
         if domains.observe(banner) is DomainMatch.AHEAD:
-            return f"{address}: {with_flag_names(domains.reason)}"
+            return f"{address}: " + dated_ahead(f"the domain {banner.domain}", ALLOW_AHEAD)
         return ""

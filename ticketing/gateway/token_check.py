@@ -5,17 +5,20 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import re
 from collections.abc import AsyncIterator
 from weakref import WeakValueDictionary
 
 from ticketing.client import TicketBroker, TicketError
+from ticketing.client.net.domain import dated_ahead
+from ticketing.client.net.reasons import DomainAhead
 from ticketing.gateway.problems import CHALLENGE, Problem, ProblemError
 from ticketing.gateway.settings import GatewaySettings
 from ticketing.server.log import Log
 
 QUEUED_MAX = 1_024
 QUEUED_PER_SOURCE_MAX = 32
+
+ALLOW_AHEAD = "--allow-future-domain"
 
 
 def token_rejected(token: str = "") -> ProblemError:
@@ -25,11 +28,6 @@ def token_rejected(token: str = "") -> ProblemError:
     headers = {"WWW-Authenticate": f'{CHALLENGE}, error="invalid_token"'} if token else None
     detail = f"{cause}; send the token from client.toml as `Authorization: Bearer TOKEN`"
     return ProblemError(Problem.AUTH, detail, headers)
-
-
-def with_flag_names(message: str) -> str:
-    """Reword a library message for the gateway's operator."""
-    return re.sub(r"allow_future_domain(=True)?", "--allow-future-domain", message)
 
 
 def silent_logger() -> logging.Logger:
@@ -53,24 +51,27 @@ def new_broker(settings: GatewaySettings, token: str) -> TicketBroker:
 
 async def connect(settings: GatewaySettings, token: str, log: Log) -> TicketBroker:
     """Return a new broker that the leader has accepted, or raise the problem `auth` or `unavailable`."""
+    broker = None
     async with contextlib.AsyncExitStack() as cleanup:
         try:
             broker = await cleanup.enter_async_context(new_broker(settings, token))
             if await broker.wait_ready(settings.limits.check_s):
                 cleanup.pop_all()
                 return broker
-            reason = "; ".join(
-                f"{address}: {error.detail}" for address, error in broker.connection_errors().items()
-            )
+            reason = ""
         except TicketError as error:
             if error.kind == "auth":
                 raise token_rejected(token) from None
             reason = str(error)
+        errors = broker.connection_errors() if broker else {}
+    if any(isinstance(error, DomainAhead) for error in errors.values()):
+        reason = dated_ahead("the cluster's domain", ALLOW_AHEAD)
+    reason = reason or "; ".join(f"{address}: {error.detail}" for address, error in errors.items())
     log(
         "warning",
         "no leader",
         message="Cannot reach a leader. Run `ticketing status`.",
-        reason=with_flag_names(reason),
+        reason=reason,
     )
     raise ProblemError(
         Problem.UNAVAILABLE, "no leader can check the client token; retry, or see the gateway's log"

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ticketing.advice import cmd
 from ticketing.inputs.addresses import ADMIN_OFFSET, CLIENT_PORT, parse_destination, split_list
 from ticketing.inputs.client_models import AdminFile, AdminNodeEntry, ClientFile, PushTable
 from ticketing.inputs.files import read_secret_file
@@ -252,9 +253,7 @@ _NO_CLUSTER_HINT = (
     "create a cluster with `ticketing init` or `ticketing dev`,"
     " or pass an existing one with --config or --admin-config"
 )
-_ADMIN_HINT = (
-    "pass the cluster's admin.toml with --admin-config; if it is lost, run `ticketing config rebuild`"
-)
+_ADMIN_HINT = "pass the cluster's admin.toml with --admin-config; if it is lost, run " + cmd.CONFIG_REBUILD
 
 
 def _addresses(

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from enum import Enum
 from typing import NamedTuple
 
+from ticketing.advice import Prose
 from ticketing.inputs.addresses import is_loopback
 from ticketing.protocol.fields import split_address
 
@@ -40,7 +41,7 @@ def in_tools_container() -> bool:
     return "TICKETING_COMPOSE_CLI" in os.environ
 
 
-def directory_hint(elsewhere: str) -> str:
+def directory_hint(elsewhere: Prose) -> Prose:
     """Return the advice for a command that needs the cluster directory, which a node's pod does not have."""
     if in_pod():
         return f"run this in the chart's admin pod, or beside your cluster directory; see {KUBERNETES_PAGE}"
@@ -62,72 +63,3 @@ class Platform(Enum):
         if all(map(is_loopback, hosts)):
             return cls.LOCAL
         return cls.KUBERNETES if all(map(pod_at, hosts)) else cls.HOSTS
-
-    @property
-    def start_command(self) -> str:
-        """The command with which an operator begins when nodes are not running."""
-        if self is Platform.KUBERNETES:
-            return "kubectl get pods"
-        return "ticketing node start --all" if self is Platform.LOCAL else "ticketing node start"
-
-    @property
-    def start_phrase(self) -> str:
-        """What follows "run" in the advice to start the missing nodes."""
-        return f"`{self.start_command}`" + {
-            Platform.HOSTS: " (or start the service) for each stopped node",
-            Platform.KUBERNETES: " and fix what keeps a node's pod from running",
-        }.get(self, "")
-
-    @property
-    def restart_in_turn(self) -> str:
-        """The advice for a rolling restart."""
-        if self is Platform.KUBERNETES:
-            return f"run `kubectl rollout restart` on the nodes' StatefulSet (see {KUBERNETES_PAGE})"
-        if self is Platform.LOCAL:
-            return "run `ticketing node restart --rolling`"
-        return "restart the nodes one at a time (see docs/operations/restart-and-upgrade.md)"
-
-    def restart_command(self, name: str) -> str:
-        """Return the command that restarts a node, quoted for a hint."""
-        if self is Platform.KUBERNETES:
-            return "`kubectl rollout restart` on the nodes' StatefulSet"
-        return f"`ticketing node restart {name}`"
-
-    @property
-    def update_files(self) -> str:
-        """The advice that brings the cluster directory's files to the nodes."""
-        return self.update_files_or("run `ticketing config push`, or copy the current files to the hosts")
-
-    def update_files_or(self, elsewhere: str) -> str:
-        """Return that advice on Kubernetes, which has no `config push`, and otherwise the caller's own."""
-        if self is Platform.KUBERNETES:
-            return (
-                "check that every pod runs and that the nodes' Secret is up to date, and give the pods two minutes"
-                f" to load it (see {KUBERNETES_PAGE})"
-            )
-        return elsewhere
-
-    @property
-    def update_admin_file(self) -> str:
-        """The advice for an admin.toml that has missed a replacement or a resize."""
-        if self is Platform.KUBERNETES:
-            return (
-                "a pod gets the current file within two minutes; elsewhere, use the newest cluster directory"
-            )
-        return "`ticketing config push` updates the cluster directory"
-
-    def if_gone(self, name: str) -> str:
-        """Return the advice for a node that a new domain needs, but that will never start again where it was."""
-        if self is Platform.KUBERNETES:
-            return f"if the worker or the volume of {name} is gone for good, move its pod (see {KUBERNETES_PAGE})"
-        return (
-            f"if the host of {name} is gone for good or its node exits with 12,"
-            f" run `ticketing node replace --node {name} --host HOST --form`"
-        )
-
-    @property
-    def remove_installation(self) -> str:
-        """The advice that gets rid of a node that was replaced or removed."""
-        if self is Platform.KUBERNETES:
-            return f"delete its pod, or after a resize lower the number of pods (see {KUBERNETES_PAGE})"
-        return "disable its service on the old host and delete its directory"

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from ticketing.advice import Prose
+
 
 class Problem(NamedTuple):
     """One error or warning in the configuration."""
@@ -29,13 +31,13 @@ class Problem(NamedTuple):
 class ConfigError(Exception):
     """The configuration is unusable. `problems` lists every error and `hint` says what to do next."""
 
-    def __init__(self, problems: Sequence[Problem], hint: str = "") -> None:
+    def __init__(self, problems: Sequence[Problem], hint: Prose = "") -> None:
         assert problems, "a configuration error names at least one problem"
         super().__init__("\n".join(str(problem) for problem in problems))
         self.problems = tuple(problems)
         self.hint = hint
 
 
-def config_error(message: str, *, key: str = "", file: Path | None = None, hint: str = "") -> ConfigError:
+def config_error(message: str, *, key: str = "", file: Path | None = None, hint: Prose = "") -> ConfigError:
     """Build a `ConfigError` with a single problem."""
     return ConfigError([Problem(file, key, message)], hint)

@@ -15,18 +15,20 @@ from enum import StrEnum
 
 import msgspec
 
+from ticketing.advice import Phrase, Prose, capitalized, cmd
 from ticketing.inputs.platforms import Platform
 from ticketing.reports.models import MajorityStatus, MembershipStatus, NodeStatus
+from ticketing.reports.remedies import StartNodes
 
 SILENT_MS = 2_000
 """Peers exchange a clock probe every second, so a longer silence means that a peer is unreachable."""
 
-FORM = "ticketing form"
 NO_OLD_NODE = "no old node is still running"
 FORM_PRECONDITION = f"make sure that {NO_OLD_NODE} on any host, even paused or cut off"
 FIRST_PRECONDITION = "no client is still working under an old lease"
-_FORM_ADVICE = f"{FORM_PRECONDITION}, then run `{FORM}`"
-_STATUS = "ticketing status"
+_FORM_ADVICE = f"{FORM_PRECONDITION}, then run " + cmd.FORM
+_CHECK_NETWORK = "check the network with " + cmd.DOCTOR
+_COUNTDOWN = "Wait, and follow the countdown with " + cmd.STATUS + "."
 
 
 class ClusterState(StrEnum):
@@ -47,13 +49,13 @@ class Diagnosis(msgspec.Struct, frozen=True):
     """The state of a cluster, its cause and the next step."""
 
     state: ClusterState
-    cause: str
-    advice: str = ""
+    cause: Prose
+    advice: Prose = ""
     """The next steps with their preconditions. Show this to people, never `command` alone."""
-    command: str = ""
-    """The first command in `advice`."""
     remaining_s: float = 0
     """Seconds until the old leases have expired."""
+    nodes: frozenset[str] = frozenset()
+    """The nodes that the cluster is waiting for."""
 
     @property
     def title(self) -> str:
@@ -61,12 +63,25 @@ class Diagnosis(msgspec.Struct, frozen=True):
         return self.state.replace("_", " ")
 
     @property
-    def summary(self) -> str:
+    def summary(self) -> Prose:
         """The state and its cause in one line."""
-        return f"{self.title}: {self.cause}"
+        return f"{self.title}: " + self.cause
 
-    def __str__(self) -> str:
-        return f"{self.summary}. {self.advice}".rstrip()
+    @property
+    def prose(self) -> Prose:
+        """The summary and the advice."""
+        return self.summary + "." + (self.advice and " " + self.advice)
+
+    @property
+    def command(self) -> str:
+        """The first command in `advice`."""
+        command = Phrase(self.advice).command
+        return command.line() if command else ""
+
+    def as_json(self) -> dict[str, object]:
+        """Return the keys of JSON output."""
+        texts = {"state": self.state, "cause": self.cause, "advice": self.advice, "command": self.command}
+        return {key: str(text) for key, text in texts.items()} | {"remaining_s": self.remaining_s}
 
 
 def clock_time(unix_ms: float) -> str:
@@ -86,6 +101,7 @@ def diagnose(
     *,
     platform: Platform = Platform.HOSTS,
     membership_of: Callable[[NodeStatus], MembershipStatus] = lambda status: status.membership,
+    read: Callable[[str], Prose] = str,
 ) -> Diagnosis:
     """Diagnose a cluster from the statuses of any number of its nodes.
 
@@ -94,6 +110,7 @@ def diagnose(
         nodes: The configured node names, if the caller knows them.
         platform: Where the nodes are configured to run.
         membership_of: Reads a node's membership. A caller that may meet old nodes supplies their fallback.
+        read: Finds the commands in a text that a node sent, for a caller that points them at a cluster.
 
     """
     known = list(statuses)
@@ -123,7 +140,9 @@ def diagnose(
         view is None and not member_peers and all(membership.has_permit for membership in memberships)
     )
     if first_start or any(membership.forming for membership in memberships):
-        return _bootstrapping(known, missing, platform)
+        return _bootstrapping(
+            known, _obstacles([status.membership for status in known], read), missing, platform
+        )
 
     if view is not None:
         voters = {voter.place for voter in view.raft.voters} or names
@@ -144,9 +163,9 @@ def diagnose(
             cause += f" ({status.place} discarded its saved state, because {status.process.not_resumed})"
             break
     if len(majorities) == len(memberships):
-        return _majority_incomplete(cause, missing, majorities[0], platform)
+        return _majority_incomplete(cause, _obstacles(majorities[:1], read), missing, platform)
     if all(membership.auto_recover for membership in memberships):
-        return _recovering(cause, missing, memberships, platform)
+        return _recovering(cause, _obstacles(memberships, read), missing, platform)
     return _majority_lost(cause, missing, platform)
 
 
@@ -168,8 +187,8 @@ def _with_majority(view: NodeStatus, statuses: Sequence[NodeStatus]) -> Diagnosi
     excluded = {"", *view.links.missing, *(status.place for status in statuses)}
     if view.leader_serves and view.leader.place not in excluded:
         # Only the leader's gate decides on grants, and a follower cannot see it.
-        clocks = f", but {_clocks_apart(view).cause}" if view.clock.gate == "closed" else ""
-        return Diagnosis(ClusterState.SERVING, f"{view.leader.place} is the leader{clocks}")
+        clocks = ", but " + _clocks_apart(view).cause if view.clock.gate == "closed" else ""
+        return Diagnosis(ClusterState.SERVING, f"{view.leader.place} is the leader" + clocks)
     # This precedes the clock check, because a leader without a majority also closes its clock gate.
     if not _reaches_majority(view):
         return None
@@ -178,66 +197,66 @@ def _with_majority(view: NodeStatus, statuses: Sequence[NodeStatus]) -> Diagnosi
     if view.serving:
         return Diagnosis(ClusterState.SERVING, f"{view.place} is the leader")
     if view.serves_in_s > 0:
-        advice = f"Wait, and follow the countdown with `{_STATUS}`."
+        advice = _COUNTDOWN
         if view.can_end_wait:
-            advice += f" If you are sure that {FIRST_PRECONDITION}, `{FORM} --first` ends the wait."
+            advice += (
+                f" If you are sure that {FIRST_PRECONDITION}, " + cmd.FORM(first=True) + " ends the wait."
+            )
         return Diagnosis(
             ClusterState.WAITING_FOR_LEASES,
             f"leases from before the restart may still be valid; serving starts in {math.ceil(view.serves_in_s)} s",
             advice,
-            _STATUS,
             view.serves_in_s,
         )
     return _wait(ClusterState.ELECTING, "a majority is connected and is choosing a leader")
 
 
-def _bootstrapping(statuses: Sequence[NodeStatus], missing: set[str], platform: Platform) -> Diagnosis:
+def _obstacles(reports: Sequence[MembershipStatus | MajorityStatus], read: Callable[[str], Prose]) -> Prose:
+    """Return, in parentheses, what the first node that waits is waiting for."""
+    texts = next((each.waiting_for for each in reports if each.waiting_for), ())
+    return " (" + read("; ".join(texts)) + ")" if texts else ""
+
+
+def _bootstrapping(
+    statuses: Sequence[NodeStatus], obstacles: Prose, missing: set[str], platform: Platform
+) -> Diagnosis:
     if missing:
         return Diagnosis(
             ClusterState.WAITING_FOR_NODES,
             f"the cluster needs every node in order to start, and there is no connection to {_list(missing)}",
-            f"Run {platform.start_phrase}. If the nodes are already running, check the network with"
-            " `ticketing doctor`.",
-            platform.start_command,
+            capitalized(StartNodes(platform)) + ". If the nodes are already running, " + _CHECK_NETWORK + ".",
+            nodes=frozenset(missing),
         )
     for status in statuses:
         # Bootstrap tolerates a difference of Δ, where grants tolerate Δ/2.
         limit_ms = status.clock.delta_ms or math.inf
         if any(abs(peer.difference_ms or 0) - (peer.error_ms or 0) > limit_ms for peer in status.clock.peers):
             return _clocks_apart(status)
-    obstacles = next(
-        (status.membership.waiting_for for status in statuses if status.membership.waiting_for), ()
-    )
-    return Diagnosis(
-        ClusterState.WAITING_FOR_NODES,
-        "the nodes are forming a new domain" + (f" ({'; '.join(obstacles)})" if obstacles else ""),
-        f"Run `{_STATUS}` in a few seconds. If this lasts, fix what `ticketing doctor` reports, {_FORM_ADVICE}.",
-        _STATUS,
-    )
+    advice = _look_again("a few seconds") + " If this lasts, fix what " + cmd.DOCTOR + " reports, "
+    cause = "the nodes are forming a new domain" + obstacles
+    return Diagnosis(ClusterState.WAITING_FOR_NODES, cause, advice + _FORM_ADVICE + ".")
 
 
 def _no_response(platform: Platform) -> Diagnosis:
     return Diagnosis(
         ClusterState.NO_RESPONSE,
         "the nodes are stopped or unreachable",
-        f"If they are stopped, run {_recovery(platform)}."
-        " If they are running, check the network with `ticketing doctor`.",
-        platform.start_command,
+        "If they are stopped, " + _recovery(platform) + " If they are running, " + _CHECK_NETWORK + ".",
     )
 
 
 def majority_stopped(until_ms: Mapping[str, float], *, platform: Platform) -> Diagnosis:
     """Diagnose a cluster that needs these stopped nodes, given when the saved state of each expires."""
     names, several = _list(until_ms), len(until_ms) > 1
+    deadline = f"Start {names} by {clock_time(min(until_ms.values()))}, or the saved state expires: "
+    rest = ". Until then, each holder loses its lock when its lease expires. If a node is running already, "
     return Diagnosis(
         ClusterState.MAJORITY_STOPPED,
         f"{names} are stopped, and can resume if they saved their state"
         if several
         else f"{names} is stopped, and can resume if it saved its state",
-        f"Start {names} by {clock_time(min(until_ms.values()))}, or the saved state expires:"
-        f" run {platform.start_phrase}. Until then, each holder loses its lock when its lease expires."
-        " If a node is running already, check the network with `ticketing doctor`.",
-        platform.start_command,
+        deadline + StartNodes(platform) + rest + _CHECK_NETWORK + ".",
+        nodes=frozenset(until_ms),
     )
 
 
@@ -247,8 +266,8 @@ def _majority_unreachable(silent: set[str], voters: set[str], platform: Platform
         ClusterState.MAJORITY_UNREACHABLE,
         f"there is no contact with {names}, and a majority of the {len(voters)} nodes is required",
         "If the missing nodes are paused or cut off, restore them, and the cluster continues."
-        f" If they have exited, run {_recovery(platform)}.",
-        platform.start_command,
+        " If they have exited, " + _recovery(platform),
+        nodes=frozenset(silent),
     )
 
 
@@ -256,30 +275,27 @@ def _majority_lost(lost: str, missing: set[str], platform: Platform) -> Diagnosi
     cause = f"{lost}, so the cluster cannot resume by itself"
     if platform is Platform.LOCAL or missing:
         return Diagnosis(
-            ClusterState.MAJORITY_LOST, cause, f"Run {_recovery(platform)}.", platform.start_command
+            ClusterState.MAJORITY_LOST, cause, capitalized(_recovery(platform)), nodes=frozenset(missing)
         )
-    return Diagnosis(ClusterState.MAJORITY_LOST, cause, f"First {_FORM_ADVICE}.", FORM)
+    return Diagnosis(ClusterState.MAJORITY_LOST, cause, "First " + _FORM_ADVICE + ".")
 
 
-def _recovering(
-    lost: str, missing: set[str], memberships: Sequence[MembershipStatus], platform: Platform
-) -> Diagnosis:
+def _recovering(lost: str, obstacles: Prose, missing: set[str], platform: Platform) -> Diagnosis:
     cause = f"{lost}; with auto_recover, the cluster recovers by itself once its nodes are back"
-    obstacles = "; ".join(next((each.waiting_for for each in memberships if each.waiting_for), ()))
-    if obstacles and not missing:
-        cause += f" ({obstacles})"
-    command = platform.start_command
     if platform is Platform.LOCAL:
-        advice = f"Run {_recovery(platform)}."
+        advice = _recovery(platform)
     elif missing:
         advice = (
-            f"Run {platform.start_phrase}."
-            f" The nodes recover by themselves once {_list(missing)} can be reached."
+            StartNodes(platform) + f". The nodes recover by themselves once {_list(missing)} can be reached."
         )
     else:
-        command = _STATUS
-        advice = f"Run `{_STATUS}` in 30 seconds. If the nodes have not recovered by then, {_FORM_ADVICE}."
-    return Diagnosis(ClusterState.MAJORITY_LOST, cause, advice, command)
+        advice = _look_again("30 seconds") + " If the nodes have not recovered by then, " + _FORM_ADVICE + "."
+    return Diagnosis(
+        ClusterState.MAJORITY_LOST,
+        cause if missing else cause + obstacles,
+        capitalized(advice),
+        nodes=frozenset(missing),
+    )
 
 
 def _majority_waits(remaining_s: float, missing: set[str]) -> Diagnosis:
@@ -288,32 +304,33 @@ def _majority_waits(remaining_s: float, missing: set[str]) -> Diagnosis:
     return Diagnosis(
         ClusterState.MAJORITY_LOST,
         f"the nodes wait for old leases to expire, and recover{without} in {math.ceil(remaining_s)} s",
-        f"Wait, and follow the countdown with `{_STATUS}`.",
-        _STATUS,
+        _COUNTDOWN,
         remaining_s,
+        frozenset(missing),
     )
 
 
-def _majority_incomplete(
-    lost: str, missing: set[str], majority: MajorityStatus, platform: Platform
-) -> Diagnosis:
-    cause = f"{lost}, and recovery needs a majority with intact state"
-    if majority.waiting_for:
-        cause += f" ({'; '.join(majority.waiting_for)})"
+def _majority_incomplete(lost: str, obstacles: Prose, missing: set[str], platform: Platform) -> Diagnosis:
+    cause = f"{lost}, and recovery needs a majority with intact state" + obstacles
     if missing or platform is Platform.LOCAL:
         return Diagnosis(
-            ClusterState.MAJORITY_LOST, cause, f"Run {_recovery(platform)}.", platform.start_command
+            ClusterState.MAJORITY_LOST, cause, capitalized(_recovery(platform)), nodes=frozenset(missing)
         )
-    advice = f"Run `{_STATUS}` in 30 seconds. If it shows no countdown by then, {_FORM_ADVICE}."
-    return Diagnosis(ClusterState.MAJORITY_LOST, cause, advice, _STATUS)
+    advice = _look_again("30 seconds") + " If it shows no countdown by then, " + _FORM_ADVICE + "."
+    return Diagnosis(ClusterState.MAJORITY_LOST, cause, advice)
 
 
-def _recovery(platform: Platform) -> str:
+def _recovery(platform: Platform) -> Phrase:
     """Return the steps that recover a cluster after its nodes have exited."""
-    start = platform.start_phrase
+    start = StartNodes(platform)
     if platform is Platform.LOCAL:
-        return f"{start}. If the nodes cannot resume, it checks that {NO_OLD_NODE} and then runs `{FORM}`"
-    return f"{start}. If the nodes then report a lost majority, {_FORM_ADVICE}"
+        return (
+            start
+            + f". If the nodes cannot resume, it checks that {NO_OLD_NODE} and then runs "
+            + cmd.FORM
+            + "."
+        )
+    return start + ". If the nodes then report a lost majority, " + _FORM_ADVICE + "."
 
 
 def _clocks_apart(status: NodeStatus) -> Diagnosis:
@@ -328,13 +345,16 @@ def _clocks_apart(status: NodeStatus) -> Diagnosis:
     return Diagnosis(
         ClusterState.CLOCKS_APART,
         f"the clock check fails on {status.place}" + (f" ({details})" if details else ""),
-        "Run `ticketing clock` to find the wrong clock, and fix time synchronization on its host.",
-        "ticketing clock",
+        "Run " + cmd.CLOCK + " to find the wrong clock, and fix time synchronization on its host.",
     )
 
 
 def _wait(state: ClusterState, cause: str) -> Diagnosis:
-    return Diagnosis(state, cause, f"Run `{_STATUS}` in a few seconds.", _STATUS)
+    return Diagnosis(state, cause, _look_again("a few seconds"))
+
+
+def _look_again(when: str) -> Phrase:
+    return "Run " + cmd.STATUS + f" in {when}."
 
 
 def _reaches_majority(status: NodeStatus) -> bool:

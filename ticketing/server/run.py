@@ -163,7 +163,9 @@ async def _log_diagnosis(service: Service) -> None:
         if current != logged and (serving or recent.count(current) == DIAGNOSIS_STABLE_POLLS):
             logged = current
             level = "info" if serving else "warning"
-            service.log(level, "cluster state", message=f"Cluster state: {diagnosis}", state=current[0])
+            service.log(
+                level, "cluster state", message=str("Cluster state: " + diagnosis.prose), state=current[0]
+            )
 
 
 def _handle_signals(loop: asyncio.AbstractEventLoop, service: Service, received: list[str]) -> None:

@@ -131,6 +131,7 @@ class Service:
         """The keys that have changed in `node.toml` and that a reload does not apply."""
         self.certificate_ends_ms: int | None = None
         self.certificate_fault: str | None = None
+        self.certificate_expired = False
         """Why peers or clients would reject this node's certificate."""
         self.loop_busy = 0.0
         """The share of one core that the loop used in the last ten seconds. Near 1, heartbeats are late."""
@@ -347,7 +348,7 @@ class Service:
         result = await asyncio.to_thread(contexts.certificate.check, self._hosts)
         if contexts is not self.shell.tls:
             return  # A reload replaced the certificate meanwhile, and checks the new one.
-        self.certificate_fault = result.error or None
+        self.certificate_fault, self.certificate_expired = result.error or None, result.expired
         if result.error:
             message = "This node's certificate is invalid. Run `ticketing doctor`."
             self.log("error", "certificate unfit", message=message, reason=result.error)
@@ -386,6 +387,7 @@ class Service:
             process_status=self._process_status,
             reload=self.reload,
             history=self._history,
+            certificate_expired=lambda: self.certificate_expired,
         )
         try:
             await server.start(

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from ticketing.admin.client import Reply
-from ticketing.admin.health import clock_faults, cluster_health
+from ticketing.admin.health import Finding, clock_faults, cluster_health
 from ticketing.admin.keys import with_token_name
 from ticketing.reports.diagnosis import serving_leader
 from ticketing.reports.models import (
@@ -39,7 +39,7 @@ class NodeView:
     @property
     def error(self) -> str:
         """Why the latest request failed. It is empty if the node responded."""
-        return str(self.reply.error or "").removeprefix(f"{self.reply.address}: ")
+        return str(self.reply.error.detail) if self.reply.error else ""
 
 
 class ClusterView:
@@ -57,12 +57,12 @@ class ClusterView:
             node.reply.error and node.reply.error.refused for node in nodes
         )
         """Whether failed authentication hides the state of the cluster."""
-        self.faults = [
-            *self.health.faults,
-            *self.health.warnings,
-            *(finding.message for finding in self.health.findings if finding.code == "reduced_redundancy"),
-            *clock_faults(self.leader, proven_only=True),
+        self.findings = [
+            *(each for level in ("fault", "warning") for each in self.health.findings if each.level == level),
+            *(each for each in self.health.findings if each.code == "reduced_redundancy"),
+            *(Finding("clock_wrong", text) for text in clock_faults(self.leader, proven_only=True)),
         ]
+        """What needs attention."""
 
     def clock_of(self, node: NodeView) -> PeerClock:
         """Return the leader's measurement of a node's clock."""

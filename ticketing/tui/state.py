@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from ticketing.advice import NO_SELECTION, Selection
 from ticketing.console.text import UNICODE, Glyphs
 from ticketing.tui.events import EventLog, KeyHistory
 from ticketing.tui.model import NodeView, Snapshot, age_ms
@@ -23,6 +24,8 @@ class DashboardState:
     admin: bool = False
     """Whether the keys that change the cluster are enabled."""
     paused: bool = False
+    selection: Selection = NO_SELECTION
+    """What the suggested commands repeat."""
     clock_ns: Callable[[], int] = time.monotonic_ns
     snapshot: Snapshot | None = None
     leader_seen_ns: int = 0

@@ -30,7 +30,7 @@ async def test_refused_token_is_reported_with_its_source(source):
         async with open_broker(access):
             raise TicketError("auth", "no")
     assert failed.value.code == ExitCode.REFUSED
-    assert f"from {source}" in failed.value.hint
+    assert f"from {source}" in str(failed.value.hint)
 
 
 def refusing() -> str:
@@ -62,7 +62,7 @@ async def test_untrusted_certificates_exit_8(tmp_path: Path) -> None:
             await request_lock(broker, access, LockRequest(("k",), 0, 30, 0))
     assert address in str(failed.value)
     assert failed.value.code == ExitCode.REFUSED
-    assert "--tls" in failed.value.hint
+    assert "--tls" in str(failed.value.hint)
 
 
 def test_silent_address_gets_time_even_with_wait_0(fake_admin: FakeAdmin, run_cli: RunCli) -> None:

@@ -3,17 +3,13 @@
 import pytest
 
 from tests.support.terminal import on_terminal, terminal
+from ticketing.advice import HINT, Selection, cmd
 from ticketing.cli.locking.background_stderr import background_stderr
 from ticketing.cli.main import main
 from ticketing.console import errors
-from ticketing.console.errors import suggest_cluster, with_cluster
+from ticketing.console.errors import addressing
 
 pytestmark = pytest.mark.usefixtures("isolated")
-
-
-@pytest.fixture(autouse=True)
-def _own_selection(monkeypatch):
-    monkeypatch.setattr(errors, "_selection", {})
 
 
 @pytest.mark.parametrize(
@@ -22,7 +18,6 @@ def _own_selection(monkeypatch):
         ({"config": "my prod"}, "node replace --node 3", "--config 'my prod' "),
         ({"config": "prod"}, "node start --node 3 --detach", "--config prod "),
         ({"config": "prod"}, "node start", ""),
-        ({"config": "prod"}, "token rotate --dir prod", ""),
         ({"config": "/srv/prod", "context": "prod"}, "form", "--context prod "),
         ({"admin_config": "prod/admin.toml"}, "form", "--admin-config prod/admin.toml "),
         ({"admin_config": "prod/admin.toml"}, "cert rotate", "--config prod/admin.toml "),
@@ -31,8 +26,7 @@ def _own_selection(monkeypatch):
     ],
 )
 def test_a_command_gets_the_options_that_it_takes(given, command, options):
-    suggest_cluster(**given)
-    assert with_cluster(f"run `ticketing {command}`") == f"run `ticketing {options}{command}`"
+    assert cmd.parse(command).line(Selection.of(**given)) == f"ticketing {options}{command}"
 
 
 @pytest.mark.parametrize(
@@ -64,14 +58,12 @@ def test_a_terminal_gets_the_path_and_a_pipe_does_not(run_cli, words, options):
 )
 def test_a_command_gets_the_variable_unless_an_option_outranks_it(monkeypatch, given, command, suggested):
     monkeypatch.setenv("TICKETING_CONFIG", "my prod")
-    suggest_cluster(**given)
-    assert with_cluster(with_cluster(f"run `ticketing {command}`")) == f"run `{suggested}`"
+    assert cmd.parse(command).line(Selection.of(**given)) == suggested
 
 
 def test_a_command_with_the_variable_is_not_broken():
-    with terminal(30, TICKETING_CONFIG="my prod") as shown:
-        suggest_cluster()
-        errors.say("hint: then run: ticketing node start --all")
+    with terminal(30, TICKETING_CONFIG="my prod") as shown, addressing(errors.Audience(Selection.of())):
+        errors.say(HINT + "then run: " + cmd.NODE_START(all=True).unquoted)
     assert shown.lines == ["hint: then run:", "  TICKETING_CONFIG='my prod' ticketing node start --all"]
 
 
@@ -108,9 +100,8 @@ def test_a_command_that_typer_parses_notices_an_address_too(monkeypatch):
 
 def test_a_hint_keeps_the_cluster_while_a_job_runs(monkeypatch):
     monkeypatch.setattr("ticketing.cli.locking.background_stderr.FLUSH_S", 60)
-    with terminal() as shown, background_stderr():
-        suggest_cluster(config="prod")
-        errors.say("Check the cluster with `ticketing status`.")
+    with terminal() as shown, background_stderr(), addressing(errors.Audience(Selection(config="prod"))):
+        errors.say("Check the cluster with " + cmd.STATUS + ".")
     assert shown.lines == ["Check the cluster with `ticketing --config prod status`."]
 
 

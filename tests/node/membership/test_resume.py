@@ -165,8 +165,8 @@ def test_the_status_names_the_nodes_to_start_until_their_state_expires():
     cluster.world.run(3 * SECOND)
     found = diagnosis(cluster)
     assert found.state is ClusterState.MAJORITY_STOPPED
-    assert (
-        f"Start {stopped[0].spec.name} and {stopped[1].spec.name} by {clock_time(until_ms)}" in found.advice
+    assert f"Start {stopped[0].spec.name} and {stopped[1].spec.name} by {clock_time(until_ms)}" in str(
+        found.advice
     )
     cluster.world.run(WITHIN_NS)
     assert diagnosis(cluster).state is ClusterState.MAJORITY_LOST

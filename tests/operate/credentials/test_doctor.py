@@ -134,7 +134,7 @@ def test_probe_failures_become_findings(
 def test_refused_token_names_its_source(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     monkeypatch.setattr("ticketing.operate.diagnostics.checks.probe", lambda *_: Probe("auth_failed"))
     (found,) = checks.client_ports(ACCESS._replace(sources=(("token", name),)))
-    assert name in found.hint
+    assert name in str(found.hint)
 
 
 @pytest.mark.parametrize(("days", "verdict"), [(300, "ok"), (20, "warn"), (-3, "fail")])

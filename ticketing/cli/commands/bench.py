@@ -8,6 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
+from ticketing.advice import HINT, Prose, cmd
 from ticketing.cli.arguments import client_access, seconds
 from ticketing.cli.locking.connection import open_broker, wait_for_leader
 from ticketing.cli.options import (
@@ -30,8 +31,8 @@ CLIENTS_MAX = 100_000
 RATE_MAX = 100_000
 _BAR = 40
 _PREFIX_HINT = (
-    "the keys start with bench/, which is outside this client token's prefixes; use the cluster's own client.toml,"
-    " or a token from `ticketing token add --name bench --prefix bench/`"
+    "the keys start with bench/, which is outside this client token's prefixes; use the cluster's own"
+    " client.toml, or a token from " + cmd.TOKEN_ADD(name="bench", prefix="bench/")
 )
 _OUTCOMES = {"timeout": "timed out", "busy": "refused as busy", "unavailable": "told of an outage"}
 
@@ -102,7 +103,7 @@ def bench(
     failure = None
     if not stats["pairs"]:
         reasons = ", ".join(f"{kind}: {number}" for kind, number in stats["failures"].items())
-        hint = _PREFIX_HINT if "denied" in stats["failures"] else "run `ticketing status`"
+        hint = _PREFIX_HINT if "denied" in stats["failures"] else "run " + cmd.STATUS
         failure = CommandFailed(f"no lock was acquired ({reasons or 'no response in time'})", hint=hint)
     if isinstance(load, Rush):
         notes = _warnings(stats["arrivals"]) + _suggest_limit(load, stats)
@@ -127,7 +128,7 @@ async def _run(
 
 
 def _warnings(arrivals: dict[str, Any]) -> list[Note]:
-    texts = []
+    texts: list[Prose] = []
     if arrivals["behind"]:
         texts.append(
             f"the load generator fell behind: of {arrivals['planned']} callers, it skipped"
@@ -137,9 +138,11 @@ def _warnings(arrivals: dict[str, Any]) -> list[Note]:
         )
     if arrivals["held_back"] > BEHIND_SHARE * arrivals["started"]:
         texts.append(
-            f"the cluster did not get the planned load: {arrivals['held_back']} of {arrivals['started']} callers were"
-            " delayed or refused inside this process, because it or the leader could not keep up, or no leader served."
-            " If `ticketing top` shows a leader with CPU to spare, run several copies at a lower --rate."
+            f"the cluster did not get the planned load: {arrivals['held_back']} of {arrivals['started']}"
+            f" callers were delayed or refused inside this process, because it or the leader could not keep"
+            f" up, or no leader served. If "
+            + cmd.TOP
+            + " shows a leader with CPU to spare, run several copies at a lower --rate."
         )
     return [warning(text) for text in texts]
 
@@ -154,7 +157,7 @@ def _suggest_limit(rush: Rush, stats: dict[str, Any]) -> list[Note]:
         return []
     return [
         Note(
-            f"hint: most callers waited in vain. Add --max-waiting {limit} to refuse them at once."
+            HINT + f"most callers waited in vain. Add --max-waiting {limit} to refuse them at once."
             " In your service, divide that number among the workers, and pass it as max_waiting."
         )
     ]

@@ -8,7 +8,8 @@ from typing import Annotated, Any
 
 import typer
 
-from ticketing.cli.directory_options import DirectoryContext, Finish, NoPause, command_line
+from ticketing.advice import cmd
+from ticketing.cli.directory_options import DirectoryContext, Finish, NoPause
 from ticketing.cli.options import Node, Wide, Yes, example, new_app
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.load import LoadedNode
@@ -47,7 +48,7 @@ def rotate(
 
     cluster = _open(context)
     kind, advance = ("ca", advance_ca_rotation) if ca else ("certificate", advance_renewal)
-    command = command_line(["cert", "rotate", "--ca"], context.folder)
+    command = cmd.CERT_ROTATE(ca=True, dir=context.folder)
     return run_rotation(
         cluster, kind, partial(advance, cluster), command, finish=finish, yes=yes, as_json=context.json
     )
@@ -88,8 +89,8 @@ def show(
             notes.append(warning(f"{row['file']}: {'; '.join(row['faults'])}"))
         elif row["days_left"] < warning_days:
             failed |= check
-            command = "ticketing cert rotate" + ("" if row["place"] else " --ca")
-            notes.append(warning(f"{row['file']}: expires in {row['days_left']} days; run `{command}`"))
+            command = cmd.CERT_ROTATE(ca=not row["place"])
+            notes.append(warning(f"{row['file']}: expires in {row['days_left']} days; run " + command))
     text = table(("NODE", "EXPIRES", "DAYS", "NAMES", "FILE"), cells)
     code = ExitCode.UNHEALTHY if failed else ExitCode.DONE
     return Result(
@@ -156,7 +157,7 @@ def add_ca(context: DirectoryContext) -> Result:
         cluster.commit(changes)
         outcome = roll_out(cluster, f"CA {name} added", Policy.RELOAD_ONLY)
     changed = [str(file) for file in ca_files.trust_files(cluster.root, cluster.nodes()) if file in changes]
-    line = f"CA {name} added. Give ca/ca.pem to applications, then run `ticketing cert use-ca`."
+    line = f"CA {name} added. Give ca/ca.pem to applications, then run " + cmd.CERT_USE_CA + "."
     return outcome.result({"authority": name, "changed": changed}, [line])
 
 

@@ -83,7 +83,7 @@ def _show(found: ClientList, holder: str) -> Lines:
     if rows:
         yield from table(("CLIENT", "FROM", "TOKEN NAME", "LOCKS", "WAITERS"), rows)
     else:
-        yield Note(f"no clients found; {NAME_HINT}" if holder else "no client is connected or holds a lock")
+        yield Note("no clients found; " + NAME_HINT if holder else "no client is connected or holds a lock")
     if found.more:
         yield Note(TRUNCATED)
 
@@ -91,7 +91,9 @@ def _show(found: ClientList, holder: str) -> Lines:
 def _page(found: ClientList, holder: str) -> Page:
     if not found.clients:
         yield (
-            f"No client has that name. {NAME_HINT}." if holder else "No client is connected or holds a lock."
+            "No client has that name. " + NAME_HINT + "."
+            if holder
+            else "No client is connected or holds a lock."
         )
         return
     locks, waiting = sum(one.locks for one in found.clients), sum(one.waiting for one in found.clients)

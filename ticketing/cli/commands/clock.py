@@ -9,6 +9,7 @@ import typer
 
 from ticketing.admin.client import fetch_statuses, require_any
 from ticketing.admin.health import ClockReport, clock_report
+from ticketing.advice import cmd
 from ticketing.cli.options import (
     AdminContext,
     Interval,
@@ -21,7 +22,7 @@ from ticketing.cli.watch import interval, repeat
 from ticketing.console.cells import cell, measurement, text
 from ticketing.console.errors import ExitCode
 from ticketing.console.numbers import difference, duration
-from ticketing.console.page.blocks import Column, Command, Page, State, Table, Verdict, detail
+from ticketing.console.page.blocks import Column, Page, State, Table, Verdict, detail
 from ticketing.console.result import Lines, Result, table, warning
 from ticketing.console.text import UNICODE, Cell, Tone
 from ticketing.console.words import listed, sentence
@@ -151,7 +152,7 @@ def _page(clocks: ClockReport, *, wide: bool) -> Page:
         yield f"Fix time synchronization on the host of {listed(suspects)}. See docs/operations/clocks.md."
     elif clocks.leader is None or len(answering) < len(clocks.nodes):
         yield "For the cause and the next step, run:"
-        yield Command("ticketing status")
+        yield cmd.STATUS
 
 
 def _verdict(clocks: ClockReport, peers: tuple[PeerClock, ...]) -> Verdict:

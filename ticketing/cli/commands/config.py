@@ -10,6 +10,7 @@ from typing import Annotated
 
 import typer
 
+from ticketing.advice import ERROR, Prose, cmd
 from ticketing.cli.commands.init import SshUser, check_ssh_user
 from ticketing.cli.context import Context
 from ticketing.cli.directory_options import DirectoryContext
@@ -60,10 +61,10 @@ def check(
     """
     found = [_check_running_node(checked) for checked in check_path(file or _selected(config))]
     ok = not any(checked.problems for checked in found)
-    lines: list[str | Note] = []
+    lines: list[Prose | Note] = []
     for checked in found:
         lines += [warning(str(problem)) for problem in checked.warnings]
-        lines += [Note(f"error: {problem}") for problem in checked.problems] or [f"{checked.file}: ok"]
+        lines += [Note(ERROR + str(problem)) for problem in checked.problems] or [f"{checked.file}: ok"]
     # JSON output replaces only the lines on standard output.
     notes = [line for line in lines if isinstance(line, Note)] if context.json else []
     fields = {"ok": ok, "files": [_file_json(checked) for checked in found]}
@@ -178,11 +179,12 @@ def push_files(
             text = f"up to date, not verified ({result.detail})"
         else:
             text, code = f"has not loaded the files: {result.detail}", ExitCode.UNHEALTHY
+        line: Prose = f"{plan.node.name}: {text}"
         if keys:
-            text += f"; {delivery.restart_advice(plan.node.name, keys)}"
+            line += "; " + delivery.restart_advice(plan.node.name, keys)
         elif keys is None and NODE_FILE in plan.changed and result and result.outcome != "unreachable":
-            text += "; if you changed more than credentials, restart the node"
-        lines.append(f"{plan.node.name}: {text}")
+            line += "; if you changed more than credentials, restart the node"
+        lines.append(line)
     if context.json:
         for line in lines:
             say(line)
@@ -194,11 +196,11 @@ def push_files(
     return Result({"dry_run": dry_run, "nodes": rows}, lines or shown, code, page=page)
 
 
-def _nothing_to_push(cluster: ClusterDirectory, only: str | None) -> Iterator[str]:
+def _nothing_to_push(cluster: ClusterDirectory, only: str | None) -> Iterator[Prose]:
     yield "All nodes are on this machine; there is nothing to push."
     for node in cluster.nodes(only):
         if is_running(node.file) and (keys := restart_needed(node)):
-            yield f"{node.name}: {delivery_for(cluster).restart_advice(node.name, keys)}"
+            yield f"{node.name}: " + delivery_for(cluster).restart_advice(node.name, keys)
 
 
 @app.command(epilog=example("ticketing config rebuild --ssh-user root"))
@@ -227,9 +229,7 @@ def _nodes_to_push(cluster: ClusterDirectory, only: str | None) -> list[LoadedNo
         raise ConfigError(problems)
     free = pushable(cluster, nodes)
     for name in (node.name for node in nodes if node not in free):
-        warn(
-            f"skipped {name}, whose host is being replaced; finish that with `ticketing node replace --node {name}`"
-        )
+        warn(f"skipped {name}, whose host is being replaced; finish that with " + cmd.NODE_REPLACE(node=name))
     return free
 
 

@@ -5,21 +5,23 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
+from ticketing.advice import Prose, cmd, joined
+from ticketing.advice.selection import ADDRS_VARIABLE
 from ticketing.cli.completers import complete_context
 from ticketing.cli.context import Context
 from ticketing.cli.options import Config, example, new_app
 from ticketing.config.context_edits import with_context, with_current, without_context
 from ticketing.config.directory.find import node_paths
-from ticketing.console.errors import ADDRS_VARIABLE, CommandFailed, usage_error
+from ticketing.console.errors import CommandFailed, usage_error
 from ticketing.console.output import printable
-from ticketing.console.page.blocks import Block, Column, Command, Table, Verdict, detail, done
+from ticketing.console.page.blocks import Block, Column, Table, Verdict, detail, done
 from ticketing.console.result import Note, Result, table, warning
 from ticketing.console.text import Cell, Tone
 from ticketing.console.words import sentence
@@ -68,7 +70,7 @@ def add(
     page = done(Cell(added))
     if contexts.current != name:
         page += ["", f"Add `--context {name}` to a command, or make it the current context:"]
-        page.append(Command(f"ticketing context use {name}"))
+        page.append(cmd.CONTEXT_USE(name))
     return Result({"name": name, "path": str(path)}, added, page=page)
 
 
@@ -90,7 +92,7 @@ def list_contexts(config: Config = None, *, context: Context) -> Result:
     if cells:
         page.append(Table([Column("NAME"), Column("CURRENT"), Column("PATH", cut_to=20, wraps=True)], cells))
     else:
-        page += ["There are no contexts. To add one, run:", Command("ticketing context add NAME PATH")]
+        page += ["There are no contexts. To add one, run:", cmd.CONTEXT_ADD("NAME", "PATH")]
     return Result(
         {"current": contexts.current or None, "in_force": in_force, "contexts": rows},
         [*map(Note, explanation), *table(("NAME", "CURRENT", "PATH"), cells)],
@@ -126,7 +128,7 @@ def use(
     return (
         result
         if applies
-        else result._replace(notes=[warning(f"it does not apply here. {' '.join(explanation)}")])
+        else result._replace(notes=[warning("it does not apply here. " + joined(" ", explanation))])
     )
 
 
@@ -149,7 +151,9 @@ def _done(fields: dict[str, Any], text: str) -> Result:
     return Result(fields, text, page=done(text))
 
 
-def _in_force(contexts: Contexts, config: str | None, given: str) -> tuple[dict[str, Any] | None, list[str]]:
+def _in_force(
+    contexts: Contexts, config: str | None, given: str
+) -> tuple[dict[str, Any] | None, Sequence[Prose]]:
     """Return what selects the cluster here, for JSON and in sentences."""
     try:
         found = lookup.locate(ConnectionFlags(config=config), given)

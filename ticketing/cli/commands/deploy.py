@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from ticketing.advice import Command, cmd
 from ticketing.cli.context import Context
 from ticketing.cli.options import AdminContext, example, new_app
 from ticketing.config.directory.find import node_files
 from ticketing.console.errors import usage_error, warn
 from ticketing.console.output import printable
-from ticketing.console.page.blocks import Command, Verdict, detail
+from ticketing.console.page.blocks import Verdict, detail
 from ticketing.console.result import Note, Result
 from ticketing.console.text import Cell, Tone
 from ticketing.console.words import counted
@@ -92,9 +94,8 @@ def systemd(
         else:
             steps.append(f"scp -r {_quote(source)} {_quote(out)}/* {home}")
             steps.append(f"ssh root@{host} 'sh install.sh {source.name} && rm -r {source.name}'")
-    if starts:
-        steps += ["ticketing config push" + (f" --dir {_quote(cluster.path)}" if directory else ""), *starts]
-    return _write(systemd_files(cluster, program), out, steps, force)
+    push = [cmd.CONFIG_PUSH(dir=directory and _near(cluster.path))] if starts else []
+    return _write(systemd_files(cluster, program), out, [*steps, *push, *starts], force)
 
 
 @app.command(epilog=example("ticketing deploy compose --image ticketing:local"))
@@ -221,7 +222,7 @@ def pre_stop(
     pod = pod_at(parse_address(context.access.nodes[0][1]).host)
     if pod is None or not in_pod():
         raise usage_error(
-            "this command runs only in a pod of the Helm chart", hint="use `ticketing node can-stop`"
+            "this command runs only in a pod of the Helm chart", hint="use " + cmd.NODE_CAN_STOP
         )
     # The credentials can be rotated during the wait.
     flags = ConnectionFlags(config=str(context.root))
@@ -254,22 +255,28 @@ def _check_image(cluster: DeployedCluster, image: str) -> None:
         )
 
 
-def _write(files: dict[str, str], out: Path, steps: list[str], force: bool) -> Result:
+def _write(files: dict[str, str], out: Path, steps: Sequence[str | Command], force: bool) -> Result:
     from ticketing.deploy.files import write_files
 
+    commands = [cmd.shell(step) if isinstance(step, str) else step for step in steps]
+    lines = [command.line() for command in commands]
     paths = write_files(files, out, force=force)
     return Result(
-        {"files": [str(path) for path in paths], "next": steps},
-        [*(f"Wrote {path}" for path in paths), "Next:", *(f"  {step}" for step in steps)],
+        {"files": [str(path) for path in paths], "next": lines},
+        [*(f"Wrote {path}" for path in paths), "Next:", *(f"  {line}" for line in lines)],
         page=[
             Verdict(Tone.GOOD, Cell(f"Wrote {counted(len(paths), 'file')} to {printable(str(out))}.")),
             detail(", ".join(path.name for path in paths)),
             "",
             "Next, run:",
-            *map(Command, steps),
+            *commands,
         ],
     )
 
 
 def _quote(path: Path) -> str:
-    return shlex.quote(str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path))
+    return shlex.quote(str(_near(path)))
+
+
+def _near(path: Path) -> Path:
+    return path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path

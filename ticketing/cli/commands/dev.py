@@ -12,6 +12,7 @@ from typing import Annotated, Any
 
 import typer
 
+from ticketing.advice import cmd
 from ticketing.cli.commands.top import require_terminal, run_dashboard
 from ticketing.cli.context import Context
 from ticketing.cli.options import example, new_app
@@ -19,7 +20,6 @@ from ticketing.config.topology import size_error
 from ticketing.console.errors import CommandFailed, ExitCode, say, usage_error, warn, whole_number
 from ticketing.console.output import write_json
 from ticketing.console.page.blocks import (
-    Command,
     Facts,
     Page,
     Verdict,
@@ -86,7 +86,7 @@ def dev(
     http = http or http_port is not None
     if top and http:
         raise usage_error(
-            "--top cannot be combined with --http", hint="run `ticketing top` in another terminal"
+            "--top cannot be combined with --http", hint="run " + cmd.TOP + " in another terminal"
         )
     if expose and count != 1:
         raise usage_error("--expose needs --nodes 1, because nodes redirect clients to loopback addresses")
@@ -182,7 +182,7 @@ def _page(view: dict[str, Any]) -> Page:
     )
     for title, commands in _uses(view).items():
         yield from ("", title)
-        yield from map(Command, commands)
+        yield from map(cmd.shell, commands)
     yield from ("", _HOW_TO_STOP)
 
 

@@ -11,6 +11,7 @@ from typing import Annotated
 import typer
 
 from ticketing.admin.client import AdminAccess, fetch_statuses
+from ticketing.advice import HINT, Command, Prose, cmd
 from ticketing.cli.options import (
     AdminContext,
     AllowFutureDomain,
@@ -94,7 +95,7 @@ def report(found: list[Finding], *, show_all: bool = False) -> Result:
     """Return the command's output for these findings."""
     ok = all(finding.verdict != FAIL for finding in found)
     return Result(
-        {"ok": ok, "findings": [finding._asdict() for finding in found]},
+        {"ok": ok, "findings": [finding.as_json() for finding in found]},
         _show(found, show_all=show_all),
         ExitCode.DONE if ok else ExitCode.UNHEALTHY,
         page=_page(found, show_all=show_all),
@@ -124,7 +125,7 @@ def examine(
     found += (names := checks.names(addresses))
     if access is None:
         detail = "skipped, because there is no client.toml"
-        hint = "run `ticketing doctor` in the cluster directory for the skipped checks"
+        hint = "run " + cmd.DOCTOR + " in the cluster directory for the skipped checks"
         found += [Finding(check, subject, SKIP, detail, hint) for check, subject in _NEED_CLIENT_FILE]
     else:
         # Each further lookup of these would fail just as slowly.
@@ -180,12 +181,12 @@ def _show(found: list[Finding], *, show_all: bool) -> Lines:
     if shown:
         yield from table(
             ("", "CHECK", "SUBJECT", "FOUND"),
-            [(finding.verdict, finding.check, finding.subject, finding.detail) for finding in shown],
+            [(finding.verdict, finding.check, finding.subject, str(finding.detail)) for finding in shown],
         )
     for hint in dict.fromkeys(finding.hint for finding in shown if finding.hint):
-        yield Note(f"hint: {hint}")
+        yield Note(HINT + hint)
     if answer := next((finding for finding in found if finding.check == "recovery"), None):
-        yield (f"After a power cut now, {answer.detail}.")
+        yield ("After a power cut now, " + answer.detail + ".")
     counts = Counter(finding.verdict for finding in found)
     skipped = f", {counts[SKIP]} skipped" if counts[SKIP] else ""
     yield f"{counts[OK]} passed, {counts[WARN]} with warnings, {counts[FAIL]} failed{skipped}"
@@ -216,17 +217,17 @@ def _page(found: list[Finding], *, show_all: bool) -> Page:
             for line in _sentences(finding, subjects[finding], answer):
                 yield Verdict(_TONES[verdict], line)
         if hint:
-            yield detail(f"`{hint}`" if hint.startswith("chmod ") else sentence(hint))
+            yield detail(f"`{hint.line()}`" if isinstance(hint, Command) else sentence(hint))
     if answer is not None and answer.verdict == OK:
-        yield from ("", f"After a power cut now, {answer.detail}.")
+        yield from ("", "After a power cut now, " + answer.detail + ".")
 
 
-def _sentences(finding: Finding, subjects: list[str], answer: Finding | None) -> list[str]:
+def _sentences(finding: Finding, subjects: list[str], answer: Finding | None) -> list[Prose]:
     if finding.check == "recovery":
         first = answer is not None and finding.detail == answer.detail
         return [sentence("after a power cut now, " * first + finding.detail)]
     names = list(dict.fromkeys(map(short_path, subjects)))
     check = "" if finding.check == "nodes" else f" ({finding.check})"
-    if finding.detail.startswith(("is ", "has ", "does ")):
-        return [f"{name}{check} {finding.detail}." for name in names]
-    return [f"{', '.join(names)}{check}: {finding.detail.removesuffix('.')}."]
+    if finding.predicate:
+        return [f"{name}{check} " + finding.detail + "." for name in names]
+    return [f"{', '.join(names)}{check}: " + finding.detail + "." * (not str(finding.detail).endswith("."))]

@@ -12,6 +12,7 @@ import typer
 
 from ticketing.admin.client import AdminClient, run_blocking
 from ticketing.admin.events import KINDS, EventFeed, Recent, Report, Selection
+from ticketing.advice import Prose
 from ticketing.cli.commands.locks.options import check_choice
 from ticketing.cli.commands.locks.period import Since, Until, day_heading, parse_period
 from ticketing.cli.completers import choices
@@ -135,7 +136,7 @@ class _Printer:
 
     def __init__(self, context: AdminContext) -> None:
         self._context = context
-        self._hinted: set[str] = set()
+        self._hinted: set[Prose] = set()
         self.day = ""
         """The day of the last line."""
 
@@ -150,11 +151,11 @@ class _Printer:
             hint = line.hint if last_with_hint.get(line.hint) is line else ""
             self._print({}, line.time_ms, Cell(text(line.text), line.tone), hint)
 
-    def _print(self, json: dict[str, object], time_ms: float, words: Cell, hint: str = "") -> None:
+    def _print(self, json: dict[str, object], time_ms: float, words: Cell, hint: Prose = "") -> None:
         page = list(self._page(time_ms, words, hint))
         self._context.emit(Result(json, f"{utc(time_ms)}  {words.text}", page=page))
 
-    def _page(self, time_ms: float, words: Cell, hint: str) -> Iterator[Block]:
+    def _page(self, time_ms: float, words: Cell, hint: Prose) -> Iterator[Block]:
         day = day_heading(time_ms)
         if day != self.day:
             self.day = day

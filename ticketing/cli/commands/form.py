@@ -17,6 +17,7 @@ from ticketing.admin.client import (
     require_any,
     statuses_of,
 )
+from ticketing.advice import Prose, cmd
 from ticketing.cli.commands.first_token import parse_first_token
 from ticketing.cli.options import (
     AdminContext,
@@ -35,6 +36,7 @@ from ticketing.operate.membership.form import end_quarantine, form_domain, next_
 from ticketing.operate.membership.observe import ask_nodes
 from ticketing.reports.diagnosis import FIRST_PRECONDITION, FORM_PRECONDITION, ClusterState, serving_leader
 from ticketing.reports.models import NodeStatus
+from ticketing.reports.remedies import ReplaceIfGone, StartNodes
 
 _SKIP_WAIT = f"--first skips the wait for old leases: make sure that {FIRST_PRECONDITION}."
 
@@ -95,7 +97,7 @@ def _form(access: AdminAccess, *, first: bool, floor: int, yes: bool) -> Result:
         steps.begin("Ending the wait for old leases")
         leader = end_quarantine(access, replies, floor)
     else:
-        raise CommandFailed(f"the domain is already formed: {diagnosis.cause}", hint=diagnosis.advice)
+        raise CommandFailed("the domain is already formed: " + diagnosis.cause, hint=diagnosis.advice)
     return _report(leader, "formed")
 
 
@@ -114,16 +116,16 @@ def _check_can_form(replies: Sequence[Reply], *, discard: bool) -> None:
         f"{reply.name} does not answer ({reply.error})" for reply in replies if reply.error
     ):
         platform, first = platform_of(replies), next(reply.name for reply in replies if reply.error)
-        hint = f"run {platform.start_phrase}; {platform.if_gone(first)}"
+        hint: Prose = StartNodes(platform) + "; " + ReplaceIfGone(platform, first)
         if (diagnosis := diagnose_replies(replies)).remaining_s and not discard:
-            hint = f"{diagnosis.cause}. {diagnosis.advice}"
+            hint = diagnosis.cause + ". " + diagnosis.advice
         raise CommandFailed(f"forming a domain needs every node: {silent}", ExitCode.UNREACHABLE, hint=hint)
     statuses = statuses_of(replies)
     if any(status.standalone for status in statuses):
         raise CommandFailed("nothing to form: a standalone node forms its domain when it starts")
     if not discard and (leader := serving_leader(statuses)):
         message = f"nothing to form: {leader.place} is serving domain {leader.domain}"
-        raise CommandFailed(message, hint="run `ticketing status` to see the cluster")
+        raise CommandFailed(message, hint="run " + cmd.STATUS + " to see the cluster")
 
 
 def _question(statuses: Sequence[NodeStatus], *, first: bool) -> str:

@@ -13,14 +13,15 @@ from typing import Annotated
 import msgspec
 import typer
 
+from ticketing.advice import NO_SELECTION, Command, Prose, Selection, cmd, joined
+from ticketing.advice.selection import CONFIG_VARIABLE
 from ticketing.cli.commands.first_token import parse_first_token
 from ticketing.cli.completers import choices
 from ticketing.cli.options import example, new_app
 from ticketing.config.directory.create import Cluster, plan_cluster, write_cluster
 from ticketing.config.models import RECOVER_WITH, RECOVER_WITH_DEFAULT
-from ticketing.console.errors import CONFIG_VARIABLE, suggest_cluster, usage_error, whole_number
+from ticketing.console.errors import usage_error, whole_number
 from ticketing.console.page.blocks import (
-    Command,
     Facts,
     Page,
     Verdict,
@@ -180,21 +181,21 @@ def _explain(cluster: Cluster, folder: Path) -> Lines:
     yield f"Wrote {folder}/"
     for name, purpose in _contents(cluster):
         yield f"  {name:13} {purpose}"
-    yield f"Next: {_next_command(cluster, folder) or _COPY}"
-    yield from map(Note, _cautions(cluster))
+    command = _next_command(cluster, folder, NO_SELECTION)
+    yield "Next: " + (command.unquoted if command else _COPY)
+    yield from map(Note, _cautions(cluster, NO_SELECTION))
 
 
 def _page(cluster: Cluster, folder: Path) -> Page:
     yield Verdict(Tone.GOOD, f"Created {cluster.name or 'the cluster'} in {folder}/")
     yield Facts(_contents(cluster))
     yield ""
-    if os.environ.get(CONFIG_VARIABLE):  # It names another cluster, and outranks the working directory.
-        suggest_cluster(config=folder)
-        folder = Path()
-    command = _next_command(cluster, folder)
-    yield from ("Next, run:", Command(command)) if command else (f"Next, {_COPY}",)
+    # The variable names another cluster, and outranks the working directory.
+    selection = Selection(config=str(folder)) if os.environ.get(CONFIG_VARIABLE) else NO_SELECTION
+    command = _next_command(cluster, folder, selection)
+    yield from ("Next, run:", command) if command else (f"Next, {_COPY}",)
     yield ""
-    yield " ".join(_cautions(cluster))
+    yield joined(" ", _cautions(cluster, selection))
 
 
 def _contents(cluster: Cluster) -> list[tuple[str, str]]:
@@ -206,20 +207,29 @@ def _contents(cluster: Cluster) -> list[tuple[str, str]]:
     ]
 
 
-def _next_command(cluster: Cluster, folder: Path) -> str:
-    """Return "" if the operator must copy the files by hand."""
-    enter = "" if folder in (Path(CLUSTER_FOLDER), Path()) else f"cd {shlex.quote(str(folder))} && "
+def _next_command(cluster: Cluster, folder: Path, selection: Selection) -> Command | None:
+    """Return None if the operator must copy the files by hand."""
     platform = _platform(cluster)
     if platform is Platform.KUBERNETES:
-        return f"{enter}ticketing deploy kubernetes --image IMAGE"
-    if cluster.ssh_user:
-        return f"{enter}ticketing deploy systemd"
-    return f"{enter}ticketing node start --all" if platform is Platform.LOCAL else ""
+        command = cmd.DEPLOY_KUBERNETES(image="IMAGE")
+    elif cluster.ssh_user:
+        command = cmd.DEPLOY_SYSTEMD
+    elif platform is Platform.LOCAL:
+        command = cmd.NODE_START(all=True)
+    else:
+        return None
+    if selection.config or folder in (Path(CLUSTER_FOLDER), Path()):
+        return command.on(selection)
+    return cmd.shell(f"cd {shlex.quote(str(folder))} && {command.line()}")
 
 
-def _cautions(cluster: Cluster) -> Iterator[str]:
+def _cautions(cluster: Cluster, selection: Selection) -> Iterator[Prose]:
     if not cluster.permit:
-        yield "There is no bootstrap permit. When all nodes are running, run `ticketing form --first`."
+        yield (
+            "There is no bootstrap permit. When all nodes are running, run "
+            + cmd.FORM(first=True).on(selection)
+            + "."
+        )
         yield "Omit --first if this cluster replaces one whose leases may still be running."
     elif _platform(cluster) is Platform.HOSTS:
         yield "Start the nodes within one hour, or the cluster waits 250 s before its first grant."

@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from ticketing.advice import Prose, cmd
 from ticketing.cli.completers import choices, complete_node
 from ticketing.cli.options import (
     AdminContext,
@@ -79,8 +80,8 @@ def resize(
     name_cluster(access, root)
     with steps.showing(as_json=context.json):
         done = Driver(access, ClusterDirectory(root), goal, here=start, yes=yes, emit=context.emit).run()
-    texts = {
-        "announced": "the resize has begun; finish it with `ticketing resize`",
+    texts: dict[str, Prose] = {
+        "announced": "the resize has begun; finish it with " + cmd.RESIZE,
         "undone": "the resize is cancelled",
         "unchanged": f"the cluster already has {size} nodes",
         "done": f"the cluster has {len(done.nodes.nodes)} nodes",

@@ -13,6 +13,7 @@ import typer
 from ticketing.admin.client import Reply, fetch_statuses, require_any
 from ticketing.admin.errors import AdminError
 from ticketing.admin.health import ClusterHealth, cluster_health
+from ticketing.advice import NOTE, Prose, prose_of
 from ticketing.cli.commands.status_page import silence_page, status_page
 from ticketing.cli.options import (
     AdminContext,
@@ -61,13 +62,13 @@ def status(
                 raise
             advice = _resume_advice(context.root, replies) or error.hint
             if context.json or not is_terminal():
-                raise AdminError(error.code, str(error), advice) from None
+                raise AdminError(error.code, prose_of(error), advice) from None
             return Result({}, (), ExitCode.UNREACHABLE, page=silence_page(replies, advice))
         code = ExitCode.DONE if health.grants else ExitCode.UNREACHABLE
         if check and health.served and (health.faults or health.warnings):
             code = ExitCode.UNHEALTHY  # Also while the clocks are apart, as released.
         return Result(
-            msgspec.to_builtins(health),
+            health.as_json(),
             _show(health),
             code,
             page=status_page(health, replies, wide=wide),
@@ -77,7 +78,7 @@ def status(
     return repeat(context, fetch, interval_s) if watch else fetch()
 
 
-def _resume_advice(cluster: Path, replies: Sequence[Reply]) -> str:
+def _resume_advice(cluster: Path, replies: Sequence[Reply]) -> Prose:
     """Say by when to start the nodes, if most of them have saved their state in this cluster directory."""
     from ticketing.operate.local.processes import state_folder
     from ticketing.server.saved_file import is_void, saved_until_ms
@@ -88,7 +89,7 @@ def _resume_advice(cluster: Path, replies: Sequence[Reply]) -> str:
     if 2 * len(saved) <= len(replies):
         return ""
     diagnosis = majority_stopped(saved, platform=Platform.LOCAL)
-    return f"{diagnosis.cause}. {diagnosis.advice}"
+    return diagnosis.cause + ". " + diagnosis.advice
 
 
 def _show(health: ClusterHealth) -> Lines:
@@ -123,8 +124,8 @@ def _show(health: ClusterHealth) -> Lines:
     )
     for finding in health.findings:
         if finding.level == "notice":
-            yield Note(f"note: {finding.message}")
-        elif finding.message != diagnosis.summary:
+            yield Note(NOTE + finding.message)
+        elif finding.code != "not_serving" or not diagnosis.advice:
             yield warning(finding.message)
     if diagnosis.advice:
-        yield (f"next: {diagnosis.advice}")
+        yield "next: " + diagnosis.advice

@@ -8,9 +8,10 @@ import msgspec
 
 from ticketing.admin.client import Reply, platform_of, statuses_of
 from ticketing.admin.health import ClusterHealth, Finding, NodeHealth, clock_faults
+from ticketing.advice import Prose, cmd
 from ticketing.console.cells import cell, measurement, text
 from ticketing.console.numbers import count
-from ticketing.console.page.blocks import WIDE, Column, Command, Facts, Page, State, Table, Verdict, detail
+from ticketing.console.page.blocks import WIDE, Column, Facts, Page, State, Table, Verdict, detail
 from ticketing.console.text import Cell, Tone
 from ticketing.console.words import counted, length_of_time, sentence
 from ticketing.inputs.platforms import Platform
@@ -18,6 +19,7 @@ from ticketing.operate.diagnostics.down_nodes import hidden_nodes, hidden_remedy
 from ticketing.reports.diagnosis import ClusterState, serving_leader
 from ticketing.reports.models import LockStats, NodeStatus, parse
 from ticketing.reports.redundancy import consequence, problems, repairs
+from ticketing.reports.remedies import GET_PODS, ReplaceIfGone
 
 _IN_THE_VERDICT = ("not_serving", "no_redundancy", "reduced_redundancy", "unreachable")
 _COLUMNS = (
@@ -56,7 +58,7 @@ def status_page(health: ClusterHealth, replies: Sequence[Reply], *, wide: bool) 
     yield from next_steps(health, replies)
 
 
-def silence_page(replies: Sequence[Reply], advice: str) -> Page:
+def silence_page(replies: Sequence[Reply], advice: Prose) -> Page:
     """Return the page for a cluster in which no node answers."""
     yield Verdict(Tone.BAD, "No response: the nodes are stopped, or this machine cannot reach them.")
     yield Facts([(reply.name, str(reply.error)) for reply in replies])
@@ -120,18 +122,18 @@ def next_steps(health: ClusterHealth, replies: Sequence[Reply]) -> Page:
     elif causes := leader.raft.redundancy_limit.causes:
         yield sentence(text(f"{repairs(causes)}, then check the result:"))
         only_clocks = all(cause.code in ("clock", "time_source") for cause in causes)
-        yield Command("ticketing clock" if only_clocks else "ticketing doctor")
+        yield cmd.CLOCK if only_clocks else cmd.DOCTOR
     elif wrong := clock_faults(leader, proven_only=True):
         yield Verdict(Tone.WARN, sentence("; ".join(wrong)))
         yield "Fix time synchronization on that host, and check the result:"
-        yield Command("ticketing clock")
+        yield cmd.CLOCK
     for reply in replies:
         if reply.error is None:
             continue
         yield ""
         if reply.error.refused:
             yield f"Check the token and the CA that {reply.name} uses:"
-            yield Command("ticketing doctor")
+            yield cmd.DOCTOR
         elif reply.name in hidden:
             yield sentence(hidden_remedy(reply.name))
         elif not health.diagnosis.advice:
@@ -140,14 +142,14 @@ def next_steps(health: ClusterHealth, replies: Sequence[Reply]) -> Page:
 
 def _restore(name: str, platform: Platform) -> Page:
     if platform is Platform.KUBERNETES:
-        yield f"Find out why {name} does not start; {platform.if_gone(name)}:"
-        yield Command(platform.start_command)
+        yield f"Find out why {name} does not start; " + ReplaceIfGone(platform, name) + ":"
+        yield GET_PODS
     elif platform is Platform.LOCAL:
         yield f"Start {name}. If its process hangs, end that first:"
-        yield Command(f"ticketing node start --node {name} --detach")
+        yield cmd.NODE_START(node=name, detach=True)
     else:
         yield f"Start {name}, or check its network if it runs. If its host is lost, run:"
-        yield Command(f"ticketing node replace --node {name} --host HOST")
+        yield cmd.NODE_REPLACE(node=name, host="HOST")
 
 
 def name_and_role(name: str, role: str | None, *, reachable: bool) -> tuple[State, Cell]:

@@ -12,8 +12,9 @@ from typing import Annotated, Any
 import typer
 from msgspec.structs import replace
 
+from ticketing.advice import HINT, cmd
 from ticketing.cli.completers import choices
-from ticketing.cli.directory_options import DirectoryContext, Finish, NoPause, command_line
+from ticketing.cli.directory_options import DirectoryContext, Finish, NoPause
 from ticketing.cli.options import Wide, Yes, example, new_app
 from ticketing.config.credentials.exports import export_directory, prepare_exports
 from ticketing.config.credentials.named_files import name_of_secret, token_names
@@ -95,10 +96,10 @@ def rotate(
     """
     cluster = _open(context, kind, name)
     if name is None:
-        command = ["token", "rotate", *(("--kind", kind) if kind != "client" else ())]
+        command = cmd.TOKEN_ROTATE(kind=kind != "client" and kind)
         advance, lists_clients = partial(tokens.advance_rotation, cluster, kind), kind == CLIENT
     else:
-        kind, command = ROTATION_PREFIX + name, ["token", "rotate", "--name", name]
+        kind, command = ROTATION_PREFIX + name, cmd.TOKEN_ROTATE(name=name)
         advance = partial(named.advance_rotation, cluster, name)
         with cluster.lock():
             lists_clients = named.require(cluster, name).kind == CLIENT
@@ -106,7 +107,7 @@ def rotate(
         cluster,
         kind,
         advance,
-        command_line(command, context.folder),
+        command(dir=context.folder),
         finish=finish,
         yes=yes,
         as_json=context.json,
@@ -147,7 +148,7 @@ def _list_page(
         yield Verdict(Tone.GOOD, "Every node's files have the same tokens.")
     else:
         yield Verdict(
-            Tone.WARN, "The nodes' files have different tokens. `ticketing doctor` says what to do."
+            Tone.WARN, "The nodes' files have different tokens. " + cmd.DOCTOR + " says what to do."
         )
     yield ""
     yield Table(
@@ -215,7 +216,7 @@ def _add_unnamed(context: DirectoryContext, kind: str, source: Path | None, out:
         nodes, file = cluster.nodes(), user_file(cluster.root, kind)
         current = tokens.current_secret(cluster, kind)  # Also validates `file` before anything changes.
         if file and (limited := name_of_secret(nodes, current or "")):
-            warn(f"{file.name} keeps the token {limited}; `ticketing token use` would give it full rights")
+            warn(f"{file.name} keeps the token {limited}; " + cmd.TOKEN_USE + " would give it full rights")
             file = None
         secret = _read_token(source) if source else partly_added(nodes, kind) or tokens.new_secret()
         if limited := name_of_secret(cluster.all_nodes(), secret):
@@ -230,7 +231,7 @@ def _add_unnamed(context: DirectoryContext, kind: str, source: Path | None, out:
             cluster.operations.rotations.pop(kind, None)  # That rotation's secret is no longer the newest.
         cluster.commit(changes)
         outcome = roll_out(cluster, f"{kind} token {added} added", Policy.RELOAD_ONLY, tokens_changed=True)
-        use_command = command_line(["token", "use", added, "--kind", kind], context.folder)
+        use_command = cmd.TOKEN_USE(added, kind=kind, dir=context.folder)
         fields = {"kind": kind, "fingerprint": added, "changed": changed, "nodes": outcome.nodes}
         lines = [f"{kind} token {added} added to the files of {', '.join(changed) or 'no further node'}"]
         switched = None
@@ -239,7 +240,7 @@ def _add_unnamed(context: DirectoryContext, kind: str, source: Path | None, out:
                 warn(
                     f"{file.name} keeps its token, because not every node accepts the new one: {'; '.join(rejections)}"
                 )
-                say(f"hint: when they do, run: {use_command}")
+                say(HINT + "when they do, run: " + use_command.unquoted)
             elif file:
                 tokens.switch_token(cluster, file, kind, secret)
                 delivery_for(cluster).publish()
@@ -249,7 +250,7 @@ def _add_unnamed(context: DirectoryContext, kind: str, source: Path | None, out:
             # The nodes have the token already, so the operator needs its fingerprint.
             context.emit(Result(fields | {_file_key(kind): None}, lines))
             if isinstance(error, ConfigError):
-                raise ConfigError(error.problems, f"fix this, then run: {use_command}") from None
+                raise ConfigError(error.problems, "fix this, then run: " + use_command.unquoted) from None
             raise
     return Result(
         fields | {_file_key(kind): switched}, lines, outcome.code, outcome.notes, page=outcome.page(lines)
@@ -319,7 +320,7 @@ def use(
             )
         if rejections := tokens.rejections(file, kind, secret):
             hint = delivery_for(cluster).advice(
-                "start stopped nodes, and run `ticketing config push` for remote ones"
+                "start stopped nodes, and run " + cmd.CONFIG_PUSH + " for remote ones"
             )
             raise CommandFailed(
                 f"not every node accepts the token: {'; '.join(rejections)}", ExitCode.UNHEALTHY, hint=hint

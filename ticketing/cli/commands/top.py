@@ -12,10 +12,11 @@ from typing import Annotated
 import typer
 
 from ticketing.admin.client import AdminAccess
+from ticketing.advice import cmd
 from ticketing.cli.commands.locks.options import Sort, parse_order
 from ticketing.cli.options import AdminContext, example, new_app
 from ticketing.cli.watch import interval
-from ticketing.console.errors import ExitCode, usage_error, whole_number
+from ticketing.console.errors import ExitCode, audience, usage_error, whole_number
 from ticketing.console.output import is_terminal
 from ticketing.console.result import Lines, Result
 from ticketing.reports.models import PAGE_MAX
@@ -73,7 +74,8 @@ def run_dashboard(
     glyphs = glyphs_for(
         sys.stdout.encoding, os.environ, ascii_only=ascii_only or has_ascii_locale(os.environ)
     )
-    return TopApp(Reader(access), DashboardState(query or Query(), glyphs, interval_s, admin)).run_to_exit()
+    state = DashboardState(query or Query(), glyphs, interval_s, admin, selection=audience().selection)
+    return TopApp(Reader(access), state).run_to_exit()
 
 
 def require_terminal() -> None:
@@ -83,7 +85,7 @@ def require_terminal() -> None:
     if not can_draw((sys.stdin, sys.stdout, sys.stderr), os.environ):
         raise usage_error(
             "the dashboard needs a terminal on standard input, output and error",
-            hint="use `ticketing top --once` for plain text, or `ticketing top -o json`",
+            hint="use " + cmd.TOP(once=True) + " for plain text, or " + cmd.TOP("-o", "json"),
         )
 
 

@@ -7,6 +7,7 @@ import sys
 
 from ticketing.admin.client import require_any
 from ticketing.admin.errors import AdminError
+from ticketing.advice import prose_of
 from ticketing.cli.commands.status_page import next_steps, silence_page, verdict, warnings
 from ticketing.console.page.blocks import Drawn, Page, Verdict, detail
 from ticketing.console.terminal import width_of_terminal
@@ -28,7 +29,7 @@ def top_page(state: DashboardState, snapshot: Snapshot) -> Page:
         if error.code == "unreachable":
             yield from silence_page(replies, error.hint)
         else:
-            yield from (Verdict(Tone.BAD, sentence(str(error))), "", sentence(error.hint))
+            yield from (Verdict(Tone.BAD, sentence(prose_of(error))), "", sentence(error.hint))
         return
     yield from verdict(health, replies)
     if health.served:

@@ -14,7 +14,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.admin.errors import DNS_HINT, EXPIRED_HINT, says_expired
+from ticketing.admin.errors import DNS_HINT, EXPIRED_HINT
+from ticketing.advice import HINT, Prose, cmd, prose_of
 from ticketing.cli.arguments import client_access
 from ticketing.cli.locking.explain import describe_holder, describe_state, show_wait, with_diagnosis
 from ticketing.client import (
@@ -28,7 +29,7 @@ from ticketing.client import (
     TicketError,
     Unavailable,
 )
-from ticketing.client.net.reasons import DomainAhead, LookupFailed, LookupPending
+from ticketing.client.net.reasons import CertificateExpired, DomainAhead, LookupFailed, LookupPending
 from ticketing.client.options.access import PASS_TOKEN_HINT, WITHHELD_VARIABLE, ConfigFile
 from ticketing.console.errors import CommandFailed, ExitCode, say
 from ticketing.console.output import printable
@@ -43,13 +44,13 @@ It starts after the DNS lookups, which have their own limit.
 """
 
 _POLL_S = 0.25
-_STATUS_HINT = "run `ticketing status` to see the cause and the next step"
-_FAILURES = {
+_STATUS_HINT = "run " + cmd.STATUS + " to see the cause and the next step"
+_FAILURES: dict[str, tuple[ExitCode, Prose]] = {
     "busy": (
         ExitCode.BUSY,
-        "the lock was not acquired; `ticketing token list` shows quotas, and `ticketing status` other causes",
+        "the lock was not acquired; " + cmd.TOKEN_LIST + " shows quotas, and " + cmd.STATUS + " other causes",
     ),
-    "unsupported": (ExitCode.BUSY, "upgrade every node; `ticketing status` lists their versions"),
+    "unsupported": (ExitCode.BUSY, "upgrade every node; " + cmd.STATUS + " lists their versions"),
     "indeterminate": (ExitCode.INDETERMINATE, _STATUS_HINT),
     "insufficient_lease": (ExitCode.INSUFFICIENT_LEASE, "use a longer --lease or a smaller --budget"),
     "invalid_input": (ExitCode.USAGE, ""),
@@ -122,7 +123,7 @@ async def open_broker(
         code, hint = _FAILURES.get(kind, (ExitCode.FAILURE, ""))
         if error.kind == "auth" and access.token_from:
             hint = f"check that the client token from {access.token_from} belongs to this cluster and was not rotated"
-        message = str(error) or error.kind
+        message = prose_of(error) or error.kind
         if error.kind == "auth" and not access.token:
             message = "the cluster needs a client token, and none was given (auth_failed)"
             hint = PASS_TOKEN_HINT if os.environ.get(WITHHELD_VARIABLE) else hint
@@ -165,7 +166,7 @@ async def wait_for_leader(
         if overdue and not quiet:
             quiet = True
             failure = _unreachable(broker, access)
-            say(f"Still waiting: {failure}\nhint: {failure.hint}")
+            say("Still waiting: " + prose_of(failure) + "\n" + HINT + failure.hint)
 
 
 async def request_lock(broker: TicketBroker, access: Access, request: LockRequest) -> Ticket:
@@ -198,7 +199,7 @@ async def request_lock(broker: TicketBroker, access: Access, request: LockReques
         if not await broker.settled(
             0
         ):  # The request was sent, and this process may exit before its cancel arrives.
-            raise Indeterminate(str(error)) from None
+            raise Indeterminate(prose_of(error)) from None
         failure = _unreachable(broker, access)
         if failure.code == ExitCode.UNREACHABLE:
             failure.code = request.outage_code
@@ -221,11 +222,11 @@ async def request_lock(broker: TicketBroker, access: Access, request: LockReques
 def _conflict(request: LockRequest, limit: int | None) -> CommandFailed:
     """Explain a conflict with the commands' flags. The library's message names Python arguments."""
     usage = f"a semaphore with limit {limit}" if limit else "a semaphore"
-    hint = f"take a permit with --limit {limit or 'N'}, or use another key"
+    hint: Prose = f"take a permit with --limit {limit or 'N'}, or use another key"
     if request.limit and limit:
         hint = f"use --limit {limit}, or give every job --allow-other-limits while the limit changes"
     elif request.limit:
-        usage, hint = "a lock, or with another limit", "see `ticketing locks show KEY`, or use another key"
+        usage, hint = "a lock, or with another limit", "see " + cmd.LOCKS_SHOW("KEY") + ", or use another key"
     key = " or ".join(map(printable, request.keys))
     return CommandFailed(f"{key} is in use as {usage}", ExitCode.BUSY, hint=hint)
 
@@ -241,13 +242,15 @@ def _not_acquired(access: Access, request: LockRequest, state: KeyState | None) 
     elif len(request.keys) > 1:
         message = f"{key} were not all available{within}" + (cause and f": {cause}")
     else:
-        # Older nodes name the holder only through the admin API.
-        if not cause and (holder := describe_holder(access, request.keys[0])):
-            cause = f"{key} is held by {holder}"
+        subject = "it" if within else key
+        if state is not None and cause:
+            cause = describe_state(state, subject)
+        elif holder := describe_holder(access, request.keys[0]):  # Older nodes name it only in the admin API.
+            cause = f"{subject} is held by {holder}"
         message = cause or f"{key} is held or reserved by another client"
         if within:
             # A timeout alone does not prove that somebody holds the key.
-            message = f"{key} was not granted{within}" + (cause and f": it{cause.removeprefix(key)}")
+            message = f"{key} was not granted{within}" + (cause and f": {cause}")
     failure = CommandFailed(message, ExitCode.NOT_ACQUIRED)
     return failure if cause else with_diagnosis(failure, access)
 
@@ -268,18 +271,18 @@ def _unreachable(broker: TicketBroker, access: Access) -> CommandFailed:
         f"\n  {addr}: {errors[addr].detail if addr in errors else 'not serving'}" for addr in access.addrs
     )
     if all(addr in errors and errors[addr].kind == "tls" for addr in access.addrs):
-        if says_expired(details):
+        if any(isinstance(errors[addr], CertificateExpired) for addr in access.addrs):
             return CommandFailed(f"a certificate has expired{details}", ExitCode.REFUSED, hint=EXPIRED_HINT)
         return CommandFailed(
             f"no node's certificate is trusted{details}",
             ExitCode.REFUSED,
-            hint=f"check the CA from {access.tls_from}; `ticketing cert show` lists expiry dates",
+            hint=f"check the CA from {access.tls_from}; " + cmd.CERT_SHOW + " lists expiry dates",
         )
     if all(isinstance(errors.get(addr), LookupFailed) for addr in access.addrs):
         return CommandFailed(f"cannot resolve any node's name{details}", ExitCode.UNREACHABLE, hint=DNS_HINT)
     failure = CommandFailed(
         f"cannot reach a serving leader{details}",
         ExitCode.UNREACHABLE,
-        hint="run `ticketing status` where admin.toml is; it says whether to start nodes or run `ticketing form`",
+        hint="run " + cmd.STATUS + " where admin.toml is; it says whether to start nodes or run " + cmd.FORM,
     )
     return with_diagnosis(failure, access)

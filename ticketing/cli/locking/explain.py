@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from ticketing.admin.errors import AdminError
+from ticketing.advice import prose_of
 from ticketing.client import KeyState, TicketBroker, TicketError
 from ticketing.client.calls.inspection import describe_queue
 from ticketing.console.cells import seconds
@@ -26,9 +27,9 @@ SHOW_WAIT_S = 1.0
 _UNAVAILABLE = (ImportError, ConfigError, AdminError, OSError)
 
 
-def describe_state(state: KeyState) -> str:
-    """Say who holds or reserves a key, or return an empty string if it is free."""
-    key = printable(state.key)
+def describe_state(state: KeyState, subject: str = "") -> str:
+    """Say who holds or reserves a key, or return an empty string if it is free. `subject` replaces the key's name."""
+    key = subject or printable(state.key)
     if state.holders:
         first = state.holders[0]
         others = f" and {state.holder_count - 1} more" if state.holder_count > 1 else ""
@@ -88,7 +89,9 @@ def with_diagnosis(failure: CommandFailed, access: Access) -> CommandFailed:
         diagnosis = diagnose_replies(replies)
         if diagnosis.advice and not any(reply.error and reply.error.refused for reply in replies):
             return CommandFailed(
-                f"{failure}\ncluster state: {diagnosis.summary}", failure.code, hint=diagnosis.advice
+                prose_of(failure) + "\ncluster state: " + diagnosis.summary,
+                failure.code,
+                hint=diagnosis.advice,
             )
     return failure
 

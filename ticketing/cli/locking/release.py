@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from argparse import Namespace
 
+from ticketing.advice import cmd
 from ticketing.cli.arguments import fencing_token, parse_key
 from ticketing.cli.context import Context
 from ticketing.cli.locking.connection import find_cluster, open_broker, wait_for_leader
@@ -25,7 +26,9 @@ def parse_grant(options: Namespace, command: str) -> tuple[str, int]:
     """Return the key and the fencing token of a command line."""
     given = options.arguments if options.key is None else [options.key, *options.arguments]
     if len(given) != 2:
-        raise usage_error("expected a key and a fencing token", hint=f"ticketing {command} KEY TOKEN")
+        raise usage_error(
+            "expected a key and a fencing token", hint=cmd.shell(f"ticketing {command} KEY TOKEN").unquoted
+        )
     return parse_key(given[0], None), fencing_token(given[1])
 
 

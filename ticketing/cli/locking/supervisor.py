@@ -8,6 +8,7 @@ import os
 import signal
 import time
 
+from ticketing.advice import Prose, cmd, prose_of
 from ticketing.cli.locking.child import Child, inherited_environment
 from ticketing.cli.locking.job_guard import Launch
 from ticketing.cli.locking.lease_watch import CHECK_S, KILL_RETRY_S, Action, Job, LeaseWatch
@@ -248,7 +249,7 @@ class Supervisor:
             extended = await ticket.extend(lease_s)
         except Exception as error:
             if str(error) != str(self._extension_error):
-                warn(str(error))
+                warn(prose_of(error))
             self._extension_error = error
             return False
         self._extension_error = None
@@ -259,13 +260,13 @@ class Supervisor:
     def _warn_of_expiry(self, ticket: Ticket, consequence: str) -> None:
         remaining_s = ticket.conservative_remaining()
         cause = f"the lease expires in {remaining_s:.1f} s" if remaining_s > 0 else "the lease has expired"
-        advice = "Use `acquire --extend` or `ticketing run` for longer jobs."
+        advice: Prose = "Use `acquire --extend` or `ticketing run` for longer jobs."
         if self._job.extend:
             cause = "the lock is lost" if ticket.lost else f"{cause} and could not be extended"
-            advice = "Check the cluster with `ticketing status`."
+            advice = "Check the cluster with " + cmd.STATUS + "."
             if isinstance(self._extension_error, AccessDenied | AuthError):
-                advice = "Check the client token with `ticketing token list`."
-        warn(f"{cause}: {consequence}. {advice}")
+                advice = "Check the client token with " + cmd.TOKEN_LIST + "."
+        warn(f"{cause}: {consequence}. " + advice)
 
 
 async def _release(ticket: Ticket) -> bool | None:
@@ -273,5 +274,5 @@ async def _release(ticket: Ticket) -> bool | None:
     try:
         return await ticket.release()
     except Exception as error:
-        warn(str(error))
+        warn(prose_of(error))
         return None

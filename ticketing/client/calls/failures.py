@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import lru_cache
 
+from ticketing.advice import Prose, cmd
 from ticketing.client.errors import (
     OUT_OF_SCOPE,
     AccessDenied,
@@ -51,7 +52,7 @@ from ticketing.protocol.frames import (
 from ticketing.protocol.handshake import PROTOCOL
 from ticketing.units import SECOND
 
-_OUTAGE_ADVICE = "retry later, and check `ticketing status`"
+_OUTAGE_ADVICE = "retry later, and check " + cmd.STATUS
 
 
 def unusable_grant(dispatcher: Dispatcher, request: Acquire, left_ns: int) -> TicketError:
@@ -77,7 +78,7 @@ def limit_reached(keys: tuple[bytes, ...], full: bytes, limit: int, outage: str 
     text = _limit_text(keys, full, limit)
     if outage is None:
         return QueueFull(f"{text}; retry later, or raise the limit")
-    return _QueueFullInOutage(f"{text}; no leader is reachable{outage}; {_OUTAGE_ADVICE}")
+    return _QueueFullInOutage(f"{text}; no leader is reachable{outage}; " + _OUTAGE_ADVICE)
 
 
 @lru_cache(maxsize=256)  # In a rush, thousands of refusals a second name the same few keys.
@@ -140,9 +141,11 @@ def failure(dispatcher: Dispatcher, request: Acquire) -> TicketError:
             f"'{key}' did not become free{within}" if wait_ns else f"'{key}' is not free",
         )
     if outcome == SILENT and request.claim:
-        return Unavailable(f"the leader did not answer the request for '{key}'{within}; {_OUTAGE_ADVICE}")
+        return Unavailable(f"the leader did not answer the request for '{key}'{within}; " + _OUTAGE_ADVICE)
     if outcome == BUSY_WITHOUT_QUORUM:
-        text = f"cannot acquire '{key}': the leader cannot reach a majority of the nodes; {_OUTAGE_ADVICE}"
+        text: Prose = (
+            f"cannot acquire '{key}': the leader cannot reach a majority of the nodes; " + _OUTAGE_ADVICE
+        )
         return ServerBusy(text, unavailable=True)
     if outcome in (CONFLICT, CONFLICT_LIMIT) and request.claim:
         return _conflict(
@@ -153,7 +156,7 @@ def failure(dispatcher: Dispatcher, request: Acquire) -> TicketError:
             f"cannot acquire '{key}': a node is too old for {_feature(request.claim)}; upgrade all nodes"
         )
     if outcome == DENIED:
-        return AccessDenied(f"cannot acquire '{key}': {OUT_OF_SCOPE}")
+        return AccessDenied(f"cannot acquire '{key}': " + OUT_OF_SCOPE)
     if outcome in (BUSY, CONFLICT, CONFLICT_LIMIT):
         semaphore = "" if request.claim else "it names a semaphore, "
         return ServerBusy(

@@ -78,7 +78,7 @@ async def _ask(dispatcher: Dispatcher, key: bytes, version: int, token: int, wit
                     )
                 response = await pool.leader_session.inspect(key, version, token)
                 if response == DENIED:
-                    raise AccessDenied(f"cannot inspect '{escaped(key)}': {OUT_OF_SCOPE}")
+                    raise AccessDenied(f"cannot inspect '{escaped(key)}': " + OUT_OF_SCOPE)
                 if isinstance(response, KeyInfo) or response == BUSY:
                     return response
                 await asyncio.sleep(jitter(_RETRY_PAUSE_S))

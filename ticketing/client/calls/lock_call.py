@@ -411,7 +411,7 @@ class LockCall:
                 )
             await cancel.wait(dispatcher.loop)
         if cancel.outcome == DENIED:
-            raise AccessDenied(f"cannot acquire '{describe_keys(self._claim.keys)}': {OUT_OF_SCOPE}")
+            raise AccessDenied(f"cannot acquire '{describe_keys(self._claim.keys)}': " + OUT_OF_SCOPE)
 
 
 def _discard(result: Ticket | TicketError) -> None:

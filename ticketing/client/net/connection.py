@@ -12,13 +12,19 @@ from collections.abc import Callable
 from contextvars import Context
 from functools import partial
 
-from ticketing.client.net.reasons import CloseReason, LookupFailed, LookupPending
+from ticketing.client.net.reasons import (
+    CertificateExpired,
+    CloseReason,
+    LookupFailed,
+    LookupPending,
+)
 from ticketing.client.net.resolver import ResolveError, Resolver, SocketAddress
 from ticketing.client.net.session import STEP_NS, Session
 from ticketing.client.options.settings import Settings
 from ticketing.client.system.threads import disconnect_descriptor
 from ticketing.protocol.fields import split_address
 from ticketing.protocol.frames import AUTH_FAILED
+from ticketing.protocol.tls_errors import has_expired
 from ticketing.units import NEVER_NS, SECOND
 
 BACKOFF_MIN_S = 0.1
@@ -293,7 +299,8 @@ def _dial_failure(error: BaseException) -> CloseReason:
     if isinstance(error, TimeoutError):
         return CloseReason("io", f"no connection within {_STEP_S:.0f} s")
     if isinstance(error, ssl.SSLCertVerificationError):
-        return CloseReason("tls", f"the server's certificate is not trusted: {error.verify_message}")
+        kind = CertificateExpired if has_expired(error) else CloseReason
+        return kind("tls", f"the server's certificate is not trusted: {error.verify_message}")
     if isinstance(error, ssl.SSLError):
         return CloseReason("io", f"the TLS handshake failed: {error}")
     if isinstance(error, ConnectionError) and error.errno:

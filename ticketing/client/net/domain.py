@@ -35,6 +35,14 @@ class DomainMatch(Enum):
     """It has an implausible date. Close the session."""
 
 
+def dated_ahead(domain: str, option: str) -> str:
+    """Say why a domain is refused, and which option accepts it."""
+    return (
+        f"{domain} is dated more than 60 days ahead of this machine; check this machine's clock,"
+        f" and if it is right, set `{option}` to accept the cluster"
+    )
+
+
 class DomainTracker:
     """The domain that a broker follows. Any thread may use it."""
 
@@ -75,10 +83,7 @@ class DomainTracker:
         assert first_token is not None, banner
         # The upper bits of a first token are Unix seconds.
         if not self._allow_ahead and (first_token >> 20) > max(time.time(), _IMPORTED_AT_S) + AHEAD_MAX_S:
-            self.reason = (
-                f"the domain {domain} is dated more than 60 days ahead of this machine; check this machine's "
-                "clock, and if it is right, set `allow_future_domain` to accept the cluster"
-            )
+            self.reason = dated_ahead(f"the domain {domain}", "allow_future_domain")
             return DomainMatch.AHEAD
         if self.current is None:
             verdict = DomainMatch.CURRENT

@@ -24,6 +24,12 @@ class LookupPending(CloseReason):
     __slots__ = ()
 
 
+class CertificateExpired(CloseReason):
+    """The server's certificate or its CA has expired. The kind is `tls`."""
+
+    __slots__ = ()
+
+
 class DomainAhead(CloseReason):
     """The cluster's domain is dated too far ahead of this machine's clock. The kind is `protocol`."""
 

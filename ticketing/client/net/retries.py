@@ -90,7 +90,7 @@ class RetryQueue:
         releasing = request.opcode == RELEASE
         failed = f"cannot {'release' if releasing else 'extend'} '{escaped(request.key)}'"
         if request.outcome == DENIED:
-            return AccessDenied(f"{failed}: {OUT_OF_SCOPE}")
+            return AccessDenied(f"{failed}: " + OUT_OF_SCOPE)
         result = "it may be held until its lease expires" if releasing else "the old lease still applies"
         if self._pool.token_refused:
             return AuthError(f"{failed}: {self._settings.access.describe_rejection()}; {result}")

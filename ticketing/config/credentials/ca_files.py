@@ -14,6 +14,7 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from ticketing.advice import cmd
 from ticketing.config.credentials.certificate_files import (
     is_issued_by,
     load_certificates,
@@ -51,7 +52,7 @@ def add_ca(cluster: ClusterDirectory) -> tuple[str, Changes]:
     old = signing_ca(root).parsed if exists(root / _KEY) else load_certificates(root / CA_BUNDLE)[0]
     both = [old, new.parsed]
     if not set(load_certificates(root / CA_BUNDLE)) <= set(both):
-        hint = "finish the previous rotation with `ticketing cert remove-ca`"
+        hint = "finish the previous rotation with " + cmd.CERT_REMOVE_CA
         raise config_error("still contains an old CA", file=root / CA_BUNDLE, hint=hint)
     changes: Changes = {root / _NEXT_KEY: new.key, root / _NEXT: new.certificate}
     return _fingerprint(new.parsed), changes | _trust_only(cluster, both)
@@ -61,13 +62,11 @@ def use_ca(cluster: ClusterDirectory) -> tuple[str, Changes]:
     """Make the new CA the signing CA and reissue the node certificates. Return its fingerprint."""
     root = cluster.root
     if len(load_certificates(root / CA_BUNDLE)) < 2:
-        raise config_error("has no new CA", file=root / CA_BUNDLE, hint="run `ticketing cert add-ca` first")
+        raise config_error("has no new CA", file=root / CA_BUNDLE, hint="run " + cmd.CERT_ADD_CA + " first")
     new = next_ca(root) or signing_ca(root)
     for file in trust_files(root, cluster.all_nodes()):
         if new.parsed not in load_certificates(file):
-            raise config_error(
-                "does not contain the new CA yet", file=file, hint="run `ticketing cert add-ca`"
-            )
+            raise config_error("does not contain the new CA yet", file=file, hint="run " + cmd.CERT_ADD_CA)
     changes = {root / _KEY: new.key, root / _NEXT_KEY: None, root / _NEXT: None}
     return _fingerprint(new.parsed), changes | renew_certificates(cluster.nodes(), new)
 
@@ -75,11 +74,11 @@ def use_ca(cluster: ClusterDirectory) -> tuple[str, Changes]:
 def remove_old_cas(cluster: ClusterDirectory) -> tuple[list[str], Changes]:
     """Trust only the signing CA. Return the fingerprints of the others."""
     if next_ca(cluster.root):
-        raise config_error("the new CA does not sign yet", hint="run `ticketing cert use-ca` first")
+        raise config_error("the new CA does not sign yet", hint="run " + cmd.CERT_USE_CA + " first")
     current = signing_ca(cluster.root)
     for node in cluster.all_nodes():
         if not is_issued_by(node, current):
-            hint = "run `ticketing cert renew` first"
+            hint = "run " + cmd.CERT_RENEW + " first"
             raise config_error("is still signed by the old CA", file=node.tls.certificate, hint=hint)
     changes = _trust_only(cluster, [current.parsed])
     old = {_fingerprint(ca) for file in changes for ca in load_certificates(file) if ca != current.parsed}

@@ -12,6 +12,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
+from ticketing.advice import cmd
 from ticketing.config.check import check_certificate
 from ticketing.config.directory.journal import Changes
 from ticketing.config.issuing import Pem, make_node_certificate
@@ -49,7 +50,7 @@ def describe_certificates(node: LoadedNode) -> list[dict[str, Any]]:
     own, *intermediates = (
         _describe(node.tls.certificate, each) for each in load_certificates(node.tls.certificate)
     )
-    error, expires_ms = check_certificate(node)
+    error, expires_ms, _ = check_certificate(node)
     limiting = [row for row in intermediates if expires_ms == row["ends_ms"] < own["ends_ms"]]
     own |= {"place": node.name, "faults": [error] if error else []}
     return [own, *limiting, *(_describe(node.tls.ca, ca) for ca in load_certificates(node.tls.ca))]
@@ -101,7 +102,7 @@ def is_issued_by(node: LoadedNode, ca: Pem) -> bool:
 def issue(node: LoadedNode, ca: Pem, extra_hosts: Sequence[str] = ()) -> Pem:
     """Issue a new key and certificate for a node, keeping the host names of its current certificate."""
     if ca.parsed not in load_certificates(node.tls.ca):
-        hint = "copy ca/ca.pem there; during a CA rotation, run `ticketing cert add-ca` for all nodes"
+        hint = "copy ca/ca.pem there; during a CA rotation, run " + cmd.CERT_ADD_CA + " for all nodes"
         raise config_error("does not contain the signing CA", file=node.tls.ca, hint=hint)
     hosts = (
         *extra_hosts,

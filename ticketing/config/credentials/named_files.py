@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from ticketing.advice import cmd
 from ticketing.config.credentials.secret_files import KINDS, secrets_of
 from ticketing.config.directory.cluster import ROTATION_PREFIX, ClusterDirectory
 from ticketing.config.directory.journal import Changes
@@ -67,7 +68,7 @@ def put_named(nodes: Sequence[LoadedNode], token: NamedToken) -> Changes:
             raise config_error(f"the limit of {TOKENS_MAX} named tokens is reached", hint="remove one first")
         if token.kind == CLIENT and not secrets_of(node, "client"):
             hint = (
-                "turn authentication on with `ticketing token add`; clients without a token then lose access"
+                "turn authentication on with " + cmd.TOKEN_ADD + "; clients without a token then lose access"
             )
             raise config_error("admits any client, so limits would have no effect", file=node.file, hint=hint)
         changes |= _set_entry(node, token.name, token)

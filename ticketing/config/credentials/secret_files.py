@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
+from ticketing.advice import cmd
 from ticketing.config.directory.journal import Changes
 from ticketing.config.edit import edited
 from ticketing.config.load import PEER_SECRETS_MAX, LoadedNode
@@ -69,7 +70,7 @@ def add_secret(nodes: Sequence[LoadedNode], kind: str, secret: str) -> Changes:
     for node in nodes:
         if secret not in (values := secrets_of(node, kind)):
             if kind == "peer" and len(values) >= PEER_SECRETS_MAX:
-                hint = "finish that rotation first: `ticketing token remove --kind peer --old`"
+                hint = "finish that rotation first: " + cmd.TOKEN_REMOVE(kind="peer", old=True)
                 raise config_error("already has two peer secrets", file=node.file, hint=hint)
             changes |= set_secrets(node, kind, (*values, secret))
     return changes
@@ -88,7 +89,7 @@ def remove_secrets(
 ) -> Changes:
     """Remove secrets. Raise `ConfigError` if a node would be left with none, or does not have `keep`."""
     changes: Changes = {}
-    hint = f"add the new one to every node first: `ticketing token add --kind {kind}`"
+    hint = "add the new one to every node first: " + cmd.TOKEN_ADD(kind=kind)
     for node in nodes:
         values = secrets_of(node, kind)
         remaining = [value for value in values if value not in removed]

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import msgspec
 
+from ticketing.advice import Command, cmd
 from ticketing.config.directory.find import node_paths, search_path
 from ticketing.config.directory.journal import Changes, commit, lock_directory
 from ticketing.config.load import LoadedNode, load_node
@@ -29,12 +30,11 @@ ROTATION_PREFIX = "name:"
 """Precedes a token's name in the keys of `Operations.rotations`."""
 
 
-def rotation_command(key: str) -> str:
+def rotation_command(key: str) -> Command:
     """Return the command that resumes the rotation with this key."""
     if key.startswith(ROTATION_PREFIX):
-        return f"ticketing token rotate --name {key.removeprefix(ROTATION_PREFIX)}"
-    certificates = {"ca": "ticketing cert rotate --ca", "certificate": "ticketing cert rotate"}
-    return certificates.get(key, f"ticketing token rotate --kind {key}")
+        return cmd.TOKEN_ROTATE(name=key.removeprefix(ROTATION_PREFIX))
+    return cmd.CERT_ROTATE(ca=key == "ca") if key in ("ca", "certificate") else cmd.TOKEN_ROTATE(kind=key)
 
 
 class Rotation(msgspec.Struct):

@@ -8,6 +8,7 @@ import re
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ticketing.advice import cmd
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE, STATE_FOLDER
 from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.inputs.reader import read_toml
@@ -33,7 +34,11 @@ def choose_node(here: Path, config: Path | None = None, node: str | None = None)
     if config is not None and not is_dir(config):
         with contextlib.suppress(OSError):  # Loading the file reports any other problem.
             if not exists(config):
-                hint = "check the path; on a new host, run `ticketing config push` first, or copy the node's directory"
+                hint = (
+                    "check the path; on a new host, run "
+                    + cmd.CONFIG_PUSH
+                    + " first, or copy the node's directory"
+                )
                 raise config_error("no such file or directory", file=config, hint=hint)
         return Chosen(_check_name(config, node))
     folders = [config] if config is not None else search_path(here)

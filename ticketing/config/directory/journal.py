@@ -15,6 +15,7 @@ from pathlib import Path
 
 import msgspec
 
+from ticketing.advice import Prose, cmd
 from ticketing.config.edit import replace_file
 from ticketing.config.ownership import permissions_for, user_name
 from ticketing.durable import write_atomically
@@ -75,9 +76,9 @@ def commit(root: Path, changes: Changes) -> None:
 def _read_journal(path: Path) -> list[_Entry]:
     # A journal can name any path, so replaying another user's would lend that user our privileges.
     if (owner := path.lstat().st_uid) != os.geteuid():
-        hint = f"run the command again as {user_name(owner)}"
+        hint: Prose = f"run the command again as {user_name(owner)}"
         raise config_error("records an interrupted change by another user", file=path, hint=hint)
-    hint = f"restore that file, or delete {path} and check the result with `ticketing doctor`"
+    hint = f"restore that file, or delete {path} and check the result with " + cmd.DOCTOR
     try:
         entries = msgspec.json.decode(path.read_bytes(), type=list[_Entry])
     except msgspec.DecodeError as error:

@@ -5,20 +5,17 @@ Blocks hold text and tones, never markup. This module is cheap to import, becaus
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from ticketing.advice import ERROR, HINT, NOTE, WARNING, Command, Label, Phrase, Prose, Selection, render
 from ticketing.console.text import Cell, Line, Tone
 from ticketing.console.words import sentence
 
-Words = str | Cell | Sequence[Cell]
-"""Text to wrap. In a string, a `quoted command` is bold and never broken. Put keys and notes in a `Cell` instead."""
+Words = Prose | Cell | Sequence[Cell]
+"""Text to wrap. In prose, a `quoted command` is bold and never broken. Put keys and notes in a `Cell` instead."""
 
-_LABELS = {"error": Tone.BAD, "warning": Tone.WARN, "hint": Tone.BAR, "note": Tone.DIM}
-_LAST_COMMAND = re.compile(
-    r"(?:^|: +)((?:TICKETING_CONFIG=\S+|ticketing|kubectl|helm|docker|systemctl|sudo|chmod|chown) [^`]*[^`.])$"
-)
+_TONES: dict[Label, Tone] = {ERROR: Tone.BAD, WARNING: Tone.WARN, HINT: Tone.BAR, NOTE: Tone.DIM}
 
 
 class Verdict(NamedTuple):
@@ -33,12 +30,6 @@ class Item(NamedTuple):
 
     label: Cell
     text: Words
-
-
-class Command(NamedTuple):
-    """A command to copy, on a line of its own. It is never cut or broken."""
-
-    text: str
 
 
 class Facts(NamedTuple):
@@ -83,8 +74,11 @@ class Drawn(NamedTuple):
     line: Line
 
 
-Block = Verdict | Item | Command | Facts | Table | Drawn | Cell | str
-"""A `Cell` or a string is a paragraph. An empty string is a blank line, unless it is first, last or repeated."""
+Block = Verdict | Item | Command | Facts | Table | Drawn | Cell | Prose
+"""A `Command` gets a line of its own, and is never cut or broken. A `Cell` or other prose is a paragraph.
+
+An empty string is a blank line, unless it is first, last or repeated.
+"""
 
 Page = Iterable[Block]
 
@@ -94,43 +88,29 @@ def detail(text: Words) -> Item:
     return Item(Cell("  "), text)
 
 
-def done(text: Words, *details: str) -> list[Block]:
+def done(text: Words, *details: Prose) -> list[Block]:
     """Return the page of a command that has done what it was asked."""
     return [Verdict(Tone.GOOD, text), *map(detail, details)]
 
 
-def outcome(tone: Tone, lines: Iterable[str]) -> Page:
+def outcome(tone: Tone, lines: Iterable[Prose]) -> Page:
     """Return a page for plain lines, of which the first says what happened."""
-    for index, line in enumerate(map(sentence, lines)):
-        yield detail(line) if index else Verdict(tone, line)
+    for index, line in enumerate(lines):
+        yield detail(sentence(line)) if index else Verdict(tone, sentence(line))
 
 
-def reworded(page: Page, change: Callable[[str], str]) -> Page:
-    """Apply `change` to the page's own prose and commands, but not to cells, which may hold keys and notes."""
-    for block in page:
-        if isinstance(block, str):
-            yield change(block)
-        elif isinstance(block, Verdict | Item | Command) and isinstance(block.text, str):
-            yield block._replace(text=change(block.text))
-        else:
-            yield block
+def label_of(text: Prose) -> Label | None:
+    """Return the label with which a message begins."""
+    return next((part for part in Phrase(text).parts[:1] if isinstance(part, Label)), None)
 
 
-def message(text: str, *, as_sentence: bool = False) -> list[Block]:
-    """Return the page for a line on standard error, such as `error: ...`. A command at its end gets its own line."""
-    label, _, rest = text.partition(": ")
-    if label not in _LABELS:
-        return [sentence(part) if as_sentence and isinstance(part, str) else part for part in _advice(text)]
-    first, *others = _advice(rest)
-    return [
-        Item(Cell(f"{label}: ", _LABELS[label]), first if isinstance(first, str) else f"`{rest}`"),
-        *others,
-    ]
-
-
-def _advice(text: str) -> list[Block]:
-    """Return a paragraph. If it ends in an unquoted command, that gets its own line, so that it is not broken."""
-    found = _LAST_COMMAND.search(text)
-    if found is None:
-        return [text]
-    return [*filter(None, [text[: found.start(1)].rstrip()]), Command(found[1])]
+def message(text: Prose, selection: Selection, *, as_sentence: bool = False) -> list[Block]:
+    """Return the page for the first line of a message. An unquoted command at its end gets a line of its own."""
+    label = label_of(text)
+    *parts, last = Phrase(text).parts[bool(label) :] or [""]
+    alone = isinstance(last, Command) and not last.quoted and "\n" not in str(text)
+    words = render(Phrase(*parts, "" if alone else last), selection).partition("\n")[0].rstrip()
+    first: Block = sentence(words) if as_sentence and words else words
+    if label is not None:
+        first = Item(Cell(str(label), _TONES[label]), words)
+    return [first, last] if alone else [first]

@@ -10,6 +10,7 @@ from rich.console import Console
 from rich.live import Live
 from rich.text import Text
 
+from ticketing.advice import Prose, Selection
 from ticketing.console.numbers import duration
 from ticketing.console.page.blocks import Block, Item, Verdict, detail
 from ticketing.console.page.screen import Screen
@@ -23,15 +24,15 @@ _TIMED_FROM_S = 1.0
 class Board:
     """Draws on a terminal that has cursor control. It is redrawn by a thread of its own while a step runs."""
 
-    def __init__(self, stream: TextIO) -> None:
-        self._stream = stream
+    def __init__(self, stream: TextIO, selection: Selection) -> None:
+        self._stream, self._selection = stream, selection
         self._console = Console(file=stream, force_terminal=True, force_interactive=True, soft_wrap=True)
         self._live: Live | None = None
         self._began_s, self._used = 0.0, False
-        self._messages: list[str] = []
+        self._messages: list[Prose] = []
         self.current = ""
         self.coming: Sequence[str] = ()
-        self.status: Sequence[str] = ()
+        self.status: Sequence[Prose] = ()
         """What the current step is waiting for."""
 
     def begin(self, step: str) -> None:
@@ -69,19 +70,19 @@ class Board:
         if self._used:
             self._console.line()
 
-    def add_message(self, text: str) -> None:
+    def add_message(self, text: Prose) -> None:
         """Show a message below the current step. It stays there when the step ends."""
         if self.current:
             self._messages.append(text)
         else:
-            self._print(Screen(self._stream).render_message(text))
+            self._print(Screen(self._stream, self._selection).render_message(text))
 
     def _print(self, lines: Sequence[str]) -> None:
         self._used = True
         self._console.print(Text.from_ansi("\n".join(lines)))
 
-    def _step(self, title: Block, status: Sequence[str]) -> list[str]:
-        screen = Screen(self._stream)
+    def _step(self, title: Block, status: Sequence[Prose]) -> list[str]:
+        screen = Screen(self._stream, self._selection)
         messages = [line for text in self._messages for line in screen.render_message(text, nested=True)]
         return [*screen.render([title]), *messages, *screen.render(map(detail, status))]
 
@@ -91,7 +92,7 @@ class Board:
         return [Cell(self.current + (f": {outcome}" if outcome else "")), Cell(took, Tone.DIM)]
 
     def _frame(self) -> Text:
-        screen = Screen(self._stream)
+        screen = Screen(self._stream, self._selection)
         spinner = screen.glyphs.spinner
         mark = spinner[int(time.monotonic() * _FRAMES_PER_S) % len(spinner)]
         lines = self._step(Item(Cell(f"{mark} ", Tone.BAR), self._title()), self.status)

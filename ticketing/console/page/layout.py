@@ -6,12 +6,12 @@ import re
 from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 
+from ticketing.advice import NO_SELECTION, Command, Prose, Selection, render
 from ticketing.console.columns import Span, fit_columns, overflow
 from ticketing.console.page.blocks import (
     WIDE,
     Block,
     Column,
-    Command,
     Drawn,
     Facts,
     Item,
@@ -36,8 +36,10 @@ _BLANK: Line = ()
 class Layout:
     """Turns blocks into lines. With `wide`, tables keep every column and every character."""
 
-    def __init__(self, width: int, glyphs: Glyphs, *, wide: bool = False) -> None:
-        self._width, self._glyphs, self._wide = width, glyphs, wide
+    def __init__(
+        self, width: int, glyphs: Glyphs, selection: Selection = NO_SELECTION, *, wide: bool = False
+    ) -> None:
+        self._width, self._glyphs, self._selection, self._wide = width, glyphs, selection, wide
 
     def lines(self, page: Page) -> list[Line]:
         """Return the lines of a page."""
@@ -56,8 +58,8 @@ class Layout:
                 return self._labelled(Cell(marks.get(tone, "-") + " ", tone), text)
             case Item(label, text):
                 return self._labelled(self._safe(label), text)
-            case Command(text):
-                return [[Cell(_GAP), self._safe(Cell(text, Tone.NAME))]]
+            case Command():
+                return [[Cell(_GAP), self._safe(Cell(block.line(self._selection), Tone.NAME))]]
             case Facts(rows):
                 return self._facts(rows, _GAP)
             case Table():
@@ -113,9 +115,9 @@ class Layout:
 
     def _words(self, text: Words) -> Iterator[tuple[str, list[Cell], bool]]:
         """Yield the spaces before each word, its pieces, and whether people copy it, so that it must stay whole."""
-        ours = isinstance(text, str)
-        if isinstance(text, str):
-            parts = enumerate(_QUOTED.split(text))
+        ours = isinstance(text, Prose)
+        if isinstance(text, Prose):
+            parts = enumerate(_QUOTED.split(render(text, self._selection)))
             cells = [Cell(part, Tone.NAME if index % 2 else Tone.PLAIN) for index, part in parts]
         else:
             cells = [text] if isinstance(text, Cell) else list(text)

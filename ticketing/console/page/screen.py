@@ -8,7 +8,8 @@ from typing import TextIO
 from rich.color import ColorSystem
 from rich.style import Style
 
-from ticketing.console.page.blocks import Page, message
+from ticketing.advice import ERROR, WARNING, Prose, Selection, render
+from ticketing.console.page.blocks import Page, label_of, message
 from ticketing.console.page.layout import Layout
 from ticketing.console.terminal import glyphs_for, has_ascii_locale, width_of_terminal
 from ticketing.console.text import ANSI_STYLES, Line
@@ -20,9 +21,10 @@ _STYLES = {
 
 
 class Screen:
-    """A terminal's width, character set and use of colour."""
+    """A terminal's width, character set and use of colour. Commands on it are pointed at `selection`."""
 
-    def __init__(self, stream: TextIO, *, ascii_only: bool = False) -> None:
+    def __init__(self, stream: TextIO, selection: Selection, *, ascii_only: bool = False) -> None:
+        self._selection = selection
         self.width = width_of_terminal(stream, os.environ)
         self.glyphs = glyphs_for(
             stream.encoding, os.environ, ascii_only=ascii_only or has_ascii_locale(os.environ)
@@ -31,25 +33,23 @@ class Screen:
 
     def render(self, page: Page, *, wide: bool = False) -> list[str]:
         """Return the lines to write, with their escape sequences."""
-        return [self._paint(line) for line in Layout(self.width, self.glyphs, wide=wide).lines(page)]
+        return self._lines(page, self.width, wide=wide)
 
-    def render_message(self, text: str, *, nested: bool = False) -> list[str]:
+    def render_message(self, text: Prose, *, nested: bool = False) -> list[str]:
         """Wrap and colour a message. Text of several lines, or with an indent, is already laid out.
 
         A `nested` message belongs to the line above it, so it is indented and reads as a sentence.
         """
         indent = "  " * nested
-        first, *others = text.split("\n")
-        if not first[:1].strip() or (others and not first.startswith(("error: ", "warning: "))):
+        first, *others = render(text, self._selection).split("\n")
+        if not first[:1].strip() or (others and label_of(text) not in (ERROR, WARNING)):
             lines = [first]
         else:
-            lines = list(
-                map(
-                    self._paint,
-                    Layout(self.width - len(indent), self.glyphs).lines(message(first, as_sentence=nested)),
-                )
-            )
+            lines = self._lines(message(text, self._selection, as_sentence=nested), self.width - len(indent))
         return [indent + line for line in (*lines, *others)]
+
+    def _lines(self, page: Page, width: int, *, wide: bool = False) -> list[str]:
+        return list(map(self._paint, Layout(width, self.glyphs, self._selection, wide=wide).lines(page)))
 
     def _paint(self, line: Line) -> str:
         return "".join(

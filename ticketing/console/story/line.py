@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from ticketing.admin.events import Report
+from ticketing.advice import Prose
 from ticketing.console.text import Tone
 from ticketing.console.words import listed
 
@@ -28,7 +29,7 @@ class Line(NamedTuple):
     """Lines of one series are repeats of each other. The default is the text."""
     tentative: bool = False
     """A report of the next few seconds may withdraw it."""
-    hint: str = ""
+    hint: Prose = ""
     """The next step, if `ticketing status` would not give it."""
 
     @property

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from ticketing.admin.events import Report
+from ticketing.advice import cmd
 from ticketing.console.story import wording
 from ticketing.console.story.index import (
     NEAR_MS,
@@ -397,7 +398,7 @@ class _Narrator:
         if event.source and not measured:
             cause += f" (chrony: {event.source})"
         words = f"{node} fails the clock check, and could not grant locks as the leader: {cause}."
-        hint = "`ticketing clock` compares the clocks."
+        hint = cmd.CLOCK + " compares the clocks."
         return _line(report, Tone.BAD, "gate", words, series=f"{node} clock", tentative=True, hint=hint)
 
     def _step(self, report: Report) -> Line:

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from ticketing.admin.events import Report
 from ticketing.admin.keys import with_token_name
+from ticketing.advice import Prose, cmd
 from ticketing.console.story.line import Line, named
 from ticketing.console.text import Tone
 from ticketing.console.words import counted, length_of_time, listed, sentence
@@ -16,10 +17,10 @@ from ticketing.reports.models import StreamEvent
 NAMES_SHOWN = 3
 STALL_HINT = "Check whether the host is short of CPU time or memory."
 
-_QUOTAS = "`ticketing token list` shows the quotas, and `ticketing clients` who uses them."
-_QUEUES = "`ticketing locks list --sort hot` shows the busiest keys."
-_CLIENTS = "`ticketing clients` shows what each client holds and waits for."
-_REFUSALS = {
+_QUOTAS = cmd.TOKEN_LIST + " shows the quotas, and " + cmd.CLIENTS + " who uses them."
+_QUEUES = cmd.LOCKS_LIST(sort="hot") + " shows the busiest keys."
+_CLIENTS = cmd.CLIENTS + " shows what each client holds and waits for."
+_REFUSALS: dict[str, tuple[str, Prose]] = {
     "busy_max_waiting": ("{token} reached its quota of waiting requests", _QUOTAS),
     "busy_max_held": ("{token} reached its quota of held locks", _QUOTAS),
     "busy_key": ("a key's queue was full", _QUEUES),
@@ -30,7 +31,7 @@ _REFUSALS = {
     "too_many_sessions": ("{nodes} had too many clients", _CLIENTS),
     "held_back_full": ("too many requests waited for a leader", ""),
     "busy_disk": ("{nodes} could not write to the disk", ""),
-    "busy_clock": ("the leader failed the clock check", "`ticketing clock` compares the clocks."),
+    "busy_clock": ("the leader failed the clock check", cmd.CLOCK + " compares the clocks."),
 }
 _COMMANDS = {
     "POST /v1/leave": "stop",
@@ -62,7 +63,8 @@ def is_load(event: StreamEvent) -> bool:
 
 def load_line(report: Report) -> Line:
     """Describe a report for which `is_load` is true."""
-    event, hint = report.event, ""
+    event = report.event
+    hint: Prose = ""
     client = with_token_name(event.name or "an unnamed client", event.token_name)
     match event.what:
         case "counts":
@@ -83,7 +85,7 @@ def load_line(report: Report) -> Line:
     return Line(report, report.time_ms, Tone.WARN, event.kind, words, series=series, hint=hint)
 
 
-def refusals(reports: Sequence[Report], when: str) -> tuple[str, str]:
+def refusals(reports: Sequence[Report], when: str) -> tuple[str, Prose]:
     """Return the sentence and the hint for some refused requests."""
     counts = _counts(reports)
     tokens = [name for report in reports for name in report.event.token_names if name]
@@ -100,14 +102,14 @@ def refusals(reports: Sequence[Report], when: str) -> tuple[str, str]:
     return f"{refused}{when}: {listed(causes)}{which}.", _REFUSALS.get(_main_reason(reports), ("", ""))[1]
 
 
-def ends_of_grants(reports: Sequence[Report], when: str) -> tuple[str, str]:
+def ends_of_grants(reports: Sequence[Report], when: str) -> tuple[str, Prose]:
     """Return the sentence and the hint for several expiries, or for several revocations with one reason."""
     events = [report.event for report in reports]
     keys = _some([event.key for event in events])
     holders = _some(
         [with_token_name(event.name or "an unnamed client", event.token_name) for event in events]
     )
-    hint = f"`ticketing locks history --kind {events[0].what}` lists them."
+    hint = cmd.LOCKS_HISTORY(kind=events[0].what) + " lists them."
     if events[0].what == "revoked":
         cause = as_asked(events[0].who, events[0].why)
         return f"{len(events):,} locks of {holders} were revoked{when}{cause}: {keys}.", hint

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from ticketing.admin.errors import AdminError
 from ticketing.admin.port_forward import kubectl
+from ticketing.advice import cmd
 from ticketing.deploy.cluster import read_cluster
 from ticketing.deploy.files import write_files
 from ticketing.deploy.kubernetes import SECRETS_FILE
@@ -34,8 +35,9 @@ def publish(root: Path, refresh: bool) -> bool:
         raise AdminError(
             "kubernetes",
             f"the Secret {name} was not updated, because it has content that did not come from {file}",
-            "check kubectl's context, and use the newest copy of the cluster directory; if this is it, run"
-            " `ticketing deploy kubernetes` and `kubectl apply`, and then this command again",
+            "check kubectl's context, and use the newest copy of the cluster directory; if this is it, run "
+            + cmd.DEPLOY_KUBERNETES
+            + " and `kubectl apply`, and then this command again",
         )
     manifest = secrets_manifest(cluster)
     _run(pod.namespace, "apply", "--filename", "-", text=manifest)

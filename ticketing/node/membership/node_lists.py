@@ -22,6 +22,7 @@ from ticketing.node.settings import NODES, SIZES, NodeList, NodeSettings
 from ticketing.node.shell import Shell
 from ticketing.node.state.local import LocalProcess
 from ticketing.protocol.fields import address_problem
+from ticketing.reports.remedies import RemoveInstallation
 from ticketing.units import MS, SECOND
 
 REPEAT_NS = 2 * SECOND
@@ -103,7 +104,7 @@ class NodeLists:
     def retire(self, source: str) -> None:
         """Note that `source`, a list or another node, excludes this installation."""
         if not self._local.retirement:
-            advice = Platform.of([self._local.spec.client]).remove_installation
+            advice = str(RemoveInstallation(Platform.of([self._local.spec.client])))
             self._local.retirement = (
                 f"removed from the cluster: according to {source}, this installation of {self._local.spec.name} was"
                 f" replaced or removed, or its joining was cancelled; {advice}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ticketing.admin.errors import AdminError
+from ticketing.advice import cmd
 from ticketing.config.credentials.ca_files import CA_BUNDLE, add_ca, next_ca, remove_old_cas, use_ca
 from ticketing.config.credentials.certificate_files import is_issued_by, renew_certificates, signing_ca
 from ticketing.config.credentials.exports import prepare_exports
@@ -26,7 +27,7 @@ def require_loaded(cluster: ClusterDirectory, kind: str) -> None:
             errors.append(f"{node.name}: {error}")
     if errors:
         hint = delivery_for(cluster).advice(
-            "run `ticketing config push`, or copy each node's tls/ directory to its host"
+            "run " + cmd.CONFIG_PUSH + ", or copy each node's tls/ directory to its host"
         )
         raise CommandFailed("; ".join(errors), ExitCode.UNHEALTHY, hint=hint)
 

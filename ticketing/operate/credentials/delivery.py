@@ -7,11 +7,11 @@ that fails before that sends nothing.
 from __future__ import annotations
 
 import os
-import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
 from ticketing.admin.port_forward import KUBECTL
+from ticketing.advice import Prose, cmd
 from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.journal import digest
@@ -28,10 +28,13 @@ from ticketing.node.settings import NodeSpec
 from ticketing.operate.credentials.reload import size_problems
 from ticketing.operate.remote.push import HostPlan, plan_push, push, require_valid_certificates, ssh_targets
 from ticketing.paths import is_file
+from ticketing.reports.remedies import RestartNode, UpdateFiles
 
 _APPLY_STEPS = {
-    "compose": "run `ticketing deploy compose --force`, then deploy/compose/rollout.sh in the cluster directory",
-    "kubernetes": "run `ticketing deploy kubernetes --image IMAGE --force` and `kubectl apply`",
+    "compose": "run "
+    + cmd.DEPLOY_COMPOSE(force=True)
+    + ", then deploy/compose/rollout.sh in the cluster directory",
+    "kubernetes": "run " + cmd.DEPLOY_KUBERNETES(image="IMAGE", force=True) + " and `kubectl apply`",
 }
 
 
@@ -52,14 +55,14 @@ class Delivery:
             return []
         if not nodes and self.platform is Platform.KUBERNETES:
             hint = (
-                f"change the chart's values, or repeat `ticketing deploy kubernetes`; see {KUBERNETES_PAGE}"
+                "change the chart's values, or repeat " + cmd.DEPLOY_KUBERNETES + f"; see {KUBERNETES_PAGE}"
             )
             raise usage_error("pods get their files from a Secret, not over SSH", hint=hint)
         if skipped := [node.name for node in selected if node.name not in targets]:
             message = f"admin.toml has no SSH target for {', '.join(skipped)}"
             if not nodes:
-                hint = 'add ssh = "root@HOST" to each [[nodes]] table, or copy the node directories by hand'
-                raise usage_error(message, hint=f"{hint}, without state/")
+                how = 'add ssh = "root@HOST" to each [[nodes]] table, or copy the node directories by hand'
+                raise usage_error(message, hint=f"{how}, without state/")
             warn(message)
         return nodes
 
@@ -85,42 +88,43 @@ class Delivery:
         """Where the nodes run, according to their files."""
         return Platform.of(node.spec.client for node in self._cluster.nodes())
 
-    def advice(self, on_hosts: str) -> str:
+    def advice(self, on_hosts: Prose) -> UpdateFiles:
         """Return what to do about a node that lacks the current files. Outside Kubernetes, that is `on_hosts`."""
-        return self.platform.update_files_or(on_hosts)
+        return UpdateFiles(self.platform, on_hosts)
 
-    def restart_advice(self, name: str, keys: Sequence[str]) -> str:
+    def restart_advice(self, name: str, keys: Sequence[str]) -> Prose:
         """Return what to do about a node that has not applied these changed settings."""
-        return f"needs a restart to apply {', '.join(keys)} ({self.platform.restart_command(name)})"
+        return f"needs a restart to apply {', '.join(keys)} (" + RestartNode(self.platform, name) + ")"
 
-    def prepare_start(self, spec: NodeSpec, directory: Path, *, pushed: bool) -> str:
+    def prepare_start(self, spec: NodeSpec, directory: Path, *, pushed: bool) -> Prose:
         """Return how the operator starts a new node. `pushed` means that its host got the files over SSH."""
         name, host = spec.name, parse_address(spec.client).host
         if pushed:
-            return f"start {name} on {host}: systemctl enable --now ticketing@{name}"
+            return (
+                f"start {name} on {host}: " + cmd.shell(f"systemctl enable --now ticketing@{name}").unquoted
+            )
         return self._prepare_container(name, host) or _start_by_hand(name, host, directory)
 
-    def _prepare_container(self, name: str, host: str) -> str | None:
+    def _prepare_container(self, name: str, host: str) -> Prose | None:
         pod = pod_at(host)
         if pod is None or name not in local_list(self._cluster).names:
-            return f"to start {name}, {self.apply_steps}" if self.apply_steps else None
+            return f"to start {name}, " + self.apply_steps if self.apply_steps else None
         # A replacement reuses the old node's pod, which must find the new files when it restarts.
-        first = "" if self.publish() else "apply the output of `ticketing deploy kubernetes`, and then "
+        first = "" if self.publish() else "apply the output of " + cmd.DEPLOY_KUBERNETES + ", and then "
         delete = f"kubectl --namespace {pod.namespace} delete pod {pod.name}"
-        return f"unless the new {name} has started, {first}run `{delete}`"
+        return f"unless the new {name} has started, " + first + f"run `{delete}`"
 
     @property
-    def apply_steps(self) -> str | None:
+    def apply_steps(self) -> Prose | None:
         """How to start the cluster's containers with the current files, or None if it has no container files."""
         folder = self._cluster.root / "deploy"
         return next((text for name, text in _APPLY_STEPS.items() if os.access(folder / name, os.F_OK)), None)
 
 
-def _start_by_hand(name: str, host: str, directory: Path) -> str:
-    command = "ticketing node start --config"
+def _start_by_hand(name: str, host: str, directory: Path) -> Prose:
     if is_loopback(host):
-        return f"start {name} in another terminal: {command} {shlex.quote(str(directory))}"
-    return f"copy {directory} to {host} and run there: {command} {directory.name}"
+        return f"start {name} in another terminal: " + cmd.NODE_START(config=directory).unquoted
+    return f"copy {directory} to {host} and run there: " + cmd.NODE_START(config=directory.name).unquoted
 
 
 class HostDelivery(Delivery):

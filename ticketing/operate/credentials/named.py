@@ -10,6 +10,7 @@ from typing import Any
 
 from msgspec.structs import asdict, replace
 
+from ticketing.advice import cmd
 from ticketing.config.credentials.exports import export_directory, prepare_export, remove_export
 from ticketing.config.credentials.named_files import (
     find_named,
@@ -88,7 +89,7 @@ def create(cluster: ClusterDirectory, wanted: NamedToken) -> NamedToken:
     existing = find_named(cluster.nodes(), wanted.name)
     token = replace(wanted, secrets=wanted.secrets or (existing.secrets if existing else (new_secret(),)))
     if existing and existing != token:
-        hint = "change it with `ticketing token update`, or remove it first"
+        hint = "change it with " + cmd.TOKEN_UPDATE + ", or remove it first"
         raise usage_error(f"a different token named {token.name} exists ({_describe(existing)})", hint=hint)
     return token
 
@@ -124,9 +125,9 @@ def read_only_secret(root: Path, name: str) -> str:
         added, delivery = store(cluster, token), delivery_for(cluster)
         published = delivery.publish()
         if added:
-            advice = delivery.advice("run `ticketing config push`")
-            rest = "" if published else f" Remote nodes need it too: {advice}."
-            say(f"Added the read-only token {name}.{rest}")
+            advice = delivery.advice("run " + cmd.CONFIG_PUSH)
+            rest = "" if published else " Remote nodes need it too: " + advice + "."
+            say(f"Added the read-only token {name}." + rest)
         return secret_in_use(cluster, token)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ticketing.advice import cmd
 from ticketing.config.credentials.secret_files import by_fingerprint, remove_secrets, secrets_of
 from ticketing.config.directory.cluster import ClusterDirectory, Rotation
 from ticketing.console.errors import CommandFailed, ExitCode, usage_error
@@ -81,9 +82,7 @@ def _change_files(
             (secret for secret in by_fingerprint(nodes, kind).values() if secret not in removed), None
         )
     elif current in removed:
-        raise CommandFailed(
-            f"{kind}.toml uses that token", hint="switch to another with `ticketing token use`"
-        )
+        raise CommandFailed(f"{kind}.toml uses that token", hint="switch to another with " + cmd.TOKEN_USE)
     remove_secrets(nodes, kind, removed, keep)  # Fails before the operator is asked.
     fingerprints = [fingerprint(secret) for secret in removed]
     confirm(

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from ticketing.admin import old_nodes
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
+from ticketing.advice import HINT, Prose, cmd, prose_of
 from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.load import LoadedNode
@@ -29,6 +30,7 @@ from ticketing.inputs.values import parse_token
 from ticketing.operate.credentials.delivery import Delivery, delivery_for
 from ticketing.operate.credentials.reload import ReloadResult, call_node, reload_node
 from ticketing.reports.models import Disconnected, parse
+from ticketing.reports.remedies import UpdateFiles
 from ticketing.server.fingerprints import fingerprint
 
 VERIFY_S = 15.0
@@ -64,19 +66,19 @@ class Outcome:
     """How the nodes took a change."""
 
     reloads: list[ReloadResult] = field(default_factory=list)
-    failures: list[str] = field(default_factory=list)
+    failures: list[Prose] = field(default_factory=list)
     """The pushes and disconnections that failed."""
     closed: int | None = None
     """The number of closed connections, if that was requested."""
     platform: Platform = Platform.HOSTS
 
-    def result(self, fields: dict[str, object], lines: Sequence[str]) -> Result:
+    def result(self, fields: dict[str, object], lines: Sequence[Prose]) -> Result:
         """Return a command's result: its own `fields` and `lines`, and how the nodes took the change."""
         if self.closed is not None:
             fields, lines = fields | {"closed": self.closed}, (*lines, f"Connections closed: {self.closed}")
         return Result(fields | {"nodes": self.nodes}, lines, self.code, self.notes, page=self.page(lines))
 
-    def page(self, lines: Sequence[str]) -> Page:
+    def page(self, lines: Sequence[Prose]) -> Page:
         """Return a terminal's form of `lines`. It shows a tick only if every node has taken the change."""
         return blocks.outcome(Tone.WARN if self.notes else Tone.GOOD, lines)
 
@@ -97,21 +99,19 @@ class Outcome:
     @property
     def notes(self) -> list[Note]:
         """A warning about each node that has not taken the change, and what to do about it."""
-        problems = []
+        problems: list[Prose] = []
         for name, outcome, detail in self.reloads:
             if outcome == "refused":
                 problems.append(f"{name} did not reload: {detail}")
             elif outcome != "reloaded":
-                advice = self.platform.update_files_or("if it is remote, run `ticketing config push`")
-                problems.append(f"{name} has not confirmed the change ({detail}); {advice}")
+                advice = UpdateFiles(self.platform, "if it is remote, run " + cmd.CONFIG_PUSH)
+                problems.append(f"{name} has not confirmed the change ({detail}); " + advice)
             elif detail:
                 problems.append(f"{name} {detail}")
         notes = [warning(text) for text in (*problems, *self.failures)]
         if self.failures:
-            retry = "config push" if self.closed is None else "token remove --disconnect"
-            notes.append(
-                Note(f"hint: the local files are up to date; fix the above, then run `ticketing {retry}`")
-            )
+            retry = cmd.CONFIG_PUSH if self.closed is None else cmd.TOKEN_REMOVE(disconnect=True)
+            notes.append(Note(HINT + "the local files are up to date; fix the above, then run " + retry))
         return notes
 
 
@@ -164,7 +164,7 @@ def require_no_replacement(cluster: ClusterDirectory) -> None:
         raise CommandFailed(
             f"the {subject} is unfinished, and a new node would keep the old credentials",
             ExitCode.UNHEALTHY,
-            hint=f"finish it with `{command}`, or cancel it by adding --undo",
+            hint="finish it with " + command + ", or cancel it by adding --undo",
         )
 
 
@@ -197,13 +197,14 @@ def _verified(outcome: Outcome, deadline_s: float) -> bool:
         verified = f"verified on {', '.join(result.place for result in reloads)}"
         steps.finish(verified, plain=f"  {verified}")
     elif time.monotonic() >= deadline_s or any(result.outcome == "elsewhere" for result in failed):
-        advice = outcome.platform.update_files_or(
-            "start stopped nodes; for remote ones, set `ssh` and `directory` in admin.toml or copy the files yourself"
+        advice = UpdateFiles(
+            outcome.platform,
+            "start stopped nodes; for remote ones, set `ssh` and `directory` in admin.toml or copy the files yourself",
         )
         raise CommandFailed(
             "; ".join(f"{result.place} has not loaded the files: {result.detail}" for result in failed),
             ExitCode.UNHEALTHY,
-            hint=f"{advice}; then run this command again to resume",
+            hint=advice + "; then run this command again to resume",
         )
     else:
         steps.waiting(*(f"{result.place} has not loaded the files: {result.detail}" for result in failed))
@@ -214,7 +215,7 @@ def _try_push(delivery: Delivery, node: LoadedNode, outcome: Outcome) -> None:
     try:
         delivery.update(node)
     except (CommandFailed, ConfigError) as error:
-        outcome.failures.append(f"{node.name} did not get the files: {error}")
+        outcome.failures.append(f"{node.name} did not get the files: " + prose_of(error))
 
 
 def _try_disconnect(node: LoadedNode, disconnect: Disconnect, reason: str, outcome: Outcome) -> None:
@@ -225,8 +226,12 @@ def _try_disconnect(node: LoadedNode, disconnect: Disconnect, reason: str, outco
         try:
             outcome.closed = (outcome.closed or 0) + _disconnect(node, *disconnect, reason)
         except AdminError as error:
-            why = "its version cannot do that, so restart it" if old_nodes.lacks_route(error) else error
-            outcome.failures.append(f"{node.name} did not close the sessions: {why}")
+            why = (
+                "its version cannot do that, so restart it"
+                if old_nodes.lacks_route(error)
+                else prose_of(error)
+            )
+            outcome.failures.append(f"{node.name} did not close the sessions: " + why)
 
 
 def _disconnect(node: LoadedNode, secrets: Sequence[str], name: str | None, reason: str) -> int:
@@ -239,8 +244,8 @@ def _disconnect(node: LoadedNode, secrets: Sequence[str], name: str | None, reas
             raise
         response = call_node(node, "POST", "/v1/disconnect", body)
         warn(
-            f"{node.name} runs an older version, which keeps the sessions on earlier secrets of {name};"
-            " if you ever rotated it, run `ticketing token remove --disconnect`"
+            f"{node.name} runs an older version, which keeps the sessions on earlier secrets of {name}; if you"
+            f" ever rotated it, run " + cmd.TOKEN_REMOVE(disconnect=True)
         )
     result = parse(Disconnected, response)
     return result.sessions + result.admin_connections

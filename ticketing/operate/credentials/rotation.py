@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ticketing.admin.errors import AdminError
+from ticketing.advice import Command, Prose, joined
 from ticketing.config.directory.cluster import ClusterDirectory, rotation_command
 from ticketing.config.load import LoadedNode
 from ticketing.console import steps
 from ticketing.console.errors import CommandFailed, ExitCode, say, usage_error
 from ticketing.console.page.blocks import (
-    Command,
     Page,
     Verdict,
     done,
@@ -43,7 +43,7 @@ def run_rotation(
     cluster: ClusterDirectory,
     kind: str,
     advance: Callable[[bool], Progress],
-    command: str,
+    command: Command,
     *,
     finish: bool,
     yes: bool,
@@ -91,28 +91,29 @@ def run_rotation(
         if progress.waiting_for is None or not (finish := yes or (may_ask and _ask(progress.waiting_for))):
             break
     fingerprint, file = progress or Progress()
+    text: Prose
     if progress is None:
         state, text = "idle", f"No {kind} rotation is in progress."
     elif file:
         state, text = (
             "waiting",
-            f"Paused. Give {file} to everything that uses it, then run: {command} --finish",
+            f"Paused. Give {file} to everything that uses it, then run: " + command(finish=True).unquoted,
         )
     else:
         state, text = "done", "Rotation complete."
     fields = {"kind": kind, "state": state, "fingerprint": fingerprint, "file": file and str(file)}
     notes = []
-    if others := [f"`{rotation_command(other)}`" for other in cluster.operations.rotations if other != kind]:
-        notes.append(Note(f"Other rotations are unfinished. Resume them with {', '.join(others)}"))
+    if others := [rotation_command(other) for other in cluster.operations.rotations if other != kind]:
+        notes.append(Note("Other rotations are unfinished. Resume them with " + joined(", ", others)))
     page = done(text) if file is None else _paused(file, command)
     return Result(fields | (old_clients.fields() if lists_clients else {}), text, notes=notes, page=page)
 
 
-def _paused(file: Path, command: str) -> Page:
+def _paused(file: Path, command: Command) -> Page:
     yield Verdict(Tone.WARN, "The rotation is paused. The nodes accept both the old and the new credential.")
     yield ""
     yield f"Give {file} to everything that uses it, then run:"
-    yield Command(f"{command} --finish")
+    yield command(finish=True)
 
 
 def _require_whole_cluster(cluster: ClusterDirectory) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from ticketing.admin.client import AdminAccess, fetch_statuses
 from ticketing.admin.errors import AdminError
+from ticketing.advice import cmd
 from ticketing.client.options.tls import context
 from ticketing.config.credentials.named_files import token_names
 from ticketing.config.credentials.secret_files import (
@@ -66,7 +67,7 @@ def find_secret(cluster: ClusterDirectory, kind: str, prefix: str, *, or_name: b
         # The argument is not echoed, because people paste the token itself here.
         raise usage_error(
             f"TOKEN must be {expected} of exactly one fingerprint: {', '.join(known) or 'there are none'}",
-            hint="`ticketing token list` shows all tokens",
+            hint=cmd.TOKEN_LIST + " shows all tokens",
         )
     return matches[0]
 
@@ -85,7 +86,7 @@ def old_secrets(cluster: ClusterDirectory, kind: str) -> list[str]:
                 raise CommandFailed(
                     f"{kind}.toml still uses {fingerprint(current)}, so --old would remove the newer {newest}",
                     ExitCode.UNHEALTHY,
-                    hint=f"run `ticketing token use {newest} --kind {kind}` first, or name the token to remove",
+                    hint="run " + cmd.TOKEN_USE(newest, kind=kind) + " first, or name the token to remove",
                 )
     return [secret for secret in by_fingerprint(nodes, kind).values() if secret != current]
 
@@ -122,7 +123,7 @@ def require_peer_secret_loaded(cluster: ClusterDirectory, secret: str) -> None:
             continue  # A stopped node must not block a revocation.
         if loaded and fingerprint(secret) not in loaded:
             message = f"{node.name} has not loaded the peer secret {fingerprint(secret)}"
-            hint = delivery_for(cluster).advice("run `ticketing config push` first")
+            hint = delivery_for(cluster).advice("run " + cmd.CONFIG_PUSH + " first")
             raise CommandFailed(message, ExitCode.UNHEALTHY, hint=hint)
 
 
@@ -135,7 +136,7 @@ def advance_rotation(cluster: ClusterDirectory, kind: str, confirmed: bool) -> P
         del cluster.operations.rotations[kind]
         cluster.commit()
         message = f"the rotation was cancelled because its new token {rotation.new} has been removed"
-        raise CommandFailed(message, hint="run `ticketing token rotate` to start another")
+        raise CommandFailed(message, hint="run " + cmd.TOKEN_ROTATE + " to start another")
     new = known[rotation.new]
     if old := known.get(rotation.old):
         cluster.commit(add_secret(cluster.nodes(), kind, new))
@@ -162,7 +163,7 @@ def advance_rotation(cluster: ClusterDirectory, kind: str, confirmed: bool) -> P
     del cluster.operations.rotations[kind]
     cluster.commit()
     if others := [name for name in known if name not in (rotation.old, rotation.new)]:
-        say(f"Other {kind} tokens remain valid: {', '.join(others)}. `ticketing token remove` revokes one.")
+        say(f"Other {kind} tokens remain valid: {', '.join(others)}. " + cmd.TOKEN_REMOVE + " revokes one.")
     return Progress(rotation.new)
 
 
@@ -175,7 +176,7 @@ def switch_peer_secret(cluster: ClusterDirectory, secret: str) -> None:
 def _start(cluster: ClusterDirectory, kind: str) -> Rotation:
     nodes, old = cluster.nodes(), current_secret(cluster, kind)
     if not old or fingerprint(old) not in by_fingerprint(nodes, kind):
-        hint = f"check `ticketing token list --kind {kind}`; `ticketing token add` creates a first token"
+        hint = "check " + cmd.TOKEN_LIST(kind=kind) + "; " + cmd.TOKEN_ADD + " creates a first token"
         raise usage_error(
             f"none of the nodes' {kind} tokens is in use here, so there is none to rotate", hint=hint
         )

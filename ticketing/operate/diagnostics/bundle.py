@@ -15,8 +15,6 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
 from ticketing import __version__
 from ticketing.admin.client import AdminAccess, AdminClient, Reply, run_blocking, statuses_of
 from ticketing.admin.errors import AdminError
@@ -77,7 +75,7 @@ class Bundle:
 
     async def _ask_nodes(self, client: AdminClient) -> None:
         replies = await client.call_all("/v1/status")
-        self.files["status.json"] = msgspec.to_builtins(cluster_health(replies))
+        self.files["status.json"] = cluster_health(replies).as_json()
         self._versions["nodes"] = {reply.name: reply.status and reply.status.version for reply in replies}
         for status in statuses_of(replies):
             self._hidden.update(_FINGERPRINT.findall(str(status.process.loaded)))

@@ -20,6 +20,7 @@ from ticketing.admin.health import (
     cluster_health,
 )
 from ticketing.admin.names import connect, resolve, run_blocking
+from ticketing.advice import Prose, cmd, joined
 from ticketing.client.errors import TicketError
 from ticketing.client.net.resolver import ResolveError
 from ticketing.client.options.tls import context
@@ -40,11 +41,11 @@ from ticketing.operate.diagnostics.down_nodes import (
     down_nodes,
     hidden_nodes,
     hidden_remedy,
-    remedy,
 )
 from ticketing.operate.diagnostics.port_probe import connection_error, probe
 from ticketing.paths import exists, is_file
 from ticketing.reports.models import NodeStatus
+from ticketing.reports.remedies import RestoreNode
 from ticketing.server.fingerprints import loaded_secrets
 from ticketing.units import MS
 
@@ -71,8 +72,14 @@ class Finding(NamedTuple):
     """
     subject: str
     verdict: str
-    detail: str
-    hint: str = ""
+    detail: Prose
+    hint: Prose = ""
+    predicate: bool = False
+    """Whether `detail` continues a sentence that begins with the subject, as `is down` does."""
+
+    def as_json(self) -> dict[str, str]:
+        """Return the keys of JSON output."""
+        return {key: str(value) for key, value in self._asdict().items() if key != "predicate"}
 
 
 def files(folder: Path) -> list[Finding]:
@@ -89,7 +96,8 @@ def files(folder: Path) -> list[Finding]:
             found.append(Finding("config", str(one.file), OK, "valid and private"))
     key = folder / "ca" / "ca.key"
     if is_file(key) and key.stat().st_mode & 0o077:
-        found.append(Finding("config", str(key), FAIL, "other users can read the CA key", f"chmod 600 {key}"))
+        hint = cmd.shell("chmod 600")(key).unquoted
+        found.append(Finding("config", str(key), FAIL, "other users can read the CA key", hint))
     return found
 
 
@@ -107,11 +115,12 @@ def unfinished_operations(folder: Path) -> Iterator[Finding]:
     for kind in cluster.operations.rotations:
         subject, hint = (
             f"{kind.removeprefix(ROTATION_PREFIX)} rotation",
-            f"resume with `{rotation_command(kind)}`",
+            "resume with " + rotation_command(kind),
         )
-        yield Finding("config", subject, WARN, "is unfinished", hint)
+        yield Finding("config", subject, WARN, "is unfinished", hint, predicate=True)
     for subject, command in unfinished_changes(cluster).items():
-        yield Finding("config", subject, WARN, "is unfinished", f"resume with `{command}`, or add --undo")
+        hint = "resume with " + command + ", or add --undo"
+        yield Finding("config", subject, WARN, "is unfinished", hint, predicate=True)
 
 
 def names(addresses: Iterable[str]) -> list[Finding]:
@@ -162,14 +171,14 @@ def client_ports(access: Access) -> Iterator[Finding]:
         result = next((result for result in probes if result.outcome != "auth_failed"), None)
         if result is None:
             source = f"the token comes from {access.token_from}" if access.token else "no token is configured"
-            hint = f"{source}; compare with `ticketing token list`"
+            hint: Prose = f"{source}; compare with " + cmd.TOKEN_LIST
             yield Finding("tokens", address, FAIL, "the client token is refused", hint)
         elif result.outcome == "accepted":
             yield Finding("ports", address, OK, "the client port accepts the token")
             if result.expires_ms is not None:
                 yield _expiry(address, result.expires_ms)
         elif result.outcome == "tls":
-            hint = "run `ticketing cert show`, and check that the CA file belongs to this cluster"
+            hint = "run " + cmd.CERT_SHOW + ", and check that the CA file belongs to this cluster"
             yield Finding("certificates", address, FAIL, f"TLS failed: {result.detail}", hint)
         else:
             hint = "" if result.outcome == "unreachable" else "check that `tls` matches the node's setting"
@@ -190,7 +199,7 @@ def certificates(nodes: Sequence[LoadedNode]) -> Iterator[Finding]:
         if node.settings.tls is not None:
             result = check_certificate(node)
             if result.error or result.expires_ms is None:
-                hint = "run `ticketing cert rotate`, or get a new certificate from your own CA"
+                hint = "run " + cmd.CERT_ROTATE + ", or get a new certificate from your own CA"
                 yield Finding("certificates", str(node.tls.certificate), FAIL, result.error, hint)
             else:
                 yield _expiry(str(node.tls.certificate), result.expires_ms)
@@ -206,7 +215,7 @@ def secrets(nodes: Sequence[LoadedNode], access: Access, admin: AdminSettings | 
             continue
         listing = "; ".join(f"{name}: {', '.join(sorted(own)) or 'none'}" for name, own in values.items())
         verdict = WARN if frozenset.intersection(*values.values()) else FAIL
-        hint = "make them equal with `ticketing token add` or `ticketing token remove`"
+        hint = "make them equal with " + cmd.TOKEN_ADD + " or " + cmd.TOKEN_REMOVE
         yield Finding("tokens", subject, verdict, f"differ between the nodes' files ({listing})", hint)
     users = [
         (
@@ -227,7 +236,7 @@ def secrets(nodes: Sequence[LoadedNode], access: Access, admin: AdminSettings | 
         missing = [name for name, own in accepted.items() if parse_token(token) not in map(parse_token, own)]
         if source and missing:
             detail = f"{source}'s token is not in the files of {', '.join(missing)}"
-            yield Finding("tokens", source, FAIL, detail, "compare with `ticketing token list`")
+            yield Finding("tokens", source, FAIL, detail, "compare with " + cmd.TOKEN_LIST)
 
 
 def exports(folder: Path, node: LoadedNode) -> Iterator[Finding]:
@@ -238,7 +247,7 @@ def exports(folder: Path, node: LoadedNode) -> Iterator[Finding]:
             wanted = exported_files(cluster, node, token)
             if any(exists(path) and read_bytes(path) != content for path, content in wanted.items()):
                 detail = f"{export_directory(cluster, token.name)} is out of date"
-                hint = "run `ticketing token export`, and give the directory to the token's users"
+                hint = "run " + cmd.TOKEN_EXPORT + ", and give the directory to the token's users"
                 yield Finding("tokens", token.name, WARN, detail, hint)
         except ConfigError as error:
             yield Finding("tokens", token.name, WARN, f"cannot check the exported files: {error}", error.hint)
@@ -252,10 +261,12 @@ def statuses(replies: Sequence[Reply], *, allow_future_domain: bool = False) -> 
         if reply.status is not None:
             yield from _node_status(reply.name, reply.status, down)
         elif reply.name in down:
-            detail = "; ".join([f"is down ({reply.error})", *(finding.message for finding in consequences)])
+            detail = joined(
+                "; ", [f"is down ({reply.error})", *(finding.message for finding in consequences)]
+            )
             # Without a leader, a start may not be enough, and the diagnosis gives the advice.
-            hint = remedy(reply.name, platform_of(replies)) if health.served else ""
-            yield Finding("nodes", reply.name, FAIL, detail, hint)
+            hint: Prose = RestoreNode(platform_of(replies), reply.name) if health.served else ""
+            yield Finding("nodes", reply.name, FAIL, detail, hint, predicate=True)
         elif reply.error is not None:
             yield _no_response(reply.name, reply.error, replies)
     if health.served:
@@ -275,7 +286,7 @@ def _no_response(name: str, error: AdminError, replies: Sequence[Reply]) -> Find
     hint = error.hint
     if not hint and not error.refused and name in hidden_nodes(replies):
         hint = hidden_remedy(name)
-    return Finding("nodes", name, FAIL, f"does not respond ({error})", hint)
+    return Finding("nodes", name, FAIL, f"does not respond ({error})", hint, predicate=True)
 
 
 def without_down_addresses(found: Iterable[Finding], replies: Sequence[Reply]) -> list[Finding]:
@@ -311,13 +322,16 @@ def recovery(replies: Sequence[Reply]) -> Iterator[Finding]:
         else ""
     )
     if not obstacles:
-        detail = f"the cluster would recover by itself, once every node has started again on its host{wait}"
+        detail: Prose = (
+            f"the cluster would recover by itself, once every node has started again on its host{wait}"
+        )
         yield Finding("recovery", "power cut", OK, detail)
     elif not any(status.standalone or power_cut.will_auto_recover(status) for status in running):
         # This is a valid choice, so it is no warning.
         detail = (
-            f"the cluster would need `ticketing form`, because auto_recover is not set{wait}."
-            f" Recommended: {power_cut.SET_AUTO_RECOVER}"
+            "the cluster would need "
+            + cmd.FORM
+            + f", because auto_recover is not set{wait}. Recommended: {power_cut.SET_AUTO_RECOVER}"
         )
         yield Finding("recovery", "power cut", OK, detail)
     else:
@@ -349,30 +363,35 @@ def _node_status(name: str, status: NodeStatus, down: set[str]) -> Iterator[Find
         )
     if refused := status.counters.get("legacy_refused"):
         hint = "upgrade those clients; see docs/reference/clients.md"
-        yield Finding("versions", name, WARN, f"has refused {refused} legacy client sessions", hint)
+        yield Finding(
+            "versions", name, WARN, f"has refused {refused} legacy client sessions", hint, predicate=True
+        )
     # A node that has moved is missing at its old address but linked at its new one.
     linked = [member.place for member in status.raft.members if member.linked]
     # During a resize, a node also dials some that are not in its list.
     configured = status.configured_names - down
     if missing := [peer for peer in status.links.missing if peer in configured and peer not in linked]:
         hint = "if those nodes are running, check their peer ports and look for refused links in the log"
-        yield Finding("ports", name, FAIL, f"has no link to {', '.join(missing)}", hint)
+        yield Finding("ports", name, FAIL, f"has no link to {', '.join(missing)}", hint, predicate=True)
 
 
 def clocks(replies: Sequence[Reply], now_ms: int) -> Iterator[Finding]:
     """Check the leader's clock measurements and this machine's clock."""
-    report = clock_report([reply for reply in replies if reply.status is not None])
-    unmeasurable = tuple(f"the clock of {name} " for name in down_nodes(replies))
+    report = clock_report(
+        [reply for reply in replies if reply.status is not None], without=down_nodes(replies)
+    )
     for message in report.faults:
-        if not message.startswith(unmeasurable):
-            yield Finding(
-                "clocks", "leader", FAIL, message, "run `ticketing clock` and check NTP on that host"
-            )
+        yield Finding("clocks", "leader", FAIL, message, "run " + cmd.CLOCK + " and check NTP on that host")
     if report.gate == "open" and report.delta_ms:
         yield Finding("clocks", "leader", OK, f"a majority agrees to within {report.delta_ms / 2:g} ms")
     if readings := sorted(node.wall_ms for node in report.nodes if node.wall_ms is not None):
         offset_s = (now_ms - readings[len(readings) // 2]) / 1000
         hint = "run NTP here too: this clock dates certificates and permits" if abs(offset_s) > 5 else ""
         yield Finding(
-            "clocks", "this machine", WARN if hint else OK, f"is {offset_s:+.1f} s from the nodes", hint
+            "clocks",
+            "this machine",
+            WARN if hint else OK,
+            f"is {offset_s:+.1f} s from the nodes",
+            hint,
+            predicate=True,
         )

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ticketing.admin.client import Reply, statuses_of
-from ticketing.inputs.platforms import Platform
 from ticketing.reports.diagnosis import SILENT_MS
 from ticketing.reports.models import NodeStatus
 
@@ -55,15 +54,3 @@ def down_addresses(replies: Sequence[Reply]) -> set[str]:
 def hidden_remedy(name: str) -> str:
     """Return the advice for a node that only this machine cannot reach."""
     return f"other nodes reach {name}, so check its address in admin.toml and the firewall of its admin port"
-
-
-def remedy(name: str, platform: Platform) -> str:
-    """Return the advice for a node that is down while the others serve."""
-    if platform is Platform.KUBERNETES:
-        return f"find out with `kubectl get pods` why {name} does not start; {platform.if_gone(name)}"
-    if platform is Platform.LOCAL:
-        return f"start {name} with `ticketing node start --node {name} --detach`; if its process hangs, end that first"
-    return (
-        f"start the service or container of {name}, or check its network if it runs;"
-        f" if its host is gone for good, run `ticketing node replace --node {name} --host HOST`"
-    )

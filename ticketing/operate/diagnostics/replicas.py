@@ -6,6 +6,7 @@ import time
 from collections.abc import Sequence
 
 from ticketing.admin.client import AdminAccess, Reply, call_all
+from ticketing.advice import Prose, cmd, prose_of
 from ticketing.operate.diagnostics.checks import FAIL, OK, WARN, Finding
 from ticketing.reports.models import Checksum, parse, to_int
 
@@ -35,7 +36,11 @@ def replicas(access: AdminAccess, statuses: Sequence[Reply]) -> list[Finding]:
         for reply in replies:
             if not sums[reply.name].checksum or to_int(sums[reply.name].index) is None:
                 return [
-                    _finding(WARN, f"cannot be compared: {reply.name} {reply.error or 'sent no checksum'}")
+                    _finding(
+                        WARN,
+                        f"cannot be compared: {reply.name} "
+                        + (prose_of(reply.error) if reply.error else "sent no checksum"),
+                    )
                 ]
         indexes = {to_int(item.index) or 0 for item in sums.values()}
         if len(indexes) == 1:
@@ -45,7 +50,7 @@ def replicas(access: AdminAccess, statuses: Sequence[Reply]) -> list[Finding]:
         ahead = max(AHEAD_MIN, 2 * ahead, round(rate * AHEAD_S))
     return [
         _finding(
-            WARN, "cannot be compared: they never reported the same index", "run `ticketing doctor` again"
+            WARN, "cannot be compared: they never reported the same index", "run " + cmd.DOCTOR + " again"
         )
     ]
 
@@ -56,10 +61,12 @@ def _compare(sums: dict[str, Checksum]) -> Finding:
         return _finding(OK, f"{', '.join(sums)} are equal at index {first.index}, {first.held} locks held")
     listing = ", ".join(f"{name} {item.checksum}" for name, item in sums.items())
     hint = (
-        "this is a bug: run `ticketing node restart --no-resume` on the minority, and report it with all logs"
+        "this is a bug: run "
+        + cmd.NODE_RESTART(no_resume=True)
+        + " on the minority, and report it with all logs"
     )
     return _finding(FAIL, f"differ at index {first.index}: {listing}", hint)
 
 
-def _finding(verdict: str, detail: str, hint: str = "") -> Finding:
+def _finding(verdict: str, detail: Prose, hint: Prose = "") -> Finding:
     return Finding("state", "replicas", verdict, detail, hint)

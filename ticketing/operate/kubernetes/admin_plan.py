@@ -16,6 +16,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from ticketing.admin.client import Reply, diagnose_replies, statuses_of
+from ticketing.advice import Prose, cmd
 from ticketing.deploy.kubernetes.pods import NodePod, NodeSet
 from ticketing.deploy.kubernetes.release import Release, ReleaseState
 from ticketing.node.state.initial import QUARANTINE_S
@@ -72,7 +73,9 @@ class Plan(NamedTuple):
     record_formed: bool
     end_wait_before_s: float
     """End the wait for old leases, unless this monotonic time has passed."""
-    notes: dict[str, str]
+    notes: dict[str, Prose]
+    counts_down: bool
+    """Whether the note on the cluster has a countdown."""
     """What the release waits for, by subject. A text is empty if that subject is in order."""
 
 
@@ -94,6 +97,7 @@ def decide(release: Release, seen: Observation, memory: Memory) -> Plan:
         record_formed=seen.state.never_formed and _has_domain(seen),
         end_wait_before_s=end_wait_before_s,
         notes=_notes(release, seen, delete),
+        counts_down=bool(diagnose_replies(seen.replies).remaining_s),
     )
 
 
@@ -155,11 +159,11 @@ def _pods_to_replace(seen: Observation) -> list[NodePod]:
     return list(dict.fromkeys(stuck + obsolete))
 
 
-def _notes(release: Release, seen: Observation, deleted: list[NodePod]) -> dict[str, str]:
+def _notes(release: Release, seen: Observation, deleted: list[NodePod]) -> dict[str, Prose]:
     def names(pods: list[NodePod]) -> str:
         return " ".join(f"{release.name}-{pod.node}" for pod in pods)
 
-    notes = dict.fromkeys(("starting", "claims", "kept", "rollout", "cluster"), "")
+    notes: dict[str, Prose] = dict.fromkeys(("starting", "claims", "kept", "rollout", "cluster"), "")
     if waiting := [f"{names([pod])} ({pod.obstacle})" for pod in seen.pods if pod.obstacle]:
         notes["starting"] = f"Waiting for pods to start: {'; '.join(waiting)}"
     if claims := seen.unbound_claims:
@@ -177,15 +181,16 @@ def _notes(release: Release, seen: Observation, deleted: list[NodePod]) -> dict[
     responding = {status.place for status in statuses_of(seen.replies)}
     if held := names([pod for pod in seen.pods if pod.terminating and pod.node in responding]):
         notes["rollout"] = (
-            f"Waiting for {held} to stop. A rollout stops a node when `ticketing node can-stop` allows it, or else"
-            " after rolloutWaitSeconds, which pauses the cluster."
-            f" To accept that pause now, run `kubectl delete pod {held} --grace-period 40`."
+            f"Waiting for {held} to stop. A rollout stops a node when "
+            + cmd.NODE_CAN_STOP
+            + f" allows it, or else after rolloutWaitSeconds, which pauses the cluster. To accept that pause"
+            f" now, run `kubectl delete pod {held} --grace-period 40`."
         )
     diagnosis = diagnose_replies(seen.replies)
     if diagnosis.state is ClusterState.NO_RESPONSE and waiting:  # Advice about the network would mislead.
         notes["cluster"] = "The cluster is not serving, because its pods have not started."
     elif diagnosis.state is not ClusterState.SERVING:
-        notes["cluster"] = f"The cluster is not serving. Its state is {diagnosis}"
+        notes["cluster"] = "The cluster is not serving. Its state is " + diagnosis.prose
     return notes
 
 

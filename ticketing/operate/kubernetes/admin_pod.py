@@ -8,7 +8,6 @@ commands beside the loop, so it reads a copy of the stored directory, and takes 
 from __future__ import annotations
 
 import os
-import re
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -19,6 +18,7 @@ from typing import NoReturn
 
 from ticketing.admin.client import AdminAccess, Reply, fetch_statuses
 from ticketing.admin.errors import AdminError
+from ticketing.advice import Prose, cmd
 from ticketing.config.credentials.exports import prepare_exports
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.journal import DirectoryBusy
@@ -51,8 +51,6 @@ from ticketing.paths import exists
 READY_FILE = Path("ready")
 IDLE_S, RETRY_S = 10.0, 2.0
 """The pause between two passes, and the pause while the pod waits for something."""
-
-_COUNTDOWN = re.compile(r"\d+ s\b")
 
 
 class Stage(Enum):
@@ -124,13 +122,13 @@ class AdminPod:
         else:
             self.problems.pop(subject, None)
 
-    def _note(self, subject: str, text: str) -> None:
-        """Log a problem, unless only its countdown has changed. An empty text ends the problem."""
+    def _note(self, subject: str, text: Prose, *, counts_down: bool = False) -> None:
+        """Log a problem if it is new, and a countdown only once. An empty text ends the problem."""
         if not text:
             if self.problems.pop(subject, None) and subject == "cluster":
                 say("The cluster serves.")
             return
-        if (lasting := _COUNTDOWN.sub("", text)) not in self.problems.values():
+        if (lasting := "countdown" if counts_down else str(text)) not in self.problems.values():
             say(text)
         self.problems[subject] = lasting
 
@@ -194,7 +192,7 @@ class AdminPod:
     def _act(self, plan: Plan, access: AdminAccess, replies: Sequence[Reply]) -> None:
         release, self._memory = self._release, plan.memory
         for subject, text in plan.notes.items():
-            self._note(subject, text)
+            self._note(subject, text, counts_down=plan.counts_down and subject == "cluster")
         if plan.apply_again:
             self._stage = Stage.DIRECTORY
         if time.monotonic() < plan.end_wait_before_s:
@@ -285,13 +283,11 @@ class AdminPod:
 
 def _wrong_size(release: Release, size: int) -> CommandFailed:
     if 1 in (size, release.nodes):
-        rest = (
+        rest: Prose = (
             "a resize is possible only between 3 and 5; to start again without the locks and credentials, uninstall"
             f" the release and run `kubectl delete pvc,secret --selector {store.OWNER_LABEL}={release.name}`"
         )
     else:
-        rest = (
-            "then run `ticketing resize --nodes 3 --remove 4 --remove 5` in this pod before you set nodes=3"
-        )
+        rest = "then run " + cmd.RESIZE(nodes=3, remove=[4, 5]) + " in this pod before you set nodes=3"
     message = f"the chart has nodes={release.nodes}, but the cluster has {size} voters"
-    return CommandFailed(message, hint=f"set nodes={size} again; {rest}")
+    return CommandFailed(message, hint=f"set nodes={size} again; " + rest)

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import msgspec
 
+from ticketing.advice import Prose, render
 from ticketing.config.load import load_node
-from ticketing.console.errors import say, warn, with_cluster
+from ticketing.console.errors import audience, say, warn
 from ticketing.operate.local.owner import node_owner
 from ticketing.server.log import Log
 from ticketing.server.run import run_node
@@ -23,7 +24,7 @@ def run_in_process(
     resume: bool = True,
     log_format: str | None = None,
     ready_fd: int | None = None,
-    notes: Sequence[str] = (),
+    notes: Sequence[Prose] = (),
 ) -> int:
     """Run the node that `file` configures until it stops, and return its exit code. The log begins with `notes`."""
     file = file.absolute()
@@ -46,7 +47,7 @@ def run_in_process(
     )
 
 
-def _begin_log(settings: ServerSettings, messages: list[tuple[str, str]]) -> None:
+def _begin_log(settings: ServerSettings, messages: list[tuple[str, Prose]]) -> None:
     """Print the messages in the format of the log, because a JSON parser would stop at a line of plain text."""
     if settings.log_format == "text" or (settings.log_format == "auto" and sys.stderr.isatty()):
         for level, text in messages:
@@ -54,5 +55,5 @@ def _begin_log(settings: ServerSettings, messages: list[tuple[str, str]]) -> Non
     elif messages:
         log = Log(sys.stderr, form="json", place=settings.node.place)
         for level, text in messages:
-            log(level, "start_note", message=with_cluster(text, terminal=False))
+            log(level, "start_note", message=render(text, audience().selection.without_paths()))
         log.close()

@@ -13,11 +13,12 @@ from collections.abc import Sequence
 from ticketing.admin.client import Reply, call, diagnose_replies, fetch_statuses, require_any, statuses_of
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
+from ticketing.advice import cmd
 from ticketing.console.errors import CommandFailed, ExitCode, say
 from ticketing.operate.local.nodes import LocalNodes
 from ticketing.operate.local.processes import NodeProcess
 from ticketing.operate.polling import attempts
-from ticketing.reports.diagnosis import FORM, FORM_PRECONDITION, ClusterState, serving_leader
+from ticketing.reports.diagnosis import FORM_PRECONDITION, ClusterState, serving_leader
 from ticketing.reports.models import NodeStatus
 
 STALLED_S = 10.0
@@ -63,7 +64,7 @@ class Startup:
                 self._form(statuses)
         if diagnosis.remaining_s and time.monotonic() >= self._next_countdown_s:
             verb = "is" if diagnosis.state is ClusterState.WAITING_FOR_LEASES else "reports"
-            say(f"The cluster {verb} {diagnosis.summary if self._next_countdown_s else diagnosis}")
+            say(f"The cluster {verb} " + (diagnosis.summary if self._next_countdown_s else diagnosis.prose))
             self._next_countdown_s = time.monotonic() + COUNTDOWN_EVERY_S
         return None
 
@@ -96,15 +97,13 @@ class Startup:
                 else "the leader's admin API does not respond"
             )
             raise CommandFailed(
-                f"the cluster is serving, but {problem}", ExitCode.UNHEALTHY, hint="run `ticketing status`"
+                f"the cluster is serving, but {problem}", ExitCode.UNHEALTHY, hint="run " + cmd.STATUS
             )
-        message = f"the cluster is not serving ({self._diagnosis.summary})"
+        message = "the cluster is not serving (" + self._diagnosis.summary + ")"
         hint = self._diagnosis.advice
         for subject, command in self._local.unfinished_changes().items():
-            hint = (
-                f"the {subject} is unfinished, so run `{command}` and then this command again. If it finds no"
-                f" leader, {FORM_PRECONDITION}, and run `{FORM}` first"
-            )
+            hint = f"the {subject} is unfinished, so run " + command + " and then this command again."
+            hint += f" If it finds no leader, {FORM_PRECONDITION}, and run " + cmd.FORM + " first"
         raise CommandFailed(message, ExitCode.UNREACHABLE, hint=hint)
 
     def _not_voting(self) -> list[str]:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.console.errors import CONFIG_VARIABLE, CONTEXT_VARIABLE, person_reads, say
+from ticketing.advice.selection import CONFIG_VARIABLE, CONTEXT_VARIABLE
+from ticketing.console.errors import person_reads, say
 from ticketing.console.output import printable
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
 from ticketing.paths import is_dir, is_file

@@ -7,7 +7,7 @@ import os
 import shlex
 from pathlib import Path
 
-from ticketing.console.errors import ADDRS_VARIABLE, CONTEXT_VARIABLE
+from ticketing.advice.selection import ADDRS_VARIABLE, CONTEXT_VARIABLE
 from ticketing.inputs.client_file import Access, ConnectionFlags
 from ticketing.inputs.problems import config_error
 from ticketing.operate.lookup.found import JOB_VARIABLE

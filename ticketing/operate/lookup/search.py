@@ -19,7 +19,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ticketing.console.errors import ADDRS_VARIABLE, CONFIG_VARIABLE, CONTEXT_VARIABLE
+from ticketing.advice.selection import ADDRS_VARIABLE, CONFIG_VARIABLE, CONTEXT_VARIABLE
 from ticketing.inputs import client_file
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER

@@ -6,7 +6,8 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ticketing.console.errors import ADDRS_VARIABLE, warn
+from ticketing.advice.selection import ADDRS_VARIABLE
+from ticketing.console.errors import warn
 from ticketing.inputs import client_file
 from ticketing.inputs.client_file import Access, AdminSettings, ConnectionFlags
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE

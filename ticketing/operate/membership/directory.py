@@ -140,7 +140,7 @@ def _recreate(cluster: ClusterDirectory, nodes: NodeList, name: str, path: Path)
         replacement.prepare(root, template(cluster, name), nodes, name, path)
     except ConfigError as error:
         hint = f"copy the directory of {name} from its host to {root / name}, without state/"
-        raise ConfigError(error.problems, f"{hint}; or {error.hint}" if error.hint else hint) from None
+        raise ConfigError(error.problems, f"{hint}; or " + error.hint if error.hint else hint) from None
     say(f"created the files of {name}, which {root} lacked, from those of another installation")
 
 

@@ -11,6 +11,7 @@ from ticketing.admin import old_nodes
 from ticketing.admin.client import AdminAccess
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import LeaderClient, new_id
+from ticketing.advice import Prose, cmd
 from ticketing.config import replacement
 from ticketing.config.check import check_path
 from ticketing.config.directory.cluster import ClusterDirectory
@@ -98,7 +99,7 @@ class Driver:
         self._run = Run()
         self._leader_seen_s = time.monotonic()
         self._spent_before = 0
-        self._shown: set[str] = set()
+        self._shown: set[Prose] = set()
         self._local: list[Path] = []
         """The directories of the new nodes that run on this machine."""
         self._explained = False
@@ -226,7 +227,7 @@ class Driver:
 
     def _require_ports(self, spec: NodeSpec) -> None:
         if self._here and self._old_node_uses(spec):
-            hint = f"stop it first with `ticketing node stop --node {spec.name}`, or move it with --host"
+            hint = "stop it first with " + cmd.NODE_STOP(node=spec.name) + ", or move it with --host"
             raise CommandFailed(f"{spec.name} is still running on these ports", hint=hint)
 
     def _old_node_uses(self, spec: NodeSpec) -> bool:
@@ -333,12 +334,12 @@ class Driver:
                 not change.recorded and self._old_node_uses(spec)
             )
             if in_the_way and not self._delivery.apply_steps:  # Those steps stop it.
-                say(f"stop the old node, which uses the same ports: ticketing node stop {spec.name}")
+                say("stop the old node, which uses the same ports: " + cmd.NODE_STOP(spec.name).unquoted)
             try:
                 if target:
                     hosts.deliver(cluster, path, target)
             except CommandFailed as failure:
-                failure.hint += f"; {wanted.way_out(change)}"
+                failure.hint += "; " + wanted.way_out(change)
                 raise
             hosts.start(cluster, path, target, here=self._here)
             if self._here or node_pid(path) is not None:
@@ -365,7 +366,7 @@ class Driver:
         if isinstance(change, ResizeChange):
             gone = change.remove if step.committed else [spec.name for spec in change.add]
         if gone and (how := self._delivery.apply_steps):
-            say(f"to stop {' and '.join(gone)} for good, {how}")
+            say(f"to stop {' and '.join(gone)} for good, " + how)
         elif gone and not is_loopback(parse_address(facts.nodes.nodes[0].client).host):
             say(
                 f"retire the hosts of {' and '.join(gone)}; see docs/operations/replace-a-node.md#retire-a-host"
@@ -383,9 +384,9 @@ class Driver:
         ).reloads
         if result.outcome in ("elsewhere", "refused"):
             advice = self._delivery.advice(
-                f"run `ticketing config push`, or copy {home} without state/ to its host"
+                "run " + cmd.CONFIG_PUSH + f", or copy {home} without state/ to its host"
             )
-            hint = f"{advice}; then run this again"
+            hint = advice + "; then run this again"
             raise CommandFailed(f"the new {name} has other credentials: {result.detail}", hint=hint)
 
     def _wait(self, step: Wait) -> None:
@@ -395,12 +396,12 @@ class Driver:
         if change is not None:
             attempt.change = change
             if change.add and not (self._explained or self._local or self._goal.undo):
-                resume = f"after Ctrl-C, resume with `{change.command}`"
-                say(f"waiting for {change.subject}; {resume}; {wanted.way_out(change)}")
+                resume = "after Ctrl-C, resume with " + change.command
+                say(f"waiting for {change.subject}; " + resume + "; " + wanted.way_out(change))
             self._explained = True
             for path in self._local:
                 if exists(path) and node_pid(path) is None:
-                    hint = f"fix the cause and run this again with --start; {wanted.way_out(change)}"
+                    hint = "fix the cause and run this again with --start; " + wanted.way_out(change)
                     raise CommandFailed(f"the new process exited:\n{last_lines(path / LOG)}", hint=hint)
         news = False
         for line, value in () if steps.is_live() else step.lines.items():

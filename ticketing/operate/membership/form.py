@@ -5,8 +5,10 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 
+from ticketing.admin import old_nodes
 from ticketing.admin.client import AdminAccess, Reply, call, diagnose_replies, fetch_statuses, statuses_of
 from ticketing.admin.leader import new_id
+from ticketing.advice import Prose, cmd
 from ticketing.console import steps
 from ticketing.console.errors import CommandFailed, ExitCode, say
 from ticketing.reports.diagnosis import ClusterState
@@ -100,23 +102,25 @@ def _request(access: AdminAccess, address: str, *, first: bool, floor: int, disc
 def _wait_for_leader(access: AdminAccess, wanted: Callable[[NodeStatus], bool]) -> NodeStatus:
     """Poll until a leader satisfies `wanted`, and show the obstacles. A pipe gets each of them once."""
     deadline_s = time.monotonic() + WITHIN_S
-    printed: set[str] = set()
+    printed: set[Prose] = set()
     while True:
         replies = fetch_statuses(access)
         for status in statuses_of(replies):
             if status.role == "leader" and (status.serving or status.serves_in_s) and wanted(status):
                 return status
         # Only the proposer knows of the request. The other nodes still report that they have no permit.
-        obstacles = (replies[0].status or NodeStatus()).membership.waiting_for
-        steps.waiting(*(f"Waiting for {obstacle}." for obstacle in obstacles))
+        obstacles = list(
+            map(old_nodes.with_commands, (replies[0].status or NodeStatus()).membership.waiting_for)
+        )
+        steps.waiting(*("Waiting for " + obstacle + "." for obstacle in obstacles))
         for obstacle in () if steps.is_live() else obstacles:
             if obstacle not in printed:
                 printed.add(obstacle)
-                say(f"waiting for {obstacle}")
+                say("waiting for " + obstacle)
         if time.monotonic() >= deadline_s:
             raise CommandFailed(
-                f"the cluster is not ready after {WITHIN_S:g} s: {diagnose_replies(replies).cause}",
+                f"the cluster is not ready after {WITHIN_S:g} s: " + diagnose_replies(replies).cause,
                 ExitCode.UNREACHABLE,
-                hint="the nodes keep trying for 10 minutes; follow them with `ticketing status`",
+                hint="the nodes keep trying for 10 minutes; follow them with " + cmd.STATUS,
             )
         time.sleep(POLL_S)

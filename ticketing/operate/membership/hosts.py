@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 
 from ticketing.admin.client import AdminAccess
+from ticketing.advice import cmd
 from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.config.node_list import admin_entry, local_list
@@ -158,13 +159,13 @@ def distribute(cluster: ClusterDirectory) -> None:
         try:
             delivery.push([node])
         except (CommandFailed, ConfigError) as error:
-            warn(f"{error}; update {node.name} later with `ticketing config push`")
+            warn(f"{error}; update {node.name} later with " + cmd.CONFIG_PUSH)
     updated = [node for node in nodes if node.name in targets or node_pid(node.file.parent) is not None]
     roll_out(cluster, "the node list changed", Policy.RELOAD_ONLY, nodes=updated)
     remote = not is_loopback(parse_address(local_list(cluster).nodes[0].client).host)
     if remote and not targets and not delivery.publish():
         steps = delivery.apply_steps or "copy each node's directory, without state/, to its host"
-        say(f"the nodes learn the new list from each other; to update their files too, {steps}")
+        say("the nodes learn the new list from each other; to update their files too, " + steps)
 
 
 def wait_for_exit(directory: Path) -> None:

@@ -10,6 +10,7 @@ from typing import Any, ClassVar, Literal, NamedTuple
 
 from ticketing.admin.client import Reply, diagnose_replies, statuses_of
 from ticketing.admin.errors import AdminError
+from ticketing.advice import Command, Prose, cmd
 from ticketing.config.node_list import is_adoptable, newest
 from ticketing.console.errors import CommandFailed
 from ticketing.inputs.addresses import Address
@@ -95,9 +96,9 @@ class ReplaceChange(_Change):
         return f"the replacement of {self.name}"
 
     @property
-    def command(self) -> str:
+    def command(self) -> Command:
         """The command that resumes it."""
-        return f"ticketing node replace --node {self.name}"
+        return cmd.NODE_REPLACE(node=self.name)
 
     def is_same(self, other: Change | None) -> bool:
         """Return whether `other` is this change, perhaps at another stage."""
@@ -115,7 +116,7 @@ class ResizeChange(_Change):
 
     form: ClassVar[bool] = False
     subject: ClassVar[str] = "the resize"
-    command: ClassVar[str] = "ticketing resize"
+    command: ClassVar[Command] = cmd.RESIZE
 
     def is_same(self, other: Change | None) -> bool:
         """Return whether `other` is this change, perhaps at another stage."""
@@ -364,7 +365,7 @@ class Wait(NamedTuple):
     """Pause, and say why."""
 
     change: Change | None
-    lines: Mapping[str, object]
+    lines: Mapping[Prose, object]
     """Each line of progress with its JSON value. A line without one is advice, and always printed as text."""
     progressing: bool = False
     """Whether the leader is working on the change."""
@@ -377,7 +378,7 @@ class Done(NamedTuple):
     nodes: NodeList
     node_id: str | None = None
     directory: Path | None = None
-    notes: tuple[str, ...] = ()
+    notes: tuple[Prose, ...] = ()
 
 
 Action = Approve | Prepare | Withdraw | Announce | Deliver | Cancel | Record | Distribute | Form | Close

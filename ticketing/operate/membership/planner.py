@@ -17,6 +17,7 @@ from ticketing.admin import old_nodes
 from ticketing.admin.client import require_any
 from ticketing.admin.errors import AdminError
 from ticketing.admin.health import cluster_health
+from ticketing.advice import NOTE, Prose, cmd, prose_of
 from ticketing.config.node_list import with_node
 from ticketing.console.errors import CommandFailed, ExitCode, admin_failure, usage_error
 from ticketing.node.settings import NodeList
@@ -50,6 +51,7 @@ from ticketing.operate.membership.model import (
 from ticketing.operate.membership.progress import progress_lines
 from ticketing.reports import models
 from ticketing.reports.diagnosis import FORM_PRECONDITION, ClusterState
+from ticketing.reports.remedies import ReplaceIfGone, UpdateFiles
 
 REQUESTS_MAX = 15
 """How often in a row a command repeats a request that the leader refuses or does not keep."""
@@ -59,8 +61,9 @@ LEADERLESS_S = 10.0
 _NO_MAJORITY = (ClusterState.MAJORITY_LOST, ClusterState.MAJORITY_UNREACHABLE, ClusterState.MAJORITY_STOPPED)
 _FORMED = (ClusterState.SERVING, ClusterState.WAITING_FOR_LEASES)
 _DISTRIBUTE = (
-    "run `ticketing config push`, or copy each node's directory, without state/, to its host and restart the nodes one"
-    " at a time"
+    "run "
+    + cmd.CONFIG_PUSH
+    + ", or copy each node's directory, without state/, to its host and restart the nodes one at a time"
 )
 _PASSING = ("busy", "committing")
 
@@ -86,7 +89,7 @@ def next_step(goal: Goal, facts: Facts, run: Run) -> Step:
     if facts.statuses and all(status.membership.list_unsaved for status in facts.statuses):
         # Until then, a power cut would take back what this command records and reports.
         return Wait(
-            None, {"waiting for a node to store the new list; `ticketing status` names a failed disk": None}
+            None, {"waiting for a node to store the new list; " + cmd.STATUS + " names a failed disk": None}
         )
     need = goal.name if isinstance(goal, ReplaceGoal) else None
     if step := follow_list(facts, run, need=need, ended=ended not in (None, Outcome.OPEN)):
@@ -100,7 +103,7 @@ def next_step(goal: Goal, facts: Facts, run: Run) -> Step:
     if ended is not Outcome.OPEN:
         return _end(goal, change, facts, run, committed=ended is Outcome.COMMITTED)
     if not change.foreign and not change.is_same(stored):
-        return CommandFailed(f"another command has cancelled {change.subject}", hint="run `ticketing status`")
+        return CommandFailed(f"another command has cancelled {change.subject}", hint="run " + cmd.STATUS)
     if goal.undo:
         return _cancel(goal, change, facts, run)
     if not wanted.continues(goal, change):
@@ -170,8 +173,9 @@ def follow_list(
         return CommandFailed(
             f"{files.root} is out of date: another copy of it has changed the cluster's nodes and credentials",
             ExitCode.UNHEALTHY,
-            hint="use that copy, or copy the nodes' directories from their hosts and run `ticketing config rebuild`;"
-            " see docs/operations/set-up.md",
+            hint="use that copy, or copy the nodes' directories from their hosts and run "
+            + cmd.CONFIG_REBUILD
+            + "; see docs/operations/set-up.md",
         )
     return Record(nodes, joined)
 
@@ -214,7 +218,7 @@ def _other_changes(goal: Goal, facts: Facts, run: Run) -> Step | None:
 
 
 def _unfinished(change: Change) -> CommandFailed:
-    hint = f"finish it with `{change.command}`, or cancel it by adding --undo"
+    hint = "finish it with " + change.command + ", or cancel it by adding --undo"
     return CommandFailed(f"{change.subject} is unfinished", ExitCode.UNHEALTHY, hint=hint)
 
 
@@ -253,7 +257,7 @@ def _voters_lag(facts: Facts) -> CommandFailed | None:
     return CommandFailed(
         f"the cluster has {len(voters)} voters, because they have not learned the list of {size} nodes",
         ExitCode.UNHEALTHY,
-        hint=f"{facts.platform.update_files_or(_DISTRIBUTE)}; then run this again",
+        hint=UpdateFiles(facts.platform, _DISTRIBUTE) + "; then run this again",
     )
 
 
@@ -272,7 +276,7 @@ def _caught_up(goal: Goal, facts: Facts, run: Run) -> Step:
 def _supersede(goal: Goal, change: Change, facts: Facts, run: Run) -> Step:
     """Another host is an undo followed by a new replacement. Check that host first."""
     if isinstance(change, ResizeChange):
-        hint = "resume it with `ticketing resize`, or cancel it by adding --undo"
+        hint = "resume it with " + cmd.RESIZE + ", or cancel it by adding --undo"
         return usage_error(f"an unfinished resize {wanted.summary(change)}", hint=hint)
     forms = _must_form(goal, change, facts, run)
     if not forms and (step := _need_leader(goal, facts, run)):
@@ -366,23 +370,24 @@ def _request(step: Announce | Cancel, attempt: Attempt) -> Step | None:
         if attempt.requests > REQUESTS_MAX:
             return _refused(change, refusal, begun=True)
     if attempt.requests > REQUESTS_MAX:
-        hint = f"run `{change.command}` again, or cancel it by adding --undo"
+        hint = "run " + change.command + " again, or cancel it by adding --undo"
         return CommandFailed(f"the leader does not act on the request for {change.subject}", hint=hint)
     return step if attempt.may_request else None
 
 
 def _refused(change: Change, error: AdminError, *, begun: bool) -> CommandFailed:
     failure = admin_failure(error)
-    failure.hint = failure.hint or {
-        "resizing": "finish the resize with `ticketing resize`, or cancel it by adding --undo",
-        "other_replacement": f"cancel it with `{change.command} --undo`",
-        "node_down": "`ticketing status` names the node; start it, or replace it with `ticketing node replace`",
-        **dict.fromkeys(
-            _PASSING, "`ticketing node list` shows that change; run this again when it has ended"
-        ),
-    }.get(old_nodes.reason_of(error), "")
+    hints: dict[str, Prose] = {
+        "resizing": "finish the resize with " + cmd.RESIZE + ", or cancel it by adding --undo",
+        "other_replacement": "cancel it with " + change.command(undo=True),
+        "node_down": cmd.STATUS + " names the node; start it, or replace it with " + cmd.NODE_REPLACE,
+        **dict.fromkeys(_PASSING, cmd.NODE_LIST + " shows that change; run this again when it has ended"),
+    }
+    failure.hint = failure.hint or hints.get(old_nodes.reason_of(error), "")
     if begun:
-        failure.hint += f"{'; or' if failure.hint else 'to give up,'} cancel with `{change.command} --undo`"
+        failure.hint += f"{'; or' if failure.hint else 'to give up,'} cancel with " + change.command(
+            undo=True
+        )
     return failure
 
 
@@ -406,13 +411,13 @@ def _need_leader(goal: Goal, facts: Facts, run: Run) -> Step | None:
         require_any(list(facts.sighting.replies))
     except AdminError as error:
         return admin_failure(error)
-    hint = f"{diagnosis.advice or 'Run `ticketing status`.'} Then run this command again."
+    hint = (diagnosis.advice or "Run " + cmd.STATUS + ".") + " Then run this command again."
     gone = _needed(facts)
     if isinstance(goal, ReplaceGoal) and goal.name in gone and not goal.undo:
         hint += f" If the host of {goal.name} is gone for good, add --form to this command." * (not goal.form)
     elif gone:
-        hint += f" But {facts.platform.if_gone(gone[0])}."
-    return CommandFailed(f"no leader serves: {diagnosis.summary}", ExitCode.UNREACHABLE, hint=hint)
+        hint += " But " + ReplaceIfGone(facts.platform, gone[0]) + "."
+    return CommandFailed("no leader serves: " + diagnosis.summary, ExitCode.UNREACHABLE, hint=hint)
 
 
 def _needed(facts: Facts) -> list[str]:
@@ -429,28 +434,25 @@ def _needed(facts: Facts) -> list[str]:
 def _wait(change: Change, facts: Facts, attempt: Attempt) -> Wait:
     replaced = change.name if isinstance(change, ReplaceChange) else None
     lines = progress_lines(facts.sighting.leader or {}, replaced) | _refusal_line(attempt)
+    undo = change.command(undo=True)
     for name in facts.silent:
         if name != replaced and name not in change.remove:
-            lines[
-                f"{name} does not respond; start it, or cancel with `{change.command} --undo` and replace it"
-            ] = None
+            lines[f"{name} does not respond; start it, or cancel with " + undo + " and replace it"] = None
     if change.foreign and change.add:
-        advice = (
-            f"if the new host has no files or does not start, run `{change.command} --undo` and begin again"
-        )
-        lines[f"waiting for a change that another copy of the cluster directory began; {advice}"] = None
+        advice = "if the new host has no files or does not start, run " + undo + " and begin again"
+        lines["waiting for a change that another copy of the cluster directory began; " + advice] = None
     return Wait(change, lines, progressing=attempt.announced and _is_shown(change, facts))
 
 
-def _refusal_line(attempt: Attempt) -> dict[str, object]:
-    return {} if attempt.refusal is None else {f"waiting for the leader: {attempt.refusal}": None}
+def _refusal_line(attempt: Attempt) -> dict[Prose, object]:
+    return {} if attempt.refusal is None else {"waiting for the leader: " + prose_of(attempt.refusal): None}
 
 
 # --- an ended change
 
 
 def _too_late(change: ReplaceChange) -> CommandFailed:
-    hint = f"finish it with `{change.command}`; to move the node to another host instead, add --host"
+    hint = "finish it with " + change.command + "; to move the node to another host instead, add --host"
     return CommandFailed(
         f"the new {change.name} is already in the node list, so it cannot be undone", hint=hint
     )
@@ -481,7 +483,7 @@ def _end(goal: Goal, change: Change, facts: Facts, run: Run, *, committed: bool)
         problem = f"{change.subject} committed before it could be undone; the local files match the cluster"
         return CommandFailed(problem, hint="to reverse it, resize again")
     if not goal.undo and not committed:
-        hint = f"to begin again, run `{wanted.command_line(change)}`"
+        hint = "to begin again, run " + wanted.command_line(change)
         return CommandFailed(f"{change.subject} was cancelled; the local files match the cluster", hint=hint)
     return _report(goal, facts)
 
@@ -504,30 +506,32 @@ def _form(goal: Goal, change: ReplaceChange, facts: Facts, run: Run) -> Step | N
     if not goal.wait:
         return Done("announced", facts.nodes, directory=facts.files.directory_of(change, name))
     if facts.silent:
-        why = f"waiting for {', '.join(facts.silent)} to start; {facts.platform.if_gone(facts.silent[0])}"
+        why: Prose = f"waiting for {', '.join(facts.silent)} to start; " + ReplaceIfGone(
+            facts.platform, facts.silent[0]
+        )
     elif facts.reported.generation < facts.nodes.generation:
         # The new node usually brings the list, but it may have started before the command made one.
         problem = f"cannot form a domain: no running node has the node list that names the new {name}"
-        return CommandFailed(problem, ExitCode.UNHEALTHY, hint=facts.platform.update_files_or(_DISTRIBUTE))
+        return CommandFailed(problem, ExitCode.UNHEALTHY, hint=UpdateFiles(facts.platform, _DISTRIBUTE))
     elif diagnosis.state is ClusterState.MAJORITY_LOST:
         return Form(facts.sighting.replies)
     else:
-        why = str(diagnosis) if diagnosis.advice else f"waiting for {name} to join"
-    return Wait(change, {why: {"place": name, "state": "waiting", "why": why}})
+        why = diagnosis.prose if diagnosis.advice else f"waiting for {name} to join"
+    return Wait(change, {why: {"place": name, "state": "waiting", "why": str(why)}})
 
 
 def _report(goal: Goal, facts: Facts) -> Done:
     findings = cluster_health(facts.sighting.replies).findings
-    notes = [f"note: {finding.message}" for finding in findings if finding.code == "retired_host"]
+    notes: list[Prose] = [NOTE + finding.message for finding in findings if finding.code == "retired_host"]
     diagnosis = facts.diagnosis
     if diagnosis.remaining_s:
         notes.append(
             f"the domain serves in {math.ceil(diagnosis.remaining_s)} s, when the old leases have expired"
         )
     elif diagnosis.state in (*_NO_MAJORITY, ClusterState.NO_RESPONSE):
-        notes.append(f"note: the cluster is not serving; {diagnosis}")
+        notes.append(NOTE + "the cluster is not serving; " + diagnosis.prose)
     elif facts.silent:
-        notes.append(f"note: no response from {', '.join(facts.silent)}; run `ticketing status`")
+        notes.append(NOTE + f"no response from {', '.join(facts.silent)}; run " + cmd.STATUS)
     node_id = _node_id(goal.name, facts) if isinstance(goal, ReplaceGoal) else None
     return Done("undone" if goal.undo else "done", facts.nodes, node_id, notes=tuple(notes))
 

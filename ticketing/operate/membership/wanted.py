@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ticketing import features
+from ticketing.advice import Command, Prose, cmd
 from ticketing.config.node_list import on_host, placement_problem, plan_new_nodes
 from ticketing.config.topology import size_error
 from ticketing.console.errors import CommandFailed, usage_error
@@ -88,23 +89,22 @@ def summary(change: ResizeChange) -> str:
     return f"adds {added}" if added else f"removes {' and '.join(change.remove)}"
 
 
-def command_line(change: Change) -> str:
+def command_line(change: Change) -> Command:
     """Return the command that begins a change like this one."""
     hosts = [parse_address(spec.client).host if spec.client else "HOST" for spec in change.add]
-    words = [] if isinstance(change, ReplaceChange) else [f"--nodes {5 if change.add else 3}"]
-    if (
+    size = None if isinstance(change, ReplaceChange) else 5 if change.add else 3
+    apart = (
         len(set(hosts)) == len(hosts) or change.foreign
-    ):  # New nodes on one machine differ only by their ports.
-        words += [f"--host {host}" for host in hosts]
-    return " ".join([change.command, *words, *(f"--remove {name}" for name in change.remove)])
+    )  # New nodes on one machine differ only by their ports.
+    return change.command(nodes=size, host=apart and hosts, remove=list(change.remove))
 
 
-def way_out(change: Change) -> str:
+def way_out(change: Change) -> Prose:
     """Say what to do if the new host of a change never works."""
     if isinstance(change, ResizeChange):
-        return "if a new host is unusable, cancel with `ticketing resize --undo`"
-    other = f"if the new host is unusable, run `{change.command} --host HOST`"
-    return other if change.recorded else f"{other}, or cancel with `{change.command} --undo`"
+        return "if a new host is unusable, cancel with " + change.command(undo=True)
+    other = "if the new host is unusable, run " + change.command(host="HOST")
+    return other if change.recorded else other + ", or cancel with " + change.command(undo=True)
 
 
 def _replacement(goal: ReplaceGoal, facts: Facts, *, form: bool) -> ReplaceChange | CommandFailed:
@@ -145,7 +145,7 @@ def _resize(goal: ResizeGoal, nodes: NodeList) -> ResizeChange | CommandFailed |
     count, listed = size - len(nodes.nodes), ", ".join(nodes.names)
     if count == 0:
         if set(names) & set(nodes.names) or not _are_on(nodes.nodes, goal.hosts):
-            hint = "to move a node, use `ticketing node replace`"
+            hint = "to move a node, use " + cmd.NODE_REPLACE
             return usage_error(f"the cluster already has {size} nodes ({listed})", hint=hint)
         return None
     if names if count > 0 else goal.hosts:

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from ticketing.advice import cmd
 from ticketing.config.check import check_certificate, check_path
 from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
 from ticketing.config.directory.journal import digest
@@ -102,7 +103,7 @@ def plan_host(
         raise CommandFailed(
             f"{target} has a version of {', '.join(foreign)} that was not pushed from this directory",
             ExitCode.UNHEALTHY,
-            hint="compare the files; if the local ones are right, run `ticketing config push --force`",
+            hint="compare the files; if the local ones are right, run " + cmd.CONFIG_PUSH(force=True),
         )
     return plan
 

@@ -79,6 +79,7 @@ class AdminServer:
         process_status: Callable[[], ProcessStatus],
         reload: Callable[[], Awaitable[str | None]],
         history: HistoryWorker,
+        certificate_expired: Callable[[], bool] = lambda: False,
     ) -> None:
         self._node = node
         self._log = log
@@ -88,7 +89,7 @@ class AdminServer:
         self._process_status = process_status
         self._reload = reload
         self._open = _OPEN | {"/metrics"} if settings().metrics_open else _OPEN
-        self._readiness = Readiness()
+        self._readiness = Readiness(certificate_expired)
         self._commands = CommandRunner(log)
         self._stream = EventStream(node, history, self._is_read_only)
         self._connections = AdminConnections(log)

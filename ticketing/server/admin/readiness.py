@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 
 from ticketing.reports.models import NodeStatus
 
@@ -13,14 +14,15 @@ CONNECT_S = 45.0
 class Readiness:
     """The readiness of one process."""
 
-    def __init__(self) -> None:
+    def __init__(self, certificate_expired: Callable[[], bool] = lambda: False) -> None:
+        self._certificate_expired = certificate_expired
         self._started_s = time.monotonic()
         self._connected = False
 
     def check(self, status: NodeStatus, *, voter: bool) -> bool:
         """Return whether a new client can use the node. With `voter`, a rollout must also be able to rely on it."""
         # A probe does not verify the certificate, but clients do.
-        if not status.ready or "has expired" in (status.process.certificate_fault or ""):
+        if not status.ready or self._certificate_expired():
             return False
         if not voter:
             return True

@@ -17,6 +17,7 @@ from textual.css.query import NoMatches
 
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import COMMAND_S, new_id
+from ticketing.advice import prose_of, render
 from ticketing.tui.live.base import CommandConfirmed, DashboardScreen
 from ticketing.tui.live.commands import Command
 from ticketing.tui.live.dialogs import HelpScreen
@@ -158,7 +159,8 @@ class TopApp(App[None]):
         try:
             response = await self.reader.client.call(address, "POST", command.path, body, timeout_s=COMMAND_S)
         except AdminError as error:
-            self._say(f"{error} ({error.hint})" if error.hint else str(error), error=True)
+            text = prose_of(error) + (error.hint and " (" + error.hint + ")")
+            self._say(render(text, self.state.selection), error=True)
         else:
             missed = response.get("revoked") is False
             self._say("nothing changed: that token no longer holds the key" if missed else command.success)

@@ -109,7 +109,7 @@ class MainScreen(DashboardScreen):
         self.query_one("#summary", Lines).show([health_line(state), totals])
         if snapshot is None or too_small:
             return
-        found = problems(snapshot, width - 1, glyphs)  # One cell is for the scrollbar.
+        found = problems(self.state, snapshot, width - 1)  # One cell is for the scrollbar.
         heights = self._lay_out(len(snapshot.cluster.nodes), [len(problem) for problem in found])
         border = border_lines(height)
         self.query_one("#problems Lines", Lines).show([line for problem in found for line in problem])

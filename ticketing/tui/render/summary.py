@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ticketing.admin.errors import says_expired
+from ticketing.admin.client import any_expired
+from ticketing.advice import Prose, render
 from ticketing.console.numbers import count, duration, rate, sparkline, utc
 from ticketing.console.text import Cell, Glyphs, Line, Tone, wrap
 from ticketing.reports.diagnosis import ClusterState
@@ -84,17 +85,19 @@ def totals_line(leader: NodeStatus, glyphs: Glyphs) -> Line:
     ]
 
 
-def problems(snapshot: Snapshot, width: int, glyphs: Glyphs) -> list[list[Line]]:
+def problems(state: DashboardState, snapshot: Snapshot, width: int) -> list[list[Line]]:
     """Return each problem wrapped to `width`: the diagnosis, replacements in progress, then the other faults."""
     cluster, diagnosis = snapshot.cluster, snapshot.cluster.health.diagnosis
-    found = []
-    if cluster.refused and not says_expired(diagnosis.cause):
+    found: list[tuple[Prose, Tone]] = []
+    if cluster.refused and not any_expired(node.reply for node in cluster.nodes):
         found.append(("authentication failed: check the token and the CA in admin.toml", Tone.BAD))
     elif diagnosis.advice:
-        found.append((str(diagnosis), Tone.BAD))
+        found.append((diagnosis.prose, Tone.BAD))
     found += [(change_progress(change), Tone.WARN) for change in snapshot.changes]
-    found += [(fault, Tone.WARN) for fault in cluster.faults if fault != diagnosis.summary]
-    return [wrap(Cell(glyphs.safe(text), tone), width, Cell("! ", tone)) for text, tone in found]
+    others = (each for each in cluster.findings if each.code != "not_serving" or not diagnosis.advice)
+    found += [(finding.message, Tone.WARN) for finding in others]
+    cells = (Cell(state.glyphs.safe(render(text, state.selection)), tone) for text, tone in found)
+    return [wrap(cell, width, Cell("! ", cell.tone)) for cell in cells]
 
 
 def change_progress(change: Change) -> str:

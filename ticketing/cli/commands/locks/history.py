@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
@@ -22,6 +21,7 @@ from ticketing.admin.history import event_details, event_holder, merged_history,
 from ticketing.admin.history_export import export_grants, lacks_rows_of
 from ticketing.admin.keys import display_key
 from ticketing.admin.old_history import NOT_SEARCHED
+from ticketing.advice import HINT, Prose, cmd
 from ticketing.cli.arguments import fencing_token, parse_key
 from ticketing.cli.arguments import seconds as duration
 from ticketing.cli.commands.locks.export import FORMATS, GrantWriter, progress_line
@@ -153,7 +153,9 @@ def history(
         raise usage_error("give either KEY or --prefix")
     ago_s = round(duration(ago, "--ago", 0, HISTORY_AGO_MAX_S))
     if ago_s and not name:
-        raise usage_error("--ago needs a KEY", hint="for example: ticketing locks history stock/42 --ago 10m")
+        raise usage_error(
+            "--ago needs a KEY", hint="for example: " + cmd.LOCKS_HISTORY("stock/42", ago="10m").unquoted
+        )
     for kind in kinds.split(",") if kinds else ():
         check_choice("--kind", kind, HISTORY_KINDS)
     if note is not None and not trim(note):
@@ -234,7 +236,7 @@ def _export(access: AdminAccess, query: Query, form: str) -> Result:
         failure = CommandFailed(
             f"the export may lack rows, because only {listed(missing)} can have a part of the period",
             ExitCode.UNREACHABLE,
-            hint="export again when `ticketing status` shows every node, or choose a shorter period",
+            hint="export again when " + cmd.STATUS + " shows every node, or choose a shorter period",
         )
     return Result({}, notes, notes=() if writer.count else list(_hints(access, query)), failure=failure)
 
@@ -249,18 +251,16 @@ def _searched(query: Query) -> Note:
 def _hints(access: AdminAccess, query: Query) -> Iterator[Note]:
     """Say why a filter may have matched nothing."""
     if query["key"].endswith(PREFIX_ENDS):
-        command = f"ticketing locks history --prefix {shlex.quote(printable(query['key'].rstrip('*')))}"
-        yield Note(f"hint: KEY is one whole key; for all keys with this prefix, run: {command}")
+        command = cmd.LOCKS_HISTORY("--prefix", printable(query["key"].rstrip("*")))
+        yield Note(HINT + "KEY is one whole key; for all keys with this prefix, run: " + command.unquoted)
     if query["note"]:
-        yield Note("hint: --note matches whole words, and upper and lower case differ")
+        yield Note(HINT + "--note matches whole words, and upper and lower case differ")
     if holder := query["holder"]:
         anyone = query | {"holder": None, "limit": PAGE_MAX}
         replies = run_blocking(access, lambda client: read_histories(client, anyone))
         names = {event.name for reply in replies for event in parse(History, reply.body).events if event.name}
         near = ", ".join(f"'{text(name)}'" for name in _near_names(holder, names))
-        yield Note(
-            f"hint: --holder matches whole words; similar names: {near}" if near else f"hint: {NAME_HINT}"
-        )
+        yield Note(HINT + (f"--holder matches whole words; similar names: {near}" if near else NAME_HINT))
 
 
 def _near_names(holder: str, names: Iterable[str]) -> list[str]:
@@ -283,16 +283,17 @@ def _failure(replies: list[Reply]) -> Exception:
     return explained(error, "history")
 
 
-def _doubts(recorded: History, replies: list[Reply], oldest_ms: float | None) -> Iterator[str]:
+def _doubts(recorded: History, replies: list[Reply], oldest_ms: float | None) -> Iterator[Prose]:
     """Say where the answer may be incomplete from `oldest_ms` on."""
     for reply in replies:
         if reply.error:
             old = old_nodes.lacks_parameter(reply.error)
-            yield f"the history of {reply.name} is left out: {_NEEDS_UPGRADE if old else text(reply.error)}"
+            why = _NEEDS_UPGRADE if old else old_nodes.with_commands(text(reply.error))
+            yield f"the history of {reply.name} is left out: " + why
         elif fault := parse(History, reply.body).fault:
             yield f"{reply.name} cannot write its history: {text(fault)}"
     if recorded.stale:
-        yield "no leader answered, so the newest events may be missing; run `ticketing status`"
+        yield "no leader answered, so the newest events may be missing; run " + cmd.STATUS
     asked_from_ms = recorded.events[-1].time_ms if oldest_ms is None and recorded.events else oldest_ms
     if asked_from_ms is not None and asked_from_ms < (recorded.since_ms or 0):
         yield f"the history is incomplete before {utc(recorded.since_ms or 0)} UTC"

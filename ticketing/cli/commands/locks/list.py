@@ -10,6 +10,7 @@ from ticketing.admin.errors import AdminError
 from ticketing.admin.keys import display_key
 from ticketing.admin.leader import LeaderClient
 from ticketing.admin.listing import Listing, fetch_locks
+from ticketing.advice import cmd
 from ticketing.cli.commands.locks.options import (
     LIMIT_MAX,
     Holder,
@@ -137,9 +138,7 @@ def _doubts(listing: Listing) -> list[Note]:
     notes = []
     if listing.stale:
         notes.append(
-            warning(
-                "no leader answered, so this list may be stale and lacks the waiters; run `ticketing status`"
-            )
+            warning("no leader answered, so this list may be stale and lacks the waiters; run " + cmd.STATUS)
         )
     if listing.searched:
         notes.append(
@@ -156,7 +155,7 @@ def _show_list(listing: Listing, order: str, holder: str) -> Lines:
     elif order == "queue":
         yield Note("no matching key has waiters; omit --sort queue to list held locks too")
     else:
-        yield Note(f"no locks found; {NAME_HINT}" if holder else "no locks found")
+        yield Note("no locks found; " + NAME_HINT if holder else "no locks found")
     if listing.more and not listing.searched:
         yield Note(TRUNCATED)
 
@@ -188,7 +187,7 @@ def _list_page(listing: Listing, order: str, prefix: str, holder: str) -> Page:
             yield Cell(f"No key{below} has waiters. Omit --sort queue to list held locks too.")
         else:
             yield Cell(f"No lock{below} is held{' by that client' if holder else ''}.")
-            yield f"{NAME_HINT}." if holder else ""
+            yield NAME_HINT + "." if holder else ""
         return
     held = len({lock.token for lock in locks} - {None})  # A key set has a row for each key.
     # Each permit or reader of a key has a row, which repeats the key's waiters.

@@ -9,6 +9,7 @@ import typer
 
 from ticketing.admin import old_nodes
 from ticketing.admin.errors import AdminError
+from ticketing.advice import cmd
 from ticketing.cli.completers import choices, complete_key
 from ticketing.console.errors import CommandFailed, ExitCode, usage_error
 from ticketing.inputs.values import trim
@@ -40,9 +41,7 @@ Holder = Annotated[
 def parse_holder(text: str | None) -> str:
     """Return the value of `--holder`, or "" without it. An empty one, as from an unset variable, is refused."""
     if text is not None and not (trim(text) and trim(text).isprintable()):
-        raise usage_error(
-            "--holder must be printable and not empty", hint="`ticketing clients` lists the names"
-        )
+        raise usage_error("--holder must be printable and not empty", hint=cmd.CLIENTS + " lists the names")
     return trim(text or "")
 
 
@@ -62,7 +61,7 @@ def explained(error: AdminError, what: str) -> Exception:
     """Replace the 404 of an older node."""
     if not old_nodes.lacks_route(error):
         return error
-    hint = "upgrade the nodes; `ticketing status` lists their versions"
+    hint = "upgrade the nodes; " + cmd.STATUS + " lists their versions"
     return CommandFailed(
         f"cannot list the {what}: this cluster's version does not record that", ExitCode.FAILURE, hint=hint
     )

@@ -12,6 +12,7 @@ from ticketing.admin.errors import AdminError
 from ticketing.admin.keys import display_key
 from ticketing.admin.leader import LeaderClient, key_path
 from ticketing.admin.listing import fetch_locks
+from ticketing.advice import cmd
 from ticketing.cli.arguments import fencing_token, parse_key
 from ticketing.cli.commands.locks.options import (
     Holder,
@@ -89,7 +90,9 @@ def revoke(
         name_cluster(context.access, context.root)
         return _revoke_holder(context.access, client, reason, yes=yes)
     if not words or len(words) != (2 if key is None else 1):
-        raise usage_error("expected KEY and TOKEN", hint="ticketing locks revoke KEY TOKEN --reason TEXT")
+        raise usage_error(
+            "expected KEY and TOKEN", hint=cmd.LOCKS_REVOKE("KEY", "TOKEN", reason="TEXT").unquoted
+        )
     name, token = parse_key(words[0] if key is None else None, key), str(fencing_token(words[-1]))
     _require_reason(reason)
     name_cluster(context.access, context.root)
@@ -121,7 +124,7 @@ def revoke(
     failure = CommandFailed(
         f"fencing token {token} does not hold {display_key(name)}",
         ExitCode.NOTHING_HELD,
-        hint="`ticketing locks show KEY` prints the current one",
+        hint=cmd.LOCKS_SHOW("KEY") + " prints the current one",
     )
     return Result(fields, (), failure=failure)
 
@@ -154,7 +157,7 @@ def _revoke_holder(access: AdminAccess, holder: str, reason: str, *, yes: bool) 
     if failure is None and listing.searched:
         message = f"only {listing.searched:,} locks were searched, because the leader is older than 1.2"
         failure = CommandFailed(
-            message, hint="find the others with `ticketing locks list PREFIX --holder NAME`"
+            message, hint="find the others with " + cmd.LOCKS_LIST("PREFIX", holder="NAME")
         )
     elif failure is None and listing.more:
         failure = CommandFailed(

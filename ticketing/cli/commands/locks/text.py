@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from itertools import compress
 
 from ticketing.admin.keys import display_key, with_token_name
+from ticketing.advice import cmd
 from ticketing.console.cells import cell, seconds, text
 from ticketing.console.numbers import count, duration
 from ticketing.console.output import printable
@@ -23,7 +24,7 @@ from ticketing.reports.models import (
 )
 
 TRUNCATED = "the list is truncated; raise --limit to see more"
-NAME_HINT = "--holder matches whole words; `ticketing clients` lists the names"
+NAME_HINT = "--holder matches whole words; " + cmd.CLIENTS + " lists the names"
 
 
 def used_columns(header: Sequence[str], rows: Sequence[Sequence[str]]) -> Lines:

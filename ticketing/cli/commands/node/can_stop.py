@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
+from ticketing.admin import old_nodes
 from ticketing.admin.leader import LeaderClient
+from ticketing.advice import cmd
 from ticketing.cli.options import (
     AdminContext,
     Node,
@@ -14,7 +16,7 @@ from ticketing.cli.options import (
 )
 from ticketing.console.cells import cell
 from ticketing.console.errors import ExitCode
-from ticketing.console.page.blocks import Command, Page, Verdict
+from ticketing.console.page.blocks import Page, Verdict
 from ticketing.console.result import Result, table
 from ticketing.console.text import Tone
 from ticketing.console.words import counted
@@ -48,7 +50,7 @@ def can_stop(node: Node = None, *, context: AdminContext) -> Result:
 def _page(found: dict[str, CanStop]) -> Page:
     for name, row in found.items():
         if not row.can_stop:
-            yield Verdict(Tone.BAD, f"{name} cannot stop now: {row.reason}")
+            yield Verdict(Tone.BAD, f"{name} cannot stop now: " + old_nodes.with_commands(row.reason or ""))
         elif row.redundancy_after:
             more = counted(row.redundancy_after, "more node")
             yield Verdict(Tone.GOOD, f"{name} can stop. The cluster could then lose {more}.")
@@ -57,6 +59,6 @@ def _page(found: dict[str, CanStop]) -> Page:
     yield ""
     if not all(row.can_stop for row in found.values()):
         yield "For the cause and the next step, run:"
-        yield Command("ticketing status")
+        yield cmd.STATUS
     elif len(found) > 1:
         yield "Each answer assumes that the other nodes keep running."

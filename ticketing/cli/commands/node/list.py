@@ -11,6 +11,7 @@ from ticketing.admin.client import AdminAccess, Reply, fetch_statuses, require_a
 from ticketing.admin.errors import AdminError
 from ticketing.admin.health import ClusterHealth, cluster_health
 from ticketing.admin.leader import LeaderClient
+from ticketing.advice import prose_of
 from ticketing.cli.commands.status_page import name_and_role, next_steps, verdict, warnings
 from ticketing.cli.options import (
     AdminContext,
@@ -62,7 +63,7 @@ def _fetch(access: AdminAccess, *, wide: bool) -> Result:
         try:
             body = LeaderClient(access).get("/v1/members", within_s=3.0)
         except AdminError as error:
-            warn(f"cannot get the member list from the leader: {error}")
+            warn("cannot get the member list from the leader: " + prose_of(error))
     members = parse(Members, body)
     listing = {
         "served": health.served,
@@ -73,11 +74,15 @@ def _fetch(access: AdminAccess, *, wide: bool) -> Result:
         "nodes": [_node(reply, members) for reply in replies],
         "changes": objects(body.get("changes")),
         "resize": body.get("resize"),
-        "diagnosis": health.diagnosis,
+        "diagnosis": health.diagnosis.as_json(),
     }
     code = ExitCode.DONE if health.served else ExitCode.UNREACHABLE
     return Result(
-        msgspec.to_builtins(listing), _show(listing), code, page=_page(listing, health, replies), wide=wide
+        msgspec.to_builtins(listing),
+        _show(listing, health),
+        code,
+        page=_page(listing, health, replies),
+        wide=wide,
     )
 
 
@@ -103,7 +108,7 @@ def _node(reply: Reply, members: Members) -> dict[str, Any]:
     }
 
 
-def _show(listing: dict[str, Any]) -> Lines:
+def _show(listing: dict[str, Any], health: ClusterHealth) -> Lines:
     if listing["served"]:
         yield (f"domain {listing['domain']}  {failures_left(listing['redundancy'])}")
     yield from table(
@@ -128,7 +133,7 @@ def _show(listing: dict[str, Any]) -> Lines:
         if not node["reachable"]:
             yield warning(f"{node['place']} does not answer ({node['error']})")
     if not listing["served"]:
-        yield Note(str(listing["diagnosis"]))
+        yield Note(health.diagnosis.prose)
 
 
 def _page(listing: dict[str, Any], health: ClusterHealth, replies: Sequence[Reply]) -> Page:

@@ -17,9 +17,11 @@ from typing import Annotated, Any
 import msgspec
 import typer
 
+from ticketing.admin import old_nodes
 from ticketing.admin.client import AdminAccess, fetch_status, fetch_statuses
 from ticketing.admin.health import ClusterHealth, cluster_health
 from ticketing.admin.leader import LeaderClient
+from ticketing.advice import Prose, cmd, joined
 from ticketing.cli.arguments import seconds
 from ticketing.cli.commands.node.stop import FORCE_HINT, Force, NoResume, stop_node, wait_until_unlocked
 from ticketing.cli.commands.node.transfer_leader import require_leader, transfer
@@ -89,7 +91,9 @@ def restart(
     wait_s = seconds(wait, "--wait", 1, 86_400)
     access, cluster = context.access, context.root
     if rolling == (node is not None):
-        raise usage_error("give either a node or --rolling", hint="for example: ticketing node restart 2")
+        raise usage_error(
+            "give either a node or --rolling", hint="for example: " + cmd.NODE_RESTART(2).unquoted
+        )
     supervised = supervised or in_tools_container() or _in_pods(access)
     names = list(dict(access.nodes if node is None else [find_node(access, node)]))
     name_cluster(access, cluster)
@@ -152,9 +156,9 @@ def _require_healthy(access: AdminAccess, *, discard: bool) -> ClusterHealth:
         how = (
             "delete its pod"
             if _in_pods(access)
-            else "run `ticketing node stop --all` and `ticketing node start`"
+            else "run " + cmd.NODE_STOP(all=True) + " and `ticketing node start`"
         )
-        hint = f"to restart it anyway, {how}"
+        hint = "to restart it anyway, " + how
         raise CommandFailed("a standalone node loses its locks when it restarts without resuming", hint=hint)
     # A restart is one way to make a node load new credentials.
     harmless = ["credentials_differ", "domain_refused"]
@@ -165,8 +169,8 @@ def _require_healthy(access: AdminAccess, *, discard: bool) -> ClusterHealth:
     if faults := [
         found.message for found in health.findings if not found.warning and found.code not in harmless
     ]:
-        message = f"cannot restart nodes while the cluster is unhealthy: {'; '.join(faults)}"
-        raise CommandFailed(message, ExitCode.UNHEALTHY, hint="run `ticketing doctor`")
+        message = "cannot restart nodes while the cluster is unhealthy: " + joined("; ", faults)
+        raise CommandFailed(message, ExitCode.UNHEALTHY, hint="run " + cmd.DOCTOR)
     return health
 
 
@@ -235,16 +239,16 @@ def _restart(
 
 
 def _wait_until_stoppable(access: AdminAccess, name: str, *, force: bool) -> None:
-    reason = None
+    reason: Prose = ""
     for _ in attempts(CAN_STOP_S, 0.3):
         answer = _ask_can_stop(access, name)
         if answer.can_stop or (force and answer.causes):
             return
-        if answer.reason != reason:
-            reason = answer.reason
-            line = f"Waiting until {name} can stop: {reason}"
+        if (newest := old_nodes.with_commands(answer.reason or "")) != reason:
+            reason = newest
+            line = f"Waiting until {name} can stop: " + reason
             steps.waiting(line, plain=line)
-    raise CommandFailed(f"cannot stop {name}: {reason}", hint="run the command again later")
+    raise CommandFailed(f"cannot stop {name}: " + reason, hint="run the command again later")
 
 
 def _wait_until_rejoined(

@@ -10,6 +10,7 @@ from typing import Annotated
 
 import typer
 
+from ticketing.advice import Prose, cmd
 from ticketing.cli.arguments import seconds
 from ticketing.cli.completers import choices
 from ticketing.cli.context import Context
@@ -105,6 +106,7 @@ def start(
         )
     found = locate_nodes(config, context.invocation.context, Need.LOCAL_NODES)
     config, cluster = _locate(config, found)
+    notes: list[Prose]
     if everything and cluster is not None:
         local, notes = LocalNodes.find(cluster, *options), []
     else:
@@ -149,7 +151,7 @@ def _locate(config: Path | None, found: Found | None) -> tuple[Path | None, Path
     return (path, path) if node_files(path) else (config or path, None)
 
 
-def _name_cluster(found: Found | None, local: LocalNodes, notes: list[str]) -> None:
+def _name_cluster(found: Found | None, local: LocalNodes, notes: list[Prose]) -> None:
     for note in notes:
         say(note)
     if found is not None:
@@ -157,7 +159,7 @@ def _name_cluster(found: Found | None, local: LocalNodes, notes: list[str]) -> N
 
 
 def _find_stopped_siblings(
-    cluster: Path | None, file: Path, options: list[str], notes: list[str]
+    cluster: Path | None, file: Path, options: list[str], notes: list[Prose]
 ) -> tuple[LocalNodes, str] | None:
     """If other local nodes are stopped, add a note, and return the local nodes and this node's name."""
     # A problem with another node's files must not keep this node from starting.
@@ -166,8 +168,9 @@ def _find_stopped_siblings(
             local, name = LocalNodes.find(cluster, *options), load_node(file).name
             if name in local.nodes and (others := [other for other in local.stopped() if other != name]):
                 notes.append(
-                    f"Not running: {', '.join(others)}. A new cluster waits for every node;"
-                    " `ticketing node start --all` starts them."
+                    f"Not running: {', '.join(others)}. A new cluster waits for every node; "
+                    + cmd.NODE_START(all=True)
+                    + " starts them."
                 )
                 return local, name
     return None

@@ -25,6 +25,7 @@ from ticketing.admin.client import (
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
 from ticketing.admin.power_cut import DOMAIN_SETTINGS
+from ticketing.advice import cmd, joined, prose_of
 from ticketing.cli.options import (
     AdminContext,
     Node,
@@ -87,7 +88,7 @@ def stop(
     """
     access, cluster = context.access, context.root
     if everything == (node is not None):
-        raise usage_error("give either a node or --all", hint="for example: ticketing node stop 2")
+        raise usage_error("give either a node or --all", hint="for example: " + cmd.NODE_STOP(2).unquoted)
     name_cluster(access, cluster)
     pids = {name: node_pid(cluster / name) for name, _ in access.nodes}
     if node is None:
@@ -101,7 +102,9 @@ def stop(
         wait_until_unlocked(cluster / name, pids[name])
     failure = None
     if failures := [as_failure(error) for error in results.values() if error is not None]:
-        failure = CommandFailed("; ".join(map(str, failures)), failures[0].code, hint=failures[0].hint)
+        failure = CommandFailed(
+            joined("; ", map(prose_of, failures)), failures[0].code, hint=failures[0].hint
+        )
     lines = [f"{name} has stopped" for name in stopped]
     return Result({"stopped": stopped}, lines, failure=failure, page=_page(stopped, failed=bool(failure)))
 
@@ -135,13 +138,9 @@ def stop_node(
         call(access, address, "POST", "/v1/leave", body, timeout_s=APPROVAL_S)
     except AdminError as error:
         if error.code == "no_leave":
-            hint = (
-                FORCE_HINT
-                if _needs_force(access, name)
-                else "`ticketing node can-stop` shows when it can stop"
-            )
-            message = f"cannot stop {name} now: {str(error).removeprefix(f'{address}: ')}"
-            raise CommandFailed(message, hint=f"the node keeps running; {hint}") from None
+            hint = FORCE_HINT if _needs_force(access, name) else cmd.NODE_CAN_STOP + " shows when it can stop"
+            message = f"cannot stop {name} now: " + error.detail
+            raise CommandFailed(message, hint="the node keeps running; " + hint) from None
         if not ((force or supervised) and old_nodes.lacks_parameter(error)):
             raise
         if force:  # A node up to version 1.4 asks only for a running majority anyway.

@@ -9,6 +9,7 @@ import typer
 from ticketing.admin.client import AdminAccess, fetch_statuses, require_any
 from ticketing.admin.health import ClusterHealth, cluster_health
 from ticketing.admin.leader import LeaderClient
+from ticketing.advice import cmd
 from ticketing.cli.completers import complete_node
 from ticketing.cli.options import (
     AdminContext,
@@ -59,7 +60,7 @@ def require_leader(access: AdminAccess) -> ClusterHealth:
     """Return the cluster's health, or fail with the diagnosis if no leader is serving."""
     health = cluster_health(require_any(fetch_statuses(access)))
     if not health.served:
-        message = f"cannot reach a serving leader ({health.diagnosis.summary})"
+        message = "cannot reach a serving leader (" + health.diagnosis.summary + ")"
         raise CommandFailed(message, ExitCode.UNREACHABLE, hint=health.diagnosis.advice)
     return health
 
@@ -71,6 +72,4 @@ def transfer(access: AdminAccess, before: str | None, target: str | None, reason
         leader = cluster_health(fetch_statuses(access, timeout_s=1.0)).leader
         if leader is not None and leader != before and target in (None, leader):
             return leader
-    raise CommandFailed(
-        f"leadership was not transferred within {TRANSFER_S:g} s", hint="run `ticketing status`"
-    )
+    raise CommandFailed(f"leadership was not transferred within {TRANSFER_S:g} s", hint="run " + cmd.STATUS)

@@ -1,0 +1,174 @@
+"""The real parser accepts every command that a message suggests, and the command keeps the selected cluster."""
+
+import ast
+import dataclasses
+import functools
+import pickle
+import re
+import shlex
+from pathlib import Path
+
+import pytest
+import typer
+
+import ticketing
+from ticketing.admin.old_nodes import with_commands
+from ticketing.advice import NO_SELECTION, Command, Selection, cmd, joined, prose_of, render
+from ticketing.cli import typer_classes
+from ticketing.cli.app import app
+from ticketing.cli.arguments import Invocation
+from ticketing.cli.option_table import move_shared_options
+from ticketing.client.errors import OUT_OF_SCOPE, AccessDenied
+from ticketing.inputs.platforms import Platform
+from ticketing.reports.remedies import Remedy
+
+pytestmark = pytest.mark.usefixtures("isolated")
+
+PACKAGE = Path(ticketing.__file__).parent
+SELECTIONS = [NO_SELECTION, Selection(context="prod"), Selection(config="my prod")]
+DEFINED = {name: value for name, value in vars(cmd).items() if isinstance(value, Command)}
+PLAIN_TEXT = ("node/", "server/", "gateway/", "config/directory/templates.py", "tui/live/commands.py")
+"""Their texts go to a log, a reply, a file or a dialog, where no cluster is selected."""
+
+
+@functools.cache
+def parser_of(*names):
+    if not names:
+        return typer.main.get_command(app)
+    group = parser_of(*names[:-1])
+    return group.get_command(typer.Context(group), names[-1])
+
+
+def split(line):
+    """Return the parser of a line's subcommand, and the words that it gets."""
+    program, *words = shlex.split(line)
+    assert program == "ticketing"
+    names = []
+    while hasattr(parser := parser_of(*names), "list_commands") and words:
+        name, *words = move_shared_options(words)
+        names.append(name)
+    assert parser is not None, f"{line}: no such command"
+    return parser, words
+
+
+def selection_of(line, monkeypatch):
+    """Parse a whole command line without running it, and return what selects its cluster."""
+    parser, words = split(line)
+    monkeypatch.setattr(parser, "callback", lambda **_: None)
+    monkeypatch.setattr(typer_classes, "context_path", lambda name, **_: Path(name))
+    with parser.make_context("ticketing", words, obj=Invocation.split([])) as context:
+        parser.invoke(context)
+        return context.obj.selection
+
+
+def check_mention(line):
+    """A message may name a command without its arguments, but every word that it has must be right."""
+    parser, words = split(line)
+    try:
+        if words and "--help" not in words:
+            parser.make_context("ticketing", words)
+    except typer.BadParameter as error:
+        if type(error).__name__ != "MissingParameter":
+            raise
+
+
+def remedies(platform):
+    facts = {"platform": platform, "name": "node-2"}
+    for kind in Remedy.__subclasses__():
+        required = (field.name for field in dataclasses.fields(kind) if field.default is dataclasses.MISSING)
+        yield kind(**{name: facts[name] for name in required})
+
+
+@pytest.mark.parametrize("selection", SELECTIONS)
+@pytest.mark.parametrize("platform", Platform)
+def test_every_remedy_suggests_commands_that_parse_and_keep_the_cluster(platform, selection, monkeypatch):
+    for remedy in remedies(platform):
+        text = render(remedy, selection)
+        assert text
+        commands = [part for part in remedy.parts if isinstance(part, Command) and part.target != "shell"]
+        assert len(commands) == text.count("`ticketing "), f"{text}: a command is a string"
+        for command in commands:
+            expected = NO_SELECTION if command == cmd.NODE_START_ON_HOST else selection
+            assert selection_of(command.line(selection), monkeypatch) == expected
+
+
+@pytest.mark.parametrize("step", ["config push", "node start", "--host", "its service"])
+def test_no_remedy_on_kubernetes_names_a_step_for_hosts(step):
+    def advice(platform):
+        return str(joined(" ", remedies(platform)))
+
+    assert (step in advice(Platform.HOSTS), step in advice(Platform.KUBERNETES)) == (True, False)
+
+
+def test_each_command_is_defined_with_the_options_that_it_takes():
+    for command in DEFINED.values():
+        flags = {flag for parameter in split(command.line())[0].params for flag in parameter.opts}
+        if command.target != "no cluster":
+            assert {"--config", "--context"} <= flags, command
+            assert ("--admin-config" in flags) == (command.target == "admin API"), command
+
+
+def source_nodes():
+    """Yield the syntax nodes of the package, apart from documentation and help."""
+    for file in sorted(PACKAGE.rglob("*.py")):
+        source = file.read_text()
+        pending = [ast.parse(source)] if "cmd." in source or "`ticketing " in source else []
+        while pending:
+            node = pending.pop()
+            is_docstring = isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
+            if not (is_docstring or (isinstance(node, ast.keyword) and node.arg in ("help", "epilog"))):
+                yield file.relative_to(PACKAGE).as_posix(), node
+                pending += ast.iter_child_nodes(node)
+
+
+def test_every_command_in_the_source_parses_and_is_a_value_if_it_needs_a_cluster():
+    calls = 0
+    for file, node in source_nodes():
+        if isinstance(node, ast.Call) and ast.unparse(node.func).removeprefix("cmd.") in DEFINED:
+            calls += 1
+            command = DEFINED[node.func.attr]
+            options = {flag: each for each in split(command.line())[0].params for flag in each.opts}
+            flags = {
+                each.arg: options["--" + each.arg.replace("_", "-")].is_flag or "1" for each in node.keywords
+            }
+            arguments = (each.value if isinstance(each, ast.Constant) else "1" for each in node.args)
+            check_mention(command(*arguments, **flags).line())
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str) and file != "admin/old_nodes.py":
+            for words in re.findall(r"`ticketing ([^`]+)`", node.value):
+                check_mention(f"ticketing {words}")
+            for words in () if file.startswith(PLAIN_TEXT) else re.findall(r"`ticketing ([^`]+)", node.value):
+                assert cmd.parse(words).target == "no cluster", f"{file}:{node.lineno}: use `cmd` for {words}"
+    assert calls > 30
+
+
+def test_arguments_are_quoted_and_absent_options_are_left_out():
+    command = cmd.RESIZE("a b", nodes=0, remove=[4, "$x"], undo=True, host=None, yes=False, reason="")
+    assert command.line() == "ticketing resize 'a b' --nodes 0 --remove 4 --remove '$x' --undo"
+
+
+def test_an_f_string_refuses_a_command():
+    with pytest.raises(TypeError, match="join it with"):
+        _ = f"then {'run ' + cmd.STATUS}"
+
+
+def test_a_key_that_looks_like_a_command_stays_as_it_is():
+    text = "the note is `ticketing form`; run " + cmd.STATUS
+    assert (
+        render(text, SELECTIONS[1]) == "the note is `ticketing form`; run `ticketing --context prod status`"
+    )
+
+
+def test_the_commands_in_a_nodes_text_keep_the_cluster():
+    sent = "run `ticketing node start`, `ticketing node replace --node a` or `ticketing new`; see `form`"
+    assert str(with_commands(sent)) == sent
+    assert render(with_commands(sent), SELECTIONS[1]) == sent.replace(
+        "node replace", "--context prod node replace"
+    )
+
+
+def test_a_client_error_keeps_its_command_but_is_plain_text_for_programs():
+    error = AccessDenied(OUT_OF_SCOPE)
+    assert "`ticketing --context prod token list`" in render(prose_of(error), SELECTIONS[1])
+    assert error.args == ("denied", str(OUT_OF_SCOPE)) == ("denied", error.message)
+    assert b"advice" not in pickle.dumps(error)
+    assert str(pickle.loads(pickle.dumps(error))) == str(error)

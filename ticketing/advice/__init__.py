@@ -1,0 +1,42 @@
+"""Messages that suggest commands, as values. This package imports only the standard library.
+
+    hint = f"start {name} with " + cmd.NODE_START(node=name, detach=True)
+
+The message keeps its command until it is printed, and `render` then points the command at the selected cluster.
+`reports/remedies.py` has the advice that depends on where the nodes run.
+"""
+
+from ticketing.advice import cmd
+from ticketing.advice.phrase import (
+    ERROR,
+    HINT,
+    NOTE,
+    WARNING,
+    Command,
+    Label,
+    Phrase,
+    Prose,
+    capitalized,
+    joined,
+    prose_of,
+    render,
+)
+from ticketing.advice.selection import NO_SELECTION, Selection
+
+__all__ = [
+    "ERROR",
+    "HINT",
+    "NOTE",
+    "NO_SELECTION",
+    "WARNING",
+    "Command",
+    "Label",
+    "Phrase",
+    "Prose",
+    "Selection",
+    "capitalized",
+    "cmd",
+    "joined",
+    "prose_of",
+    "render",
+]

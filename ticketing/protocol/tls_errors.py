@@ -1,0 +1,11 @@
+"""Read the cause of a failed TLS handshake."""
+
+from __future__ import annotations
+
+_CERT_HAS_EXPIRED = 10
+"""OpenSSL's X509_V_ERR_CERT_HAS_EXPIRED."""
+
+
+def has_expired(error: object) -> bool:
+    """Return whether a handshake failed because the peer's certificate or its CA has expired."""
+    return getattr(error, "verify_code", 0) == _CERT_HAS_EXPIRED
