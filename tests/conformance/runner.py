@@ -17,6 +17,8 @@ CONCURRENCY = 32
 SCENARIO_S = 120.0
 REAL = "clusters"
 """The subject whose scenarios use real nodes."""
+PROMPT = "handover"
+"""The subject whose scripted servers must answer within a library's 1 s, so it does not share the busy start."""
 Outcomes = dict[str, Exception | None]
 """Each scenario's failure, or None, by name."""
 
@@ -31,7 +33,8 @@ def run_scenarios(library: Library, scenarios: Sequence[Scenario], folder: Path)
     alone = [[scenario] for scenario in scenarios if scenario.alone]
     together = [scenario for scenario in scenarios if not scenario.alone]
     real = [scenario for scenario in together if scenario.subject == REAL]
-    scripted = [scenario for scenario in together if scenario.subject != REAL]
+    prompt = [scenario for scenario in together if scenario.subject == PROMPT]
+    scripted = [scenario for scenario in together if scenario.subject not in (REAL, PROMPT)]
 
     def run(group: Sequence[Scenario]) -> Outcomes:
         return asyncio.run(_run_group(library, group, folder))
@@ -39,7 +42,7 @@ def run_scenarios(library: Library, scenarios: Sequence[Scenario], folder: Path)
     # A thread, because the caller may have an event loop of its own.
     with ThreadPoolExecutor(1) as threads:
         outcomes: Outcomes = {}
-        for part in threads.map(run, (scripted, *alone, real)):
+        for part in threads.map(run, (scripted, prompt, *alone, real)):
             outcomes |= part
     return outcomes
 
