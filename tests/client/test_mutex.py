@@ -177,6 +177,13 @@ def test_lost_grants_that_nobody_releases_do_not_pile_up(broker, key, monkeypatc
             mutex.release()
 
 
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+def test_a_collected_mutex_releases_its_key(broker, key):
+    broker.mutex(key).acquire()
+    gc.collect()
+    assert broker.mutex(key).acquire(timeout=20)
+
+
 def test_a_thread_re_enters_through_another_object(broker, key):
     with broker.mutex(key, reentrant=True) as outer:
         with broker.mutex(key, reentrant=True, wait=0) as inner:
