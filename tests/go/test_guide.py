@@ -9,6 +9,7 @@ import pytest
 
 from tests.examples.service import SERVICES, ServiceChecks, assert_quoted
 from tests.go.toolchain import PROJECT, run_with_go
+from tests.support import runbook
 from tests.support.fenced_writes import marks
 from tests.support.new_user import code_blocks
 from tests.support.packages import dist, run, run_on_a_cluster
@@ -149,3 +150,8 @@ def test_the_other_examples_work(module, postgres):  # noqa: F811
         ]
         assert db.execute("SELECT owner FROM seats ORDER BY id").fetchall() == [("alice",), ("bob",)]
         assert marks(db).keys() == {"seat/17", "report"}
+
+
+def test_the_sample_for_redsync_prints_what_the_page_says(module):
+    (source,), (output,) = (runbook.examples("moving.md", "From redsync", kind) for kind in ("go", "text"))
+    assert build_and_run(module, source) == output

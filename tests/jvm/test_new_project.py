@@ -20,6 +20,7 @@ from tests.examples.service import SERVICES, ServiceChecks, assert_quoted
 from tests.jvm.fenced_transaction import FencedTransactionChecks
 from tests.jvm.guide import blocks
 from tests.jvm.maven import BOOT_3, BOOT_4, coordinates, java_options, run_maven, run_tests, with_dependencies
+from tests.support import runbook
 from tests.support.cluster import Cluster
 from tests.support.fenced_writes import marks, python_ticket, until_one_transaction_waits, write
 from tests.support.packages import run_on_a_cluster
@@ -284,3 +285,13 @@ async def test_spring_replicas_sell_each_seat_once_and_share_a_job(shop_commands
         assert set(await answers()) == {"503"}
     assert db.execute("SELECT count(*), count(DISTINCT seat) FROM sales").fetchone() == (SEATS, SEATS)
     assert len(ticks) == len(set(ticks))
+
+
+def test_the_sample_for_redisson_prints_what_the_page_says(project, node, tmp_path):
+    (dependency,), (source,), (output,) = (
+        runbook.examples("moving.md", "From Redisson", kind) for kind in ("xml", "java", "text")
+    )
+    assert "".join(dependency.split()) in "".join((project / "pom.xml").read_text().split())
+    (tmp_path / "Moved.java").write_text(source)
+    command = ["java", *java_options(project), tmp_path / "Moved.java"]
+    assert subprocess.check_output(command, env=configured(node), text=True, timeout=120) == output

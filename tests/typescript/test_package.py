@@ -17,6 +17,7 @@ import psycopg
 import pytest
 
 from tests.examples.service import SERVICES, ServiceChecks, assert_quoted
+from tests.support import runbook
 from tests.support.fenced_sales import FencedSaleChecks
 from tests.support.fenced_writes import until_one_transaction_waits
 from tests.support.needs import missing
@@ -399,3 +400,11 @@ class TestTransaction(FencedSaleChecks):
     @pytest.fixture
     def seller_command(self, project):
         return ["node", shutil.copy(INSTALLED / "seller.mjs", project)]
+
+
+def test_the_sample_for_node_redlock_prints_what_the_page_says(project, node):
+    (source,), (output,) = (
+        runbook.examples("moving.md", "From node-redlock", kind) for kind in ("js", "text")
+    )
+    (project / "moved.mjs").write_text(source)
+    assert run("node", "moved.mjs", cwd=project) == output
