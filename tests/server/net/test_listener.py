@@ -17,6 +17,7 @@ import pytest
 from tests.server.scripted import BANNER, dial_client, scripted_server, settings_for
 from ticketing.protocol.fields import split_address
 from ticketing.server.net.listener import (
+    Acceptor,
     ListenError,
     bind_all,
     close_all,
@@ -126,6 +127,24 @@ def test_ipv6_wildcard_accepts_every_available_family(monkeypatch, has_ipv6):
         assert listener.family == (socket.AF_INET6 if has_ipv6 else socket.AF_INET)
         for host in ("127.0.0.1", "::1") if has_ipv6 else ("127.0.0.1",):
             socket.create_connection((host, port_of(listener))).close()
+
+
+async def test_an_ipv4_client_of_the_ipv6_wildcard_has_an_ipv4_address():
+    loop, sockets = asyncio.get_running_loop(), bind_all("client", "[::]:0")
+    arrived = loop.create_future()
+    acceptor = Acceptor(
+        loop,
+        sockets,
+        per_iteration=1,
+        accepted=lambda *connection: arrived.set_result(connection),
+        capacity=lambda: 1,
+        rejected=pytest.fail,
+    )
+    acceptor.start()
+    with contextlib.closing(acceptor), socket.create_connection(("127.0.0.1", port_of(sockets[0]))) as client:
+        accepted, source, remote = await arrived
+        accepted.close()
+        assert (source, remote) == ("127.0.0.1", f"127.0.0.1:{client.getsockname()[1]}")
 
 
 def take_all_descriptors(hoard: list[int]) -> None:

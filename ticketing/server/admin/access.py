@@ -13,6 +13,7 @@ from ticketing.inputs.values import parse_token, token_spellings
 from ticketing.protocol.handshake import REFUSAL_DELAY_S
 from ticketing.server.admin.messages import ApiError
 from ticketing.server.log import Log
+from ticketing.server.net.listener import source_of
 from ticketing.server.settings import ServerSettings
 
 LOGGED_PATH_MAX = 200
@@ -60,7 +61,7 @@ async def authorize(
             403, "no_admin_token", "this node has no admin token", "set secrets.admin_token in node.toml"
         )
     caller = caller_of(request, settings)
-    remote, path = request.remote or "", request.path[:LOGGED_PATH_MAX]
+    remote, path = source_of(request.remote or ""), request.path[:LOGGED_PATH_MAX]
     if caller is None or removed(caller.secret):
         log("warning", "admin token refused", remote=remote, path=path)
         await asyncio.sleep(REFUSAL_DELAY_S)

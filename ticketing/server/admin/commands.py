@@ -12,6 +12,7 @@ from aiohttp import web
 from ticketing.node.errors import CannotError
 from ticketing.server.admin.messages import ApiError, check_text, json_response
 from ticketing.server.log import Log
+from ticketing.server.net.listener import source_of
 
 REMEMBERED_MAX = 1_024
 ID_CHARS_MAX = 64
@@ -84,7 +85,7 @@ class CommandRunner:
 def operator_of(request: web.Request) -> str:
     """Return the caller's address and self-declared name. The token cannot identify it, because operators share it."""
     name = request.headers.get("Ticketing-Operator", "").strip()[:OPERATOR_CHARS_MAX]
-    remote = request.remote or "unknown"
+    remote = source_of(request.remote or "unknown")
     return f"{name} at {remote}" if name and name.isprintable() else remote
 
 

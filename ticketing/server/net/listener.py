@@ -221,7 +221,8 @@ class Acceptor:
                 self._rejected("no descriptors left for more connections; raise the open-file limit")
                 full = True
                 continue
-            self._accepted(sock, source_of(address[0]), join_address(address[0], address[1]))
+            source = source_of(address[0])
+            self._accepted(sock, source, join_address(source, address[1]))
         if full:
             self._pause()
 
