@@ -26,6 +26,7 @@ class Waiter:
     waited_ms: int = 1_500
     wait_left_ms: int = 20_000
     lease_s: int = 30
+    note: str | None = None
 
 
 @dataclass
@@ -91,7 +92,8 @@ class FakeCluster:
         self.wall_ms = 1_796_051_000_000
         self.changes: list[dict[str, Any]] = []
         self.transfer_error = ""
-        self.can_search = True
+        self.unknown_parameters: set[str] = set()
+        """The parameters of `/v1/locks` that the leader is too old for."""
         self.overrides: dict[str, Any] = {}
         """Fields that replace those of every status."""
         self._orders: dict[str, list[Lock]] = {}
@@ -147,9 +149,9 @@ class FakeCluster:
         if not 1 <= limit <= 1000:
             return error(400, "bad_request", "limit is 1..1000")
         order, prefix = query.get("order", "key"), query.get("prefix", "")
-        if "contains" in query and not self.can_search:
+        if query.keys() & self.unknown_parameters:
             return error(400, "bad_request", "unknown parameter")
-        text = query.get("contains", "")
+        text = query.get("search") or query.get("contains", "")
         found = [lock for lock in self.by(order) if lock.key.startswith(prefix) and text in lock.key]
         if order == "key":
             found = [lock for lock in found if lock.key > query.get("after", "")]

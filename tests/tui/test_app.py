@@ -7,7 +7,7 @@ from textual.color import Color
 from textual.strip import Strip
 from textual.widgets import Input
 
-from tests.tui.fake_cluster import FIRST_TOKEN, FakeCluster, Lock, contended
+from tests.tui.fake_cluster import FIRST_TOKEN, FakeCluster, Lock, Waiter, contended
 from tests.tui.harness import run_dashboard
 from ticketing.admin.client import operator
 from ticketing.console.text import LEFT_TO_RIGHT_MARK
@@ -343,6 +343,14 @@ async def test_key_screen_logs_changes() -> None:
             assert top.shows("holder  nobody")
 
 
+async def test_a_queue_shows_its_waiters_notes() -> None:
+    async with FakeCluster() as cluster:
+        cluster.hold(Lock("k", FIRST_TOKEN, waiters=[Waiter("1", "shop", note="order 17")]))
+        async with run_dashboard(cluster) as top:
+            await top.press("enter")
+            await top.until_shown("shop: order 17")
+
+
 async def test_scrolling_loads_a_thousand_waiters() -> None:
     async with FakeCluster() as cluster:
         cluster.hold(contended("seat/A-12", FIRST_TOKEN, 1_000))
@@ -374,7 +382,7 @@ async def test_help_lists_the_keys_of_the_current_screen() -> None:
             await top.until_shown("seat/A-12")
             await top.press("question_mark")
             assert top.on(HelpScreen)
-            assert top.shows("Show keys or holders")
+            assert top.shows("Find keys, holders or notes")
             assert top.shows("Switch between")
             assert not top.shows("Revoke")
             assert not top.shows("Focus"), "textual's built-in bindings are hidden"

@@ -45,6 +45,16 @@ def locks(cluster):
     return run
 
 
+async def test_the_filter_finds_a_holders_note_in_any_case(cluster, broker):
+    async with (
+        broker.lock("noted", note="Order 17"),
+        broker.lock("plain"),
+        aclosing(Reader(cluster.access())) as reader,
+    ):
+        listed = (await reader.read(Query(order="key", contains="ORDER*7"))).locks
+    assert [lock.key for lock in listed.locks] == ["noted"]
+
+
 async def test_a_key_set_is_found_and_revoked_by_any_of_its_keys(cluster, broker, locks):
     held = await broker.lock_all(["seat/a", "seat/b"]).acquire()
     waiting = asyncio.create_task(broker.lock_all(["seat/b", "seat/c"]).acquire())

@@ -16,6 +16,7 @@ class Query:
     order: str = "queue"
     prefix: str = ""
     contains: str = ""
+    """The text of the filter. It finds keys, holders and notes in any case, and `*` stands for any characters."""
     after: str = ""
     """The last key of the previous page. Only the order by key has more than one page."""
     limit: int = 100

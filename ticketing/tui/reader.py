@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from ticketing.admin import old_nodes
@@ -209,27 +210,24 @@ class Reader:
     async def _read_page(self, cluster: ClusterView, query: Query, order: str) -> tuple[LockPage, int | None]:
         """Return a page and, if it may lack matching locks, the limit on the number that the node examined."""
         common = {"order": order, "prefix": query.prefix, "after": query.after, "holder": query.holder}
-        wanted = {"holders": query.contains, "grouped": query.grouped}
-        newer = {name: "true" for name, on in wanted.items() if on}
-        # Older nodes reject both parameters.
-        for more in (newer, {}) if newer else ({},):
+        grouped = {"grouped": "true"} if query.grouped else {}
+        plain = {"contains": query.contains} if query.contains else {}
+        # Nodes up to 1.4 reject `search`, and still older ones reject `holders` and `grouped` too.
+        forms = (
+            [grouped | {"search": query.contains}, grouped | plain | {"holders": "true"}]
+            if plain
+            else [grouped]
+        )
+        for more in (*forms, plain) if forms != [plain] else forms:
             try:
-                page = await self._get(
-                    cluster,
-                    LockPage,
-                    "/v1/locks",
-                    **common,
-                    **more,
-                    limit=query.limit,
-                    contains=query.contains,
-                )
+                page = await self._get(cluster, LockPage, "/v1/locks", **common, **more, limit=query.limit)
             except AdminError as error:
-                if not (old_nodes.lacks_parameter(error) and (more or query.contains)):
+                if not (old_nodes.lacks_parameter(error) and more):
                     raise
             else:
                 crowded_out = "grouped" in more and order != "queue" and len(page.locks) < query.limit
-                partial = page.more is None and order != "key" and (query.filtered or crowded_out)
-                return page, ORDERED_SCAN_MAX if partial else None
+                incomplete = page.more is None and order != "key" and (query.filtered or crowded_out)
+                return page, ORDERED_SCAN_MAX if incomplete else None
         # Still older nodes reject `contains` too, so filter their largest page here.
         page = await self._get(cluster, LockPage, "/v1/locks", **common, limit=PAGE_MAX)
         return old_nodes.filter_page(page, query.contains, query.limit, by_key=order == "key"), PAGE_MAX
@@ -248,11 +246,16 @@ class Reader:
     async def _read_hot(self, cluster: ClusterView, query: Query) -> HotList | None:
         if not query.hot or query.key is not None:
             return None
-        filters = {"prefix": query.prefix, "contains": query.contains}
+        get = partial(
+            self._get, cluster, HotKeys, "/v1/hot", order=query.hot, limit=query.limit, prefix=query.prefix
+        )
         try:
-            return HotList(
-                await self._get(cluster, HotKeys, "/v1/hot", order=query.hot, limit=query.limit, **filters)
-            )
+            try:
+                return HotList(await get(search=query.contains))
+            except AdminError as error:
+                if not (query.contains and old_nodes.lacks_parameter(error)):
+                    raise
+                return HotList(await get(contains=query.contains))
         except AdminError as error:
             return HotList(error=_view_error(error))
 

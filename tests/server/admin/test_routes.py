@@ -86,6 +86,7 @@ def test_list_pages_prefixes_and_orders(on_loop: Run, tmp_path: Path) -> None:
         "/v1/locks/" + "k" * 129,
         "/v1/locks/a%20b",
         "/v1/locks?holders=yes",
+        "/v1/locks?search=a&contains=a",
         "/v1/history?kinds=granted,lost",
         "/v1/history?key=a%20b",
         "/v1/history?key=a&prefix=a",
@@ -424,6 +425,15 @@ def test_contains_finds_substrings_in_both_unicode_forms(on_loop, tmp_path, orde
                 (".", set()),
             ):
                 page = await server.get(f"/v1/locks?order={order}&limit=2&contains={quote(text)}")
+                assert {lock["key"] for lock in page["locks"]} == expected
+            for text, expected in (
+                ("SEAT", {"concert/2026/seat-0"}),
+                ("Concert*at-0*", {"concert/2026/seat-0"}),
+                ("seat*concert", set()),
+                ("\xc9", twins),
+                (".", set()),
+            ):
+                page = await server.get(f"/v1/locks?order={order}&limit=2&search={quote(text)}")
                 assert {lock["key"] for lock in page["locks"]} == expected
 
     on_loop(scenario())

@@ -167,8 +167,13 @@ class LockSearch:
         rows = [Row(key, any_grant(table, key, wanted.holder)) for key in keys[:limit]]
         return Page([row for row in rows if wanted.has(*row)], more=len(keys) > limit)
 
-    def or_holder(self, matches: Callable[[bytes], object]) -> Callable[[bytes], object]:
-        """Widen a filter, so that a key also passes if the name of a holder does."""
+    def or_holder(
+        self, matches: Callable[[bytes], object], *, notes: bool = False
+    ) -> Callable[[bytes], object]:
+        """Widen a filter, so that a key also passes if the name of a holder does, or with `notes` its note."""
+
+        def matches_holder(held: LockRecord) -> object:
+            return matches(held.name.encode()) or (notes and matches(held.note.encode()))
 
         def matches_either(key: bytes) -> object:
             index = require_member(self._local).state.table.held
@@ -176,7 +181,7 @@ class LockSearch:
             holders = (
                 [index.get(key)] if semaphore is None else islice(semaphore.permits.values(), HOLDERS_MAX)
             )
-            return matches(key) or any(held is not None and matches(held.name.encode()) for held in holders)
+            return matches(key) or any(held is not None and matches_holder(held) for held in holders)
 
         return matches_either
 

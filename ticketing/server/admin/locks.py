@@ -67,14 +67,14 @@ class LockRoutes:
 
     async def _list(self, request: web.Request) -> web.Response:
         query = read_query(
-            request, "prefix", "contains", "holder", "holders", "grouped", "after", "limit", "order"
+            request, "prefix", "contains", "search", "holder", "holders", "grouped", "after", "limit", "order"
         )
         limit = parse_limit(query)
         prefix, after = utf8("prefix", query["prefix"]), utf8("after", query["after"])
-        order, matches = query["order"], _substring_filter(query["contains"])
+        order, matches = query["order"], _text_filter(query)
         holders, grouped = parse_flag(query, "holders"), parse_flag(query, "grouped")
-        if matches is not None and holders:
-            matches = self._node.reports.search.or_holder(matches)
+        if matches is not None and (holders or query["search"]):
+            matches = self._node.reports.search.or_holder(matches, notes=bool(query["search"]))
         wanted = Selection(prefix, matches, _holder(query), grouped)
         if order and order != "key":
             if order not in LOCK_ORDERS.values():
@@ -104,13 +104,11 @@ class LockRoutes:
         return json_response(self._node.reports.key(key, after, parse_limit(query)))
 
     async def _hot(self, request: web.Request) -> web.Response:
-        query = read_query(request, "order", "prefix", "contains", "limit")
+        query = read_query(request, "order", "prefix", "contains", "search", "limit")
         order, prefix = query["order"] or HOT_ORDERS[0], utf8("prefix", query["prefix"])
         if order not in HOT_ORDERS:
             raise bad_request(f"order must be one of {', '.join(HOT_ORDERS)}")
-        return json_response(
-            self._node.history.hot(order, prefix, parse_limit(query), _substring_filter(query["contains"]))
-        )
+        return json_response(self._node.history.hot(order, prefix, parse_limit(query), _text_filter(query)))
 
     async def _revoke(self, request: web.Request) -> web.Response:
         body = await read_body(request, RevokeBody)
@@ -140,6 +138,36 @@ class LockRoutes:
             return outcome
 
         return await self._commands.run(request, body, action)
+
+
+def _text_filter(query: dict[str, str]) -> Callable[[bytes], object] | None:
+    if query["search"] and query["contains"]:
+        raise bad_request("search and contains exclude each other")
+    if query["search"]:
+        return _search_filter(utf8("search", query["search"]))
+    return _substring_filter(query["contains"])
+
+
+def _search_filter(pattern: bytes) -> Callable[[bytes], object]:
+    """Match text that contains `pattern` in any case and Unicode form, where `*` stands for any characters."""
+    pieces = [piece for piece in _folded(pattern).split(b"*") if piece]
+
+    # A regular expression could backtrack for a long time, on the leader's event loop.
+    def matches(text: bytes) -> bool:
+        text = _folded(text)
+        for piece in pieces:
+            _, found, text = text.partition(piece)
+            if not found:
+                return False
+        return True
+
+    return matches
+
+
+def _folded(text: bytes) -> bytes:
+    if text.isascii():
+        return text.lower()
+    return unicodedata.normalize("NFC", text.decode(errors="replace").casefold()).encode()
 
 
 def _substring_filter(text: str) -> Callable[[bytes], object] | None:

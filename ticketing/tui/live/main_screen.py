@@ -33,7 +33,13 @@ class MainScreen(DashboardScreen):
     AUTO_FOCUS = "#locks"
     BINDINGS: ClassVar[list[BindingType]] = [
         # Priority moves the focus before the next key is dispatched, so fast typing goes into the filter.
-        Binding("slash", "filter", "Filter", priority=True, tooltip="Show keys or holders with a text"),
+        Binding(
+            "slash",
+            "filter",
+            "Filter",
+            priority=True,
+            tooltip="Find keys, holders or notes; * matches any text",
+        ),
         Binding("s", "next_order", "Sort", tooltip="Change the sort order"),
         Binding("h", "hot", "Hot", tooltip="Show the hottest keys"),
         Binding("C", "clients", "Clients", tooltip="Show the clients"),

@@ -202,7 +202,7 @@ def waiter_row(
     client = _name(waiter_name(waiter), names, WAITER_COLUMNS, width, glyphs)
     cells = [
         Cell(str(position), Tone.DIM),
-        Cell(client + _kind(waiter)),
+        Cell(client + _kind(waiter) + (f": {glyphs.safe(waiter.note)}" if waiter.note else "")),
         Cell(glyphs.safe(waiter.remote), Tone.DIM),
         Cell(duration(waiter.waited_ms)),
         Cell("none", Tone.DIM)
