@@ -21,7 +21,7 @@ from ticketing.config.named_tokens import load_named_tokens, rights_by_secret, t
 from ticketing.config.revision import read_revision
 from ticketing.config.topology import check_nodes, listen_addresses
 from ticketing.inputs.addresses import is_loopback, parse_address, parse_destination
-from ticketing.inputs.files import read_bytes, read_text, reason
+from ticketing.inputs.files import parse_toml, read_bytes, read_text, reason
 from ticketing.inputs.layout import NODE_FILE
 from ticketing.inputs.problems import ConfigError, Problem
 from ticketing.inputs.reader import TomlFile, read_toml
@@ -74,12 +74,13 @@ class LoadedNode(msgspec.Struct, frozen=True):
         return self.settings.tls
 
 
-def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
+def load_node(path: Path, *, rejoin: bool | None = None, text: str | None = None) -> LoadedNode:
     """Load a node's configuration. This does not read `state/`.
 
     Args:
         path: The file, or the directory that contains `node.toml`.
         rejoin: Overrides `node.rejoin` if given.
+        text: A draft to check in place of the file's content.
 
     Raises:
         ConfigError: Lists every error in the file.
@@ -89,7 +90,7 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
         path = path / NODE_FILE
     own = signatures([path.absolute(), tokens_path(path).absolute()])
     revision = read_revision(read_text(path))[0]  # Read first, so that old tokens never get a newer revision.
-    file = read_toml(path)
+    file = read_toml(path) if text is None else TomlFile(path, parse_toml(path, text), text)
     model = file.read(NodeFile)
     if model is None:
         _check_incomplete_file(file)
@@ -170,15 +171,19 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
     return LoadedNode(path, settings, model, tuple(file.warnings), named)
 
 
-def _fixed_values(model: NodeFile, nodes: tuple[NodeSpec, ...]) -> dict[str, object]:
+def values_by_key(model: NodeFile) -> dict[str, object]:
+    """Return every value of a `node.toml`, with defaults, under a key such as `limits.keys`."""
     tables = msgspec.to_builtins(model)
-    values = {
-        f"{name}.{key}": value for name, table in tables.items() for key, value in (table or {}).items()
-    }
+    return {f"{name}.{key}": value for name, table in tables.items() for key, value in (table or {}).items()}
+
+
+def _fixed_values(model: NodeFile, nodes: tuple[NodeSpec, ...]) -> dict[str, object]:
     # A running node follows a new list, but its own listeners do not move.
     own = next(spec for spec in nodes if spec.name == model.node.place)
     addresses = {"cluster.nodes": f"{own.client} {own.peer} {own.admin}"}
-    return {key: value for key, value in values.items() if not key.startswith(_RELOADED)} | addresses
+    return {
+        key: value for key, value in values_by_key(model).items() if not key.startswith(_RELOADED)
+    } | addresses
 
 
 def _check_incomplete_file(file: TomlFile) -> None:

@@ -24,7 +24,7 @@ from ticketing.console.output import printable
 from ticketing.console.page.blocks import Column, Item, Page, Table, Verdict, detail, done, outcome
 from ticketing.console.result import Note, Result, table, warning
 from ticketing.console.text import Cell, Tone
-from ticketing.console.words import counted
+from ticketing.console.words import counted, listed
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
 from ticketing.inputs.problems import ConfigError, Problem
@@ -35,6 +35,7 @@ from ticketing.operate.credentials.rollout import Policy, roll_out
 from ticketing.operate.lookup import client_settings, locate, locate_nodes
 from ticketing.operate.membership import adopt
 from ticketing.operate.membership.hosts import pushable
+from ticketing.operate.settings import change_setting
 from ticketing.paths import exists
 
 app = new_app(no_args_is_help=True)
@@ -42,7 +43,7 @@ app = new_app(no_args_is_help=True)
 
 @app.callback(epilog=example("ticketing config check ticketing-cluster"))
 def config_group() -> None:
-    """Check, show, push and rebuild configuration files."""
+    """Check, show, change, push and rebuild configuration files."""
 
 
 @app.command(epilog=example("ticketing config check ticketing-cluster"))
@@ -125,6 +126,54 @@ def show(
                 [Column("KEY"), *(Column(title, cut_to=16, wraps=True) for title in ("VALUE", "FROM"))], rows
             )
         ],
+    )
+
+
+Key = Annotated[
+    str, typer.Argument(metavar="KEY", help="A key of node.toml with its table, such as limits.keys.")
+]
+
+
+@app.command("set", epilog=example("ticketing config set limits.waiters_per_key 20000"))
+def set_value(
+    key: Key,
+    value: Annotated[str, typer.Argument(metavar="VALUE", help="The new value, without TOML's quotes.")],
+    *,
+    context: DirectoryContext,
+) -> Result:
+    """Change a setting on all nodes.
+
+    Checks the value and the hosts, edits every node.toml or none, keeps the comments, and delivers the files.
+    The output says whether the nodes need a restart. Exits with 9 if a host then fails to take its file.
+    """
+    return _change(context, key, value)
+
+
+@app.command(epilog=example("ticketing config unset limits.waiters_per_key"))
+def unset(key: Key, *, context: DirectoryContext) -> Result:
+    """Return a setting to its default on all nodes.
+
+    Works like `config set`.
+    """
+    return _change(context, key, None)
+
+
+def _change(context: DirectoryContext, key: str, text: str | None) -> Result:
+    cluster = context.cluster.whole()
+    name_cluster(cluster)
+    changed = change_setting(cluster, key, text)
+    value = display_value(key, changed.value) + (" (the default)" if text is None else "")
+    restart = (
+        f"A restart is needed on {listed(changed.restart)}." if changed.restart else "No restart is needed."
+    )
+    fields = {
+        "key": key,
+        "value": changed.value,
+        "undelivered": changed.undelivered,
+        "restart_needed": changed.restart,
+    }
+    return changed.outcome.result(
+        fields, [f"Set {key} to {value} in every node.toml.", restart, *changed.next_steps]
     )
 
 

@@ -7,6 +7,7 @@ that fails before that sends nothing.
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from ticketing.admin.port_forward import KUBECTL
 from ticketing.advice import Prose, cmd
 from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.directory.find import is_running
 from ticketing.config.directory.journal import digest
 from ticketing.config.load import LoadedNode
 from ticketing.config.node_list import local_list
@@ -75,6 +77,13 @@ class Delivery:
 
     def remember(self, nodes: Sequence[LoadedNode]) -> None:
         """Record the hosts' files as ours while they equal the local ones, so that a push may overwrite them."""
+
+    def require_own_settings(self, key: str, value: str | None) -> None:
+        """Refuse to change a setting if something other than the directory's files decides it."""
+
+    def out_of_reach(self, nodes: Sequence[LoadedNode]) -> list[str]:  # noqa: ARG002
+        """Return the nodes to whose hosts the operator must copy changed files."""
+        return []
 
     def publish(self, *, refresh: bool = False) -> bool:  # noqa: ARG002
         """Update the Kubernetes Secrets, and return whether the nodes get their files that way.
@@ -161,6 +170,13 @@ class HostDelivery(Delivery):
         """Check the hosts, and write only to the local push history."""
         push(self._cluster, [plan for plan in plan_push(self._cluster, nodes) if not plan.changed])
 
+    def out_of_reach(self, nodes: Sequence[LoadedNode]) -> list[str]:
+        """Containers get their files from the directory, and so does a node on this machine."""
+        if self.platform is not Platform.HOSTS or self.apply_steps:
+            return []
+        targets = ssh_targets(self._cluster.root)
+        return [node.name for node in nodes if node.name not in targets and not is_running(node.file)]
+
 
 class KubectlDelivery(Delivery):
     """For the manifests of `deploy kubernetes`."""
@@ -180,6 +196,14 @@ class ChartDelivery(Delivery):
         from ticketing.deploy.kubernetes import store
 
         return store.publish(self._cluster.root, refresh)
+
+    def require_own_settings(self, key: str, value: str | None) -> None:
+        """The chart would overwrite the setting, and only a change of its values restarts the pods."""
+        option = shlex.quote(f"settings.{key}={'null' if value is None else value}")
+        raise usage_error(
+            "the chart's values decide the settings of these nodes",
+            hint=f"run `helm upgrade` with --reset-then-reuse-values --set {option}; see {KUBERNETES_PAGE}",
+        )
 
     @property
     def apply_steps(self) -> str:

@@ -158,11 +158,11 @@ def roll_out(
         time.sleep(POLL_S)
 
 
-def require_no_replacement(cluster: ClusterDirectory) -> None:
-    """Refuse to change credentials while a prepared directory, which may have been copied, holds the old ones."""
+def require_no_replacement(cluster: ClusterDirectory, changing: str = "credentials") -> None:
+    """Refuse a change while a prepared directory, which may have been copied, holds the old values."""
     for subject, command in unfinished_changes(cluster).items():
         raise CommandFailed(
-            f"the {subject} is unfinished, and a new node would keep the old credentials",
+            f"the {subject} is unfinished, and a new node would keep the old {changing}",
             ExitCode.UNHEALTHY,
             hint="finish it with " + command + ", or cancel it by adding --undo",
         )

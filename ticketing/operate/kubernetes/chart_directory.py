@@ -19,9 +19,9 @@ from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.directory.journal import Changes, lock_directory
-from ticketing.config.edit import edited, replace_file, set_values
-from ticketing.config.load import load_node
+from ticketing.config.edit import edited, set_values
 from ticketing.config.models import READ_ONLY, SECRET_CHARS_MIN, NamedToken
+from ticketing.config.node_settings import checked_edits
 from ticketing.config.replacement import unfinished_changes, unfinished_replacements
 from ticketing.console.errors import say, warn
 from ticketing.deploy.kubernetes import store
@@ -192,15 +192,11 @@ def _by_key(settings: Settings) -> dict[str, object]:
 
 
 def _check_settings(file: Path, edits: dict[str, object]) -> None:
-    draft = file.with_name("draft.toml")
     try:
-        replace_file(draft, edited(file, edits))
-        load_node(draft)
+        checked_edits([file], edits)
     except ConfigError as error:
         message = "; ".join(f"settings.{problem.key}: {problem.message}" for problem in error.problems)
         raise config_error(message, hint="correct the value, or run `helm rollback`") from None
-    finally:
-        draft.unlink(missing_ok=True)
 
 
 def lacks_scrape_token(release: Release, cluster: ClusterDirectory) -> bool:

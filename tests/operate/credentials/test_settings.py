@@ -1,0 +1,107 @@
+"""`config set` and `config unset` change every node's file or none."""
+
+import pytest
+
+from tests.operate.credentials.hosts import INTERRUPTED, NODES
+from ticketing.config.load import load_node
+from ticketing.deploy.kubernetes import CHART_VALUES
+
+
+@pytest.fixture
+def hosts(make_hosts):
+    hosts = make_hosts("ssh")
+    hosts.run("config push")
+    return hosts
+
+
+def on_hosts(hosts):
+    return [load_node(hosts.directories[name]).model for name in NODES]
+
+
+def comments(hosts):
+    return [
+        line for line in (hosts.root / "node-1/node.toml").read_text().splitlines() if line.startswith("#")
+    ]
+
+
+def test_a_setting_reaches_every_host_and_can_be_removed(hosts):
+    before = comments(hosts)
+    result = hosts.run("config set limits.keys 500")
+    assert (result["value"], result["restart_needed"], result["undelivered"]) == (500, list(NODES), [])
+    assert [model.limits.keys for model in on_hosts(hosts)] == [500] * 3
+    assert comments(hosts) == before
+    del hosts.running["node-2"]
+    hosts.load("node-2")
+    assert hosts.run("config set limits.keys 500")["restart_needed"] == ["node-1", "node-3"]
+    result = hosts.run("config unset limits.keys")
+    assert result["restart_needed"] == ["node-2"]
+    assert {model.limits.keys for model in on_hosts(hosts)} == {result["value"]} != {500}
+
+
+@pytest.mark.parametrize(
+    ("key", "text", "value", "restart"),
+    [
+        ("cluster.name", "2026", "2026", False),
+        ("node.refuse_legacy_clients", "True", True, False),
+        ("node.resume_within_s", "10m", 600, True),
+        ("history.max_mib", "2_048", 2048, True),
+    ],
+)
+def test_a_value_gets_the_type_of_its_key(hosts, key, text, value, restart):
+    result = hosts.run(f"config set {key} {text}")
+    assert (result["value"], bool(result["restart_needed"])) == (value, restart)
+
+
+@pytest.mark.parametrize(
+    ("words", "reason"),
+    [
+        ("set limits.keys 0", "must be from 1 to"),
+        ("set limits.keys many", "must be a whole number"),
+        ("set node.rejoin yes", "must be true or false"),
+        ("set raft.heartbeat_ms 60000", "leader_lease_ms"),
+        ("set waiters_per_key 5", "did you mean limits.waiters_per_key?"),
+        ("unset limits.kees", "did you mean limits.keys?"),
+        ("set node.place node-1", "belongs to one node"),
+        ("unset secrets.admin_token", "token rotate"),
+        ("unset cluster.nodes", "node list"),
+    ],
+)
+def test_a_mistake_changes_no_file(hosts, words, reason):
+    hosts.refuses(f"config {words}", 2)
+    assert reason in hosts.output
+
+
+def test_a_host_that_is_down_or_has_another_file_prevents_the_change(hosts):
+    hosts.ssh_down.add("c.example")
+    hosts.refuses("config set limits.keys 500", 1)
+    hosts.ssh_down.clear()
+    with (hosts.directories["node-3"] / "node.toml").open("a") as file:
+        file.write("# edited on the host\n")
+    hosts.refuses("config set limits.keys 500", 9)
+
+
+def test_an_interrupted_change_is_completed_by_repeating_it(hosts):
+    for step in range(100):
+        hosts.run(f"config set limits.keys {500 + step}", None, kill_after=step)
+        if hosts.code != INTERRUPTED:
+            break
+        hosts.run(f"config set limits.keys {500 + step}")
+        assert [model.limits.keys for model in on_hosts(hosts)] == [500 + step] * 3
+    assert (hosts.code, step > 5) == (0, True)
+
+
+def test_a_node_directory_stands_for_its_cluster_unless_it_is_alone(hosts):
+    hosts.run(f"config set limits.keys 500 --config {hosts.root / 'node-2'}")
+    assert [model.limits.keys for model in on_hosts(hosts)] == [500] * 3
+    hosts.refuses(f"config set limits.keys 600 --config {hosts.directories['node-2']}", 2)
+    assert "lacks the files of node-1, node-3" in hosts.output
+
+
+def test_hosts_without_ssh_are_named(make_hosts):
+    assert make_hosts("manual").run("config set limits.keys 500")["undelivered"] == list(NODES)
+
+
+def test_the_chart_keeps_its_settings(hosts, monkeypatch):
+    monkeypatch.setenv(CHART_VALUES, "values")
+    hosts.refuses("config set limits.keys 500", 2)
+    assert "--set settings.limits.keys=500" in hosts.output

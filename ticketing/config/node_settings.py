@@ -1,0 +1,76 @@
+"""Change one setting in the `node.toml` of every node, for `config set` and `config unset`."""
+
+from __future__ import annotations
+
+import contextlib
+import difflib
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from ticketing.advice import Prose, cmd
+from ticketing.config.directory.journal import Changes
+from ticketing.config.edit import edited
+from ticketing.config.load import LoadedNode, load_node, values_by_key
+from ticketing.config.models import NodeFile
+from ticketing.inputs.problems import ConfigError, config_error
+
+_BY_HAND = "edit that node's node.toml, and run " + cmd.CONFIG_PUSH
+_NOT_SETTINGS: dict[tuple[str, ...], tuple[str, Prose]] = {
+    ("node.place", "node.state", "listen.", "tls."): ("belongs to one node", _BY_HAND),
+    ("secrets.",): ("is a credential", "change it with " + cmd.TOKEN_ROTATE),
+    ("cluster.nodes", "cluster.generation"): (
+        "is part of the node list",
+        "change it with " + cmd.RESIZE + " or " + cmd.NODE_REPLACE,
+    ),
+}
+"""The beginnings of the keys that cannot be set on all nodes alike, with the reason and the hint."""
+
+NEW_DOMAIN_KEYS = ("cluster.delta_ms", "cluster.first_token")
+"""A restart does not apply these, because a domain keeps the values that it began with."""
+
+
+def parse_setting(node: LoadedNode, key: str, text: str | None) -> object:
+    """Convert a value from the command line to the key's type. None, which removes the key, stays None.
+
+    Text that does not have the type stays text, so that the check of the file accepts a duration and names any mistake.
+
+    Raises:
+        ConfigError: `key` is not a setting that all nodes can share.
+
+    """
+    for beginnings, (reason, hint) in _NOT_SETTINGS.items():
+        if key.startswith(beginnings):
+            raise config_error(f"{reason}, so it cannot be set on all nodes", key=key, hint=hint)
+    current = settings_of(node.model)
+    if key not in current:
+        same_name = [each for each in current if each.partition(".")[2] == key]
+        close = same_name or difflib.get_close_matches(key, current, n=1)
+        hint = f"did you mean {close[0]}?" if close else "docs/reference/configuration.md lists the keys"
+        raise config_error("is not a setting of node.toml", key=key[:200], hint=hint)
+    if text is None or isinstance(current[key], str):
+        return text
+    if isinstance(current[key], bool):
+        return {"true": True, "false": False}.get(text.lower(), text)
+    with contextlib.suppress(ValueError):
+        return int(text)
+    return text
+
+
+def settings_of(model: NodeFile) -> dict[str, object]:
+    """Return the value of each key that `config set` can change, with defaults."""
+    excluded = tuple(beginning for beginnings in _NOT_SETTINGS for beginning in beginnings)
+    return {key: value for key, value in values_by_key(model).items() if not key.startswith(excluded)}
+
+
+def checked_edits(files: Sequence[Path], values: Mapping[str, object]) -> Changes:
+    """Return the nodes' files with `values` set, without writing them. Raise `ConfigError` if one would be invalid."""
+    changes: Changes = {}
+    for file in files:
+        changes[file] = content = edited(file, values)
+        try:
+            load_node(file, text=content.decode())
+        except ConfigError as error:
+            # The lines are those of a draft that is never written.
+            problems = [problem._replace(file=None, line=0) for problem in error.problems]
+            raise ConfigError(problems, "no file was changed") from None
+    return changes

@@ -1,0 +1,83 @@
+"""Change a setting on all nodes, and find out what it takes to apply it."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ticketing.advice import Prose, cmd
+from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.load import LoadedNode
+from ticketing.config.node_settings import NEW_DOMAIN_KEYS, checked_edits, parse_setting, settings_of
+from ticketing.console.errors import usage_error
+from ticketing.inputs.platforms import Platform
+from ticketing.operate.credentials.delivery import delivery_for
+from ticketing.operate.credentials.reload import restart_needed
+from ticketing.operate.credentials.rollout import Outcome, Policy, require_no_replacement, roll_out
+from ticketing.reports.remedies import RestartInTurn
+
+
+class Changed(NamedTuple):
+    """What `change_setting` did, and what is left to do."""
+
+    value: object
+    """The value that the files now give, which may be the default."""
+    outcome: Outcome
+    undelivered: list[str]
+    """The nodes whose hosts this command cannot reach."""
+    restart: list[str]
+    """The nodes that run with another value, or that may and cannot be asked."""
+    next_steps: list[Prose]
+
+
+def change_setting(cluster: ClusterDirectory, key: str, text: str | None) -> Changed:
+    """Set `key` in every node's file, or remove it if `text` is None, and deliver the files.
+
+    Nothing changes unless the value is valid for every node, and every host with an SSH target can take its file.
+    """
+    delivery = delivery_for(cluster)
+    with cluster.lock():
+        before = _all_nodes(cluster)
+        value = parse_setting(before[0], key, text)
+        changes = checked_edits([node.file for node in before], {key: value})
+        delivery.require_own_settings(key, text)
+        require_no_replacement(cluster, "settings")
+        delivery.remember(before)
+        cluster.commit(changes)
+        # The push also carries any token that was edited by hand.
+        outcome = roll_out(cluster, f"{key} changed", Policy.BEST_EFFORT, tokens_changed=True)
+        nodes = cluster.nodes()
+    undelivered = delivery.out_of_reach(nodes)
+    restart = [node.name for old, node in zip(before, nodes, strict=True) if _needs_restart(old, node, key)]
+    steps: list[Prose] = []
+    if undelivered:
+        steps.append(
+            f"admin.toml has no SSH target for {', '.join(undelivered)}, so copy each node.toml to its host."
+        )
+    if restart and key in NEW_DOMAIN_KEYS:
+        steps.append(
+            "Only a new domain can use this value, and it starts without the locks. Stop all nodes with "
+            + cmd.NODE_STOP(all=True, no_resume=True)
+            + ", and start them again."
+        )
+    elif restart:
+        # A pod's files come from a manifest, whose checksum of the settings restarts the pods.
+        in_pods = delivery.apply_steps if delivery.platform is Platform.KUBERNETES else None
+        steps.append("To apply it, " + (in_pods or RestartInTurn(delivery.platform)) + ".")
+    return Changed(settings_of(nodes[0].model)[key], outcome, undelivered, restart, steps)
+
+
+def _all_nodes(cluster: ClusterDirectory) -> list[LoadedNode]:
+    nodes = cluster.nodes()
+    if absent := sorted(set(nodes[0].settings.node.names) - {node.name for node in nodes}):
+        raise usage_error(
+            f"{cluster.root} lacks the files of {', '.join(absent)}, so the nodes' settings would differ",
+            hint="run this command in the cluster directory, or name that with --config",
+        )
+    return nodes
+
+
+def _needs_restart(old: LoadedNode, node: LoadedNode, key: str) -> bool:
+    if key not in node.settings.fixed:  # The reload has applied it.
+        return False
+    keys = restart_needed(node)
+    return old.settings.fixed[key] != node.settings.fixed[key] if keys is None else key in keys
