@@ -34,7 +34,7 @@ def test_troubleshooting_has_every_state_and_finding():
     text = page("operations/troubleshooting.md")
     states = {state.replace("_", " ") for state in ClusterState if state is not ClusterState.SERVING}
     assert states - set(re.findall(r"^### (.*)", text.lower(), re.MULTILINE)) == set()
-    codes = {call.args[0].value for call in calls([PROJECT / "ticketing/admin/health.py"], {"Finding"})}
+    codes = {call.args[0].value for call in calls(PROJECT.glob("ticketing/admin/*.py"), {"Finding"})}
     assert "no_redundancy" in codes
     assert {code for code in codes if f"`{code}`" not in text} == set()
 

@@ -545,6 +545,16 @@ async def test_problems_are_never_cut(size):
             assert all(problem in text for problem in (str(health.diagnosis), *health.faults))
 
 
+async def test_a_notice_is_shown_until_its_cause_ends():
+    async with FakeCluster() as cluster:
+        stuck = {"key": "stock/42", "held_ms": 30_000, "timeouts": 100}
+        cluster.overrides = {"locks": {"held": 1, "stuck": stuck}}
+        async with run_dashboard(cluster) as top:
+            await top.until_shown("- 100 calls timed out in the last minute on the key stock/42")
+            cluster.overrides = {}
+            await top.until(lambda: not top.app.screen.query_one("#problems").display)
+
+
 async def test_resizing_to_any_size_and_back() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)

@@ -6,15 +6,17 @@ import math
 import time
 from collections.abc import Container, Iterator, Sequence
 from functools import partial
-from typing import Any, Literal
+from typing import Any
 
 import msgspec
 
 from ticketing import features
 from ticketing.admin import old_nodes
 from ticketing.admin.client import Reply, diagnose_replies, platform_of, statuses_of
+from ticketing.admin.finding import Finding
+from ticketing.admin.notices import application_findings
 from ticketing.admin.power_cut import SET_AUTO_RECOVER, MajorityOutlook, majority_outlook, will_auto_recover
-from ticketing.advice import Prose, cmd, joined
+from ticketing.advice import cmd
 from ticketing.inputs.platforms import Platform
 from ticketing.protocol.fields import AHEAD_MAX_S
 from ticketing.reports.diagnosis import ClusterState, Diagnosis, serving_leader
@@ -47,31 +49,6 @@ _SHARED_CREDENTIALS = {
     "admin_tokens": "admin tokens",
     "authorities": "CA certificates",
 }
-
-
-class Finding(msgspec.Struct, frozen=True):
-    """Something that an operator should know. Faults and warnings fail `status --check`, and notices do not."""
-
-    code: str
-    problem: Prose
-    level: Literal["fault", "warning", "notice"] = "fault"
-    nodes: tuple[str, ...] = ()
-    """The nodes that it is about, if it is not about the whole cluster."""
-    remedy: Prose = ""
-
-    @property
-    def message(self) -> Prose:
-        """The problem and its remedy."""
-        return joined("; ", filter(None, (self.problem, self.remedy)))
-
-    def as_json(self) -> dict[str, str]:
-        """Return the keys of JSON output."""
-        return {"code": self.code, "message": str(self.message), "level": self.level}
-
-    @property
-    def warning(self) -> bool:
-        """Whether the cluster works normally for now."""
-        return self.level != "fault"
 
 
 class NodeHealth(msgspec.Struct, frozen=True):
@@ -164,6 +141,7 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
     findings = [
         *(finding for reply in replies if (finding := _role_finding(reply, leader))),
         *_service_findings(leader, statuses, diagnosis, len(replies)),
+        *application_findings(leader, statuses),
         *_date_findings(leader, allowed=allow_future_domain),
         *_size_findings(leader, statuses, len(replies)),
         *_outdated_token_findings(statuses, platform),

@@ -18,6 +18,7 @@ FORMAT = 1
 def to_json(state: DashboardState, snapshot: Snapshot) -> dict[str, Any]:
     """Return a snapshot as a JSON-ready object."""
     cluster, locks = snapshot.cluster, snapshot.locks
+    notices = [str(finding.message) for finding in cluster.notices]
     return {
         "format": FORMAT,
         "wall_ms": snapshot.wall_ms,
@@ -30,6 +31,7 @@ def to_json(state: DashboardState, snapshot: Snapshot) -> dict[str, Any]:
             "clock_gate": cluster.leader.clock.gate or "unknown",
             "answering": len(cluster.responding),
             "faults": [str(finding.message) for finding in cluster.findings],
+            **({"notices": notices} if notices else {}),
         },
         "nodes": [_node(node, snapshot) for node in cluster.nodes],
         "rates": {name: _rounded(state.rates.latest(name)) for name in SERIES},

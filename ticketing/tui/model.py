@@ -6,8 +6,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from ticketing.admin.client import Reply
-from ticketing.admin.health import Finding, clock_faults, cluster_health
+from ticketing.admin.finding import Finding
+from ticketing.admin.health import clock_faults, cluster_health
 from ticketing.admin.keys import with_token_name
+from ticketing.admin.notices import NOTICE_CODES
 from ticketing.reports.diagnosis import serving_leader
 from ticketing.reports.models import (
     Change,
@@ -63,6 +65,8 @@ class ClusterView:
             *(Finding("clock_wrong", text) for text in clock_faults(self.leader, proven_only=True)),
         ]
         """What needs attention."""
+        self.notices = [each for each in self.health.findings if each.code in NOTICE_CODES]
+        """What applications suffer in a healthy cluster."""
 
     def clock_of(self, node: NodeView) -> PeerClock:
         """Return the leader's measurement of a node's clock."""

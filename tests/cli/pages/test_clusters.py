@@ -53,7 +53,23 @@ def cut_link(number):
     return body
 
 
+def suffering(number):
+    body = voter(number, leads=1, **NAMED)
+    wrong = {"count": 14, "first_ago_ms": 41_000, "last_ago_ms": 1_000, "sources": {"10.0.0.8": 14}}
+    stuck = {"key": "stock/42", "name": "importer host-c 9", "held_ms": 240_000, "timeouts": 200}
+    body["process"] = body["process"] | {
+        "settings": {"limits.waiters_per_key": 20 if number == 1 else 10_000}
+    }
+    return body | {"clients": {"wrong_tokens": wrong}, "locks": body["locks"] | {"stuck": stuck}}
+
+
+def shut_out(number):
+    return voter(number, leads=1, clients={"silent_ms" if number == 1 else "present_ms": 20_000}, **NAMED)
+
+
 CLUSTERS = {
+    "notices": ([suffering(1), suffering(2), suffering(3)], 0),
+    "shut_out": ([shut_out(1), shut_out(2), shut_out(3)], 0),
     "healthy": ([voter(number, leads=1, **NAMED) for number in (1, 2, 3)], 0),
     "degraded": ([degraded(1), degraded(2), None], 0),
     "clocks_apart": ([apart(1), apart(2), apart(3)], 7),
@@ -79,7 +95,7 @@ def cluster(fake_admin):
 
 
 def commands_for(name):
-    return ["status"] if name == "silent" else COMMANDS + LISTS * (name == "healthy")
+    return ["status"] if name in ("silent", "notices", "shut_out") else COMMANDS + LISTS * (name == "healthy")
 
 
 @pytest.mark.parametrize("name", CLUSTERS)

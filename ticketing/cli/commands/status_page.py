@@ -7,7 +7,8 @@ from collections.abc import Sequence
 import msgspec
 
 from ticketing.admin.client import Reply, platform_of, statuses_of
-from ticketing.admin.health import ClusterHealth, Finding, NodeHealth, clock_faults
+from ticketing.admin.finding import Finding
+from ticketing.admin.health import ClusterHealth, NodeHealth, clock_faults
 from ticketing.advice import Prose, cmd
 from ticketing.console.cells import cell, measurement, text
 from ticketing.console.numbers import count
@@ -79,6 +80,8 @@ def verdict(health: ClusterHealth, replies: Sequence[Reply]) -> Page:
     elif not health.served:
         yield Verdict(Tone.WARN, f"{name} has a leader, but this machine cannot reach its admin port.")
         yield detail(sentence(diagnosis.cause))
+    elif any(finding.code == "clients_shut_out" for finding in health.findings):
+        yield Verdict(Tone.BAD, f"{name} has a leader, but its clients do not reach it.")
     elif (limit := leader.raft.redundancy_limit).causes:
         yield Verdict(Tone.WARN, f"{name} is serving, but {text(consequence(limit))}.")
         yield detail(sentence(text(problems(limit.causes))))
@@ -103,8 +106,10 @@ def verdict(health: ClusterHealth, replies: Sequence[Reply]) -> Page:
 
 def warnings(health: ClusterHealth) -> Page:
     """Say what needs attention, apart from what the verdict has said."""
+    shut_out = any(finding.code == "clients_shut_out" for finding in health.findings)
+    said = ("unreachable",) if shut_out and health.grants else _IN_THE_VERDICT
     for finding in health.findings:
-        if _needs_attention(finding) and finding.code not in _IN_THE_VERDICT:
+        if _needs_attention(finding) and finding.code not in said:
             yield Verdict(Tone.WARN, sentence(finding.message))
 
 

@@ -12,13 +12,13 @@ from typing import Annotated
 import typer
 
 from ticketing.admin.client import AdminAccess
-from ticketing.advice import cmd
+from ticketing.advice import NOTE, cmd
 from ticketing.cli.commands.locks.options import Sort, parse_order
 from ticketing.cli.options import AdminContext, example, new_app
 from ticketing.cli.watch import interval
 from ticketing.console.errors import ExitCode, audience, usage_error, whole_number
 from ticketing.console.output import is_terminal
-from ticketing.console.result import Lines, Result
+from ticketing.console.result import Lines, Note, Result
 from ticketing.reports.models import PAGE_MAX
 from ticketing.tui.query import Query
 
@@ -106,6 +106,8 @@ def _one_frame(access: AdminAccess, query: Query, *, ascii_only: bool) -> Result
 
     def text() -> Lines:
         yield "\n".join(frame(state, snapshot, max(80, shutil.get_terminal_size((120, 24)).columns)))
+        for finding in snapshot.cluster.notices:  # On standard error, so that the tables keep their lines.
+            yield Note(NOTE + finding.message)
 
     return Result(
         to_json(state, snapshot), text(), code, page=top_page(state, snapshot), ascii_only=ascii_only

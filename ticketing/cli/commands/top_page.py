@@ -40,6 +40,8 @@ def top_page(state: DashboardState, snapshot: Snapshot) -> Page:
         yield Drawn(fit_line(line, width, state.glyphs)) if line else ""
     yield ""
     yield from warnings(health)
+    for finding in cluster.notices:
+        yield Verdict(Tone.DIM, sentence(finding.message))
     for change in snapshot.changes:
         yield Verdict(Tone.DIM, sentence(change_progress(change)))
     yield ""

@@ -22,7 +22,7 @@ from ticketing.tui.query import rows_for
 from ticketing.tui.render.layout import HEIGHT_MIN, WIDTH_MIN, border_lines, panel_heights
 from ticketing.tui.render.locks import ORDERS, lock_header, lock_row, locks_title
 from ticketing.tui.render.nodes import node_header, node_row
-from ticketing.tui.render.summary import event_lines, health_line, problems, rate_lines, totals_line
+from ticketing.tui.render.summary import event_lines, health_line, notices, problems, rate_lines, totals_line
 
 FILTER_CHARS_MAX = 128
 
@@ -116,6 +116,7 @@ class MainScreen(DashboardScreen):
         if snapshot is None or too_small:
             return
         found = problems(self.state, snapshot, width - 1)  # One cell is for the scrollbar.
+        found += notices(state, snapshot, width - 1)
         heights = self._lay_out(len(snapshot.cluster.nodes), [len(problem) for problem in found])
         border = border_lines(height)
         self.query_one("#problems Lines", Lines).show([line for problem in found for line in problem])

@@ -100,6 +100,12 @@ def problems(state: DashboardState, snapshot: Snapshot, width: int) -> list[list
     return [wrap(cell, width, Cell("! ", cell.tone)) for cell in cells]
 
 
+def notices(state: DashboardState, snapshot: Snapshot, width: int) -> list[list[Line]]:
+    """Return each notice wrapped to `width`."""
+    texts = (render(finding.message, state.selection) for finding in snapshot.cluster.notices)
+    return [wrap(Cell(state.glyphs.safe(text)), width, Cell("- ", Tone.DIM)) for text in texts]
+
+
 def change_progress(change: Change) -> str:
     """Say how far a replacement has come."""
     text = f"replacing {change.place}: {change.state.replace('_', ' ')}"

@@ -160,8 +160,8 @@ def _require_healthy(access: AdminAccess, *, discard: bool) -> ClusterHealth:
         )
         hint = "to restart it anyway, " + how
         raise CommandFailed("a standalone node loses its locks when it restarts without resuming", hint=hint)
-    # A restart is one way to make a node load new credentials.
-    harmless = ["credentials_differ", "domain_refused"]
+    # A restart is one way to make a node load new credentials, or to end the term of a leader that clients miss.
+    harmless = ["credentials_differ", "domain_refused", "clients_shut_out"]
     if _spare_voters(health):
         harmless.append(
             "no_redundancy"

@@ -1,0 +1,34 @@
+"""One result of a health check."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from ticketing.advice import Prose, joined
+
+
+class Finding(msgspec.Struct, frozen=True):
+    """Something that an operator should know. Faults and warnings fail `status --check`, and notices do not."""
+
+    code: str
+    problem: Prose
+    level: Literal["fault", "warning", "notice"] = "fault"
+    nodes: tuple[str, ...] = ()
+    """The nodes that it is about, if it is not about the whole cluster."""
+    remedy: Prose = ""
+
+    @property
+    def message(self) -> Prose:
+        """The problem and its remedy."""
+        return joined("; ", filter(None, (self.problem, self.remedy)))
+
+    def as_json(self) -> dict[str, str]:
+        """Return the keys of JSON output."""
+        return {"code": self.code, "message": str(self.message), "level": self.level}
+
+    @property
+    def warning(self) -> bool:
+        """Whether the cluster works normally for now."""
+        return self.level != "fault"
