@@ -2,6 +2,7 @@
 
 import json
 import os
+import subprocess
 import tomllib
 from pathlib import Path
 
@@ -64,6 +65,31 @@ def test_every_line_of_a_json_log_is_json(tmp_path, options):
     messages = " ".join(json.loads(line).get("message", "") for line in log.read_text().split("\n")[:-1])
     for note in ("Cluster: ", "Not running: node-2", "chmod"):
         assert note in messages
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("options", "configured", "as_json"),
+    [
+        (["--log-format", "json"], "auto", True),
+        (["--log-format", "json", "--config", "absent"], "auto", True),
+        (["--config", "node-1/node.toml"], "json", True),
+        ([], "json", True),
+        (["--log-format", "text"], "json", False),
+        ([], "auto", False),
+    ],
+)
+def test_a_fatal_error_is_json_only_if_json_was_asked_for(tmp_path, options, configured, as_json):
+    (tmp_path / "node-1").mkdir()
+    (tmp_path / "node-1/node.toml").write_text(f'unknown = 1\n[log]\nformat = "{configured}"\n')
+    with Ticketing(cwd=tmp_path).start("node", "start", *options, stderr=subprocess.PIPE) as node:
+        log = node.communicate(timeout=60)[1]
+    assert node.returncode == 2
+    if as_json:
+        line = json.loads(log)
+        assert (line["level"], line["event"], bool(line["reason"])) == ("error", "cannot start", True)
+    else:
+        assert log.startswith("error: ")
 
 
 @pytest.mark.process

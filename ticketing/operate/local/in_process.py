@@ -11,6 +11,7 @@ import msgspec
 from ticketing.advice import Prose, render
 from ticketing.config.load import load_node
 from ticketing.console.errors import audience, say, warn
+from ticketing.operate.local.json_errors import errors_as_json
 from ticketing.operate.local.owner import node_owner
 from ticketing.server.log import Log
 from ticketing.server.run import run_node
@@ -29,11 +30,12 @@ def run_in_process(
     """Run the node that `file` configures until it stops, and return its exit code. The log begins with `notes`."""
     file = file.absolute()
     messages = [("info", note) for note in notes]
-    owner = node_owner(file, lambda text: messages.append(("warning", text)))
-    if owner is not None:
-        messages.append(("info", f"Running as {owner.name}, who owns the node's files."))
-        owner.become()
-    loaded = load_node(file, rejoin=None if rejoin else False)
+    with errors_as_json(log_format, file):
+        owner = node_owner(file, lambda text: messages.append(("warning", text)))
+        if owner is not None:
+            messages.append(("info", f"Running as {owner.name}, who owns the node's files."))
+            owner.become()
+        loaded = load_node(file, rejoin=None if rejoin else False)
     # The node logs the warning about TLS itself, for each listener.
     messages += [("warning", str(problem)) for problem in loaded.warnings if problem.key != "tls"]
     overrides = {"log_format": log_format} if log_format else {}

@@ -24,6 +24,7 @@ from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
 from ticketing.inputs.platforms import in_tools_container
 from ticketing.inputs.problems import ConfigError
 from ticketing.operate.local.foreground import run_in_foreground
+from ticketing.operate.local.json_errors import errors_as_json
 from ticketing.operate.local.nodes import LocalNodes
 from ticketing.operate.local.startup import WAIT_S, Startup
 from ticketing.operate.lookup import Found, Need, announce, locate_nodes
@@ -99,18 +100,22 @@ def start(
     wait_s = WAIT_S if wait is None else seconds(wait, "--wait", 0, 86_400)
     options = [*(() if rejoin else ["--no-rejoin"]), *(["--log-format", log_format] if log_format else ())]
     options += [] if resume else ["--no-resume"]
-    if in_tools_container():
-        hint = "start the stopped nodes with `docker compose --profile nodes up -d --no-recreate`"
-        raise usage_error(
-            "a node cannot run in the cli container, because its peers could not reach it", hint=hint
-        )
-    found = locate_nodes(config, context.invocation.context, Need.LOCAL_NODES)
-    config, cluster = _locate(config, found)
+    # Only a single node in the foreground has standard error as its log.
+    own_format = None if everything or detach else log_format
+    with errors_as_json(own_format):
+        if in_tools_container():
+            hint = "start the stopped nodes with `docker compose --profile nodes up -d --no-recreate`"
+            raise usage_error(
+                "a node cannot run in the cli container, because its peers could not reach it", hint=hint
+            )
+        found = locate_nodes(config, context.invocation.context, Need.LOCAL_NODES)
+        config, cluster = _locate(config, found)
     notes: list[Prose]
     if everything and cluster is not None:
         local, notes = LocalNodes.find(cluster, *options), []
     else:
-        chosen = choose_node(Path.cwd(), config, node)
+        with errors_as_json(own_format):
+            chosen = choose_node(Path.cwd(), config, node)
         notes = [chosen.note] if chosen.note else []
         if not everything and not detach:
             siblings = _find_stopped_siblings(cluster, chosen.file, options, notes)
@@ -124,7 +129,8 @@ def start(
                 _name_cluster(found, siblings[0], notes)
                 return run_in_foreground(*siblings)
             if found is not None and found.is_implicit:
-                notes.append(found.describe(load_node(chosen.file).model.cluster.name))
+                with errors_as_json(log_format, chosen.file):
+                    notes.append(found.describe(load_node(chosen.file).model.cluster.name))
             from ticketing.operate.local.in_process import run_in_process
 
             return run_in_process(

@@ -1,0 +1,44 @@
+"""Keep a JSON log parsable when a node fails before it has opened that log."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+
+from ticketing.advice import prose_of, render
+from ticketing.console.errors import as_failure, audience
+
+
+@contextlib.contextmanager
+def errors_as_json(log_format: str | None, file: Path | None = None) -> Iterator[None]:
+    """Log an error of this block as `cannot start`, if `log_format` or else the node's `file` asks for JSON.
+
+    The format `auto` keeps the `error:` line even in a pipe, because scripts and service managers show or match it.
+    """
+    try:
+        yield
+    except Exception as error:
+        failure = as_failure(error)
+        if failure.quiet or (log_format or _configured_format(file)) != "json":
+            raise
+        from ticketing.server.log import Log
+
+        selection = audience().selection.without_paths()
+        reason, hint = (render(text, selection) for text in (prose_of(failure), failure.hint))
+        with contextlib.closing(Log(sys.stderr, form="json")) as log:
+            log("error", "cannot start", reason=reason, hint=hint or None)
+        failure.quiet = True
+        if failure is error:
+            raise
+        raise failure from error
+
+
+def _configured_format(file: Path | None) -> object:
+    """Read only this key, because the rest of the file may be what has failed."""
+    with contextlib.suppress(OSError, ValueError, KeyError, TypeError):
+        if file is not None and file.is_file():
+            return tomllib.loads(file.read_text(encoding="utf-8-sig"))["log"]["format"]
+    return None
