@@ -1,15 +1,20 @@
 """The story of reports that arrive one by one, as in `events --follow`."""
 
+import pytest
+
 from ticketing.admin.events import Report
+from ticketing.admin.old_nodes import with_values
 from ticketing.console.story.folding import shorten
 from ticketing.console.story.story import Pacer, Story, tell
-from ticketing.reports.models import Contact, StreamEvent
+from ticketing.reports.audit import Code
+from ticketing.reports.models import AuditAction, Contact, StreamEvent
 
 START_MS = 1_800_000_000_000
 
 
 def report(second, node, kind, what="", message="", **fields):
-    return Report(node, StreamEvent(kind, what, START_MS + 1000 * second, **fields), {}, message)
+    """Return a report in the form of 1.4, unless `fields` has the newer values."""
+    return Report(node, with_values(StreamEvent(kind, what, START_MS + 1000 * second, **fields)), {}, message)
 
 
 def audit(second, node, event, **facts):
@@ -136,3 +141,62 @@ def test_commands_and_unknown_audit_reports():
         "The cluster now consists of a, b, c.",
         "a reports: Something new happened.",
     ]
+
+
+@pytest.mark.parametrize(
+    ("event", "facts", "expected"),
+    [
+        (
+            "b: learner 4:13f0 removed: it did not respond",
+            {},
+            "b could not join the cluster: it did not respond.",
+        ),
+        (
+            "b: replacement 1f@e7 undone by kim at ::1: a: b",
+            {},
+            "The replacement of b was undone (kim at ::1: a: b).",
+        ),
+        ("resize to a, b, c planned (kim: more (soon))", {}, "A resize to a, b, c began (kim: more (soon))."),
+        ("resize undone (kim: no reason given)", {}, "The resize was undone (kim: no reason given)."),
+        (
+            "replacement announced",
+            {"of": "b", "who": "kim at ::1"},
+            "The replacement of b began, as kim asked.",
+        ),
+        (
+            "own clock outside: giving the lead away",
+            {},
+            "a hands over the leadership, because its clock disagrees with the others.",
+        ),
+        (
+            "transferring leadership",
+            {"message": "This node has missed a change of tokens. Transferring leadership."},
+            "a hands over the leadership, because it has missed a change of tokens.",
+        ),
+        (
+            "transferring leadership",
+            {"message": "This node cannot write its state directory. Transferring leadership."},
+            "a hands over the leadership, because it cannot write its state directory.",
+        ),
+        ("b: 4:13f0 at h:6225 is added as a learner to replace 1:efb0 (rejoin; x: y)", {}, None),
+        ("b: replaced, 4:13f0 is its voter now", {}, None),
+        ("a: the voter to replace is the leader; transferring leadership to b first", {}, None),
+        ("member removed", {"of": "b"}, None),
+        ("node list changed", {"nodes": "a, b, c"}, None),
+    ],
+)
+def test_audit_events_that_old_nodes_stored(event, facts, expected):
+    assert told(audit(0, "a", event, **facts)) == ([expected] if expected else [])
+
+
+def test_the_story_follows_the_action_and_not_the_words():
+    actions = (AuditAction(Code.REPLACEMENT_ANNOUNCED, "b"), AuditAction(Code.CAUGHT_UP, "b"))
+    assert told(*(report(0, "a", "audit", event="resumed", action=action) for action in actions)) == [
+        "The replacement of b began.",
+        "The new b has replaced the old one.",
+    ]
+
+
+def test_action_of_a_newer_node_is_told_in_its_own_words():
+    newer = report(0, "a", "audit", event="something new", action=AuditAction("new"))
+    assert told(newer) == ["a reports: Something new."]

@@ -8,6 +8,7 @@ import yaml
 from tests.support.new_user import PROJECT
 from ticketing.deploy.files import render
 from ticketing.deploy.monitoring import RUNBOOKS
+from ticketing.reports.audit import Code
 from ticketing.reports.diagnosis import ClusterState
 
 
@@ -37,6 +38,11 @@ def test_troubleshooting_has_every_state_and_finding():
     codes = {call.args[0].value for call in calls(PROJECT.glob("ticketing/admin/*.py"), {"Finding"})}
     assert "no_redundancy" in codes
     assert {code for code in codes if f"`{code}`" not in text} == set()
+
+
+def test_the_reference_lists_the_audit_actions():
+    section = page("reference/log-events.md").partition("## Audit actions")[2].partition("\n## ")[0]
+    assert set(", ".join(re.findall(r"^\| ([a-z_, ]+) \|", section, re.MULTILINE)).split(", ")) == set(Code)
 
 
 def test_the_reference_lists_the_log_events():

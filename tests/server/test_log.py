@@ -34,7 +34,7 @@ def test_terminal_gets_text_and_a_pipe_gets_json(monkeypatch) -> None:
         log("warning", "bad frame", remote="10.0.0.1:5", reason="too long a key")
         log.close()
     assert terminal.getvalue() == (
-        '1970-01-01T00:00:01.500Z warning bad frame remote=10.0.0.1:5 reason="too long a key"\n'
+        "1970-01-01T00:00:01.500Z warning The client at 10.0.0.1:5 sent an invalid request. (reason: too long a key)\n"
     )
     assert json.loads(pipe.getvalue()) == {
         "time": "1970-01-01T00:00:01.500Z",
@@ -123,7 +123,7 @@ def test_message_replaces_the_event_in_text_only():
         log = log_to(stream)
         log("info", "ready", message="Listening, 0 % serving.", pid=7)
         log.close()
-    assert terminal.getvalue().endswith(" info    Listening, 0 % serving. pid=7\n")
+    assert terminal.getvalue().endswith(" info    Listening, 0 % serving. (pid: 7)\n")
     line = json.loads(pipe.getvalue())
     assert (line["event"], line["message"]) == ("ready", "Listening, 0 % serving.")
 

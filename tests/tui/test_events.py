@@ -4,6 +4,7 @@ import pytest
 
 from ticketing.admin.event_text import describe
 from ticketing.admin.events import Report
+from ticketing.admin.old_nodes import with_values
 from ticketing.console.story.story import REPORTS_MAX
 from ticketing.reports.models import Contact, Lock, LockDetail, StreamEvent
 from ticketing.tui.events import EVENTS_MAX, EventLog, KeyHistory
@@ -52,7 +53,7 @@ def test_refusals_are_one_line_and_never_displace_an_election():
     ],
 )
 def test_text_of_an_event(event, expected):
-    assert describe(event, "n") == expected
+    assert describe(with_values(event), "n") == expected
 
 
 def test_key_history_logs_each_change_once_and_ignores_failed_reads():

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from ticketing.admin.keys import with_token_name
+from ticketing.reports import redundancy
+from ticketing.reports.audit import Code
 from ticketing.reports.models import StreamEvent
 
 _AUDIT_FIRST = ("key", "token", "place", "of", "why", "reason", "who")
 _AUDIT_HIDDEN = ("command", "id", "owner", "incarnation", "domain", "message")
-"""Identifiers that would crowd the line. The node's own log has them."""
+"""Identifiers that would crowd the line. The node's JSON log has them."""
 _ROLES = {"voter": "is a voter", "not_voting": "is a member without a vote", "removed": "left the cluster"}
 
 
@@ -35,7 +37,7 @@ def describe(event: StreamEvent, node: str) -> str:
         case "lock", "skipped":
             client = with_token_name(event.name or "an unnamed client", event.token_name)
             return f"{event.key}: skipped the waiters of {client}, which does not answer"
-        case "audit", _ if event.event != "lock revoked":  # That is also a `lock` event.
+        case "audit", _ if event.action.code != Code.LOCK_REVOKED:  # That is also a `lock` event.
             return _describe_audit(event, node)
         case "gap", _:
             return f"{node}: events were lost, because this reader was too slow"
@@ -51,7 +53,8 @@ def _describe_member(event: StreamEvent, node: str) -> str:
         case "redundancy" if event.redundancy is not None:
             if event.redundancy < 0:
                 return f"{node} cannot reach a majority"
-            return f"{node}: failures tolerated {event.redundancy}"
+            cause = f", because {redundancy.problems(event.causes)}" if event.causes else ""
+            return f"{node}: failures tolerated {event.redundancy}{cause}"
         case "lost":
             return f"{node} lost contact with {event.place}"
         case "returned":
@@ -71,7 +74,7 @@ def _describe_member(event: StreamEvent, node: str) -> str:
 
 def _describe_audit(event: StreamEvent, node: str) -> str:
     # Elsewhere `command` is an id, but here it is the route.
-    route = event.facts.get("command") if event.event.startswith("admin command") else None
+    route = event.facts.get("command") if event.action.code in (Code.COMMAND, Code.COMMAND_REFUSED) else None
     subject = f"{event.event} {route}" if route else event.facts.get("message") or event.event
     fields = (dict.fromkeys(_AUDIT_FIRST) | event.facts).items()
     shown = [

@@ -278,7 +278,7 @@ def _remember(recent: dict[Any, Any], key: object, value: object = None) -> bool
 
 
 def _report(node: str, sent: Mapping[str, Any]) -> Report:
-    event = parse(StreamEvent, sent)
+    event = old_nodes.with_values(parse(StreamEvent, sent))
     return Report(node, event, sent, describe(event, node))
 
 

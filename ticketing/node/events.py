@@ -50,6 +50,11 @@ class EventLog:
         for notify in list(self._listeners):
             notify()
 
+    def add_audit(self, event: str, fields: dict[str, object]) -> None:
+        """Append an audit line. Its action stays out of `facts`, because commands print every fact."""
+        facts = dict(fields)
+        self.add("audit", event=event, facts=facts, action=facts.pop("action", None))
+
     def read(self, after: int, limit: int) -> Read:
         """Return up to `limit` events after the given number, oldest first."""
         if after > self.newest:

@@ -207,6 +207,7 @@ class Iteration:
                 "member given up: its snapshot took too long",
                 message="A member fell behind the retained log while it received a snapshot.",
                 member=str(peer),
+                peer=member.state.members.name_of(peer),
             )
             self._snapshots.drop(peer)
         for peer in output.rolled_back:
@@ -216,4 +217,5 @@ class Iteration:
                 message="A member lost log entries, as after restoring a VM snapshot."
                 " Run `ticketing node restart --no-resume` for it.",
                 member=str(peer),
+                peer=member.state.members.name_of(peer),
             )

@@ -61,7 +61,8 @@ from ticketing.node.state.replicated import DomainInfo, ReplicatedState, formed_
 from ticketing.node.state_files import Epoch
 from ticketing.raft.core import Raft
 from ticketing.raft.types import BLANK, Base, Member
-from ticketing.reports.models import LoopStatus, NodeStatus
+from ticketing.reports.audit import Code
+from ticketing.reports.models import AuditAction, LoopStatus, NodeStatus
 from ticketing.units import MS
 
 HOUSEKEEPING_NS = 50 * MS
@@ -351,7 +352,12 @@ class Node:
         self.peers.redial(now_ns)  # The earlier handshakes described this process as a non-member.
         message = "Joined the cluster as a learner."
         self.shell.log(
-            "audit", "taken in as a learner", message=message, node_id=node_id, domain=domain.label
+            "audit",
+            "taken in as a learner",
+            message=message,
+            node_id=node_id,
+            domain=domain.label,
+            action=AuditAction(Code.JOINED),
         )
 
     def _become_member(self, node_id: int, state: ReplicatedState, base: Base, now_ns: int) -> MemberState:
@@ -382,6 +388,7 @@ class Node:
             node_id=raft.me.node_id,
             domain=state.domain.label,
             keys=len(state.table.held),
+            action=AuditAction(Code.RESUMED),
         )
 
     def _take_up(self, member: MemberState, now_ns: int, saved_epoch: Epoch | None = None) -> MemberState:
@@ -430,7 +437,8 @@ class Node:
         # The list comes first, so that a retired learner exits with 12 and is not asked to restart.
         self._learn_nodes(member)
         for record in member.state.take_removed():
-            self.shell.log("audit", "member removed", of=record.place, node_id=record.node_id)
+            action = AuditAction(Code.MEMBER_REMOVED, record.place)
+            self.shell.log("audit", "member removed", of=record.place, node_id=record.node_id, action=action)
             self.raft_inbox.member_removed(record, now_ns)
             if record.incarnation == self.local.incarnation:
                 self.shutdown.removed(f"another process has replaced {record.place}")

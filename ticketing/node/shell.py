@@ -114,5 +114,6 @@ class Shell(Protocol):
     def log(self, level: str, event: str, **fields: object) -> None:
         """Log at level `debug`, `info`, `warning`, `error` or `audit`. The shell applies rate limits.
 
-        `event` is a stable value of the JSON log. If it is unclear, pass the text for people as `message`.
+        `event` is a stable value of the JSON log. The text log needs a sentence: pass it as `message`, or add a
+        template to `server/log_text.py`. An audit line passes an `AuditAction` as `action` instead.
         """

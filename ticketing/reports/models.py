@@ -759,6 +759,20 @@ class Disconnected(Model, frozen=True):
     admin_connections: Count = 0
 
 
+class AuditAction(Model, frozen=True, omit_defaults=True):
+    """What an audit line reports, as values. `reports/audit.py` has the codes and their sentences."""
+
+    code: str = ""
+    node: str = ""
+    """The node that it concerns, if that need not be the one that reports it."""
+    nodes: tuple[str, ...] = ()
+    cause: str = ""
+    """A code that says why a command was refused, or why a leader hands over."""
+    who: str = ""
+    why: str = ""
+    """With `who`, only for lines whose `facts` lack them."""
+
+
 class StreamEvent(Model, frozen=True):
     """One line of `GET /v1/events`. Which fields are set depends on `kind` and `what`."""
 
@@ -771,12 +785,15 @@ class StreamEvent(Model, frozen=True):
     text: str = ""
     event: str = ""
     facts: dict[str, Any] = msgspec.field(default_factory=dict)
+    action: AuditAction = AuditAction()
+    """Audit events have no `what`, because commands up to 1.4 would take it for the kind and skip them."""
     number: Count = 0
     leader: Contact = Contact()
     term: str | None = None
     gate: str = ""
     node_id: str | None = None
     redundancy: Count | None = None
+    causes: tuple[Cause, ...] = ()
     counts: dict[str, Count] = msgspec.field(default_factory=dict)
     key: str = ""
     token: str | None = None
@@ -790,6 +807,8 @@ class StreamEvent(Model, frozen=True):
     serving: bool = False
     source: str | None = None
     outside: list[str] = msgspec.field(default_factory=list)
+    clocks: tuple[PeerClock, ...] = ()
+    """The peers of `outside`, as values."""
     token_names: list[str] = msgspec.field(default_factory=list)
     fault: str | None = None
     longest_ms: Number = 0

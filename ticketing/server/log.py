@@ -19,6 +19,7 @@ from typing import TextIO
 import msgspec
 
 from ticketing.inputs.syslog import is_journal, with_priority
+from ticketing.server.log_text import describe
 
 LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40, "audit": 50}
 BURST = 20
@@ -52,8 +53,8 @@ class Log:
     def __call__(self, level: str, event: str, **fields: object) -> None:
         """Log one line. Fields are written as given, so never pass a secret.
 
-        `event` is a stable identifier for programs. A `message` field is the sentence for people, and replaces
-        the event in the text format.
+        `event` is a stable identifier for programs. A `message` field is a sentence for people. `log_text` words the
+        text format.
         """
         if level == "audit" and self.on_audit is not None:
             self.on_audit(event, {name: _json_value(value) for name, value in fields.items()})
@@ -104,8 +105,7 @@ class _Formatter(logging.Formatter):
         fields, level = vars(record)["fields"], record.levelname
         when = datetime.fromtimestamp(record.created, UTC).strftime("%Y-%m-%dT%H:%M:%S.%f")[:-3] + "Z"
         if not self._as_json:
-            pairs = "".join(f" {key}={_text_value(item)}" for key, item in fields.items() if key != "message")
-            return f"{when} {level:7} {_escape(fields.get('message') or record.msg)}{pairs}"
+            return f"{when} {level:7} {_escape(describe(record.msg, fields, self._node_name))}"
         line: dict[str, object] = {
             "time": when,
             "level": level,
@@ -126,15 +126,12 @@ class _Formatter(logging.Formatter):
 
 def _json_value(value: object) -> object:
     """Convert unknown types to strings, and also integers that JSON readers would round."""
+    if isinstance(value, msgspec.Struct):
+        return msgspec.to_builtins(value)
     if isinstance(value, list | tuple):
         return [_json_value(item) for item in value]
     exact = isinstance(value, float | str | None) or (isinstance(value, int) and abs(value) < 2**53)
     return value if exact else str(value)
-
-
-def _text_value(value: object) -> str:
-    text = _escape(str(value))
-    return text if text and set(text).isdisjoint(' "=') else '"' + text.replace('"', "'") + '"'
 
 
 def _escape(text: str) -> str:

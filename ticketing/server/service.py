@@ -17,7 +17,8 @@ from ticketing.node.shell import Shell
 from ticketing.node.snapshots.saved_state import CannotResumeError, Resumed
 from ticketing.paths import exists
 from ticketing.protocol.fields import split_address
-from ticketing.reports.models import ProcessStatus
+from ticketing.reports.audit import Code
+from ticketing.reports.models import AuditAction, ProcessStatus
 from ticketing.server import chrony
 from ticketing.server.exception_handler import ExceptionHandler
 from ticketing.server.fingerprints import (
@@ -238,8 +239,8 @@ class Service:
         finally:
             await self.shell.save()
 
-    def _publish_audit(self, event: str, facts: dict[str, object]) -> None:
-        self.node.events.add("audit", event=event, facts=facts)
+    def _publish_audit(self, event: str, fields: dict[str, object]) -> None:
+        self.node.events.add_audit(event, fields)
 
     def _clock_source(self, verdict: chrony.ClockCheck) -> None:
         self.node.clock_source(synchronised=verdict.synchronised, detail=verdict.detail)
@@ -294,7 +295,8 @@ class Service:
             self.shell.tls = contexts
             self.node.reload(node_settings)
             self.reload_fault = None
-            self.log("audit", "reloaded", **({"token_names": changed} if changed else {}))
+            fields = {"token_names": changed} if changed else {}
+            self.log("audit", "reloaded", **fields, action=AuditAction(Code.RELOADED))
             await self._check_certificate()
             return None
 

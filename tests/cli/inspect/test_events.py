@@ -5,6 +5,7 @@ import contextlib
 import json
 import re
 
+import msgspec
 import pytest
 
 from tests.cli.inspect.virtual_admin import VirtualAdmin
@@ -29,9 +30,9 @@ async def cluster(isolated, tmp_path):
 def publish_audit(machine):
     """Do what the server does with a node's audit lines."""
 
-    def log(level, event, **facts):
+    def log(level, event, **fields):
         if level == "audit" and machine.node:
-            machine.node.events.add("audit", event=event, facts=facts)
+            machine.node.events.add_audit(event, msgspec.to_builtins(fields))
 
     machine.log = log
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from tests.node.fake_shell import OWNER, Machine, VirtualCluster
+from ticketing.admin.event_text import describe
 from ticketing.node.events import EVENTS_MAX, EventLog
 from ticketing.node.settings import NodeLimits
 from ticketing.protocol import frames
+from ticketing.reports.models import StreamEvent, parse
 from ticketing.units import SECOND
 
 
@@ -94,6 +96,9 @@ def test_gate_events_name_the_wrong_clocks() -> None:
     closed = next(event for event in events_of(odd, "gate", mark) if event.get("gate") == "closed")
     assert len(closed["outside"]) == 2
     assert "2000" in closed["outside"][0]
+    assert [(peer["verdict"], round(peer["difference_ms"], -2)) for peer in closed["clocks"]] == [
+        ("outside", 2000)
+    ] * 2
     odd.wall_offset_ns = 2 * SECOND
     cluster.world.run(3 * SECOND)
     assert events_of(odd, "gate", mark)[-1]["gate"] == "open"
@@ -123,6 +128,17 @@ def test_rejoin_emits_redundancy_and_stage_events() -> None:
     assert {"voter", "removed", "change"} <= {event["what"] for event in member}
     stages = [event["stage"] for event in member if event["what"] == "change"]
     assert "catching_up" in stages
+
+
+def test_redundancy_event_gives_the_fault_that_lowers_it() -> None:
+    cluster = formed()
+    leader, odd = cluster.leader, cluster.followers[0]
+    odd.wall_offset_ns = 2 * SECOND
+    cluster.world.run(15 * SECOND)
+    last = [event for event in events_of(leader, "member") if event["what"] == "redundancy"][-1]
+    assert describe(parse(StreamEvent, last), "n") == (
+        f"n: failures tolerated 0, because the clock of {odd.spec.name} disagrees with the others"
+    )
 
 
 def test_counters_are_summed_every_second() -> None:

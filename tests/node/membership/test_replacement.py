@@ -41,7 +41,7 @@ class TestRejoin:
         model.kill(2)
         model.joining.append(join_request(2, 77))
         model.until(Done)
-        lines = [a.audit for a in model.actions if isinstance(a, ProposeChange | Done)]
+        lines = [a.audit.event for a in model.actions if isinstance(a, ProposeChange | Done)]
         assert len(lines) == 3
         assert all(line.startswith("node-2: ") for line in lines)
         assert "kim" in lines[0]
@@ -306,7 +306,7 @@ class TestPromotion:
         action = model.until(ProposeChange, "give_up")
         assert 10 * S <= model.now - since <= 10 * S + 2 * TICK
         assert isinstance(action, ProposeChange)
-        assert "10 s" in action.audit
+        assert "10 s" in action.audit.event
         model.run(1)
         assert model.configuration.learners == ()
         assert model.members.removed(learner.node_id)
@@ -330,7 +330,7 @@ class TestPromotion:
         model.processes[learner].given_up = True
         action = model.until(ProposeChange, "give_up")
         assert isinstance(action, ProposeChange)
-        assert "retained log" in action.audit
+        assert "retained log" in action.audit.event
 
     def test_returning_voter_is_not_replaced(self) -> None:
         model = ModelCluster()
@@ -341,7 +341,7 @@ class TestPromotion:
         action = model.until(ProposeChange)
         assert isinstance(action, ProposeChange)
         assert action.what == "give_up"
-        assert "responding again" in action.audit
+        assert "responding again" in action.audit.event
 
     def test_linked_but_silent_voter_is_not_swapped(self) -> None:
         model = ModelCluster()
@@ -547,7 +547,7 @@ class TestByAnOperator:
         response = model.request(join_request(2, 78, "cmd-1"))
         assert isinstance(response, JoinResponse)
         assert response.verdict is JoinVerdict.UNDONE
-        assert "kim" in proposal.audit
+        assert "kim" in proposal.audit.event
 
     def test_no_undo_after_the_swap_is_proposed(self) -> None:
         model = ModelCluster()

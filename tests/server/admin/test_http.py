@@ -117,8 +117,7 @@ def test_command_runs_once_per_id(on_loop: Run, tmp_path: Path) -> None:
             form: dict[str, object] = {"first": True, "first_token": str(2**60)}
             assert await request(server, "POST", "/v1/form", form) == (200, {"accepted": True})
             assert await server.node.next("form") == (True, 2**60)
-            assert server.logged().count("admin command") == 3
-            assert "who=127.0.0.1" in server.logged()
+            assert server.logged().count("127.0.0.1 asked ") == 3
 
     on_loop(scenario())
 
@@ -486,18 +485,16 @@ def test_rejected_command_is_audited(on_loop: Run, tmp_path: Path) -> None:
                 where, "POST", "/v1/transfer", body, headers="Ticketing-Operator: ops@host\r\n"
             )
             assert status == 409
-            (line,) = [line for line in server.logged().splitlines() if "admin command refused" in line]
-            for part in (
-                "audit",
-                'who="ops@host at 127.0.0.1"',
-                'why="rolling upgrade"',
-                "/v1/transfer",
-                "i1",
-            ):
-                assert part in line
+            (line,) = [line for line in server.logged().splitlines() if " audit " in line]
+            assert "ops@host at 127.0.0.1 asked " in line
+            assert "to hand over the leadership (rolling upgrade), but it refused: " in line
             (event,) = server.node.events.read(0, 10).events
             assert (event["kind"], event["event"]) == ("audit", "admin command refused")
-            assert event["facts"]["why"] == "rolling upgrade"
+            assert (event["facts"]["why"], event["facts"]["id"]) == ("rolling upgrade", "i1")
+            assert event["action"]["code"] == "command_refused"
+            # A command up to 1.4 would skip an event with `what`, and would print the action among the facts.
+            assert "what" not in event
+            assert "action" not in event["facts"]
 
     on_loop(scenario())
 

@@ -127,9 +127,8 @@ def test_revoke_hands_over_and_is_idempotent(on_loop: Run, tmp_path: Path) -> No
             status, response = await request(server.admin, "POST", "/v1/locks/k/revoke", stale)
             assert (status, response["revoked"]) == (200, False)
             server.service.log.flush()
-            (line,) = [line for line in server.output.getvalue().splitlines() if "lock revoked" in line]
-            assert 'why="stuck job"' in line
-            assert "who=127.0.0.1" in line
+            (line,) = [line for line in server.output.getvalue().splitlines() if "was revoked" in line]
+            assert "The lock k was revoked (127.0.0.1: stuck job)." in line
 
     on_loop(scenario())
 

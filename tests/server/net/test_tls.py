@@ -180,7 +180,7 @@ async def test_reload_applies_the_shared_certificate_check(tmp_path, case, accep
         assert (server.service.loaded() != before) is accepted
 
 
-@pytest.mark.parametrize(("days", "message"), [(30, None), (3, "hours_left="), (-1, "expired")])
+@pytest.mark.parametrize(("days", "message"), [(30, None), (3, "hours left: "), (-1, "expired")])
 def test_expiring_certificate_is_logged_without_stopping_the_node(
     on_loop: Run, tmp_path: Path, authority: Authority, days: int, message: str | None
 ) -> None:

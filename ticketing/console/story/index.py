@@ -6,10 +6,19 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 
 from ticketing.admin.events import Report
+from ticketing.reports.audit import Code
 from ticketing.reports.models import StreamEvent
 
+# How far a rule looks for a related report, from the shortest to the longest.
+SAME_POLL_MS = 500
+"""A node reports what one poll has found, such as a leader and its domain, within this time."""
+GRACE_MS = 3_000
+"""A node that starts or wakes lacks a majority, a leader and a clock check for a moment. Only a longer lack is told."""
 NEAR_MS = 10_000
 """Reports this close can have one cause. A node needs up to 4 s to notice that a peer is silent."""
+FORM_MS = 60_000
+"""A survivor of the old domain can delay `ticketing form` by half a minute."""
+
 STALL_MS = 400
 """The default election timeout. Shorter stalls are common on a shared host, and distract from an incident's cause."""
 
@@ -43,10 +52,24 @@ class Index:
         """Return the first such report from this one on."""
         return next(self.between(report.time_ms, report.time_ms + within_ms, test, node), None)
 
+    def lasts(self, report: Report, *, until: Test) -> bool:
+        """Return whether the state that a node reports outlasts `GRACE_MS`, and is not just a part of its stop."""
+        return not self.after(report, until, report.node, GRACE_MS) and not self.is_part_of_a_stop(report)
+
+    def is_part_of_a_stop(self, report: Report) -> bool:
+        """Return whether a report is from a process that an operator is stopping."""
+        stop = self.near(report, is_command("POST /v1/leave"), report.node, GRACE_MS)
+        return stop is not None and not any(self.between(stop.time_ms, report.time_ms, is_start, report.node))
+
+    def in_minority(self, node: str, around: Report) -> bool:
+        """Return whether a node reports a lasting lack of a majority near this report."""
+        lacks = self.between(around.time_ms - NEAR_MS, around.time_ms + NEAR_MS, lacks_majority, node)
+        return any(self.lasts(each, until=has_majority) for each in lacks)
+
 
 def is_command(route: str) -> Test:
     """Test for an operator's command that a node accepted."""
-    return lambda event: event.event == "admin command" and event.facts.get("command") == route
+    return lambda event: event.action.code == Code.COMMAND and event.facts.get("command") == route
 
 
 def is_about(what: str, node: str) -> Test:
@@ -56,12 +79,17 @@ def is_about(what: str, node: str) -> Test:
 
 def is_start(event: StreamEvent) -> bool:
     """Return whether this is the first report of a process."""
-    return event.event == "resumed" or (event.number == 1 and event.role == "waiting")
+    return event.action.code == Code.RESUMED or (event.number == 1 and event.role == "waiting")
 
 
 def is_entry(event: StreamEvent) -> bool:
     """Return whether a process has become a member of a domain that already existed."""
-    return event.event in ("resumed", "taken in as a learner")
+    return event.action.code in (Code.RESUMED, Code.JOINED)
+
+
+def is_handover(event: StreamEvent) -> bool:
+    """Return whether a leader gives up the leadership by its own decision."""
+    return event.action.code in (Code.HANDOVER, Code.HANDOVER_FOR_CHANGE)
 
 
 def is_domain(event: StreamEvent) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from ticketing.admin.events import Report
 from ticketing.advice import Prose
@@ -48,3 +48,13 @@ class Line(NamedTuple):
 def named(names: Sequence[str]) -> str:
     """List each name once, in order."""
     return listed(sorted(set(names)))
+
+
+def line_for(report: Report, tone: Tone, topic: str, words: str, **more: Any) -> Line:
+    """Return a line with the time of its report."""
+    return Line(report, report.time_ms, tone, topic, words, **more)
+
+
+def line_about(report: Report, node: str, tone: Tone, words: str, topic: str = "member", **more: Any) -> Line:
+    """Return a line that begins with a node's name, so that it can merge with the same line about another node."""
+    return line_for(report, tone, topic, words, nodes=(node,), **more)

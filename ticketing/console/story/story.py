@@ -8,8 +8,9 @@ from collections.abc import Iterable
 
 from ticketing.admin.events import Report
 from ticketing.console.story.folding import series_of, shorten
+from ticketing.console.story.index import GRACE_MS
 from ticketing.console.story.line import Line
-from ticketing.console.story.narrator import GRACE_MS, narrate
+from ticketing.console.story.narrator import narrate
 from ticketing.console.story.wording import is_load, load_line
 
 REPORTS_MAX = 2_048

@@ -12,6 +12,7 @@ from ticketing.advice import Prose, cmd
 from ticketing.console.story.line import Line, named
 from ticketing.console.text import Tone
 from ticketing.console.words import counted, length_of_time, listed, sentence
+from ticketing.reports import audit
 from ticketing.reports.models import StreamEvent
 
 NAMES_SHOWN = 3
@@ -33,27 +34,6 @@ _REFUSALS: dict[str, tuple[str, Prose]] = {
     "busy_disk": ("{nodes} could not write to the disk", ""),
     "busy_clock": ("the leader failed the clock check", cmd.CLOCK + " compares the clocks."),
 }
-_COMMANDS = {
-    "POST /v1/leave": "stop",
-    "POST /v1/transfer": "hand over the leadership",
-    "POST /v1/reload": "reload its settings",
-    "POST /v1/form": "form a new domain",
-    "POST /v1/disconnect": "disconnect clients",
-    "POST /v1/resize": "resize the cluster",
-    "DELETE /v1/resize": "undo the resize",
-    r"POST /v1/members/(.+)/replace": r"replace \1",
-    r"DELETE /v1/members/(.+)/replace": r"undo the replacement of \1",
-    r"POST /v1/locks/.+/revoke": "revoke a lock",
-}
-_MEMBERSHIP = {
-    r"(\S+): learner \S+ removed: (.*)": r"\1 could not join the cluster: \2.",
-    r"(\S+): replacement \S+ undone by (.*)": r"The replacement of \1 was undone (\2).",
-    r"resize to (.*) planned (\(.*)": r"A resize to \1 began \2.",
-    r"resize: the voters become (.*)": r"The cluster now consists of \1.",
-    r"resize undone (.*)": r"The resize was undone \1.",
-}
-"""The leader logs these steps as sentences, without fields."""
-_OUTSIDE = re.compile(r"(\S+): (outside|unclear|rate), (-?[\d.]+) ms")
 
 
 def is_load(event: StreamEvent) -> bool:
@@ -150,28 +130,12 @@ def _operator(who: object) -> str:
     return str(who).rpartition(" at ")[0] or str(who)
 
 
-def command_sentence(report: Report) -> str:
-    """Describe an operator's command, whether the node accepted or refused it."""
-    facts = report.event.facts
-    route = str(facts.get("command"))
-    why = f" ({facts['why']})" if facts.get("why") else ""
-    action = _translated(route, _COMMANDS) or f"run {route}"
-    request = f"{_operator(facts.get('who'))} asked {report.node} to {action}{why}"
-    return f"{request}, but it refused: {facts['reason']}." if facts.get("reason") else f"{request}."
-
-
 def audit_sentence(report: Report) -> str:
-    """Describe an audit report that has no rule of its own, such as one of a newer node."""
+    """Describe an audit report by itself. For an action that only a newer node knows, use that node's own words."""
     event = report.event
+    facts = event.facts | ({"who": _operator(event.facts["who"])} if "who" in event.facts else {})
     own = event.facts.get("message") or event.event
-    return _translated(event.event, _MEMBERSHIP) or f"{report.node} reports: {sentence(str(own))}"
-
-
-def _translated(text: str, templates: dict[str, str]) -> str:
-    for pattern, template in templates.items():
-        if found := re.fullmatch(pattern, text):
-            return found.expand(template)
-    return ""
+    return audit.sentence(event.action, report.node, facts) or f"{report.node} reports: {sentence(str(own))}"
 
 
 def short_paths(text: str) -> str:
@@ -181,11 +145,15 @@ def short_paths(text: str) -> str:
 
 def clock_fault(event: StreamEvent) -> str:
     """Return what a node has measured when its clock check failed, or "" if it has no measurement."""
-    found = [each for each in map(_OUTSIDE.fullmatch, event.outside) if each]
-    if apart := [each for each in found if each[2] == "outside"]:
-        offset_ms = -float(apart[0][3])
+    found = [
+        peer
+        for peer in event.clocks
+        if peer.verdict in ("outside", "unclear", "rate") and peer.difference_ms is not None
+    ]
+    if apart := next((peer for peer in found if peer.verdict == "outside"), None):
+        offset_ms = -(apart.difference_ms or 0)
         side = "ahead of" if offset_ms > 0 else "behind"
-        return f"its clock is {length_of_time(abs(offset_ms))} {side} that of {apart[0][1]}"
-    if any(each[2] == "rate" for each in found):
+        return f"its clock is {length_of_time(abs(offset_ms))} {side} that of {apart.place}"
+    if any(peer.verdict == "rate" for peer in found):
         return "its clock runs at another speed than the others"
     return "the network is too slow to compare the clocks" if found else ""

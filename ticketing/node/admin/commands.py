@@ -36,6 +36,8 @@ from ticketing.node.state.checksums import ChecksumCallback, Checksums
 from ticketing.node.state.local import LocalProcess
 from ticketing.raft.types import Member
 from ticketing.reports import models
+from ticketing.reports.audit import Code
+from ticketing.reports.models import AuditAction
 from ticketing.reports.redundancy import halting_refusal
 from ticketing.units import MS
 
@@ -119,7 +121,8 @@ class Commands:
                 raise CannotError("no_replace", refusal.text, reason=refusal.reason)
             known = coordinator.announced[name] = Announced(command_id, who, why, self._shell.wall_ns() // MS)
             fields = {"command": command_id, "who": who, "why": why, "addresses": list(addresses)}
-            self._shell.log("audit", "replacement announced", of=name, **fields)
+            action = AuditAction(Code.REPLACEMENT_ANNOUNCED, name)
+            self._shell.log("audit", "replacement announced", of=name, **fields, action=action)
         return {"change": describe_announced(name, known)}
 
     def undo(self, name: str, *, command_id: str, who: str, why: str, generation: int = 0) -> dict[str, Any]:
@@ -335,5 +338,11 @@ def audit_revocations(table: LockTable, shell: Shell, events: EventLog) -> None:
             "who": command.who,
             "why": command.why,
         }
-        shell.log("audit", "lock revoked", command=command.command_id, **fields)
+        shell.log(
+            "audit",
+            "lock revoked",
+            command=command.command_id,
+            **fields,
+            action=AuditAction(Code.LOCK_REVOKED),
+        )
         events.add("lock", what="revoked", **fields)

@@ -154,7 +154,13 @@ class EventSource:
                 source=source,
                 outside=outside,
             )
-        self._events.add("gate", what="gate", gate=gate, source=source or None, outside=outside)
+        clocks = [
+            {"place": peer.place, "verdict": peer.verdict, "difference_ms": peer.difference_ms}
+            for peer in peers
+        ]
+        self._events.add(
+            "gate", what="gate", gate=gate, source=source or None, outside=outside, clocks=clocks
+        )
 
     def _poll_silent_clients(self) -> None:
         silent = self._leadership.stats.silent_clients
@@ -183,9 +189,9 @@ class EventSource:
             role = self._members.get((name, node_id), "removed")
             if before.get((name, node_id)) != role:
                 self._events.add("member", what=role, place=name, node_id=node_id)
-        spare = self._status.redundancy(raft)
-        if self._changed("redundancy", spare):
-            self._events.add("member", what="redundancy", redundancy=spare)
+        spare, causes = self._status.redundancy(raft)
+        if self._changed("redundancy", (spare, causes)):
+            self._events.add("member", what="redundancy", redundancy=spare, causes=list(map(as_json, causes)))
 
     def _poll_replacements(self, now_ns: int) -> None:
         coordinator = self._leadership.coordinator

@@ -21,7 +21,6 @@ from ticketing.node.admin.scans import Scan
 from ticketing.node.admin.status import Statistics, StatusReporter, as_json, describe_nodes, describe_resize
 from ticketing.node.clients import Clients
 from ticketing.node.leader.transitions import Leadership
-from ticketing.node.membership.actions import attribution
 from ticketing.node.membership.coordinator import Announced
 from ticketing.node.membership.replacement import ReplacementView
 from ticketing.node.shell import Shell
@@ -31,6 +30,7 @@ from ticketing.protocol.fields import SHARED, WAIT_MAX
 from ticketing.raft.core import Raft
 from ticketing.raft.types import Member
 from ticketing.reports import models
+from ticketing.reports.audit import attribution
 from ticketing.units import MS, SECOND
 
 

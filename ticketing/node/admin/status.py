@@ -277,9 +277,13 @@ class StatusReporter:
             lag=None if progress is None else max(0, raft.last_index - progress.match),
         )
 
-    def redundancy(self, raft: Raft) -> int:
-        """Return how many more voters may fail. It is negative only if this node cannot hear a majority."""
-        return self._verdict(raft).redundancy
+    def redundancy(self, raft: Raft) -> tuple[int, tuple[models.Cause, ...]]:
+        """Return how many more voters may fail, and the faults that lower that number.
+
+        The number is negative only if this node cannot hear a majority.
+        """
+        verdict = self._verdict(raft)
+        return verdict.redundancy, self._limit(verdict).causes
 
     def _verdict(self, raft: Raft) -> Verdict:
         """A voter can be heard although it is stopping or does not replicate. Only the leader knows that."""

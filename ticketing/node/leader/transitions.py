@@ -27,6 +27,8 @@ from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
 from ticketing.raft.types import Configuration, Member
+from ticketing.reports.audit import Code
+from ticketing.reports.models import AuditAction
 from ticketing.units import SECOND
 
 _LEADER = Role.LEADER
@@ -34,6 +36,13 @@ _LEADER = Role.LEADER
 TRANSFER_RETRY_NS = 2 * SECOND
 STEP_DOWN_SLICE = 2_000
 """Keys and waiters handled in the iteration that ends a leader's term. The rest follow in slices."""
+
+_UNFIT = {
+    "clock": ("own clock outside: giving the lead away", "has a clock that disagrees with the majority"),
+    "tokens": ("transferring leadership", "has missed a change of tokens"),
+    "disk": ("transferring leadership", "cannot write its state directory"),
+}
+"""The log event and the words for each cause of a handover."""
 
 
 class Leadership:
@@ -282,7 +291,8 @@ class Leadership:
         # The step may have added an older member, so decide this before any further request is handled.
         self.leader.lock_manager.groups.level = self.coordinator.level_allowed(now_ns)
         if transfer is not None:
-            self._shell.log("audit", transfer.audit, refused=self.transfer_to(transfer.target, now_ns))
+            refused = self.transfer_to(transfer.target, now_ns)
+            self._shell.log("audit", transfer.audit.event, refused=refused, action=transfer.audit.action)
 
     def _may_propose(self, configuration: Configuration, now_ns: int) -> bool:
         if configuration.joint and not self._journal.members_are_stored():
@@ -302,20 +312,27 @@ class Leadership:
         now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
         view = self.coordinator.view()
         successors, better = view.successors(now_ns), []
-        event, why = "own clock outside: giving the lead away", "has a clock that disagrees with the majority"
+        cause = "clock"
         if gate_closed:
             # This leader grants nothing, so a good clock is enough. A working disk is better still.
             better = [voter for voter in self._better_clocks(raft, now_ns, wall_ns) if voter in successors]
             better.sort(key=lambda voter: bool(disks.failed(voter.incarnation, now_ns)))
         if not better and (tokens.overdue or disk_fault):
-            event = "transferring leadership"
-            why = "has missed a change of tokens" if tokens.overdue else "cannot write its state directory"
+            cause = "tokens" if tokens.overdue else "disk"
             better = [voter for voter in successors if self._is_fit(voter, view, disks, now_ns, wall_ns)]
         if better:
             self._next_transfer_ns = now_ns + TRANSFER_RETRY_NS
             refused = self.transfer_to(better[0], now_ns)
+            event, why = _UNFIT[cause]
             message = f"This node {why}. Transferring leadership."
-            self._shell.log("audit", event, message=message, to=view.name_of(better[0]), refused=refused)
+            self._shell.log(
+                "audit",
+                event,
+                message=message,
+                to=view.name_of(better[0]),
+                refused=refused,
+                action=AuditAction(Code.HANDOVER, cause=cause),
+            )
 
     def _better_clocks(self, raft: Raft, now_ns: int, wall_ns: int) -> Sequence[Member]:
         """Return the voters whose gates are open while ours is closed.

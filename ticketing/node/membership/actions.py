@@ -7,6 +7,15 @@ from typing import NamedTuple
 from ticketing.node.membership.messages import JoinAccepted
 from ticketing.node.state.members import MembersChange
 from ticketing.raft.types import Configuration, ConfigurationChange, Member
+from ticketing.reports.models import AuditAction
+
+
+class Audit(NamedTuple):
+    """The audit line of a decision."""
+
+    event: str
+    """The line's id. It is a sentence, and commands up to 1.4 read it, so its wording must stay."""
+    action: AuditAction
 
 
 class ProposeChange(NamedTuple):
@@ -17,8 +26,8 @@ class ProposeChange(NamedTuple):
     """As in `MembersChange`."""
     place: str
     node_id: int
-    audit: str
-    """The audit line to write once Raft has accepted it."""
+    audit: Audit
+    """The line to write once Raft has accepted it."""
 
 
 class SendAccepted(NamedTuple):
@@ -32,7 +41,7 @@ class Transfer(NamedTuple):
     """Transfer leadership, because the leader cannot run this replacement itself."""
 
     target: Member
-    audit: str
+    audit: Audit
 
 
 class Done(NamedTuple):
@@ -42,19 +51,14 @@ class Done(NamedTuple):
     node_id: int
     witnessed: bool
     """False if the replacement was already complete when this leader took over."""
-    audit: str
+    audit: Audit
 
 
 Action = ProposeChange | SendAccepted | Transfer | Done
 
 
-def proposal(configuration: Configuration, change: MembersChange, audit: str) -> ProposeChange:
+def proposal(configuration: Configuration, change: MembersChange, audit: Audit) -> ProposeChange:
     """Return the action that proposes a configuration together with its change of the member records."""
     return ProposeChange(
         ConfigurationChange(configuration, change.encode()), change.what, change.place, change.node_id, audit
     )
-
-
-def attribution(who: str, why: str) -> str:
-    """Format the operator and the reason of a command."""
-    return f"{who or 'no operator named'}: {why or 'no reason given'}"

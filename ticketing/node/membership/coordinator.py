@@ -24,6 +24,8 @@ from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.raft.membership import ChangeRefused
 from ticketing.raft.progress import Flow
 from ticketing.raft.types import Configuration, Member
+from ticketing.reports.audit import Code
+from ticketing.reports.models import AuditAction
 from ticketing.units import SECOND
 
 REJOIN_NS = 10 * SECOND
@@ -152,8 +154,8 @@ class Coordinator:
                 self.propose(action, now_ns)
             case SendAccepted():
                 self._peers.send(action.incarnation, PeerKind.MEMBERSHIP, encode(action.message))
-            case Done():
-                self._shell.log("audit", action.audit)
+            case Done(witnessed=True):  # Each later leader completes the newest replacement again.
+                self._shell.log("audit", action.audit.event, action=action.audit.action)
         return action if isinstance(action, Transfer) else None
 
     def propose(self, proposal: ProposeChange, now_ns: int) -> str | None:
@@ -162,7 +164,7 @@ class Coordinator:
             self._raft.propose_configuration(proposal.change, now_ns)
         except ChangeRefused as refusal:
             return str(refusal)
-        self._shell.log("audit", proposal.audit)
+        self._shell.log("audit", proposal.audit.event, action=proposal.audit.action)
         return None
 
     def join_requested(
@@ -181,7 +183,10 @@ class Coordinator:
         if not response.refusal:
             name = view.name_of(Member(request.node_id, request.incarnation))
             self._shell.log(
-                "audit", f"leave to stop given to {name}", message=f"Approved the stop of {name}."
+                "audit",
+                f"leave to stop given to {name}",
+                message=f"Approved the stop of {name}.",
+                action=AuditAction(Code.STOP_APPROVED, name),
             )
         self._peers.send(request.incarnation, PeerKind.LEAVE, encode(response))
 

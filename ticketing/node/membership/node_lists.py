@@ -22,6 +22,8 @@ from ticketing.node.settings import NODES, SIZES, NodeList, NodeSettings
 from ticketing.node.shell import Shell
 from ticketing.node.state.local import LocalProcess
 from ticketing.protocol.fields import address_problem
+from ticketing.reports.audit import Code
+from ticketing.reports.models import AuditAction
 from ticketing.reports.remedies import RemoveInstallation
 from ticketing.units import MS, SECOND
 
@@ -123,7 +125,11 @@ class NodeLists:
         self._writes += 1
         self._shell.store(NODES, msgspec.json.encode(nodes), self._stored)
         self._shell.log(
-            "audit", "node list changed", generation=nodes.generation, nodes=", ".join(nodes.names)
+            "audit",
+            "node list changed",
+            generation=nodes.generation,
+            nodes=", ".join(nodes.names),
+            action=AuditAction(Code.NODE_LIST_CHANGED, nodes=tuple(nodes.names)),
         )
         self._announce(nodes, now_ns)
         self._dismissed = self._peers.dismiss(self.is_retired, now_ns)

@@ -19,11 +19,11 @@ from ticketing import features
 from ticketing.node.errors import Refused
 from ticketing.node.membership.actions import (
     Action,
+    Audit,
     Done,
     ProposeChange,
     SendAccepted,
     Transfer,
-    attribution,
     proposal,
 )
 from ticketing.node.membership.commit_history import CommitHistory
@@ -47,6 +47,8 @@ from ticketing.node.settings import CLOCK_GENERATION_MAX, NodeList, NodeSpec
 from ticketing.node.state.members import ListChange, MemberRecord, MembersChange
 from ticketing.raft.membership import moving_to, swapping, with_learner, without_learner
 from ticketing.raft.types import Configuration, Member
+from ticketing.reports.audit import Code, attribution
+from ticketing.reports.models import AuditAction
 from ticketing.units import SECOND
 
 LEARNER_SILENT_NS = 10 * SECOND
@@ -209,7 +211,9 @@ class Replacement:
         if generation:
             nodes = NodeList(generation + 1, view.current_nodes().nodes)
             change = ListChange("undo", name, node_id, command_id=command_id, who=who, why=why, nodes=nodes)
-        return proposal(configuration, change, f"{name}: replacement {command_id} undone by {who}: {why}")
+        action = AuditAction(Code.REPLACEMENT_UNDONE, name, who=who, why=why)
+        audit = Audit(f"{name}: replacement {command_id} undone by {who}: {why}", action)
+        return proposal(configuration, change, audit)
 
     def refusal(self, name: str, view: ClusterView, now_ns: int, command_id: str = "") -> Refused | None:
         """Return why an operator cannot start replacing this node now, or None. A running command can be repeated."""
@@ -281,7 +285,8 @@ class Replacement:
         if reason is not None:
             change = MembersChange("give_up", name, learner.node_id, why=reason)
             without = without_learner(view.configuration, learner)
-            return proposal(without, change, f"{name}: learner {learner} removed: {reason}")
+            action = AuditAction(Code.LEARNER_REMOVED, name, why=reason)
+            return proposal(without, change, Audit(f"{name}: learner {learner} removed: {reason}", action))
         if is_added(name, view) or self._swap_obstacle(record, view, now_ns) is not None:
             return None
         old = view.members.voter_of(name, view.configuration)
@@ -292,7 +297,8 @@ class Replacement:
         if (nodes := _list_after_swap(record, view)) is not None:
             change = ListChange("swap", name, learner.node_id, command_id=record.command_id, nodes=nodes)
         joint = swapping(view.configuration, old.member, learner)
-        return proposal(joint, change, f"{name}: {learner} has caught up and replaces {old.member}")
+        event = f"{name}: {learner} has caught up and replaces {old.member}"
+        return proposal(joint, change, Audit(event, AuditAction(Code.CAUGHT_UP, name)))
 
     def _begin(self, view: ClusterView, now_ns: int) -> Action | None:
         for pending in self._pending.values():
@@ -315,7 +321,10 @@ class Replacement:
             return proposal(
                 with_learner(view.configuration, record.member),
                 change,
-                f"{request.place}: {record.member} at {request.peer} is added as a learner {purpose}",
+                Audit(
+                    f"{request.place}: {record.member} at {request.peer} is added as a learner {purpose}",
+                    AuditAction(Code.LEARNER_ADDED, request.place),
+                ),
             )
         return None
 
@@ -328,7 +337,8 @@ class Replacement:
             return self._transfer(
                 f"{view.name_of(view.me)}: the node to remove is the leader", view, now_ns, voters
             )
-        audit = f"resize: the voters become {view.names_of(voters)}"
+        action = AuditAction(Code.RESIZED, nodes=tuple(map(view.name_of, voters)))
+        audit = Audit(f"resize: the voters become {view.names_of(voters)}", action)
         return proposal(
             moving_to(view.configuration, voters), ListChange("resize", "", 0, nodes=resize.target), audit
         )
@@ -339,9 +349,9 @@ class Replacement:
             return None
         self._completed = record.node_id
         witnessed = record.node_id in self._notified
-        return Done(
-            record.place, record.node_id, witnessed, f"{record.place}: replaced, {member} is its voter now"
-        )
+        event = f"{record.place}: replaced, {member} is its voter now"
+        audit = Audit(event, AuditAction(Code.REPLACED, record.place))
+        return Done(record.place, record.node_id, witnessed, audit)
 
     def _transfer(
         self, why: str, view: ClusterView, now_ns: int, among: tuple[Member, ...] = ()
@@ -352,7 +362,9 @@ class Replacement:
         if best is None:
             return None
         self._transferred_ns = now_ns
-        return Transfer(best, f"{why}; transferring leadership to {view.name_of(best)} first")
+        name = view.name_of(best)
+        action = AuditAction(Code.HANDOVER_FOR_CHANGE, name)
+        return Transfer(best, Audit(f"{why}; transferring leadership to {name} first", action))
 
     def _has_to_lead(self, member: Member, view: ClusterView, now_ns: int) -> bool:
         """Return whether this member leads and has no successor.

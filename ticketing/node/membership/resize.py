@@ -11,13 +11,15 @@ from typing import NamedTuple
 
 from ticketing import features
 from ticketing.node.errors import Refused
-from ticketing.node.membership.actions import ProposeChange, attribution, proposal
+from ticketing.node.membership.actions import Audit, ProposeChange, proposal
 from ticketing.node.membership.liveness import ClusterView
 from ticketing.node.membership.messages import TEXT_MAX
 from ticketing.node.membership.node_lists import list_problem
 from ticketing.node.settings import SIZES, NodeList, NodeSpec
 from ticketing.node.state.members import ListChange
 from ticketing.raft.types import Configuration, Member
+from ticketing.reports.audit import Code, attribution
+from ticketing.reports.models import AuditAction
 
 
 class OpenResize(NamedTuple):
@@ -102,7 +104,8 @@ def replacing_learners(view: ClusterView) -> list[Member]:
 def plan_resize(target: NodeList, who: str, why: str, view: ClusterView) -> ProposeChange:
     """Return the proposal that starts a resize."""
     who, why = who[:TEXT_MAX], why[:TEXT_MAX]
-    audit = f"resize to {', '.join(target.names)} planned ({attribution(who, why)})"
+    action = AuditAction(Code.RESIZE_PLANNED, nodes=tuple(target.names), who=who, why=why)
+    audit = Audit(f"resize to {', '.join(target.names)} planned ({attribution(who, why)})", action)
     return proposal(view.configuration, ListChange("plan", "", 0, who=who, why=why, nodes=target), audit)
 
 
@@ -113,4 +116,5 @@ def undo_resize(generation: int, who: str, why: str, view: ClusterView) -> Propo
     nodes = NodeList(generation, tuple(spec for spec in view.current_nodes().nodes if spec.name in names))
     without = Configuration(configuration.voters, learners=tuple(replacing_learners(view)))
     change = ListChange("undo", "", 0, who=who, why=why, nodes=nodes)
-    return proposal(without, change, f"resize undone ({attribution(who, why)})")
+    action = AuditAction(Code.RESIZE_UNDONE, who=who, why=why)
+    return proposal(without, change, Audit(f"resize undone ({attribution(who, why)})", action))

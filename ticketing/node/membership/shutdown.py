@@ -178,9 +178,16 @@ class Shutdown:
         if isinstance(message, StopRequest):
             self._stops.requested(sender, now_ns)
         elif self._stops.own is not None:
+            assert self._local.member is not None
             stops = self._stops.wants_to_stop(sender, now_ns)
             self._stops.own.receive(
-                message, sender, me=raft.me, leader=raft.leader, term=raft.term, sender_stops=stops
+                message,
+                sender,
+                me=raft.me,
+                leader=raft.leader,
+                term=raft.term,
+                sender_stops=stops,
+                sender_name=self._local.member.state.members.name_of(sender),
             )
             self.step(now_ns)
 

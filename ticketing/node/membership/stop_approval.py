@@ -249,6 +249,7 @@ class StopAttempt:
         leader: Member | None,
         term: int,
         sender_stops: bool = False,
+        sender_name: str = "the leader",
     ) -> None:
         """Handle a response. It counts only if it is from the current leader and term.
 
@@ -262,7 +263,7 @@ class StopAttempt:
         elif self.optional and sender_stops:
             self.waiting_for = LEADER_STOPS
         else:
-            self.approval = f"stop approved by {sender}"
+            self.approval = f"stop approved by {sender_name}"
 
 
 class PendingStops:

@@ -155,6 +155,9 @@ class SnapshotManager:
                 "snapshot stalled",
                 message="A snapshot made no progress and will be retried.",
                 member=str(sender.member),
+                peer=next(
+                    (each.place for each in self._local.member_records if each.member == sender.member), None
+                ),
             )
             self.stop_sending()
         elif not _needs_snapshot(raft, sender.member):

@@ -10,6 +10,8 @@ import msgspec
 from aiohttp import web
 
 from ticketing.node.errors import CannotError
+from ticketing.reports.audit import Code
+from ticketing.reports.models import AuditAction
 from ticketing.server.admin.messages import ApiError, check_text, json_response
 from ticketing.server.log import Log
 from ticketing.server.net.listener import source_of
@@ -76,9 +78,10 @@ class CommandRunner:
         try:
             result = await action()
         except (CannotError, ApiError) as error:
-            self._log("audit", "admin command refused", **fields, reason=str(error))
+            refusal = AuditAction(Code.COMMAND_REFUSED, cause=error.code)
+            self._log("audit", "admin command refused", **fields, reason=str(error), action=refusal)
             raise
-        self._log("audit", "admin command", **fields)
+        self._log("audit", "admin command", **fields, action=AuditAction(Code.COMMAND))
         return result
 
 

@@ -1,0 +1,110 @@
+"""The actions that a node's audit lines report, and their sentences, which the text log and `events` share.
+
+An audit line's `event` and `facts` stay as released, because scripts and older commands read them. Some of those ids
+are sentences. Our own code therefore decides by the `AuditAction` beside them, and never by the id.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from enum import StrEnum
+from typing import Any
+
+from ticketing.reports.models import AuditAction
+
+
+class Code(StrEnum):
+    """The values of `AuditAction.code`. docs/reference/log-events.md describes them."""
+
+    COMMAND = "command"
+    COMMAND_REFUSED = "command_refused"
+    RELOADED = "reloaded"
+    LOCK_REVOKED = "lock_revoked"
+    STOP_APPROVED = "stop_approved"
+    RESUMED = "resumed"
+    JOINED = "joined"
+    HANDOVER = "handover"
+    HANDOVER_FOR_CHANGE = "handover_for_change"
+    REPLACEMENT_ANNOUNCED = "replacement_announced"
+    REPLACEMENT_UNDONE = "replacement_undone"
+    LEARNER_ADDED = "learner_added"
+    LEARNER_REMOVED = "learner_removed"
+    CAUGHT_UP = "caught_up"
+    REPLACED = "replaced"
+    MEMBER_REMOVED = "member_removed"
+    NODE_LIST_CHANGED = "node_list_changed"
+    RESIZE_PLANNED = "resize_planned"
+    RESIZE_UNDONE = "resize_undone"
+    RESIZED = "resized"
+
+
+_SENTENCES: dict[str, str] = {
+    Code.RELOADED: "{reporter} reloaded the settings.",
+    Code.LOCK_REVOKED: "The lock {key} was revoked ({attribution}).",
+    Code.STOP_APPROVED: "{reporter} approved the stop of {node}.",
+    Code.RESUMED: "{reporter} is back, with its saved state.",
+    Code.JOINED: "{reporter} joined the cluster, and votes once it has copied the locks.",
+    Code.HANDOVER: "{reporter} hands over the leadership, because {unfit}.",
+    Code.HANDOVER_FOR_CHANGE: "{reporter} hands over the leadership to {node}, so that a membership change can go on.",
+    Code.REPLACEMENT_ANNOUNCED: "The replacement of {node} began ({attribution}).",
+    Code.REPLACEMENT_UNDONE: "The replacement of {node} was undone ({who}: {why}).",
+    Code.LEARNER_ADDED: "{reporter} admits a new process of {node}, which copies the locks before it votes.",
+    Code.LEARNER_REMOVED: "{node} could not join the cluster: {why}.",
+    Code.CAUGHT_UP: "The new process of {node} has copied the locks, and takes over the vote.",
+    Code.REPLACED: "The new process of {node} has replaced the old one.",
+    Code.MEMBER_REMOVED: "A former process of {node} is no longer a member.",
+    Code.NODE_LIST_CHANGED: "The list of nodes changed, and now has {nodes}.",
+    Code.RESIZE_PLANNED: "A resize to {nodes} began ({attribution}).",
+    Code.RESIZE_UNDONE: "The resize was undone ({attribution}).",
+    Code.RESIZED: "The cluster now consists of {nodes}.",
+}
+_UNFIT = {
+    "clock": "its clock disagrees with the others",
+    "tokens": "it has missed a change of tokens",
+    "disk": "it cannot write its state directory",
+}
+_ROUTES = {
+    "POST /v1/leave": "stop",
+    "POST /v1/transfer": "hand over the leadership",
+    "POST /v1/reload": "reload its settings",
+    "POST /v1/form": "form a new domain",
+    "POST /v1/disconnect": "disconnect clients",
+    "POST /v1/resize": "resize the cluster",
+    "DELETE /v1/resize": "undo the resize",
+    r"POST /v1/members/(.+)/replace": r"replace \1",
+    r"DELETE /v1/members/(.+)/replace": r"undo the replacement of \1",
+    r"POST /v1/locks/.+/revoke": "revoke a lock",
+}
+
+
+def sentence(action: AuditAction, reporter: str, facts: Mapping[str, Any]) -> str:
+    """Describe an action that the node `reporter` has logged. Return "" for a code that only a newer node knows."""
+    who, why = facts.get("who") or action.who, facts.get("why") or action.why
+    if action.code in (Code.COMMAND, Code.COMMAND_REFUSED):
+        request = (
+            f"{who} asked {reporter} to {_request(str(facts.get('command')))}{f' ({why})' if why else ''}"
+        )
+        return f"{request}, but it refused: {facts['reason']}." if facts.get("reason") else f"{request}."
+    return _SENTENCES.get(action.code, "").format(
+        reporter=reporter,
+        node=action.node,
+        nodes=", ".join(action.nodes),
+        key=facts.get("key"),
+        who=who,
+        why=why,
+        attribution=attribution(who, why),
+        unfit=_UNFIT.get(action.cause, "it is unfit to lead"),
+    )
+
+
+def attribution(who: str, why: str) -> str:
+    """Format the operator and the reason of a command."""
+    return f"{who or 'no operator named'}: {why or 'no reason given'}"
+
+
+def _request(route: str) -> str:
+    for pattern, words in _ROUTES.items():
+        if found := re.fullmatch(pattern, route):
+            return found.expand(words)
+    return f"run {route}"
