@@ -19,3 +19,7 @@ def test_a_healthy_rolling_restart_takes_at_most_12_lines(cluster):
     assert "majority" not in story
     assert "clock" not in story
     assert len(cluster.ok("events", "--since", str(began_ms), "--all").splitlines()) > 30
+    # A text log stays text in the next process.
+    log = (cluster.path / "node-1/node.log").read_text()
+    assert "node-1 is back, with its saved state." in log
+    assert '"event"' not in log

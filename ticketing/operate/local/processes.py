@@ -194,6 +194,11 @@ def last_lines(log: Path, count: int = 5, start: int = 0) -> str:
     return ""
 
 
+def has_text_log(folder: Path) -> bool:
+    """Return whether the log in a node's directory ends with a line of the text format, which begins with its date."""
+    return last_lines(folder / LOG, count=1)[:1].isdigit()
+
+
 def _open_log(folder: Path) -> int:
     flags = os.O_WRONLY | os.O_APPEND
     try:

@@ -45,6 +45,7 @@ from ticketing.inputs.platforms import Platform, in_tools_container
 from ticketing.operate.confirm import name_cluster
 from ticketing.operate.local.processes import (
     NodeProcess,
+    has_text_log,
     node_pid,
     running_directory,
     start_detached,
@@ -147,7 +148,12 @@ def _finish_interrupted(access: AdminAccess, cluster: Path, wait_s: float) -> li
 def _successor(cluster: Path, name: str) -> NodeProcess | None:
     """Prepare the next process of a local node. Fail if its configuration is invalid."""
     folder = running_directory(cluster, name)
-    return None if folder is None else NodeProcess(name, load_node(folder).file, detach=True)
+    if folder is None:
+        return None
+    node = load_node(folder)
+    # In a file, `auto` means JSON. A log that `node start --detach` began as text must not change its format.
+    keeps_text = node.settings.log_format == "auto" and has_text_log(node.file.parent)
+    return NodeProcess(name, node.file, *(["--log-format", "text"] if keeps_text else []), detach=True)
 
 
 def _require_healthy(access: AdminAccess, *, discard: bool) -> ClusterHealth:
