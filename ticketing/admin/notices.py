@@ -103,7 +103,7 @@ def _differing_settings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
             problem = f"{key} differs between the nodes ({values}), so its effect changes with the leader"
             usual = max(nodes, key=lambda value: len(nodes[value]))
             others = tuple(name for value, names in nodes.items() if value != usual for name in names)
-            remedy = f"choose one value, for example {usual}"
+            remedy = "choose one value, for example with " + cmd.CONFIG_SET(key, usual)
             yield Finding("settings_differ", problem, "notice", others, remedy)
 
 

@@ -44,7 +44,7 @@ NOTICES = {
     "1,200 calls timed out in the last minute on the key stock/42, which importer a 7 has held for 4 min;"
     " look at the holder with `ticketing locks show stock/42`": (stuck(),),
     "limits.keys differs between the nodes (20 on node-1; 500 on node-2, node-3), so its effect changes with the"
-    " leader; choose one value, for example 500": (LOW, HIGH, HIGH),
+    " leader; choose one value, for example with `ticketing config set limits.keys 500`": (LOW, HIGH, HIGH),
 }
 
 
