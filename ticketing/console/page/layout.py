@@ -21,7 +21,8 @@ from ticketing.console.page.blocks import (
     Verdict,
     Words,
 )
-from ticketing.console.text import Cell, Glyphs, Line, Tone, chop, fit, width_of
+from ticketing.console.page.wrapping import prose_pieces, value_pieces, wrap_pieces
+from ticketing.console.text import Cell, Glyphs, Line, Tone, fit, width_of
 from ticketing.console.words import listed
 
 PROSE_WIDTH_MAX = 100
@@ -29,7 +30,6 @@ PROSE_WIDTH_MAX = 100
 
 _GAP = "  "
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
-_QUOTED = re.compile(r"(`[^`]+`)")
 _BLANK: Line = ()
 
 
@@ -93,48 +93,9 @@ class Layout:
         ]
 
     def _wrap(self, text: Words, width: int) -> list[list[Cell]]:
-        width = max(2, width)
-        lines: list[list[Cell]] = [[]]
-        used = 0
-        for space, word, whole in self._words(text):
-            length = sum(width_of(cell.text) for cell in word)
-            if used and used + len(space) + length > width:
-                lines.append([])
-                used = 0
-            elif used:
-                lines[-1].append(Cell(space))
-                used += len(space)
-            for cell in word:
-                for piece in [cell.text] if whole or length <= width else chop(cell.text, width):
-                    if not whole and used and used + width_of(piece) > width:
-                        lines.append([])
-                        used = 0
-                    lines[-1].append(Cell(piece, cell.tone))
-                    used += width_of(piece)
-        return lines
-
-    def _words(self, text: Words) -> Iterator[tuple[str, list[Cell], bool]]:
-        """Yield the spaces before each word, its pieces, and whether people copy it, so that it must stay whole."""
-        ours = isinstance(text, Prose)
         if isinstance(text, Prose):
-            parts = enumerate(_QUOTED.split(render(text, self._selection)))
-            cells = [Cell(part, Tone.NAME if index % 2 else Tone.PLAIN) for index, part in parts]
-        else:
-            cells = [text] if isinstance(text, Cell) else list(text)
-        space, whole = "", False
-        word: list[Cell] = []
-        for cell in map(self._safe, cells):
-            quoted = ours and cell.tone is Tone.NAME
-            for piece in [cell.text] if quoted else re.findall(" +|[^ ]+", cell.text):
-                if not piece.startswith(" "):
-                    word.append(Cell(piece, cell.tone))
-                    whole |= quoted or (ours and "/" in piece[:2])
-                    continue
-                if word:
-                    yield space, word, whole
-                space, word, whole = piece, [], False
-        if word:
-            yield space, word, whole
+            return wrap_pieces(prose_pieces(self._safe(Cell(render(text, self._selection))).text), width)
+        return wrap_pieces(value_pieces(map(self._safe, [text] if isinstance(text, Cell) else text)), width)
 
     # --- tables
 
