@@ -1,7 +1,8 @@
-"""The Python client reports a failed last save as version 1.3 did, and `max_waiting` hides no outage or free key."""
+"""Programs that worked with an earlier Python client: last saves, `max_waiting`, and errors of their own."""
 
 import asyncio
 import contextlib
+import pickle
 import subprocess
 import sys
 import threading
@@ -157,3 +158,22 @@ def test_a_call_on_a_closed_loop_no_longer_counts(node, broker):
     with pytest.raises(LockTimeout, match="is not free"):
         limited.acquire_sync()
     assert not abandoned.done()
+
+
+def test_a_program_keeps_its_own_http_status():
+    class Conflict:
+        http_status = 409
+
+    class SeatTakenError(LockTimeout, Conflict):
+        pass
+
+    assigned = LockTimeout("held")
+    assigned.http_status = 409
+    errors = [assigned, pickle.loads(pickle.dumps(assigned)), SeatTakenError("held"), LockTimeout("held")]
+    assert [each.http_status for each in errors] == [409, 409, 409, 423]
+
+
+def test_an_error_keeps_a_message_that_is_not_a_string():
+    message = {"seat": 17}
+    error = LockTimeout(message)
+    assert error.message is error.args[1] is message

@@ -75,12 +75,12 @@ class TicketError(Exception):
         self, kind: TicketErrorKind | str, message: Prose, *, unavailable: bool | None = None
     ) -> None:
         """`unavailable` defaults to the value of the class."""
-        # Pickle rebuilds an exception from `args`.
-        super().__init__(kind, str(message))
-        self.kind = kind if type(kind) is TicketErrorKind else TicketErrorKind(kind)
-        self.message = str(message)
         if isinstance(message, Phrase):
-            self._phrase = message
+            self._phrase, message = message, str(message)
+        # Pickle rebuilds an exception from `args`.
+        super().__init__(kind, message)
+        self.kind = kind if type(kind) is TicketErrorKind else TicketErrorKind(kind)
+        self.message = message
         if unavailable is not None:
             self.unavailable = unavailable
 
@@ -97,8 +97,14 @@ class TicketError(Exception):
 
         It is 423 for a held key or a full queue, 429 for overload or a quota, and 500 for a mistake in the program
         or its configuration. An outage, a lost lease and every other error that a retry may cure are 503.
+        A status that your program assigns, or that another base class of its error has, takes precedence.
         """
-        return 503 if self.unavailable else _HTTP_STATUS.get(self.kind, 503)
+        own: int | None = vars(self).get("http_status") or getattr(super(), "http_status", None)
+        return own or (503 if self.unavailable else _HTTP_STATUS.get(self.kind, 503))
+
+    @http_status.setter
+    def http_status(self, status: int) -> None:
+        vars(self)["http_status"] = status
 
 
 class _FixedKindError(TicketError):
