@@ -152,6 +152,24 @@ def test_an_open_transaction_is_refused_before_the_lock_and_left_alone(till):
     till.run(scenario)
 
 
+@on(("postgresql", "psycopg"))
+def test_a_transaction_that_begins_during_the_wait_is_refused_and_left_alone(till, node):
+    def record(event):
+        if event.kind == "acquired":
+            till.connection.execute("INSERT INTO sold VALUES (1)")
+
+    async def scenario():
+        with pytest.raises(ValueError, match="already in a transaction"):
+            async with till.fenced(broker.lock("seat")):
+                await till.sell(2)
+        assert_released(broker)
+        till.connection.commit()
+        assert till.sold() == [1]
+
+    with node.broker(on_event=record) as broker:
+        till.run(scenario)
+
+
 @on(*TILLS)
 def test_a_transaction_that_failed_or_ended_in_the_block_is_not_reported_as_committed(till, broker):
     async def scenario():

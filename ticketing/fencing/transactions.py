@@ -180,9 +180,12 @@ class _Psycopg:
     def __init__(self, database: Database) -> None:
         self._database = database
         self._block = database.driver.transaction()
+        self._nested = False
 
     def begin(self) -> None:
-        self._block.__enter__()
+        # Another thread or a callback may have begun a transaction during the wait. A savepoint would commit nothing.
+        self._nested = bool(self._block.__enter__().savepoint_name)
+        require_idle(not self._nested)
 
     def watch(self) -> None:
         self._watch = _Watch(self._database)
@@ -196,7 +199,7 @@ class _Psycopg:
 
     def roll_back(self) -> None:
         self._block.__exit__(UnwindError, UnwindError(), None)
-        if not self._database.driver.closed:
+        if not (self._nested or self._database.driver.closed):
             self._database.driver.rollback()
 
 
