@@ -18,9 +18,9 @@ import anyio
 import psycopg
 import pytest
 from django.db import transaction
-from sqlalchemy import Column, Integer
+from sqlalchemy import Column, Integer, event
 from sqlalchemy.exc import IntegrityError
-from sqlalchemy.orm import Session, declarative_base
+from sqlalchemy.orm import Session, declarative_base, sessionmaker
 
 from tests.fencing.shops import BusinessError
 from tests.fencing.tills import TILLS, Till
@@ -295,6 +295,24 @@ def test_a_session_flushes_inside_the_block_and_refuses_an_outer_transaction(til
         with fenced_transaction(broker.lock("seat"), session):
             session.add(Sale(seat=2))
     assert till.sold() == [1, 2]
+
+
+@on(("sqlite", "session"))
+@pytest.mark.parametrize(("hook", "sold"), [("before_commit", [99]), ("after_commit", [1, 99])])
+def test_a_sessions_hook_fails_the_block_only_before_the_commit(till, broker, caplog, hook, sold):
+    def fail(_session):
+        raise BusinessError
+
+    new_session = sessionmaker(till.engine)
+    event.listen(new_session, hook, fail, once=True)
+    outcome = pytest.raises(BusinessError) if hook == "before_commit" else contextlib.nullcontext()
+    with new_session() as session:
+        with outcome, fenced_transaction(broker.lock("seat"), session):
+            session.connection().exec_driver_sql("INSERT INTO sold VALUES (1)")
+        with fenced_transaction(broker.lock("seat"), session):
+            session.connection().exec_driver_sql("INSERT INTO sold VALUES (99)")
+    assert till.sold() == sold
+    assert ("BusinessError" in caplog.text) == (hook == "after_commit")
 
 
 # --- Faults

@@ -135,6 +135,12 @@ def is_database_error(error: BaseException) -> bool:
     )
 
 
+def _log_failed_callback(name: str, error: Exception) -> None:
+    """Log an error instead of raising it, because the caller would take it for a failed commit."""
+    text = "the fenced transaction is committed, but an %s callback failed"
+    logging.getLogger("ticketing.client").error(text, name, exc_info=error)
+
+
 class _DbApi:
     """sqlite3, psycopg2, PyMySQL and mysqlclient."""
 
@@ -233,9 +239,8 @@ class _Django:
         self._restores_autocommit = not (self._depth or self._manual)
         self._block.__enter__()
         if self._restores_autocommit:
-            self._connection.on_commit(
-                self._note_commit
-            )  # before the application's callbacks, which may raise
+            # This runs before the application's callbacks, which may raise.
+            self._connection.on_commit(self._note_commit)
 
     def _note_commit(self) -> None:
         self.committed = True
@@ -251,12 +256,10 @@ class _Django:
     def commit(self) -> None:
         try:
             self._block.__exit__(None, None, None)
-        except Exception:
+        except Exception as error:
             if not self.committed:
                 raise
-            logging.getLogger("ticketing.client").exception(
-                "the fenced transaction is committed, but an on_commit callback failed"
-            )
+            _log_failed_callback("on_commit", error)
         if self._manual:
             self._connection.commit()
         self.committed = True
@@ -308,13 +311,25 @@ class SqlAlchemy:
         """Commit."""
         try:
             self._root.commit()
-        except Exception:
+        except Exception as error:
+            # Only this private state shows that the error is a hook's. A hook of our own would run after the others.
+            if getattr(getattr(self._root, "_state", None), "name", "") == "COMMITTED":
+                self._finish_after_failed_hook(error)
+                return
             # SQLAlchemy sends no rollback after a failed commit, but SQLite keeps that transaction open.
             if not (self._connection.closed or self._connection.invalidated):
                 with suppress(Exception):
                     self._connection.connection.rollback()
             raise
         self.committed = True
+
+    def _finish_after_failed_hook(self, error: Exception) -> None:
+        """Do the steps that the session has skipped, or it would refuse every further statement."""
+        self.committed = True
+        _log_failed_callback("after_commit", error)
+        if self._owner.expire_on_commit:
+            self._owner.expire_all()
+        self._root.close()
 
     def roll_back(self) -> None:
         """Roll back."""
