@@ -212,9 +212,8 @@ class Mutex:
         """Identify the thread or greenlet. A thread's number would not do, because a later thread can get it."""
         greenlet = sys.modules.get("greenlet")
         current = greenlet.getcurrent() if greenlet else None
-        return vars(self._threads).setdefault(
-            "identity", object()
-        ), current if current and current.parent else None
+        thread = vars(self._threads).setdefault("identity", object())
+        return thread, current if current and current.parent else None
 
     def _open(self) -> list[tuple[Lock, _Hold]]:
         """Return the open blocks, without those that a forked child has inherited."""

@@ -130,9 +130,8 @@ def _steps(lock: Lock, connection: object, table: str, idle_timeout: float | Non
                 try:
                     transaction.roll_back()
                 except BaseException as failure:
-                    if not is_database_error(
-                        failure
-                    ):  # A signal handler raised, perhaps before the rollback.
+                    if not is_database_error(failure):
+                        # A signal handler raised, perhaps before the rollback.
                         transaction.roll_back()
                         raise
                     _log(ticket, "could not be rolled back, so close its connection", failure)
@@ -241,10 +240,8 @@ class _Shield:
 
     async def finish(self, step: Callable[[], Awaitable[None]]) -> None:
         """Run a step to its end. A cancellation interrupts it only after `PATIENCE_S`."""
-        if (
-            self._running is not None and not self._running.done()
-        ):  # A signal handler raised during that step.
-            await self._wait(self._running)
+        if self._running is not None:
+            await self._wait(self._running)  # It still runs if a signal handler raised during that step.
         self._running = asyncio.ensure_future(step())
         await self._wait(self._running)
         self._running.result()

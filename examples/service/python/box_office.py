@@ -33,9 +33,8 @@ async def sell(broker: TicketBroker, request: web.Request) -> web.Response:
             print(f"sold seat {seat}", flush=True)
     except TicketError as error:
         if receipt is None:
-            status = (
-                400 if isinstance(error, InvalidInputError) else error.http_status
-            )  # The buyer chose the key.
+            # The buyer chose the key.
+            status = 400 if isinstance(error, InvalidInputError) else error.http_status
             return web.Response(status=status, text="the seat was not sold\n")
         print(f"the sale stands, although its release failed: {error}", file=sys.stderr)
     return web.Response(text=f"{receipt}\n")
