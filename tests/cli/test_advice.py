@@ -3,6 +3,7 @@
 import ast
 import dataclasses
 import functools
+import itertools
 import pickle
 import re
 import shlex
@@ -19,7 +20,7 @@ from ticketing.cli.app import app
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.option_table import move_shared_options
 from ticketing.client.errors import OUT_OF_SCOPE, AccessDenied
-from ticketing.inputs.platforms import Platform
+from ticketing.inputs.platforms import Platform, Site
 from ticketing.reports.remedies import Remedy
 
 pytestmark = pytest.mark.usefixtures("isolated")
@@ -73,8 +74,14 @@ def check_mention(line):
 
 
 def remedies(platform):
-    facts = {"platform": platform, "name": "node-2"}
-    for kind in Remedy.__subclasses__():
+    hosts = {"node-1": "a.example", "node-2": "b.example"}
+    sites = [
+        Site(platform),
+        Site(platform, hosts),
+        Site(platform, hosts, dict.fromkeys(hosts, "ssh root@host")),
+    ]
+    for kind, site in itertools.product(Remedy.__subclasses__(), sites):
+        facts = {"platform": platform, "site": site, "name": "node-2", "names": hosts.keys()}
         required = (field.name for field in dataclasses.fields(kind) if field.default is dataclasses.MISSING)
         yield kind(**{name: facts[name] for name in required})
 

@@ -55,7 +55,12 @@ def selected(run_cli):
         if code == 0:
             found["client"] = by_port(out)
         for kind, words, target, name in (
-            ("admin", "status", "ticketing.admin.client.AdminAccess", lambda nodes, *_: by_port(nodes[0][1])),
+            (
+                "admin",
+                "status",
+                "ticketing.admin.client.AdminAccess.of",
+                lambda each: by_port(each.nodes[0][1]),
+            ),
             ("files", "config push", "ticketing.cli.commands.config.delivery_for", lambda each: each.name()),
             (
                 "deploy",

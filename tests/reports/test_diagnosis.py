@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.statuses import outsider, voter
 from ticketing.admin import old_nodes
-from ticketing.inputs.platforms import Platform
+from ticketing.inputs.platforms import Platform, Site
 from ticketing.reports.diagnosis import FIRST_PRECONDITION, NO_OLD_NODE, diagnose
 from ticketing.reports.models import NodeStatus, parse
 
@@ -75,12 +75,12 @@ def test_state_and_next_command(name, old):
     bodies, state, command = cases(old)[name]
     diagnosis = diagnosis_of(bodies)
     assert (diagnosis.state, diagnosis.command) == (state, command)
-    assert diagnosis_of(bodies, platform=Platform.LOCAL).command == (
+    assert diagnosis_of(bodies, site=Site(Platform.LOCAL)).command == (
         f"{START} --all" if command in (START, FORM) else command
     )
-    on_kubernetes = diagnosis_of(bodies, platform=Platform.KUBERNETES)
+    on_kubernetes = diagnosis_of(bodies, site=Site(Platform.KUBERNETES))
     assert on_kubernetes.command == ("kubectl get pods" if command == START else command)
-    assert START not in str(on_kubernetes)
+    assert START not in str(on_kubernetes.prose)
 
 
 @pytest.mark.parametrize(

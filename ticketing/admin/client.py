@@ -34,7 +34,8 @@ from ticketing.admin.errors import (
 from ticketing.admin.transport import ConnectFailedError, NotHttpError, Pool, Response
 from ticketing.advice import Prose, joined, prose_of
 from ticketing.inputs.addresses import is_loopback, parse_address
-from ticketing.inputs.platforms import Platform, in_pod
+from ticketing.inputs.client_file import AdminSettings
+from ticketing.inputs.platforms import Platform, Site, in_pod
 from ticketing.protocol.tls_errors import has_expired
 from ticketing.reports.diagnosis import ClusterState, Diagnosis, diagnose
 from ticketing.reports.models import ErrorBody, NodeStatus, parse
@@ -60,6 +61,17 @@ class AdminAccess(NamedTuple):
     token: str
     tls: str = "off"
     """A TLS mode as in `client.toml`, or the absolute path of a CA file."""
+    logins: Mapping[str, str] = {}
+    """As in `Site`. They are only for advice."""
+
+    @classmethod
+    def of(cls, settings: AdminSettings) -> AdminAccess:
+        """Return the access that `admin.toml` describes."""
+        return cls(settings.nodes, settings.token, settings.tls, settings.logins)
+
+    def failure(self, name: str, address: str, error: AdminError) -> Reply:
+        """Return the reply that stands for a failed request."""
+        return Reply(name, address, None, error, self.logins.get(name, ""))
 
     def trusts(self, address: str) -> bool:
         """Whether the admin token may be sent to an address that a node reported.
@@ -82,6 +94,8 @@ class Reply:
     address: str
     body: dict[str, Any] | None
     error: AdminError | None = None
+    login: str = ""
+    """With an error, the node's entry in `AdminAccess.logins`."""
 
     @cached_property
     def status(self) -> NodeStatus | None:
@@ -140,7 +154,7 @@ class AdminClient:
         try:
             return Reply(name, address, await self.call(address, "GET", path, timeout_s=timeout_s))
         except AdminError as error:
-            return Reply(name, address, None, error)
+            return self.access.failure(name, address, error)
 
     async def call_leader(
         self, address: str, method: str, path: str, body: object = None, *, timeout_s: float = TIMEOUT_S
@@ -234,7 +248,7 @@ def call_all(access: AdminAccess, path: str, *, timeout_s: float = TIMEOUT_S) ->
     try:
         return run_blocking(access, lambda client: client.call_all(path, timeout_s=timeout_s))
     except AdminError as error:
-        return [Reply(name, address, None, error) for name, address in access.nodes]
+        return [access.failure(name, address, error) for name, address in access.nodes]
 
 
 def fetch_status(access: AdminAccess, address: str, *, timeout_s: float = TIMEOUT_S) -> NodeStatus:
@@ -257,6 +271,12 @@ def platform_of(replies: Iterable[Reply]) -> Platform:
     return Platform.of(reply.address for reply in replies)
 
 
+def site_of(replies: Sequence[Reply]) -> Site:
+    """Return where the nodes run, and how to log in to the hosts of those that do not respond."""
+    logins = {reply.name: reply.login for reply in replies if reply.login}
+    return Site.of({reply.name: reply.address for reply in replies}, logins)
+
+
 def any_expired(replies: Iterable[Reply]) -> bool:
     """Return whether a request failed because a certificate has expired."""
     return any(isinstance(reply.error, CertificateExpiredError) for reply in replies)
@@ -274,7 +294,7 @@ def diagnose_replies(replies: Sequence[Reply]) -> Diagnosis:
     return diagnose(
         statuses_of(replies),
         [reply.name for reply in replies],
-        platform=platform_of(replies),
+        site=site_of(replies),
         membership_of=old_nodes.membership,
         read=old_nodes.with_commands,
     )

@@ -19,7 +19,7 @@ from ticketing.admin.power_cut import SET_AUTO_RECOVER, MajorityOutlook, majorit
 from ticketing.advice import cmd
 from ticketing.inputs.platforms import Platform
 from ticketing.protocol.fields import AHEAD_MAX_S
-from ticketing.reports.diagnosis import ClusterState, Diagnosis, serving_leader
+from ticketing.reports.diagnosis import ClusterState, Diagnosis, check_links, cut_off_nodes, serving_leader
 from ticketing.reports.models import (
     NAMED_CREDENTIALS,
     ClockStatus,
@@ -138,8 +138,14 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
     statuses = statuses_of(replies)
     leader = serving_leader(statuses) or NodeStatus()
     diagnosis, platform = diagnose_replies(replies), platform_of(replies)
+    cut_off = dict(_cut_off_findings(statuses, platform))
     findings = [
-        *(finding for reply in replies if (finding := _role_finding(reply, leader))),
+        *cut_off.values(),
+        *(
+            finding
+            for reply in replies
+            if reply.name not in cut_off and (finding := _role_finding(reply, leader))
+        ),
         *_service_findings(leader, statuses, diagnosis, len(replies)),
         *application_findings(leader, statuses),
         *_date_findings(leader, allowed=allow_future_domain),
@@ -255,6 +261,21 @@ def _node_health(reply: Reply, leader: NodeStatus) -> NodeHealth:
 
 def _unreachable(reply: Reply) -> str:
     return f"{reply.name} does not answer ({reply.error})"
+
+
+def _cut_off_findings(statuses: Sequence[NodeStatus], platform: Platform) -> Iterator[tuple[str, Finding]]:
+    """Name the cause for a node that the leader does not hear. It is a fault once the node has noticed that too."""
+    for name, peers in cut_off_nodes(statuses).items():
+        own = next(status for status in statuses if status.place == name)
+        problem = f"{name} is running, but is cut off from {' and '.join(peer.place for peer in peers)}"
+        remedy = check_links([own, *peers], platform)
+        if own.role == "candidate":
+            yield (
+                name,
+                Finding("candidate", f"{problem}, so it is requesting votes", "fault", (name,), remedy),
+            )
+        else:
+            yield name, Finding("cut_off", problem, "notice", (name,), remedy)
 
 
 def _role_finding(reply: Reply, leader: NodeStatus) -> Finding | None:

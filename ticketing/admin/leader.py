@@ -114,7 +114,7 @@ class LeaderClient:
                 except AdminError as error:
                     if error.code not in _TRY_NEXT_NODE:
                         raise
-                    failures.append(Reply(name, address, None, error))
+                    failures.append(client.access.failure(name, address, error))
                     electing |= error.code in _RETRY_LATER
                     indeterminate = error if error.code == "indeterminate" else indeterminate
                 else:

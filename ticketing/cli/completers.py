@@ -87,7 +87,7 @@ def _get(ctx: typer.Context, path: str) -> dict[str, Any]:
     from ticketing.admin.client import AdminAccess, call_all
 
     settings = _settings(ctx)
-    replies = call_all(AdminAccess(settings.nodes, settings.token, settings.tls), path, timeout_s=TIMEOUT_S)
+    replies = call_all(AdminAccess.of(settings), path, timeout_s=TIMEOUT_S)
     return next((reply.body for reply in replies if reply.body), {})
 
 

@@ -72,6 +72,18 @@ class AdminSettings(NamedTuple):
     entries: tuple[AdminNodeEntry, ...] = ()
     push: PushTable = PushTable()
 
+    @property
+    def logins(self) -> dict[str, str]:
+        """What runs a command as root on each host. The owner of the files can push them, but is not root."""
+        import shlex
+
+        options, sudo = self.push.ssh_options, ["sudo"] * self.push.sudo
+        return {
+            entry.name: shlex.join(["ssh", *options, entry.ssh, *sudo])
+            for entry in self.entries
+            if entry.ssh and (sudo or not entry.ssh.removeprefix("ssh://").startswith(f"{self.push.owner}@"))
+        }
+
 
 def find_access(flags: ConnectionFlags, environment: Mapping[str, str], here: Path) -> Access:
     """Resolve addresses, client token and TLS, with paths relative to `here`, or raise `ConfigError`."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from enum import Enum
 from typing import NamedTuple
 
@@ -63,3 +63,19 @@ class Platform(Enum):
         if all(map(is_loopback, hosts)):
             return cls.LOCAL
         return cls.KUBERNETES if all(map(pod_at, hosts)) else cls.HOSTS
+
+
+class Site(NamedTuple):
+    """Where the nodes run, and how an operator gets there."""
+
+    platform: Platform = Platform.HOSTS
+    hosts: Mapping[str, str] = {}
+    """Each node's host, by the node's name."""
+    logins: Mapping[str, str] = {}
+    """For each node that has one, what runs a command as root on its host, such as `ssh root@a.example`."""
+
+    @classmethod
+    def of(cls, addresses: Mapping[str, str], logins: Mapping[str, str] | None = None) -> Site:
+        """Return the site of the nodes that have these names and `host:port` addresses."""
+        hosts = {name: split_address(address, allow_zero_port=True)[0] for name, address in addresses.items()}
+        return cls(Platform.of(addresses.values()), hosts, logins or {})

@@ -16,18 +16,16 @@ from enum import StrEnum
 import msgspec
 
 from ticketing.advice import Phrase, Prose, capitalized, cmd
-from ticketing.inputs.platforms import Platform
+from ticketing.inputs.platforms import Platform, Site
 from ticketing.reports.models import MajorityStatus, MembershipStatus, NodeStatus
-from ticketing.reports.remedies import StartNodes
-
-SILENT_MS = 2_000
-"""Peers exchange a clock probe every second, so a longer silence means that a peer is unreachable."""
+from ticketing.reports.remedies import CheckLinks, ReplaceIfGone, StartNodes
 
 NO_OLD_NODE = "no old node is still running"
 FORM_PRECONDITION = f"make sure that {NO_OLD_NODE} on any host, even paused or cut off"
 FIRST_PRECONDITION = "no client is still working under an old lease"
 _FORM_ADVICE = f"{FORM_PRECONDITION}, then run " + cmd.FORM
 _CHECK_NETWORK = "check the network with " + cmd.DOCTOR
+_UNKNOWN_SITE = Site()
 _COUNTDOWN = "Wait, and follow the countdown with " + cmd.STATUS + "."
 
 
@@ -50,12 +48,19 @@ class Diagnosis(msgspec.Struct, frozen=True):
 
     state: ClusterState
     cause: Prose
-    advice: Prose = ""
-    """The next steps with their preconditions. Show this to people, never `command` alone."""
+    steps: Prose = ""
+    """The next steps with their preconditions."""
     remaining_s: float = 0
     """Seconds until the old leases have expired."""
     nodes: frozenset[str] = frozenset()
     """The nodes that the cluster is waiting for."""
+    last_resort: Prose = ""
+    """What to do if one of those never returns."""
+
+    @property
+    def advice(self) -> Prose:
+        """What to do. Show this to people, never `command` alone."""
+        return self.steps + (self.last_resort and " " + capitalized(self.last_resort) + ".")
 
     @property
     def title(self) -> str:
@@ -99,7 +104,7 @@ def diagnose(
     statuses: Iterable[NodeStatus],
     nodes: Iterable[str] = (),
     *,
-    platform: Platform = Platform.HOSTS,
+    site: Site = _UNKNOWN_SITE,
     membership_of: Callable[[NodeStatus], MembershipStatus] = lambda status: status.membership,
     read: Callable[[str], Prose] = str,
 ) -> Diagnosis:
@@ -108,17 +113,17 @@ def diagnose(
     Args:
         statuses: The statuses at hand. A node without a status is not assumed to be down.
         nodes: The configured node names, if the caller knows them.
-        platform: Where the nodes are configured to run.
+        site: Where the nodes are configured to run.
         membership_of: Reads a node's membership. A caller that may meet old nodes supplies their fallback.
         read: Finds the commands in a text that a node sent, for a caller that points them at a cluster.
 
     """
     known = list(statuses)
     if not known:
-        return _no_response(platform)
+        return _no_response(set(nodes), site)
     # `node start --all` cannot vouch for a process on another host.
-    if platform is Platform.LOCAL and any(status.process.moved_here for status in known):
-        platform = Platform.HOSTS
+    if site.platform is Platform.LOCAL and any(status.process.moved_here for status in known):
+        site = site._replace(platform=Platform.HOSTS)
     names = set(nodes).union(*(status.configured_names for status in known))
     running = {name for status in known for name in (status.place, *status.links.formats)}
     missing = names - running
@@ -140,9 +145,10 @@ def diagnose(
         view is None and not member_peers and all(membership.has_permit for membership in memberships)
     )
     if first_start or any(membership.forming for membership in memberships):
-        return _bootstrapping(
-            known, _obstacles([status.membership for status in known], read), missing, platform
+        found = _bootstrapping(
+            known, _obstacles([status.membership for status in known], read), missing, site
         )
+        return found if first_start else _with_last_resort(found, site)
 
     if view is not None:
         voters = {voter.place for voter in view.raft.voters} or names
@@ -155,18 +161,43 @@ def diagnose(
     if _is_majority(voters - lost, voters):
         stopped = _stopped_voters(memberships, voters - lost - running)
         if stopped and _is_majority((voters - lost - silent) | stopped.keys(), voters):
-            return majority_stopped(stopped, platform=platform)
-        return _majority_unreachable(silent - lost, voters, platform)
-    cause = f"{_list(lost)} no longer hold the in-memory lock state"
-    for status in known:
-        if status.place in lost and status.process.not_resumed:
-            cause += f" ({status.place} discarded its saved state, because {status.process.not_resumed})"
-            break
+            return majority_stopped(stopped, site=site)
+        cut_off = [status for status in known if status.place in silent - lost]
+        if (
+            view
+            and cut_off
+            and _is_majority((voters - lost - silent) | {each.place for each in cut_off}, voters)
+        ):
+            return _majority_cut_off(view, cut_off, voters, site)
+        return _with_last_resort(_majority_unreachable(silent - lost, known, voters, site), site)
+    cause = _loss(lost, known, unproven=set() if site.platform is Platform.LOCAL else lost & missing)
     if len(majorities) == len(memberships):
-        return _majority_incomplete(cause, _obstacles(majorities[:1], read), missing, platform)
-    if all(membership.auto_recover for membership in memberships):
-        return _recovering(cause, _obstacles(memberships, read), missing, platform)
-    return _majority_lost(cause, missing, platform)
+        found = _majority_incomplete(cause, _obstacles(majorities[:1], read), missing, site)
+    elif all(membership.auto_recover for membership in memberships):
+        found = _recovering(cause, _obstacles(memberships, read), missing, site)
+    else:
+        found = _majority_lost(cause, missing, site)
+    return _with_last_resort(found, site)
+
+
+def _loss(lost: set[str], statuses: Sequence[NodeStatus], *, unproven: set[str]) -> str:
+    """Say who has lost the state. The `unproven` nodes only refuse connections, as a firewall on another host can."""
+    cause = f"{_list(lost)} no longer hold the in-memory lock state"
+    if unproven:
+        cause += f" (unless it is a firewall that refuses the connections to {_list(unproven)})"
+    for status in statuses:
+        if status.place in lost and status.process.not_resumed:
+            return (
+                cause + f" ({status.place} discarded its saved state, because {status.process.not_resumed})"
+            )
+    return cause
+
+
+def _with_last_resort(diagnosis: Diagnosis, site: Site) -> Diagnosis:
+    """Add the way on without a host that stays away. `replace --form` states its own precondition, and asks."""
+    if site.platform is Platform.LOCAL or not diagnosis.nodes:
+        return diagnosis
+    return msgspec.structs.replace(diagnosis, last_resort=ReplaceIfGone(site.platform, min(diagnosis.nodes)))
 
 
 def _best_view(statuses: Sequence[NodeStatus]) -> NodeStatus | None:
@@ -218,13 +249,16 @@ def _obstacles(reports: Sequence[MembershipStatus | MajorityStatus], read: Calla
 
 
 def _bootstrapping(
-    statuses: Sequence[NodeStatus], obstacles: Prose, missing: set[str], platform: Platform
+    statuses: Sequence[NodeStatus], obstacles: Prose, missing: set[str], site: Site
 ) -> Diagnosis:
     if missing:
         return Diagnosis(
             ClusterState.WAITING_FOR_NODES,
             f"the cluster needs every node in order to start, and there is no connection to {_list(missing)}",
-            capitalized(StartNodes(platform)) + ". If the nodes are already running, " + _CHECK_NETWORK + ".",
+            capitalized(StartNodes(site, missing))
+            + ". If the nodes are already running, "
+            + _CHECK_NETWORK
+            + ".",
             nodes=frozenset(missing),
         )
     for status in statuses:
@@ -237,15 +271,15 @@ def _bootstrapping(
     return Diagnosis(ClusterState.WAITING_FOR_NODES, cause, advice + _FORM_ADVICE + ".")
 
 
-def _no_response(platform: Platform) -> Diagnosis:
+def _no_response(missing: set[str], site: Site) -> Diagnosis:
     return Diagnosis(
         ClusterState.NO_RESPONSE,
         "the nodes are stopped or unreachable",
-        "If they are stopped, " + _recovery(platform) + " If they are running, " + _CHECK_NETWORK + ".",
+        "If they are stopped, " + _recovery(site, missing) + " If they are running, " + _CHECK_NETWORK + ".",
     )
 
 
-def majority_stopped(until_ms: Mapping[str, float], *, platform: Platform) -> Diagnosis:
+def majority_stopped(until_ms: Mapping[str, float], *, site: Site) -> Diagnosis:
     """Diagnose a cluster that needs these stopped nodes, given when the saved state of each expires."""
     names, several = _list(until_ms), len(until_ms) > 1
     deadline = f"Start {names} by {clock_time(min(until_ms.values()))}, or the saved state expires: "
@@ -255,38 +289,65 @@ def majority_stopped(until_ms: Mapping[str, float], *, platform: Platform) -> Di
         f"{names} are stopped, and can resume if they saved their state"
         if several
         else f"{names} is stopped, and can resume if it saved its state",
-        deadline + StartNodes(platform) + rest + _CHECK_NETWORK + ".",
+        deadline + StartNodes(site, until_ms.keys()) + rest + _CHECK_NETWORK + ".",
         nodes=frozenset(until_ms),
     )
 
 
-def _majority_unreachable(silent: set[str], voters: set[str], platform: Platform) -> Diagnosis:
+def _majority_cut_off(
+    view: NodeStatus, others: Sequence[NodeStatus], voters: set[str], site: Site
+) -> Diagnosis:
+    """Enough members answer the operator, so nothing needs to be started."""
+    names = _list(status.place for status in others)
+    return Diagnosis(
+        ClusterState.MAJORITY_UNREACHABLE,
+        f"{view.place} has no contact with {names}, which {'are' if len(others) > 1 else 'is'} running,"
+        f" and a majority of the {len(voters)} nodes is required",
+        capitalized(check_links([view, *others], site.platform))
+        + ", and the cluster continues with its locks. Do not restart the nodes. Then run "
+        + cmd.STATUS
+        + ".",
+    )
+
+
+def check_links(statuses: Sequence[NodeStatus], platform: Platform) -> CheckLinks:
+    """Return the remedy for running nodes that do not reach each other."""
+    ordered = sorted(statuses, key=lambda status: status.place)
+    addresses = [status.addresses.peer for status in ordered if status.addresses.peer]
+    return CheckLinks(platform, [status.place for status in ordered], addresses)
+
+
+def _majority_unreachable(
+    silent: set[str], known: Sequence[NodeStatus], voters: set[str], site: Site
+) -> Diagnosis:
+    missing = silent - {status.place for status in known}
     names = _list(silent) or "the other nodes"
     return Diagnosis(
         ClusterState.MAJORITY_UNREACHABLE,
         f"there is no contact with {names}, and a majority of the {len(voters)} nodes is required",
         "If the missing nodes are paused or cut off, restore them, and the cluster continues."
-        " If they have exited, " + _recovery(platform),
-        nodes=frozenset(silent),
+        " If they have exited, " + _recovery(site, missing),
+        nodes=frozenset(missing),
     )
 
 
-def _majority_lost(lost: str, missing: set[str], platform: Platform) -> Diagnosis:
+def _majority_lost(lost: str, missing: set[str], site: Site) -> Diagnosis:
     cause = f"{lost}, so the cluster cannot resume by itself"
-    if platform is Platform.LOCAL or missing:
+    if site.platform is Platform.LOCAL or missing:
         return Diagnosis(
-            ClusterState.MAJORITY_LOST, cause, capitalized(_recovery(platform)), nodes=frozenset(missing)
+            ClusterState.MAJORITY_LOST, cause, capitalized(_recovery(site, missing)), nodes=frozenset(missing)
         )
     return Diagnosis(ClusterState.MAJORITY_LOST, cause, "First " + _FORM_ADVICE + ".")
 
 
-def _recovering(lost: str, obstacles: Prose, missing: set[str], platform: Platform) -> Diagnosis:
+def _recovering(lost: str, obstacles: Prose, missing: set[str], site: Site) -> Diagnosis:
     cause = f"{lost}; with auto_recover, the cluster recovers by itself once its nodes are back"
-    if platform is Platform.LOCAL:
-        advice = _recovery(platform)
+    if site.platform is Platform.LOCAL:
+        advice = _recovery(site, missing)
     elif missing:
         advice = (
-            StartNodes(platform) + f". The nodes recover by themselves once {_list(missing)} can be reached."
+            StartNodes(site, missing)
+            + f". The nodes recover by themselves once {_list(missing)} can be reached."
         )
     else:
         advice = _look_again("30 seconds") + " If the nodes have not recovered by then, " + _FORM_ADVICE + "."
@@ -310,20 +371,20 @@ def _majority_waits(remaining_s: float, missing: set[str]) -> Diagnosis:
     )
 
 
-def _majority_incomplete(lost: str, obstacles: Prose, missing: set[str], platform: Platform) -> Diagnosis:
+def _majority_incomplete(lost: str, obstacles: Prose, missing: set[str], site: Site) -> Diagnosis:
     cause = f"{lost}, and recovery needs a majority with intact state" + obstacles
-    if missing or platform is Platform.LOCAL:
+    if missing or site.platform is Platform.LOCAL:
         return Diagnosis(
-            ClusterState.MAJORITY_LOST, cause, capitalized(_recovery(platform)), nodes=frozenset(missing)
+            ClusterState.MAJORITY_LOST, cause, capitalized(_recovery(site, missing)), nodes=frozenset(missing)
         )
     advice = _look_again("30 seconds") + " If it shows no countdown by then, " + _FORM_ADVICE + "."
     return Diagnosis(ClusterState.MAJORITY_LOST, cause, advice)
 
 
-def _recovery(platform: Platform) -> Phrase:
+def _recovery(site: Site, missing: set[str]) -> Phrase:
     """Return the steps that recover a cluster after its nodes have exited."""
-    start = StartNodes(platform)
-    if platform is Platform.LOCAL:
+    start = StartNodes(site, missing)
+    if site.platform is Platform.LOCAL:
         return (
             start
             + f". If the nodes cannot resume, it checks that {NO_OLD_NODE} and then runs "
@@ -366,14 +427,48 @@ def _reaches_majority(status: NodeStatus) -> bool:
 
 def _silent_voters(status: NodeStatus) -> set[str]:
     voters = status.raft.voters
-    return {voter.place for voter in voters if voter.linked is False or (voter.heard_ms or 0) > SILENT_MS}
+    return {voter.place for voter in voters if voter.linked is False or voter.silent}
 
 
 def _lost_voters(view: NodeStatus, statuses: Sequence[NodeStatus]) -> set[str]:
     """Return the nodes whose voter has exited or has been followed by another process."""
     unlinked = {voter.place for voter in view.raft.voters if voter.linked is False}
     outside = {status.place for status in statuses if status.domain != view.domain}
-    return outside | set(view.membership.lost_voters) | (unlinked & view.links.formats.keys())
+    # The view takes a refused connection for an exit, but a member's own status shows that it runs.
+    refusing = set(view.membership.lost_voters) - {
+        status.place for status in statuses if _is_voter(status, view)
+    }
+    return outside | refusing | (unlinked & view.links.formats.keys())
+
+
+def _is_voter(status: NodeStatus, view: NodeStatus) -> bool:
+    voter = any((each.place, each.node_id) == (status.place, status.node_id) for each in view.raft.voters)
+    return voter and status.domain == view.domain
+
+
+def misses(witness: NodeStatus, name: str) -> bool:
+    """Return whether a node has no contact with another."""
+    member = witness.raft.member(name)
+    # The link to a host that lost power, or to a frozen process, stays open for a while.
+    return member.silent if member.linked else name in witness.links.missing
+
+
+def cut_off_nodes(statuses: Sequence[NodeStatus]) -> dict[str, list[NodeStatus]]:
+    """Map each voter that runs but has lost contact with the serving leader to the running nodes that it misses."""
+    leader = serving_leader(statuses)
+    if leader is None or not _reaches_majority(leader):
+        return {}
+    voters = [status for status in statuses if _is_voter(status, leader) and not status.stopping]
+    return {
+        own.place: [
+            each
+            for each in voters
+            if each is not own and (each is leader or misses(own, each.place) or misses(each, own.place))
+        ]
+        for own in voters
+        if own is not leader
+        and (leader.raft.member(own.place).silent or (own.role == "candidate" and misses(own, leader.place)))
+    }
 
 
 def _stopped_voters(memberships: Sequence[MembershipStatus], among: set[str]) -> dict[str, float]:

@@ -95,6 +95,16 @@ class Member(NamedAddresses, frozen=True):
     match_index: str | None = None
     lag: Count | None = None
 
+    @property
+    def silent(self) -> bool:
+        """Whether it has not been heard for 2 s, although peers exchange a clock probe every second."""
+        return (self.heard_ms or 0) > 2_000
+
+    @property
+    def known_lag(self) -> int | None:
+        """The lag, unless the member is out of contact. `lag` then counts from its last response."""
+        return None if self.linked is False or self.silent else self.lag
+
 
 class Cause(Model, frozen=True):
     """A lasting fault that lowers the redundancy."""

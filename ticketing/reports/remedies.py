@@ -5,13 +5,35 @@ A remedy is a `Phrase`, so it can be a hint by itself or part of a sentence. Its
 
 from __future__ import annotations
 
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from ticketing.advice import Command, Label, Phrase, Prose, cmd
-from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform
+from ticketing.advice import Command, Label, Phrase, Prose, cmd, joined
+from ticketing.inputs.addresses import is_loopback
+from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform, Site, in_tools_container
 
 GET_PODS = cmd.shell("kubectl get pods")
 _ROLLOUT = cmd.shell("kubectl rollout restart") + " on the nodes' StatefulSet"
+
+
+def start_over_ssh(site: Site, name: str) -> Command | None:
+    """Return the command that starts a node's service from here, if admin.toml says how to log in to its host."""
+    login = site.logins.get(name)
+    return cmd.shell(f"{login} {_systemctl_start(name).line()}") if login else None
+
+
+def _systemctl_start(name: str) -> Command:
+    return cmd.shell("systemctl start")(f"ticketing@{name}")
+
+
+def _host_of(site: Site, name: str) -> str:
+    """Return the machine to name in advice, or "". Under Compose, a node's host is its container."""
+    host = site.hosts.get(name, name)
+    return "" if host == name or is_loopback(host) or in_tools_container() else host
+
+
+def _listed(items: Sequence[Prose]) -> Prose:
+    return joined(" and ", filter(None, (joined(", ", items[:-1]), *items[-1:])))
 
 
 class Remedy(Phrase):
@@ -31,39 +53,67 @@ class Remedy(Phrase):
 class StartNodes(Remedy):
     """Start the nodes that an outage is waiting for."""
 
-    platform: Platform
+    site: Site
+    names: Collection[str]
 
     def words(self) -> Prose:
-        if self.platform is Platform.KUBERNETES:
+        site, names = self.site, sorted(self.names)
+        if site.platform is Platform.KUBERNETES:
             return "run " + GET_PODS + " and fix what keeps a node's pod from running"
-        if self.platform is Platform.LOCAL:
+        if site.platform is Platform.LOCAL:
             return "run " + cmd.NODE_START(all=True)
-        return "run " + cmd.NODE_START_ON_HOST + " (or start the service) for each stopped node"
+        commands = [command for name in names if (command := start_over_ssh(site, name))]
+        if names and len(commands) == len(names):
+            return "run " + _listed(commands)
+        # Pasted on the operator's machine, `node start` would run a copy of a node there.
+        if hosts := [_host_of(site, name) for name in names if _host_of(site, name)]:
+            where = _listed([f"{name} on {site.hosts.get(name, 'its host')}" for name in names])
+            first = next(name for name in names if _host_of(site, name))
+            return f"start {where}, for example with " + _systemctl_start(first) + f" on {hosts[0]}"
+        where = "for" if in_tools_container() else "on the host of"
+        return "run " + cmd.NODE_START_ON_HOST + f" (or start the service) {where} each stopped node"
 
 
 @dataclass(frozen=True, eq=False)
 class RestoreNode(Remedy):
     """Bring back a node that is down while the others serve."""
 
-    platform: Platform
+    site: Site
     name: str
 
     def words(self) -> Prose:
-        name = self.name
-        if self.platform is Platform.KUBERNETES:
+        platform, name = self.site.platform, self.name
+        if platform is Platform.KUBERNETES:
             return (
-                "find out with "
-                + GET_PODS
-                + f" why {name} does not start; "
-                + ReplaceIfGone(self.platform, name)
+                "find out with " + GET_PODS + f" why {name} does not start; " + ReplaceIfGone(platform, name)
             )
-        if self.platform is Platform.LOCAL:
+        if platform is Platform.LOCAL:
             start = cmd.NODE_START(node=name, detach=True)
             return f"start {name} with " + start + "; if its process hangs, end that first"
-        return (
-            f"start the service or container of {name}, or check its network if it runs;"
-            " if its host is gone for good, run " + cmd.NODE_REPLACE(node=name, host="HOST")
-        )
+        replace = "; if its host is gone for good, run " + cmd.NODE_REPLACE(node=name, host="HOST")
+        return self.start + ", or check its network if it runs" + replace
+
+    @property
+    def start(self) -> Prose:
+        """The first step, for a node on another host."""
+        if command := start_over_ssh(self.site, self.name):
+            return f"start {self.name} with " + command
+        host = _host_of(self.site, self.name)
+        return f"start the service or container of {self.name}" + (host and f" on {host}")
+
+
+@dataclass(frozen=True, eq=False)
+class CheckLinks(Remedy):
+    """Restore the network between running nodes and their peers. `addresses` are their peer addresses."""
+
+    platform: Platform
+    names: Collection[str]
+    addresses: Collection[str] = ()
+
+    def words(self) -> Prose:
+        where = f" ({', '.join(self.addresses)})" if self.addresses else ""
+        rules = "network policies" if self.platform is Platform.KUBERNETES else "firewalls"
+        return f"check the network and the {rules} between the peer ports of {_listed(sorted(self.names))!s}{where}"
 
 
 @dataclass(frozen=True, eq=False)

@@ -20,7 +20,7 @@ from collections.abc import Callable
 import msgspec
 
 from ticketing.inputs.addresses import is_loopback
-from ticketing.inputs.platforms import Platform
+from ticketing.inputs.platforms import Site
 from ticketing.native import is_compiled
 from ticketing.node.membership.rejoin import START_AGAIN, START_OVER
 from ticketing.node.node import Node
@@ -147,13 +147,13 @@ async def _serve(service: Service, signals: list[str], ready_fd: int | None) -> 
 
 async def _log_diagnosis(service: Service) -> None:
     """Log the cluster's state whenever it changes. Skip brief problems, such as a normal election."""
-    platform = Platform.of(node.client for node in service.settings.node.places)
+    site = Site.of({node.name: node.client for node in service.settings.node.places})
     recent: deque[tuple[str, str]] = deque(maxlen=DIAGNOSIS_STABLE_POLLS)
     logged = None
     while True:
         await asyncio.sleep(DIAGNOSE_EVERY_S)
         try:
-            diagnosis = diagnose([service.node.status()], platform=platform)
+            diagnosis = diagnose([service.node.status()], site=site)
         except Exception as error:  # A bug in a report must not cost the node its state.
             service.log("error", "internal fault", message=f"Bug: cannot diagnose the cluster: {error!r}")
             return

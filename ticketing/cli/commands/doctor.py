@@ -136,9 +136,9 @@ def examine(
         found += checks.secrets(nodes, access, admin)
     if admin is None:
         return found
-    api = AdminAccess(admin.nodes, admin.token, admin.tls)
+    api = AdminAccess.of(admin)
     replies = fetch_statuses(api)
-    found = checks.without_down_addresses(found, replies)
+    found = checks.with_wrong_ports(checks.without_down_addresses(found, replies), replies)
     found += checks.clocks(replies, time.time_ns() // MS)
     found += checks.peer_ports(replies)
     found += checks.statuses(replies, allow_future_domain=allow_future_domain)

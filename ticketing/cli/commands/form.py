@@ -13,8 +13,8 @@ from ticketing.admin.client import (
     Reply,
     diagnose_replies,
     fetch_statuses,
-    platform_of,
     require_any,
+    site_of,
     statuses_of,
 )
 from ticketing.advice import Prose, cmd
@@ -115,8 +115,8 @@ def _check_can_form(replies: Sequence[Reply], *, discard: bool) -> None:
     if silent := "; ".join(
         f"{reply.name} does not answer ({reply.error})" for reply in replies if reply.error
     ):
-        platform, first = platform_of(replies), next(reply.name for reply in replies if reply.error)
-        hint: Prose = StartNodes(platform) + "; " + ReplaceIfGone(platform, first)
+        site, names = site_of(replies), [reply.name for reply in replies if reply.error]
+        hint: Prose = StartNodes(site, names) + "; " + ReplaceIfGone(site.platform, names[0])
         if (diagnosis := diagnose_replies(replies)).remaining_s and not discard:
             hint = diagnosis.cause + ". " + diagnosis.advice
         raise CommandFailed(f"forming a domain needs every node: {silent}", ExitCode.UNREACHABLE, hint=hint)

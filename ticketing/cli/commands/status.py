@@ -29,7 +29,7 @@ from ticketing.console.cells import cell, failures_left, measurement, text
 from ticketing.console.errors import ExitCode
 from ticketing.console.output import is_terminal
 from ticketing.console.result import Lines, Note, Result, table, warning
-from ticketing.inputs.platforms import Platform
+from ticketing.inputs.platforms import Platform, Site
 from ticketing.reports.diagnosis import majority_stopped
 from ticketing.reports.models import LockStats, parse
 
@@ -88,7 +88,7 @@ def _resume_advice(cluster: Path, replies: Sequence[Reply]) -> Prose:
     saved = {name: until_ms for name, until_ms in expiries.items() if until_ms > time.time() * 1000}
     if 2 * len(saved) <= len(replies):
         return ""
-    diagnosis = majority_stopped(saved, platform=Platform.LOCAL)
+    diagnosis = majority_stopped(saved, site=Site(Platform.LOCAL))
     return diagnosis.cause + ". " + diagnosis.advice
 
 

@@ -6,21 +6,21 @@ from collections.abc import Sequence
 
 import msgspec
 
-from ticketing.admin.client import Reply, platform_of, statuses_of
+from ticketing.admin.client import Reply, site_of, statuses_of
 from ticketing.admin.finding import Finding
 from ticketing.admin.health import ClusterHealth, NodeHealth, clock_faults
-from ticketing.advice import Prose, cmd
+from ticketing.advice import Prose, capitalized, cmd
 from ticketing.console.cells import cell, measurement, text
 from ticketing.console.numbers import count
 from ticketing.console.page.blocks import WIDE, Column, Facts, Page, State, Table, Verdict, detail
 from ticketing.console.text import Cell, Tone
 from ticketing.console.words import counted, length_of_time, sentence
-from ticketing.inputs.platforms import Platform
+from ticketing.inputs.platforms import Platform, Site
 from ticketing.operate.diagnostics.down_nodes import hidden_nodes, hidden_remedy
 from ticketing.reports.diagnosis import ClusterState, serving_leader
 from ticketing.reports.models import LockStats, NodeStatus, parse
 from ticketing.reports.redundancy import consequence, problems, repairs
-from ticketing.reports.remedies import GET_PODS, ReplaceIfGone
+from ticketing.reports.remedies import GET_PODS, ReplaceIfGone, RestoreNode, start_over_ssh
 
 _IN_THE_VERDICT = ("not_serving", "no_redundancy", "reduced_redundancy", "unreachable")
 _COLUMNS = (
@@ -115,12 +115,12 @@ def warnings(health: ClusterHealth) -> Page:
 
 def _needs_attention(finding: Finding) -> bool:
     # A failed history passes `status --check`, but rows are being lost, and it is the first sign of a full disk.
-    return finding.level != "notice" or finding.code in ("history_failed", "reduced_redundancy")
+    return finding.level != "notice" or finding.code in ("history_failed", "reduced_redundancy", "cut_off")
 
 
 def next_steps(health: ClusterHealth, replies: Sequence[Reply]) -> Page:
     """Say what to do about an outage, or about the nodes that do not answer."""
-    hidden, platform = hidden_nodes(replies), platform_of(replies)
+    hidden, site = hidden_nodes(replies), site_of(replies)
     leader = serving_leader(statuses_of(replies)) or NodeStatus()
     if health.diagnosis.advice:
         yield health.diagnosis.advice
@@ -142,18 +142,29 @@ def next_steps(health: ClusterHealth, replies: Sequence[Reply]) -> Page:
         elif reply.name in hidden:
             yield sentence(hidden_remedy(reply.name))
         elif not health.diagnosis.advice:
-            yield from _restore(reply.name, platform)
+            yield from _restore(reply.name, site)
 
 
-def _restore(name: str, platform: Platform) -> Page:
+def _restore(name: str, site: Site) -> Page:
+    platform = site.platform
     if platform is Platform.KUBERNETES:
         yield f"Find out why {name} does not start; " + ReplaceIfGone(platform, name) + ":"
         yield GET_PODS
     elif platform is Platform.LOCAL:
         yield f"Start {name}. If its process hangs, end that first:"
         yield cmd.NODE_START(node=name, detach=True)
+    elif command := start_over_ssh(site, name):
+        yield from (
+            f"Start {name}:",
+            command,
+            "If it runs already, check its network. If its host is lost, run:",
+        )
+        yield cmd.NODE_REPLACE(node=name, host="HOST")
     else:
-        yield f"Start {name}, or check its network if it runs. If its host is lost, run:"
+        yield (
+            capitalized(RestoreNode(site, name).start)
+            + ", or check its network if it runs. If its host is lost, run:"
+        )
         yield cmd.NODE_REPLACE(node=name, host="HOST")
 
 
@@ -172,7 +183,7 @@ def _row(node: NodeHealth, leader: NodeStatus, *, wide: bool) -> Sequence[str | 
     return (
         *name_and_role(node.place, "stopping" if node.stopping else node.role, reachable=node.reachable),
         *map(text, (node.node_id, node.term, node.commit_index)),
-        count(node.lag),
+        count(leader.raft.member(node.place).known_lag if node.reachable else None),
         Cell(clock, Tone.BAD if off else Tone.PLAIN),
         count(node.sessions),
         text(node.version),

@@ -74,7 +74,7 @@ def _collect(context: AdminContext) -> Bundle:
         with bundle.part("doctor.json"):
             bundle.files["doctor.json"] = report(examine(access, admin, problems, folder)).json
     with bundle.part("status.json"):
-        bundle.add_nodes(AdminAccess(admin.nodes, admin.token, admin.tls) if admin else context.access)
+        bundle.add_nodes(AdminAccess.of(admin) if admin else context.access)
     with bundle.part("settings.json"):
         bundle.add_settings(folder or context.root)
     return bundle

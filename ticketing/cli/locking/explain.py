@@ -12,7 +12,7 @@ from ticketing.advice import prose_of
 from ticketing.client import KeyState, TicketBroker, TicketError
 from ticketing.client.calls.inspection import describe_queue
 from ticketing.console.cells import seconds
-from ticketing.console.errors import CommandFailed, say
+from ticketing.console.errors import CommandFailed, ExitCode, say
 from ticketing.console.output import printable
 from ticketing.inputs.client_file import Access, read_admin_file
 from ticketing.inputs.layout import ADMIN_FILE
@@ -80,13 +80,19 @@ def describe_holder(access: Access, key: str) -> str:
 
 
 def with_diagnosis(failure: CommandFailed, access: Access) -> CommandFailed:
-    """Add the cluster's state and the next step to a failure, unless the cluster is serving."""
+    """Add the cluster's state and the next step to a failure. If it serves, look for a wrong port."""
     with contextlib.suppress(*_UNAVAILABLE):
         admin = _admin_access(access)
         from ticketing.admin.client import diagnose_replies, fetch_statuses
+        from ticketing.admin.ports import wrong_port
 
         replies = fetch_statuses(admin, timeout_s=TIMEOUT_S)
         diagnosis = diagnose_replies(replies)
+        ports = {address: port for address in access.addrs if (port := wrong_port(address, replies))}
+        if ports and not diagnosis.advice and failure.code == ExitCode.UNREACHABLE:
+            causes = "".join(f"\n  {address} {port.problem}" for address, port in ports.items())
+            hint = f"write {', '.join(port.client for port in ports.values())} in the addrs of {access.file} instead"
+            return CommandFailed(f"cannot reach a serving leader{causes}", failure.code, hint=hint)
         if diagnosis.advice and not any(reply.error and reply.error.refused for reply in replies):
             return CommandFailed(
                 prose_of(failure) + "\ncluster state: " + diagnosis.summary,
@@ -103,4 +109,4 @@ def _admin_access(access: Access) -> AdminAccess:
     found = read_admin_file(access.file.parent / ADMIN_FILE)
     from ticketing.admin.client import AdminAccess
 
-    return AdminAccess(found.nodes, found.token, found.tls)
+    return AdminAccess.of(found)

@@ -4,6 +4,11 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from ticketing.protocol.tls_errors import wants_certificate
+
+CHECK_PORT = "check that this is the node's client port, not its peer or admin port"
+"""Those two wait for the other side to speak first."""
+
 
 class CloseReason(NamedTuple):
     """Why a session or connection attempt failed. `kind` is an error kind, `tls`, `M` or the server's `E` reason."""
@@ -34,3 +39,12 @@ class DomainAhead(CloseReason):
     """The cluster's domain is dated too far ahead of this machine's clock. The kind is `protocol`."""
 
     __slots__ = ()
+
+
+def describe_loss(error: BaseException | None) -> str:
+    """Say why a connection ended."""
+    if wants_certificate(error):
+        return (
+            "the server requires a client certificate, as a node's peer port does; use the node's client port"
+        )
+    return f"the connection was lost: {error}" if error else "the server closed the connection"

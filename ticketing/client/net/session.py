@@ -15,7 +15,7 @@ from typing import Protocol, cast
 from ticketing.client.net.health import DOUBT_NS, SILENCE_NS, Health
 from ticketing.client.net.in_flight import InFlight, RetryListener
 from ticketing.client.net.inspections import Inspections, Response
-from ticketing.client.net.reasons import CloseReason
+from ticketing.client.net.reasons import CHECK_PORT, CloseReason, describe_loss
 from ticketing.client.net.requests import (
     ABANDONED,
     GRACE_NS,
@@ -245,7 +245,7 @@ class Session(asyncio.BufferedProtocol):
         """Close the session after either side closed the transport."""
         if self.disconnected is not None and not self.disconnected.done():
             self.disconnected.set_result(None)
-        self.close("io", f"the connection was lost: {exc}" if exc else "the server closed the connection")
+        self.close("io", describe_loss(exc))
 
     def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002 - asyncio's signature
         """Return the read buffer."""
@@ -354,7 +354,7 @@ class Session(asyncio.BufferedProtocol):
             return f"no first line from the server {when}"
         plain = self._transport is not None and self._transport.get_extra_info("sslcontext") is None
         advice = "; it may expect TLS, so check `tls` in client.toml or in the broker's options"
-        return f"no banner from the server {when}{advice if plain else ''}"
+        return f"no banner from the server {when}{advice if plain else ''}; {CHECK_PORT}"
 
     def _send_clock_sample(self) -> None:
         """Tell the node this client's clock, so that it can rank delayed repeats and knows that the client runs."""

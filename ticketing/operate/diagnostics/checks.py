@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ticketing.admin import power_cut
-from ticketing.admin.client import Reply, platform_of, statuses_of
+from ticketing.admin.client import Reply, site_of, statuses_of
 from ticketing.admin.errors import DNS_HINT, AdminError
 from ticketing.admin.health import (
     CERTIFICATE_WARNING_DAYS,
@@ -20,6 +20,7 @@ from ticketing.admin.health import (
     cluster_health,
 )
 from ticketing.admin.names import connect, resolve, run_blocking
+from ticketing.admin.ports import wrong_port
 from ticketing.advice import Prose, cmd, joined
 from ticketing.client.errors import TicketError
 from ticketing.client.net.resolver import ResolveError
@@ -44,6 +45,7 @@ from ticketing.operate.diagnostics.down_nodes import (
 )
 from ticketing.operate.diagnostics.port_probe import connection_error, probe
 from ticketing.paths import exists, is_file
+from ticketing.reports.diagnosis import ClusterState, cut_off_nodes
 from ticketing.reports.models import NodeStatus
 from ticketing.reports.remedies import RestoreNode
 from ticketing.server.fingerprints import loaded_secrets
@@ -256,23 +258,34 @@ def exports(folder: Path, node: LoadedNode) -> Iterator[Finding]:
 def statuses(replies: Sequence[Reply], *, allow_future_domain: bool = False) -> Iterator[Finding]:
     """Report each node's own status, then the health and diagnosis of the cluster."""
     health, down = cluster_health(replies, allow_future_domain=allow_future_domain), down_nodes(replies)
-    consequences = [finding for finding in health.findings if down and finding.code == "no_redundancy"]
+    cut_off = set(cut_off_nodes(statuses_of(replies)))
+    causes = [
+        each for each in health.findings if each.code in ("candidate", "cut_off") and cut_off & {*each.nodes}
+    ]
+    consequences = [each for each in health.findings if (down or causes) and each.code == "no_redundancy"]
+    if health.diagnosis.state is ClusterState.MAJORITY_UNREACHABLE and not health.diagnosis.nodes:
+        # No node is missing, so the network is the cause.
+        consequences = [each for each in health.findings if each.code in ("not_serving", "candidate")]
+        yield Finding("nodes", "cluster", FAIL, health.diagnosis.summary, health.diagnosis.advice)
+    for cause in causes:
+        detail = joined("; ", [cause.problem, *(finding.message for finding in consequences)])
+        yield Finding("nodes", "cluster", FAIL, detail, cause.remedy)
     for reply in replies:
         if reply.status is not None:
-            yield from _node_status(reply.name, reply.status, down)
+            yield from _node_status(reply.name, reply.status, down | cut_off)
         elif reply.name in down:
             detail = joined(
                 "; ", [f"is down ({reply.error})", *(finding.message for finding in consequences)]
             )
             # Without a leader, a start may not be enough, and the diagnosis gives the advice.
-            hint: Prose = RestoreNode(platform_of(replies), reply.name) if health.served else ""
+            hint: Prose = RestoreNode(site_of(replies), reply.name) if health.served else ""
             yield Finding("nodes", reply.name, FAIL, detail, hint, predicate=True)
         elif reply.error is not None:
             yield _no_response(reply.name, reply.error, replies)
     if health.served:
         yield Finding("nodes", "cluster", OK, f"{health.leader} leads domain {health.domain}")
     for finding in health.findings:
-        if finding.code not in _REPORTED_ELSEWHERE and finding not in consequences:
+        if finding.code not in _REPORTED_ELSEWHERE and finding not in (*causes, *consequences):
             hint = health.diagnosis.advice if finding.code == "not_serving" else ""
             yield Finding("nodes", "cluster", WARN if finding.warning else FAIL, finding.message, hint)
     versions = sorted({str(status.version) for status in statuses_of(replies)})
@@ -287,6 +300,16 @@ def _no_response(name: str, error: AdminError, replies: Sequence[Reply]) -> Find
     if not hint and not error.refused and name in hidden_nodes(replies):
         hint = hidden_remedy(name)
     return Finding("nodes", name, FAIL, f"does not respond ({error})", hint, predicate=True)
+
+
+def with_wrong_ports(found: Iterable[Finding], replies: Sequence[Reply]) -> list[Finding]:
+    """Replace the failed check of a client address by its cause, if the address is a peer or admin port."""
+    return [
+        Finding("ports", each.subject, FAIL, port.problem, port.remedy, predicate=True)
+        if each.verdict == FAIL and (port := wrong_port(each.subject, replies))
+        else each
+        for each in found
+    ]
 
 
 def without_down_addresses(found: Iterable[Finding], replies: Sequence[Reply]) -> list[Finding]:
@@ -343,7 +366,8 @@ def recovery(replies: Sequence[Reply]) -> Iterator[Finding]:
             yield Finding("recovery", "power cut", WARN, obstacle.reason, obstacle.remedy)
 
 
-def _node_status(name: str, status: NodeStatus, down: set[str]) -> Iterator[Finding]:
+def _node_status(name: str, status: NodeStatus, absent: set[str]) -> Iterator[Finding]:
+    """`absent` are the nodes that are down or cut off, which explains their missing links."""
     process = status.process
     for check, error in (("certificates", process.certificate_fault), ("config", process.reload_fault)):
         if error:
@@ -352,7 +376,7 @@ def _node_status(name: str, status: NodeStatus, down: set[str]) -> Iterator[Find
         yield _expiry(name, process.certificate_ends_ms)
     limit = process.client_connections_max
     # Beside a node that is down, advice on a limit that is far away would read like the remedy.
-    if limit is not None and (not down or (process.client_connections or 0) >= limit // 2):
+    if limit is not None and (not absent or (process.client_connections or 0) >= limit // 2):
         hint = (
             "raise the open-file limit (LimitNOFILE, ulimit -n) to 65536"
             if limit < NodeLimits().sessions
@@ -369,7 +393,7 @@ def _node_status(name: str, status: NodeStatus, down: set[str]) -> Iterator[Find
     # A node that has moved is missing at its old address but linked at its new one.
     linked = [member.place for member in status.raft.members if member.linked]
     # During a resize, a node also dials some that are not in its list.
-    configured = status.configured_names - down
+    configured = set() if name in absent else status.configured_names - absent
     if missing := [peer for peer in status.links.missing if peer in configured and peer not in linked]:
         hint = "if those nodes are running, check their peer ports and look for refused links in the log"
         yield Finding("ports", name, FAIL, f"has no link to {', '.join(missing)}", hint, predicate=True)
@@ -377,9 +401,9 @@ def _node_status(name: str, status: NodeStatus, down: set[str]) -> Iterator[Find
 
 def clocks(replies: Sequence[Reply], now_ms: int) -> Iterator[Finding]:
     """Check the leader's clock measurements and this machine's clock."""
-    report = clock_report(
-        [reply for reply in replies if reply.status is not None], without=down_nodes(replies)
-    )
+    # A clock cannot be measured without contact, and `statuses` reports that cause.
+    absent = down_nodes(replies).union(cut_off_nodes(statuses_of(replies)))
+    report = clock_report([reply for reply in replies if reply.status is not None], without=absent)
     for message in report.faults:
         yield Finding("clocks", "leader", FAIL, message, "run " + cmd.CLOCK + " and check NTP on that host")
     if report.gate == "open" and report.delta_ms:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ticketing.admin.client import Reply, statuses_of
-from ticketing.reports.diagnosis import SILENT_MS
+from ticketing.reports.diagnosis import misses
 from ticketing.reports.models import NodeStatus
 
 
@@ -16,7 +16,7 @@ def down_nodes(replies: Sequence[Reply]) -> set[str]:
         reply.name
         for reply in replies
         if reply.error is not None and reply.error.code == "unreachable"
-        if witnesses and all(_misses(witness, reply.name) for witness in witnesses)
+        if witnesses and all(misses(witness, reply.name) for witness in witnesses)
     }
 
 
@@ -31,13 +31,7 @@ def hidden_nodes(replies: Sequence[Reply]) -> set[str]:
 
 def _hears(witness: NodeStatus, name: str) -> bool:
     linked = witness.raft.member(name).linked or name in witness.links.formats
-    return linked and not _misses(witness, name)
-
-
-def _misses(witness: NodeStatus, name: str) -> bool:
-    member = witness.raft.member(name)
-    # The link to a host that lost power, or to a frozen process, stays open for a while.
-    return (member.heard_ms or 0) > SILENT_MS if member.linked else name in witness.links.missing
+    return linked and not misses(witness, name)
 
 
 def down_addresses(replies: Sequence[Reply]) -> set[str]:

@@ -10,9 +10,11 @@ from typing import NamedTuple
 from ticketing.admin.errors import tls_reason
 from ticketing.admin.names import connect
 from ticketing.certificates import chain_expiry_ms
+from ticketing.client.net.reasons import CHECK_PORT, describe_loss
 from ticketing.client.net.resolver import ResolveError
 from ticketing.inputs.addresses import parse_address
 from ticketing.protocol.handshake import READY, ClientHandshake
+from ticketing.protocol.tls_errors import wants_certificate
 
 TIMEOUT_S = 3.0
 _CHUNK = 4096
@@ -47,6 +49,8 @@ def probe(address: str, token: str, context: ssl.SSLContext | None, *, within_s:
             expires_ms = chain_expiry_ms(secured)
         return _handshake(connection, token, deadline_s)._replace(expires_ms=expires_ms)
     except ssl.SSLError as error:
+        if wants_certificate(error):
+            return Probe("unreachable", describe_loss(error))
         return Probe("tls", tls_reason(error))
     except OSError as error:
         return Probe("unreachable", connection_error(error))
@@ -61,7 +65,12 @@ def _handshake(connection: socket.socket, token: str, deadline_s: float) -> Prob
         if left_s <= 0:
             raise TimeoutError
         connection.settimeout(left_s)
-        data = connection.recv(_CHUNK)
+        try:
+            data = connection.recv(_CHUNK)
+        except TimeoutError:
+            if handshake.banner is not None:
+                raise
+            return Probe("unreachable", f"timed out without a banner; {CHECK_PORT}")
         if not data:
             return Probe("protocol", "the connection was closed; check that this is the client port")
         if answer := handshake.feed(data):

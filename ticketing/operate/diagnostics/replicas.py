@@ -5,9 +5,10 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 
-from ticketing.admin.client import AdminAccess, Reply, call_all
+from ticketing.admin.client import AdminAccess, Reply, call_all, statuses_of
 from ticketing.advice import Prose, cmd, prose_of
 from ticketing.operate.diagnostics.checks import FAIL, OK, WARN, Finding
+from ticketing.reports.diagnosis import cut_off_nodes
 from ticketing.reports.models import Checksum, parse, to_int
 
 ROUNDS = 4
@@ -20,9 +21,11 @@ TIMEOUT_S = 30.0
 
 def replicas(access: AdminAccess, statuses: Sequence[Reply]) -> list[Finding]:
     """Return one finding, or none if fewer than two members respond."""
+    cut_off = cut_off_nodes(statuses_of(statuses))  # They would never reach the others' index.
     applied = {
         (reply.name, reply.address): index
         for reply in statuses
+        if reply.name not in cut_off
         if reply.status and (index := to_int(reply.status.raft.applied_index)) is not None
     }
     if len(applied) < 2:

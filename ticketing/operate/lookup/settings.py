@@ -73,7 +73,7 @@ def load_admin(flags: ConnectionFlags) -> tuple[AdminAccess, Path]:
     found = admin_settings(flags)
     for problem in found.warnings:
         warn(str(problem))
-    return AdminAccess(found.nodes, found.token, found.tls), found.file.absolute()
+    return AdminAccess.of(found), found.file.absolute()
 
 
 def _with_context(flags: ConnectionFlags, found: Found | None) -> ConnectionFlags:

@@ -28,7 +28,7 @@ def adopt_newest_list(cluster: ClusterDirectory) -> None:
     """Update the local files if a node has a newer list."""
     if is_file(cluster.root / ADMIN_FILE):
         admin, files = read_admin_file(cluster.root / ADMIN_FILE), read_files(cluster)
-        facts = Facts(files, ask_nodes(AdminAccess(admin.nodes, admin.token, admin.tls), files)[1])
+        facts = Facts(files, ask_nodes(AdminAccess.of(admin), files)[1])
         _record(cluster, follow_list(facts, Run()))
 
 

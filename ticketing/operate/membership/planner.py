@@ -411,7 +411,7 @@ def _need_leader(goal: Goal, facts: Facts, run: Run) -> Step | None:
         require_any(list(facts.sighting.replies))
     except AdminError as error:
         return admin_failure(error)
-    hint = (diagnosis.advice or "Run " + cmd.STATUS + ".") + " Then run this command again."
+    hint = (diagnosis.steps or "Run " + cmd.STATUS + ".") + " Then run this command again."
     gone = _needed(facts)
     if isinstance(goal, ReplaceGoal) and goal.name in gone and not goal.undo:
         hint += f" If the host of {goal.name} is gone for good, add --form to this command." * (not goal.form)

@@ -73,7 +73,7 @@ def node_lines(state: DashboardState, cluster: ClusterView, node: NodeView, widt
 def _cells(state: DashboardState, cluster: ClusterView, node: NodeView) -> list[Cell]:
     glyphs, status, leads = state.glyphs, node.status, node is cluster.leader_node
     raft, process, clock = status.raft, status.process, cluster.clock_of(node)
-    lag = cluster.leader.raft.member(node.name).lag
+    lag = cluster.leader.raft.member(node.name).known_lag
     name = f"{glyphs.gone if node.error else glyphs.alive} {glyphs.safe(node.name)}"
     role = "stopping" if status.stopping else glyphs.safe(status.role)
     return [

@@ -157,7 +157,8 @@ def _page(listing: dict[str, Any], health: ClusterHealth, replies: Sequence[Repl
                 text(node["node_id"]),
                 text(node["member"]),
                 "-" if node["heard_ms"] is None else f"{duration(node['heard_ms'])} ago",
-                *(text(node[key]) for key in ("lag", "client", "admin", "version")),
+                text(parse(Member, node).known_lag),
+                *(text(node[key]) for key in ("client", "admin", "version")),
             )
             for node in listing["nodes"]
         ],

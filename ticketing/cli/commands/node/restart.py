@@ -41,7 +41,7 @@ from ticketing.console.page.blocks import Verdict
 from ticketing.console.result import Result
 from ticketing.console.text import Tone
 from ticketing.console.words import listed
-from ticketing.inputs.platforms import Platform, in_tools_container
+from ticketing.inputs.platforms import Platform, Site, in_tools_container
 from ticketing.operate.confirm import name_cluster
 from ticketing.operate.local.processes import (
     NodeProcess,
@@ -55,6 +55,7 @@ from ticketing.operate.polling import attempts
 from ticketing.operate.process_control import caught_signals
 from ticketing.raft.quorum import majority
 from ticketing.reports.models import CanStop, NodeStatus, parse
+from ticketing.reports.remedies import RestoreNode
 
 MARKER = "restarting"
 _STEP = "Restarting {}"
@@ -276,13 +277,14 @@ def _wait_until_rejoined(
                 plain=f"{name} {how} with node id {node.node_id} after {took_s} s.",
             )
             return {"place": name, "node_id": node.node_id, "seconds": took_s}
-    check = (
-        "its pod and its log"
-        if _in_pods(access)
-        else "its log, start it with `ticketing node start` if it is down"
-    )
+    site = Site.of(dict(access.nodes), access.logins)
+    check: Prose = "its log, " + RestoreNode(site, name).start + " if it is down"
+    if site.platform is Platform.KUBERNETES:
+        check = "its pod and its log"
+    elif site.platform is Platform.LOCAL:
+        check = "its log, start it with " + cmd.NODE_START(node=name, detach=True) + " if it is down"
     raise CommandFailed(
         f"{name} did not rejoin within {wait_s:g} s",
         ExitCode.UNREACHABLE,
-        hint=f"check {check}, and run this command again",
+        hint="check " + check + ", and run this command again",
     )
