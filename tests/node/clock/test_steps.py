@@ -59,6 +59,22 @@ def test_gate_stays_closed_without_new_samples_and_requests_wait_only_briefly():
     assert RECHECK_NS <= took_ns < RECHECK_NS + 100 * MS
 
 
+def test_grant_decided_just_before_a_step_is_not_held_over_into_a_closed_gate():
+    cluster, client = serving()
+    leader = cluster.leader
+    leader.drops = lambda _name, kind, _payload: kind == PeerKind.CLOCK
+    before = leader.up.raft.last_index
+
+    def one_iteration():
+        leader.up.session_data(client.session, frames.encode_q(0, 5, OWNER, b"seat"))
+        step([leader], 2 * SECOND)
+        leader.up._housekeeping(cluster.world.now_ns)
+
+    leader.call(one_iteration)
+    cluster.world.run(1)
+    assert (leader.up.leadership.serving, leader.up.raft.last_index) == (None, before + 1)
+
+
 def test_recheck_does_not_wait_for_a_frozen_follower():
     cluster, client = serving()
     cluster.followers[0].pause()

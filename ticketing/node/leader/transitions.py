@@ -129,6 +129,8 @@ class Leadership:
                 deferred = clients.requests.drain()
                 self._shell.log("info", "serving", term=raft.term, keys=len(state.table.held))
             elif leader.serving and not serves:
+                if ready:
+                    leader.propose(now_ns)  # Decided grants must not outlive the gate that allowed them.
                 leader.pause()
                 clients.requests.defer()
             elif quarantined:
