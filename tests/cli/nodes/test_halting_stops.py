@@ -65,6 +65,17 @@ def test_refused_stop_says_what_to_repair_and_offers_force_only_if_that_helps(sk
     assert "--force" not in run_cli("node", "stop", "3")[2]
 
 
+@pytest.mark.parametrize(("verb", "exit_code"), [("stop", 1), ("restart", 9)])
+def test_force_is_not_offered_beside_a_cut_link(skewed, fake_admin, run_cli, verb, exit_code):
+    """The next leader would not hear a majority, so it would refuse a forced stop too."""
+    reason = halting_refusal([Cause("link", ("node-2", "node-3"))])
+    causes = [{"code": "link", "nodes": ["node-2", "node-3"]}]
+    fake_admin.on("GET", "/v1/can-stop", {"can_stop": False, "reason": reason, "causes": causes})
+    fake_admin.on("POST", "/v1/leave", error(409, "no_leave", reason))
+    code, _, err = run_cli("node", verb, "1")
+    assert (code, "first restore the link" in err, "--force" in err) == (exit_code, True, False)
+
+
 def test_forced_stop_asks_for_approval_and_works_with_an_older_node(skewed, fake_admin, run_cli):
     rejected = error(400, "bad_request", "unknown field: may_halt")
     fake_admin.on("POST", "/v1/leave", lambda ask: rejected if "may_halt" in ask.body else {"leave": True})

@@ -23,7 +23,7 @@ from ticketing.admin.health import ClusterHealth, cluster_health
 from ticketing.admin.leader import LeaderClient
 from ticketing.advice import Prose, cmd, joined
 from ticketing.cli.arguments import seconds
-from ticketing.cli.commands.node.stop import FORCE_HINT, Force, NoResume, stop_node, wait_until_unlocked
+from ticketing.cli.commands.node.stop import Force, NoResume, force_hint, stop_node, wait_until_unlocked
 from ticketing.cli.commands.node.transfer_leader import require_leader, transfer
 from ticketing.cli.options import (
     AdminContext,
@@ -191,7 +191,7 @@ def _require_dispensable(access: AdminAccess, names: Sequence[str]) -> None:
     for name in names:
         if (answer := _ask_can_stop(access, name)).causes:
             raise CommandFailed(
-                f"cannot restart {name}: {answer.reason}", ExitCode.UNHEALTHY, hint=FORCE_HINT
+                f"cannot restart {name}: {answer.reason}", ExitCode.UNHEALTHY, hint=force_hint(answer.causes)
             )
 
 

@@ -25,7 +25,7 @@ from ticketing.admin.client import (
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
 from ticketing.admin.power_cut import DOMAIN_SETTINGS
-from ticketing.advice import cmd, joined, prose_of
+from ticketing.advice import Prose, cmd, joined, prose_of
 from ticketing.cli.options import (
     AdminContext,
     Node,
@@ -44,7 +44,7 @@ from ticketing.operate.confirm import confirm, name_cluster
 from ticketing.operate.local.processes import node_pid
 from ticketing.operate.polling import attempts
 from ticketing.reports.diagnosis import clock_time
-from ticketing.reports.models import CanStop, NodeStatus, parse, to_int
+from ticketing.reports.models import CanStop, Cause, NodeStatus, parse, to_int
 
 APPROVAL_S = 45.0
 """Longer than a node's `stop_wait_s` (25 s by default), within which it decides whether it may stop."""
@@ -59,9 +59,8 @@ NoResume = Annotated[
 
 Force = Annotated[
     bool,
-    typer.Option("--force", help="Stop even if a bad link, clock or disk then halts the grants."),
+    typer.Option("--force", help="Stop even if a bad clock or disk then halts the grants."),
 ]
-FORCE_HINT = "add --force to accept that no locks are granted while it is down"
 
 app = new_app()
 
@@ -138,7 +137,7 @@ def stop_node(
         call(access, address, "POST", "/v1/leave", body, timeout_s=APPROVAL_S)
     except AdminError as error:
         if error.code == "no_leave":
-            hint = FORCE_HINT if _needs_force(access, name) else cmd.NODE_CAN_STOP + " shows when it can stop"
+            hint = force_hint(_halting_causes(access, name))
             message = f"cannot stop {name} now: " + error.detail
             raise CommandFailed(message, hint="the node keeps running; " + hint) from None
         if not ((force or supervised) and old_nodes.lacks_parameter(error)):
@@ -154,13 +153,20 @@ def stop_node(
         wait_until_gone(access, name, address, status)
 
 
-def _needs_force(access: AdminAccess, name: str) -> bool:
+def force_hint(causes: Sequence[Cause]) -> Prose:
+    """Offer --force if it helps. Across a cut link, the next leader may miss a majority and refuse in any case."""
+    if causes and all(cause.code != "link" for cause in causes):
+        return "add --force to accept that no locks are granted while it is down"
+    return cmd.NODE_CAN_STOP + " shows when it can stop"
+
+
+def _halting_causes(access: AdminAccess, name: str) -> Sequence[Cause]:
     """Ask each node once, because the refusal may be that there is no leader to wait for."""
     for _, address in access.nodes:
         with contextlib.suppress(AdminError):
             answer = call(access, address, "GET", f"/v1/can-stop?place={name}", timeout_s=1.0)
-            return bool(parse(CanStop, answer).causes)
-    return False
+            return parse(CanStop, answer).causes or ()
+    return ()
 
 
 def _stop_request(name: str, status: NodeStatus, reason: str, *, discard: bool) -> dict[str, object]:
