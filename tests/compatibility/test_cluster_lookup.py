@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import tomllib
 from pathlib import Path
@@ -11,8 +12,11 @@ import pytest
 from tests.support.cli_process import Ticketing, command, dev
 from tests.support.cluster import free_client_port
 from tests.support.waiting import until_sync
+from ticketing.cli.main import main
 from ticketing.client import InvalidInputError
 from ticketing.client.options.access import ConfigFile
+from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.operate.lookup import CURRENT_CONTEXT, admin_settings, client_settings, job_variables, locate
 
 
 @pytest.fixture
@@ -118,3 +122,45 @@ def test_a_job_stays_in_the_cluster_of_its_run(tmp_path):
         # The job's own choice of a cluster still counts.
         show = ["sh", "-c", 'cd staging && exec "$@"', "sh", *command("config", "show")]
         assert "127.0.0.1:1 " in ticketing.ok("run", "outer", "--context", "prod", "--", *show)
+
+
+@pytest.fixture
+def prod(tmp_path, monkeypatch):
+    """The directory of the current context. Its twin has the same ports, and `app` has only its client.toml."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(os, "environ", {"HOME": str(tmp_path / "home")})
+    for words in ("init --dir prod", "init --dir twin", "context add prod prod", "context use prod"):
+        assert main(words.split()) == 0
+    (tmp_path / "app").mkdir()
+    shutil.copy("prod/client.toml", "app")
+    (tmp_path / "elsewhere").mkdir()
+    monkeypatch.chdir("elsewhere")
+    return tmp_path / "prod"
+
+
+def enter_job(**options):
+    flags = ConnectionFlags(**options)
+    os.environ.update(job_variables(flags, client_settings(flags)))
+
+
+@pytest.mark.parametrize("options", [{}, {"config": "../app"}, {"addrs": ["127.0.0.1:5225"]}])
+def test_a_job_keeps_the_current_context_if_that_is_its_cluster(prod, options):
+    enter_job(**options)
+    assert locate(ConnectionFlags()).source == CURRENT_CONTEXT
+    assert admin_settings(ConnectionFlags()).file == prod / "admin.toml"
+
+
+def test_a_job_does_not_take_another_directory_with_the_same_ports_for_its_own(prod):
+    enter_job(config="../twin")
+    assert admin_settings(ConnectionFlags()).file.samefile(prod.with_name("twin") / "admin.toml")
+
+
+@pytest.mark.parametrize(("address", "has_token"), [("127.0.0.1:5225", True), ("127.0.0.1:1", False)])
+def test_a_job_does_not_read_the_pipe_that_configured_its_run(prod, address, has_token):
+    reader, writer = os.pipe()
+    with os.fdopen(writer, "w") as file:
+        file.write(f'addrs = ["{address}"]\n')
+    with os.fdopen(reader):
+        enter_job(config=f"/dev/fd/{reader}")
+        access = client_settings(ConnectionFlags())
+    assert (access.addrs[0], bool(access.token)) == (address, has_token)

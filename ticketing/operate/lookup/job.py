@@ -17,15 +17,17 @@ from ticketing.paths import is_file
 def job_variables(flags: ConnectionFlags, access: Access) -> dict[str, str]:
     """Return the variables that lead a job's own commands to the cluster that `flags` selected and `access` reaches."""
     sources = dict(access.sources)
-    options = {"--config": access.file and str(access.file.absolute())}
-    if sources["addrs"] in ("--addr", ADDRS_VARIABLE):
+    # A pipe can be read only once.
+    file = access.file if access.file and is_file(access.file) else None
+    options = {"--config": file and str(file.absolute())}
+    if sources["addrs"] in ("--addr", ADDRS_VARIABLE) or file != access.file:
         options["--addr"] = ",".join(access.addrs)
     elif access.file is None:
         options["--config"] = sources["addrs"]  # a node.toml
     if sources["tls"] == "--tls":
         options["--tls"] = access.tls
     token_file = (access.flags or flags).token_file
-    if token_file and is_file(Path(token_file)):  # A pipe can be read only once.
+    if token_file and is_file(Path(token_file)):
         options["--token-file"] = os.path.realpath(token_file)
     variables = {JOB_VARIABLE: shlex.join(f"{flag}={value}" for flag, value in options.items() if value)}
     if (flags.config is not None or flags.addrs) and os.environ.get(CONTEXT_VARIABLE):
