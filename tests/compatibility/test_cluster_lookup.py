@@ -12,6 +12,7 @@ import pytest
 from tests.support.cli_process import Ticketing, command, dev
 from tests.support.cluster import free_client_port
 from tests.support.waiting import until_sync
+from ticketing.cli.commands.doctor import find_target
 from ticketing.cli.main import main
 from ticketing.client import InvalidInputError
 from ticketing.client.options.access import ConfigFile
@@ -164,3 +165,10 @@ def test_a_job_does_not_read_the_pipe_that_configured_its_run(prod, address, has
         enter_job(config=f"/dev/fd/{reader}")
         access = client_settings(ConnectionFlags())
     assert (access.addrs[0], bool(access.token)) == (address, has_token)
+
+
+def test_doctor_checks_a_clients_file_although_variables_give_every_setting(prod, monkeypatch):
+    os.environ.update(TICKETING_ADDRS="127.0.0.1:1", TICKETING_TOKEN="t", TICKETING_TLS="off")
+    for folder in (prod, prod.with_name("app")):
+        monkeypatch.chdir(folder)
+        assert find_target(ConnectionFlags())[-1] == folder

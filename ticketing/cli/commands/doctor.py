@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections import Counter
 from itertools import groupby
@@ -34,7 +35,7 @@ from ticketing.inputs.problems import ConfigError
 from ticketing.operate.diagnostics import checks
 from ticketing.operate.diagnostics.checks import FAIL, OK, SKIP, WARN, Finding
 from ticketing.operate.diagnostics.replicas import replicas
-from ticketing.operate.lookup import admin_settings, client_settings
+from ticketing.operate.lookup import admin_settings, client_settings, locate
 from ticketing.paths import exists, is_file
 from ticketing.units import MS
 
@@ -85,10 +86,18 @@ def find_target(
             raise
         return None, admin, [], admin.file.absolute().parent
     admin, problems = _admin(flags)
-    # Variables that give every setting leave no client.toml to read, but the cluster's files still need checking.
-    in_cluster = admin and (admin.file.name == NODE_FILE or exists(admin.file.with_name(CLIENT_FILE)))
-    file = access.file or (admin.file if admin and in_cluster else None)
+    file = (
+        access.file or _unread_file(flags) or (admin.file if admin and admin.file.name == NODE_FILE else None)
+    )
     return access, admin, problems, file and file.absolute().parent
+
+
+def _unread_file(flags: ConnectionFlags) -> Path | None:
+    """Return the selected `client.toml`. It needs checking even if variables give every setting."""
+    with contextlib.suppress(OSError):
+        if found := locate(flags):
+            return next(filter(is_file, (found.path, found.folder / CLIENT_FILE)), None)
+    return None
 
 
 def report(found: list[Finding], *, show_all: bool = False) -> Result:
