@@ -16,6 +16,7 @@ from ticketing.admin.errors import AdminError
 from ticketing.admin.events import EventFeed, Report, Selection
 from ticketing.admin.leader import SCAN_S
 from ticketing.admin.old_history import NOT_SEARCHED
+from ticketing.reports.audit import Code
 from ticketing.reports.models import Coverage, Grant, GrantPage, parse, to_int
 
 ARRIVAL_MS = 600_000
@@ -73,9 +74,7 @@ async def lacks_rows_of(
         first = min(replies, key=lambda reply: parse(Coverage, reply.body).since_ms or math.inf).name
         arrival = Selection(int(recorded.since_ms) - ARRIVAL_MS, int(recorded.since_ms) + 1_000)
         if any(
-            each.node == first
-            and each.event.event == "taken in as a learner"
-            and arrival.includes(each.time_ms)
+            each.node == first and each.event.action.code == Code.JOINED and arrival.includes(each.time_ms)
             for each in await reports(arrival)
         ):
             return missing
