@@ -74,9 +74,9 @@ class Plan(NamedTuple):
     end_wait_before_s: float
     """End the wait for old leases, unless this monotonic time has passed."""
     notes: dict[str, Prose]
+    """What the release waits for, by subject. A text is empty if that subject is in order."""
     counts_down: bool
     """Whether the note on the cluster has a countdown."""
-    """What the release waits for, by subject. A text is empty if that subject is in order."""
 
 
 def decide(release: Release, seen: Observation, memory: Memory) -> Plan:
