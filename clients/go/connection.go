@@ -116,7 +116,8 @@ func rootCause(err error) error {
 }
 
 func (b *Broker) handshake(sl *slot, c *connection, config *tls.Config, host, token string) (g greeting, failure *Error) {
-	var hint string
+	// Those two ports wait for the other side to speak first.
+	hint := "; check that this is the node's client port, not its peer or admin port"
 	if config != nil {
 		if failure = c.secure(config, host, b.access.tlsSource); failure != nil {
 			return g, failure
@@ -124,7 +125,7 @@ func (b *Broker) handshake(sl *slot, c *connection, config *tls.Config, host, to
 		g.verified = !config.InsecureSkipVerify
 	} else {
 		// A node with TLS waits for the client to speak first, and a short wait ends before this dial does.
-		hint = "; if the node uses TLS, set tls" + b.access.tlsSource
+		hint = "; if the node uses TLS, set tls" + b.access.tlsSource + hint
 		b.do(func(*engine) { sl.pending = "it is connected, but has sent no banner yet" + hint })
 	}
 	c.input = bufio.NewReaderSize(c.stream, 2*wire.MaxReplyBytes)

@@ -124,3 +124,19 @@ async def a_short_wait_names_tls_when_the_server_sends_no_banner(ctx: Context) -
     assert (error.kind, error.unavailable) == ("timeout", True)
     assert server.address in error.message
     assert "TLS" in error.message
+    assert "client port" in error.message
+
+
+@scenario("connections")
+async def a_peer_or_admin_port_with_tls_is_suspected(ctx: Context) -> None:
+    """A peer port demands a certificate, and an admin port waits for a request."""
+    issuer = ctx.ca()
+    peer = tls_context(issuer)
+    peer.load_verify_locations(issuer.ca)
+    peer.verify_mode = ssl.CERT_REQUIRED
+    servers = [await ctx.server(tls=peer), await ctx.server(tls=tls_context(issuer), silent=True)]
+    brokers = [await ctx.broker(server, tls=str(issuer.ca)) for server in servers]
+    for call in [broker.lock("key", wait=4) for broker in brokers]:
+        error = await call.failure()
+        assert (error.kind, error.unavailable) == ("timeout", True)
+        assert "client port" in error.message

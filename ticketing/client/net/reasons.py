@@ -41,10 +41,11 @@ class DomainAhead(CloseReason):
     __slots__ = ()
 
 
-def describe_loss(error: BaseException | None) -> str:
+def describe_loss(error: BaseException | None, *, before_banner: bool = False) -> str:
     """Say why a connection ended."""
     if wants_certificate(error):
         return (
             "the server requires a client certificate, as a node's peer port does; use the node's client port"
         )
-    return f"the connection was lost: {error}" if error else "the server closed the connection"
+    text = f"the connection was lost: {error}" if error else "the server closed the connection"
+    return f"{text}; {CHECK_PORT}" if before_banner else text

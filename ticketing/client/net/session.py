@@ -238,14 +238,14 @@ class Session(asyncio.BufferedProtocol):
 
     def eof_received(self) -> bool:
         """Close the session, because no more responses can arrive."""
-        self.close("io", "the server closed the connection")
+        self.close("io", describe_loss(None, before_banner=self._handshake.banner is None))
         return False
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Close the session after either side closed the transport."""
         if self.disconnected is not None and not self.disconnected.done():
             self.disconnected.set_result(None)
-        self.close("io", describe_loss(exc))
+        self.close("io", describe_loss(exc, before_banner=self._handshake.banner is None))
 
     def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002 - asyncio's signature
         """Return the read buffer."""

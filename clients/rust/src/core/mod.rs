@@ -46,7 +46,7 @@ pub(crate) use self::pool::{Settings, Target};
 use self::requests::{Acquire, Claim, Outcome, Retry, State};
 pub(crate) use self::requests::{RETRY_TIMEOUT, expires_by};
 use self::session::{Event, Item, Session};
-use self::types::{CloseKind, CloseReason, ConnectionId, DomainName, Key, RequestId, RetryId, SessionId};
+use self::types::{CloseReason, ConnectionId, DomainName, Key, RequestId, RetryId, SessionId};
 use crate::clock::{NEVER, Nanos, SECOND};
 use crate::protocol::fields::OWNER_TOP_BIT;
 use crate::protocol::frames;
@@ -318,7 +318,7 @@ impl Core {
 
     pub(crate) fn transport_lost(&mut self, id: SessionId, detail: &str, now: Nanos) {
         self.check_health(now);
-        self.step(now, |_, env| env.pool.close_session(id, CloseKind::Io, detail));
+        self.step(now, |_, env| env.pool.transport_lost(id, detail));
     }
 
     /// See [`Pool::resolving`].

@@ -384,6 +384,13 @@ impl Pool {
         }
     }
 
+    pub(super) fn transport_lost(&mut self, id: SessionId, detail: &str) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.transport_lost(detail);
+            self.remove_if_closed(id);
+        }
+    }
+
     pub(super) fn remove_if_closed(&mut self, id: SessionId) {
         if self.sessions.get(&id).is_none_or(|session| session.close_reason.is_none()) {
             return;

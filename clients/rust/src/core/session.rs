@@ -26,7 +26,8 @@ use crate::protocol::key_state;
 
 /// A node with TLS waits for the client to speak first, and a client without TLS waits for the node.
 pub(super) const NO_BANNER: &str = "connected, but the server has sent no banner; it may be frozen, or expect TLS, so \
-                                    check the `tls` setting";
+                                    check the `tls` setting, and that this is the node's client port, not its peer \
+                                    or admin port";
 
 /// Applies separately to TCP connect, TLS, the banner and the first line.
 pub(crate) const HANDSHAKE_TIMEOUT: Nanos = 3 * SECOND;
@@ -258,6 +259,12 @@ impl Session {
     /// The address that leader hints use for this node.
     pub(crate) fn node(&self) -> &str {
         self.banner.as_ref().and_then(|banner| banner.node_address.as_deref()).unwrap_or(&self.address)
+    }
+
+    /// Closes the session after its transport. A peer port with TLS ends it before the banner.
+    pub(super) fn transport_lost(&mut self, detail: &str) {
+        let advice = "; check that this is the node's client port, not its peer or admin port";
+        self.fail(CloseKind::Io, format!("{detail}{}", if self.awaits_banner() { advice } else { "" }));
     }
 
     pub(super) fn awaits_banner(&self) -> bool {

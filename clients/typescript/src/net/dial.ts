@@ -29,6 +29,8 @@ export interface Progress {
 }
 
 const STEP_MS = 3000;
+/** Those two ports wait for the other side to speak first. */
+const CHECK_PORT = "; check that this is the node's client port, not its peer or admin port";
 const NEXT_IP_MS = 250;
 
 export async function dial(
@@ -50,9 +52,12 @@ export async function dial(
     socket = await step("connection", race.winner);
     if (tls) socket = await step("TLS handshake", secure(socket, address.host, tls));
     // A node with TLS waits for the client to speak first, and a short wait ends before this step does.
-    const hint = tls ? "" : `; if the node uses TLS, set ${progress.tlsSetting}`;
+    const hint = (tls ? "" : `; if the node uses TLS, set ${progress.tlsSetting}`) + CHECK_PORT;
     progress.pending(`it is connected, but has sent no banner yet${hint}`);
-    const line = await step("banner", readLine(socket), hint).finally(() => progress.pending(undefined));
+    const greeting = readLine(socket).catch((cause: unknown) => {
+      throw cause instanceof TicketError ? cause : new Error(messageOf(cause) + CHECK_PORT, { cause });
+    });
+    const line = await step("banner", greeting, hint).finally(() => progress.pending(undefined));
     const banner = parseBanner(line);
     if (!banner.supported) {
       throw new TicketError(

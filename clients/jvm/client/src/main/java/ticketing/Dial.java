@@ -27,9 +27,14 @@ import ticketing.TicketException.Kind;
 
 /** Connects and authenticates, on a thread of its own, so that TLS never delays the I/O thread. */
 final class Dial {
+  /** Those two ports wait for the other side to speak first. */
+  private static final String CHECK_PORT =
+      "; check that this is the node's client port, not its peer or admin port";
+
   /** A node with TLS waits for the client to speak first, and a client without TLS for the node. */
   static final String NO_BANNER =
-      "has accepted the connection but sent no banner; it may be frozen, or expect TLS, so check the tls setting";
+      "has accepted the connection but sent no banner; it may be frozen, or expect TLS, so check the tls setting"
+          + CHECK_PORT;
 
   private static final long STEP = 3 * Time.SECOND;
   private static final long NEXT_ADDRESS = 250 * Time.MS;
@@ -181,7 +186,7 @@ final class Dial {
       exchange(link, deadline, "TLS handshake");
     }
     slot.awaitsBanner = target.context() == null;
-    String first = line(link, "banner");
+    String first = banner(link);
     slot.awaitsBanner = false;
     if (first.matches("E[a-z_]+")) {
       throw refusal(first);
@@ -221,6 +226,14 @@ final class Dial {
   private static IOException refusal(String line) {
     String message = "the node sent " + line.replaceFirst("^E(?=[a-z_]+$)", "");
     return "Eshutting_down".equals(line) ? new Stopping(message) : new IOException(message);
+  }
+
+  private String banner(Link link) throws IOException {
+    try {
+      return line(link, "banner");
+    } catch (IOException e) {
+      throw new IOException(e.getMessage() + CHECK_PORT, e);
+    }
   }
 
   private String line(Link link, String expected) throws IOException {
