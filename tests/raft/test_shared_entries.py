@@ -1,6 +1,6 @@
 """A voter whose newer log blocks elections shares its entries with the pre-candidate.
 
-Invariant: the receiver only appends, right after its last entry. It never truncates, commits or follows the sender.
+Invariant: the receiver never commits or follows the sender. It truncates only as its current term's leader could ask.
 """
 
 import msgspec
@@ -59,13 +59,34 @@ def test_member_that_may_still_win_shares_nothing(configuration, campaigns):
     assert ask(ahead, orphan(B, 1, configuration=configuration)) == PreVoteAnswer(2, 3, granted=False)
 
 
-def test_log_that_has_diverged_gets_nothing():
-    ahead = orphan(A, 4, campaigns=FUTILE_CAMPAIGNS)
-    assert ahead.exchange(B, PreVoteRequest(2, 2, 1)).tail is None
+def diverged(term):
+    """Return a pre-candidate in `term` with three entries of term 2."""
+    behind = orphan(B, 3)
+    behind.receive(A, PreVoteAnswer(term, 3, granted=False))
+    behind.time_out()
+    return behind
 
 
-@pytest.mark.parametrize("previous", [(2, 2), (4, 2), (3, 1)])
-def test_tail_that_does_not_follow_the_last_entry_is_ignored(previous):
+def test_entries_of_the_current_term_replace_those_that_have_diverged():
+    ahead, behind = Driver(A, FIVE), diverged(3)
+    ahead.append(C, 3, (1, 1), commands(2, 3))
+    for _ in range(FUTILE_CAMPAIGNS):
+        ahead.time_out()
+    behind.receive(A, ask(ahead, behind))
+    assert (behind.log(), behind.raft.commit_index, behind.raft.leader) == ([(2, 2), (3, 3)], 1, None)
+    assert ask(ahead, behind).granted
+
+
+def test_entries_of_an_earlier_term_replace_nothing():
+    """The leader of term 4 may have the receiver's entries, and an acknowledgement for them."""
+    behind = diverged(4)
+    before = behind.log()
+    behind.receive(A, PreVoteAnswer(4, 5, False, LogTail(2, 2, commands(3))))
+    assert behind.log() == before
+
+
+@pytest.mark.parametrize("previous", [(0, 0), (4, 2), (3, 1)])
+def test_tail_that_follows_no_entry_since_the_commit_is_ignored(previous):
     behind = orphan(B, 2)
     before = behind.log()
     behind.receive(A, PreVoteAnswer(2, 3, False, LogTail(*previous, commands(2, 2))))

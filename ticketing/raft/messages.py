@@ -35,7 +35,7 @@ class PreVoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=Fal
 
 
 class LogTail(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The entries that follow a pre-candidate's last one in the sender's log."""
+    """The entries of the sender's log that a pre-candidate lacks, and the one before them."""
 
     prev_index: Natural
     prev_term: Natural

@@ -137,20 +137,33 @@ class Replica:
         return entries
 
     def tail_after(self, index: int, term: int, now_ns: int) -> LogTail | None:
-        """Return one message's worth of the entries that follow this one, or None if the log has none."""
+        """Return one message's worth of the entries that a log with this last entry lacks, or None.
+
+        If that log has diverged, they begin with our first entry of a later term. See `extend` for when that helps.
+        """
         log = self.log
-        if index >= log.last_index or not log.contains(index, term):
+        if not log.contains(index, term):
+            common = log.last_of_term(index, term)
+            if log.last_term != self.term or common >= index or log.term_at(common) > term:
+                return None
+            index, term = common, log.term_at(common)
+        if index >= log.last_index:
             return None
         last = max(index + 1, log.last_fitting(index + 1, self.settings.message_bytes_max))
         return LogTail(index, term, self.wire_entries(index + 1, last, now_ns))
 
     def extend(self, tail: LogTail, now_ns: int) -> None:
-        """Append another member's entries if they follow our last one. This truncates and commits nothing.
+        """Append another member's entries if they follow one of ours. This commits nothing.
 
-        By log matching (thesis 3.5), the log is then still a prefix of some leader's, which is all that safety needs.
+        By log matching (thesis 3.5), the log is then still a prefix of some leader's. Only a tail that ends in our
+        current term may truncate, because that term's leader could have sent it. An older one could remove entries
+        that we have acknowledged to a later leader.
         """
-        if tail.prev_index == self.log.last_index and tail.prev_term == self.log.last_term:
-            self._store(tail.prev_index, tail.entries, now_ns)
+        log, previous, entries = self.log, tail.prev_index, tail.entries
+        if not entries or previous < self.commit_index or not log.contains(previous, tail.prev_term):
+            return
+        if previous == log.last_index or entries[-1].term == self.term:
+            self._store(previous, entries, now_ns)
 
     def _store(self, previous: int, entries: list[WireEntry], now_ns: int) -> None:
         """Append the missing `entries` after index `previous`, truncating any conflicting suffix."""

@@ -205,6 +205,30 @@ def test_five_nodes_with_a_cut_link_survive_two_losses_although_the_middle_node_
     assert (cluster.leader, middle.up.state.table.held.get(b"held").token) == (middle, token)
 
 
+def test_five_nodes_with_a_cut_link_survive_two_leaders_although_the_middle_node_diverges():
+    cluster = settled(5)
+    leader, (ahead, middle, beyond, other) = cluster.leader, cluster.followers
+    cut(ahead, beyond)
+    cluster.world.run(2 * LASTING_NS)
+    client = cluster.connect(leader)
+    cluster.cover_all_leases()
+    assert reported(cluster) == 2
+    lasting, missed = {each: each.drops for each in cluster.followers}, names(leader, middle)
+    for each in ahead, beyond, other:
+        each.drops = lambda sender, *frame, drops=each.drops: sender in missed or drops(sender, *frame)
+    client.send(frames.encode_q(0, 60, OWNER + 1, b"lost"))
+    cluster.world.until(lambda: middle.up.raft.last_index > ahead.up.raft.last_index)
+    leader.kill()
+    middle.drops = lambda _sender, kind, _payload: kind == PeerKind.RAFT
+    cluster.world.until(lambda: ahead.up.raft.last_term > middle.up.raft.last_term)
+    other.kill()
+    cluster.world.run(10 * MS)
+    for each, drops in lasting.items():
+        each.drops = drops
+    assert grants(cluster)
+    assert (cluster.leader, middle.up.state.table.held.get(b"lost")) == (middle, None)
+
+
 # --- no false alarms
 
 
