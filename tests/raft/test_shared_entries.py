@@ -1,6 +1,7 @@
 """A voter whose newer log blocks elections shares its entries with the pre-candidate.
 
-Invariant: the receiver never commits or follows the sender. It truncates only as its current term's leader could ask.
+Invariant: the receiver never follows the sender, and truncates only as its current term's leader could ask. It commits
+only what a later configuration proves to be committed.
 """
 
 import msgspec
@@ -8,8 +9,16 @@ import pytest
 
 from tests.raft.driver import FIVE, THREE, A, B, C, Driver, commands
 from ticketing.raft.election import FUTILE_CAMPAIGNS
-from ticketing.raft.messages import LogTail, PreVoteAnswer, PreVoteRequest, decode, encode
-from ticketing.raft.types import RaftSettings
+from ticketing.raft.messages import (
+    LogTail,
+    PreVoteAnswer,
+    PreVoteRequest,
+    WireEntry,
+    decode,
+    encode,
+    encode_change,
+)
+from ticketing.raft.types import ConfigurationChange, EntryKind, RaftSettings
 from ticketing.units import MS
 
 
@@ -91,6 +100,15 @@ def test_tail_that_follows_no_entry_since_the_commit_is_ignored(previous):
     before = behind.log()
     behind.receive(A, PreVoteAnswer(2, 3, False, LogTail(*previous, commands(2, 2))))
     assert behind.log() == before
+
+
+def test_shared_configurations_leave_only_the_newest_uncommitted():
+    behind = orphan(B, 1)
+    change = WireEntry(2, EntryKind.CONFIGURATION, encode_change(ConfigurationChange(FIVE, b"")), 0)
+    behind.receive(A, PreVoteAnswer(2, 3, False, LogTail(2, 2, [change, *commands(2)])))
+    assert behind.raft.commit_index == 1
+    behind.receive(A, PreVoteAnswer(2, 3, False, LogTail(4, 2, [change])))
+    assert (behind.raft.commit_index, behind.raft.last_index) == (3, 5)
 
 
 def test_member_that_has_found_a_leader_ignores_a_late_tail():

@@ -22,6 +22,11 @@ class Configurations:
         """The incarnation of each node id in any of these configurations."""
         self._refresh()
 
+    @property
+    def previous_index(self) -> int:
+        """The index of the configuration before the newest, or 0 if it is unknown."""
+        return self._history[-2][0] if len(self._history) > 1 else 0
+
     def at(self, index: int) -> Configuration:
         """Return the configuration in effect at `index`."""
         for since, configuration in reversed(self._history):

@@ -153,7 +153,7 @@ class Replica:
         return LogTail(index, term, self.wire_entries(index + 1, last, now_ns))
 
     def extend(self, tail: LogTail, now_ns: int) -> None:
-        """Append another member's entries if they follow one of ours. This commits nothing.
+        """Append another member's entries if they follow one of ours.
 
         By log matching (thesis 3.5), the log is then still a prefix of some leader's. Only a tail that ends in our
         current term may truncate, because that term's leader could have sent it. An older one could remove entries
@@ -164,6 +164,8 @@ class Replica:
             return
         if previous == log.last_index or entries[-1].term == self.term:
             self._store(previous, entries, now_ns)
+            # No leader proposes a change before the previous one is committed, so at most one stays open.
+            self.commit_index = max(self.commit_index, self.configurations.previous_index)
 
     def _store(self, previous: int, entries: list[WireEntry], now_ns: int) -> None:
         """Append the missing `entries` after index `previous`, truncating any conflicting suffix."""
