@@ -13,8 +13,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"ticketing"
 )
 
 // DefaultTable is the name of the marks table without the [Table] option.
@@ -38,8 +36,8 @@ func (e *StaleTokenError) Error() string {
 	return fmt.Sprintf("fencing: token %d for %q is stale: token %d has already written; roll back", e.Token, e.Key, e.Mark)
 }
 
-// HTTPStatus returns 503, as for a lost lease. [ticketing.HTTPStatus] calls it.
-func (e *StaleTokenError) HTTPStatus() int { return ticketing.ErrLeaseLost.HTTPStatus() }
+// HTTPStatus returns 503, as for a lost lease. ticketing.HTTPStatus calls it.
+func (e *StaleTokenError) HTTPStatus() int { return 503 }
 
 // An Option changes how marks are kept.
 type Option func(*options)

@@ -2,6 +2,7 @@ package fencing
 
 import (
 	"database/sql"
+	"go/build"
 	"strings"
 	"testing"
 	"time"
@@ -39,6 +40,19 @@ func TestBadArgumentsRunNoStatement(t *testing.T) {
 	} {
 		if err == nil {
 			t.Errorf("%s was accepted", name)
+		}
+	}
+}
+
+// A program that imports only this package has no other module in its go.sum, so a new import would break its build.
+func TestThePackageImportsOnlyTheStandardLibrary(t *testing.T) {
+	own, err := build.ImportDir(".", 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, path := range own.Imports {
+		if first, _, _ := strings.Cut(path, "/"); first == "ticketing" || strings.Contains(first, ".") {
+			t.Errorf("it imports %s", path)
 		}
 	}
 }

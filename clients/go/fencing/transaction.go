@@ -5,21 +5,33 @@ import (
 	"context"
 	"errors"
 	"fmt"
-
-	"ticketing"
 )
 
-// A Locker takes the lock of a [Transaction].
-type Locker func(context.Context) (*ticketing.Ticket, error)
+// A Ticket is the part of a *ticketing.Ticket that [Transaction] uses. The compiler infers the type parameters in this
+// file. They keep the package free of dependencies, for programs that only check the tokens of others.
+type Ticket[T any] interface {
+	Grant
+	Do(context.Context, func(context.Context, T) error) error
+	Err() error
+	ReleaseNoWait() error
+}
 
-// Lock returns a Locker that calls [ticketing.Broker.Lock].
-func Lock(broker *ticketing.Broker, key string, options ...ticketing.Option) Locker {
+// A Broker is the part of a *ticketing.Broker that [Lock] uses.
+type Broker[T, LockOption any] interface {
+	LockAll(context.Context, []string, ...LockOption) (T, error)
+}
+
+// A Locker takes the lock of a [Transaction].
+type Locker[T any] func(context.Context) (T, error)
+
+// Lock returns a Locker for one key of a *ticketing.Broker, with options such as ticketing.MaxWait.
+func Lock[T, LockOption any](broker Broker[T, LockOption], key string, options ...LockOption) Locker[T] {
 	return LockAll(broker, []string{key}, options...)
 }
 
-// LockAll returns a Locker that calls [ticketing.Broker.LockAll].
-func LockAll(broker *ticketing.Broker, keys []string, options ...ticketing.Option) Locker {
-	return func(ctx context.Context) (*ticketing.Ticket, error) { return broker.LockAll(ctx, keys, options...) }
+// LockAll is like [Lock] for a set of keys.
+func LockAll[T, LockOption any](broker Broker[T, LockOption], keys []string, options ...LockOption) Locker[T] {
+	return func(ctx context.Context) (T, error) { return broker.LockAll(ctx, keys, options...) }
 }
 
 // Transaction takes a lock, begins a transaction, advances the marks, calls work, commits and releases the lock.
@@ -37,8 +49,8 @@ func LockAll(broker *ticketing.Broker, keys []string, options ...ticketing.Optio
 //
 // Use the function to choose an isolation level, and pass its context to the driver. Transaction refuses a db that is
 // already in a transaction, because that commit would come after the release. Work must not commit or roll back.
-func Transaction[Tx any](
-	ctx context.Context, lock Locker, db any, work func(context.Context, Tx, *ticketing.Ticket) error, options ...Option,
+func Transaction[Tx any, T Ticket[T]](
+	ctx context.Context, lock Locker[T], db any, work func(context.Context, Tx, T) error, options ...Option,
 ) error {
 	if _, err := apply(options); err != nil {
 		return err
@@ -52,7 +64,7 @@ func Transaction[Tx any](
 		return err
 	}
 	// The result of Do would include that of the release, whose failure the broker logs.
-	_ = ticket.Do(ctx, func(ctx context.Context, ticket *ticketing.Ticket) error {
+	_ = ticket.Do(ctx, func(ctx context.Context, ticket T) error {
 		defer ticket.ReleaseNoWait()
 		err = transact(ctx, ticket, begin, work, options)
 		return nil
@@ -60,9 +72,9 @@ func Transaction[Tx any](
 	return err
 }
 
-func transact[Tx any](
-	ctx context.Context, ticket *ticketing.Ticket, begin beginner[Tx],
-	work func(context.Context, Tx, *ticketing.Ticket) error, options []Option,
+func transact[Tx any, T Ticket[T]](
+	ctx context.Context, ticket T, begin beginner[Tx],
+	work func(context.Context, Tx, T) error, options []Option,
 ) error {
 	// ctx may end the wait for a connection, but nothing later. database/sql would roll back in a goroutine of its
 	// own, which the release could overtake, and an interrupted commit has no known outcome.
@@ -93,7 +105,7 @@ func transact[Tx any](
 }
 
 // withLoss adds a lost lease to an error, which often says only that a context has ended.
-func withLoss(err error, ticket *ticketing.Ticket) error {
+func withLoss[T Ticket[T]](err error, ticket T) error {
 	if lost := ticket.Err(); lost != nil && !errors.Is(err, lost) {
 		return errors.Join(err, lost)
 	}
