@@ -75,17 +75,28 @@ public class TicketingAutoConfiguration {
   @Configuration(proxyBeanMethods = false)
   @ConditionalOnClass(name = "org.springframework.jdbc.datasource.DataSourceUtils")
   static class FencingConfiguration {
-    /** It is lazy, so an application that never asks for it may have no database, or several. */
+    /**
+     * An application may have no database, or several. The bean is then absent instead of failing,
+     * because some libraries fetch every bean. It is lazy, so that it starts no database.
+     */
     @Bean
     @Lazy
     @ConditionalOnMissingBean
-    FencedTransactions ticketingFencedTransactions(
-        TicketBroker broker,
-        PlatformTransactionManager manager,
-        DataSource database,
-        ObjectProvider<Fencing> fencing) {
-      return new FencedTransactions(
-          broker, manager, database, fencing.getIfAvailable(() -> Fencing.DEFAULT));
+    @Nullable FencedTransactions ticketingFencedTransactions(
+        ObjectProvider<TicketBroker> brokers,
+        ObjectProvider<PlatformTransactionManager> managers,
+        ObjectProvider<DataSource> databases,
+        ObjectProvider<Fencing> fencings) {
+      TicketBroker broker = brokers.getIfUnique();
+      PlatformTransactionManager manager = managers.getIfUnique();
+      DataSource database = databases.getIfUnique();
+      // Several `Fencing` beans must not mean the default table.
+      Fencing fencing =
+          fencings.stream().findAny().isEmpty() ? Fencing.DEFAULT : fencings.getIfUnique();
+      if (broker == null || manager == null || database == null || fencing == null) {
+        return null;
+      }
+      return new FencedTransactions(broker, manager, database, fencing);
     }
   }
 

@@ -15,6 +15,7 @@ import java.lang.ref.WeakReference;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
+import javax.sql.DataSource;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -28,6 +29,8 @@ import org.springframework.context.annotation.AnnotationConfigApplicationContext
 import org.springframework.context.annotation.Bean;
 import org.springframework.core.NestedExceptionUtils;
 import org.springframework.core.env.SystemEnvironmentPropertySource;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.scheduling.concurrent.ThreadPoolTaskExecutor;
 import ticketing.LockRequest;
 import ticketing.Ticket;
@@ -56,6 +59,25 @@ class AutoConfigurationTest {
     @Bean
     TicketBroker own() {
       return node.broker();
+    }
+  }
+
+  static class OneDatabase extends Application {
+    @Bean
+    DataSource first() {
+      return new DriverManagerDataSource();
+    }
+
+    @Bean
+    JdbcTransactionManager manager() {
+      return new JdbcTransactionManager(new DriverManagerDataSource());
+    }
+  }
+
+  static class TwoDatabases extends OneDatabase {
+    @Bean
+    DataSource second() {
+      return new DriverManagerDataSource();
     }
   }
 
@@ -103,6 +125,18 @@ class AutoConfigurationTest {
     Exception error = assertThrows(Exception.class, () -> start(Application.class, property));
     String message = NestedExceptionUtils.getMostSpecificCause(error).getMessage();
     assertTrue(message.contains(reason), message);
+  }
+
+  /** Job schedulers and similar libraries fetch every bean at start-up, lazy or not. */
+  @ParameterizedTest
+  @ValueSource(classes = {Application.class, OneDatabase.class, TwoDatabases.class})
+  void everyBeanCanBeFetchedWithAnyNumberOfDatabases(Class<?> application) {
+    try (var context = start(application)) {
+      var beans = context.getBeansOfType(Object.class).values();
+      assertEquals(
+          application == OneDatabase.class,
+          beans.stream().anyMatch(FencedTransactions.class::isInstance));
+    }
   }
 
   @Test
