@@ -114,6 +114,23 @@ class FencedTransactionChecks:
                 assert seller.ask("state") == IDLE
             assert seller.answer() == "sold"
 
+    def test_a_transaction_that_begins_during_the_wait_is_left_alone(self, seller, node, db):
+        with node.broker().lock("late") as held:
+            seller.tell("sell connection late manual")
+            until_sync(lambda: node.broker().inspect_sync(held.key).waiting, "the sale waits", STARTUP_S)
+            assert seller.ask("sql INSERT INTO sales VALUES ('outer', 0)") == "done"
+        assert seller.answer() == "INVALID_INPUT"
+        until_free(node.broker(), "late")
+        assert not sales(db)
+        assert seller.ask("sql COMMIT") == "done"
+        assert sales(db) == {"outer": 0}
+
+    def test_a_spring_callback_fails_a_sale_only_before_the_commit(self, seller, db):
+        assert seller.ask("sell spring before fail-before-commit") == "ArithmeticException"
+        assert seller.ask("sell spring after fail-after-commit") == "sold"
+        assert seller.ask("state") == IDLE
+        assert set(sales(db)) == {"after"}
+
     def test_an_interrupt_rolls_back_before_the_commit_but_not_during_it(self, seller, node, db):
         for way in WAYS:
             key = f"interrupt/{way}"

@@ -25,9 +25,9 @@ class Inspection extends Request {
 
   private long retryAt;
 
-  /** Without a deadline this is a watch, which ends only when the version differs. */
   private boolean hasCaller;
 
+  /** Without a deadline this is a watch, which ends only when the version differs. */
   Inspection(Engine engine, String key, long version, long token, long deadline) {
     super(engine);
     this.key = key;

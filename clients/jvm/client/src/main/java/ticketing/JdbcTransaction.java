@@ -49,8 +49,8 @@ final class JdbcTransaction implements Fencing.Transaction {
     try {
       if (pool != null) {
         connection = pool.getConnection();
-        check(connection);
       }
+      check(connection); // The caller's own may have begun a transaction during the wait.
       boolean autoCommit = connection.getAutoCommit();
       connection.setAutoCommit(false);
       restoreAutoCommit = autoCommit;

@@ -15,6 +15,8 @@ import java.util.concurrent.Semaphore;
 import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
 import ticketing.Fencing;
 import ticketing.LockRequest;
@@ -27,7 +29,8 @@ import ticketing.spring.FencedTransactions;
  * Runs fenced transactions as the lines of its input say. Its argument is a JDBC URL.
  *
  * <p>{@code sell WAY KEY OPTION...} starts one through a connection, a pool or Spring, and prints
- * its outcome when it ends. {@code go} ends its pause, and {@code interrupt} interrupts it.
+ * its outcome when it ends. {@code go} ends its pause, and {@code interrupt} interrupts it. {@code
+ * sql STATEMENT} uses the connection meanwhile.
  */
 public final class Seller {
   private final TicketBroker broker = TicketBroker.fromConfig();
@@ -39,6 +42,30 @@ public final class Seller {
 
   private interface Sql {
     void run(String statement) throws SQLException;
+  }
+
+  /** It has the highest precedence, so only the order of registration puts another before it. */
+  private record Callback(List<String> options) implements TransactionSynchronization {
+    @Override
+    public int getOrder() {
+      return HIGHEST_PRECEDENCE;
+    }
+
+    @Override
+    public void beforeCommit(boolean readOnly) {
+      failIf("fail-before-commit");
+    }
+
+    @Override
+    public void afterCommit() {
+      failIf("fail-after-commit");
+    }
+
+    private void failIf(String option) {
+      if (options.contains(option)) {
+        throw new ArithmeticException();
+      }
+    }
   }
 
   public static void main(String[] arguments) throws Exception {
@@ -58,6 +85,10 @@ public final class Seller {
       case "interrupt" -> {
         sale.interrupt();
         say("interrupted");
+      }
+      case "sql" -> {
+        on(own).run(String.join(" ", words.subList(1, words.size())));
+        say("done");
       }
       case "state" ->
           say(
@@ -130,6 +161,7 @@ public final class Seller {
   }
 
   private String workInSpring(Ticket ticket, List<String> words) {
+    TransactionSynchronizationManager.registerSynchronization(new Callback(words));
     try {
       return work(new JdbcTemplate(pool)::execute, ticket, words);
     } catch (SQLException e) {

@@ -1,5 +1,6 @@
 package ticketing.spring;
 
+import java.lang.System.Logger.Level;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.function.Consumer;
@@ -13,6 +14,7 @@ import org.springframework.jdbc.support.SQLExceptionSubclassTranslator;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.TransactionStatus;
+import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import ticketing.Fencing;
 import ticketing.InvalidInputException;
@@ -27,6 +29,8 @@ import ticketing.TicketBroker;
  */
 @NullMarked
 public final class FencedTransactions {
+  private static final System.Logger LOG = System.getLogger("ticketing");
+
   private final TicketBroker broker;
   private final PlatformTransactionManager manager;
   private final DataSource database;
@@ -62,8 +66,7 @@ public final class FencedTransactions {
   /**
    * Locks, begins a transaction, advances the marks, runs the work, commits and releases. It fails
    * as {@link Fencing#callInTransaction} does, with Spring's exceptions for the database's errors.
-   * Spring also passes on the exception of an {@code afterCommit} callback, although the commit
-   * stands.
+   * It only logs the exception of an {@code afterCommit} callback, because the commit stands.
    *
    * @return the work's result, if the commit succeeded
    * @throws InvalidInputException if the thread is already in a transaction
@@ -86,7 +89,23 @@ public final class FencedTransactions {
     }
   }
 
+  /** Runs before the application's callbacks, because Spring skips the rest when one throws. */
+  private static final class CommitWitness implements TransactionSynchronization {
+    boolean committed;
+
+    @Override
+    public int getOrder() {
+      return HIGHEST_PRECEDENCE;
+    }
+
+    @Override
+    public void afterCommit() {
+      committed = true;
+    }
+  }
+
   private final class Managed implements Fencing.Transaction {
+    private final CommitWitness witness = new CommitWitness();
     private @Nullable TransactionStatus status;
 
     @Override
@@ -95,6 +114,9 @@ public final class FencedTransactions {
       boolean begun = false;
       try {
         Connection connection = managedConnection();
+        if (TransactionSynchronizationManager.isSynchronizationActive()) {
+          TransactionSynchronizationManager.registerSynchronization(witness);
+        }
         begun = true;
         return connection;
       } finally {
@@ -117,7 +139,17 @@ public final class FencedTransactions {
 
     @Override
     public void commit() {
-      manager.commit(status);
+      try {
+        manager.commit(status);
+      } catch (Exception e) { // A Kotlin callback can throw a checked exception.
+        if (!witness.committed) {
+          throw e;
+        }
+        LOG.log(
+            Level.ERROR,
+            "the fenced transaction is committed, but an afterCommit callback failed",
+            e);
+      }
     }
 
     @Override
