@@ -33,6 +33,12 @@ test("the status is not in an error's JSON, and a program can still set its own"
   const error = new LockTimeoutError("held");
   assert.ok(!("httpStatus" in error.toJSON()));
   assert.equal(Object.assign(error, { httpStatus: 409 }).toJSON().httpStatus, 409);
+  // A program may also have given all errors a getter of this name.
+  const original = Object.getOwnPropertyDescriptor(TicketError.prototype, "httpStatus") ?? {};
+  Object.defineProperty(TicketError.prototype, "httpStatus", { get: () => 418 });
+  const replaced = new LockTimeoutError("held").httpStatus;
+  Object.defineProperty(TicketError.prototype, "httpStatus", original);
+  assert.equal(replaced, 418);
 });
 
 test("a long lease is refused with its remedy", async (context) => {

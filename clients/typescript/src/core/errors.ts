@@ -52,6 +52,7 @@ const STATUSES: Partial<Record<ErrorKind, number>> = {
 };
 
 Object.defineProperty(TicketError.prototype, "httpStatus", {
+  configurable: true,
   get(this: TicketError) {
     return (!this.unavailable && STATUSES[this.kind]) || 503;
   },
