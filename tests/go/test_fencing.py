@@ -162,6 +162,7 @@ def test_another_table_has_the_same_schema(go, db, key):
 
 class TestTransaction(FencedSaleChecks):
     drivers = ("sql", "sql-conn", "sql-func", "pgx", "pgxpool", "gorm")
+    single_connections = ("sql-conn", "pgx")
 
     @pytest.fixture(params=drivers)
     def driver(self, request):

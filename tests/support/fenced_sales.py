@@ -1,8 +1,8 @@
 """The guarantees of a fenced transaction, checked against a seller process on a real PostgreSQL server.
 
-A library's tests subclass `FencedSaleChecks`, and provide `drivers`, and the fixtures `driver` and `seller_command`.
-The seller takes the driver's name as its last argument, and finds the database through the `PG*` variables. It reads
-JSON lines, whose `do` is one of these:
+A library's tests subclass `FencedSaleChecks`, and provide `drivers`, `single_connections`, and the fixtures `driver`
+and `seller_command`. The seller takes the driver's name as its last argument, and finds the database through the `PG*`
+variables. It reads JSON lines, whose `do` is one of these:
 
 - `sell` starts a call with `keys`, `limit` and `idle_ms`. The work inserts its fencing token into `sales`, and prints
   `working TOKEN`. When the call ends, the seller prints `committed`, or the error's HTTP status and message.
@@ -10,6 +10,8 @@ JSON lines, whose `do` is one of these:
 - `sql` makes the work run `sql` and ignore any error. `extend` extends the ticket, which reveals a loss. `cancel`
   cancels the call. Each prints `ok`.
 - `nest` tries to sell inside the seller's own transaction, which then commits a sale with token 0.
+- `intrude` does the same, but that transaction begins on the call's connection during the wait for the lock. Only the
+  drivers in `single_connections` get it.
 """
 
 import contextlib
@@ -150,6 +152,16 @@ class FencedSaleChecks:
         assert seller.ask("return") == "committed"
         assert sales(db) == [0, both, permit]
         assert marks(db) == {"seat": both, "aisle": both, "hall 0": permit}
+
+    def test_a_transaction_that_begins_during_the_wait_is_left_alone(
+        self, seller_command, shop, postgres, db
+    ):
+        for driver in self.single_connections:
+            with started([*seller_command, driver], shop.config, postgres) as seller:
+                assert "already in a transaction" in seller.ask("intrude", keys=["seat"]), driver
+                assert_ended(shop, db)
+            assert (sales(db), marks(db)) == ([0], {})
+            db.execute("DELETE FROM sales")
 
     def test_a_commit_that_has_begun_outlasts_a_cancellation_and_a_lost_lease(self, seller, shop, db):
         for lost in (False, True):

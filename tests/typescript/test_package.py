@@ -17,7 +17,7 @@ import psycopg
 import pytest
 
 from tests.examples.service import SERVICES, ServiceChecks, assert_quoted
-from tests.support import runbook
+from tests.support import fenced_sales, runbook
 from tests.support.fenced_sales import FencedSaleChecks
 from tests.support.fenced_writes import until_one_transaction_waits
 from tests.support.needs import missing
@@ -392,6 +392,7 @@ def test_any_query_function_works_but_only_in_a_transaction(script, python):
 
 class TestTransaction(FencedSaleChecks):
     drivers = ("pool", "client", "knex", "drizzle", "typeorm")
+    single_connections = ("client",)
 
     @pytest.fixture(params=drivers)
     def driver(self, request):
@@ -400,6 +401,20 @@ class TestTransaction(FencedSaleChecks):
     @pytest.fixture
     def seller_command(self, project):
         return ["node", shutil.copy(INSTALLED / "seller.mjs", project)]
+
+    def test_a_sale_stands_although_a_subscriber_fails_after_the_commit(
+        self, seller_command, shop, postgres, db
+    ):
+        with fenced_sales.started([*seller_command, "typeorm-subscriber"], shop.config, postgres) as seller:
+            token = seller.begin()
+            answers = [seller.ask("return")]
+            assert "committed" in answers[0]
+            answers.append(seller.hear())
+        assert sorted(answers) == [
+            "committed",
+            "the fenced transaction is committed, but a subscriber failed: no mail",
+        ]
+        assert fenced_sales.sales(db) == [token]
 
 
 def test_the_sample_for_node_redlock_prints_what_the_page_says(project, node):

@@ -149,7 +149,16 @@ func beginnerFor[Tx any](ctx context.Context, db any) (beginner[Tx], error) {
 		return nil, fmt.Errorf("fencing: cannot begin a %v on a %T; use a *sql.Tx with a *sql.DB, a pgx.Tx with a pgx "+
 			"pool or connection, or a *gorm.DB with a *gorm.DB", reflect.TypeFor[Tx](), db)
 	}
-	return begin, nil
+	return func(ctx context.Context) (none Tx, err error) {
+		// PostgreSQL only warns about a second BEGIN, so the two would share one commit.
+		if open, err := inTransaction(ctx, connection); err != nil {
+			return none, err
+		} else if open {
+			return none, fmt.Errorf("this %T is already in a transaction, which began during the wait for the lock; "+
+				"pass the pool, or a connection that nothing else uses", db)
+		}
+		return begin(ctx)
+	}, nil
 }
 
 // inTransaction costs nothing for a pool, so the callers that a rush refuses do not reach the database.

@@ -208,6 +208,11 @@ export class Ticket {
     if (!this.#heldToTheEnd) throw this.#loss;
   }
 
+  /** @internal Reports an error of the application that no call can reject with. */
+  warn(message: string): void {
+    this.#reporter.warnAlways(message);
+  }
+
   /** JSON has no 64-bit integers, so the token becomes a decimal string. */
   toJSON(): {
     key: string;

@@ -2,7 +2,7 @@
 
 import type { Keys, TicketBroker } from "./broker.js";
 import { checkFunction, checkOptions, invalid } from "./core/checks.js";
-import { InvalidInputError } from "./core/errors.js";
+import { InvalidInputError, messageOf } from "./core/errors.js";
 import { LOCK_OPTIONS, SEMAPHORE_OPTIONS } from "./demand.js";
 import {
   checkFenceOptions,
@@ -58,8 +58,15 @@ interface Driver {
   /** The connection of a Drizzle transaction. */
   readonly session?: { readonly client?: PgClient };
   /** A TypeORM entity manager. */
-  readonly queryRunner?: { readonly isTransactionActive: boolean };
+  readonly queryRunner?: QueryRunner;
 }
+
+interface QueryRunner {
+  readonly isTransactionActive: boolean;
+  commitTransaction(): Promise<void>;
+}
+
+type Transact = (body: Body, ticket: Ticket) => PromiseLike<unknown>;
 
 const OPTIONS = [...new Set([...LOCK_OPTIONS, ...SEMAPHORE_OPTIONS]), "table", "idleTimeoutMs"];
 const TRANSACTION_START = "SELECT transaction_timestamp()::text AS value";
@@ -119,7 +126,9 @@ export async function fencedTransaction<Source extends TransactionSource, T>(
       if (!held.held) throw invalid("ticket", held.key, "a ticket that the work does not release");
       options.signal?.throwIfAborted();
     };
-    return await commit(transact, async (transaction) => {
+    // PostgreSQL only warns about a second BEGIN, so a transaction that began during the wait would share the commit.
+    await requireIdle(driver);
+    return await commit(transact, held, async (transaction) => {
       check();
       const id = await fence(transaction, held, marks);
       check();
@@ -145,7 +154,8 @@ export async function fencedTransaction<Source extends TransactionSource, T>(
 
 /** Runs `body` in a transaction. Its error precedes the driver's, because an ORM may replace or swallow it. */
 async function commit<T>(
-  transact: (body: Body) => PromiseLike<unknown>,
+  transact: Transact,
+  ticket: Ticket,
   body: (transaction: Database) => Promise<T>,
 ): Promise<T> {
   let running: Promise<T> | undefined;
@@ -153,7 +163,7 @@ async function commit<T>(
     await transact((transaction) => {
       running = body(transaction);
       return running;
-    });
+    }, ticket);
   } finally {
     await running;
   }
@@ -161,26 +171,50 @@ async function commit<T>(
   return running;
 }
 
-function transactor(driver: Driver): (body: Body) => PromiseLike<unknown> {
+function transactor(driver: Driver): Transact {
   if (typeof driver.transaction === "function")
-    return (body) => inOrmTransaction(driver as Required<Driver>, body);
+    return (body, ticket) => inOrmTransaction(driver as Required<Driver>, body, ticket);
   if (typeof driver.connect === "function")
     return (body) => inPgTransaction(driver as Required<Driver>, body);
   throw unknownDatabase();
 }
 
-async function inOrmTransaction(orm: Required<Driver>, body: Body): Promise<void> {
+async function inOrmTransaction(orm: Required<Driver>, body: Body, ticket: Ticket): Promise<void> {
   let errors: ConnectionErrors | undefined;
+  let restore: (() => void) | undefined;
   try {
     await orm.transaction((transaction) => {
       // Knex and TypeORM listen on their connections themselves, but Drizzle does not.
       const client = (transaction as Driver).session?.client;
       if (typeof client?.on === "function") errors = new ConnectionErrors(client);
+      const { queryRunner } = transaction as Driver;
+      if (queryRunner) restore = excuseSubscribers(queryRunner, ticket);
       return body(transaction);
     });
   } finally {
     errors?.stop();
+    restore?.();
   }
+}
+
+/**
+ * TypeORM throws the error of an `afterTransactionCommit` subscriber, which a caller would take for a failed commit.
+ * Only the runner's state right after that error tells them apart. Returns the function that restores the runner.
+ */
+function excuseSubscribers(runner: QueryRunner, ticket: Ticket): () => void {
+  const { commitTransaction } = runner;
+  runner.commitTransaction = async () => {
+    const wasActive = runner.isTransactionActive;
+    try {
+      await commitTransaction.call(runner);
+    } catch (error) {
+      if (!wasActive || runner.isTransactionActive) throw error;
+      ticket.warn(`the fenced transaction is committed, but a subscriber failed: ${messageOf(error)}`);
+    }
+  };
+  return () => {
+    runner.commitTransaction = commitTransaction;
+  };
 }
 
 async function inPgTransaction(driver: Required<Driver>, body: Body): Promise<void> {
@@ -221,26 +255,33 @@ function isPool(driver: Driver): boolean {
   return typeof driver.totalCount === "number";
 }
 
-/**
- * Refuses a database that is in a transaction, and returns the function that ends this call's use of it.
- * A pool costs no statement, so the callers that a rush refuses do not reach the database.
- */
+/** Refuses a database that is in a transaction, and returns the function that ends this call's use of it. */
 async function claim(driver: Driver): Promise<() => void> {
+  const single = singleConnection(driver);
+  if (single && inUse.has(single)) throw inTransaction();
+  if (single) inUse.add(single);
+  const free = () => single && inUse.delete(single);
+  await requireIdle(driver).catch((error) => {
+    free();
+    throw error;
+  });
+  return free;
+}
+
+/** A pool costs no statement, so the callers that a rush refuses do not reach the database. */
+async function requireIdle(driver: Driver): Promise<void> {
   if (driver.isTransaction || driver.rollback || driver.queryRunner?.isTransactionActive)
     throw inTransaction();
-  const single = driver.transaction ? driver.$client : driver;
-  if (typeof single?.connect !== "function" || isPool(single)) return () => {};
-  if (inUse.has(single)) throw inTransaction();
-  inUse.add(single);
-  try {
-    const read = reader(single as Database);
-    const began = await read(TRANSACTION_START);
-    if (began === (await read(TRANSACTION_START))) throw inTransaction();
-  } catch (error) {
-    inUse.delete(single);
-    throw error;
-  }
-  return () => inUse.delete(single);
+  const single = singleConnection(driver);
+  if (!single) return;
+  const read = reader(single as Database);
+  const began = await read(TRANSACTION_START);
+  if (began === (await read(TRANSACTION_START))) throw inTransaction();
+}
+
+function singleConnection(driver: Driver): Driver | undefined {
+  const source = driver.transaction ? driver.$client : driver;
+  return typeof source?.connect === "function" && !isPool(source) ? source : undefined;
 }
 
 function inTransaction(): Error {

@@ -88,6 +88,16 @@ func (s shop[Tx]) run(broker *ticketing.Broker) {
 			err := s.sell(ctx, broker, db, c, steps, granted)
 			must(0, errors.Join(s.exec(tx, "INSERT INTO sales VALUES (0)"), commit()))
 			report(err)
+		case "intrude":
+			var commit func() error
+			err := fencing.Transaction(ctx, func(ctx context.Context) (*ticketing.Ticket, error) {
+				var tx Tx
+				tx, _, commit = s.nest()
+				must(0, s.exec(tx, "INSERT INTO sales VALUES (0)"))
+				return broker.LockAll(ctx, c.Keys, ticketing.Lease(250*time.Second))
+			}, s.db, func(context.Context, Tx, *ticketing.Ticket) error { return nil })
+			must(0, commit())
+			report(err)
 		case "cancel":
 			cancel()
 			fmt.Println("ok")

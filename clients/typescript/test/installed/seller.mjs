@@ -40,6 +40,12 @@ const DRIVERS = {
     const { DataSource } = await import("typeorm");
     return [await new DataSource({ type: "postgres" }).initialize(), query];
   },
+  async "typeorm-subscriber"() {
+    const [source] = await DRIVERS.typeorm();
+    source.subscribers.push({ afterTransactionCommit: () => Promise.reject(new Error("no mail")) });
+    process.on("warning", ({ name, message }) => name === "TicketingWarning" && console.log(message));
+    return [source, query];
+  },
 };
 
 const [database, execute, nest = (run) => database.transaction(run)] = await DRIVERS[process.argv[2]]();
@@ -48,7 +54,7 @@ const steps = new EventEmitter();
 let controller;
 let ticket;
 
-function sell(source, { keys, limit, idle_ms }) {
+function sell(source, { keys, limit, idle_ms }, locker = broker) {
   controller = new AbortController();
   const options = {
     leaseMs: 250_000,
@@ -57,7 +63,7 @@ function sell(source, { keys, limit, idle_ms }) {
     signal: controller.signal,
     ...(limit && { limit }),
   };
-  return fencedTransaction(broker, limit ? keys[0] : keys, source, options, async (transaction, granted) => {
+  return fencedTransaction(locker, limit ? keys[0] : keys, source, options, async (transaction, granted) => {
     ticket = granted;
     await execute(transaction, `INSERT INTO sales VALUES (${ticket.token})`);
     console.log(`working ${ticket.token}`);
@@ -81,6 +87,14 @@ for await (const line of createInterface({ input: process.stdin })) {
       result = await sell(transaction, command);
       await execute(transaction, "INSERT INTO sales VALUES (0)");
     });
+    console.log(result);
+  } else if (command.do === "intrude") {
+    const lock = async (...parameters) => {
+      await execute(database, "BEGIN; INSERT INTO sales VALUES (0)");
+      return broker.lock(...parameters);
+    };
+    const result = await sell(database, command, { lock });
+    await execute(database, "COMMIT");
     console.log(result);
   } else if (command.do === "cancel") {
     controller.abort(new Error("cancelled"));
