@@ -16,6 +16,7 @@ from tests.support.tls_files import HOST, INVALID, VALID, write_tls_files
 from ticketing.admin.client import Reply as NodeReply
 from ticketing.admin.client import diagnose_replies
 from ticketing.admin.errors import AdminError
+from ticketing.client.net.reasons import CHECK_PORT
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.load import load_node
 from ticketing.inputs.client_file import Access
@@ -255,7 +256,9 @@ def test_probe_outcomes(listener: socket.socket, parts: list[bytes], outcome: st
 
 def test_probe_distinguishes_timeout_from_refusal(listener: socket.socket) -> None:
     address = f"127.0.0.1:{listener.getsockname()[1]}"
-    assert probe(address, "t", None, within_s=0.05) == Probe("unreachable", "timed out")
+    assert probe(address, "t", None, within_s=0.05) == Probe(
+        "unreachable", f"timed out without a banner; {CHECK_PORT}"
+    )
     listener.close()
     assert probe(address, "t", None).detail == "connection refused"
 

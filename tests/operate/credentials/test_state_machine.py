@@ -38,7 +38,7 @@ ROTATE = {kind: f"token rotate --kind {kind}" for kind in KINDS} | {
 
 
 def resume(command):
-    return command.removeprefix("ticketing ") + " --yes"
+    return command.words + " --yes"
 
 
 class Machine:

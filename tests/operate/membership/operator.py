@@ -128,7 +128,10 @@ class Operator:
         """Follow the first hint whose condition holds. Return the commands to run next."""
         again = [command] * bool(command)
         if (
-            re.search(r"start the (service|missing)|start it|to start;|does not answer|Start node-", text)
+            re.search(
+                r"start the (service|missing)|systemctl start|start it|to start;|does not answer|Start node-",
+                text,
+            )
             and self._start_stopped()
         ):
             return again
