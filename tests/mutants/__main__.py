@@ -9,13 +9,13 @@ import time
 from concurrent.futures import FIRST_COMPLETED, wait
 
 from tests.mutants import seeds
-from tests.mutants.catalog import MUTANTS, verdict
+from tests.mutants.catalog import MUTANTS
 from tests.mutants.catalog.majority import HAZARD_OF
+from tests.mutants.catalog.verdict import MIX_OF
 from tests.mutants.mutant import ROOT, Mutant
 from tests.mutants.profiles import PROFILES, fitting_seed
 from tests.mutants.search import first_catch, workers
-from tests.sim.majority import seed_with
-from tests.sim.verdict import FIRST_SEED
+from tests.sim import majority, verdict
 
 BATCH = 8
 """Seeds for each task. Loading a mutant costs about half a seed."""
@@ -24,9 +24,9 @@ BATCH = 8
 def _candidate(mutant: Mutant, entry: seeds.Recorded, number: int) -> int:
     """Return a seed of the kind of run that can expose a mutant."""
     if mutant in HAZARD_OF:
-        return seed_with(HAZARD_OF[mutant], number)
-    if mutant in verdict.MUTANTS:
-        return FIRST_SEED + number
+        return majority.seed_with(HAZARD_OF[mutant], number)
+    if mutant in MIX_OF:
+        return verdict.seed_with(MIX_OF[mutant], number)
     return fitting_seed(PROFILES[mutant.name], number) if mutant.name in PROFILES else entry.candidate(number)
 
 

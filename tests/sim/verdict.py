@@ -10,6 +10,7 @@ They have their own seeds, from `FIRST_SEED` on, and check four properties in bo
 from __future__ import annotations
 
 from itertools import combinations
+from typing import NamedTuple
 
 from tests.sim.clients.behaviour import Behaviour
 from tests.sim.majority import MajorityScenario
@@ -39,17 +40,46 @@ FAULTS = {
 """The cause that the verdict may give for each. A frozen node only counts as lost."""
 
 
+class Mix(NamedTuple):
+    """A size, a recovery mode, and faults with the nodes that they hit. Node 0 is the leader."""
+
+    nodes: int
+    covers: bool
+    faults: tuple[tuple[str, int, int], ...]
+
+
+MIXES = {
+    "cut followers": Mix(3, False, (("link", 1, 2),)),
+    "skewed follower": Mix(3, False, (("clock", 1, 0),)),
+    "no chrony": Mix(3, False, (("chrony", 1, 0), ("chrony", 2, 0))),
+    "one disk": Mix(3, False, (("failed disk", 1, 0),)),
+    "two disks": Mix(3, False, (("failed disk", 1, 0), ("failed disk", 2, 0))),
+    "one disk with covers": Mix(3, True, (("failed disk", 1, 0),)),
+    "cut among five": Mix(5, False, (("link", 1, 2),)),
+    "cut outlier": Mix(5, False, (("clock", 1, 0), ("link", 1, 2))),
+}
+"""A seed's remainder chooses one of these, which chance would seldom draw. Two seeds in three draw their own."""
+MIX_EVERY = 3 * len(MIXES)
+
+
+def seed_with(mix: str, number: int) -> int:
+    """Return one of the seeds that have this mix."""
+    return FIRST_SEED + number * MIX_EVERY + list(MIXES).index(mix)
+
+
 class VerdictScenario(MajorityScenario):
     def __init__(self, seed, **options) -> None:
+        self._mix = dict(enumerate(MIXES.values())).get(seed % MIX_EVERY)
         super().__init__(seed, **options)
         self._injected: list[tuple[str, set[str]]] = []
         self.history.bounds_are_wide = False  # A lease beyond the stored limits gets `B`.
-        if self.world.chance(0.5):
+        if not (self._mix.covers if self._mix else self.world.chance(0.5)):
             self._opted_out.update(self.machines.values())
 
     def _draw_swarm(self) -> Swarm:
         swarm = super()._draw_swarm()
-        swarm.nodes, swarm.log_keep_bytes, swarm.start_within_ns = self.world.rng.choice((3, 5)), MIB, 5 * MS
+        swarm.nodes = self._mix.nodes if self._mix else self.world.rng.choice((3, 5))
+        swarm.log_keep_bytes, swarm.start_within_ns = MIB, 5 * MS
         return swarm
 
     def run(self) -> None:
@@ -57,8 +87,9 @@ class VerdictScenario(MajorityScenario):
         self.loop_profile.slow_down()
         self._require_full_redundancy()
         self._grants(lease_s=1)  # The disks store this lease, so that the load needs none of them.
-        for _ in range(world.rng.choice((1, 2, 2, 2, 3))):
-            self._inject(world.rng.choice(tuple(FAULTS)))
+        machines = sorted(self.machines.values(), key=lambda machine: machine.process is not self.leader())
+        for kind, first, second in self._mix.faults if self._mix else self._draw_faults():
+            self._inject(kind, machines[first], machines[second])
         world.run(
             world.now + NOTICED_NS + REWRITE_NS * any(FAULTS[kind] == "disk" for kind, _ in self._injected)
         )
@@ -73,11 +104,17 @@ class VerdictScenario(MajorityScenario):
 
     # --- faults
 
-    def _inject(self, kind: str) -> None:
+    def _draw_faults(self) -> list[tuple[str, int, int]]:
         """Faults prefer the followers, because the leader would notice its own at once."""
-        world, leader = self.world, self.machines[self.leader().machine]
-        among = [each for each in self.machines.values() if each is not leader or world.chance(0.4)]
-        machine, other = world.rng.sample(among, 2)
+        rng, faults = self.world.rng, []
+        for _ in range(rng.choice((1, 2, 2, 2, 3))):
+            among = range(0 if self.world.chance(0.4) else 1, self.swarm.nodes)
+            faults.append((rng.choice(tuple(FAULTS)), *rng.sample(among, 2)))
+        return faults
+
+    def _inject(self, kind: str, machine: Machine, other: Machine) -> None:
+        """`other` matters only for a link."""
+        world = self.world
         names = {machine.name, other.name} if FAULTS[kind] == "link" else {machine.name}
         self._injected.append((kind, names))
         world.say("world", "lasting fault", f"{kind}: {' '.join(sorted(names))}")

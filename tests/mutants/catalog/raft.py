@@ -78,8 +78,8 @@ MUTANTS = (
     Mutant(
         "acknowledged-before-appended",
         "ticketing/raft/replica.py",
-        "self._store(previous, entries, now_ns)",
-        "self._store(previous, entries[:-1], now_ns)",
+        "if entries:\n            self._store(previous, entries, now_ns)",
+        "if entries:\n            self._store(previous, entries[:-1], now_ns)",
         "a follower acknowledges the last entry of an append without keeping it",
         "log matching",
     ),

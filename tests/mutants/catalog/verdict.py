@@ -1,4 +1,4 @@
-"""Mutants of the verdict's inputs, and of the behaviour that it predicts. Only `tests/sim/verdict.py` exposes them."""
+"""Mutants of the verdict's inputs, and of the behaviour that it predicts. `MIX_OF` says which runs expose each."""
 
 from tests.mutants.mutant import Mutant
 
@@ -6,7 +6,7 @@ VERDICT = "ticketing/node/membership/verdict.py"
 FAULTS = "ticketing/node/membership/voter_faults.py"
 TOO_MUCH = "the verdict never promises too much"
 
-MUTANTS = (
+MIX_OF = {
     Mutant(
         "verdict-ignores-links",
         FAULTS,
@@ -14,7 +14,7 @@ MUTANTS = (
         "(FaultKind.LINK, ())",
         "two voters that cannot reach each other count as linked",
         TOO_MUCH,
-    ),
+    ): "cut followers",
     Mutant(
         "verdict-ignores-clocks",
         VERDICT,
@@ -22,7 +22,7 @@ MUTANTS = (
         "",
         "a voter whose clock is off counts for the others' gates",
         TOO_MUCH,
-    ),
+    ): "skewed follower",
     Mutant(
         "verdict-ignores-chrony",
         VERDICT,
@@ -30,7 +30,7 @@ MUTANTS = (
         "",
         "a voter whose chrony check fails counts as a leader",
         TOO_MUCH,
-    ),
+    ): "no chrony",
     Mutant(
         "verdict-ignores-the-leaders-disk",
         VERDICT,
@@ -38,7 +38,7 @@ MUTANTS = (
         "",
         "a voter whose disk has failed counts as a leader",
         TOO_MUCH,
-    ),
+    ): "two disks",
     Mutant(
         "verdict-ignores-covers",
         VERDICT,
@@ -46,7 +46,7 @@ MUTANTS = (
         "return True",
         "one working disk is enough, although grants need a majority of them",
         TOO_MUCH,
-    ),
+    ): "one disk with covers",
     Mutant(
         "verdict-ignores-reports",
         FAULTS,
@@ -54,7 +54,7 @@ MUTANTS = (
         "else None",
         "the leader judges only by what it sees itself",
         TOO_MUCH,
-    ),
+    ): "cut followers",
     Mutant(
         "verdict-always-needs-most-disks",
         VERDICT,
@@ -62,7 +62,7 @@ MUTANTS = (
         "return _is_majority(",
         "a follower's failed disk counts as a lost node in the default mode too",
         "the verdict never promises too little",
-    ),
+    ): "one disk",
     Mutant(
         "report-never-withdrawn",
         FAULTS,
@@ -70,7 +70,7 @@ MUTANTS = (
         "            pass\n",
         "a repaired fault still counts",
         "no false alarm",
-    ),
+    ): "cut followers",
     Mutant(
         "approval-ignores-the-verdict",
         "ticketing/node/membership/stop_approval.py",
@@ -78,7 +78,7 @@ MUTANTS = (
         "return None",
         "a running majority is enough to approve a stop",
         "an approved stop halts no grants",
-    ),
+    ): "skewed follower",
     Mutant(
         "outlier-keeps-leadership",
         "ticketing/node/leader/transitions.py",
@@ -86,7 +86,7 @@ MUTANTS = (
         "self._outlier_since_ns or now_ns) < 0",
         "a leader with a closed gate gives way only to a whole majority of open ones",
         TOO_MUCH,
-    ),
+    ): "cut outlier",
     Mutant(
         "newer-entries-not-shared",
         "ticketing/raft/election.py",
@@ -94,5 +94,6 @@ MUTANTS = (
         "            if False:\n",
         "a voter that cannot win blocks the only one that could",
         TOO_MUCH,
-    ),
-)
+    ): "cut among five",
+}
+MUTANTS = tuple(MIX_OF)
