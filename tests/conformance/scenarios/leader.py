@@ -169,7 +169,8 @@ async def moved_closes_the_session_without_resending_acquires(ctx: Context) -> N
     broker = await ctx.ready_broker(first, second)
     acquire = broker.attempt()
     sent = await first.next(ACQUIRE)
-    first.leader = second.address
+    # A try-lock waits 1 s for its cancel. Soon after that the client redials, so both nodes must name the new leader.
+    first.leader = second.leader = second.address
     sent.session.send(wire.text("M", second.address))
     assert await acquire.kind() == "indeterminate"
     await sent.session.wait_closed()
