@@ -91,7 +91,7 @@ func (e *engine) dispatch(a *acquire) {
 		s = e.anyMember()
 	}
 	switch {
-	case a.unseen && (e.now >= a.repeatUntil || s == nil && !e.windowOpen()):
+	case a.unseen && (e.now >= a.repeatUntil || s == nil && (!e.windowOpen() || !e.named && e.noSuccessor())):
 		e.abandon(a, a.indeterminate("the leader changed, and no new one confirmed the cancel in time"))
 	case s == nil && a.try() && !e.windowOpen():
 		e.conclude(a, nil, e.notConnected(a))

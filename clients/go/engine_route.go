@@ -219,7 +219,7 @@ func (e *engine) windowOpen() bool {
 		}
 		untried = untried || !sl.tried
 	}
-	return e.now < e.windowEnd && (e.named || (untried || e.now < e.handoverEnd || e.arrivedInHandover()) && !e.noSuccessor())
+	return e.now < e.windowEnd && (untried || e.named || (e.now < e.handoverEnd || e.arrivedInHandover()) && !e.noSuccessor())
 }
 
 // resolved ends a slot's name look-up, whose time does not count towards the try window.

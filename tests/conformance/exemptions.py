@@ -25,10 +25,17 @@ _NOT_FOR_NEWER_LIBRARIES = {
 _NOT_FOR_FIRST_LIBRARIES = {
     "the library supports servers before 0.2.0": ("a_server_before_0_2_0_is_refused_by_name",),
 }
-EXEMPT = {name for names in (_NOT_FOR_NEWER_LIBRARIES | _NOT_FOR_FIRST_LIBRARIES).values() for name in names}
+_NOT_FOR_RUST = _NOT_FOR_FIRST_LIBRARIES | {
+    "after `V`, the library waits only for the handover, and starts no longer search": (
+        "a_try_waits_for_an_open_dial_although_most_addresses_are_stale",
+    ),
+}
+EXEMPT = {name for names in (_NOT_FOR_NEWER_LIBRARIES | _NOT_FOR_RUST).values() for name in names}
 
 
 def exemption(library: Library, scenario: str) -> str:
     """Return why the scenario does not apply to the library, or an empty string if it does."""
     table = _NOT_FOR_FIRST_LIBRARIES if library.first_release else _NOT_FOR_NEWER_LIBRARIES
+    if library.name == "rust":
+        table = _NOT_FOR_RUST
     return next((reason for reason, names in table.items() if scenario in names), "")

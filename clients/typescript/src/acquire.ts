@@ -417,7 +417,7 @@ class Acquisition implements AcquireCaller {
   /** A try-acquire waits for its cancel no longer than an unsent one would wait for a leader. */
   #awaitCancel(time: number): void {
     const { cluster } = this.client;
-    const searchEnd = this.isTry && !cluster.leaderSession(time) ? cluster.graceEnd(time) : Infinity;
+    const searchEnd = this.isTry && !cluster.leaderSession(time) ? cluster.successorDue(time) : Infinity;
     const phase = this.#phase;
     if (phase.name !== "cancelling") return;
     const giveUpAt = Math.min(phase.giveUpAt, searchEnd);

@@ -147,6 +147,26 @@ async def a_broker_that_connects_during_a_handover_waits_for_the_successor(ctx: 
         assert await (await lock.ticket()).released()
 
 
+@scenario(SECTION)
+async def a_try_waits_for_an_open_dial_although_most_addresses_are_stale(ctx: Context) -> None:
+    leader = await ctx.server()
+    slow = await ctx.server(holds_first_line=True, answers=grant_everything)
+    stale = [await ctx.server(refuses_connections=True) for _ in range(3)]
+    broker = await ctx.broker(leader, slow, *stale)
+    assert await broker.ready()
+    lock = broker.lock("key", wait=0)
+    sent = await leader.next(ACQUIRE)
+    dials = [len(server.sessions) for server in stale]
+    leader.leader = None
+    sent.answer("V")
+    for server, count in zip(stale, dials, strict=True):
+        await server.session(count)
+    await asyncio.sleep(0.6)  # The JVM waits 0.5 s for any first dial.
+    slow.holds_first_line = False
+    slow.sessions[-1].first_line()
+    assert await (await lock.ticket()).released()
+
+
 # --- A real outage
 
 
@@ -212,8 +232,11 @@ async def a_try_fails_at_once_if_too_few_nodes_run_to_elect_a_successor(ctx: Con
         assert await verdict(lock) == (kind, True)
         return now() - began
 
-    await fails_at_once(lambda: measure("not_connected"))
     await fails_at_once(lambda: measure("indeterminate"))
+    if ctx.library.name in ("python", "rust"):
+        await fails_at_once(lambda: measure("not_connected"))
+    else:  # These have always searched for the whole 3 s while the old leader's session stays open.
+        assert await measure("not_connected") < 15
 
 
 @scenario(SECTION)

@@ -131,7 +131,16 @@ export class Cluster {
   graceEnd(time: number): number {
     noticeFreeze(time);
     this.#pool.startGrace(freezes.endedAt);
-    return this.#pool.graceEnd(this.#members().some((session) => session.hint !== undefined));
+    return this.#pool.graceEnd(this.#leaderNamed());
+  }
+
+  /** Until when a try-acquire that a handover has cut off waits for a leader to confirm its cancel. */
+  successorDue(time: number): number {
+    return this.#pool.noSuccessor() && !this.#leaderNamed() ? -Infinity : this.graceEnd(time);
+  }
+
+  #leaderNamed(): boolean {
+    return this.#members().some((session) => session.hint !== undefined);
   }
 
   /** Whether a session has ended in a planned change of leader. */

@@ -112,10 +112,9 @@ export class Pool {
 
   graceEnd(leaderNamed: boolean): number {
     if (this.links.some((link) => link.preparing && this.#delaysGrace(link))) return Infinity;
-    if (leaderNamed) return this.#graceEnd;
-    if (this.#noSuccessor()) return -Infinity;
     const allTried = this.links.every((link) => link.triedAt >= this.#graceFrom);
-    if (!allTried) return this.#graceEnd;
+    if (leaderNamed || !allTried) return this.#graceEnd;
+    if (this.noSuccessor()) return -Infinity;
     const handoverAt = this.#handover?.at ?? (this.#arrivedInHandover() ? this.#graceFrom : -Infinity);
     return Math.min(handoverAt + HANDOVER_MS, this.#graceEnd);
   }
@@ -130,7 +129,7 @@ export class Pool {
   }
 
   /** Whether a handover has found too few nodes running to elect a leader. Fewer than three addresses prove nothing. */
-  #noSuccessor(): boolean {
+  noSuccessor(): boolean {
     const { length } = this.access.addresses;
     if (!this.#handover || length < 3) return false;
     const { from, at } = this.#handover;

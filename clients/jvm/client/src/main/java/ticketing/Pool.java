@@ -256,9 +256,7 @@ final class Pool {
         || warmingUp()
         || slots.stream().anyMatch(slot -> slot.lookingUp && !slot.tried)
         || timers.now < searchEnd
-            && (leader != null
-                || !lacksMajority() && slots.stream().anyMatch(slot -> !slot.tried)
-                || isHandingOver());
+            && (leader != null || slots.stream().anyMatch(slot -> !slot.tried) || isHandingOver());
   }
 
   /** Returns whether a first dial is making progress. A new JVM needs up to seconds to load TLS. */
