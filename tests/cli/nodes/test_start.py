@@ -100,7 +100,7 @@ def test_declined_offer_leaves_one_node(cluster, tmp_path):
         on_terminal(words, cwd=cluster.path.parent, stderr=stderr) as (process, keyboard),
     ):
         os.write(keyboard, b"n\n\n")
-        until_sync(lambda: "waiting_for_nodes" in log.read_text())
+        until_sync(lambda: "waiting for nodes" in log.read_text())
         assert cluster.pids()[1:] == [None, None]
         os.write(keyboard, b"\x03")
         assert process.wait(TIMEOUT_S) == 0
