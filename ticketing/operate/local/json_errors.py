@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import sys
-import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
 from ticketing.advice import prose_of, render
 from ticketing.console.errors import as_failure, audience
+from ticketing.inputs.problems import ConfigError
+from ticketing.inputs.reader import read_toml
+from ticketing.paths import is_file
 
 
 @contextlib.contextmanager
@@ -38,7 +40,7 @@ def errors_as_json(log_format: str | None, file: Path | None = None) -> Iterator
 
 def _configured_format(file: Path | None) -> object:
     """Read only this key, because the rest of the file may be what has failed."""
-    with contextlib.suppress(OSError, ValueError, KeyError, TypeError):
-        if file is not None and file.is_file():
-            return tomllib.loads(file.read_text(encoding="utf-8-sig"))["log"]["format"]
+    with contextlib.suppress(ConfigError, OSError, KeyError, TypeError):
+        if file is not None and is_file(file):
+            return read_toml(file).data["log"]["format"]
     return None
