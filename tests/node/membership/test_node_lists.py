@@ -168,7 +168,7 @@ def test_status_reports_the_attempts_of_a_replaced_host():
     assert "retired_host" not in findings()
     old.start()
     status_of_exit(cluster, old)
-    assert "b at b:6225 tried to join" in findings()["retired_host"].message
+    assert "b at b:6225 tried to join" in str(findings()["retired_host"].message)
     assert {finding.level for finding in findings().values()} == {"notice"}
     assert "config_outdated" in findings()
     for machine in running(cluster):
