@@ -231,6 +231,8 @@ final class Dial {
   private String banner(Link link) throws IOException {
     try {
       return line(link, "banner");
+    } catch (ProtocolException e) {
+      throw e; // `open` makes this one permanent.
     } catch (IOException e) {
       throw new IOException(e.getMessage() + CHECK_PORT, e);
     }
