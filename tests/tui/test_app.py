@@ -542,7 +542,7 @@ async def test_problems_are_never_cut(size):
                 await top.settle()
                 seen |= enumerate(top.lines()[box.region.y : box.region.bottom], offset)
             text = " ".join(line[2 : size[0] - 1].strip() for line in seen.values())
-            assert all(problem in text for problem in (str(health.diagnosis), *health.faults))
+            assert all(problem in text for problem in (str(health.diagnosis.prose), *health.faults))
 
 
 async def test_a_notice_is_shown_until_its_cause_ends():
