@@ -160,13 +160,13 @@ def test_a_stale_java_set_changes_no_mark(holder, node, db):
 
 
 def test_a_stale_python_permit_is_rejected_and_a_java_permit_writes_twice(holder, node, db):
-    stale = node.broker().semaphore("pool", 1).acquire_sync()
+    stale = node.broker().semaphore("slots", 1).acquire_sync()
     stale.release_sync()
-    token = holder("permit pool")
+    token = holder("permit slots")
     assert [holder(each) for each in ("begin", "commit", "begin", "commit")] == [token] * 4
     with pytest.raises(StaleTokenError):
         write(db.info.dsn, stale)
-    assert marks(db) == {"pool 0": int(token)}
+    assert marks(db) == {"slots 0": int(token)}
 
 
 def test_a_java_reader_blocks_a_python_writer_and_is_stale_afterwards(holder, node, db):
