@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.cli_process import TIMEOUT_S, Ticketing, command
+from tests.support.cluster import free_client_port
 from tests.support.waiting import until_sync
-from ticketing.operate.local.cluster import DevCluster, free_ports
+from ticketing.operate.local.cluster import DevCluster
 from ticketing.operate.local.processes import _detached, start_detached
 from ticketing.server.state_dir import running_pid
 
@@ -163,7 +164,7 @@ def test_waiting_command_survives_a_leader_crash(ticketing: Ticketing, cluster: 
 @pytest.mark.slow
 def test_operations_keep_a_held_lock(tmp_path: Path) -> None:
     """With TLS: rotate tokens and certificates, restart every node, move one, and stop the cluster."""
-    base = next(free_ports(1))
+    base = free_client_port(3)
     folder = tmp_path / "c"
     ticketing = Ticketing(folder / "client.toml")
     made = ticketing.run("init", "--tls", "--client-port", str(base), "--dir", str(folder), "-o", "json")
