@@ -113,11 +113,15 @@ class Acknowledgements:
             rounds.begun = begun
         rounds.round = lead.replication.round
 
-    def check_commit(self, name: str, raft: Raft) -> None:
+    def check_commit(self, name: str, raft: Raft, leader_commit: int) -> None:
         """A follower commits only entries that it has matched with its leader (thesis 3.5, receiver rule 5).
 
         Call this when the commit index rose during an iteration in which the term did not change.
+
+        Entries from a PreVote refusal also commit the configuration before the newest. A leader must have done so.
         """
+        if raft.commit_index == raft._replica.configurations.previous_index <= leader_commit:
+            return
         acked = self._acked.get(raft.me)
         matched = 0 if acked is None else acked.matches.get(raft.term, 0)
         if raft.commit_index > max(matched, raft._replica.log.base_index):

@@ -219,12 +219,10 @@ class Invariants:
             if log.last_index > log.base_index:
                 self._check_predecessor(process, domain, entry_at(log, log.base_index + 1), log.base_term)
         self._check_role(process, raft, domain, observed)
-        if (
-            raft.commit_index > observed.commit
-            and raft.term == observed.term
-            and not self._led(raft, observed)
-        ):
-            self._acks.check_commit(process.name, raft)
+        if self._led(raft, observed):
+            domain.leader_commit = max(domain.leader_commit, raft.commit_index)
+        elif raft.commit_index > observed.commit and raft.term == observed.term:
+            self._acks.check_commit(process.name, raft, domain.leader_commit)
         self._check_applied(process, raft, state, domain, observed)
         if raft.role is Role.LEADER:
             self._majorities.leading(process, raft)

@@ -84,6 +84,8 @@ class Domain:
         self.decided: dict[int, tuple[int, Content]] = {}
         """The term and content of each committed index."""
         self.highest = 1
+        self.leader_commit = 1
+        """The highest index that one of its leaders has committed."""
         self.applied = 1
         """The highest index that any of its members has applied."""
         self.known: dict[tuple[int, int], Content] = {}
