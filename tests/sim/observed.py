@@ -32,6 +32,10 @@ class Observer(Protocol):
         """Called after the node has executed the output."""
         ...
 
+    def before_exit(self, process: Process) -> None:
+        """Called when the node ends its process, which may be in the middle of an iteration."""
+        ...
+
     def after_iteration(self, process: Process) -> None:
         """Called after each iteration."""
         ...

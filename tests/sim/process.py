@@ -108,6 +108,7 @@ class Process:
         """Since then the clock gate has been closed, or requests have been deferred."""
         self._profile = profile
         self._observe = observer.after_iteration
+        self._observe_exit = observer.before_exit
         self.on_iteration: Callable[[Process], None] = lambda _process: None
         """Called after each iteration, after the observer."""
         self._ended = ended
@@ -179,6 +180,7 @@ class Process:
         self.call(lambda: None if end.ended else self.node.session_slow(session), end)
 
     def exit(self, status: int, reason: str) -> None:
+        self._observe_exit(self)
         self._terminate()
         self.world.say(self.name, "exit", f"{status} {reason}")
         self._ended(self, status, reason)

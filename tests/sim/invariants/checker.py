@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from tests.raft.invariants import Witness, entry_at
 from tests.sim.history import Request
@@ -380,21 +380,37 @@ class Invariants:
         fresh = appended_ns is None or appended_ns >= process.clock.true_ns(process.decided_from_ns)
         return [raft.configuration, *([replica.configurations.at(index - 1)] if fresh else [])]
 
+    def before_exit(self, process: Process) -> None:
+        """Check the gate for entries that a leader appended as it stopped. Only its resumed process will show them."""
+        raft, state = process.node.raft, process.node.state
+        if raft is None or state is None or process not in self._observations:
+            return
+        domain, log = self._domain_of(process, state), raft._replica.log
+        for index in range(log.last_index, log.base_index, -1):
+            entry = entry_at(log, index)
+            if (index, entry.term) in domain.known:
+                break
+            if entry.kind == EntryKind.COMMANDS and domain.leaders.get(entry.term) == raft.me:
+                self._check_gate(process, raft, domain, _without_revokes(decode_commands(entry.data)))
+                domain.gate_checked.add((index, entry.term))
+
+    def _check_gate(self, process: Process, raft: Raft, domain: Domain, commands: list[LockCommand]) -> None:
+        if _grants_among(commands):
+            self._clocks.check_grant(process, self._configurations_of_gate(process, raft, domain))
+        if any(isinstance(command, ChangeOwner) and command.renewal != ANY_RENEWAL for command in commands):
+            self._clocks.check_expiry(process, raft)
+
     def _check_proposed(self, process: Process, raft: Raft, domain: Domain, entry: Entry) -> None:
         """Check the commands that a leader has just appended."""
         decoded = decode_commands(entry.data)
-        commands: list[LockCommand] = [each.change if isinstance(each, Revoke) else each for each in decoded]
-        grants = [
-            command for command in commands if isinstance(command, ChangeOwner | Grant) and command.owner
-        ]
-        if grants:
+        commands = _without_revokes(decoded)
+        if (entry.index, entry.term) not in domain.gate_checked:
+            self._check_gate(process, raft, domain, commands)
+        if grants := _grants_among(commands):
             self.grants += len(grants)
             self._proposed.update((command.owner, None) for command in grants)
-            self._clocks.check_grant(process, self._configurations_of_gate(process, raft, domain))
             if domain is not next(reversed(self.domains.values())):
                 raise Violation("one domain", f"{process.name} grants although a newer domain has formed")
-        if any(isinstance(command, ChangeOwner) and command.renewal != ANY_RENEWAL for command in commands):
-            self._clocks.check_expiry(process, raft)
         lead, state = process.node.lead, process.node.state
         if lead is None or state is None or lead.term != entry.term:
             return
@@ -533,3 +549,12 @@ class Invariants:
             if not process.alive or raft is None or state is None or raft is not process.node.raft:
                 continue
             self._applied.check_sum(process, self._domain_of(process, state), state)
+
+
+def _without_revokes(decoded: Sequence[LockCommand | Revoke]) -> list[LockCommand]:
+    """Replace each revocation by the change that it makes."""
+    return [each.change if isinstance(each, Revoke) else each for each in decoded]
+
+
+def _grants_among(commands: list[LockCommand]) -> list[ChangeOwner | Grant]:
+    return [command for command in commands if isinstance(command, ChangeOwner | Grant) and command.owner]

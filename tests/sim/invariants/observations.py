@@ -94,6 +94,8 @@ class Domain:
         """The preceding entry's term, by index and term."""
         self.appended_ns: dict[tuple[int, int], int] = {}
         """By (index, term): when its leader appended it."""
+        self.gate_checked: set[tuple[int, int]] = set()
+        """The entries whose clock gate was checked as their leader exited."""
         self.late_ns = 0
         """The largest delay so far between an append and any member's timestamp for it."""
         self.bases: dict[int, Configuration] = {}
