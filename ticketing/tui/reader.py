@@ -210,15 +210,7 @@ class Reader:
     async def _read_page(self, cluster: ClusterView, query: Query, order: str) -> tuple[LockPage, int | None]:
         """Return a page and, if it may lack matching locks, the limit on the number that the node examined."""
         common = {"order": order, "prefix": query.prefix, "after": query.after, "holder": query.holder}
-        grouped = {"grouped": "true"} if query.grouped else {}
-        plain = {"contains": query.contains} if query.contains else {}
-        # Nodes up to 1.4 reject `search`, and still older ones reject `holders` and `grouped` too.
-        forms = (
-            [grouped | {"search": query.contains}, grouped | plain | {"holders": "true"}]
-            if plain
-            else [grouped]
-        )
-        for more in (*forms, plain) if forms != [plain] else forms:
+        for more in _filter_forms(query):
             try:
                 page = await self._get(cluster, LockPage, "/v1/locks", **common, **more, limit=query.limit)
             except AdminError as error:
@@ -299,6 +291,18 @@ class Reader:
         timeout_s = LIST_TIMEOUT_S + (cluster.leader.locks.held or 0) / SLOW_SCAN_KEYS_PER_S
         _, body = await self.client.call_leader(address, "GET", target, timeout_s=timeout_s)
         return parse(model, body)
+
+
+def _filter_forms(query: Query) -> list[dict[str, str]]:
+    """Return the parameters to try, newest first.
+
+    Nodes up to 1.4 reject `search`, and still older ones reject `holders` and `grouped` too.
+    """
+    grouped = {"grouped": "true"} if query.grouped else {}
+    if not query.contains:
+        return [grouped, {}] if grouped else [{}]
+    plain = {"contains": query.contains}
+    return [grouped | {"search": query.contains}, grouped | plain | {"holders": "true"}, plain]
 
 
 def _view_error(error: AdminError) -> str:
