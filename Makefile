@@ -284,9 +284,9 @@ bench: $(STAMP) ## Run the benchmarks that need no other system
 bench-peers: $(STAMP) ## Regenerate every published figure
 	$(BIN)/python -m benchmarks.report
 
-# Builds a copy of the tree with mypyc (docs/performance.md). Needs a C compiler.
+# Builds a copy of the tree with mypyc (benchmarks/tables/README.md). Needs a C compiler.
 COMPILED := .compiled
-COPIED := ticketing saro_ticketing pytest_ticketing tests tools benchmarks docs examples clients pyproject.toml setup.py README.md LICENSE Makefile
+COPIED := ticketing saro_ticketing pytest_ticketing tests tools benchmarks docs design examples clients pyproject.toml setup.py README.md UPGRADING.md LICENSE Makefile
 compiled: $(STAMP) ## Build a copy with mypyc
 	rm -rf $(addprefix $(COMPILED)/,$(COPIED))
 	mkdir -p $(COMPILED)
@@ -312,7 +312,7 @@ mutants: $(STAMP) ## Find a simulator seed that catches each mutant
 	$(BIN)/python -m tests.conformance.mutants --check
 	$(BIN)/python -m tests.mutants
 
-# Injects faults into a real cluster in network namespaces. Needs root; see docs/internals/chaos.md.
+# Injects faults into a real cluster in network namespaces. Needs root; see design/chaos.md.
 MINUTES ?= 60
 SEED ?= 1
 NODES ?= 5

@@ -1,1 +1,1 @@
-"""Benchmarks, each run as `python -m benchmarks.<name>`. See docs/performance.md."""
+"""Benchmarks, each run as `python -m benchmarks.<name>`. See benchmarks/tables/README.md."""

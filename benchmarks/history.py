@@ -1,4 +1,4 @@
-"""Measure what the history costs, for docs/internals/history.md.
+"""Measure what the history costs, for design/history.md.
 
 Three nodes start with a full history, so they delete a row for each that they write. They serve a sale during an
 export, the sale alone, and then the peak load. They repeat the last two with the history turned off. The CPU times

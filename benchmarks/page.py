@@ -20,11 +20,11 @@ from benchmarks.systems.processes import PROJECT
 
 PAGES = (
     "README.md",
-    "docs/performance.md",
-    "docs/performance/details.md",
-    "docs/performance/libraries.md",
-    "docs/performance/rush.md",
-    "docs/operations/sizing.md",
+    "benchmarks/tables/README.md",
+    "benchmarks/tables/details.md",
+    "benchmarks/tables/libraries.md",
+    "benchmarks/tables/rush.md",
+    "docs/operations/plan.md",
 )
 COLUMNS = {
     "Median wait, ms": ("p50_us", 1000),
@@ -241,7 +241,7 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     SPEED: partial(throughput, part=SPEED),
     **rush.BY_PART,
     "rush-side-effects": rush.side_effects,
-    "chart": partial(chart.link, path=str(chart.FILE.relative_to("docs"))),
+    "chart": partial(chart.link, path=f"../../{chart.FILE}"),
     "headline-chart": partial(chart.link, path=str(chart.FILE)),
 }
 

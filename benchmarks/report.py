@@ -104,7 +104,7 @@ def main() -> None:
         Results().write(output / FILE)
     failed = run_parts(parts, output / FILE, quick=options.quick)
     page.write_pages(output)
-    print(f"Wrote {output / 'docs/performance.md'}")
+    print(f"Wrote {output / 'benchmarks/tables/README.md'}")
     if failed:
         sys.exit(f"Some parts did not finish. To repeat them, add these arguments: {' '.join(failed)}")
 

@@ -16,7 +16,7 @@ from benchmarks.figure import Figure
 from benchmarks.systems.processes import PROJECT
 from benchmarks.systems.system import first_line
 
-FILE = Path("docs/performance/results.json")
+FILE = Path("benchmarks/tables/results.json")
 KINDS = ("runs", "conditions", "failovers", "figures", "heaps", "rushes", "pauses")
 
 

@@ -1,4 +1,4 @@
-"""Measure memory and CPU per lock, waiter and session, for docs/operations/sizing.md.
+"""Measure memory and CPU per lock, waiter and session, for docs/operations/plan.md.
 
 Memory is the growth in the leader's resident size, divided by the count. It includes Python's free pools, so use
 large counts. The cluster has three nodes and uses TLS.

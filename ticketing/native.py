@@ -1,4 +1,4 @@
-"""Support for the optional mypyc build (docs/performance.md)."""
+"""Support for the optional mypyc build (benchmarks/tables/README.md)."""
 
 from __future__ import annotations
 

@@ -45,9 +45,9 @@ Files with secrets should have mode 0600, or 0640 if root owns them. Edits keep 
 
 ## Lookup
 
-[Choose a cluster](../operations/choose-a-cluster.md) says how a command finds the files. Flags override non-empty
-variables, which override `client.toml`. `-c` and `--dir` are other spellings of `--config`. In `init` and
-`node replace`, `--dir` names the directory to create instead.
+[Choose a cluster](../operations/set-up.md#choose-a-cluster) says how a command finds the files.
+Flags override non-empty variables, which override `client.toml`. `-c` and `--dir` are other spellings of `--config`.
+In `init` and `node replace`, `--dir` names the directory to create instead.
 
 | Flag | Variable | Default |
 | --- | --- | --- |
@@ -61,7 +61,7 @@ variables, which override `client.toml`. `-c` and `--dir` are other spellings of
 No flag takes a secret, because other users can read command lines.
 If flags and variables give the addresses, the token and the TLS mode, no `client.toml` is read.
 `XDG_CONFIG_HOME` defaults to `~/.config`. `TICKETING_KUBECTL` lets operator commands
-[reach pods through kubectl](../operations/kubernetes-manifests.md#run-commands).
+[reach pods through kubectl](kubernetes.md#run-commands).
 
 ## Values and limits
 

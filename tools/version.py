@@ -20,13 +20,13 @@ PLACES = {
     "examples/service/java/*.xml": _MAVEN,
     "tests/jvm/shop/pom.xml": _MAVEN,
     "ticketing/deploy/chart/Chart.yaml": r"^(?:version|appVersion): ",
-    "docs/guides/java.md": _MAVEN,
+    "clients/jvm/README.md": _MAVEN,
     "docs/guides/moving.md": _MAVEN,
     "docs/guides/testing.md": _MAVEN,
     "README.md": _STATUS_ROW,
     "docs/getting-started.md": f"{_STATUS_ROW}|^ticketing ",
     "docs/packages.md": r"`ticketing\S*-",
-    "docs/guides/rust.md": r'path = "ticketing-',
+    "clients/rust/README.md": r'path = "ticketing-',
 }
 """File patterns, each with a regular expression for the text before the version."""
 

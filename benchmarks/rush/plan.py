@@ -1,4 +1,4 @@
-"""The loads and clients of the rush. docs/performance/rush.md gives the method."""
+"""The loads and clients of the rush. benchmarks/tables/rush.md gives the method."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The tables of docs/performance/rush.md."""
+"""The tables of benchmarks/tables/rush.md."""
 
 from __future__ import annotations
 

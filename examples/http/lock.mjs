@@ -1,5 +1,5 @@
 // Take a lock through the gateway: `node lock.mjs` with Node 18 or later.
-// This is for runtimes that have only `fetch`. Node programs should use the library: docs/guides/typescript.md.
+// This is for runtimes that have only `fetch`. Node programs should use the library: clients/typescript/README.md.
 const { GATEWAY_URL, CLIENT_TOKEN } = process.env;
 
 async function call(operation, body, retries = 3) {

@@ -38,8 +38,8 @@ def test_a_failed_part_loses_its_old_results_and_no_others(tmp_path, monkeypatch
     monkeypatch.setattr(report, "run_part", lambda *_: sys.exit(1))
     assert report.run_parts(["resume"], path, quick=True) == ["resume"]
     page.write_pages(tmp_path)
-    assert "| A sizing figure | 2 (1 to 4) s |" in (tmp_path / "docs/operations/sizing.md").read_text()
-    details = (tmp_path / "docs/performance/details.md").read_text()
+    assert "| A sizing figure | 2 (1 to 4) s |" in (tmp_path / "docs/operations/plan.md").read_text()
+    details = (tmp_path / "benchmarks/tables/details.md").read_text()
     assert f"figures: made by benchmarks.page -->\n{NOT_MEASURED}" in details
 
 

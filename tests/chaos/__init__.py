@@ -1,4 +1,4 @@
-"""Fault injection against real clusters in network namespaces. See docs/internals/chaos.md.
+"""Fault injection against real clusters in network namespaces. See design/chaos.md.
 
 - `run`, `report`: one run from setup to verdict.
 - `plan`, `nemesis`, `faults`: the seeded schedule, its executor, and one function per kind of fault.

@@ -293,7 +293,7 @@ def now() -> float:
 
 
 class Scenario(NamedTuple):
-    """One required behaviour. `section` is its anchor in docs/internals/specification.md."""
+    """One required behaviour. `section` is its anchor in design/specification.md."""
 
     subject: str
     name: str

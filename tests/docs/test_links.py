@@ -2,8 +2,10 @@
 
 import re
 
-from tests.docs.pages import MANUAL, PAGES
+from tests.docs.pages import PAGES
 from tests.support.new_user import PROJECT
+
+POINTER = r"\b((?:(?:docs|design|clients|benchmarks)/[\w/-]+|UPGRADING)\.md)(?:#([\w-]+))?"
 
 
 def prose(page):
@@ -43,12 +45,20 @@ def test_pointers_from_the_code():
         f"{source.relative_to(PROJECT)}: {path}#{anchor}"
         for pattern in patterns
         for source in PROJECT.glob(pattern)
-        for path, anchor in re.findall(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?", source.read_text())
+        for path, anchor in re.findall(POINTER, source.read_text())
         if not exists(PROJECT / path, anchor)
     ]
     assert not broken, "\n".join(broken)
 
 
-def test_the_index_links_to_every_page():
-    index = PROJECT / "docs/index.md"
-    assert set(MANUAL) - {index.parent / link for link in links(index)} == {index}
+def test_what_released_messages_and_alert_rules_print():
+    """test_incident_pages.py checks the alerts' anchors in runbooks.md."""
+    printed = """
+        guides/testing.md  operations/clocks.md  operations/kubernetes.md  operations/resize.md
+        operations/quorum-loss.md#recover-with-a-majority  operations/quorum-loss.md#without-an-operator
+        operations/replace-a-node.md#retire-a-host  operations/restart-and-upgrade.md  operations/runbooks.md
+        operations/set-up.md  packages.md#choose-one-python-distribution  reference/clients.md
+        reference/configuration.md  reference/exit-codes.md
+    """
+    pointers = [pointer.partition("#") for pointer in printed.split()]
+    assert [path for path, _, anchor in pointers if not exists(PROJECT / "docs" / path, anchor)] == []

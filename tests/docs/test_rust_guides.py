@@ -27,7 +27,7 @@ def shop(tmp_path_factory):
     """A project that has followed the installation guide."""
     if not rust_library().command:  # A built driver shows that Cargo is installed and new enough.
         pytest.skip(rust_library().missing)
-    guide = dict(reversed(code_blocks("docs/guides/rust.md")))
+    guide = dict(reversed(code_blocks("clients/rust/README.md")))
     shop = tmp_path_factory.mktemp("rust") / "shop"
     run("cargo", "new", "--vcs", "none", shop)
     run("sh", "-ec", guide["sh"], cwd=shop, env=os.environ | {"DIST": str(dist("rust"))})
@@ -65,7 +65,7 @@ def run_example(shop):
 
 def test_the_crate_takes_a_lock_without_its_optional_dependencies(shop):
     (program,) = re.findall(
-        r"(?s)```rust,no_run\n(.*?)```", (PROJECT / "docs/guides/languages.md").read_text()
+        r"(?s)```rust,no_run\n(.*?)```", (PROJECT / "docs/guides/libraries.md").read_text()
     )
     (shop / "src/main.rs").write_text(program)
     with registries():
@@ -117,4 +117,4 @@ class TestService(ServiceChecks):
 
 
 def test_the_guide_quotes_the_service():
-    assert_quoted("docs/guides/rust.md", SERVICES / "rust/src/main.rs")
+    assert_quoted("clients/rust/README.md", SERVICES / "rust/src/main.rs")

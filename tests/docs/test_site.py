@@ -42,7 +42,7 @@ def test_the_navigation_has_every_page_once():
 
 
 def test_the_language_tabs_repeat_examples_that_other_tests_run():
-    page = PROJECT / "docs/guides/languages.md"
+    page = PROJECT / "docs/guides/libraries.md"
     sources = {*page.parent.glob("*.md"), *PROJECT.glob("clients/*/README.md")} - {page}
     # The crate's README connects by address, because it starts a cluster without a token.
     tested = "".join(source.read_text() for source in sources).replace(
@@ -56,8 +56,8 @@ def test_the_language_tabs_repeat_examples_that_other_tests_run():
 
 
 def test_the_architecture_lists_every_package():
-    page = (PROJECT / "docs/internals/architecture.md").read_text()
-    (diagram,) = (text for kind, text in code_blocks("docs/internals/architecture.md") if kind == "mermaid")
+    page = (PROJECT / "design/architecture.md").read_text()
+    (diagram,) = (text for kind, text in code_blocks("design/architecture.md") if kind == "mermaid")
     names = {path.parent.name for path in PROJECT.glob("ticketing/*/__init__.py")} | {
         path.stem for path in PROJECT.glob("ticketing/[a-z]*.py")
     }

@@ -23,4 +23,4 @@ class TestService(ServiceChecks):
 
 
 def test_the_guide_quotes_the_service():
-    assert_quoted("docs/guides/python.md", SERVICES / "python/box_office.py")
+    assert_quoted("clients/python/README.md", SERVICES / "python/box_office.py")

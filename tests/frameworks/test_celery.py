@@ -26,7 +26,7 @@ def record(args, state, **_):
 
 def test_task_is_retried_until_its_key_is_free(apps, rival):
     (apps.folder / "queue").mkdir()
-    apps.write(tasks=examples("frameworks.md", "Celery")[0], worker=WORKER)
+    apps.write(tasks=examples("clients/python/README.md", "Celery")[0], worker=WORKER)
     apps.python("-c", "from worker import send_invoice as task; task.delay(1); task.delay(2)")
     with rival.lock("invoice/1"):
         apps.start(sys.executable, "-m", "celery", "-A", "worker", "worker", "--pool=prefork", "-c", "2")
@@ -39,7 +39,7 @@ def test_task_is_retried_until_its_key_is_free(apps, rival):
 def test_task_adopts_a_lock_from_a_process_that_has_exited(apps, rival):
     (apps.folder / "queue").mkdir()
     (apps.folder / "export").mkdir()
-    apps.write(tasks="\n".join(examples("frameworks.md", "Celery")), worker=WORKER)
+    apps.write(tasks="\n".join(examples("clients/python/README.md", "Celery")), worker=WORKER)
     apps.python("-c", "import worker, tasks; tasks.start_export(1); tasks.start_export(2)")
     kept, expired = (rival.inspect_sync(f"export/{number}").holders[0] for number in (1, 2))
     assert rival.release_sync("export/2", expired.token)
@@ -53,7 +53,7 @@ def test_task_that_is_delivered_twice_runs_once(apps, rival):
     (apps.folder / "queue").mkdir()
     (apps.folder / "export").mkdir()
     work = 'return f"exported {key}"'
-    tasks = "\n".join(examples("frameworks.md", "Celery"))
+    tasks = "\n".join(examples("clients/python/README.md", "Celery"))
     assert work in tasks
     apps.write(tasks=tasks.replace(work, "locks.lock('gate').acquire_sync().release_sync()"), worker=WORKER)
     apps.python("-c", "import worker, tasks; tasks.start_export(1)")

@@ -1,4 +1,4 @@
-"""The examples in docs/guides/python.md, and programs written for the PyPI client, run against real nodes."""
+"""The examples in clients/python/README.md, and programs written for the PyPI client, run against real nodes."""
 
 import asyncio
 import re
@@ -13,7 +13,9 @@ pytestmark = pytest.mark.process
 
 
 def test_examples_print_what_their_comments_show(apps):
-    source = "\n".join(each for each in examples("python.md") if not each.startswith("# From examples/"))
+    source = "\n".join(
+        each for each in examples("clients/python/README.md") if not each.startswith("# From examples/")
+    )
     expected = re.findall(r"print\(.*  # (.*)", source)
     assert expected
     assert apps.python("-c", source).splitlines() == expected

@@ -62,7 +62,7 @@ print(json.dumps({
 
 def test_rate_limit_admits_ten_calls_a_second(rival):
     names = {"broker": rival}
-    exec(examples("frameworks.md", "Limit a rate")[0], names)
+    exec(examples("clients/python/README.md", "Limit a rate")[0], names)
     calls = []
     for _ in range(21):
         asked = time.monotonic()
@@ -75,7 +75,7 @@ def test_rate_limit_admits_ten_calls_a_second(rival):
 def test_opentelemetry_records_each_wait_under_its_callers_span(apps, rival):
     with rival.lock("taken"):
         output = apps.python(
-            "-c", examples("frameworks.md", "Trace with OpenTelemetry")[0] + COLLECT_TELEMETRY
+            "-c", examples("clients/python/README.md", "Trace with OpenTelemetry")[0] + COLLECT_TELEMETRY
         )
     found = json.loads(output)
     keys = {"cancelled": "taken", "granted": "a,b", "timeout": "taken", "unavailable": "free"}
@@ -94,7 +94,7 @@ def test_opentelemetry_records_each_wait_under_its_callers_span(apps, rival):
 
 async def test_followers_find_each_leader(rival):
     names, seen = {"broker": rival}, asyncio.Queue()
-    exec(examples("frameworks.md", "Find the elected leader")[0], names)
+    exec(examples("clients/python/README.md", "Find the elected leader")[0], names)
     resign = {"a:1": asyncio.Event(), "b:1": asyncio.Event()}
 
     def campaign(address):

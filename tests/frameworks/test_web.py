@@ -97,7 +97,7 @@ def create_tables(apps):
 def serve_fastapi(apps, source=None):
     create_tables(apps)
     environment = "import os; os.environ['DATABASE_URL'] = 'sqlite+aiosqlite:///shop.db'\n"
-    apps.write(api=environment + (source or examples("frameworks.md", "FastAPI")[0]))
+    apps.write(api=environment + (source or examples("clients/python/README.md", "FastAPI")[0]))
     return apps.serve("uvicorn api:app --fd {fd}")
 
 
@@ -105,7 +105,9 @@ def serve_django(apps, options, startup="", source=None):
     create_tables(apps)
     (apps.folder / "shop").mkdir()
     (apps.folder / "shop/models.py").write_text(MODELS)
-    apps.write(booking=source or examples("frameworks.md", "Django")[0], project=DJANGO_PROJECT + startup)
+    apps.write(
+        booking=source or examples("clients/python/README.md", "Django")[0], project=DJANGO_PROJECT + startup
+    )
     return apps.serve(f"gunicorn project --bind fd://{{fd}} {options}")
 
 
@@ -135,14 +137,14 @@ def test_an_outage_is_503(tmp_path, framework):
 
 @pytest.mark.parametrize("framework", ["FastAPI", "Django"])
 def test_busy_is_429_and_a_stale_token_503(apps, framework):
-    port = serve(apps, framework, examples("frameworks.md", framework)[0] + FAULTS)
+    port = serve(apps, framework, examples("clients/python/README.md", framework)[0] + FAULTS)
     with database(apps) as db, db:
         advance_mark(db, "seat/2", 2**53 - 1)
     assert [post(port, f"/seats/{seat}/anna")[0] for seat in (1, 2, 3)] == [429, 503, 200]
 
 
 def test_fastapi_serves_more_waiters_than_it_has_threads(apps, rival):
-    source = examples("frameworks.md", "FastAPI")[0].replace("max_waiting=5", "max_waiting=50")
+    source = examples("clients/python/README.md", "FastAPI")[0].replace("max_waiting=5", "max_waiting=50")
     port = serve_fastapi(apps, source.replace("wait=2", "wait=30") + COUNT_WAITERS)
     with ThreadPoolExecutor(50) as pool:
         with rival.lock("seat/12"):
@@ -153,7 +155,7 @@ def test_fastapi_serves_more_waiters_than_it_has_threads(apps, rival):
 
 @pytest.mark.parametrize("server", ["uvicorn", "--threads 8", "-k gevent"])
 def test_buyers_beyond_the_limit_get_423_while_the_others_wait(apps, rival, server):
-    source = examples("frameworks.md", "FastAPI" if server == "uvicorn" else "Django")[0]
+    source = examples("clients/python/README.md", "FastAPI" if server == "uvicorn" else "Django")[0]
     source = source.replace("wait=2", "wait=60")
     port = serve_fastapi(apps, source) if server == "uvicorn" else serve_django(apps, server, source=source)
     with ThreadPoolExecutor(7) as pool:

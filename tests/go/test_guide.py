@@ -127,7 +127,7 @@ class TestService(ServiceChecks):
 
 
 def test_the_guide_quotes_the_service():
-    assert_quoted("docs/guides/go.md", SERVICES / "go/main.go")
+    assert_quoted("clients/go/README.md", SERVICES / "go/main.go")
 
 
 def test_the_other_examples_work(module, postgres):  # noqa: F811

@@ -1,4 +1,4 @@
-"""A new Maven project outside the checkout, made as docs/guides/java.md says."""
+"""A new Maven project outside the checkout, made as clients/jvm/README.md says."""
 
 import functools
 import shutil

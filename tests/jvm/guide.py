@@ -14,7 +14,7 @@ def blocks(language, guide="java"):
 
 def spring_dependencies(boot):
     """Exactly what the Spring guide names, in its order, as group:artifact:version:scope."""
-    page = (PROJECT / "docs/guides/spring.md").read_text()
+    page = (PROJECT / "clients/jvm/spring/README.md").read_text()
     shedlock = re.search(rf"ShedLock\s+([\d.]+)\s+with\s+Spring\s+Boot\s+{boot[0]}", page)[1]
     versions = {"ticketing": __version__, "net.javacrumbs.shedlock": shedlock}
     return [

@@ -87,7 +87,7 @@ class TestService(ServiceChecks):
 
 
 def test_the_guide_quotes_the_service():
-    assert_quoted("docs/guides/java.md", SERVICES / "java/src/main/java/BoxOffice.java")
+    assert_quoted("clients/jvm/README.md", SERVICES / "java/src/main/java/BoxOffice.java")
 
 
 def test_the_other_examples_work(java, node, db, jdbc_url):

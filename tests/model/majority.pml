@@ -1,4 +1,4 @@
-/* Recovery by a majority. docs/internals/recovery.md#the-model explains it, and test_model.py sets the capitalised
+/* Recovery by a majority. design/recovery.md#the-model explains it, and test_model.py sets the capitalised
  * limits and switches. A set of directories is a bit mask. Directories 0 to 2 vote at first, and TARGET after a change.
  * Raft is assumed: a commit is one step, in which any quorum hears the leader. Any step can be delayed for ever. */
 

@@ -1,4 +1,4 @@
-/* Bootstrap, recovery, resuming and generations. Read this beside docs/internals/recovery.md, which states the bounds.
+/* Bootstrap, recovery, resuming and generations. Read this beside design/recovery.md, which states the bounds.
  *
  * Raft is assumed to be correct: a domain's replicated state is one variable, which changes only while a majority of
  * its voters runs. Any step may be delayed for ever, which covers dead hosts, lost messages, pauses and slow disks.

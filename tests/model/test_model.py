@@ -1,4 +1,4 @@
-"""Check `recovery.pml` and `majority.pml` with Spin. docs/internals/recovery.md#the-model explains the models.
+"""Check `recovery.pml` and `majority.pml` with Spin. design/recovery.md#the-model explains the models.
 
 `pytest -s` prints the number of states, and the steps of each counterexample.
 """

@@ -1,4 +1,4 @@
-"""The round trip that docs/operations/placement.md says the default timing tolerates."""
+"""The round trip that docs/operations/plan.md says the default timing tolerates."""
 
 from tests.node import fake_shell
 from ticketing.protocol import frames

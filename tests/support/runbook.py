@@ -46,8 +46,8 @@ def code_blocks(page, title, language):
 
 
 def examples(page, heading=None, language="python"):
-    """Return the code blocks of a guide, or of one of its sections."""
-    text = (PROJECT / "docs" / "guides" / page).read_text()
+    """Return the code blocks of a page, or of one of its sections. A bare name is in docs/guides."""
+    text = (PROJECT / ("" if "/" in page else "docs/guides") / page).read_text()
     if heading:
         text = text.split(f"\n## {heading}\n")[1].split("\n## ")[0]
     return re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)

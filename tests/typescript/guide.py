@@ -3,4 +3,4 @@
 from tests.support.new_user import PROJECT, code_blocks
 
 LIBRARY = PROJECT / "clients/typescript"
-GUIDE = code_blocks("docs/guides/typescript.md")
+GUIDE = code_blocks("clients/typescript/README.md")

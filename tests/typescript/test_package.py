@@ -255,7 +255,7 @@ class TestService(ServiceChecks):
 
 
 def test_the_guide_quotes_the_service():
-    assert_quoted("docs/guides/typescript.md", SERVICES / "typescript/box-office.mts")
+    assert_quoted("clients/typescript/README.md", SERVICES / "typescript/box-office.mts")
 
 
 @pytest.fixture

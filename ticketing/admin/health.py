@@ -351,7 +351,11 @@ def _size_findings(leader: NodeStatus, statuses: Sequence[NodeStatus], listed: i
     }
     wrong = ", ".join(f"{source} lists {size}" for source, size in sizes.items() if size != voters)
     if voters and wrong:
-        remedy = "only " + cmd.RESIZE + " changes it, so run or finish that (see docs/operations/resize.md)"
+        remedy = (
+            "only "
+            + cmd.RESIZE
+            + " changes it, so run or finish that (see docs/operations/replace-a-node.md#resize)"
+        )
         yield Finding("size_mismatch", f"the number of voters is {voters}, but {wrong}", remedy=remedy)
 
 
@@ -510,5 +514,5 @@ def _process_findings(status: NodeStatus, platform: Platform) -> Iterator[Findin
     if status.sessions.legacy:
         # Only a notice: supported clients use the legacy frame too, and the node cannot tell them from unsafe ones.
         message = f"sessions on {name} that use the legacy acquire frame: {status.sessions.legacy}"
-        remedy = "check that their client is safe (see docs/reference/clients.md)"
+        remedy = "check that their client is safe (see UPGRADING.md#client-compatibility)"
         yield about("legacy_sessions", message, "notice", remedy=remedy)

@@ -2,7 +2,7 @@
 
 `models.parse` gives every absent field its default. This module has the cases in which a default is not enough. Each
 function names the releases that need it, so it can be deleted with its callers' branches when their support ends.
-Nothing here does I/O. docs/internals/compatibility.md describes what nodes do for older peers.
+Nothing here does I/O. design/compatibility.md describes what nodes do for older peers.
 """
 
 from __future__ import annotations

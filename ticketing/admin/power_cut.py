@@ -1,7 +1,7 @@
 """Predict from the nodes' statuses whether the cluster would recover by itself from a power cut now.
 
 A node reads its files again after a power cut, so a setting that still waits for a restart already counts here.
-docs/internals/recovery.md#automatic-recovery has the conditions.
+design/recovery.md#automatic-recovery has the conditions.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The client library: `TicketBroker`, `Ticket`, `TicketError`. Standard library only; see `docs/guides/python.md`."""
+"""The client library: `TicketBroker`, `Ticket`, `TicketError`. Standard library only; see clients/python/README.md."""
 
 from ticketing.client.broker import TicketBroker
 from ticketing.client.errors import (

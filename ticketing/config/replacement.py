@@ -1,6 +1,6 @@
 """Prepare the directory of a replacement node, and adopt it once the node has joined.
 
-See docs/internals/specification.md#cluster. Callers hold the lock of the cluster directory.
+See design/specification.md#cluster. Callers hold the lock of the cluster directory.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""How client token names and notes appear in replicated state. See docs/internals/quotas.md."""
+"""How client token names and notes appear in replicated state. See design/quotas.md."""
 
 from __future__ import annotations
 

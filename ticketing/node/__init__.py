@@ -1,1 +1,1 @@
-"""The logic of one node, without I/O. See docs/internals/architecture.md."""
+"""The logic of one node, without I/O. See design/architecture.md."""

@@ -28,7 +28,7 @@ CoverVersion = tuple[int, int, int]
 
 
 class Cover(msgspec.Struct, frozen=True):
-    """The limits of a leader's grants. See docs/internals/recovery.md#recovery-by-a-majority."""
+    """The limits of a leader's grants. See design/recovery.md#recovery-by-a-majority."""
 
     version: CoverVersion
     roster: Roster
@@ -60,7 +60,7 @@ class Epoch(msgspec.Struct, frozen=True):
 
 
 class LeaseBound(msgspec.Struct, frozen=True):
-    """One member's upper bound on how long leases can still run. See docs/internals/recovery.md#leases.
+    """One member's upper bound on how long leases can still run. See design/recovery.md#leases.
 
     There are two kinds. A member that has lately granted leases of 30 s stores a *running* bound of 30 s, which counts
     from the start of the directory's next process. If it stops cleanly while its last lock has 12 s left, it stores an

@@ -1,4 +1,4 @@
-"""Ranges, validation and display of protocol fields. See docs/internals/specification.md#fields.
+"""Ranges, validation and display of protocol fields. See design/specification.md#fields.
 
 Keys are compared as bytes and never normalised. Out-of-range values are refused, never clamped.
 """

@@ -1,4 +1,4 @@
-"""Opcodes and encoders for the frames in docs/reference/wire-protocol.md.
+"""Opcodes and encoders for the frames in design/wire-protocol.md.
 
 A frame is an opcode, a fixed-size big-endian header that may contain newline bytes, and text up to a newline.
 Encoders are on the hot path and expect validated keys. Request encoders still reject a newline, which would inject

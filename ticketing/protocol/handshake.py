@@ -1,4 +1,4 @@
-"""Both sides of the client handshake, as state machines over bytes. See docs/reference/wire-protocol.md.
+"""Both sides of the client handshake, as state machines over bytes. See design/wire-protocol.md.
 
 The server sends a banner with a nonce. The client proves that it knows a client token without sending it. The
 server's first line then accepts the client and names the leader. Any further bytes are frames, left in `rest`.

@@ -1,4 +1,4 @@
-"""The text of an `S` reply, which describes one key. See docs/reference/wire-protocol.md#inspection."""
+"""The text of an `S` reply, which describes one key. See design/wire-protocol.md#inspection."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a client token may do. See docs/internals/specification.md#token-rights."""
+"""What a client token may do. See design/specification.md#token-rights."""
 
 from __future__ import annotations
 

@@ -9,5 +9,5 @@
 - `follower`: acknowledgements.
 - `leader`, with `replication`, `progress`, `barriers` and `transfer`: state that only a leader has.
 
-"Thesis" refers to Diego Ongaro's dissertation. docs/internals/raft.md explains the differences from it.
+"Thesis" refers to Diego Ongaro's dissertation. design/raft.md explains the differences from it.
 """

@@ -1,6 +1,6 @@
 """Client connections: admission, TLS, flow control and closing.
 
-See docs/internals/specification.md#sessions.
+See design/specification.md#sessions.
 """
 
 from __future__ import annotations

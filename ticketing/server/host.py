@@ -1,4 +1,4 @@
-"""Identify the host and the file system under `state/`. See docs/internals/recovery.md.
+"""Identify the host and the file system under `state/`. See design/recovery.md.
 
 The first row that applies gives the host's identity. A container that shares the host's name counts as the host.
 A Mac also has a `hardware_identity`.

@@ -1,6 +1,6 @@
 """Connections between nodes, with mutual TLS if configured. The node decides when to dial.
 
-See docs/internals/specification.md#cluster.
+See design/specification.md#cluster.
 """
 
 from __future__ import annotations

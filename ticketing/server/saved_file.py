@@ -1,4 +1,4 @@
-"""Read, write and void `state/saved`, the state of a member that stopped cleanly. See docs/internals/resuming.md.
+"""Read, write and void `state/saved`, the state of a member that stopped cleanly. See design/resuming.md.
 
 Invariant: a file is used at most once. It is valid only beside the very `leases.json` that the same stop wrote, so it
 has that file's protection against copies and restores, and the next write of `leases.json` voids it for good.

@@ -240,7 +240,7 @@ so it must not recognize the record.
 
 
 class LeaseFile:
-    """Reads and writes `leases.json`. See docs/internals/recovery.md#doubtful-state.
+    """Reads and writes `leases.json`. See design/recovery.md#doubtful-state.
 
     Writes are in place, so that a node with a full disk can still grant. A torn file only costs the full wait.
     """

@@ -2,7 +2,7 @@
 //!
 //! On Linux it is `CLOCK_MONOTONIC_RAW` plus the time spent suspended (`CLOCK_BOOTTIME` minus `CLOCK_MONOTONIC`).
 //! Elsewhere it is `std::time::Instant`, which may be slewed and may stop during sleep. See
-//! `docs/internals/specification.md#clocks`.
+//! `design/specification.md#clocks`.
 
 use std::pin::pin;
 #[cfg(test)]

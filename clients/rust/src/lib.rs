@@ -49,8 +49,3 @@ pub use lock::Lock;
 pub use protocol::key_state::{Holder, KeyState};
 pub use ticket::Ticket;
 pub use tls::TlsMode;
-
-/// Compiles the examples in the guide.
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/guides/rust.md")]
-struct Guide;

@@ -116,9 +116,9 @@ def test_resize_from_a_rebuilt_directory_loses_no_lock(operator):
     operator.shell("ticketing deploy systemd")
     with operator.client():
         operator.prepare("d.example", "e.example")
-        operator.follow("resize", "Grow to five nodes")
+        operator.follow("replace-a-node", "Grow to five nodes")
         assert operator.healthy()["redundancy"] == 2
-        operator.follow("resize", "Shrink to three nodes")
+        operator.follow("replace-a-node", "Shrink to three nodes")
         for name in ("node-4", "node-5"):
             assert_retired(operator.machines[HOSTS[name]], name)
         assert operator.healthy()["redundancy"] == 1
@@ -136,7 +136,7 @@ def test_recovery_after_quorum_loss_and_after_a_destroyed_host(operator):
     for host in ("a.example", "b.example"):
         machines[host].boot()
     operator.wait_for(lambda status: all(node["reachable"] for node in status["nodes"]), "all nodes run")
-    operator.follow("manual-recovery", "Form the domain")
+    operator.follow("quorum-loss", "Form the domain")
     operator.healthy()
     tokens.append(operator.fencing_token())
 

@@ -1,4 +1,4 @@
-"""`auto_recover` forms a domain only on proof that the old one has ended. See docs/internals/recovery.md."""
+"""`auto_recover` forms a domain only on proof that the old one has ended. See design/recovery.md."""
 
 import msgspec
 import pytest

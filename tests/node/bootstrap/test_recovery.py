@@ -1,4 +1,4 @@
-"""A new domain waits for every lease that can be alive, and no longer. See docs/internals/recovery.md."""
+"""A new domain waits for every lease that can be alive, and no longer. See design/recovery.md."""
 
 from __future__ import annotations
 

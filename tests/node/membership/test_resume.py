@@ -1,4 +1,4 @@
-"""A member that stops cleanly continues in its next process. docs/internals/resuming.md has the invariant."""
+"""A member that stops cleanly continues in its next process. design/resuming.md has the invariant."""
 
 from __future__ import annotations
 

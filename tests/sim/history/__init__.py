@@ -1,4 +1,4 @@
-"""Checks a client history against the guarantees in docs/internals/specification.md#overview.
+"""Checks a client history against the guarantees in design/specification.md#overview.
 
 The checker is a black box. It sees requests and replies in true time, each client's conservative lease end, and a
 few facts from the harness. Each rule is one function. Chaos runs record millions of requests, so no rule may be

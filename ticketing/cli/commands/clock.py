@@ -149,7 +149,8 @@ def _page(clocks: ClockReport, *, wide: bool) -> Page:
     if wide:
         yield from (_pairs(clocks), "")
     if suspects:
-        yield f"Fix time synchronization on the host of {listed(suspects)}. See docs/operations/clocks.md."
+        page = "docs/operations/troubleshooting.md#clocks"
+        yield f"Fix time synchronization on the host of {listed(suspects)}. See {page}."
     elif clocks.leader is None or len(answering) < len(clocks.nodes):
         yield "For the cause and the next step, run:"
         yield cmd.STATUS

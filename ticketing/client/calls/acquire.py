@@ -59,7 +59,7 @@ def conservative_end_ns(sent_ns: int, read_ns: int, lease_s: int, waited_ms: int
 
     The leader started the lease at least `waited_ms` after it read the request, which was after `sent_ns`. The
     factor 0.998 allows each clock a rate error of 0.1 %. `read_ns` limits the effect of a wrong `waited_ms`.
-    See docs/internals/specification.md#client-library.
+    See design/specification.md#client-library.
     """
     lease_ns = lease_s * SECOND
     by_request = sent_ns + (lease_ns + waited_ms * MS) * RATE_PER_MILLE // 1000

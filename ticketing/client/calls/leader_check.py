@@ -1,7 +1,7 @@
 """Tell a held key from an outage, when the server's response does not.
 
 A leader confirms its leadership before it answers an inspection, so one that has lost its majority stays silent.
-See docs/internals/specification.md#outages.
+See design/specification.md#outages.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Track the current domain: the serving one with the highest first fencing token.
 
 A domain is one cluster lifetime, from bootstrap to quorum loss. Tickets of a replaced domain are lost.
-See docs/internals/specification.md#cluster.
+See design/specification.md#cluster.
 """
 
 from __future__ import annotations

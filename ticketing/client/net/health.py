@@ -1,7 +1,7 @@
 """The one rule for whether a connection can be trusted to deliver a request.
 
 A NAT or firewall can drop a connection without telling either side, and the process can be frozen for any time.
-Only reading bytes counts as proof of life. See docs/internals/specification.md#dead-connections-and-frozen-processes.
+Only reading bytes counts as proof of life. See design/specification.md#dead-connections-and-frozen-processes.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The rule by which a broker or a gateway refuses calls because its own backlog stays too long.
 
-Only the leader decides who may queue for a key. See docs/internals/specification.md#overload.
+Only the leader decides who may queue for a key. See design/specification.md#overload.
 """
 
 from __future__ import annotations

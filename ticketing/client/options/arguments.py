@@ -1,7 +1,7 @@
 """Validate arguments before anything is sent. Values out of range are refused, never clamped.
 
 Durations become integer nanoseconds, so 0.1 + 0.2 seconds is exactly 300 ms.
-See docs/internals/specification.md#fields.
+See design/specification.md#fields.
 """
 
 from __future__ import annotations

@@ -17,5 +17,5 @@ both. `inspections`, `views` and `stats` only observe.
 
 A command is *in flight* from the moment it is buffered until it is applied. A key is *deferred* while its next
 command waits for proposal budget or for the clock gate. Long jobs run in bounded *slices*, one per iteration.
-The rules are in docs/internals/specification.md#requests and docs/internals/scheduling.md.
+The rules are in design/specification.md#requests and design/scheduling.md.
 """

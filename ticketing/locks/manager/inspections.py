@@ -1,4 +1,4 @@
-"""Answers `I` requests: who holds a key, at once or when that changes. See docs/internals/scheduling.md#inspection."""
+"""Answers `I` requests: who holds a key, at once or when that changes. See design/scheduling.md#inspection."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 Invariant: a leader accepts a request for a lease only if its synced bound covers that length.
 Invariant: within one domain, a directory's epoch never goes back, and its bound covers every process in its lineage.
-docs/internals/recovery.md has the safety argument.
+design/recovery.md has the safety argument.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Decide which nodes may recover without the others, and when. See docs/internals/recovery.md#recovery-by-a-majority.
+"""Decide which nodes may recover without the others, and when. See design/recovery.md#recovery-by-a-majority.
 
 Invariant: the participants are a majority of the roster in their newest cover. Each has been silent for the longest
 lease of their covers, and stays silent until it records the new domain.

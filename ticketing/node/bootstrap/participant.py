@@ -1,4 +1,4 @@
-"""The bootstrap protocol, which creates a domain. See docs/internals/specification.md#cluster.
+"""The bootstrap protocol, which creates a domain. See design/specification.md#cluster.
 
 A bootstrap takes a permit, the operator's `form`, or with `auto_recover` the intact state of all members. Only the
 first configured node proposes. In round one all nodes promise. In round two all record the initial state durably, the

@@ -1,6 +1,6 @@
 """Shorten a new domain's quarantine to the leases that can still be alive.
 
-docs/internals/recovery.md has the safety argument. `LeaseJournal` produces the evidence and `Quarantine` uses it.
+design/recovery.md has the safety argument. `LeaseJournal` produces the evidence and `Quarantine` uses it.
 """
 
 from __future__ import annotations

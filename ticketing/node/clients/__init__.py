@@ -1,4 +1,4 @@
-"""A node's client sessions. See docs/internals/specification.md#sessions."""
+"""A node's client sessions. See design/specification.md#sessions."""
 
 from ticketing.node.clients.clients import Clients
 

@@ -1,4 +1,4 @@
-"""The rights that client tokens give to sessions; see docs/internals/specification.md#token-rights."""
+"""The rights that client tokens give to sessions; see design/specification.md#token-rights."""
 
 from __future__ import annotations
 

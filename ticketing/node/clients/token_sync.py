@@ -10,7 +10,7 @@ Invariants:
 2. An outdated node accepts a secret only if the newest list has it too, and gives it the rights in that list.
 3. A report is the first message on a link. A node therefore applies a peer's list before it counts that peer's vote.
 
-See docs/internals/specification.md#token-rights.
+See design/specification.md#token-rights.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ Peers are keyed by incarnation, so samples from before a process became a member
 
 A peer is *inside* if its wall clock is provably within Δ/2 of ours, so an unknown offset counts as outside. An
 unknown clock rate does not: the gate closes only when two rates provably differ by more than rho. See
-docs/internals/specification.md#clocks.
+design/specification.md#clocks.
 
 Invariant: a step of our wall clock closes the gate at once, and only samples that agree with the new time open it.
 A `recheck` fetches those samples sooner. It never counts a peer.

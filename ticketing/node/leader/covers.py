@@ -15,7 +15,7 @@ majority has synced a closed cover.
 Invariant: each open cover includes every live lease, the quarantine and every fencing token so far.
 Invariant: a majority syncs a closed cover before the roster changes, or a process without covers joins.
 
-docs/internals/recovery.md#recovery-by-a-majority shows why these invariants make a recovery safe.
+design/recovery.md#recovery-by-a-majority shows why these invariants make a recovery safe.
 """
 
 from __future__ import annotations

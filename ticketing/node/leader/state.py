@@ -32,7 +32,7 @@ Invariant: the lock manager's budget never exceeds Raft's. The slack is therefor
 
 
 def gate_open(clock: ClockGate, raft: Raft, now_ns: int, wall_ns: int) -> bool:
-    """Return whether this member's clock agrees with a majority. See docs/internals/specification.md#clocks."""
+    """Return whether this member's clock agrees with a majority. See design/specification.md#clocks."""
     configuration = raft.configuration
     return clock.gate(now_ns, wall_ns, raft.me, configuration.voters, configuration.outgoing)
 

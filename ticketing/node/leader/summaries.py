@@ -1,7 +1,7 @@
 """Tell the followers which keys have waiters, so that the next leader pauses only those.
 
 Summaries travel outside the log and may be lost. That can cost queue order, 250 ms or a needless raise of the fencing
-tokens, but never safety. See docs/internals/scheduling.md#pause.
+tokens, but never safety. See design/scheduling.md#pause.
 """
 
 from __future__ import annotations

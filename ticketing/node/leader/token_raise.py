@@ -1,4 +1,4 @@
-"""Raise the fencing tokens to the wall clock's value after a resume. See docs/internals/resuming.md#fencing-tokens.
+"""Raise the fencing tokens to the wall clock's value after a resume. See design/resuming.md#fencing-tokens.
 
 Invariant: after an outage, a resumed leader grants no fencing token that a reverted disk can have forgotten.
 Invariant: a leader proposes a raise only after it has synced a mark above it.

@@ -1,4 +1,4 @@
-"""The leader's decisions when a new process replaces a node's voter. See docs/internals/specification.md#cluster.
+"""The leader's decisions when a new process replaces a node's voter. See design/specification.md#cluster.
 
 Replacements run one at a time. The process becomes a learner with a new node id and catches up. One joint change
 swaps it for the old voter. The replacement ends when the new voter has applied the final configuration. No step

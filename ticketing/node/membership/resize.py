@@ -1,4 +1,4 @@
-"""The leader's decisions on a change between three and five voters. See docs/internals/specification.md#resize.
+"""The leader's decisions on a change between three and five voters. See design/specification.md#resize.
 
 An operator's request becomes a replicated plan: the node list to reach. `Replacement` adds the new nodes as learners,
 like any other joining process. One joint change then moves to the planned voters, so no even size is ever settled.

@@ -1,4 +1,4 @@
-"""Mutual authentication of a peer link with the peer secret. See docs/internals/specification.md#cluster.
+"""Mutual authentication of a peer link with the peer secret. See design/specification.md#cluster.
 
     dialler                            acceptor
     Hello    identity, nonce    ->

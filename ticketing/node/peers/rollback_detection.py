@@ -1,4 +1,4 @@
-"""Detects a member whose Raft state has gone backwards. See docs/internals/specification.md#cluster.
+"""Detects a member whose Raft state has gone backwards. See design/specification.md#cluster.
 
 A restored or cloned machine can forget its term or vote, and then vote twice in one term. A handshake reports the
 sender's Raft state as of some time after our nonce was sent. That state must not be behind anything observed before

@@ -4,7 +4,7 @@ Invariant: a member's identity lives in at most one place, a running process or 
 in time. The shell keeps the first half: it saves after the last message, and voids the saved state before the first
 one. This module keeps the second half: it saves everything that the member may have promised to a peer.
 
-The state is a `Header` followed by the slices of a snapshot. docs/internals/resuming.md has the argument.
+The state is a `Header` followed by the slices of a snapshot. design/resuming.md has the argument.
 """
 
 from __future__ import annotations

@@ -82,7 +82,11 @@ def size_problems(nodes: Sequence[LoadedNode]) -> list[Problem]:
             continue
         if voters and len(voters) != (listed := len(node.settings.node.places)):
             message = f"lists {listed} nodes, but the running cluster has {len(voters)} voters"
-            problems.append(Problem(node.file, "cluster.nodes", f"{message}; see docs/operations/resize.md"))
+            problems.append(
+                Problem(
+                    node.file, "cluster.nodes", f"{message}; see docs/operations/replace-a-node.md#resize"
+                )
+            )
     return problems
 
 

@@ -386,7 +386,7 @@ def _node_status(name: str, status: NodeStatus, absent: set[str]) -> Iterator[Fi
             "limits", name, WARN if hint else OK, f"descriptors for {limit} client connections", hint
         )
     if refused := status.counters.get("legacy_refused"):
-        hint = "upgrade those clients; see docs/reference/clients.md"
+        hint = "upgrade those clients; see UPGRADING.md#client-compatibility"
         yield Finding(
             "versions", name, WARN, f"has refused {refused} legacy client sessions", hint, predicate=True
         )

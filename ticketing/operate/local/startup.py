@@ -2,7 +2,7 @@
 
 Invariant: a domain is requested only if the old one has lost its majority for good and no old process can exist
 unseen. The nodes themselves work out how long old leases may last, and refuse to form a domain beside a live one,
-so repeated or concurrent requests are harmless. See docs/internals/recovery.md.
+so repeated or concurrent requests are harmless. See design/recovery.md.
 """
 
 from __future__ import annotations

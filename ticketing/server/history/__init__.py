@@ -1,1 +1,1 @@
-"""The history of grants on disk. See docs/internals/history.md."""
+"""The history of grants on disk. See design/history.md."""

@@ -1,4 +1,4 @@
-// Package wire encodes and decodes the client protocol of docs/reference/wire-protocol.md. It does no I/O.
+// Package wire encodes and decodes the client protocol of design/wire-protocol.md. It does no I/O.
 package wire
 
 import (

@@ -2,7 +2,7 @@
 //!
 //! A check is an `I` on the session that carried an acquire. A node answers it only while it can prove that it leads.
 //! All checks of a session share one `I`, which is also the probe of its window.
-//! See `docs/internals/specification.md#the-holders-contract`.
+//! See `design/specification.md#the-holders-contract`.
 
 use super::types::{Key, RequestId};
 use crate::clock::{MILLISECOND, NEVER, Nanos};

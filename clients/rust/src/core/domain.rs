@@ -1,7 +1,7 @@
 //! Selects the domain to follow: the serving domain with the highest first token.
 //!
 //! A domain is one cluster lifetime, from bootstrap to quorum loss. Tickets from a superseded domain are lost and
-//! cannot be released. The selection survives a change of runtime. See `docs/internals/specification.md#cluster`.
+//! cannot be released. The selection survives a change of runtime. See `design/specification.md#cluster`.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};

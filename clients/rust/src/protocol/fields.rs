@@ -1,6 +1,6 @@
 //! Ranges, validation and escaping for protocol fields.
 //!
-//! Keys are compared as bytes and never normalised. See `docs/internals/specification.md#fields`.
+//! Keys are compared as bytes and never normalised. See `design/specification.md#fields`.
 
 /// Seconds. A wait of 0 is a try-acquire; there is no unlimited wait.
 pub(crate) const WAIT_MAX: u64 = 255;

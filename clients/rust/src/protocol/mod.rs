@@ -1,4 +1,4 @@
-//! The client wire protocol, without I/O. See `docs/internals/specification.md#client-wire-protocol`.
+//! The client wire protocol, without I/O. See `design/specification.md#client-wire-protocol`.
 //!
 //! This module and the Python implementation share the vectors in `tests/protocol/golden.json`.
 

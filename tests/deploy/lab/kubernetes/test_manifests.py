@@ -34,7 +34,7 @@ def test_cluster_of_version_1_0_moves_to_the_new_manifests_and_follows_the_page(
         assert operator.images() == {"2"}
         operator.follow(PAGE, "Run commands")
         for section, nodes in (("Grow with manifests", 5), ("Shrink with manifests", 3)):
-            operator.follow("resize", section)
+            operator.follow("replace-a-node", section)
             operator.wait_for_pods(nodes)
             assert operator.healthy()["redundancy"] == nodes // 2
             assert operator.get("pdb ticketing")["spec"]["minAvailable"] == nodes - 1

@@ -49,7 +49,9 @@ def test_resize_to_five_three_and_five_loses_no_lock(operator):
             ("Grow with Helm", 5),
         ):
             # A new admin pod that still has nodes=5 must not undo the shrink.
-            operator.follow("resize", section, {"--yes": f"--yes && {RESTART_ADMIN}"} if nodes == 3 else {})
+            operator.follow(
+                "replace-a-node", section, {"--yes": f"--yes && {RESTART_ADMIN}"} if nodes == 3 else {}
+            )
             assert_size(operator, nodes)
     # The removed nodes had the same addresses as the new ones, which the operator must not be told to delete.
     assert "delete" not in operator.shell(f"{ADMIN} status --check")

@@ -1,4 +1,4 @@
-"""The table of docs/internals/specification.md#requests as test cases, including the in-flight states.
+"""The table of design/specification.md#requests as test cases, including the in-flight states.
 
 `me` (owner 9) sends the request. `a` (owner 1) is the holder, and `h` (owner 2) is the head of the queue.
 """

@@ -24,7 +24,7 @@ class Acquire:
 
 @dataclass
 class Model:
-    """The section "The grant rule" of docs/internals/scheduling.md, with plain lists."""
+    """The section "The grant rule" of design/scheduling.md, with plain lists."""
 
     waiting: list = field(default_factory=list)
     holding: list = field(default_factory=list)

@@ -1,4 +1,4 @@
-"""Random mixes of every kind of request and fault, against docs/internals/scheduling.md."""
+"""Random mixes of every kind of request and fault, against design/scheduling.md."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""Quotas and scopes of named tokens, against the invariants in docs/internals/quotas.md."""
+"""Quotas and scopes of named tokens, against the invariants in design/quotas.md."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Admits a new acquire. This implements the acquire rows of docs/internals/specification.md#requests.
+"""Admits a new acquire. This implements the acquire rows of design/specification.md#requests.
 
 `classify.Admission` is the entry point. It passes each request to one of three cases:
 

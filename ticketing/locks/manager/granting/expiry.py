@@ -1,4 +1,4 @@
-"""Finds expired leases and proposes their end. See docs/internals/specification.md#leases."""
+"""Finds expired leases and proposes their end. See design/specification.md#leases."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keeps a lost client from costing one lease for each of its waiters. See docs/internals/scheduling.md#lost-clients.
+"""Keeps a lost client from costing one lease for each of its waiters. See design/scheduling.md#lost-clients.
 
 Two facts decide what happens to a waiter: whether its key *doubts* its session, and the session's `liveness`.
 A key doubts the sessions that have sent nothing since shortly before its last expiry or revocation.

@@ -1,4 +1,4 @@
-"""Lets a nested request pass a waiter that is waiting for its caller. See docs/internals/scheduling.md#passing.
+"""Lets a nested request pass a waiter that is waiting for its caller. See design/scheduling.md#passing.
 
 For example, A reads a key, and writer W queues behind it. A then calls a function that reads the same key. In queue
 order that request would wait for W, which waits for A: a deadlock. The request names A's grant, so the leader finds

@@ -1,4 +1,4 @@
-"""The one rule that grants locks, key sets, permits and shared locks. See docs/internals/scheduling.md."""
+"""The one rule that grants locks, key sets, permits and shared locks. See design/scheduling.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Grants whose end is in flight. See docs/internals/scheduling.md#hand-over.
+"""Grants whose end is in flight. See design/scheduling.md#hand-over.
 
 For example, a writer releases a key for which three readers wait. The table shows the writer until that release is
 applied, so granting the readers only then would take a second consensus round. This module records that the release

@@ -1,4 +1,4 @@
-"""Grants of key sets, permits and shared locks that are in flight. See docs/internals/scheduling.md."""
+"""Grants of key sets, permits and shared locks that are in flight. See design/scheduling.md."""
 
 from __future__ import annotations
 

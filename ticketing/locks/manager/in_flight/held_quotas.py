@@ -1,4 +1,4 @@
-"""Enforces the `max_held` quota of named tokens. See docs/internals/quotas.md."""
+"""Enforces the `max_held` quota of named tokens. See design/quotas.md."""
 
 from __future__ import annotations
 

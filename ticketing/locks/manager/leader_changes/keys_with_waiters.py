@@ -1,4 +1,4 @@
-"""Lists the keys that have waiters, for the next leader. See docs/internals/scheduling.md#pause."""
+"""Lists the keys that have waiters, for the next leader. See design/scheduling.md#pause."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Pauses keys while older waiters may be on their way back. See docs/internals/scheduling.md#pause.
+"""Pauses keys while older waiters may be on their way back. See design/scheduling.md#pause.
 
 For example, A and then B wait for a key when the leader crashes. B reaches the new leader first, and the holder
 releases. Granting the key now would let B pass A. The old leader had reported that the key has waiters, so it stays

@@ -1,4 +1,4 @@
-"""Disposes of open requests when leadership ends. See docs/internals/specification.md#sessions."""
+"""Disposes of open requests when leadership ends. See design/specification.md#sessions."""
 
 from __future__ import annotations
 

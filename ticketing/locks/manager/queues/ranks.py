@@ -1,4 +1,4 @@
-"""Gives each waiter its rank, by which all queues are sorted. See docs/internals/scheduling.md#rank.
+"""Gives each waiter its rank, by which all queues are sorted. See design/scheduling.md#rank.
 
 A rank is an arrival time followed by a serial number. A request that reports an *age* is ranked as if it had arrived
 that much earlier, which is how a waiter gets its position back after a leader change.

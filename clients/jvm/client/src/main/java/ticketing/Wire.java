@@ -11,7 +11,7 @@ import java.util.List;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
-/** Encodes requests and checks fields. docs/reference/wire-protocol.md gives the layouts. */
+/** Encodes requests and checks fields. design/wire-protocol.md gives the layouts. */
 final class Wire {
   static final int SHARED = 65_535;
   static final long TOKEN_LIMIT = 1L << 62;
