@@ -15,7 +15,7 @@ OUT_OF_SCOPE = "the client token is limited to other keys; " + cmd.TOKEN_LIST + 
 class TicketErrorKind(StrEnum):
     """The category of an error. Members compare equal to their string values: `error.kind == "timeout"`.
 
-    docs/reference/python-api.md lists what the caller may assume after each.
+    docs/guides/libraries.md#handle-errors lists what the caller may assume after each.
     """
 
     TIMEOUT = "timeout"
