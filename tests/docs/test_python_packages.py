@@ -105,7 +105,7 @@ def assert_locks(venv, node):
 def test_the_client_wheel_takes_a_lock(venv):
     pip(venv, "install", "--no-compile", "--no-index", wheel(CLIENT))
     assert list(installed(venv)) == [CLIENT]
-    program = next(text for kind, text in code_blocks("docs/guides/libraries.md") if kind == "python")
+    program = next(text for kind, text in code_blocks("clients/python/README.md") if kind == "python")
     script = 'bin/python -c "$0"; bin/ticketing run job -- echo ran'
     assert run_on_a_cluster("sh", "-ec", script, program, cwd=venv) == "locked seat/12\nran\n"
 
