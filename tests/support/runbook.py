@@ -1,4 +1,4 @@
-"""Extract the commands from the pages in docs/operations."""
+"""Extract sections, commands and code blocks from the manual."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ from tests.support.source_tree import PROJECT
 
 PAGES = PROJECT / "docs" / "operations"
 
-_PROMPT = re.compile(r"^(?P<host>[a-z][a-z.]*)[$#] (?P<command>.*)$")
+_PROMPT = re.compile(r"^([a-z][a-z.]*)[$#] (.*)$", re.MULTILINE)
+# Matching the code blocks too keeps their comments from counting as headings.
+_BLOCK_OR_HEADING = re.compile(r"^```.*?^```|^(#+) ([^\n]*)", re.MULTILINE | re.DOTALL)
 
 
 class Line(NamedTuple):
@@ -19,35 +21,36 @@ class Line(NamedTuple):
     command: str
 
 
-def sections(text: str) -> dict[str, list[Line]]:
-    """Map each `##` heading to the commands in its console blocks."""
-    found: dict[str, list[Line]] = {}
-    title, inside = "", False
-    for row in text.splitlines():
-        if row.startswith("```"):
-            inside = row == "```console"
-        elif not inside and row.startswith("## "):
-            title = row[3:]
-        elif inside and (prompt := _PROMPT.match(row)):
-            found.setdefault(title, []).append(Line(prompt["host"], prompt["command"]))
-    return found
+def section(page, title=None):
+    """Return the text under a heading of any level, with its subsections, or else the whole page.
 
-
-def read_page(name):
-    found = sections((PAGES / f"{name}.md").read_text())
-    assert found, f"{name}.md has no commands to run"
-    return found
+    `page` is a path in the project, or a name in docs/operations without its `.md`.
+    """
+    text = (PROJECT / page if str(page).endswith(".md") else PAGES / f"{page}.md").read_text()
+    if title is None:
+        return text
+    headings = [found for found in _BLOCK_OR_HEADING.finditer(text) if found[1]]
+    named = [heading for heading in headings if heading[2] == title]
+    assert len(named) == 1, f"{page} has {len(named)} headings named {title!r}"
+    (start,) = named
+    ends = (
+        later.start() for later in headings[headings.index(start) + 1 :] if len(later[1]) <= len(start[1])
+    )
+    return text[start.end() : next(ends, None)]
 
 
 def code_blocks(page, title, language):
-    """Return the blocks in one language under a `##` heading."""
-    section = page.read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
-    return re.findall(rf"^```{language}\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
+    """Return a section's blocks in one language."""
+    return re.findall(rf"```{language}\n(.*?)```", section(page, title), re.DOTALL)
+
+
+def commands(page, title):
+    """Return the commands in a section's console blocks."""
+    lines = [Line(*found) for found in _PROMPT.findall("".join(code_blocks(page, title, "console")))]
+    assert lines, f"{page} has no commands under {title!r}"
+    return lines
 
 
 def examples(page, heading=None, language="python"):
     """Return the code blocks of a page, or of one of its sections. A bare name is in docs/guides."""
-    text = (PROJECT / ("" if "/" in page else "docs/guides") / page).read_text()
-    if heading:
-        text = text.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    return re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)
+    return code_blocks(page if "/" in page else f"docs/guides/{page}", heading, language)

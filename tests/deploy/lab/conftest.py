@@ -8,7 +8,7 @@ import pytest
 from tests.deploy.lab import layers
 from tests.deploy.lab.machines import require_kernel_support, running_machines
 from tests.deploy.lab.operator import HOSTS, OPERATOR, Operator
-from tests.support.runbook import PAGES, code_blocks
+from tests.support.runbook import code_blocks
 
 # Those tests run only when they are named, as `make test-kubernetes` does.
 collect_ignore = ["kubernetes"]
@@ -19,7 +19,7 @@ def installation(tmp_path_factory):
     """Return the layers of a machine on which the working tree, or a commit, is installed as set-up.md says."""
     folder = tmp_path_factory.mktemp("installed")
     require_kernel_support(folder)
-    commands, stacks = code_blocks(PAGES / "set-up.md", "Install the program", "sh")[0], {}
+    commands, stacks = code_blocks("set-up", "Install the program", "sh")[0], {}
 
     def install(commit=None):
         if commit not in stacks:

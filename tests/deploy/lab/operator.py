@@ -6,7 +6,7 @@ from itertools import pairwise
 from pathlib import Path
 
 from tests.deploy.lab.machines import wait_for
-from tests.support.runbook import read_page
+from tests.support.runbook import commands
 
 OPERATOR = "ops"
 CLIENT = Path(__file__).with_name("client.py")
@@ -29,10 +29,9 @@ class Operator:
         self.machine = machines[OPERATOR]
         self._directory = "."
 
-    def follow(self, page, section=None, change=None):
-        """Run a page or one section, and return the output. `change` maps parts of commands to their substitutes."""
-        found, change = read_page(page), change or {}
-        lines = found[section] if section else [line for lines in found.values() for line in lines]
+    def follow(self, page, section, change=None):
+        """Run a section of a page, and return the output. `change` maps parts of commands to their substitutes."""
+        lines, change = commands(page, section), change or {}
         assert all(any(old in line.command for line in lines) for old in change)
         output = ""
         for host, command in lines:

@@ -82,9 +82,9 @@ def test_replacement_loses_no_lock(operator, running):
 
 def test_resize_loses_no_lock(operator):
     with operator.client():
-        assert_hints_fit(operator.follow("replace-a-node", "Grow under Compose"))
+        assert_hints_fit(operator.follow("compose", "Grow to five nodes"))
         assert operator.healthy()["redundancy"] == 2
-        operator.follow("replace-a-node", "Shrink under Compose")
+        operator.follow("compose", "Shrink to three nodes")
         assert sorted(operator.containers()) == ["node-1", "node-2", "node-3"]
         assert operator.healthy()["redundancy"] == 1
 

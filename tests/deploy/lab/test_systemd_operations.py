@@ -14,10 +14,11 @@ from tests.deploy.lab.operator import (
     VERSION_1_0,
     VERSION_1_2,
 )
-from tests.support.runbook import read_page
+from tests.support.runbook import commands
 from ticketing import __version__
 
 GENERATED_UNIT = "/root/ticketing-cluster/deploy/systemd/ticketing@.service"
+ROTATIONS = ("Client token", "Admin token", "Peer secret", "Node certificates", "Certificate authority")
 
 
 @pytest.fixture
@@ -68,12 +69,12 @@ def test_rotations_lose_no_lock_and_revoke_the_old_credentials(operator):
     }
     with operator.client():
         operator.follow("set-up", "Change the configuration")
-        operator.follow("share-a-cluster")
+        operator.follow("credentials", "Share a cluster between teams")
         record = (node / "state/record.json").read_bytes()
-        for title, lines in read_page("rotate-credentials").items():
+        for title in ROTATIONS:
             operator.shell("rm -rf before; cp -r ticketing-cluster before")
             files = [(node / name).read_bytes() for name in ("node.toml", "tls/node.key")]
-            for line in lines:
+            for line in commands("credentials", title):
                 operator.shell(line.command)
                 operator.fencing_token()
             assert files != [(node / name).read_bytes() for name in ("node.toml", "tls/node.key")]
@@ -126,8 +127,8 @@ def test_resize_from_a_rebuilt_directory_loses_no_lock(operator):
 
 def test_recovery_after_quorum_loss_and_after_a_destroyed_host(operator):
     machines, tokens = operator.machines, [operator.fencing_token()]
-    operator.follow("monitoring")
-    operator.follow("clocks")
+    operator.follow("runbooks", "Check it by hand")
+    operator.follow("troubleshooting", "Clocks")
 
     for host in ("a.example", "b.example"):
         machines[host].power_off()

@@ -11,7 +11,7 @@ import yaml
 from tests.deploy.lab.kubernetes.lab import FOLDER, WORKERS
 from tests.deploy.lab.machines import wait_for
 from tests.deploy.lab.operator import CLIENT, Operator
-from tests.support.runbook import PAGES, code_blocks
+from tests.support.runbook import code_blocks
 
 CHART = "~/ticketing/ticketing/deploy/chart"
 SMALL = "--set resources.requests.cpu=100m"
@@ -162,7 +162,7 @@ class KubernetesOperator(Operator):
 
     def application(self):
         """Return the page's example of an application's pod."""
-        (text,) = code_blocks(PAGES / "kubernetes.md", "Connect an application", "yaml")
+        (text,) = code_blocks("kubernetes", "Connect an application", "yaml")
         return yaml.safe_load(text)
 
     def create(self, item):

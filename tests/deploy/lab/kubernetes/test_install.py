@@ -2,7 +2,7 @@
 
 from tests.deploy.lab.kubernetes.operator import CHART, SMALL
 from tests.deploy.lab.machines import wait_for
-from tests.support.runbook import read_page
+from tests.support.runbook import commands
 
 
 def remains(operator):
@@ -52,7 +52,7 @@ def test_lock_survives_when_all_pods_are_deleted(operator):
 
 
 def test_uninstall_and_what_the_next_install_does_with_the_remains(operator):
-    uninstall, delete = (line.command for line in read_page("kubernetes")["Uninstall"])
+    uninstall, delete = (line.command for line in commands("kubernetes", "Uninstall"))
     with operator.resuming():
         operator.shell(uninstall)
         operator.install_chart()

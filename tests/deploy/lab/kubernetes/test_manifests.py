@@ -1,12 +1,12 @@
-"""kubernetes-manifests.md: a cluster from `ticketing deploy kubernetes`."""
+"""docs/reference/kubernetes.md: a cluster from `ticketing deploy kubernetes`."""
 
 import pytest
 
 from tests.deploy.lab import layers
 from tests.deploy.lab.kubernetes.operator import own_namespace
-from tests.support.runbook import read_page
+from tests.support.runbook import commands
 
-PAGE = "kubernetes-manifests"
+PAGE = "docs/reference/kubernetes.md"
 VERSION_1_0 = "2abb2ef"
 APPLY = "kubectl apply -f ticketing-cluster/deploy/kubernetes"
 
@@ -21,7 +21,7 @@ def operator(lab):
 def test_cluster_of_version_1_0_moves_to_the_new_manifests_and_follows_the_page(operator):
     operator.lab.load({"released": []}, VERSION_1_0)
     layers.copy_source(operator.machine.path(f"{operator.home}/released"), VERSION_1_0)
-    init = read_page(PAGE)["Install"][0].command
+    init = commands(PAGE, "Install")[0].command
     for command in (init, "ticketing deploy kubernetes --image registry.example/ticketing:released"):
         operator.shell(f"PYTHONPATH=~/released {command}")
     operator.shell(APPLY)
@@ -33,8 +33,8 @@ def test_cluster_of_version_1_0_moves_to_the_new_manifests_and_follows_the_page(
         operator.follow(PAGE, "Upgrade")
         assert operator.images() == {"2"}
         operator.follow(PAGE, "Run commands")
-        for section, nodes in (("Grow with manifests", 5), ("Shrink with manifests", 3)):
-            operator.follow("replace-a-node", section)
+        for section, nodes in (("Grow to five nodes", 5), ("Shrink to three nodes", 3)):
+            operator.follow(PAGE, section)
             operator.wait_for_pods(nodes)
             assert operator.healthy()["redundancy"] == nodes // 2
             assert operator.get("pdb ticketing")["spec"]["minAvailable"] == nodes - 1

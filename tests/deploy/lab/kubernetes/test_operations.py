@@ -44,13 +44,13 @@ def test_resize_to_five_three_and_five_loses_no_lock(operator):
     with operator.client():
         assert_size(operator, 3)
         for section, nodes in (
-            ("Grow with Helm", 5),
-            ("Shrink with Helm", 3),
-            ("Grow with Helm", 5),
+            ("Grow to five nodes", 5),
+            ("Shrink to three nodes", 3),
+            ("Grow to five nodes", 5),
         ):
             # A new admin pod that still has nodes=5 must not undo the shrink.
             operator.follow(
-                "replace-a-node", section, {"--yes": f"--yes && {RESTART_ADMIN}"} if nodes == 3 else {}
+                "kubernetes", section, {"--yes": f"--yes && {RESTART_ADMIN}"} if nodes == 3 else {}
             )
             assert_size(operator, nodes)
     # The removed nodes had the same addresses as the new ones, which the operator must not be told to delete.

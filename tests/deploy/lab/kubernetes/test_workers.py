@@ -8,7 +8,7 @@ import pytest
 from tests.deploy.lab.kubernetes.lab import NOTICE_S, WORKERS
 from tests.deploy.lab.kubernetes.operator import CHANGE, is_ready
 from tests.deploy.lab.machines import wait_for
-from tests.support.runbook import read_page
+from tests.support.runbook import commands
 
 EXAMPLE = "worker-2"
 PREPARE_FOR_SHUTDOWN = (
@@ -50,7 +50,7 @@ def test_leader_on_a_dead_worker_rejoins_elsewhere(operator, roles):
 def test_drain_waits_while_another_worker_is_dead(operator, roles):
     leader, follower = roles
     workers = operator.workers()
-    drain = read_page("kubernetes")["Drain a worker"][0].command.replace(EXAMPLE, workers[leader])
+    drain = commands("kubernetes", "Drain a worker")[0].command.replace(EXAMPLE, workers[leader])
     with operator.client():
         operator.machines[workers[follower]].power_off()
         wait_for(lambda: not is_ready(operator.pods()[follower]), "Kubernetes notices the dead worker")
