@@ -1,4 +1,4 @@
-"""The single-machine commands of docs/operations. tests/operations runs those for several hosts."""
+"""The single-machine commands of docs/operations. tests/deploy/lab runs those for several hosts."""
 
 import os
 import re
@@ -10,7 +10,7 @@ import time
 import pytest
 
 from tests.support.cli_process import alive
-from tests.support.runbook import PAGES
+from tests.support.runbook import section
 from tests.support.waiting import until_sync
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -19,8 +19,7 @@ START = ("node", "start", "--all", "--detach")
 
 def follow(cluster, page, title, **variables):
     """Run a section's command."""
-    section = (PAGES / f"{page}.md").read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
-    (line,) = re.findall(r"^\$ ticketing (.*)", section, re.MULTILINE)
+    (line,) = re.findall(r"^\$ ticketing (.*)", section(page, title), re.MULTILINE)
     words = subprocess.check_output(["sh", "-c", f"echo {line}"], env=variables, text=True).split()
     cluster.ok(*words)
 
@@ -85,6 +84,6 @@ def test_recover_without_any_state(cluster):
         assert cluster.run("node", "start", number, "--detach", "--wait", "0")[0] == 7
     until_sync(lambda: "majority lost" in cluster.run("status")[1])
     highest = int(time.time() + 86_400) << 20  # Above what the wall clock would give.
-    follow(cluster, "manual-recovery", "If every `state/` directory is lost", HIGHEST=str(highest))
+    follow(cluster, "quorum-loss", "If every `state/` directory is lost", HIGHEST=str(highest))
     follow(cluster, "quorum-loss", "End the wait early")
     assert int(cluster.ok("acquire", "key")) > highest
