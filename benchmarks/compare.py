@@ -18,8 +18,6 @@ from benchmarks.results import Results
 from benchmarks.support import disk, peers
 from benchmarks.support.delayed_network import one_ms_apart
 from benchmarks.systems.etcd import Etcd
-from benchmarks.systems.ours import ThreeNodesCompiled
-from tests.compiled.runs import COMPILED, is_current
 
 
 def run(results: Results, part: str, rounds: int, seconds: float, without: Collection[str] = ()) -> None:
@@ -69,11 +67,6 @@ def main() -> None:
         parser.error("the network part creates network namespaces: run it as root")
     if options.part == NETWORK:
         peers.install()  # Inside its namespace, the client host reaches no registry.
-    elif not is_current(COMPILED):
-        print(
-            "Skipping the compiled build, which is missing or differs from the source. Run `make compiled`."
-        )
-        options.without.append(ThreeNodesCompiled.name)
     results = Results()
     run(results, options.part, options.rounds, options.seconds, options.without)
     print(page.throughput(results, options.part))

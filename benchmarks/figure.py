@@ -1,13 +1,14 @@
-"""Single measured values, and percentiles."""
+"""Single measured values, percentiles and ratios."""
 
 from __future__ import annotations
 
 import math
 import statistics
 from collections.abc import Callable, Iterable, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 NOT_MEASURED = "Not measured in this run."
+Runs = list[dict[str, Any]]
 
 
 class Figure(NamedTuple):
@@ -36,6 +37,14 @@ def with_range(values: Sequence[float], show: Callable[[float], str] = number) -
     """Format the median, then the lowest and the highest value if they differ."""
     low, middle, high = map(show, (min(values), statistics.median(values), max(values)))
     return middle if low == high else f"{middle} ({low} to {high})"
+
+
+def ratio(runs: Runs, baseline: Runs, statistic: str = "rate") -> str:
+    """Return the median over the rounds of the ratio within a round, then the lowest and the highest."""
+    if runs is baseline:
+        return "1"
+    divisors = {run["round"]: run[statistic] for run in baseline}
+    return with_range([run[statistic] / divisors[run["round"]] for run in runs], "{:.2f}".format)
 
 
 def print_figures(figures: Iterable[Figure]) -> None:

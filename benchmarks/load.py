@@ -66,8 +66,10 @@ def overtaken(grants: Sequence[Grant], begin: float) -> int:
     return count
 
 
-def measure(system: System, client: str, workload: Workload, seconds: float) -> dict[str, float]:
-    """Return pairs per second, µs per acquire and µs of CPU time per pair."""
+def measure(
+    system: System, client: str, workload: Workload, seconds: float, leader_pid: int | None = None
+) -> dict[str, float]:
+    """Return pairs per second, µs per acquire and µs of CPU time per pair, also of the leader if it is named."""
     prefix = f"bench-{time.monotonic_ns()}"
     keys = [workload.keys(prefix, number) for number in range(workload.workers)]
     context = multiprocessing.get_context("fork")
@@ -83,25 +85,30 @@ def measure(system: System, client: str, workload: Workload, seconds: float) -> 
             child_end.close()
         for pipe in pipes:
             receive(pipe)
-        servers, begin = system.pids(), time.monotonic() + workload.warm_up_s
+        groups = {"server": system.pids(), "client": [worker.pid for worker in workers]}
+        if leader_pid:
+            groups = {"leader": [leader_pid]} | groups
+        begin = time.monotonic() + workload.warm_up_s
         for pipe in pipes:
             pipe.send(begin + seconds)
         cpu = []
         for moment in (begin, begin + seconds):
             time.sleep(max(0.0, moment - time.monotonic()))
-            cpu.append((cpu_ns(servers), cpu_ns([worker.pid for worker in workers])))
+            cpu.append({name: cpu_ns(pids) for name, pids in groups.items()})
         grants = [Grant(*grant) for pipe in pipes for grant in receive(pipe)]
     finally:
         for worker, pipe in zip(workers, pipes, strict=True):
             worker.kill()
             worker.join()
             pipe.close()
-    return summarize(grants, begin, seconds, *(after - before for before, after in zip(*cpu, strict=True)))
+    before, after = cpu
+    return summarize(grants, begin, seconds, {name: after[name] - before[name] for name in groups})
 
 
 def summarize(
-    grants: Sequence[Grant], begin: float, seconds: float, server_ns: int, client_ns: int
+    grants: Sequence[Grant], begin: float, seconds: float, used_ns: dict[str, int]
 ) -> dict[str, float]:
+    """`used_ns` is the CPU time of each group of processes."""
     pairs = sum(begin <= grant.granted < begin + seconds for grant in grants)
     if not pairs:
         raise RuntimeError(f"no pair finished in {seconds:.1f} s; measure for longer")
@@ -114,8 +121,7 @@ def summarize(
         "p99_us": percentile(waits_us, 99),
         "max_us": max(waits_us),
         "overtaken_percent": 100 * overtaken(grants, begin) / len(waits_us),
-        "server_cpu_us": server_ns / pairs / 1000,
-        "client_cpu_us": client_ns / pairs / 1000,
+        **{f"{name}_cpu_us": used / pairs / 1000 for name, used in used_ns.items()},
     }
     return {name: round(value, 1) for name, value in stats.items()}
 

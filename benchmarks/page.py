@@ -8,10 +8,9 @@ import textwrap
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from benchmarks import failover, plan
-from benchmarks.figure import NOT_MEASURED, Figure, markdown, number, with_range
+from benchmarks.figure import NOT_MEASURED, Figure, Runs, markdown, number, ratio, with_range
 from benchmarks.native.plan import SPEED
 from benchmarks.results import FILE, Results
 from benchmarks.rush import chart
@@ -40,7 +39,6 @@ RATIOS = {
     "Rate of 16 processes, ticketing to redis-py, both with TLS": (plan.PROCESSES, plan.REDIS, "rate"),
 }
 """A workload on loopback, the subject that ours is divided by, and the statistic."""
-Runs = list[dict[str, Any]]
 fill = partial(textwrap.fill, width=120, break_on_hyphens=False)
 
 
@@ -60,14 +58,6 @@ def values(runs: Runs, statistic: str, unit: float = 1) -> list[float]:
 
 def median(runs: Runs, statistic: str, unit: float = 1) -> float:
     return statistics.median(values(runs, statistic, unit))
-
-
-def ratio(runs: Runs, baseline: Runs, statistic: str = "rate") -> str:
-    """Return the median over the rounds of the ratio within a round, then the lowest and the highest."""
-    if runs is baseline:
-        return "1"
-    divisors = {run["round"]: run[statistic] for run in baseline}
-    return with_range([run[statistic] / divisors[run["round"]] for run in runs], "{:.2f}".format)
 
 
 def throughput(results: Results, part: str) -> str:

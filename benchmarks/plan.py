@@ -6,14 +6,11 @@ from typing import NamedTuple
 
 from benchmarks.load import Workload
 from benchmarks.systems.etcd import Etcd
-from benchmarks.systems.ours import UNCONFIRMED, ThreeNodes, ThreeNodesCompiled, ThreeNodesPlain
+from benchmarks.systems.ours import UNCONFIRMED, ThreeNodes, ThreeNodesPlain
 from benchmarks.systems.postgres import Postgres
 from benchmarks.systems.redis import Redis, RedisWithReplica
 
-SYSTEMS = {
-    one.name: one
-    for one in (ThreeNodes, ThreeNodesPlain, ThreeNodesCompiled, Etcd, Postgres, Redis, RedisWithReplica)
-}
+SYSTEMS = {one.name: one for one in (ThreeNodes, ThreeNodesPlain, Etcd, Postgres, Redis, RedisWithReplica)}
 
 
 class Subject(NamedTuple):
@@ -23,7 +20,7 @@ class Subject(NamedTuple):
     client: str = ""
 
 
-OURS, PLAIN, COMPILED = (Subject(one.name) for one in (ThreeNodes, ThreeNodesPlain, ThreeNodesCompiled))
+OURS, PLAIN = Subject(ThreeNodes.name), Subject(ThreeNodesPlain.name)
 REDIS = Subject(Redis.name)
 HEADLINE = (OURS, Subject(Etcd.name), Subject(Postgres.name), REDIS)
 
@@ -46,6 +43,6 @@ WORKLOADS = {
         TASKS: HEADLINE,
         SALE: HEADLINE,
     },
-    LOOPBACK: {PROCESSES: (OURS, PLAIN, REDIS, COMPILED), TASKS: (OURS, PLAIN, COMPILED)},
+    LOOPBACK: {PROCESSES: (OURS, PLAIN, REDIS), TASKS: (OURS, PLAIN)},
 }
 """By part. The first subject of a workload is the baseline of its relative rates."""

@@ -8,12 +8,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from benchmarks.figure import markdown, number, with_range
+from benchmarks.figure import Runs, markdown, number, with_range
 from benchmarks.results import Results
 from benchmarks.rush import plan
 from benchmarks.systems.ours import ThreeNodes, ThreeNodesLimited
 
-Runs = list[dict[str, Any]]
 ON_SCHEDULE_PERCENT = 95
 TITLES = {system.name: system.title for system in plan.CHART_SYSTEMS}
 _hundredths = partial(with_range, show="{:.2f}".format)

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from benchmarks import failover, page, plan, report
+from benchmarks import capacity, failover, page, plan, report
 from benchmarks.figure import NOT_MEASURED
 from benchmarks.results import FILE, Results
 from benchmarks.systems.processes import PROJECT
@@ -66,6 +66,20 @@ def test_the_capacity_is_half_of_the_median_over_the_network():
     for workload, rate in ((plan.PROCESSES, 1730), (plan.TASKS, 6190), (plan.SALE, 480)):
         add_runs(results, plan.NETWORK, workload, plan.OURS, 1, rate, 9000)
     assert re.findall(r"\| ([\d,]+) \|", page.capacity(results)) == ["860", "3,100", "60"]
+
+
+def test_the_derived_capacity_counts_every_round_and_the_ratio_stays_within_one():
+    results = Results()
+    rounds = {"cluster": [(100, 3000), (500, 1000)], "cluster-compiled": [(50, 1000), (400, 1000)]}
+    for system, runs in rounds.items():
+        for number, (cpu_us, pairs) in enumerate(runs):
+            labels = {"workload": "Load", "system": system, "round": number}
+            results.add("runs", capacity.PART, labels | {"leader_cpu_us": cpu_us, "pairs": pairs, "rate": 1})
+    add_runs(results, plan.NETWORK, plan.PROCESSES, plan.OURS, 1)
+    assert capacity.measured_table(results).splitlines()[2:] == [
+        "| Load | 300 (100 to 500) | 225 (50 to 400) | 0.65 (0.50 to 0.80) | 1 | 1 |"
+    ]
+    assert capacity.derived_table(results).splitlines()[2:] == ["| Load | 5,000 | 4,400 |"]
 
 
 def test_the_failover_sentence_includes_the_worst_trial_of_either_load():

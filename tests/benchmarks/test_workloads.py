@@ -1,15 +1,16 @@
 """The benchmarks can still start real servers and measure them. No test here judges their speed."""
 
 import contextlib
+import itertools
 import os
 from pathlib import Path
 
 import pytest
 
-from benchmarks import failover
+from benchmarks import capacity, failover, load
 from benchmarks.load import HOLD_S, Workload, measure
 from benchmarks.support.delayed_network import DelayedNetwork
-from benchmarks.systems.ours import UNCONFIRMED, ThreeNodes
+from benchmarks.systems.ours import UNCONFIRMED, Standalone, ThreeNodes
 from benchmarks.systems.postgres import Postgres
 from benchmarks.systems.system import System
 from tests.support.needs import missing, need_namespaces
@@ -41,6 +42,20 @@ def test_postgres_serves_both_styles():
     with Postgres() as server:
         assert measure(server, "", SALE, 0.5)["p50_us"] >= HOLD_S * 1e6
         assert measure(server, "", PROCESSES, 0.5)["server_cpu_us"] > 0
+
+
+def test_the_capacity_counts_only_the_leader_and_refuses_a_run_with_an_election(monkeypatch):
+    with Standalone() as node:
+        # This process stands in for a follower.
+        monkeypatch.setattr(node, "pids", lambda: [node.processes[0].pid, os.getpid()])
+        monkeypatch.setattr(load, "cpu_ns", lambda pids: len(pids) * next(readings))
+        readings = iter([0] * 3 + [10**9] * 3)
+        stats = capacity.measure(node, PROCESSES, 1)
+        assert stats["leader_cpu_us"] == round(1e6 / stats["pairs"], 1) < stats["server_cpu_us"]
+        monkeypatch.setattr(node, "term", itertools.count().__next__)
+        monkeypatch.setattr(load, "measure", lambda *_, **__: stats)
+        with pytest.raises(RuntimeError, match="held an election"):
+            capacity.measure(node, PROCESSES, 1)
 
 
 def test_one_failover_trial_loses_no_grant():
