@@ -1,8 +1,12 @@
 """When the chart's pre-stop hook ends. `test_majority_rule.py` has its decision that a node may stop."""
 
 import asyncio
+import base64
+import json
 import threading
+import time
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,6 +25,7 @@ ROLLING, AWAY, REFUSED = (
     AdminError("kubernetes", ""),
     api.AccessRefusedError("kubernetes", ""),
 )
+EXPIRED = api.TokenExpiredError("kubernetes", "")
 DELETED = [NodePod(n, str(n), "old", terminating=True, spare_s=WAIT_S) for n in (1, 2, 3)]
 OWN, OTHER = DELETED[2], NodePod(2, "2", "old")
 LEADER = {"domain": "1.a", "role": "leader", "serving": True}
@@ -29,7 +34,10 @@ LEADERLESS = {"domain": "1.a", "role": "candidate"}
 
 
 class World:
-    """Runs the hook of node-3 while node-1 is down. Each list has one entry a second, and its last one stays."""
+    """Runs the hook of node-3. Each list has one entry a second, and its last one stays.
+
+    node-1 is down, unless an entry of `nodes` has three statuses.
+    """
 
     def __init__(self, monkeypatch):
         self.now_s, self.notices = 0, []
@@ -46,14 +54,14 @@ class World:
         return entry
 
     def fetch_statuses(self, _access):
-        statuses = zip(ACCESS.nodes, (None, *self.current(self.nodes)), strict=True)
+        statuses = zip(ACCESS.nodes, (None, *self.current(self.nodes))[-3:], strict=True)
         return [Reply(*node, status and status | {"place": node[0]}) for node, status in statuses]
 
     def call(self, _access, address, method, _path, body=None):
         if method == "POST":
             self.current(self.accepts)
             self.notices.append((address, body["in_s"]))
-        return {"can_stop": False}
+        return {"can_stop": len(self.current(self.nodes)) == 3}
 
     def run(
         self,
@@ -112,6 +120,22 @@ CASES = {
     "network fails briefly": ({"nodes": ([(None, LEADERLESS)] * 10 + [(LEADER, FOLLOWER)]) * 10}, WAIT_S),
     "no DNS and no API, but open links": ({"sets": [AWAY], "nodes": [(None, FOLLOWER)]}, WAIT_S),
     "hook's token is outdated": ({"nodes": [(None, None)]}, WAIT_S),
+    "pod's token expires": ({"sets": [ROLLING, EXPIRED]}, WAIT_S),
+    "pod's token expires, and the missing node returns": (
+        {"sets": [ROLLING, EXPIRED], "nodes": [(LEADER, FOLLOWER)] * 11 + [(FOLLOWER, LEADER, FOLLOWER)]},
+        10 + 3 * FUTILE_S,
+    ),
+    "pod's token expires, and another node stops first": (
+        {
+            "sets": [ROLLING, EXPIRED],
+            "nodes": [(LEADER, FOLLOWER), (FOLLOWER | {"stopping": True}, LEADER, FOLLOWER)],
+        },
+        WAIT_S,
+    ),
+    "pod's token expires, and the release is uninstalled": (
+        {"sets": [ROLLING, EXPIRED], "nodes": [(LEADER, FOLLOWER), (None, LEADERLESS)]},
+        3 * FUTILE_S,
+    ),
 }
 
 
@@ -144,6 +168,32 @@ def test_deadline_follows_the_grace_period_that_the_pod_really_has(
     }
     monkeypatch.setattr(api, "get", lambda *_: pod)
     assert Workload("shop", "ticketing").pod(3).spare_s == spare_s
+
+
+def jwt(expires_in_s):
+    claims = json.dumps({"exp": int(time.time()) + expires_in_s}).encode()
+    return f"e30.{base64.urlsafe_b64encode(claims).decode().rstrip('=')}.c2ln"
+
+
+@pytest.mark.parametrize(
+    ("status", "expires_in_s", "error"),
+    [
+        (401, -120, api.TokenExpiredError),
+        (401, 3000, api.AccessRefusedError),
+        (401, None, api.AccessRefusedError),
+        (403, -120, api.AccessRefusedError),
+    ],
+)
+def test_expired_token_is_told_from_a_deleted_account(monkeypatch, tmp_path, status, expires_in_s, error):
+    (tmp_path / "token").write_text("opaque" if expires_in_s is None else jwt(expires_in_s))
+    connection = Mock(getresponse=lambda: Mock(status=status, read=lambda: b'{"message": "Unauthorized"}'))
+    monkeypatch.setattr(api, "ACCOUNT", tmp_path)
+    monkeypatch.setattr(api, "ssl", Mock())
+    monkeypatch.setattr(api.http.client, "HTTPSConnection", lambda *_, **__: connection)
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+    monkeypatch.setenv("KUBERNETES_SERVICE_PORT", "1")
+    with pytest.raises(error):
+        api.get("/api")
 
 
 async def busy_callback():

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import base64
 import http.client
 import json
 import os
 import ssl
+import time
 from pathlib import Path
 from typing import Any
 
@@ -19,11 +21,17 @@ KUBELET_DELAY_S = 0.5
 """Lets a changed Secret reach the kubelets before the annotation does."""
 
 TIMEOUT_S = 10.0
+_CLOCK_ERROR_S = 60
+"""How far this worker's clock may be behind the API server's."""
 _RIGHTS_HINT = "check that the chart's Role and RoleBinding exist, and that the chart has the image's version"
 
 
 class AccessRefusedError(AdminError):
     """The pod's ServiceAccount is deleted or lacks a right."""
+
+
+class TokenExpiredError(AdminError):
+    """The pod's token is too old. A kubelet stops renewing it once the pod is deleted."""
 
 
 def get(path: str, timeout_s: float = TIMEOUT_S) -> dict[str, Any] | None:
@@ -59,7 +67,8 @@ def _request(
         # Python's default context is strict about certificate extensions that the CAs of older clusters lack.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.load_verify_locations(ACCOUNT / "ca.crt")
-        headers = {"Authorization": f"Bearer {(ACCOUNT / 'token').read_text()}", "Content-Type": content_type}
+        token = (ACCOUNT / "token").read_text()
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": content_type}
         connection = http.client.HTTPSConnection(host, port, timeout=timeout_s, context=context)
         try:
             connection.request(method, path, None if body is None else json.dumps(body), headers)
@@ -74,7 +83,19 @@ def _request(
         return None
     if response.status >= 300:
         message = f"the Kubernetes API refused a request: {answer.get('message')}"
+        if response.status == http.client.UNAUTHORIZED and _has_expired(token):
+            hint = "check that the kubelet of this pod's worker can renew the token"
+            raise TokenExpiredError("kubernetes", f"{message}, because the pod's token has expired", hint)
         if response.status in (401, 403):
             raise AccessRefusedError("kubernetes", message, _RIGHTS_HINT)
         raise AdminError("kubernetes", message)
     return answer
+
+
+def _has_expired(token: str) -> bool:
+    """The API server answers 401 alike to an expired token and to a deleted ServiceAccount. The token is a JWT."""
+    try:
+        claims = json.loads(base64.urlsafe_b64decode(token.split(".")[1] + "=="))
+        return float(claims["exp"]) < time.time() + _CLOCK_ERROR_S
+    except (LookupError, TypeError, ValueError):
+        return False

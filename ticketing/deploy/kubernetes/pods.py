@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from ticketing.deploy.kubernetes import api
 
-_NUMBERS = range(1, 6)
+NUMBERS = range(1, 6)
 _CONTAINER = "ticketing"
 _STOP_S = 40
 """The time that a node needs to stop with the chart's default settings."""
@@ -68,7 +68,7 @@ class Workload(NamedTuple):
 
     def pods(self) -> list[NodePod]:
         """Return the pods that exist."""
-        return [pod for number in _NUMBERS if (pod := self.pod(number))]
+        return [pod for number in NUMBERS if (pod := self.pod(number))]
 
     def node_set(self) -> NodeSet:
         """Return the StatefulSet."""

@@ -12,6 +12,7 @@ Invariants:
 
 An eviction that comes later does not end the wait, because Kubernetes skips the disruption budget for a deleted pod.
 A shutdown that comes later shows only on the worker's own object, because the kubelet is still waiting for the hook.
+A long wait can outlive the pod's token. The hook then goes by what the nodes report.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from collections.abc import Callable, Iterator, Sequence
 from ticketing.admin.client import AdminAccess, Reply, call, diagnose_replies, fetch_statuses, statuses_of
 from ticketing.admin.errors import AdminError
 from ticketing.deploy.kubernetes import api
-from ticketing.deploy.kubernetes.pods import NodePod, NodeSet, Workload
+from ticketing.deploy.kubernetes.pods import NUMBERS, NodePod, NodeSet, Workload
 from ticketing.reports.diagnosis import ClusterState
 from ticketing.reports.models import CanStop, parse
 
@@ -119,7 +120,7 @@ def _interrupted_after(seconds: float) -> Iterator[None]:
 def _wait(workload: Workload, first: NodePod, read_access: Callable[[], AdminAccess], until_s: float) -> None:
     rolled, announced, may_read_worker, useful_s = False, False, True, time.monotonic()
     while time.monotonic() < until_s:
-        access = read_access()
+        access, patience_s = read_access(), FUTILE_S
         try:
             node_set, pods = workload.node_set(), workload.pods()
             own = next((pod for pod in pods if pod.uid == first.uid), None)
@@ -138,15 +139,29 @@ def _wait(workload: Workload, first: NodePod, read_access: Callable[[], AdminAcc
             futile = cut_off or _looks_torn_down(pods, node_set)
         except api.AccessRefusedError:
             return  # The release is being uninstalled.
+        except api.TokenExpiredError:
+            # This hook no longer sees which other pods are deleted, so it gives their hooks time to go first.
+            futile, patience_s = _nodes_can_do_without(first, access), FUTILE_S * first.number
         except AdminError:
             # The Kubernetes API is away, which alone is no reason to stop.
             futile = _is_cut_off(first.node, fetch_statuses(access), pod_is_ready=False)
         if not futile:
             useful_s = time.monotonic()
-        elif time.monotonic() >= useful_s + FUTILE_S:
+        elif time.monotonic() >= useful_s + patience_s:
             return
         announced = announced or _announce(access, first, until_s)
         time.sleep(POLL_S)
+
+
+def _nodes_can_do_without(own: NodePod, access: AdminAccess) -> bool:
+    """Decide without Kubernetes. After an uninstall, the node is cut off."""
+    replies = fetch_statuses(access)
+    ready = {status.place for status in statuses_of(replies) if status.ready and not status.stopping}
+    pods = (NodePod(number, "", "") for number in NUMBERS if number != own.number)
+    staying = [pod for pod in pods if pod.node in ready]
+    agrees = _leader_agrees(access, replies, own)
+    cut_off = _is_cut_off(own.node, replies, pod_is_ready=False)
+    return cut_off or may_stop(own, staying, replies, leader_agrees=agrees)
 
 
 def _is_shutting_down(workload: Workload, own: NodePod) -> bool | None:
