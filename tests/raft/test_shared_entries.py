@@ -1,7 +1,7 @@
 """A voter whose newer log blocks elections shares its entries with the pre-candidate.
 
-Invariant: the receiver never follows the sender, and truncates only as its current term's leader could ask. It commits
-only what a later configuration proves to be committed.
+Invariant: the receiver never follows the sender, and truncates only as the last leader that it followed, or a later
+one, could ask. It commits only what a later configuration proves to be committed.
 """
 
 import msgspec
@@ -76,9 +76,11 @@ def diverged(term):
     return behind
 
 
-def test_entries_of_the_current_term_replace_those_that_have_diverged():
-    ahead, behind = Driver(A, FIVE), diverged(3)
+@pytest.mark.parametrize("term", [3, 4])  # Nobody has won term 4.
+def test_entries_of_a_later_leader_replace_those_that_have_diverged(term):
+    ahead, behind = Driver(A, FIVE), diverged(term)
     ahead.append(C, 3, (1, 1), commands(2, 3))
+    ahead.receive(C, PreVoteAnswer(term, 3, granted=False))
     for _ in range(FUTILE_CAMPAIGNS):
         ahead.time_out()
     behind.receive(A, ask(ahead, behind))
@@ -86,12 +88,21 @@ def test_entries_of_the_current_term_replace_those_that_have_diverged():
     assert ask(ahead, behind).granted
 
 
-def test_entries_of_an_earlier_term_replace_nothing():
-    """The leader of term 4 may have the receiver's entries, and an acknowledgement for them."""
-    behind = diverged(4)
+def test_entries_of_an_earlier_leader_replace_nothing():
+    """The leader of term 4 has the receiver's entries, and an acknowledgement for them."""
+    behind = orphan(B, 3)
+    behind.append(C, 4, (4, 2))
+    behind.time_out()
     before = behind.log()
     behind.receive(A, PreVoteAnswer(4, 5, False, LogTail(2, 2, commands(3))))
     assert behind.log() == before
+
+
+def test_shared_entries_are_not_replaced_by_older_ones():
+    behind = diverged(5)
+    behind.receive(A, PreVoteAnswer(5, 6, False, LogTail(2, 2, commands(4))))
+    behind.receive(C, PreVoteAnswer(5, 6, False, LogTail(2, 2, commands(3))))
+    assert behind.log() == [(2, 2), (3, 4)]
 
 
 @pytest.mark.parametrize("previous", [(0, 0), (4, 2), (3, 1)])

@@ -203,6 +203,18 @@ class Raft:
             return self._election.deadline_ns
         return min(leader_state.next_deadline_ns, leader_state.replication.batch_due_ns)
 
+    def electable_from(self) -> int:
+        """Return the index up to which a voter must match this leader's log to be electable without it.
+
+        The others could not bring a voter with less up to date: they may have compacted what it lacks, and its log may
+        have diverged for several terms. A majority always has this index.
+        """
+        replica, leader_state = self._replica, self._election.leader_state
+        if leader_state is None or replica.commit_index < leader_state.term_start_index:
+            return 0
+        kept_after = replica.log.base_keeping(replica.commit_index, replica.settings.log_keep_bytes)
+        return max(kept_after, leader_state.term_start_index)
+
     def progress(self, member: Member) -> ProgressView | None:
         """Return a member's replication progress. Return None for a non-member, or if this is not the leader."""
         leader_state = self._election.leader_state

@@ -37,6 +37,7 @@ class Replica:
         "applied_index",
         "commit_index",
         "configurations",
+        "followed_term",
         "log",
         "me",
         "outbox",
@@ -61,6 +62,8 @@ class Replica:
         self.rng = rng
         self.term = term
         self.vote = vote
+        self.followed_term = term
+        """No leader of a later term has an acknowledgement from this member."""
         self.log = Log(base.index, base.term)
         self.configurations = Configurations(base.index, base.configuration)
         self.commit_index = base.index
@@ -109,6 +112,7 @@ class Replica:
         log = self.log
         entries = message.entries
         previous = message.prev_index
+        self.followed_term = self.term
         if previous < self.commit_index:
             # Every later leader has our committed entries, so skip them. They may also be compacted already.
             known = self.commit_index - previous
@@ -144,7 +148,7 @@ class Replica:
         log = self.log
         if not log.contains(index, term):
             common = log.last_of_term(index, term)
-            if log.last_term != self.term or common >= index or log.term_at(common) > term:
+            if common >= index or log.term_at(common) > term:
                 return None
             index, term = common, log.term_at(common)
         if index >= log.last_index:
@@ -155,14 +159,14 @@ class Replica:
     def extend(self, tail: LogTail, now_ns: int) -> None:
         """Append another member's entries if they follow one of ours.
 
-        By log matching (thesis 3.5), the log is then still a prefix of some leader's. Only a tail that ends in our
-        current term may truncate, because that term's leader could have sent it. An older one could remove entries
-        that we have acknowledged to a later leader.
+        By log matching (thesis 3.5), the log is then still a prefix of some leader's. A tail may truncate unless we
+        have followed a later leader than that of its last entry, because that one could have sent it. An older tail
+        could remove entries that we have acknowledged.
         """
         log, previous, entries = self.log, tail.prev_index, tail.entries
         if not entries or previous < self.commit_index or not log.contains(previous, tail.prev_term):
             return
-        if previous == log.last_index or entries[-1].term == self.term:
+        if previous == log.last_index or entries[-1].term >= max(self.followed_term, log.last_term):
             self._store(previous, entries, now_ns)
             # No leader proposes a change before the previous one is committed, so at most one stays open.
             self.commit_index = max(self.commit_index, self.configurations.previous_index)

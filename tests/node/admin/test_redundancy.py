@@ -4,6 +4,7 @@ import msgspec
 import pytest
 
 from tests.node.fake_shell import OWNER, VirtualCluster, formed
+from tests.node.steps import SMALL_LOG, hold
 from ticketing.node.clock import messages as clock_messages
 from ticketing.node.membership import messages as membership_messages
 from ticketing.node.membership.messages import IfHalting
@@ -14,8 +15,8 @@ from ticketing.reports.models import Cause, RedundancyLimit
 from ticketing.units import MS, SECOND
 
 
-def settled(size):
-    cluster = formed(size)
+def settled(size, **options):
+    cluster = formed(size, **options)
     cluster.world.run(2 * SECOND)
     assert reported(cluster) == size // 2
     return cluster
@@ -227,6 +228,27 @@ def test_five_nodes_with_a_cut_link_survive_two_leaders_although_the_middle_node
         each.drops = drops
     assert grants(cluster)
     assert (cluster.leader, middle.up.state.table.held.get(b"lost")) == (middle, None)
+
+
+@pytest.mark.parametrize("caught_up", [False, True])
+def test_middle_node_that_needs_a_snapshot_is_not_counted_on(caught_up):
+    cluster = settled(5, raft=SMALL_LOG)
+    leader, (ahead, middle, beyond, other) = cluster.leader, cluster.followers
+    cut(ahead, beyond)
+    cluster.world.run(2 * LASTING_NS)
+    cluster.cover_all_leases()
+    leader.buffered = lambda link: 1 << 30 if link.purpose == "snapshot" else 0
+    middle.drops = lambda sender, *_: sender == leader.spec.name
+    hold(cluster, range(100))
+    middle.drops = lambda *_: False
+    cluster.world.run(2 * SECOND)
+    assert (reported(cluster), limit(cluster).without) == (1, names(leader, other))
+    if caught_up:
+        del leader.buffered
+        cluster.world.until(lambda: reported(cluster) == 2, 30 * SECOND)
+    leader.kill()
+    other.kill()
+    assert grants(cluster) == caught_up
 
 
 # --- no false alarms

@@ -40,6 +40,13 @@ def test_without_faults_the_live_voters_decide(voters, down, expected):
     assert predict(conditions(voters, down=down)) == (expected, expected, (), ())
 
 
+@pytest.mark.parametrize(("behind", "redundancy", "without"), [("d", 1, "ae"), ("b", 2, "")])
+def test_only_survivor_that_reaches_both_others_must_not_be_behind(behind, redundancy, without):
+    verdict = predict(conditions("abcde", "link:bc")._replace(behind=frozenset(members(behind))))
+    assert (verdict.redundancy, verdict.without) == (redundancy, members(without))
+    assert verdict.causes == faults("link:bc" if without else "")
+
+
 def test_joint_configuration_takes_the_weaker_half():
     assert predict(conditions("adc", down="b")).redundancy == 1
     assert predict(conditions("adc", outgoing="abc", down="b")).redundancy == 0

@@ -99,6 +99,7 @@ class Coordinator:
             stopping=tuple(voter for voter in voters if self._stops.wants_to_stop(voter, now_ns)),
             faults=self._faults.current(now_ns),
             covers=all_keep_covers(configuration.members()),
+            electable_from=raft.electable_from(),
         )
         # A stopping leader counts as lost once it has a successor or is nearly out of time. If all voters want to
         # stop, it stays and approves one, which can lead when it is back. Otherwise all would time out together.

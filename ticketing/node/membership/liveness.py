@@ -80,6 +80,8 @@ class ClusterView(NamedTuple):
     faults: frozenset[Fault] = frozenset()
     covers: bool = False
     """Grants need a majority of working disks."""
+    electable_from: int = 0
+    """A voter with a shorter log needs a leader to catch up."""
 
     @property
     def stable(self) -> bool:
@@ -118,7 +120,8 @@ class ClusterView(NamedTuple):
     def conditions(self, now_ns: int) -> Conditions:
         """Return the input of the verdict."""
         alive = frozenset(member for member in self.configuration.members() if self.alive(member, now_ns))
-        return Conditions(self.configuration, alive, self.faults, self.me, self.covers)
+        behind = frozenset(member for member, peer in self.peers.items() if peer.match < self.electable_from)
+        return Conditions(self.configuration, alive, self.faults, self.me, self.covers, behind)
 
     def halting_causes(self, stopping: Member, now_ns: int) -> tuple[Cause, ...]:
         """Return why the other voters could not grant locks after a stop, although they are a majority."""

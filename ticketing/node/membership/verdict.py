@@ -51,6 +51,8 @@ class Conditions(NamedTuple):
     leader: Member | None = None
     covers: bool = False
     """Grants need a majority of working disks, as with `recover_with = "majority"`."""
+    behind: frozenset[Member] = frozenset()
+    """Voters that lag too far to be elected, as while they get a snapshot. They still vote."""
 
 
 class Verdict(NamedTuple):
@@ -103,7 +105,8 @@ def _grants(conditions: Conditions) -> bool:
     """Return whether leadership ends up with a voter that can grant.
 
     A fit leader stays. Otherwise any voter that reaches a majority can be elected. If that one is unfit, it transfers
-    leadership to any fit voter that it reaches (`Leadership.transfer_if_unfit`).
+    leadership to any fit voter that it reaches (`Leadership.transfer_if_unfit`). A voter that is behind
+    cannot be the only candidate.
     """
     electable = {voter for voter in conditions.alive if _is_majority(conditions, _reached(conditions, voter))}
     fit = {voter for voter in electable if _is_fit(conditions, voter)}
@@ -112,7 +115,7 @@ def _grants(conditions: Conditions) -> bool:
         leaders = {winner} if winner in fit else fit & _reached(conditions, winner)
         if not leaders or not all(_is_covered(conditions, leader) for leader in leaders):
             return False
-    return bool(electable)
+    return not electable <= conditions.behind
 
 
 def _is_fit(conditions: Conditions, voter: Member) -> bool:
