@@ -34,7 +34,7 @@ if TYPE_CHECKING:
         Unsupported,
     )
 
-__version__ = "1.4.0"
+__version__ = "1.5.0"
 
 __all__ = [
     "AccessDenied",

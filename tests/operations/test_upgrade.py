@@ -21,7 +21,7 @@ from ticketing.node.peers.handshake import FORMAT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
-RESUMING_VERSIONS = ["0817268", "f5aab883", "758f3c81"]
+RESUMING_VERSIONS = ["0817268", "f5aab883", "758f3c81", "d76df217"]
 """These save their state when they stop, so a restart needs no snapshot."""
 OLDER_VERSIONS = [
     ("4eab79b", 1),
@@ -129,7 +129,7 @@ async def test_the_last_release_upgrades_and_rolls_back_under_load(
         await workload.release_kept()
 
 
-@pytest.mark.parametrize("commit", ["f5aab883", "758f3c81"])
+@pytest.mark.parametrize("commit", ["f5aab883", "758f3c81", "d76df217"])
 async def test_locks_waiters_and_history_survive_an_upgrade_and_its_rollback(
     make_cluster: MakeCluster, previous: Path
 ) -> None:
