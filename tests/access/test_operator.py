@@ -11,7 +11,7 @@ import pytest
 from tests.support.cli_in_process import exported_secret, run
 from tests.support.cluster import Cluster
 from tests.support.raw_http import request_raw
-from tests.support.runbook import PAGES
+from tests.support.runbook import section
 from tests.support.terminal import process_on_terminal
 from tests.support.waiting import until
 from tests.support.wire import SessionClosedError
@@ -53,15 +53,22 @@ async def token_metrics(node, token):
     return {f"{name} {metric}": float(value) for metric, name, value in rows}
 
 
+def comparable(output):
+    """Mask what differs between runs: tokens, fingerprints, durations, a holder's host and process id, and layout."""
+    varying = r"\b(\d{16,}|[0-9a-f]{12}|[\d.]+m?s|(?<=\] ticketing )\S+ \d+)\b"
+    return re.sub(varying, "_", " ".join(output.split()))
+
+
 async def test_guide(node, tmp_path):
-    page = (PAGES / "share-a-cluster.md").read_text()
+    page = section("credentials", "Share a cluster between teams")
     steps = re.findall(r"(?m)^ops\$ ticketing (.*)\n((?:(?!ops\$|```).*\n)*)", page)
     assert len(steps) == page.count("ops$") > 0
     for command, expected in steps:
-        shown = process_on_terminal(*command.split(), folder=tmp_path)
-        text = " ".join(" ".join(shown.lines).split())
+        shown = process_on_terminal(*command.split(), folder=tmp_path, columns=200)
+        text = comparable(" ".join(shown.lines).replace(str(tmp_path), "/root"))
         assert shown.code == 0, text
-        assert re.search(".*".join(map(re.escape, " ".join(expected.split()).split("..."))), text), text
+        for part in expected.split("...\n"):
+            assert comparable(part) in text
 
 
 async def test_read_only_user_sees_token_names_and_changes_nothing(node, root, tmp_path, log_in):

@@ -6,13 +6,22 @@ import shlex
 import pytest
 
 from tests.deploy.generate import init
-from tests.support.cluster import PROJECT, run_ticketing
+from tests.support.cluster import run_ticketing
+from tests.support.runbook import section
 
 
 @pytest.mark.process
-@pytest.mark.parametrize("target", ["set-up", "compose", "kubernetes-manifests", "monitoring"])
-def test_guide_commands_write_the_files_that_the_guide_uses(tmp_path, target):
-    page = (PROJECT / f"docs/operations/{target}.md").read_text().replace("\\\n", "")
+@pytest.mark.parametrize(
+    ("name", "title"),
+    [
+        ("set-up", None),
+        ("compose", None),
+        ("docs/reference/kubernetes.md", "Deploy on Kubernetes with plain manifests"),
+        ("runbooks", None),
+    ],
+)
+def test_guide_commands_write_the_files_that_the_guide_uses(tmp_path, name, title):
+    page = section(name, title).replace("\\\n", "")
     steps = re.findall(r"^(?:ops)?\$ ticketing ((?:init|deploy) .*)\n((?:Wrote .*\n)*)", page, re.MULTILINE)
     if not steps[0][0].startswith("init"):
         init(tmp_path, ("a.example", "b.example", "c.example"))

@@ -23,7 +23,9 @@ settings:
 # plus stop_wait_s plus 35 s, and a change restarts them.
 rolloutWaitSeconds: 600
 # Ends that wait when the node's worker begins to shut down, so that the node can save in time. Turn it on for spot
-# workers. It adds a ClusterRole that can read the workers, so whoever installs the chart needs the right to create one.
+# workers. It works only if the kubelet reports the shutdown, which needs shutdownGracePeriod and
+# shutdownGracePeriodCriticalPods in the kubelet's configuration. Both are 0, or off, by default.
+# It adds a ClusterRole that can read the workers, so whoever installs the chart needs the right to create one.
 watchWorkerShutdown: false
 
 # Set no CPU limit, because a throttled node misses heartbeats.
