@@ -1,4 +1,4 @@
-"""The pytest plugin. See docs/guides/testing.md.
+"""The pytest plugin. See "Test your code" in clients/python/README.md.
 
 pytest loads it in every project that has ticketing installed. It therefore imports nothing from `ticketing` until a
 test uses a fixture: the import takes time, and the project may have its own package of that name.

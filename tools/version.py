@@ -22,7 +22,6 @@ PLACES = {
     "ticketing/deploy/chart/Chart.yaml": r"^(?:version|appVersion): ",
     "clients/jvm/README.md": _MAVEN,
     "docs/guides/moving.md": _MAVEN,
-    "docs/guides/testing.md": _MAVEN,
     "README.md": _STATUS_ROW,
     "docs/getting-started.md": f"{_STATUS_ROW}|^ticketing ",
     "docs/packages.md": r"`ticketing\S*-",

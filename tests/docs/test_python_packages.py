@@ -14,6 +14,7 @@ import pytest
 from tests.support.needs import missing
 from tests.support.new_user import PROJECT, code_blocks
 from tests.support.packages import dist, registries, run, run_on_a_cluster
+from tests.support.runbook import examples
 from tests.support.source_tree import copy_paths, copy_sources
 from ticketing import __version__
 from ticketing.testing import TemporaryNode
@@ -22,6 +23,7 @@ from tools.dist import BuildError, build_python_distribution
 pytestmark = pytest.mark.slow
 
 CLIENT, SERVER = "ticketing-client", "ticketing-server"
+README = "clients/python/README.md"
 BOTH_INSTALLED = "change the line `ticketing-server` to `ticketing-client[server]`"
 APPLICATION = """
 import sys, saro_ticketing, ticketing, ticketing.fencing, ticketing.testing
@@ -105,7 +107,7 @@ def assert_locks(venv, node):
 def test_the_client_wheel_takes_a_lock(venv):
     pip(venv, "install", "--no-compile", "--no-index", wheel(CLIENT))
     assert list(installed(venv)) == [CLIENT]
-    program = next(text for kind, text in code_blocks("clients/python/README.md") if kind == "python")
+    program = examples(README, "Take a lock")[0]
     script = 'bin/python -c "$0"; bin/ticketing run job -- echo ran'
     assert run_on_a_cluster("sh", "-ec", script, program, cwd=venv) == "locked seat/12\nran\n"
 
@@ -209,13 +211,13 @@ def test_an_upgrade_of_both_distributions_leaves_every_file(old_wheels, venv, no
 
 
 def test_a_uv_project_with_both_distributions_follows_the_warning(tmp_path, node):
-    guide, shop = code_blocks("docs/guides/testing.md"), tmp_path / "shop"
+    shop = tmp_path / "shop"
     new_checkout(tmp_path / "ticketing")
     shop.mkdir()
     (shop / "pyproject.toml").write_text(
         '[project]\nname = "shop"\nversion = "1"\nrequires-python = ">=3.11"\n'
     )
-    (shop / "test_shop.py").write_text(next(text for kind, text in guide if kind == "python"))
+    (shop / "test_shop.py").write_text(examples(README, "Test your code")[0])
     venv = shop / ".venv"
 
     def pytest_warns():
@@ -230,7 +232,7 @@ def test_a_uv_project_with_both_distributions_follows_the_warning(tmp_path, node
     assert not pytest_warns()
     # The guide's commands for a new project ask for the same packages.
     locked = (shop / "uv.lock").read_text()
-    shell_in(shop, next(text for kind, text in guide if kind == "sh"))
+    shell_in(shop, examples(README, "Test your code", "sh")[0])
     assert (shop / "uv.lock").read_text() == locked
 
     shell_in(shop, "uv sync --no-dev")

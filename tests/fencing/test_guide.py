@@ -1,4 +1,4 @@
-"""The examples in docs/guides/fencing.md work."""
+"""The SQL in docs/guides/fencing.md and the fencing examples in the Python README work."""
 
 import ast
 import asyncio
@@ -16,12 +16,21 @@ from sqlalchemy import text
 from sqlalchemy.exc import OperationalError
 
 from tests.fencing.shops import new_engine, open_django
-from ticketing.fencing import StaleTokenError, advance_mark, advance_marks, check_mark, create_marks
+from tests.support.runbook import examples
+from ticketing.fencing import (
+    StaleTokenError,
+    advance_mark,
+    advance_marks,
+    check_mark,
+    create_marks,
+    marks_schema,
+)
 from ticketing.testing import TemporaryNode
 
 PAGE = (Path(__file__).parents[2] / "docs/guides/fencing.md").read_text(encoding="utf-8")
-PROGRAM, *SNIPPETS = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
-*SCRIPTS, CONDITIONAL = re.findall(r"```sql\n(.*?)```", PAGE, re.DOTALL)
+SECTION = ("clients/python/README.md", "Fence database writes")
+PROGRAM, *SNIPPETS = examples(*SECTION)
+SCHEMA, *SCRIPTS, CONDITIONAL = examples("fencing.md", language="sql")
 SQL = dict(
     zip(itertools.product(["writer", "reader"], ["postgresql", "mysql", "sqlite"]), SCRIPTS, strict=True)
 )
@@ -32,7 +41,11 @@ def test_the_first_example_rejects_the_stale_holder(tmp_path, monkeypatch):
     with TemporaryNode() as node:
         monkeypatch.setenv("TICKETING_CONFIG", str(node.config))
         output = subprocess.check_output([sys.executable, "-c", PROGRAM], cwd=tmp_path, text=True, timeout=60)
-    assert output == re.search(r"```text\n(.*?)```", PAGE, re.DOTALL)[1]
+    assert [output] == examples(*SECTION, "text")
+
+
+def test_the_table_is_the_one_that_the_library_creates():
+    assert marks_schema("postgresql") + ";\n" == SCHEMA
 
 
 def create_seats(connection):

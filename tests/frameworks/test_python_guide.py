@@ -13,9 +13,9 @@ pytestmark = pytest.mark.process
 
 
 def test_examples_print_what_their_comments_show(apps):
-    source = "\n".join(
-        each for each in examples("clients/python/README.md") if not each.startswith("# From examples/")
-    )
+    sections = ("Take a lock", "Handle errors", "Elect a leader", "Shut down", "See who holds a key")
+    blocks = (block for title in sections for block in examples("clients/python/README.md", title))
+    source = "\n".join(each for each in blocks if not each.startswith("# From examples/"))
     expected = re.findall(r"print\(.*  # (.*)", source)
     assert expected
     assert apps.python("-c", source).splitlines() == expected

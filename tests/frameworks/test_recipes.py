@@ -94,7 +94,7 @@ def test_opentelemetry_records_each_wait_under_its_callers_span(apps, rival):
 
 async def test_followers_find_each_leader(rival):
     names, seen = {"broker": rival}, asyncio.Queue()
-    exec(examples("clients/python/README.md", "Find the elected leader")[0], names)
+    exec(examples("clients/python/README.md", "See who holds a key")[1], names)
     resign = {"a:1": asyncio.Event(), "b:1": asyncio.Event()}
 
     def campaign(address):

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import re
 import socket
 import subprocess
 import sys
@@ -10,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.runbook import examples
 from ticketing import BrokerClosed
 from ticketing.testing import TemporaryNode
 
 pytestmark = pytest.mark.process
 
 ROOT = Path(__file__).parents[2]
-GUIDE = ROOT / "docs/guides/testing.md"
 OWN_PACKAGE = """
 import sys
 
@@ -81,8 +80,8 @@ def run_pytest(project, plugin, **variables):
 
 
 def test_the_guide_runs_in_another_project_despite_inherited_settings(tmp_path, node):
-    examples = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
-    (tmp_path / "test_app.py").write_text("\n".join([*examples, FROM_CONFIG]))
+    tests = examples("clients/python/README.md", "Test your code")
+    (tmp_path / "test_app.py").write_text("\n".join([*tests, FROM_CONFIG]))
     (tmp_path / "uvloop.py").write_text("raise SystemExit('the node imported from the project')")
     assert "6 passed" in run_pytest(
         tmp_path, "pytest_ticketing", TICKETING_ADDRS=node.address, TICKETING_TOKEN=node.token

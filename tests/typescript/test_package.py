@@ -21,7 +21,7 @@ from tests.support import fenced_sales, runbook
 from tests.support.fenced_sales import FencedSaleChecks
 from tests.support.fenced_writes import until_one_transaction_waits
 from tests.support.needs import missing
-from tests.support.new_user import PROJECT, code_blocks
+from tests.support.new_user import PROJECT
 from tests.support.packages import run, run_on_a_cluster
 from tests.typescript.guide import GUIDE, LIBRARY
 from ticketing.fencing import StaleTokenError, advance_marks, create_marks
@@ -93,10 +93,11 @@ def test_an_example_prints_what_the_guide_says(examples, node, name, request):
 
 
 @pytest.mark.package
-def test_the_readme_example_prints_a_token(project):
-    ((_, source),) = code_blocks("clients/typescript/README.md")
-    output = run_on_a_cluster("node", "--input-type=module", "-e", source, cwd=project)
-    assert re.fullmatch(r"fencing token \d+\n", output)
+def test_the_package_has_the_guide_and_runs_its_first_example(project):
+    readme = project / "node_modules/ticketing-client/README.md"
+    assert readme.read_text() == (LIBRARY / "README.md").read_text()
+    source, output = EXAMPLES["first.mjs"]
+    assert run_on_a_cluster("node", "--input-type=module", "-e", source, cwd=project) == output
 
 
 @pytest.mark.parametrize("module_format", ["cjs", "esm"])
@@ -159,8 +160,8 @@ def test_fake_timers_do_not_reach_the_broker(project, node, runner):
 
 
 @pytest.mark.parametrize("runner", RUNNERS)
-def test_the_testing_guides_example_passes(project, node, runner):
-    (source,) = (source for language, source in code_blocks("docs/guides/testing.md") if language == "js")
+def test_the_guides_tests_pass(project, node, runner):
+    source, _ = EXAMPLES["report.test.mjs"]
     run_tests(project, runner, source)
 
 

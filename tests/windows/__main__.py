@@ -11,8 +11,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.support.new_user import PROJECT, code_blocks
+from tests.support.new_user import PROJECT
 from tests.support.packages import dist, run
+from tests.support.runbook import examples
 from ticketing.operate.local.cluster import free_ports
 
 PYTHON = "3.12"
@@ -71,8 +72,8 @@ def main():
             WINEPREFIX=str(work / "wine"), WINEDEBUG="-all", WINEDLLOVERRIDES="mscoree=;mshtml="
         )
         shutil.copy(Path(__file__).with_name("checks.py"), work / "test_checks.py")
-        examples = [text for kind, text in code_blocks("docs/guides/testing.md") if kind == "python"]
-        (work / "test_guide.py").write_text("\n".join(examples))
+        tests = examples("clients/python/README.md", "Test your code")
+        (work / "test_guide.py").write_text("\n".join(tests))
         port = str(next(free_ports(1)))
         ticketing("init", "--nodes", "1", "--tls", "--client-port", port, "--dir", "cluster", cwd=work)
         try:
