@@ -6,6 +6,7 @@ import re
 import yaml
 
 from tests.support.new_user import PROJECT
+from tests.support.runbook import section
 from ticketing.deploy.files import render
 from ticketing.deploy.monitoring import RUNBOOKS
 from ticketing.reports.audit import Code
@@ -21,28 +22,35 @@ def calls(paths, names):
     return [n for n in nodes if isinstance(n, ast.Call) and ast.unparse(n.func).rpartition(".")[2] in names]
 
 
-def test_every_alert_links_to_its_runbook():
+def test_every_alert_links_to_a_runbook_with_its_severity_and_delay():
     (group,) = yaml.safe_load(render("ticketing.rules.yml", job="job", runbooks=RUNBOOKS))["groups"]
-    sections = re.findall(r"^## (.*)", (PROJECT / RUNBOOKS).read_text(), re.MULTILINE)
-    assert sorted(sections) == sorted(rule["alert"] for rule in group["rules"])
+    runbooks = section(RUNBOOKS, "Alert runbooks")
+    assert sorted(re.findall(r"^### (.*)", runbooks, re.MULTILINE)) == sorted(
+        rule["alert"] for rule in group["rules"]
+    )
     for rule in group["rules"]:
         name = rule["alert"]
         assert rule["annotations"]["runbook_url"] == f"{RUNBOOKS}#{name.lower()}"
-        assert f"[`{name}`](../operations/runbooks.md#{name.lower()})" in page("reference/alerts.md")
+        delay = rule["for"].replace("s", " s").replace("m", " min")
+        assert f"### {name}\n\n**{rule['labels']['severity'].title()}, after {delay}.**" in runbooks
 
 
-def test_troubleshooting_has_every_state_and_finding():
-    text = page("operations/troubleshooting.md")
+def test_the_page_on_outages_has_every_state():
+    table = section("quorum-loss", "Find the state").lower()
     states = {state.replace("_", " ") for state in ClusterState if state is not ClusterState.SERVING}
-    assert states - set(re.findall(r"^### (.*)", text.lower(), re.MULTILINE)) == set()
+    assert states - set(re.findall(r"^\| (.*?) \|", table, re.MULTILINE)) == set()
+
+
+def test_troubleshooting_has_every_finding():
+    text = page("operations/troubleshooting.md")
     codes = {call.args[0].value for call in calls(PROJECT.glob("ticketing/admin/*.py"), {"Finding"})}
     assert "no_redundancy" in codes
     assert {code for code in codes if f"`{code}`" not in text} == set()
 
 
 def test_the_reference_lists_the_audit_actions():
-    section = page("reference/log-events.md").partition("## Audit actions")[2].partition("\n## ")[0]
-    assert set(", ".join(re.findall(r"^\| ([a-z_, ]+) \|", section, re.MULTILINE)).split(", ")) == set(Code)
+    table = section("docs/reference/log-events.md", "Audit actions")
+    assert set(", ".join(re.findall(r"^\| ([a-z_, ]+) \|", table, re.MULTILINE)).split(", ")) == set(Code)
 
 
 def test_the_reference_lists_the_log_events():

@@ -7,17 +7,16 @@ import subprocess
 import sys
 import tempfile
 import unicodedata
-from pathlib import Path
 
 import pytest
 
 from tests.support.needs import missing
+from tests.support.runbook import section
 from ticketing.cli.main import main
 from ticketing.operate.local.cluster import DevCluster
 from ticketing.operate.polling import attempts
 
 pytestmark = pytest.mark.process
-DOCS = Path(__file__).parents[2] / "docs"
 KEYS = ["concert/2026/seat-0", "seat-17", "좌석-17", unicodedata.normalize("NFD", "좌석-17")]
 
 
@@ -79,10 +78,10 @@ def test_search_suspend_and_resume(cluster, tmux):
     send("q", until=["exit=0"])
 
 
-@pytest.mark.parametrize("page", ["guides/dashboard.md", "operations/troubleshooting.md"])
-def test_manual_examples(cluster, monkeypatch, page):
+@pytest.mark.parametrize(("page", "title"), [("investigate-a-lock", "Dashboard"), ("troubleshooting", None)])
+def test_manual_examples(cluster, monkeypatch, page, title):
     monkeypatch.chdir(cluster.config.parent)
-    blocks = re.findall(r"```sh\n(.*?)```", (DOCS / page).read_text("utf-8"), re.DOTALL)
+    blocks = re.findall(r"```sh\n(.*?)```", section(page, title), re.DOTALL)
     commands = [shlex.split(line, comments=True)[1:] for line in "".join(blocks).splitlines()]
     assert commands
     for words in commands:
