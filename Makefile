@@ -275,7 +275,7 @@ $(SITE)/.installed: tools/site/requirements.txt Makefile
 screenshots: $(STAMP) ## Regenerate the pictures of the dashboard
 	$(BIN)/python -m tools.screenshots
 
-# The product with TLS, without it and compiled, and its failover: about 2 minutes. Needs no other system.
+# The product with and without TLS, and its failover: about 2 minutes. Needs no other system.
 bench: $(STAMP) ## Run the benchmarks that need no other system
 	$(BIN)/python -m benchmarks.compare --without redis
 	$(BIN)/python -m benchmarks.failover --trials 5
@@ -284,7 +284,7 @@ bench: $(STAMP) ## Run the benchmarks that need no other system
 bench-peers: $(STAMP) ## Regenerate every published figure
 	$(BIN)/python -m benchmarks.report
 
-# Builds a copy of the tree with mypyc (benchmarks/tables/README.md). Needs a C compiler.
+# Builds a copy of the tree with mypyc (CONTRIBUTING.md). Needs a C compiler.
 COMPILED := .compiled
 COPIED := ticketing saro_ticketing pytest_ticketing tests tools benchmarks docs design examples clients pyproject.toml setup.py README.md UPGRADING.md LICENSE Makefile
 compiled: $(STAMP) ## Build a copy with mypyc

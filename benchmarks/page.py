@@ -118,19 +118,15 @@ def headline(results: Results) -> str:
     return markdown(["Measurement", *names], rows + rush.headline_rows(results, systems))
 
 
-def capacity(results: Results) -> str:
-    if not (groups := runs_of(results, plan.NETWORK)):
+def key_capacity(results: Results) -> str:
+    if not (runs := runs_of(results, plan.NETWORK).get((plan.SALE.name, *plan.OURS))):
         return NOT_MEASURED
-
-    def half(workload: plan.Workload, keys: int = 1) -> str:
-        return number(float(f"{median(groups[workload.name, *plan.OURS], 'rate') / keys / 2:.2g}"))
-
-    rows = [
-        ["One cluster, with blocking clients", half(plan.PROCESSES)],
-        ["One cluster, with asyncio clients that each have many calls open", half(plan.TASKS)],
-        ["One key, held for 5 ms at a time", half(plan.SALE, plan.SALE.seats)],
-    ]
-    return markdown(["Load", "Pairs/s to plan for"], rows)
+    rate = median(runs, "rate") / plan.SALE.seats
+    return fill(
+        "In the [benchmark](../../benchmarks/tables/README.md#a-sale-many-buyers-few-seats), with a holding time of"
+        f" 5 ms and 1 ms added to each round trip, each key changed hands {rate:.0f} times a second."
+        " Plan for half of that."
+    )
 
 
 def failovers(results: Results) -> str:
@@ -225,7 +221,7 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     "sale": sale,
     "network": partial(throughput, part=plan.NETWORK),
     "failover": failovers,
-    "capacity": capacity,
+    "key-capacity": key_capacity,
     "figures": lambda results: figures(results, "queue_failover", "resume", "gateway"),
     "sizing": lambda results: figures(results, "sizing"),
     SPEED: partial(throughput, part=SPEED),

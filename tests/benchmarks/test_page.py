@@ -60,12 +60,10 @@ def test_the_tls_ratios_divide_by_plain_on_loopback():
     ]
 
 
-def test_the_capacity_is_half_of_the_median_over_the_network():
+def test_the_capacity_of_one_key_is_its_share_of_the_median_sale():
     results = Results()
-    add_runs(results, plan.LOOPBACK, plan.PROCESSES, plan.OURS, 9000)
-    for workload, rate in ((plan.PROCESSES, 1730), (plan.TASKS, 6190), (plan.SALE, 480)):
-        add_runs(results, plan.NETWORK, workload, plan.OURS, 1, rate, 9000)
-    assert re.findall(r"\| ([\d,]+) \|", page.capacity(results)) == ["860", "3,100", "60"]
+    add_runs(results, plan.NETWORK, plan.SALE, plan.OURS, 1, 480, 9000)
+    assert "changed hands 120 times" in page.key_capacity(results)
 
 
 def test_the_derived_capacity_counts_every_round_and_the_ratio_stays_within_one():

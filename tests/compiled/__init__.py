@@ -1,1 +1,1 @@
-"""The optional compiled build does what the sources do (benchmarks/tables/README.md)."""
+"""The optional compiled build does what the sources do (CONTRIBUTING.md)."""
