@@ -66,3 +66,10 @@ def test_the_reference_lists_the_log_events():
     formatted = ("leave to stop given to ", "asks for its place at ", "asks to be dialled at ")
     removed = {event for event in listed if f'"{event}"' not in code and not event.startswith(formatted)}
     assert removed == set(), "1.x promises to keep these ids"
+
+
+def test_the_reference_names_only_status_keys_that_exist():
+    keys = set(re.findall(r"`([a-z]+_[a-z_]+)[`\[]", section("docs/reference/admin-api.md", "Status")))
+    assert "redundancy_limit" in keys
+    code = "".join(path.read_text() for path in PROJECT.glob("ticketing/**/*.py"))
+    assert keys - set(re.findall(r"\w+", code)) == set()
