@@ -6,8 +6,8 @@ import shlex
 import pytest
 
 from tests.deploy.generate import init
-from tests.support.cluster import run_ticketing
 from tests.support.runbook import section
+from tests.support.terminal import process_on_terminal
 
 
 @pytest.mark.process
@@ -22,12 +22,14 @@ from tests.support.runbook import section
 )
 def test_guide_commands_write_the_files_that_the_guide_uses(tmp_path, name, title):
     page = section(name, title).replace("\\\n", "")
-    steps = re.findall(r"^(?:ops)?\$ ticketing ((?:init|deploy) .*)\n((?:Wrote .*\n)*)", page, re.MULTILINE)
+    steps = re.findall(
+        r"^(?:ops)?\$ ticketing ((?:init|deploy) .*)\n((?:(?!ops\$|\$|```).*\n)*)", page, re.MULTILINE
+    )
     if not steps[0][0].startswith("init"):
         init(tmp_path, ("a.example", "b.example", "c.example"))
     for command, expected in steps:
-        result = run_ticketing(*shlex.split(command), folder=tmp_path)
-        assert result.status == 0, result
-        assert result.out.startswith(expected)
-    for path in re.findall(r"ticketing-cluster/[\w@./-]+", page):
+        shown = process_on_terminal(*shlex.split(command), folder=tmp_path, columns=200)
+        assert shown.code == 0, shown.lines
+        assert " ".join(expected.split()) in " ".join(" ".join(shown.lines).split())
+    for path in re.findall(r"ticketing-cluster/[\w@./-]*\w", page):
         assert (tmp_path / path).exists()
