@@ -25,7 +25,7 @@ import (
 // A draining broker refuses new locks. If lead asks for one with another context than its own, and wraps the
 // refusal, that is a last save which failed. Take such a lock from a second broker.
 //
-// Use [Note] to publish the leader's address, and [Broker.Watch] to follow it.
+// Use [Note] to publish the leader's address, and [Broker.Watch] to follow it. [AutoExtendFor] limits each term.
 func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context, *Ticket) error, options ...Option) error {
 	// Only the reply to the release shows a loss that the work has noticed before the broker.
 	options = append(slices.Clip(options), ConfirmRelease(true), withoutMaxWaiting)

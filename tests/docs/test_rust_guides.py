@@ -1,4 +1,4 @@
-"""The Rust examples of the guides, in a new project that uses the released crate."""
+"""The Rust examples of the guide, in a new project that uses the released crate."""
 
 import os
 import re
@@ -11,6 +11,7 @@ import pytest
 
 from tests.conformance.library import rust_library
 from tests.examples.service import SERVICES, ServiceChecks, assert_quoted
+from tests.support import runbook
 from tests.support.new_user import PROJECT, code_blocks
 from tests.support.packages import dist, registries, run, run_on_a_cluster
 from ticketing import __version__
@@ -18,6 +19,7 @@ from ticketing.operate.local.cluster import DevCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.package]
 
+GUIDE = "clients/rust/README.md"
 # The same dependencies and target directory reuse what `make test-rust` has compiled.
 TARGET = PROJECT / "clients/rust/target"
 
@@ -27,7 +29,7 @@ def shop(tmp_path_factory):
     """A project that has followed the installation guide."""
     if not rust_library().command:  # A built driver shows that Cargo is installed and new enough.
         pytest.skip(rust_library().missing)
-    guide = dict(reversed(code_blocks("clients/rust/README.md")))
+    guide = dict(reversed(code_blocks(GUIDE)))
     shop = tmp_path_factory.mktemp("rust") / "shop"
     run("cargo", "new", "--vcs", "none", shop)
     run("sh", "-ec", guide["sh"], cwd=shop, env=os.environ | {"DIST": str(dist("rust"))})
@@ -39,13 +41,12 @@ def shop(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def run_example(shop):
-    """Return a function that runs the testing guide's example with only the given environment."""
-    tab = (PROJECT / "docs/guides/testing.md").read_text().split("\n### Rust\n")[1]
-    blocks = dict(reversed(re.findall(r"(?ms)^```(\w+)\n(.*?)^```", tab)))
+    """Return a function that runs the guide's tests with only the given environment."""
+    (install,), (tests,) = (runbook.examples(GUIDE, "Test your code", kind) for kind in ("sh", "rust,no_run"))
     (shop / "tests").mkdir()
-    (shop / "tests/report.rs").write_text(blocks["rust"])
+    (shop / "tests/report.rs").write_text(tests)
     with registries():
-        run("sh", "-ec", blocks["sh"], cwd=shop)
+        run("sh", "-ec", install, cwd=shop)
         built = run(
             *("cargo", "test", "--no-run", "--test", "report", "--message-format", "json"),
             *("--target-dir", TARGET),
@@ -64,9 +65,7 @@ def run_example(shop):
 
 
 def test_the_crate_takes_a_lock_without_its_optional_dependencies(shop):
-    (program,) = re.findall(
-        r"(?s)```rust,no_run\n(.*?)```", (PROJECT / "docs/guides/libraries.md").read_text()
-    )
+    (program,) = runbook.examples(GUIDE, "Take your first lock", "rust,no_run")
     (shop / "src/main.rs").write_text(program)
     with registries():
         run("cargo", "build", "--target-dir", TARGET, cwd=shop)
@@ -117,4 +116,4 @@ class TestService(ServiceChecks):
 
 
 def test_the_guide_quotes_the_service():
-    assert_quoted("clients/rust/README.md", SERVICES / "rust/src/main.rs")
+    assert_quoted(GUIDE, SERVICES / "rust/src/main.rs")

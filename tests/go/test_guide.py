@@ -22,8 +22,9 @@ from ticketing.fencing import create_marks
 pytestmark = pytest.mark.slow
 
 
-def blocks(language, page="go"):
-    found = code_blocks(f"docs/guides/{page}.md")
+def blocks(language):
+    """The guide's own code, without its quotes from the example service."""
+    found = code_blocks("clients/go/README.md")
     return [text for kind, text in found if kind == language and not text.startswith("// From ")]
 
 
@@ -105,9 +106,9 @@ def test_the_first_program_takes_a_lock(module):
 
 
 @pytest.mark.package
-def test_the_testing_guides_example_passes(module):
+def test_the_guides_tests_pass(module):
     (module / "main.go").write_text(blocks("go")[0])
-    (module / "report_test.go").write_text(blocks("go", "testing")[0])
+    (module / "report_test.go").write_text(blocks("go")[-1])
     run_with_go(["sh", "-ec", "go mod tidy; go test -race -c"], module)
     (module / "report_test.go").unlink()
     output = run(module / "shop.test", "-test.v", env=os.environ | {"TICKETING_TEST_CONFIG": ""})
@@ -138,7 +139,7 @@ def test_the_other_examples_work(module, postgres):  # noqa: F811
     with psycopg.connect(url, autocommit=True) as db:
         create_marks(db)
         db.execute("CREATE TABLE seats AS SELECT generate_series(17, 18) AS id, '' AS owner")
-        output = build_and_run(module, "\n".join([HEADER, *blocks("go")[1:]]), url)
+        output = build_and_run(module, "\n".join([HEADER, *blocks("go")[1:-1]]), url)
         assert output.splitlines() == [
             "writing the report",
             "200",

@@ -80,8 +80,8 @@ def spring_project(project, tmp_path_factory):
     def build(boot):
         folder = tmp_path_factory.mktemp("spring")
         shutil.copytree(PROJECT / "tests/jvm/shop/src", folder / "src")
-        *beans, test = blocks("java", "spring")
-        write_source(folder / "src/main/java/shop/Guide.java", IMPORTS, "".join(blocks("java")[1:] + beans))
+        *beans, test = blocks("java", "spring/README.md")
+        write_source(folder / "src/main/java/shop/Guide.java", IMPORTS, "".join(blocks("java")[1:-1] + beans))
         assertions = "import static org.junit.jupiter.api.Assertions.*;\n"
         application = "@org.springframework.boot.autoconfigure.SpringBootApplication class Reports {}"
         write_source(

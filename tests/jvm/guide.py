@@ -6,9 +6,9 @@ from tests.support.new_user import PROJECT, code_blocks
 from ticketing import __version__
 
 
-def blocks(language, guide="java"):
+def blocks(language, guide="README.md"):
     """The guide's own code, without its quotes from the example service."""
-    found = code_blocks(f"docs/guides/{guide}.md")
+    found = code_blocks(f"clients/jvm/{guide}")
     return [text for kind, text in found if kind == language and not text.startswith("// From ")]
 
 

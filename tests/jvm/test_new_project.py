@@ -56,14 +56,14 @@ def test_the_first_program_takes_a_lock(project):
 
 
 @pytest.mark.package
-def test_the_testing_guides_example_passes_without_spring(project, tmp_path):
+def test_the_guides_tests_pass_without_spring(project, tmp_path):
     (tmp_path / "src/test/java").mkdir(parents=True)
-    (tmp_path / "src/test/java/LockTest.java").write_text(blocks("java", "testing")[0])
+    (tmp_path / "src/test/java/LockTest.java").write_text(blocks("java")[-1])
     pom = with_dependencies((project / "pom.xml").read_text(), "org.junit.jupiter:junit-jupiter:5.12.2:test")
     # The default Surefire of Maven 3.8 predates JUnit 5.
     surefire = coordinates("org.apache.maven.plugins:maven-surefire-plugin:3.5.2")
     ending = f"</dependencies><build><plugins><plugin>{surefire}</plugin></plugins></build>"
-    (tmp_path / "pom.xml").write_text(pom.replace("</dependencies>", blocks("xml", "testing")[0] + ending))
+    (tmp_path / "pom.xml").write_text(pom.replace("</dependencies>", blocks("xml")[-1] + ending))
     assert run_tests(tmp_path) == 4
 
 

@@ -45,21 +45,32 @@ def test_guide_example(ticketing, block):
     assert shell(script, ticketing.environment | {"PATH": f"{BIN}:{os.defpath}"}) == (0, expected, "")
 
 
-def test_guide_crontab_runs_a_short_job_once(standalone, tmp_path):
-    job = tmp_path / "backup"
-    job.write_text(f"#!/bin/sh\necho ran >> {tmp_path}/runs\n")
+def cron_tick(name, standalone, folder):
+    """Return a function that runs the guide's crontab for a job, which appends a line to `runs`."""
+    job = folder / name
+    job.write_text(f"#!/bin/sh\necho ran >> {folder}/runs\n")
     job.chmod(0o700)
-    crontab = re.search(r"```crontab\n(.*?)```", GUIDE, re.DOTALL)[1]
-    for path, ours in {
-        "/usr/local/bin": BIN,
-        "/etc/ticketing": standalone.home,
-        "/opt/jobs": tmp_path,
-    }.items():
+    (crontab,) = (each for each in re.findall(r"(?s)```crontab\n(.*?)```", GUIDE) if f"run {name}" in each)
+    for path, ours in {"/usr/local/bin": BIN, "/etc/ticketing": standalone.home, "/opt/jobs": folder}.items():
         crontab = crontab.replace(path, str(ours))
     *variables, entry = crontab.splitlines()
     # Like cron: /bin/sh, and no inherited environment.
     environment = dict(line.split("=") for line in variables)
-    assert [shell(entry.split(maxsplit=5)[5], environment) for _ in range(2)] == [(0, "", ""), (3, "", "")]
+    return lambda: shell(entry.split(maxsplit=5)[5], environment)
+
+
+def test_guide_crontab_skips_a_job_only_while_it_runs(ticketing, standalone, tmp_path):
+    tick = cron_tick("import", standalone, tmp_path)
+    token = ticketing.ok("acquire", "import", "--lease", "4m").strip()
+    assert tick() == (3, "", "")
+    ticketing.ok("release", "import", token)
+    assert [tick(), tick()] == [(0, "", "")] * 2
+    assert (tmp_path / "runs").read_text() == "ran\nran\n"
+
+
+def test_guide_crontab_runs_a_short_job_once(standalone, tmp_path):
+    tick = cron_tick("backup", standalone, tmp_path)
+    assert [tick(), tick()] == [(0, "", ""), (3, "", "")]
     assert (tmp_path / "runs").read_text() == "ran\n"
     held = json.loads(Ticketing(standalone.config).ok("locks", "show", "backup", "--json"))["lock"]
     assert held["name"].startswith("backup ")

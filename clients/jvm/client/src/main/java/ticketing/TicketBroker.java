@@ -141,6 +141,8 @@ public final class TicketBroker implements AutoCloseable {
    * has stopped, whether that returned or failed. A wait in the request limits only the wait for
    * the first term.
    *
+   * <p>{@link LockRequest#withAutoExtendFor} limits each term.
+   *
    * @throws InterruptedException if the thread is interrupted for another reason
    * @throws TicketException of kind {@code CLOSED} if the broker closes or drains, which interrupts
    *     the task. If the task then fails, its exception is the cause; a plain stop has no cause.
