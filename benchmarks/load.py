@@ -83,8 +83,7 @@ def measure(
             pipes.append(pipe)
             workers[-1].start()
             child_end.close()
-        for pipe in pipes:
-            receive(pipe)
+            receive(pipe)  # One at a time: hundreds of TLS handshakes at once can time out on shared cores.
         groups = {"server": system.pids(), "client": [worker.pid for worker in workers]}
         if leader_pid:
             groups = {"leader": [leader_pid]} | groups
