@@ -12,17 +12,19 @@ import sys
 from benchmarks import load
 from benchmarks.figure import Runs, markdown, number, ratio, with_range
 from benchmarks.results import Results
-from benchmarks.systems.ours import ThreeNodes, ThreeNodesCompiled
+from benchmarks.systems.ours import NO_DIRECT, ThreeNodes, ThreeNodesCompiled
 from tests.compiled.runs import COMPILED, is_current
 
 PART = "capacity"
 ROUNDS = 6
 """Even, so that each build goes first equally often."""
-WORKLOADS = (
-    load.Workload("16 processes with blocking calls", "processes", 16, warm_up_s=2.0),
-    load.Workload("200 processes with blocking calls", "processes", 200, warm_up_s=4.0),
-    load.Workload("256 asyncio tasks in one process", "tasks", 256, warm_up_s=1.0),
-)
+WORKLOADS = {
+    load.Workload("16 processes with blocking calls", "processes", 16, warm_up_s=2.0): "",
+    # Each is only just busy enough to dial a direct connection, so their handshakes would go on after the warm-up.
+    load.Workload("200 processes with blocking calls", "processes", 200, warm_up_s=2.0): NO_DIRECT,
+    load.Workload("256 asyncio tasks in one process", "tasks", 256, warm_up_s=1.0): "",
+}
+"""The client of each workload."""
 BUILDS = {ThreeNodes.name: "Pure Python", ThreeNodesCompiled.name: "Compiled"}
 CPU = "leader_cpu_us"
 
@@ -32,11 +34,11 @@ def require_compiled_build() -> None:
         sys.exit("The compiled build is missing or differs from the source. Run `make compiled`.")
 
 
-def measure(nodes: ThreeNodes, workload: load.Workload, seconds: float) -> dict[str, float]:
+def measure(nodes: ThreeNodes, client: str, workload: load.Workload, seconds: float) -> dict[str, float]:
     """Return the statistics of one run, with the leader's µs of CPU time per pair."""
     term, leader = nodes.term(), nodes.leader()
     if leader is not None:
-        stats = load.measure(nodes, "", workload, seconds, leader_pid=nodes.pids()[leader])
+        stats = load.measure(nodes, client, workload, seconds, leader_pid=nodes.pids()[leader])
         if nodes.term() == term:
             return stats
     raise RuntimeError(
@@ -48,11 +50,11 @@ def run(results: Results, rounds: int, seconds: float) -> None:
     """Run each workload on both builds, in reversed order every other round."""
     with ThreeNodes() as pure, ThreeNodesCompiled() as compiled:
         for index in range(rounds):
-            for workload in WORKLOADS:
+            for workload, client in WORKLOADS.items():
                 for nodes in (compiled, pure) if index % 2 else (pure, compiled):
-                    stats = measure(nodes, workload, seconds)
-                    labels = {"workload": workload.name, "system": nodes.name, "client": "", "round": index}
-                    results.add("runs", PART, labels | {"seconds": seconds} | stats)
+                    stats = measure(nodes, client, workload, seconds)
+                    labels = {"workload": workload.name, "system": nodes.name, "client": client}
+                    results.add("runs", PART, labels | {"round": index, "seconds": seconds} | stats)
                     title = f"{index + 1}/{rounds} {workload.name}, {BUILDS[nodes.name]}"
                     print(f"{title}: {stats[CPU]} µs at {stats['rate']:,.0f}/s", flush=True)
 

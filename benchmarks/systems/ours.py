@@ -8,7 +8,7 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from functools import partial
 from pathlib import Path
-from typing import ClassVar
+from typing import Any, ClassVar
 
 from benchmarks.rawclient import open_socket
 from benchmarks.systems.processes import PROJECT, free_ports, python_module, wait_until
@@ -21,6 +21,7 @@ from ticketing.inputs.layout import CLUSTER_FOLDER, NODE_FILE
 from ticketing.node.settings import NodeSpec
 
 UNCONFIRMED = "`confirm_release=False`"
+NO_DIRECT = "`direct_connections=0`"
 
 
 class ThreeNodes(System):
@@ -69,12 +70,12 @@ class ThreeNodes(System):
         replies = fetch_statuses(self._admin, timeout_s=10)
         return max(int(reply.status.raft.term or 0) for reply in replies if reply.status)
 
-    def _broker(self) -> TicketBroker:
-        return TicketBroker(self.addresses, token=self.token, tls=self.ca if self.tls else "off")
+    def _broker(self, **options: Any) -> TicketBroker:
+        return TicketBroker(self.addresses, token=self.token, tls=self.ca if self.tls else "off", **options)
 
     @contextlib.contextmanager
     def blocking(self, client: str) -> Iterator[LockFactory]:
-        with self._broker() as broker:
+        with self._broker(direct_connections=0) if client == NO_DIRECT else self._broker() as broker:
             yield partial(broker.lock, lease=LEASE_S, confirm_release=client != UNCONFIRMED)
 
     @contextlib.asynccontextmanager

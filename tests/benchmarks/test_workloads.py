@@ -10,7 +10,7 @@ import pytest
 from benchmarks import capacity, failover, load
 from benchmarks.load import HOLD_S, Workload, measure
 from benchmarks.support.delayed_network import DelayedNetwork
-from benchmarks.systems.ours import UNCONFIRMED, Standalone, ThreeNodes
+from benchmarks.systems.ours import NO_DIRECT, UNCONFIRMED, Standalone, ThreeNodes
 from benchmarks.systems.postgres import Postgres
 from benchmarks.systems.system import System
 from tests.support.needs import missing, need_namespaces
@@ -50,12 +50,12 @@ def test_the_capacity_counts_only_the_leader_and_refuses_a_run_with_an_election(
         monkeypatch.setattr(node, "pids", lambda: [node.processes[0].pid, os.getpid()])
         monkeypatch.setattr(load, "cpu_ns", lambda pids: len(pids) * next(readings))
         readings = iter([0] * 3 + [10**9] * 3)
-        stats = capacity.measure(node, PROCESSES, 1)
+        stats = capacity.measure(node, NO_DIRECT, PROCESSES, 1)
         assert stats["leader_cpu_us"] == round(1e6 / stats["pairs"], 1) < stats["server_cpu_us"]
         monkeypatch.setattr(node, "term", itertools.count().__next__)
         monkeypatch.setattr(load, "measure", lambda *_, **__: stats)
         with pytest.raises(RuntimeError, match="held an election"):
-            capacity.measure(node, PROCESSES, 1)
+            capacity.measure(node, NO_DIRECT, PROCESSES, 1)
 
 
 def test_one_failover_trial_loses_no_grant():
