@@ -40,7 +40,11 @@ public final class TicketBroker implements AutoCloseable {
     engine = loop.engine;
   }
 
-  /** Connects to the cluster in {@code client.toml}, which is found as the command finds it. */
+  /**
+   * Connects to the cluster in the {@code client.toml} that {@code TICKETING_CONFIG} names, or else
+   * in the first one in {@code .}, {@code ./ticketing-cluster} and {@code ~/.config/ticketing}.
+   * Unlike the command, it ignores contexts and a node's directory.
+   */
   public static TicketBroker fromConfig() {
     return builder().build();
   }
