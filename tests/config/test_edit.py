@@ -98,3 +98,17 @@ def test_edited_file_is_private(tmp_path: Path) -> None:
     assert tomllib.loads(path.read_text())["secrets"] == {"client_tokens": ["z"], "admin_token": "y"}
     assert path.stat().st_mode & 0o777 == 0o600
     assert list(tmp_path.iterdir()) == [path]
+
+
+TEMPLATE = "[log]\n# The level.\n# level = 'info'\n\n# About limits.\n[limits]\n# format = 1\n"
+
+
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
+@pytest.mark.parametrize(("name", "above"), [("level", "# level = 'info'\n"), ("format", "[log]\n")])
+def test_a_new_key_goes_below_its_default_or_its_header(name, above, newline):
+    expected = TEMPLATE.replace(above, f'{above}{name} = "x"\n').replace("\n", newline)
+    assert with_value(TEMPLATE.replace("\n", newline), f"log.{name}", "x") == expected
+
+
+def test_deleting_a_missing_key_creates_no_table():
+    assert with_value(TEMPLATE, "history.enabled", None) == TEMPLATE

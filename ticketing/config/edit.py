@@ -32,13 +32,31 @@ def edited(path: Path, values: Mapping[str, object]) -> bytes:
     with contextlib.suppress(
         ValueError, TypeError, AttributeError, LookupError, tomlkit.exceptions.TOMLKitError
     ):
-        document = tomlkit.parse(read_bytes(path).decode("utf-8-sig"))
+        text = read_bytes(path).decode("utf-8-sig")
+        # tomlkit ends the lines that it adds with LF, also in a file from Windows.
+        newline = "\r\n" if 0 < text.count("\r\n") == text.count("\n") else "\n"
+        document = tomlkit.parse(_with_new_keys(text.replace(newline, "\n"), expected, values))
         for key, value in values.items():
             _assign(expected, key, value)
             _assign(document, key, value)
         if tomllib.loads(text := tomlkit.dumps(document)) == expected:
-            return text.encode()
+            return text.replace("\n", newline).encode()
     raise config_error(f"cannot be edited automatically; set {', '.join(values)} by hand", file=path)
+
+
+def _with_new_keys(text: str, data: Mapping[str, Any], values: Mapping[str, object]) -> str:
+    """Add a placeholder for each new key, below the comment that shows its default or else below its table's header.
+
+    tomlkit would add the key at the end of the table, between the next table and the comment that introduces it.
+    """
+    for key, value in reversed(list(values.items())):
+        table, _, name = key.partition(".")
+        is_new = name.isidentifier() and isinstance(data.get(table), dict) and name not in data[table]
+        if is_new and value is not None and not isinstance(value, Mapping):
+            header = rf"^[ \t]*\[[ \t]*{re.escape(table)}[ \t]*\].*\n"
+            up_to_default = rf"(?:(?![ \t]*\[).*\n)*?[ \t]*#[ \t]*{name}[ \t]*=.*\n"
+            text = re.sub(rf"(?m){header}(?:{up_to_default})?", rf"\g<0>{name} = 0\n", text, count=1)
+    return text
 
 
 def _assign(table: Any, key: str, value: Any) -> None:
@@ -46,6 +64,8 @@ def _assign(table: Any, key: str, value: Any) -> None:
 
     *parents, name = re.findall(r"\w+", key)
     for part in parents:
+        if value is None and not part.isdigit() and part not in table:
+            return
         table = table[int(part) - 1] if part.isdigit() else table.setdefault(part, {})
     if value is None:
         table.pop(name, None)
