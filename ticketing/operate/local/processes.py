@@ -194,9 +194,15 @@ def last_lines(log: Path, count: int = 5, start: int = 0) -> str:
     return ""
 
 
-def has_text_log(folder: Path) -> bool:
-    """Return whether the log in a node's directory ends with a line of the text format, which begins with its date."""
-    return last_lines(folder / LOG, count=1)[:1].isdigit()
+def successor_of(name: str, folder: Path) -> NodeProcess:
+    """Prepare the background process that follows a local node's restart. Fail if its configuration is invalid."""
+    node = load_node(folder)
+    # In a file, `auto` means JSON. A log that `node start --detach` began as text must not change its format.
+    is_text = last_lines(node.file.parent / LOG, count=1)[
+        :1
+    ].isdigit()  # A line of text begins with its date.
+    options = ["--log-format", "text"] if is_text and node.settings.log_format == "auto" else []
+    return NodeProcess(name, node.file, *options, detach=True)
 
 
 def _open_log(folder: Path) -> int:

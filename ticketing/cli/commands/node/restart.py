@@ -34,7 +34,6 @@ from ticketing.cli.options import (
     new_app,
 )
 from ticketing.config.directory.journal import lock_directory
-from ticketing.config.load import load_node
 from ticketing.console import steps
 from ticketing.console.errors import CommandFailed, ExitCode, usage_error
 from ticketing.console.page.blocks import Verdict
@@ -45,11 +44,10 @@ from ticketing.inputs.platforms import Platform, Site, in_tools_container
 from ticketing.operate.confirm import name_cluster
 from ticketing.operate.local.processes import (
     NodeProcess,
-    has_text_log,
     node_pid,
     running_directory,
-    start_detached,
     start_nodes,
+    successor_of,
 )
 from ticketing.operate.polling import attempts
 from ticketing.operate.process_control import caught_signals
@@ -139,7 +137,7 @@ def _finish_interrupted(access: AdminAccess, cluster: Path, wait_s: float) -> li
                 require_leader(access)
             started_s = time.monotonic()
             if stopped := running_directory(cluster, name) is None:
-                start_detached(cluster / name)
+                start_nodes([successor_of(name, cluster / name)])
             row = _wait_until_rejoined(access, name, NodeStatus(), wait_s, started_s)
             done += [row] if stopped else []
             marker.unlink()
@@ -149,12 +147,7 @@ def _finish_interrupted(access: AdminAccess, cluster: Path, wait_s: float) -> li
 def _successor(cluster: Path, name: str) -> NodeProcess | None:
     """Prepare the next process of a local node. Fail if its configuration is invalid."""
     folder = running_directory(cluster, name)
-    if folder is None:
-        return None
-    node = load_node(folder)
-    # In a file, `auto` means JSON. A log that `node start --detach` began as text must not change its format.
-    keeps_text = node.settings.log_format == "auto" and has_text_log(node.file.parent)
-    return NodeProcess(name, node.file, *(["--log-format", "text"] if keeps_text else []), detach=True)
+    return None if folder is None else successor_of(name, folder)
 
 
 def _require_healthy(access: AdminAccess, *, discard: bool) -> ClusterHealth:
