@@ -101,3 +101,11 @@ def test_the_answer_gives_the_longest_wait_of_any_node():
 def test_a_clock_limit_that_the_domain_does_not_use_is_reported(configured, expected):
     leader = node(1) | {"clock": {"delta_ms": 500.0}}
     assert codes(leader, node(2), node(3, settings={"cluster.delta_ms": configured})) == expected
+
+
+@pytest.mark.parametrize(
+    ("key", "command"), [("limits.keys", "node restart"), ("cluster.delta_ms", "node stop")]
+)
+def test_a_changed_setting_gets_the_step_that_applies_it(key, command):
+    (finding,) = cluster_health(replies(node(1), node(2), node(3, restart_needed=[key]))).findings
+    assert finding.remedy.command.words.startswith(command)

@@ -172,3 +172,21 @@ def test_a_peer_or_admin_port_is_named():
     )
     assert (found.check, found.detail) == ("ports", "is the peer port of node-1, not its client port")
     assert "a:5225" in found.hint
+
+
+@pytest.mark.parametrize("ssh", [True, False])
+def test_the_first_start_enables_the_unit(ssh):
+    answers = replies(outsider(1, down=[3], permit=True), outsider(2, down=[3], permit=True), None)
+    command = diagnose_replies(on_hosts(answers, ssh=ssh)).command
+    assert command == "ssh root@c.example " * ssh + "systemctl enable --now ticketing@node-3"
+
+
+def test_an_unreachable_client_port_gets_a_hint_unless_all_nodes_are_down():
+    def hint(address, answers):
+        found = [Finding("ports", address, FAIL, "client port: timed out")]
+        return checks.with_port_hints(found, answers)[0].hint
+
+    answers = replies(voter(1, leads=1, addresses={"client": "a:5225"}))
+    assert hint("a:5225", answers).startswith("node-1 is running, so check that no firewall")
+    assert "the client address of a running node" in hint("a:1", answers) == hint("a:1", [])
+    assert hint("a:5225", replies(None)) == ""

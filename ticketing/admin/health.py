@@ -15,7 +15,13 @@ from ticketing.admin import old_nodes
 from ticketing.admin.client import Reply, diagnose_replies, platform_of, statuses_of
 from ticketing.admin.finding import Finding
 from ticketing.admin.notices import application_findings
-from ticketing.admin.power_cut import SET_AUTO_RECOVER, MajorityOutlook, majority_outlook, will_auto_recover
+from ticketing.admin.power_cut import (
+    DOMAIN_SETTINGS,
+    SET_AUTO_RECOVER,
+    MajorityOutlook,
+    majority_outlook,
+    will_auto_recover,
+)
 from ticketing.advice import cmd
 from ticketing.inputs.platforms import Platform
 from ticketing.protocol.fields import AHEAD_MAX_S
@@ -34,6 +40,7 @@ from ticketing.reports.remedies import (
     RemoveInstallation,
     RestartInTurn,
     RestartNode,
+    StartNewDomain,
     UpdateAdminFile,
     UpdateFiles,
 )
@@ -154,7 +161,7 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
         *_node_list_findings(statuses, platform),
         *_moved_findings(replies, platform),
         *_recovery_findings(statuses),
-        *_delta_findings(leader, statuses),
+        *_delta_findings(leader, statuses, platform),
         *_upgrade_findings(statuses, platform),
         *_credential_findings(statuses, platform),
         *_named_token_findings(statuses, platform),
@@ -404,7 +411,9 @@ def _recovery_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
             yield Finding("auto_recover_blocked", message, "notice", (status.place,))
 
 
-def _delta_findings(leader: NodeStatus, statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
+def _delta_findings(
+    leader: NodeStatus, statuses: Sequence[NodeStatus], platform: Platform
+) -> Iterator[Finding]:
     """A domain keeps the clock limit with which it formed, through any number of restarts."""
     used = leader.clock.delta_ms
     names = [
@@ -418,8 +427,7 @@ def _delta_findings(leader: NodeStatus, statuses: Sequence[NodeStatus]) -> Itera
             f"cluster.delta_ms on {', '.join(names)} is not in effect, because the cluster keeps the {used:g}"
             " ms with which it formed"
         )
-        stop = cmd.NODE_STOP(all=True, no_resume=True)
-        remedy = "to apply it, run " + stop + ", which discards all locks, and start the nodes again"
+        remedy = "to apply it, " + StartNewDomain(platform)
         yield Finding("delta_not_applied", message, "notice", tuple(names), remedy)
 
 
@@ -510,7 +518,10 @@ def _process_findings(status: NodeStatus, platform: Platform) -> Iterator[Findin
         yield about("reload_failed", f"{name} could not reload its files: {process.reload_fault}", "warning")
     if keys := ", ".join(process.restart_needed):
         message = f"{name} needs a restart to apply {keys}"
-        yield about("restart_needed", message, "notice", remedy="run " + RestartNode(platform, name))
+        restart = "run " + RestartNode(platform, name)
+        if not DOMAIN_SETTINGS.isdisjoint(process.restart_needed):
+            restart = "that takes a new domain, so " + StartNewDomain(platform)
+        yield about("restart_needed", message, "notice", remedy=restart)
     if status.sessions.legacy:
         # Only a notice: supported clients use the legacy frame too, and the node cannot tell them from unsafe ones.
         message = f"sessions on {name} that use the legacy acquire frame: {status.sessions.legacy}"

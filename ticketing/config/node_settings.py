@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import difflib
+import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
@@ -24,9 +25,6 @@ _NOT_SETTINGS: dict[tuple[str, ...], tuple[str, Prose]] = {
     ),
 }
 """The beginnings of the keys that cannot be set on all nodes alike, with the reason and the hint."""
-
-NEW_DOMAIN_KEYS = ("cluster.delta_ms", "cluster.first_token")
-"""A restart does not apply these, because a domain keeps the values that it began with."""
 
 
 def parse_setting(node: LoadedNode, key: str, text: str | None) -> object:
@@ -66,7 +64,10 @@ def checked_edits(files: Sequence[Path], values: Mapping[str, object]) -> Change
     """Return the nodes' files with `values` set, without writing them. Raise `ConfigError` if one would be invalid."""
     changes: Changes = {}
     for file in files:
-        changes[file] = content = edited(file, values)
+        content = edited(file, values)
+        for key in (key for key, value in values.items() if value is None):
+            content = _without_empty_table(content, key.partition(".")[0])
+        changes[file] = content
         try:
             load_node(file, text=content.decode())
         except ConfigError as error:
@@ -74,3 +75,8 @@ def checked_edits(files: Sequence[Path], values: Mapping[str, object]) -> Change
             problems = [problem._replace(file=None, line=0) for problem in error.problems]
             raise ConfigError(problems, "no file was changed") from None
     return changes
+
+
+def _without_empty_table(content: bytes, table: str) -> bytes:
+    """Remove a table that has neither keys nor comments, because a rollback's older version may not know it."""
+    return re.sub(rb"(?m)^(?:\r?\n)?\[%b\]\r?\n(?=\s*(?:\[|\Z))" % table.encode(), b"", content)

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import NamedTuple
 
-from ticketing.advice import Prose, cmd
+from ticketing.admin.power_cut import DOMAIN_SETTINGS
+from ticketing.advice import Prose
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.load import LoadedNode
-from ticketing.config.node_settings import NEW_DOMAIN_KEYS, checked_edits, parse_setting, settings_of
+from ticketing.config.node_settings import checked_edits, parse_setting, settings_of
 from ticketing.console.errors import usage_error
 from ticketing.inputs.platforms import Platform
-from ticketing.operate.credentials.delivery import delivery_for
+from ticketing.operate.credentials.delivery import Delivery, delivery_for
 from ticketing.operate.credentials.reload import restart_needed
 from ticketing.operate.credentials.rollout import Outcome, Policy, require_no_replacement, roll_out
-from ticketing.reports.remedies import RestartInTurn
+from ticketing.reports.remedies import RestartInTurn, StartNewDomain
 
 
 class Changed(NamedTuple):
@@ -23,7 +25,7 @@ class Changed(NamedTuple):
     """The value that the files now give, which may be the default."""
     outcome: Outcome
     undelivered: list[str]
-    """The nodes whose hosts this command cannot reach."""
+    """The nodes that run from files that this command cannot reach."""
     restart: list[str]
     """The nodes that run with another value, or that may and cannot be asked."""
     next_steps: list[Prose]
@@ -47,23 +49,33 @@ def change_setting(cluster: ClusterDirectory, key: str, text: str | None) -> Cha
         outcome = roll_out(cluster, f"{key} changed", Policy.BEST_EFFORT, tokens_changed=True)
         nodes = cluster.nodes()
     undelivered = delivery.out_of_reach(nodes)
-    restart = [node.name for old, node in zip(before, nodes, strict=True) if _needs_restart(old, node, key)]
-    steps: list[Prose] = []
-    if undelivered:
-        steps.append(
-            f"admin.toml has no SSH target for {', '.join(undelivered)}, so copy each node.toml to its host."
-        )
-    if restart and key in NEW_DOMAIN_KEYS:
-        steps.append(
-            "Only a new domain can use this value, and it starts without the locks. Stop all nodes with "
-            + cmd.NODE_STOP(all=True, no_resume=True)
-            + ", and start them again."
-        )
-    elif restart:
-        # A pod's files come from a manifest, whose checksum of the settings restarts the pods.
-        in_pods = delivery.apply_steps if delivery.platform is Platform.KUBERNETES else None
-        steps.append("To apply it, " + (in_pods or RestartInTurn(delivery.platform)) + ".")
+    if delivery.platform is Platform.LOCAL:
+        # A local node that does not run from this directory is stopped, unless it answers from a copy.
+        silent = {each.place for each in outcome.reloads if each.outcome == "unreachable"}
+        outcome.stopped = [name for name in undelivered if name in silent]
+        undelivered = [name for name in undelivered if name not in silent]
+    restart = [
+        node.name
+        for old, node in zip(before, nodes, strict=True)
+        if node.name not in outcome.stopped and _needs_restart(old, node, key)
+    ]
+    steps = list(_next_steps(delivery, key, undelivered, restart=bool(restart)))
     return Changed(settings_of(nodes[0].model)[key], outcome, undelivered, restart, steps)
+
+
+def _next_steps(delivery: Delivery, key: str, undelivered: list[str], *, restart: bool) -> Iterator[Prose]:
+    platform, names = delivery.platform, ", ".join(undelivered)
+    if undelivered and platform is Platform.LOCAL:
+        yield f"This directory is not the one in use by {names}, so copy each node.toml to where its node runs."
+    elif undelivered:
+        yield f"admin.toml has no SSH target for {names}, so copy each node.toml to its host."
+    # A pod's files come from a manifest, whose checksum of the settings restarts the pods.
+    in_pods = delivery.apply_steps if platform is Platform.KUBERNETES else None
+    if restart and key in DOMAIN_SETTINGS:
+        first = in_pods + ". Then " if in_pods else ""
+        yield "Only a new domain can use this value. To apply it, " + first + StartNewDomain(platform) + "."
+    elif restart:
+        yield "To apply it, " + (in_pods or RestartInTurn(platform)) + "."
 
 
 def _all_nodes(cluster: ClusterDirectory) -> list[LoadedNode]:

@@ -145,9 +145,8 @@ def diagnose(
         view is None and not member_peers and all(membership.has_permit for membership in memberships)
     )
     if first_start or any(membership.forming for membership in memberships):
-        found = _bootstrapping(
-            known, _obstacles([status.membership for status in known], read), missing, site
-        )
+        obstacles = _obstacles([status.membership for status in known], read)
+        found = _bootstrapping(known, obstacles, StartNodes(site, missing, first=first_start))
         return found if first_start else _with_last_resort(found, site)
 
     if view is not None:
@@ -248,17 +247,12 @@ def _obstacles(reports: Sequence[MembershipStatus | MajorityStatus], read: Calla
     return " (" + read("; ".join(texts)) + ")" if texts else ""
 
 
-def _bootstrapping(
-    statuses: Sequence[NodeStatus], obstacles: Prose, missing: set[str], site: Site
-) -> Diagnosis:
-    if missing:
+def _bootstrapping(statuses: Sequence[NodeStatus], obstacles: Prose, start: StartNodes) -> Diagnosis:
+    if missing := start.names:
         return Diagnosis(
             ClusterState.WAITING_FOR_NODES,
             f"the cluster needs every node in order to start, and there is no connection to {_list(missing)}",
-            capitalized(StartNodes(site, missing))
-            + ". If the nodes are already running, "
-            + _CHECK_NETWORK
-            + ".",
+            capitalized(start) + ". If the nodes are already running, " + _CHECK_NETWORK + ".",
             nodes=frozenset(missing),
         )
     for status in statuses:

@@ -16,14 +16,14 @@ GET_PODS = cmd.shell("kubectl get pods")
 _ROLLOUT = cmd.shell("kubectl rollout restart") + " on the nodes' StatefulSet"
 
 
-def start_over_ssh(site: Site, name: str) -> Command | None:
+def start_over_ssh(site: Site, name: str, *, enable: bool = False) -> Command | None:
     """Return the command that starts a node's service from here, if admin.toml says how to log in to its host."""
     login = site.logins.get(name)
-    return cmd.shell(f"{login} {_systemctl_start(name).line()}") if login else None
+    return cmd.shell(f"{login} {_systemctl_start(name, enable=enable).line()}") if login else None
 
 
-def _systemctl_start(name: str) -> Command:
-    return cmd.shell("systemctl start")(f"ticketing@{name}")
+def _systemctl_start(name: str, *, enable: bool) -> Command:
+    return cmd.shell("systemctl enable --now" if enable else "systemctl start")(f"ticketing@{name}")
 
 
 def _host_of(site: Site, name: str) -> str:
@@ -55,6 +55,8 @@ class StartNodes(Remedy):
 
     site: Site
     names: Collection[str]
+    first: bool = False
+    """Whether this is the cluster's first start. A unit that is only started then stays down after a reboot."""
 
     def words(self) -> Prose:
         site, names = self.site, sorted(self.names)
@@ -62,14 +64,16 @@ class StartNodes(Remedy):
             return "run " + GET_PODS + " and fix what keeps a node's pod from running"
         if site.platform is Platform.LOCAL:
             return "run " + cmd.NODE_START(all=True)
-        commands = [command for name in names if (command := start_over_ssh(site, name))]
+        commands = [command for name in names if (command := start_over_ssh(site, name, enable=self.first))]
         if names and len(commands) == len(names):
             return "run " + _listed(commands)
         # Pasted on the operator's machine, `node start` would run a copy of a node there.
         if hosts := [_host_of(site, name) for name in names if _host_of(site, name)]:
             where = _listed([f"{name} on {site.hosts.get(name, 'its host')}" for name in names])
-            first = next(name for name in names if _host_of(site, name))
-            return f"start {where}, for example with " + _systemctl_start(first) + f" on {hosts[0]}"
+            example = _systemctl_start(
+                next(name for name in names if _host_of(site, name)), enable=self.first
+            )
+            return f"start {where}, for example with " + example + f" on {hosts[0]}"
         where = "for" if in_tools_container() else "on the host of"
         return "run " + cmd.NODE_START_ON_HOST + f" (or start the service) {where} each stopped node"
 
@@ -152,7 +156,23 @@ class RestartInTurn(Remedy):
             return "run " + _ROLLOUT + f" (see {KUBERNETES_PAGE})"
         if self.platform is Platform.LOCAL:
             return "run " + cmd.NODE_RESTART(rolling=True)
-        return "restart the nodes one at a time (see docs/operations/restart-and-upgrade.md)"
+        restart = cmd.NODE_RESTART(rolling=True, supervised=True)
+        return "run " + restart + " (without a supervisor, see docs/operations/restart-and-upgrade.md)"
+
+
+@dataclass(frozen=True, eq=False)
+class StartNewDomain(Remedy):
+    """Apply a setting that a domain keeps through any number of restarts."""
+
+    platform: Platform
+
+    def words(self) -> Prose:
+        stop = "run " + cmd.NODE_STOP(all=True, no_resume=True) + ", which discards all locks, and "
+        if self.platform is Platform.LOCAL:
+            return stop + "then " + cmd.NODE_START(all=True)
+        if self.platform is Platform.KUBERNETES:
+            return stop + "follow " + cmd.STATUS + " while the pods start again"
+        return stop + "start the nodes again as " + cmd.STATUS + " then advises"
 
 
 @dataclass(frozen=True, eq=False)

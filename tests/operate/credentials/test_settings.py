@@ -3,8 +3,10 @@
 import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES
+from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.load import load_node
 from ticketing.deploy.kubernetes import CHART_VALUES
+from ticketing.operate.settings import change_setting
 
 
 @pytest.fixture
@@ -99,6 +101,50 @@ def test_a_node_directory_stands_for_its_cluster_unless_it_is_alone(hosts):
 
 def test_hosts_without_ssh_are_named(make_hosts):
     assert make_hosts("manual").run("config set limits.keys 500")["undelivered"] == list(NODES)
+
+
+@pytest.mark.parametrize("key", ["limits.keys", "history.max_mib", "cluster.delta_ms"])
+def test_unset_restores_the_file(hosts, key):
+    before = (hosts.root / "node-1/node.toml").read_text()
+    hosts.run(f"config set {key} 700")
+    hosts.run(f"config unset {key}")
+    assert (hosts.root / "node-1/node.toml").read_text() == before
+
+
+@pytest.mark.parametrize(
+    ("key", "command"),
+    [
+        ("limits.keys", "node restart --rolling --supervised"),
+        ("cluster.delta_ms", "node stop --all --no-resume"),
+    ],
+)
+def test_the_next_step_is_a_command(hosts, key, command):
+    (step,) = change_setting(ClusterDirectory(hosts.root), key, "700").next_steps
+    assert step.command.words == command
+
+
+def test_a_push_advises_no_restart_that_cannot_apply_the_setting(hosts):
+    hosts.run("config set cluster.delta_ms 700")
+    hosts.run("config push")
+    assert ("--no-resume" in hosts.output, "node restart" in hosts.output) == (True, False)
+
+
+def test_stopped_local_nodes_need_nothing_more(make_hosts):
+    hosts = make_hosts("local")
+    hosts.running.clear()
+    result = hosts.run("config set limits.keys 500")
+    assert (result["restart_needed"], result["undelivered"]) == ([], [])
+    assert "warning" not in hosts.output
+
+
+@pytest.mark.parametrize("runs_here", [True, False])
+def test_a_local_node_that_runs_from_a_copy_is_named(make_hosts, monkeypatch, runs_here):
+    monkeypatch.setattr("ticketing.operate.credentials.delivery.is_running", lambda _: runs_here)
+    result = make_hosts("local").run("config set limits.keys 500")
+    assert (result["restart_needed"], result["undelivered"]) == (
+        list(NODES),
+        [] if runs_here else list(NODES),
+    )
 
 
 def test_the_chart_keeps_its_settings(hosts, monkeypatch):

@@ -144,10 +144,11 @@ def examine(
         found += checks.certificates(nodes)
         found += checks.secrets(nodes, access, admin)
     if admin is None:
-        return found
+        return checks.with_port_hints(found, [])
     api = AdminAccess.of(admin)
     replies = fetch_statuses(api)
     found = checks.with_wrong_ports(checks.without_down_addresses(found, replies), replies)
+    found = checks.with_port_hints(found, replies)
     found += checks.clocks(replies, time.time_ns() // MS)
     found += checks.peer_ports(replies)
     found += checks.statuses(replies, allow_future_domain=allow_future_domain)

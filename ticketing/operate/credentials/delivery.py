@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from ticketing.admin.port_forward import KUBECTL
+from ticketing.admin.power_cut import DOMAIN_SETTINGS
 from ticketing.advice import Prose, cmd
 from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
@@ -30,7 +31,7 @@ from ticketing.node.settings import NodeSpec
 from ticketing.operate.credentials.reload import size_problems
 from ticketing.operate.remote.push import HostPlan, plan_push, push, require_valid_certificates, ssh_targets
 from ticketing.paths import is_file
-from ticketing.reports.remedies import RestartNode, UpdateFiles
+from ticketing.reports.remedies import RestartNode, StartNewDomain, UpdateFiles
 
 _APPLY_STEPS = {
     "compose": "run "
@@ -103,7 +104,10 @@ class Delivery:
 
     def restart_advice(self, name: str, keys: Sequence[str]) -> Prose:
         """Return what to do about a node that has not applied these changed settings."""
-        return f"needs a restart to apply {', '.join(keys)} (" + RestartNode(self.platform, name) + ")"
+        how: Prose = RestartNode(self.platform, name)
+        if not DOMAIN_SETTINGS.isdisjoint(keys):
+            how = "that takes a new domain, so " + StartNewDomain(self.platform)
+        return f"needs a restart to apply {', '.join(keys)} (" + how + ")"
 
     def prepare_start(self, spec: NodeSpec, directory: Path, *, pushed: bool) -> Prose:
         """Return how the operator starts a new node. `pushed` means that its host got the files over SSH."""
@@ -171,8 +175,8 @@ class HostDelivery(Delivery):
         push(self._cluster, [plan for plan in plan_push(self._cluster, nodes) if not plan.changed])
 
     def out_of_reach(self, nodes: Sequence[LoadedNode]) -> list[str]:
-        """Containers get their files from the directory, and so does a node on this machine."""
-        if self.platform is not Platform.HOSTS or self.apply_steps:
+        """Containers get their files from the directory, and so does a node that runs from it."""
+        if self.platform is Platform.KUBERNETES or self.apply_steps:
             return []
         targets = ssh_targets(self._cluster.root)
         return [node.name for node in nodes if node.name not in targets and not is_running(node.file)]

@@ -71,6 +71,8 @@ class Outcome:
     closed: int | None = None
     """The number of closed connections, if that was requested."""
     platform: Platform = Platform.HOSTS
+    stopped: Sequence[str] = ()
+    """The nodes that read the files at their next start, and so have nothing to confirm."""
 
     def result(self, fields: dict[str, object], lines: Sequence[Prose]) -> Result:
         """Return a command's result: its own `fields` and `lines`, and how the nodes took the change."""
@@ -100,7 +102,7 @@ class Outcome:
     def notes(self) -> list[Note]:
         """A warning about each node that has not taken the change, and what to do about it."""
         problems: list[Prose] = []
-        for name, outcome, detail in self.reloads:
+        for name, outcome, detail in (each for each in self.reloads if each.place not in self.stopped):
             if outcome == "refused":
                 problems.append(f"{name} did not reload: {detail}")
             elif outcome != "reloaded":

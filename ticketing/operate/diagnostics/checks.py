@@ -312,6 +312,26 @@ def with_wrong_ports(found: Iterable[Finding], replies: Sequence[Reply]) -> list
     ]
 
 
+def with_port_hints(found: Iterable[Finding], replies: Sequence[Reply]) -> list[Finding]:
+    """Say what to do about each unreachable client port. If no node answers, the diagnosis says that instead."""
+    running = {status.addresses.client: status.place for status in statuses_of(replies)}
+
+    def hint(address: str) -> str:
+        if address in running:
+            return (
+                f"{running[address]} is running, so check that no firewall blocks its client port, and that"
+                " listen.client in its node.toml covers this address"
+            )
+        return "check that this is the client address of a running node, and that no firewall blocks it"
+
+    return [
+        each._replace(hint=hint(each.subject))
+        if (each.check, each.verdict, each.hint) == ("ports", FAIL, "") and (running or not replies)
+        else each
+        for each in found
+    ]
+
+
 def without_down_addresses(found: Iterable[Finding], replies: Sequence[Reply]) -> list[Finding]:
     """Omit the closed ports of nodes that are down, and their names, which resolve only while a container runs."""
     addresses = down_addresses(replies)
