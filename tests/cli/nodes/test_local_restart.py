@@ -43,6 +43,7 @@ def test_restart_checks_first_and_survives_interruption(cluster, run_cli):
         row["place"] for row in json.loads(cluster.ok("node", "restart", "2", "--json"))["restarted"]
     ] == ["node-2"]
     assert not list(cluster.path.glob(f"*/{restart.MARKER}"))
+    assert '"event"' not in (cluster.path / "node-2/node.log").read_text()
 
     # A signal at the same point takes effect after the start.
     with cluster.start("node", "restart", "3") as process:
