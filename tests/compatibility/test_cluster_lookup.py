@@ -56,6 +56,21 @@ def test_a_service_without_addresses_is_told_which_file_it_cannot_read():
         ConfigFile(None, {}).read()
 
 
+@pytest.mark.usefixtures("closed_home")
+def test_commands_need_no_home_in_a_node_directory_or_a_job(tmp_path, monkeypatch):
+    assert main(["init", "--dir", "c"]) == 0
+    flags = ConnectionFlags("c")
+    access = client_settings(flags)
+    with pytest.raises(PermissionError):
+        locate(ConnectionFlags())
+    job = job_variables(flags, access)
+    monkeypatch.chdir(tmp_path / "c/node-1")
+    assert client_settings(ConnectionFlags()).token == access.token
+    monkeypatch.chdir(tmp_path)
+    os.environ.update(job)
+    assert client_settings(ConnectionFlags()).token == access.token
+
+
 @pytest.mark.process
 @pytest.mark.parametrize("options", [["--log-format", "json"], []])
 def test_every_line_of_a_json_log_is_json(tmp_path, options):

@@ -133,10 +133,18 @@ def _nodes_here(need: Need, named: Path | None = None) -> Found | None:
 def _from_files_or_default(flags: ConnectionFlags) -> Found | None:
     """Try steps 4 to 6."""
     folders = [file.parent for file in client_file.search_path(os.environ, Path.cwd())]
+    closed_home = None
     for name in (CLIENT_FILE, ADMIN_FILE):
         for folder, source in zip(folders, (HERE, HERE, USER_FOLDER), strict=False):
-            if is_file(folder / name):
-                return Found(folder, source)
+            try:
+                if is_file(folder / name):
+                    return Found(folder, source)
+            except PermissionError as error:
+                if source != USER_FOLDER:
+                    raise
+                closed_home = closed_home or error  # A service user may have inherited another user's HOME.
+    if closed_home and (_has_own_target(flags) or not (_nodes_here(Need.CONNECTION) or outer_flags())):
+        raise closed_home
     if _has_own_target(flags):
         return None
     return _nodes_here(Need.CONNECTION) or _default()
