@@ -1,4 +1,10 @@
-"""A distributed lock service with a first-come, first-served queue and fencing tokens."""
+"""A distributed lock service with a first-come, first-served queue and fencing tokens.
+
+Start with `TicketBroker`. The package `saro_ticketing` exports the same names.
+
+Durations are seconds or `timedelta`. A value that is out of range is refused, never clamped. A coroutine such as
+`acquire` has a blocking form such as `acquire_sync`. Every error of the client is a `TicketError`.
+"""
 
 from typing import TYPE_CHECKING
 

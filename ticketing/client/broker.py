@@ -57,7 +57,20 @@ process.install_hooks()
 class TicketBroker:
     """A client for one cluster. Create one per program and share it between threads, loops and forked workers.
 
-    It connects and starts one background thread on first use, and does so again in a forked child.
+    It connects and starts one background thread on first use, and does so again in a forked child. Leaving its
+    `with` or `async with` block closes it.
+
+    Threads and loops:
+        The background thread serves all callers. It finishes extensions, releases and cancels even if an event loop
+        blocks or closes.
+
+        Log handlers and `on_event` run on two reporter threads, which exist only while they have work. Records and
+        events keep the time and the context variables of their call, and records also keep its thread and source
+        line. Those about connections and automatic extensions belong to no call, and have an empty context. Closing
+        the broker, or exiting, waits up to 1 s for both threads.
+
+        A blocking call from inside the event loop that made the broker's first call would stall that loop's
+        connections, so it raises an error of kind `invalid_input`. Use the coroutine form there.
     """
 
     _runtime: Runtime | None = None
@@ -79,14 +92,17 @@ class TicketBroker:
         """Validate the options without connecting.
 
         Args:
-            addrs: The nodes' client addresses, or a load balancer's, as `host:port`.
-            token: One of the cluster's client tokens.
+            addrs: The nodes' client addresses, or a load balancer's, as `host:port` or `[ipv6]:port`. The default
+                port is 5225.
+            token: One of the cluster's client tokens. It is tried without surrounding whitespace, and then as given.
             tls: `off`, `system-roots`, `insecure-skip-verify` or the path of a CA file, which is read again
-                when it changes.
-            ca_pem: The CA certificates as PEM text, instead of a CA file. It turns TLS on.
-            name: The program name that operators see. Defaults to the script's name.
-            logger: Defaults to the logger `ticketing.client`.
-            allow_future_domain: Accept a domain dated more than 60 days ahead of this machine's clock.
+                when it changes. The broker never falls back to a weaker mode.
+            ca_pem: The CA certificates as PEM text or bytes, instead of a CA file. It turns TLS on, and overrides the
+                `tls` of a `client.toml`.
+            name: The program name that operators see with the host and process ID. Defaults to the script's name.
+            logger: Gets connection failures, leader changes and failed extensions. Defaults to `ticketing.client`.
+            allow_future_domain: Accept a domain (one lifetime of the cluster) that is dated more than 60 days ahead of
+                this machine's clock.
             on_event: Receives an `Event` for each wait, hold, extension and session.
             direct_connections: The most extra connections (0 to 64) that this process opens to the leader while
                 its blocking calls are frequent. They make those calls faster, but each uses a session on the leader.
@@ -118,7 +134,7 @@ class TicketBroker:
 
     @classmethod
     def from_config(cls, path: str | os.PathLike[str] | None = None, **options: Any) -> TicketBroker:
-        """Create a broker for the cluster that the `ticketing` command would use.
+        """Create a broker from a `client.toml`. Unlike the command, it ignores contexts and a node's directory.
 
         `TICKETING_ADDRS`, `TICKETING_TOKEN` and `TICKETING_TLS` override the file. Whenever a connection fails,
         the broker reads the file again, so a new client token or address needs no restart.
@@ -213,20 +229,25 @@ class TicketBroker:
         Args:
             key: The key. A decorator takes a format string over the function's parameters, such as
                 `"seat/{seat}"`, or a function that computes the key from the same arguments.
-            wait: Seconds to wait. 0 tries once, and None waits without limit.
-            lease: Seconds that the key stays locked if this process dies, 1 to 250.
-            min_work_budget: Refuse a grant that has fewer seconds left.
-            auto_extend: Extend the lease while the block runs. A duration stops extending after that time.
-            cancel_on_loss: Cancel an async block as soon as its lease is lost.
+            wait: Seconds to wait. 0 tries once, and None waits without limit. Even a wait below a second ends on time.
+            lease: Seconds that the key stays locked if this process dies, 1 to 250, rounded up.
+            min_work_budget: Refuse a grant that has fewer seconds left. At most `lease`.
+            auto_extend: Extend the lease after each third of it while the block runs. A duration stops extending after
+                that time.
+            cancel_on_loss: Cancel an async block as soon as its lease is lost. `Lock` says which task is cancelled.
             on_retry: Called with the error when a request is lost and will be replaced.
             reentrant: If this thread or task is in a block that holds the key, reuse its ticket instead of queueing.
-            note: Up to 256 bytes of text that `inspect` and `watch` show with the grant, such as an address.
-            shared: Hold the key together with other readers. Writers use the default, and all share one queue.
+                It does not apply to `Lock.acquire`. `Lock` has the rules of re-entry.
+            note: Up to 256 bytes of text without control characters, such as an address. `inspect` and `watch` show it
+                with the grant.
+            shared: Hold the key as one of up to 65,535 readers. Writers use the default, and all share one queue.
                 Entering raises `Unsupported` if a node is too old for readers.
             confirm_release: Wait for the response to the release when the block ends. False saves that round trip,
                 but a failed release is only logged, and a revocation since the last extension raises nothing.
+                `Ticket.release` always waits.
             max_waiting: Raise `QueueFull` at once, and send nothing, if this many calls of this broker already wait
-                for the key. Only calls that set a limit count, and holders do not. None sets no limit.
+                for the key. Only calls that set a limit count, and holders do not. It is at least 1, and None
+                sets no limit. Threads and loops share the count, and a forked child starts at zero.
 
         Raises:
             InvalidInputError: An argument is out of range.
@@ -555,7 +576,8 @@ class TicketBroker:
     ) -> Ticket:
         """Take over a grant that another process has detached, and restart its lease.
 
-        Nothing stops two processes from adopting one grant, so hand each token to one process only.
+        Nothing stops two processes from adopting one grant, so hand each token to one process only. The ticket's
+        block logs a lost lease instead of raising it.
 
         Args:
             key: The key, any key of a set, or the semaphore's name.
@@ -619,9 +641,12 @@ class TicketBroker:
     async def drain(self, timeout: Seconds) -> bool:  # noqa: ASYNC109 - public signature
         """Refuse new locks, wait up to `timeout` seconds for the open tickets to be released, and then close.
 
-        Waiting acquires fail, and the work of `lead` is told to stop. Open tickets are still extended meanwhile.
-        A close or another drain waits for this one. Called from the work of `lead`, or from a signal handler that has
-        paused that work, it returns False at once, and `lead` waits for the drain instead.
+        Waiting acquires fail, inspections and watches are refused, and the work of `lead` is told to stop. Open tickets
+        are still extended meanwhile. A close or another drain waits for this one.
+
+        The work of `lead` cannot wait for itself, and neither can a signal handler that has paused it. There, the call
+        tells the work to stop and returns False at once. `lead` then releases its key, finishes the drain and raises
+        `BrokerClosed`.
 
         Returns:
             True if no ticket is held any more. Otherwise the remaining keys stay held until their leases expire.

@@ -13,10 +13,7 @@ OUT_OF_SCOPE = "the client token is limited to other keys; " + cmd.TOKEN_LIST + 
 
 
 class TicketErrorKind(StrEnum):
-    """The category of an error. Members compare equal to their string values: `error.kind == "timeout"`.
-
-    docs/guides/libraries.md#handle-errors lists what the caller may assume after each.
-    """
+    """The category of an error. Members compare equal to their string values: `error.kind == "timeout"`."""
 
     TIMEOUT = "timeout"
     """Not acquired: the wait expired, or it was 0 and the key was held. See `TicketError.unavailable`."""
@@ -33,9 +30,9 @@ class TicketErrorKind(StrEnum):
     DENIED = "denied"
     """A key is outside the client token's prefixes. The request had no effect."""
     PROTOCOL = "protocol"
-    """The server speaks another protocol or reports an invalid domain."""
+    """Most addresses speak another protocol or report an invalid domain."""
     IO = "io"
-    """A release or extension got no response, or TLS could not be set up."""
+    """A release or extension got no response, the CA file is unusable, or the certificates are not trusted."""
     NOT_CONNECTED = "not_connected"
     """Not sent: there is no session to a serving leader."""
     CLOSED = "closed"
@@ -62,7 +59,15 @@ _HTTP_STATUS = {
 
 
 class TicketError(Exception):
-    """Base class of all client errors. Programs should check the class or `kind`, not the message."""
+    """Base class of all client errors. Programs should check the class or `kind`, not the message.
+
+    To raise one in a test, pass a message, as in `LockTimeout("held")` or
+    `TicketError("io", "no response", unavailable=True)`.
+
+    Attributes:
+        kind (TicketErrorKind): The category. `protocol` and `io` have no class of their own.
+
+    """
 
     unavailable = False
     """Whether no serving leader answered the call. The error then says nothing about who holds the key."""
@@ -116,7 +121,10 @@ class _FixedKindError(TicketError):
 
 
 class LockTimeout(_FixedKindError):  # noqa: N818
-    """The key was not granted within the wait. It was held, unless this is the subclass `Unavailable`."""
+    """The key was not granted within the wait. It was held, unless this is the subclass `Unavailable`.
+
+    Its kind is `timeout`.
+    """
 
     kind = TicketErrorKind.TIMEOUT
     state: KeyState | None = None
@@ -124,13 +132,17 @@ class LockTimeout(_FixedKindError):  # noqa: N818
 
 
 class Unavailable(LockTimeout):
-    """The wait ended without an answer from a serving leader, so the key may well be free."""
+    """A `LockTimeout` whose wait ended without an answer from a serving leader, so the key may well be free."""
 
     unavailable = True
 
 
 class ServerBusy(_FixedKindError):  # noqa: N818
-    """The request was refused because of overload, a quota, a limit, a failed clock check or failed disks."""
+    """The request was refused, and nothing was granted. Retry later. Its kind is `busy`.
+
+    The cause is a quota, a limit, a failed clock check, a failed disk, a process that has been saturated for seconds,
+    or a leader that has just lost its majority.
+    """
 
     kind = TicketErrorKind.BUSY
 
@@ -138,7 +150,8 @@ class ServerBusy(_FixedKindError):  # noqa: N818
 class QueueFull(ServerBusy, LockTimeout):
     """The call was refused without waiting, by its `max_waiting` or by a leader with `limits.refuse_in_rush`.
 
-    The key may be free. Its kind is `timeout`, it is also a `ServerBusy`, and its `state` is None.
+    The key may be free. The error is both a `ServerBusy` and a `LockTimeout`, and during an outage also an
+    `Unavailable`. Its kind is `timeout`, and its `state` is None.
     """
 
     kind = TicketErrorKind.TIMEOUT
@@ -149,51 +162,60 @@ class _QueueFullInOutage(QueueFull, Unavailable):
 
 
 class Indeterminate(_FixedKindError):  # noqa: N818
-    """The request got no response, so a grant may exist. Do not enter the critical section."""
+    """The request got no response, so a grant may exist. Do not enter the critical section.
+
+    The client cancels the request. Its kind is `indeterminate`.
+    """
 
     kind = TicketErrorKind.INDETERMINATE
     unavailable = True
 
 
 class InsufficientLease(_FixedKindError):  # noqa: N818
-    """The grant had less time left than `min_work_budget`."""
+    """The grant had less time left than `min_work_budget`, and is being released. Its kind is `insufficient_lease`."""
 
     kind = TicketErrorKind.INSUFFICIENT_LEASE
 
 
 class AuthError(_FixedKindError):
-    """The cluster rejected the client token, or needs one."""
+    """The client token is missing, wrong or removed: most addresses reject it, and none accepts it. Kind `auth`."""
 
     kind = TicketErrorKind.AUTH
 
 
 class AccessDenied(_FixedKindError):  # noqa: N818
-    """A key is outside the client token's prefixes. Retrying does not help."""
+    """A key is outside the client token's prefixes. Retrying does not help. Its kind is `denied`."""
 
     kind = TicketErrorKind.DENIED
 
 
 class NotConnected(_FixedKindError):  # noqa: N818
-    """A try-acquire or an inspection found no serving leader."""
+    """A call with `wait=0` or an inspection found no serving leader. Its kind is `not_connected`."""
 
     kind = TicketErrorKind.NOT_CONNECTED
     unavailable = True
 
 
 class BrokerClosed(_FixedKindError):  # noqa: N818
-    """The broker is closed, or the ticket belongs to the parent process."""
+    """The broker is closed, or the ticket belongs to the parent process. Its kind is `closed`."""
 
     kind = TicketErrorKind.CLOSED
 
 
 class LeaseLost(_FixedKindError):  # noqa: N818
-    """The lease was lost inside a `broker.lock()` block, or before `adopt`. Another client may have held the key."""
+    """The lease was lost inside a `broker.lock()` block, or before `adopt`. Another client may have held the key.
+
+    Its kind is `lease_lost`.
+    """
 
     kind = TicketErrorKind.LEASE_LOST
 
 
 class LockConflict(_FixedKindError):  # noqa: N818
-    """The name is in use with another limit, or as a lock instead of a semaphore or vice versa."""
+    """The name is in use with another limit, or as a lock instead of a semaphore or vice versa.
+
+    Its kind is `conflict`. `TicketBroker.acquire` reports `busy` instead.
+    """
 
     kind = TicketErrorKind.CONFLICT
     limit: int | None = None
@@ -201,13 +223,13 @@ class LockConflict(_FixedKindError):  # noqa: N818
 
 
 class Unsupported(_FixedKindError):  # noqa: N818
-    """Some node is too old for this kind of request."""
+    """Some node is too old for this call or option. Its kind is `unsupported`."""
 
     kind = TicketErrorKind.UNSUPPORTED
 
 
 class InvalidInputError(TicketError, ValueError):
-    """An argument was refused before anything was sent. It is also a `ValueError`."""
+    """An argument was refused before anything was sent. It is also a `ValueError`. Its kind is `invalid_input`."""
 
     def __init__(self, message: str, field: str, value: object, allowed: str) -> None:
         super().__init__(TicketErrorKind.INVALID_INPUT, message)
@@ -221,9 +243,11 @@ class InvalidInputError(TicketError, ValueError):
 
 
 class IndeterminateCancelledError(TicketError, asyncio.CancelledError):
-    """An acquire was cancelled after it may have been sent.
+    """`TicketBroker.acquire` was cancelled after its request may have been sent.
 
     It is both a `TicketError` of kind `indeterminate` and a `CancelledError`, so the task counts as cancelled.
+    `asyncio.timeout()` and `wait_for()` turn it into `TimeoutError`. Before Python 3.13, they may let it through if the
+    acquire runs in another task.
     """
 
 

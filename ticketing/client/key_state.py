@@ -16,26 +16,34 @@ class Holder(NamedTuple):
     name: str
     """The holder's program, host and process ID, as it reported them."""
     note: str
+    """The note that the holder gave with its request."""
     held_s: float
-    """By the cluster's wall clocks, for display only."""
+    """The seconds since the grant, by the cluster's wall clocks, for display only."""
     lease_left_s: float
+    """The seconds until the lease expires."""
     lease_s: int
+    """The length of the lease, in seconds."""
     keys: tuple[str, ...]
     """All keys of a set that is wholly within the client token's scope, otherwise only this key."""
     shared: bool
+    """Whether the holder is a reader."""
     limit: int | None
     """A permit's limit. None for a lock."""
     slot: int | None
+    """A permit's number. None for a lock."""
 
 
 class KeyState(NamedTuple):
     """Who held and awaited a key when the leader answered. Later versions may append fields."""
 
     key: str
+    """The inspected key."""
     holders: tuple[Holder, ...]
-    """The oldest 64."""
+    """The oldest 64 holders."""
     holder_count: int
+    """How many hold the key."""
     waiting: int
+    """How many wait for the key."""
     blocked_by: str | None
     """For a free key that a waiting request has reserved: the held key that it waits for, if that is in scope."""
     version: int

@@ -35,7 +35,59 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Lock:
-    """A key, key set or semaphore with its options. It can be reused and shared. Only a broker creates one."""
+    """A key, key set or semaphore with its options. Only a broker creates one.
+
+    Use it in `with`, in `async with` or as a decorator. Several threads or tasks can use one object at once, and each
+    `with` statement releases its own ticket.
+
+    Lost requests:
+        The lock repeats a lost request with the same queue position, or raises `Indeterminate` if it cannot cancel
+        that request in time. Cancelling the wait raises a plain `CancelledError`.
+
+        After an unconfirmed release or an unanswered request, the server may refuse the broker's next request because
+        it still counts the old grant. The call then waits for that release or cancel, for up to 5 s even with
+        `wait=0`, and asks once more.
+
+    Re-entry:
+        `reentrant=True` reuses a ticket that covers the keys, if the calling thread, greenlet or task has an open block
+        on it. The last block to end releases the ticket. Every other caller queues:
+
+        - A ticket from `Lock.acquire` or `adopt` counts only inside `with ticket:`, and only for the caller that
+          entered that block. Until then it may have been passed to other code.
+        - The next job on a thread of a `ThreadPoolExecutor` is another caller, even if the previous job left a block
+          open.
+        - A child task or thread is another caller. If it waits for a key that its parent holds, the client logs a
+          warning after 5 s, and `LockTimeout` says so too.
+
+        Re-entering raises `LeaseLost` if the outer lease is known to be lost, as it is after the caller's own
+        `release(key, token)`.
+
+    Which task is cancelled:
+        `cancel_on_loss` cancels the task that entered the lock. A start-up task, `gather`, and `asyncio.wait_for` on
+        Python 3.11 enter it in a task that then finishes. In that case the client cancels the task that is inside
+        `async with` on the `AsyncExitStack` that holds the lock.
+
+        If a task does nothing but enter the lock, and no task is inside such a stack, entering raises
+        `InvalidInputError`. If the client finds no task to cancel when the lease is lost, it logs an error.
+
+    Signals:
+        A signal handler may raise at any point, as Ctrl-C and Celery's soft time limit do. The exception reaches the
+        application, and a `with` statement or a decorated call releases the key. Python sets two limits:
+
+        - `ExitStack` and hand-written calls of `__exit__` can be interrupted before they reach the lock, which then
+          stays held. Use a `with` statement in code that runs under a time limit.
+        - While an event loop runs on the main thread, asyncio itself can discard an exception other than
+          `KeyboardInterrupt` or `SystemExit`. Use `asyncio.timeout()` there.
+
+    Exit stacks and wrappers:
+        If an `ExitStack` or a wrapper class calls `__exit__`, the client looks for the block to end in this order:
+
+        1. The latest block that the same function call or `ExitStack` entered, also after `pop_all()`.
+        2. The only block that was entered by a method of the same object (the caller's `self`).
+        3. The only open block.
+
+        If none of these applies, the call is refused, because it could release another caller's lock.
+    """
 
     def __init__(self, get_runtime: GetRuntime, keys: Keys, options: LockOptions) -> None:
         self._get_runtime = get_runtime

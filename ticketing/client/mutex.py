@@ -35,7 +35,13 @@ class _Hold(NamedTuple):
 
 
 class Mutex:
-    """A key with the blocking methods of `threading.Lock`. Threads can share it. Only a broker creates one."""
+    """A key with the blocking methods of `threading.Lock`. Threads can share it. Only a broker creates one.
+
+    `with mutex` acquires and releases the key, and yields the mutex. It raises `LockTimeout` after the mutex's `wait`.
+
+    Unless the mutex is re-entrant, a thread without a grant can release another thread's. It then ends the oldest one,
+    so that a late release of a lost grant does not free its successor.
+    """
 
     def __init__(
         self,

@@ -61,7 +61,21 @@ class _EventFields(NamedTuple):
 
 
 class Event(_EventFields):
-    """One telemetry event. The attributes below are not part of the tuple, so it unpacks into four values."""
+    """What `on_event` receives: a tuple of `kind`, `key`, `detail` and `seconds`. `EventKind` gives their meaning.
+
+    The other attributes are not part of the tuple, so it unpacks into four values.
+
+    Delivery:
+        The callback gets the events in order, on a reporter thread. Its exceptions are logged.
+
+        A call returns or raises only after the callback has received its events, so a test or a tracing span sees
+        `acquired` inside the block and `ended` right after it. The call waits at most 0.1 s for that, after its request
+        has been answered. After such a timeout, no call in the process waits again until the callback has caught up.
+        Keep the callback quick, because the wait for `acquired` uses up lease time.
+
+        Nothing waits for an automatic extension or for a release in the background, such as one with
+        `confirm_release=False`, so their events arrive later.
+    """
 
     time: float = 0.0
     """When it happened, as `time.time()`. The callback may run later."""

@@ -43,7 +43,7 @@ class Lost:
     """Whether a ticket's lease is over or cannot be proved valid. Use it as a boolean, or await it.
 
     It becomes true when the server reports that the token holds nothing, when the domain is replaced, or when
-    `conservative_remaining()` runs out. Checking it needs no network.
+    `conservative_remaining()` runs out. Checking it needs no network. Only a ticket creates one.
     """
 
     __slots__ = ("_ticket",)
@@ -78,6 +78,10 @@ class Ticket:
 
     Leaving its `with` or `async with` block releases the lock and waits for the response. A failed release is raised,
     or added as a note if the block raised. With `auto_extend`, the lease is extended while the block runs.
+    In the block of a `Lock`, `LeaseLost` is raised or noted in the same way.
+
+    A ticket that is garbage-collected is released, and a logged warning says where it was acquired. A ticket cannot be
+    pickled: `detach` it, and pass `key` and `token` to the other process's `adopt`.
     """
 
     __slots__ = (

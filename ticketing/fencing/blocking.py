@@ -50,14 +50,14 @@ def advance_mark(
     finishes. An equal token passes, so one ticket can write several times.
 
     Args:
-        connection: A sqlite3, psycopg, psycopg2, PyMySQL, mysqlclient or Django connection, or a SQLAlchemy
-            `Connection`, `Session` or `scoped_session`.
+        connection: A sqlite3, psycopg, psycopg2, PyMySQL or mysqlclient connection, Django's `connection` or
+            `connections[alias]`, or a SQLAlchemy `Connection`, `Session` or `scoped_session`.
         key: `ticket.key`.
         token: `ticket.token`.
         table: The marks table.
         idle_timeout: Seconds after which PostgreSQL or MariaDB ends the session if this transaction sends nothing.
             Without it, a holder that freezes blocks later holders for as long as its connection lives. MariaDB keeps
-            the setting for the session. SQLite ignores it.
+            the setting for the session. SQLite ignores it. At most 86,400.
 
     Raises:
         StaleTokenError: A later holder has written. Roll back.

@@ -43,9 +43,15 @@ def fenced_transaction(
 
     The block returns if the transaction committed, and raises if it did not. Only an interrupted commit, such as one
     whose connection breaks, leaves the outcome unknown. The block does not wait for the answer to the release.
+    The exception of a signal handler always reaches you, even if it comes just after the commit.
+
+    The block logs the error of Django's `on_commit` callback or SQLAlchemy's `after_commit` event, because the commit
+    stands. Tests can run the block inside Django's `TestCase`, or on a SQLAlchemy session with
+    `join_transaction_mode="create_savepoint"`.
 
     Args:
-        lock: The result of `broker.lock`, `lock_all` or `semaphore`.
+        lock: The result of `broker.lock`, `lock_all` or `semaphore`. All its options apply except `confirm_release`.
+            A re-entrant lock leaves the release to its outer block.
         connection: Any connection that `advance_mark` accepts. It must not be in a transaction.
         table: The marks table.
         idle_timeout: Seconds, as for `advance_mark`.
@@ -53,7 +59,8 @@ def fenced_transaction(
     Raises:
         TicketError: The lock was not acquired. `LeaseLost` means that the lease ended before the commit. If the
             database found that out, the error is also a `StaleTokenError`.
-        NoTransactionError: The transaction failed or ended inside the block, or SQLAlchemy is in autocommit mode.
+        NoTransactionError: The transaction failed or ended inside the block, as after Django's `set_rollback(True)`,
+            or SQLAlchemy is in `AUTOCOMMIT` mode. Leave the commit and the rollback to the block.
         ValueError: The connection is already in a transaction, or an argument is invalid.
         TypeError: The lock, the driver or the database is not supported.
 
@@ -67,7 +74,8 @@ def fenced_transaction_async(
     """Like `fenced_transaction`, for `async with` and any connection that `advance_mark_async` accepts.
 
     A cancellation before the commit rolls back. One during the commit takes effect at the task's next `await` after
-    the block, unless the database does not answer within 10 s.
+    the block, unless the database does not answer within 10 s of the cancellation. The commit is then interrupted,
+    and its outcome is unknown.
     """
     return _AsyncBlock(_async_steps(_checked(lock, table, idle_timeout), connection, table, idle_timeout))
 

@@ -91,7 +91,7 @@ _IDLE_TIMEOUT_MAX_S = 86_400
 
 
 class StaleTokenError(Exception):
-    """A later holder has already written under this key. Roll back the transaction.
+    """A later holder has already written under this key. Roll back the transaction, and lock again to retry.
 
     Attributes:
         key: The lock's key.
@@ -118,14 +118,17 @@ class StaleTokenError(Exception):
 class StaleSnapshotError(Exception):
     """A MySQL transaction began reading before an earlier holder committed, so its reads would miss that write.
 
-    Roll back. The same ticket can repeat the transaction.
+    Roll back. The same ticket can repeat the transaction; begin it after the lock. Its `http_status` is 503.
     """
 
     http_status = 503
 
 
 class NoTransactionError(Exception):
-    """No transaction joins the mark to the write: the connection autocommits, or a fenced transaction ended early."""
+    """No transaction joins the mark to the write: the connection autocommits, or a fenced transaction ended early.
+
+    Begin a transaction, or leave the commit and the rollback to `fenced_transaction`.
+    """
 
 
 class TicketLike(Protocol):

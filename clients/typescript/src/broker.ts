@@ -55,7 +55,15 @@ const sources = new WeakMap<BrokerOptions, SettingsSource>();
 /**
  * The connections to one cluster. Create one for the whole process.
  *
- * A failed call rejects with a `TicketError`, and an aborted one with its signal's reason.
+ * A failed call rejects with a `TicketError`, and an aborted one with its signal's reason. `await using` closes the
+ * broker at the end of the block.
+ *
+ * - **Clock.** Leases are timed by Node's monotonic clock, plus the time for which a Linux machine was suspended. Node
+ *   cannot read Linux's raw clock, so a time daemon that slows the clock by more than 0.1 % makes a lease seem that much
+ *   longer.
+ * - **Process exit.** A connection attempt or name look-up that is in progress delays the exit until it ends. `close`
+ *   ends the attempt, but Node cannot cancel a look-up.
+ * - **Threads.** Brokers and tickets cannot move to a worker thread. Use `Ticket.detach` and `adopt`.
  */
 export class TicketBroker {
   readonly #client: Client;
@@ -87,7 +95,10 @@ export class TicketBroker {
   }
 
   /**
-   * Creates a broker from `client.toml` and the `TICKETING_*` variables, which it finds as the command does.
+   * Creates a broker from `client.toml` and the `TICKETING_*` variables. The options override the variables, which
+   * override the file. Unlike the command, it ignores contexts and a node's directory.
+   *
+   * It starts to connect in the background.
    * It reads the file again before each connection attempt, and so picks up a new token, CA or address list.
    *
    * @throws TicketError `invalid_input` for a missing or invalid file, or `io` for an unusable CA file.
@@ -111,6 +122,9 @@ export class TicketBroker {
    * Waits in the queue of a key or key set. The call keeps its position through a leader change.
    * The ticket is extended until it is released, so use `await using`, `withLock` or `finally`.
    *
+   * A waiting call repeats a lost request. It reports `indeterminate` only if it cannot cancel that request by 500 ms
+   * after its wait. A call without a wait reports it at once, except in a planned change of leader.
+   *
    * @throws LockTimeoutError The wait ran out, or `maxWaiting` refused the call. Its `unavailable` tells an outage from a key in use.
    * @throws TicketError `busy` under lasting overload.
    */
@@ -120,7 +134,7 @@ export class TicketBroker {
 
   /**
    * Like `lock` with `waitMs: 0`, but resolves to null if a key is in use or `maxWaiting` refuses the call.
-   * An unreachable cluster is still an error.
+   * It waits up to 3 s for a connection, and an unreachable cluster is still an error.
    */
   async tryLock(keys: Keys, options: Omit<LockOptions, "waitMs"> = {}): Promise<Ticket | null> {
     try {
@@ -134,7 +148,8 @@ export class TicketBroker {
   }
 
   /**
-   * Runs `work` under a lock, releases it, and returns the result. An error from `work` precedes any other.
+   * Runs `work` under a lock, releases it, and returns the result. An error from `work` precedes a lost lease, which
+   * precedes a failed release.
    *
    * @throws LeaseLostError The lease was lost before `work` ended.
    */

@@ -12,7 +12,7 @@ type Read = (sql: string) => Promise<string | undefined>;
 type Rows = readonly unknown[] | { readonly rows: readonly unknown[] };
 
 /**
- * Runs one statement in the caller's transaction, and returns its rows as objects.
+ * Runs one statement in the caller's transaction, and resolves to its rows as objects, or to `{ rows }`.
  * The statement has no placeholders, because drivers spell them differently, so `values` is empty.
  */
 export type QueryFunction = (sql: string, values: string[]) => PromiseLike<Rows>;
@@ -94,9 +94,10 @@ export function marksSchema(options: MarksOptions = {}): string {
  * Checks a ticket's fencing token against the mark of each of its keys, and raises the marks to it.
  * Call this first in the transaction that it protects. Other writers then wait until that transaction ends.
  * A reader's ticket leaves the marks as they are, so that it does not reject other readers.
+ * For a permit, it checks the mark of the slot. It needs PostgreSQL 11 or later, and driver errors pass through.
  *
  * @throws StaleTokenError A later holder has written. Roll back.
- * @throws NoTransactionError `database` is a pool, or has no open transaction.
+ * @throws NoTransactionError `database` is a pool, or has no open transaction. Roll back.
  */
 export async function advanceMarks(
   database: Database,

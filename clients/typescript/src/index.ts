@@ -1,3 +1,15 @@
+/**
+ * The main entry point. Start with `TicketBroker`.
+ *
+ * Durations are milliseconds. A value out of range or an unknown option is refused before anything is sent. Every call
+ * that waits takes a `signal` option, and rejects with the signal's reason when it aborts. An aborted lock call holds
+ * nothing. `JSON.stringify` writes each `bigint` of a ticket, a key state, a holder or an error as a decimal string.
+ *
+ * Only Node is tested. Browsers cannot open TCP connections, so they need the HTTP gateway.
+ *
+ * @module ticketing-client
+ */
+
 export { type Keys, TicketBroker, type Work } from "./broker.js";
 export {
   type ErrorKind,

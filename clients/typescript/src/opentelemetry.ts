@@ -1,4 +1,8 @@
-/** The `opentelemetry` entry point. Only this file needs `@opentelemetry/api`. */
+/**
+ * The `opentelemetry` entry point. Only this one needs `@opentelemetry/api`.
+ *
+ * @module ticketing-client/opentelemetry
+ */
 
 import { type MeterProvider, metrics, SpanStatusCode, type TracerProvider, trace } from "@opentelemetry/api";
 import { checkOptions } from "./core/checks.js";

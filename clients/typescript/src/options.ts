@@ -5,16 +5,29 @@ import type { Ticket } from "./ticket.js";
 export interface BrokerOptions extends ConnectionSettings {
   /** Shown to operators with the host and process id. Default: the script's file name. */
   readonly name?: string | undefined;
-  /** Gets connection failures, leader changes and lost leases. Default: standard error if `NODE_DEBUG=ticketing`. */
+  /**
+   * Gets connection failures, leader changes and lost leases, in the same way as `onEvent` gets events.
+   * Without it, the broker logs to standard error, and only if `NODE_DEBUG=ticketing`. A lease in the wrong unit and the
+   * errors of a leader's work then become process warnings.
+   */
   readonly logger?: Logger | undefined;
-  /** A hook for metrics and traces. It runs shortly after the event, in the async context of the call, and must not block. */
+  /**
+   * A hook for metrics and traces, which must not block. It runs in the async context of the lock call that it reports,
+   * so it sees that call's `AsyncLocalStorage` stores.
+   *
+   * The broker queues events, and delivers them between its reads and writes. A shutdown waits up to 1 s for the queue
+   * and for the promises that the hook has returned. The broker logs only the hook's first exception.
+   */
   readonly onEvent?: ((event: DetailedEvent) => unknown) | undefined;
   /** Accept a cluster whose first fencing token is dated over 60 days ahead. Default: false. */
   readonly allowFutureDomain?: boolean | undefined;
 }
 
 export interface ConfigOptions extends Omit<BrokerOptions, "addrs"> {
-  /** A `client.toml` or its directory. Default: the file that the `ticketing` command finds. */
+  /**
+   * A `client.toml` or its directory. Default: `TICKETING_CONFIG`, and then the first `client.toml` in `.`,
+   * `./ticketing-cluster` and `~/.config/ticketing`.
+   */
   readonly path?: string | undefined;
   readonly addrs?: BrokerOptions["addrs"] | undefined;
 }
@@ -25,9 +38,12 @@ export interface Abortable {
 }
 
 export interface HoldOptions extends Abortable {
-  /** 1 to 250,000, rounded up to whole seconds. A crashed holder blocks the key for this long. Default: 30,000. */
+  /**
+   * 1 to 250,000, rounded up to whole seconds. A crashed holder blocks the key for this long. Default: 30,000.
+   * A value below 100 is probably in seconds, so the broker warns once.
+   */
   readonly leaseMs?: number | undefined;
-  /** Extend the lease until the release. Default: true. */
+  /** Extend after each third of the lease, and after a long stall of the event loop, until the release. Default: true. */
   readonly autoExtend?: boolean | undefined;
   /**
    * Stop extending this long after the grant, so that hung work cannot hold its lock for ever.
@@ -39,7 +55,7 @@ export interface HoldOptions extends Abortable {
 }
 
 export interface WaitOptions extends HoldOptions {
-  /** 0 tries once, and `Infinity` has no limit. Default: 30,000. */
+  /** 0 tries once, and `Infinity` has no limit. Even a wait below a second ends on time. Default: 30,000. */
   readonly waitMs?: number | undefined;
   /**
    * Fail at once, without a request, if this many calls with this option already wait for one of the keys in this broker.

@@ -121,7 +121,10 @@ export class Ticket {
     return !this.lost && !this.#release && !this.#releaseFailed;
   }
 
-  /** Whether the lease was lost. This reads the clock, so it is right even after the event loop was blocked. */
+  /**
+   * Whether the lease was lost, by its expiry, a "not held" reply or a domain change.
+   * This reads the clock, so it is right even after the event loop was blocked.
+   */
   get lost(): boolean {
     this.#checkExpiry();
     return this.#loss !== undefined;

@@ -81,6 +81,9 @@ const inUse = new WeakSet<object>();
  * during the commit leaves the outcome unknown; the error is then the driver's. It never repeats `work`, and does not
  * wait for the reply to the release. `work` must not commit or roll back itself.
  *
+ * If `options.signal` aborts before the commit, the transaction rolls back when `work` ends. A single `pg` client serves
+ * one call at a time. It needs PostgreSQL 11 or later.
+ *
  * @throws LeaseLostError The lease was lost before the commit.
  * @throws StaleTokenError A later holder has written, so `work` did not run.
  * @throws InvalidInputError `database` is already in a transaction, whose commit would come after the release.

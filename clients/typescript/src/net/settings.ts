@@ -1,4 +1,7 @@
-/** How to secure connections. A broker never falls back to a weaker mode. */
+/**
+ * How to secure connections. A broker never falls back to a weaker mode, and reads a changed `caFile` again.
+ * `"system-roots"` uses `SSL_CERT_FILE` or the system's bundle, and Node's own roots if there is neither.
+ */
 export type TlsMode =
   | "off"
   | "system-roots"
@@ -9,7 +12,7 @@ export type TlsMode =
 
 /** How to reach a cluster. */
 export interface ConnectionSettings {
-  /** Client addresses as `host:port`. The default port is 5225. */
+  /** The client addresses of every node, or of one TCP load balancer, as `host:port`. The default port is 5225. */
   readonly addrs: string | readonly string[];
   /** The client token. Default: none. */
   readonly token?: string | undefined;

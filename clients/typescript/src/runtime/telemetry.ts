@@ -11,7 +11,12 @@ export interface Logger {
   warn(message: string): unknown;
 }
 
-/** Something to count or time. The reference lists the `detail` and `durationMs` of each kind. */
+/**
+ * Something to count or time. docs/reference/telemetry.md lists the `detail` and duration of each kind.
+ *
+ * In this library, a ticket is never `collected`, and `extended` and `ended` can name any error kind. The further kind
+ * `lost` reports a lost lease, with the time held.
+ */
 export interface BrokerEvent {
   readonly kind:
     | "asked"

@@ -26,7 +26,7 @@ export interface TestNode extends AsyncDisposable {
   newBroker(options?: TestBrokerOptions): Promise<TicketBroker>;
   /**
    * Ends the oldest lease on a key, and resolves to its fencing token. The holder finds out at its next extension or
-   * release. Rejects if nobody holds the key.
+   * release, so call `ticket.extend()` to abort its signal now. Rejects if nobody holds the key.
    */
   expire(key: string): Promise<bigint>;
   /** Stops the node, so that calls fail with `unavailable`. */
