@@ -106,6 +106,13 @@ def follow_the_readme(type_script):
     output = type_script("".join(_typed(*block) for block in code_blocks("README.md")[1:]))
     assert ALTERNATE_SCREEN.decode() in output
     from_the_cli = re.search(r"^\d{10,}$", output, re.MULTILINE)[0]
-    assert f"fencing token: {int(from_the_cli) + 1}\n" in output
-    for verdict in ("The cluster is healthy", "The clocks agree", "node-2 is replaced", "released"):
-        assert verdict in output
+    assert f"sold with token {int(from_the_cli) + 1}\n" in output
+    for line in (
+        "The cluster is healthy. It can lose 1 of its 3 nodes.",
+        "The clocks agree",
+        "The cluster is serving, but one more failure would stop it.",
+        "ticketing node start --node node-2 --detach",
+        "node-2 is replaced",
+        "released",
+    ):
+        assert line in output
