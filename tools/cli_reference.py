@@ -21,8 +21,16 @@ INTRODUCTION = """\
 
 ## Common options
 
-A command names the common options that it takes. All but `demo` and `completion` also take `--output` and `--json`."""
+A command names the common options that it takes. All but `demo` and `completion` also take `--output` and `--json`.
+These names each stand for several options:"""
 OUTPUT_OPTIONS = ("-o, --output FORMAT", "--json")
+SETS = {
+    "admin": ("--config FILE", "--context", "--admin-config"),
+    "client": ("--config FILE", "--context", "--addr", "--token-file", "--tls", "--allow-future-domain"),
+    "directory": ("--config DIR", "--context"),
+    "live": ("--watch", "--interval", "--wide"),
+}
+"""Common options that many commands take together."""
 COMMON_FROM = 3
 """An option that this many commands describe alike is described once."""
 
@@ -50,7 +58,9 @@ def _wrapped(text):
 
 
 def _table(title, rows):
-    cells = ((f"`{term}`", _markdown(text)) for term, text in rows)
+    cells = [(f"`{term}`", _markdown(text)) for term, text in rows]
+    if len(cells) == 1:
+        return _wrapped(": ".join(cells[0]))
     lines = ("| " + " | ".join(cell.replace("|", r"\|") for cell in row) + " |" for row in cells)
     return "\n".join((f"| {title} | Description |", "| --- | --- |", *lines))
 
@@ -69,7 +79,19 @@ def _mention(term, common):
     """Return the option's name, with its value if another common option has that name too."""
     name = _long_name(term)
     ambiguous = sum(_long_name(other) == name for other in common) > 1
-    return f"`{name} {term.split()[-1]}`" if ambiguous else f"`{name}`"
+    return f"{name} {term.split()[-1]}" if ambiguous else name
+
+
+def _listed(names):
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def _common_line(names):
+    """Name the sets that these options complete, and then the remaining options."""
+    sets = [title for title, members in SETS.items() if set(members) <= set(names)]
+    rest = [name for name in names if not any(name in SETS[title] for title in sets)]
+    parts = [*(f"*{title}*" for title in sets), *(f"`{name}`" for name in rest)]
+    return _wrapped(f"[Common options](#common-options): {', '.join(parts)}.")
 
 
 def _example(line):
@@ -95,8 +117,10 @@ def _section(path, pages, common):
         yield _wrapped(_markdown(paragraph))
     for title, rows in page.sections.items():
         if title not in ("Options", "Arguments"):
-            links = (f"[{name}](#{path.replace(' ', '-')}-{name})" for name, _ in rows)
-            yield _wrapped(f"{title}: {', '.join(links)}.")
+            # The commands of a group are the headings right below it.
+            if path == "ticketing":
+                links = (f"[{name}](#ticketing-{name})" for name, _ in rows)
+                yield _wrapped(f"{title}: {', '.join(links)}.")
             continue
         shared = [term for term, text in rows if common.get(term) == text]
         own = [(term, text) for term, text in rows if term not in (*shared, "--help")]
@@ -104,10 +128,10 @@ def _section(path, pages, common):
         if rest := [row for row in own if row not in repeated]:
             yield _table(title, rest)
         if repeated:
-            terms = ", ".join(f"`{_long_name(term)}`" for term, _ in repeated)
+            terms = _listed(_long_name(term) for term, _ in repeated)
             yield _wrapped(f"As for [{twin}](#{twin.replace(' ', '-')}): {terms}.")
         if names := [_mention(term, common) for term in shared if term not in OUTPUT_OPTIONS]:
-            yield _wrapped(f"[Common options](#common-options): {', '.join(names)}.")
+            yield _common_line(names)
     # A group's example repeats that of one of its commands, and a bare command repeats the heading.
     if not group and list(page.example) != [f"Example: {path}"]:
         yield from (_example(line) for line in page.example)
@@ -117,8 +141,9 @@ def render():
     pages = {context.command_path: help_page(context) for context in contexts()}
     common = _common_options(pages.values())
     table = _table("Option", sorted(common.items(), key=lambda row: _long_name(row[0])))
+    sets = "\n".join(f"- *{title}*: {_listed(members)}" for title, members in SETS.items())
     sections = (block for path in pages for block in _section(path, pages, common))
-    return "\n\n".join((INTRODUCTION, table, *sections)) + "\n"
+    return "\n\n".join((INTRODUCTION, sets, table, *sections)) + "\n"
 
 
 if __name__ == "__main__":
