@@ -257,16 +257,18 @@ build-dist: $(STAMP) helm
 dist: build-dist build-rust build-typescript build-go build-jvm ## Build and try the release packages
 	TESTS_DIST=$(CURDIR)/dist $(BIN)/pytest -q -m package tests/deploy tests/docs tests/examples tests/go tests/jvm tests/typescript
 
-# Builds the manual as a site in build/site, and fails on a broken link. Needs npm, which fetches Mermaid.
+# Builds the manual as a site in build/site, and fails on a broken link. Needs npm, which fetches Mermaid and TypeDoc.
 SITE := .site
 MERMAID := 11.17.2
 site: $(SITE)/.installed ## Build the manual as a site
 	NO_MKDOCS_2_WARNING=1 $(SITE)/venv/bin/python -m mkdocs build --config-file tools/site/mkdocs.yml
 	@echo "To read it, run: $(PYTHON) -m http.server --bind 127.0.0.1 --directory build/site"
 
-$(SITE)/.installed: tools/site/requirements.txt Makefile
+$(SITE)/.installed: tools/site/requirements.txt tools/site/package.json Makefile
 	$(PYTHON) -m venv $(SITE)/venv
 	$(SITE)/venv/bin/python -m pip install --quiet --requirement $<
+	cp tools/site/package.json $(SITE)
+	cd $(SITE) && npm install --silent --prefer-offline --no-audit --ignore-scripts
 	cd $(SITE) && npm pack --silent mermaid@$(MERMAID)
 	tar -xzf $(SITE)/mermaid-$(MERMAID).tgz -C $(SITE) --strip-components 2 package/dist/mermaid.min.js
 	touch $@

@@ -1,17 +1,18 @@
-"""The conversion of pages for `make site`, and what the diagrams, tabs and tables repeat from elsewhere."""
+"""The conversion of pages for `make site`, the ways to each page, and what diagrams repeat from elsewhere."""
 
 import re
 
-from tests.docs.pages import MANUAL
+from tests.docs.pages import MANUAL, PAGES
 from tests.support.new_user import PROJECT, code_blocks
 from tools.site import api, pages
 
-
-def test_marked_sections_become_tabs():
-    page = "<!-- tabs -->\n### Rust\n\n```rust,no_run\nlock()\n```\n\n### Go\n\nText\n<!-- end tabs -->\n### After\n"
-    assert pages.convert(page, str) == (
-        '=== "Rust"\n\n    ```rust\n    lock()\n    ```\n\n=== "Go"\n\n    Text\n\n### After\n'
-    )
+DOCS = PROJECT / "docs"
+POINTERS = {DOCS / path for path in pages.POINTER_PAGES}
+USER_PAGES = [
+    *MANUAL,
+    PROJECT / "UPGRADING.md",
+    *(page for page in PAGES if PROJECT / "clients" in page.parents),
+]
 
 
 def test_links_and_nested_lists_change_only_outside_code():
@@ -20,6 +21,10 @@ def test_links_and_nested_lists_change_only_outside_code():
     assert pages.convert(page + code, str.upper) == (
         "- [a](A.MD#top), [b](https://b.example), [c](#c)\n    - nested\n\n" + code
     )
+
+
+def test_the_attributes_of_a_rust_block_are_removed():
+    assert pages.convert("```rust,no_run\nlock()\n```\n", str) == "```rust\nlock()\n```\n"
 
 
 def test_go_declarations_become_headings():
@@ -34,25 +39,47 @@ def test_go_declarations_become_headings():
     )
 
 
-def test_the_navigation_has_every_page_once():
-    docs = PROJECT / "docs"
-    sections = pages.navigation((docs / "index.md").read_text())
-    listed = [docs / link for links in sections.values() for link in links]
-    assert sorted([docs / "index.md", *listed]) == MANUAL
+def linked_pages(page):
+    targets = ((page.parent / link).resolve() for link in pages.links(page.read_text()))
+    return [target for target in targets if target.suffix == ".md"]
 
 
-def test_the_language_tabs_repeat_examples_that_other_tests_run():
-    page = PROJECT / "docs/guides/libraries.md"
-    sources = {*page.parent.glob("*.md"), *PROJECT.glob("clients/*/README.md")} - {page}
-    # The crate's README connects by address, because it starts a cluster without a token.
-    tested = "".join(source.read_text() for source in sources).replace(
-        'connect(["127.0.0.1:5225"])', "from_config()?"
-    )
-    examples = re.findall(
-        r"^```\S+\n.*?^```", page.read_text().partition("<!-- tabs -->")[2], re.MULTILINE | re.DOTALL
-    )
-    assert examples
-    assert [example for example in examples if example not in tested] == []
+def test_the_menu_has_every_page_once():
+    sections = pages.navigation((DOCS / "contents.md").read_text())
+    assert list(sections) == ["Start", "Use", "Run", "Repair", "Reference", "Design", "Benchmarks"]
+    listed = [(DOCS / link).resolve() for links in sections.values() for link in links.values()]
+    assert len(listed) == len(set(listed))
+    engineering = {*PROJECT.glob("design/*.md"), *PROJECT.glob("benchmarks/tables/*.md")}
+    unlisted = {DOCS / "index.md", DOCS / "contents.md", *POINTERS}
+    assert {*USER_PAGES, *engineering} - set(listed) == unlisted
+
+
+def test_the_index_is_short_and_gives_each_reader_one_link():
+    index = (DOCS / "index.md").read_text()
+    assert len(index.split()) <= 200
+    assert {len(pages.links(line)) for line in index.splitlines()} == {0, 1}
+
+
+def test_links_lead_from_the_readme_to_every_page():
+    reached = [PROJECT / "README.md"]
+    for page in reached:
+        reached += set(linked_pages(page)) - set(reached)
+    assert set(PAGES) - set(reached) == POINTERS
+
+
+def test_a_users_page_does_not_link_into_the_design():
+    found = set()
+    for page in set(USER_PAGES) - {DOCS / "index.md", DOCS / "contents.md"}:
+        text = page.read_text()
+        if page.name == "guarantees.md":
+            text = text.partition("\n## How we know it is correct\n")[0]
+        found |= {f"{page.relative_to(PROJECT)}: {link}" for link in pages.links(text) if "design/" in link}
+    assert sorted(found) == []
+
+
+def test_one_page_says_how_to_read_each_api():
+    headings = re.findall(r"^## (.*)", (DOCS / "reference/apis.md").read_text(), re.MULTILINE)
+    assert headings == [reference.name for reference in api.REFERENCES]
 
 
 def test_the_architecture_lists_every_package():
@@ -74,5 +101,5 @@ def test_one_operations_page_has_the_headings_that_an_operator_searches_for():
 
 
 def test_user_pages_name_no_commit():
-    user_pages = [PROJECT / "README.md", *(page for page in MANUAL if page.parent.name != "internals")]
+    user_pages = [PROJECT / "README.md", *MANUAL]
     assert [page.name for page in user_pages if re.search("9c2d369|6077f92|5b25216", page.read_text())] == []

@@ -1,4 +1,4 @@
-"""Generate the API references of the Go, Java and Rust libraries with each language's own tool."""
+"""Generate the API references of the libraries from their doc comments, with each language's own tool."""
 
 import re
 import subprocess
@@ -7,7 +7,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-CLIENTS = Path(__file__).resolve().parents[2] / "clients"
+PROJECT = Path(__file__).resolve().parents[2]
+CLIENTS = PROJECT / "clients"
 
 Files = dict[str, bytes]
 """Contents by their path in the site."""
@@ -16,8 +17,10 @@ Files = dict[str, bytes]
 class Reference(NamedTuple):
     """One library's reference."""
 
-    title: str
-    tool: str
+    name: str
+    """Its heading in docs/reference/apis.md."""
+    tool: str | None
+    """The program that it needs, besides those that `make site` installs."""
     first_page: str
     build: Callable[[Path], Files]
     """Takes an empty directory to work in."""
@@ -59,6 +62,21 @@ def _read(folder: Path, prefix: str) -> Files:
         f"{prefix}/{path.relative_to(folder).as_posix()}{'.txt' * (path.suffix == '.md')}": path.read_bytes()
         for path in files
     }
+
+
+def _python(_: Path) -> Files:
+    """Return the page that mkdocstrings fills with each module's `__all__`."""
+    return {"api/python.md": b"# Python API\n\n::: ticketing\n\n::: ticketing.testing\n"}
+
+
+def _fencing(_: Path) -> Files:
+    return {"api/fencing.md": b"# Fencing API\n\n::: ticketing.fencing\n"}
+
+
+def _typescript(work: Path) -> Files:
+    settings = PROJECT / "tools/site/tsconfig.json"
+    _run("node_modules/.bin/typedoc", "--tsconfig", settings, "--out", work, cwd=PROJECT / ".site")
+    return {f"api/typescript/{page.name}": page.read_bytes() for page in work.glob("*.md")}
 
 
 def _go(_: Path) -> Files:
@@ -104,7 +122,10 @@ def _rust(_: Path) -> Files:
 
 
 REFERENCES = (
-    Reference("Go API", "go", "api/go.md", _go),
-    Reference("Java API", "javadoc", "api/java/index.html", _java),
-    Reference("Rust API", "cargo", "api/rust/ticketing/index.html", _rust),
+    Reference("Python", None, "api/python.md", _python),
+    Reference("Fencing", None, "api/fencing.md", _fencing),
+    Reference("TypeScript", None, "api/typescript/README.md", _typescript),
+    Reference("Go", "go", "api/go.md", _go),
+    Reference("Java", "javadoc", "api/java/index.html", _java),
+    Reference("Rust", "cargo", "api/rust/ticketing/index.html", _rust),
 )

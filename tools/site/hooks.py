@@ -18,10 +18,11 @@ DOCS = PROJECT / "docs"
 MERMAID_SOURCE = PROJECT / ".site/mermaid.min.js"
 MERMAID = "assets/javascripts/mermaid.min.js"
 OUTSIDE_RESOURCE = re.compile(r'<(?:script|link|img|iframe)\b[^>]*\b(?:src|href)="((?:https?:)?//[^"]*)')
+SHOWN_AS_IS = (".md", ".svg", ".png")
 INCIDENT_PAGES = [
     f"operations/{name}.md" for name in ("runbooks", "troubleshooting", "quorum-loss", "investigate-a-lock")
 ]
-"""These rank first in a search, because the concepts and the internals use the same words."""
+"""These rank first in a search, because the concepts and the design use the same words."""
 
 # In strict mode, a warning from this logger fails the build.
 log = logging.getLogger("mkdocs.hooks")
@@ -30,20 +31,32 @@ _sources: dict[str, Path] = {}
 
 
 def on_config(config: MkDocsConfig) -> None:
-    sections = pages.navigation((DOCS / "index.md").read_text("utf-8"))
-    sections["Reference"] += [{reference.title: reference.first_page} for reference in _references()]
-    config.nav = [{"Home": "index.md"}, *({title: links} for title, links in sections.items())]
+    sections = {
+        title: [{name: _site_path((DOCS / link).resolve())} for name, link in links.items()]
+        for title, links in pages.navigation((DOCS / "contents.md").read_text("utf-8")).items()
+    }
+    sections["Reference"] += [{f"{reference.name} API": reference.first_page} for reference in _references()]
+    home = {"Home": ["index.md", "contents.md"]}
+    config.nav = [home, *({title: links} for title, links in sections.items())]
 
 
 def _references() -> list[api.Reference]:
-    return [reference for reference in api.REFERENCES if shutil.which(reference.tool)]
+    return [reference for reference in api.REFERENCES if not reference.tool or shutil.which(reference.tool)]
 
 
 def on_files(files: Files, config: MkDocsConfig) -> None:
     """Add Mermaid, every file outside docs/ that a page links to, and the generated API references."""
-    files.append(File.generated(config, MERMAID, abs_src_path=str(MERMAID_SOURCE)))
+
+    def add(path: str, content: str | bytes) -> None:
+        # This only allows a page to be missing from the menu.
+        files.append(File.generated(config, path, content=content, inclusion=InclusionLevel.NOT_IN_NAV))
+
+    add(MERMAID, MERMAID_SOURCE.read_bytes())
     _sources.clear()
-    _sources.update({file.src_uri: DOCS / file.src_uri for file in files.documentation_pages()})
+    for file in files.documentation_pages():
+        _sources[file.src_uri] = DOCS / file.src_uri
+        if file.src_uri in pages.POINTER_PAGES:
+            file.inclusion = InclusionLevel.NOT_IN_NAV
     unread = list(_sources.values())
     while unread:
         source = unread.pop()
@@ -51,35 +64,46 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
             target = (source.parent / link).resolve()
             if not target.is_file() or files.get_file_from_path(path := _site_path(target)):
                 continue
-            content = target.read_text("utf-8")
             if target.suffix == ".md":
                 unread.append(target)
-            else:
-                content = f"# {target.relative_to(PROJECT)}\n\n````{target.suffix[1:]}\n{content}````\n"
             _sources[path] = target
-            files.append(File.generated(config, path, content=content, inclusion=InclusionLevel.NOT_IN_NAV))
+            add(path, target.read_bytes() if target.suffix in SHOWN_AS_IS else _listing(target))
     for reference in api.REFERENCES:
         if reference not in _references():
-            log.info("Leaving out the %s, because %s is not installed", reference.title, reference.tool)
+            log.info("Leaving out the %s API, because %s is not installed", reference.name, reference.tool)
             continue
         with tempfile.TemporaryDirectory() as work:
             for path, generated in reference.build(Path(work)).items():
-                files.append(File.generated(config, path, content=generated))
+                add(path, generated)
+
+
+def _listing(file: Path) -> str:
+    return f"# {file.relative_to(PROJECT)}\n\n````{file.suffix[1:]}\n{file.read_text('utf-8')}````\n"
 
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
-    source = _sources.get(page.file.src_uri)
-    if source is None or source.suffix != ".md":
+    path = page.file.src_uri
+    source = _sources.get(path)
+    if source is None:
         return markdown
-    if page.file.src_uri in INCIDENT_PAGES:
+    if source.suffix != ".md" or path in pages.POINTER_PAGES:
+        page.meta["search"] = {"exclude": True}
+    elif path in INCIDENT_PAGES:
         page.meta["search"] = {"boost": 2}
 
     def relink(link: str) -> str:
         target = (source.parent / link).resolve()
         # MkDocs reports a link that is left as it is and leads nowhere.
-        return get_relative_url(_site_path(target), page.file.src_uri) if target.is_file() else link
+        return get_relative_url(_site_path(target), path) if target.is_file() else link
 
-    return pages.convert(markdown, relink)
+    if source.suffix == ".md":
+        markdown = pages.convert(markdown, relink)
+    if path == "reference/apis.md":
+        for reference in _references():
+            heading = f"\n## {reference.name}\n"
+            link = f"[Open the {reference.name} API.](../{reference.first_page})"
+            markdown = markdown.replace(heading, f"{heading}\n{link}\n")
+    return markdown
 
 
 def on_post_page(html: str, page: Page, **_: object) -> str:
@@ -96,4 +120,4 @@ def _site_path(file: Path) -> str:
     if file.is_relative_to(DOCS):
         return file.relative_to(DOCS).as_posix()
     path = f"repository/{file.relative_to(PROJECT).as_posix()}"
-    return path if file.suffix == ".md" else f"{path}.md"
+    return path if file.suffix in SHOWN_AS_IS else f"{path}.md"

@@ -1,4 +1,4 @@
-# `make site` builds the manual with this file. hooks.py takes the navigation from docs/index.md.
+# `make site` builds the manual with this file. hooks.py takes the navigation from docs/contents.md.
 site_name: ticketing
 site_description: A distributed lock service with a FIFO queue, leases and fencing tokens
 docs_dir: ../../docs
@@ -28,6 +28,27 @@ theme:
       scheme: slate
       toggle: { icon: material/weather-sunny, name: Switch to light mode }
 
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [../..]
+          options:
+            # A constructor without a docstring is private, and does not appear.
+            filters: ["!^_", "^__init__$", "^__call__$"]
+            members_order: source
+            group_by_category: false
+            separate_signature: true
+            show_signature_annotations: true
+            show_attribute_values: false
+            line_length: 90
+            docstring_section_style: list
+            # The bases and the source name private classes.
+            show_bases: false
+            show_source: false
+            show_root_heading: true
+
 markdown_extensions:
   - tables
   - toc:
@@ -38,5 +59,3 @@ markdown_extensions:
   - pymdownx.superfences:
       custom_fences:
         - { name: mermaid, class: mermaid, format: !!python/name:pymdownx.superfences.fence_code_format "" }
-  - pymdownx.tabbed:
-      alternate_style: true

@@ -1,13 +1,14 @@
 """Convert the manual's plain Markdown to the dialect of the site generator."""
 
 import re
-import textwrap
 from collections.abc import Callable
 
 _FENCED = re.compile(r"(^```.*?^```)", re.MULTILINE | re.DOTALL)
 _LINK = re.compile(r"(?<=\]\()(?!https?:)[^)\s#]+")
-_TABS = re.compile(r"^<!-- tabs -->\n(.*?)^<!-- end tabs -->$", re.MULTILINE | re.DOTALL)
 _NESTED_ITEM = re.compile(r"^ {2,3}(?=(?:-|\d+\.) )", re.MULTILINE)
+
+POINTER_PAGES = ("operations/clocks.md", "operations/resize.md", "reference/clients.md")
+"""Released messages print these paths. Each page only links to its topic, so the menu and the search leave it out."""
 
 
 def links(text: str) -> list[str]:
@@ -15,15 +16,10 @@ def links(text: str) -> list[str]:
     return _LINK.findall(_FENCED.sub("", text))
 
 
-def navigation(index: str) -> dict[str, list[str]]:
-    """Map each section of the index to the pages that it is the first to link to."""
-    sections: dict[str, list[str]] = {}
-    seen = set()
-    for section in index.split("\n## ")[1:]:
-        pages = [link for link in dict.fromkeys(links(section)) if link.endswith(".md") and link not in seen]
-        seen.update(pages)
-        sections[section.partition("\n")[0]] = pages
-    return sections
+def navigation(contents: str) -> dict[str, dict[str, str]]:
+    """Map each section of the table of contents to the titles and paths of its links."""
+    sections = (section.partition("\n") for section in contents.split("\n## ")[1:])
+    return {title: dict(re.findall(r"\[(.+?)\]\((.+?)\)", body)) for title, _, body in sections}
 
 
 def convert(text: str, relink: Callable[[str], str]) -> str:
@@ -35,11 +31,4 @@ def convert(text: str, relink: Callable[[str], str]) -> str:
     ]
     # Rust's documentation tests add attributes to the language, as in "rust,no_run".
     parts[1::2] = [re.sub(r"\A(```\w+),.*", r"\1", part) for part in parts[1::2]]
-    return _TABS.sub(lambda group: _tabs(group[1]), "".join(parts))
-
-
-def _tabs(group: str) -> str:
-    """Turn each `###` section into a tab."""
-    before, *sections = re.split(r"^### (.*)\n", group, flags=re.MULTILINE)
-    tabs = zip(sections[::2], sections[1::2], strict=True)
-    return before + "".join(f'=== "{title}"\n{textwrap.indent(body, "    ")}' for title, body in tabs)
+    return "".join(parts)
