@@ -281,11 +281,13 @@ class Counters:
         self.sessions = 0
         """Open sessions."""
         self.acquired = 0
+        """Successful acquires."""
         self.failed: dict[str, int] = {}
         """Failed acquires by error kind, such as `failed["timeout"]`."""
         self.ended: dict[str, int] = {}
         """Finished holds by outcome."""
         self.extended: dict[str, int] = {}
+        """Finished extensions by outcome."""
         self.waited_s = 0.0
         """Total seconds waited, including failed acquires."""
         self.held_s = 0.0

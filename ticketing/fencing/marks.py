@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from ticketing.protocol.fields import TOKEN_LIMIT
 
 TABLE = "ticketing_marks"
+"""The default name of the marks table, `ticketing_marks`."""
 
 SQLITE = "sqlite"
 POSTGRESQL = "postgresql"

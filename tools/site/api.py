@@ -7,6 +7,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+import ticketing
+
 PROJECT = Path(__file__).resolve().parents[2]
 CLIENTS = PROJECT / "clients"
 
@@ -65,8 +67,11 @@ def _read(folder: Path, prefix: str) -> Files:
 
 
 def _python(_: Path) -> Files:
-    """Return the page that mkdocstrings fills with each module's `__all__`."""
-    return {"api/python.md": b"# Python API\n\n::: ticketing\n\n::: ticketing.testing\n"}
+    """Return the page that mkdocstrings fills with each module's `__all__`, the main classes first."""
+    main = ["TicketBroker", "Lock", "Ticket", "Lost", "Mutex", "KeyState", "Holder", "TicketError"]
+    names = main + [name for name in ticketing.__all__ if name not in (*main, "__version__")]
+    page = f"# Python API\n\n::: ticketing\n    options:\n      members: {names}\n\n::: ticketing.testing\n"
+    return {"api/python.md": page.encode()}
 
 
 def _fencing(_: Path) -> Files:
