@@ -46,6 +46,8 @@ class Mix(NamedTuple):
     nodes: int
     covers: bool
     faults: tuple[tuple[str, int, int], ...]
+    behind: int | None = None
+    """A node that is getting a slow snapshot."""
 
 
 MIXES = {
@@ -57,9 +59,10 @@ MIXES = {
     "one disk with covers": Mix(3, True, (("failed disk", 1, 0),)),
     "cut among five": Mix(5, False, (("link", 1, 2),)),
     "cut outlier": Mix(5, False, (("clock", 1, 0), ("link", 1, 2))),
+    "cut beside a snapshot": Mix(5, False, (("link", 1, 2),), behind=3),
 }
-"""A seed's remainder chooses one of these, which chance would seldom draw. Two seeds in three draw their own."""
-MIX_EVERY = 3 * len(MIXES)
+"""A seed's remainder chooses one of these, which chance would seldom draw. The other seeds draw their own."""
+MIX_EVERY = 24
 
 
 def seed_with(mix: str, number: int) -> int:
@@ -80,6 +83,8 @@ class VerdictScenario(MajorityScenario):
         swarm = super()._draw_swarm()
         swarm.nodes = self._mix.nodes if self._mix else self.world.rng.choice((3, 5))
         swarm.log_keep_bytes, swarm.start_within_ns = MIB, 5 * MS
+        if self._mix and self._mix.behind:
+            swarm.log_keep_bytes = 20_000
         return swarm
 
     def run(self) -> None:
@@ -88,6 +93,8 @@ class VerdictScenario(MajorityScenario):
         self._require_full_redundancy()
         self._grants(lease_s=1)  # The disks store this lease, so that the load needs none of them.
         machines = sorted(self.machines.values(), key=lambda machine: machine.process is not self.leader())
+        if self._mix and self._mix.behind:
+            self._leave_behind(machines[self._mix.behind], machines[0])
         for kind, first, second in self._mix.faults if self._mix else self._draw_faults():
             self._inject(kind, machines[first], machines[second])
         world.run(
@@ -133,6 +140,14 @@ class VerdictScenario(MajorityScenario):
                 machine.disk.full = True
             case _:
                 machine.process.freeze()
+
+    def _leave_behind(self, machine: Machine, leader: Machine) -> None:
+        """Compact the log while a node is cut off. Its snapshot then outlasts the reading of the verdict."""
+        leader.process.shell.snapshot_ns = 3 * NOTICED_NS
+        self.network.cut(leader.name, machine.name)
+        self.world.run(self.world.now + NOTICED_NS)
+        self._load(grants=500).vanish(power=False)
+        self.network.heal(leader.name, machine.name)
 
     def _fail_disk(self, process) -> None:
         """Renew a short failure, because a write that has begun waits for the whole of it."""
@@ -253,15 +268,20 @@ class VerdictScenario(MajorityScenario):
 
     def _lose(self, machines) -> None:
         """Lose them under load, so that the survivors' logs differ."""
-        load = self._behaviour(lease_s=1)
-        load.outstanding, load.think_ns, load.hold_ns = 10, (MS, 4 * MS), (MS, 10 * MS)
-        self.new_client(load)
-        self.until(lambda: self.clients[-1].grants > 10, 5 * S)
+        client = self._load(grants=10)
         self._away.update(machines)
         for machine in machines:
             machine.process.kill(power=self.world.chance(0.5))
-        self.clients[-1].vanish(power=False)
+        client.vanish(power=False)
         self.world.run(self.world.now + SAMPLE_VALID_NS)  # Until then, a lost node's clock still counts.
+
+    def _load(self, grants: int):
+        """Start a busy client, and return it once it has had more than this many grants."""
+        load = self._behaviour(lease_s=1)
+        load.outstanding, load.think_ns, load.hold_ns = 10, (MS, 4 * MS), (MS, 10 * MS)
+        self.new_client(load)
+        self.until(lambda: self.clients[-1].grants > grants, 5 * S)
+        return self.clients[-1]
 
     def _grants(self, lease_s: int) -> bool:
         """Return whether a new client gets a lock. A lease that is longer than all before needs working disks."""

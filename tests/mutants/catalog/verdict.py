@@ -95,5 +95,13 @@ MIX_OF = {
         "a voter that cannot win blocks the only one that could",
         TOO_MUCH,
     ): "cut among five",
+    Mutant(
+        "verdict-ignores-lag",
+        VERDICT,
+        "return not electable <= conditions.behind",
+        "return bool(electable)",
+        "a voter that needs a snapshot counts as electable",
+        TOO_MUCH,
+    ): "cut beside a snapshot",
 }
 MUTANTS = tuple(MIX_OF)
