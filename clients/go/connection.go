@@ -117,7 +117,7 @@ func rootCause(err error) error {
 
 func (b *Broker) handshake(sl *slot, c *connection, config *tls.Config, host, token string) (g greeting, failure *Error) {
 	// Those two ports wait for the other side to speak first.
-	hint := "; check that this is the node's client port, not its peer or admin port"
+	hint := "; if this lasts, check that this is the node's client port, not its peer or admin port"
 	if config != nil {
 		if failure = c.secure(config, host, b.access.tlsSource); failure != nil {
 			return g, failure

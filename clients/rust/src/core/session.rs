@@ -263,7 +263,7 @@ impl Session {
 
     /// Closes the session after its transport. A peer port with TLS ends it before the banner.
     pub(super) fn transport_lost(&mut self, detail: &str) {
-        let advice = "; check that this is the node's client port, not its peer or admin port";
+        let advice = "; if this lasts, check that this is the node's client port, not its peer or admin port";
         self.fail(CloseKind::Io, format!("{detail}{}", if self.awaits_banner() { advice } else { "" }));
     }
 

@@ -30,7 +30,7 @@ export interface Progress {
 
 const STEP_MS = 3000;
 /** Those two ports wait for the other side to speak first. */
-const CHECK_PORT = "; check that this is the node's client port, not its peer or admin port";
+const CHECK_PORT = "; if this lasts, check that this is the node's client port, not its peer or admin port";
 const NEXT_IP_MS = 250;
 
 export async function dial(

@@ -29,7 +29,7 @@ import ticketing.TicketException.Kind;
 final class Dial {
   /** Those two ports wait for the other side to speak first. */
   private static final String CHECK_PORT =
-      "; check that this is the node's client port, not its peer or admin port";
+      "; if this lasts, check that this is the node's client port, not its peer or admin port";
 
   /** A node with TLS waits for the client to speak first, and a client without TLS for the node. */
   static final String NO_BANNER =
