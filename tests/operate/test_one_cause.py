@@ -122,6 +122,9 @@ def test_a_node_that_is_down_gets_the_command_for_its_host():
     command = "`ssh root@c.example systemctl start ticketing@node-3`"
     assert command in map(str, next_steps(cluster_health(answers), answers))
     assert any(command in str(finding.hint) for finding in checks.statuses(answers))
+    restart = command.replace("start", "restart")  # A start does nothing to a process that hangs.
+    assert restart in map(str, next_steps(cluster_health(answers), answers))
+    assert any(restart in str(finding.hint) for finding in checks.statuses(answers))
 
 
 @pytest.mark.parametrize(

@@ -74,15 +74,18 @@ class AdminSettings(NamedTuple):
 
     @property
     def logins(self) -> dict[str, str]:
-        """What runs a command as root on each host. The owner of the files can push them, but is not root."""
-        import shlex
+        """What runs a command as root on each host."""
+        logins = {entry.name: root_login(entry.ssh, self.push) for entry in self.entries if entry.ssh}
+        return {name: login for name, login in logins.items() if login}
 
-        options, sudo = self.push.ssh_options, ["sudo"] * self.push.sudo
-        return {
-            entry.name: shlex.join(["ssh", *options, entry.ssh, *sudo])
-            for entry in self.entries
-            if entry.ssh and (sudo or not entry.ssh.removeprefix("ssh://").startswith(f"{self.push.owner}@"))
-        }
+
+def root_login(destination: str, push: PushTable) -> str:
+    """Return what runs a command as root over SSH, or "". The owner of the files can push them, but is not root."""
+    import shlex
+
+    if not push.sudo and destination.removeprefix("ssh://").startswith(f"{push.owner}@"):
+        return ""
+    return shlex.join(["ssh", *push.ssh_options, destination, *["sudo"] * push.sudo])
 
 
 def find_access(flags: ConnectionFlags, environment: Mapping[str, str], here: Path) -> Access:

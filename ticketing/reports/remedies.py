@@ -22,6 +22,12 @@ def start_over_ssh(site: Site, name: str, *, enable: bool = False) -> Command | 
     return cmd.shell(f"{login} {_systemctl_start(name, enable=enable).line()}") if login else None
 
 
+def restart_over_ssh(site: Site, name: str) -> Command | None:
+    """Return the command that replaces a node's hanging process, which a start would leave as it is."""
+    login = site.logins.get(name)
+    return cmd.shell(f"{login} systemctl restart ticketing@{name}") if login else None
+
+
 def _systemctl_start(name: str, *, enable: bool) -> Command:
     return cmd.shell("systemctl enable --now" if enable else "systemctl start")(f"ticketing@{name}")
 
@@ -95,7 +101,9 @@ class RestoreNode(Remedy):
             start = cmd.NODE_START(node=name, detach=True)
             return f"start {name} with " + start + "; if its process hangs, end that first"
         replace = "; if its host is gone for good, run " + cmd.NODE_REPLACE(node=name, host="HOST")
-        return self.start + ", or check its network if it runs" + replace
+        restart = restart_over_ssh(self.site, name)
+        hangs = "; if its process hangs, " + ("run " + restart if restart else "restart it")
+        return self.start + ", or check its network if it runs" + hangs + replace
 
     @property
     def start(self) -> Prose:

@@ -81,7 +81,7 @@ class Operator:
                 self.site.copy(Path(directory), host)
                 self.site.point(f"copy to {host}")
                 self.site.boot(host)
-        for host in re.findall(r"^start \S+ on (\S+): systemctl", unread, re.MULTILINE):
+        for host in re.findall(r"^start \S+ on (\S+): ssh \S+ systemctl", unread, re.MULTILINE):
             self.site.boot(host)
 
     # --- between commands

@@ -10,10 +10,10 @@ from typing import Annotated
 import msgspec
 import typer
 
-from ticketing.admin.client import Reply, fetch_statuses, require_any
+from ticketing.admin.client import Reply, fetch_statuses, require_any, site_of
 from ticketing.admin.errors import AdminError
 from ticketing.admin.health import ClusterHealth, cluster_health
-from ticketing.advice import NOTE, Prose, prose_of
+from ticketing.advice import HINT, NOTE, Prose, prose_of
 from ticketing.cli.commands.status_page import silence_page, status_page
 from ticketing.cli.options import (
     AdminContext,
@@ -30,8 +30,10 @@ from ticketing.console.errors import ExitCode
 from ticketing.console.output import is_terminal
 from ticketing.console.result import Lines, Note, Result, table, warning
 from ticketing.inputs.platforms import Platform, Site
+from ticketing.operate.diagnostics.down_nodes import hidden_nodes
 from ticketing.reports.diagnosis import majority_stopped
 from ticketing.reports.models import LockStats, parse
+from ticketing.reports.remedies import RestoreNode
 
 app = new_app()
 
@@ -69,7 +71,7 @@ def status(
             code = ExitCode.UNHEALTHY  # Also while the clocks are apart, as released.
         return Result(
             health.as_json(),
-            _show(health),
+            _show(health, replies),
             code,
             page=status_page(health, replies, wide=wide),
             wide=wide,
@@ -92,7 +94,7 @@ def _resume_advice(cluster: Path, replies: Sequence[Reply]) -> Prose:
     return diagnosis.cause + ". " + diagnosis.advice
 
 
-def _show(health: ClusterHealth) -> Lines:
+def _show(health: ClusterHealth, replies: Sequence[Reply]) -> Lines:
     diagnosis = health.diagnosis
     if diagnosis.advice:
         yield (diagnosis.summary)
@@ -129,3 +131,8 @@ def _show(health: ClusterHealth) -> Lines:
             yield warning(finding.message)
     if diagnosis.advice:
         yield "next: " + diagnosis.advice
+    else:
+        hidden = hidden_nodes(replies)
+        for reply in replies:
+            if reply.error is not None and not reply.error.refused and reply.name not in hidden:
+                yield Note(HINT + RestoreNode(site_of(replies), reply.name))

@@ -20,7 +20,7 @@ from ticketing.operate.diagnostics.down_nodes import hidden_nodes, hidden_remedy
 from ticketing.reports.diagnosis import ClusterState, serving_leader
 from ticketing.reports.models import LockStats, NodeStatus, parse
 from ticketing.reports.redundancy import consequence, problems, repairs
-from ticketing.reports.remedies import GET_PODS, ReplaceIfGone, RestoreNode, start_over_ssh
+from ticketing.reports.remedies import GET_PODS, ReplaceIfGone, RestoreNode, restart_over_ssh, start_over_ssh
 
 _IN_THE_VERDICT = ("not_serving", "no_redundancy", "reduced_redundancy", "unreachable")
 _COLUMNS = (
@@ -153,17 +153,14 @@ def _restore(name: str, site: Site) -> Page:
     elif platform is Platform.LOCAL:
         yield f"Start {name}. If its process hangs, end that first:"
         yield cmd.NODE_START(node=name, detach=True)
-    elif command := start_over_ssh(site, name):
-        yield from (
-            f"Start {name}:",
-            command,
-            "If it runs already, check its network. If its host is lost, run:",
-        )
-        yield cmd.NODE_REPLACE(node=name, host="HOST")
+    elif (start := start_over_ssh(site, name)) and (restart := restart_over_ssh(site, name)):
+        yield from (f"Start {name}:", start)
+        yield from ("If it runs already, check its network. If its process hangs, run:", restart)
+        yield from ("If its host is lost, run:", cmd.NODE_REPLACE(node=name, host="HOST"))
     else:
         yield (
             capitalized(RestoreNode(site, name).start)
-            + ", or check its network if it runs. If its host is lost, run:"
+            + ". If it runs already, check its network, or restart it if it hangs. If its host is lost, run:"
         )
         yield cmd.NODE_REPLACE(node=name, host="HOST")
 

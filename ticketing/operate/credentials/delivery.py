@@ -23,6 +23,7 @@ from ticketing.config.node_list import local_list
 from ticketing.console.errors import usage_error, warn
 from ticketing.deploy.kubernetes import CHART_VALUES, SECRETS_FILE
 from ticketing.inputs.addresses import is_loopback, parse_address
+from ticketing.inputs.client_file import root_login
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import NODE_FILE
 from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform, pod_at
@@ -30,6 +31,7 @@ from ticketing.inputs.problems import ConfigError
 from ticketing.node.settings import NodeSpec
 from ticketing.operate.credentials.reload import size_problems
 from ticketing.operate.remote.push import HostPlan, plan_push, push, require_valid_certificates, ssh_targets
+from ticketing.operate.remote.ssh import Target
 from ticketing.paths import is_file
 from ticketing.reports.remedies import RestartNode, StartNewDomain, UpdateFiles
 
@@ -109,13 +111,13 @@ class Delivery:
             how = "that takes a new domain, so " + StartNewDomain(self.platform)
         return f"needs a restart to apply {', '.join(keys)} (" + how + ")"
 
-    def prepare_start(self, spec: NodeSpec, directory: Path, *, pushed: bool) -> Prose:
-        """Return how the operator starts a new node. `pushed` means that its host got the files over SSH."""
+    def prepare_start(self, spec: NodeSpec, directory: Path, target: Target | None) -> Prose:
+        """Return how the operator starts a new node. `target` is where SSH has put its files, if it has."""
         name, host = spec.name, parse_address(spec.client).host
-        if pushed:
-            return (
-                f"start {name} on {host}: " + cmd.shell(f"systemctl enable --now ticketing@{name}").unquoted
-            )
+        if target is not None:
+            login = root_login(target.destination, target.settings)
+            start = cmd.shell(f"{login} systemctl enable --now ticketing@{name}".lstrip())
+            return f"start {name} on {host}: " + start.unquoted
         return self._prepare_container(name, host) or _start_by_hand(name, host, directory)
 
     def _prepare_container(self, name: str, host: str) -> Prose | None:

@@ -45,7 +45,7 @@ from ticketing.operate.diagnostics.down_nodes import (
 )
 from ticketing.operate.diagnostics.port_probe import connection_error, probe
 from ticketing.paths import exists, is_file
-from ticketing.reports.diagnosis import ClusterState, cut_off_nodes
+from ticketing.reports.diagnosis import ClusterState, check_links, cut_off_nodes
 from ticketing.reports.models import NodeStatus
 from ticketing.reports.remedies import RestoreNode
 from ticketing.server.fingerprints import loaded_secrets
@@ -273,6 +273,7 @@ def statuses(replies: Sequence[Reply], *, allow_future_domain: bool = False) -> 
     for reply in replies:
         if reply.status is not None:
             yield from _node_status(reply.name, reply.status, down | cut_off)
+            yield from _missing_links(reply.name, reply.status, down | cut_off, replies)
         elif reply.name in down:
             detail = joined(
                 "; ", [f"is down ({reply.error})", *(finding.message for finding in consequences)]
@@ -387,7 +388,7 @@ def recovery(replies: Sequence[Reply]) -> Iterator[Finding]:
 
 
 def _node_status(name: str, status: NodeStatus, absent: set[str]) -> Iterator[Finding]:
-    """`absent` are the nodes that are down or cut off, which explains their missing links."""
+    """`absent` are the nodes that are down or cut off."""
     process = status.process
     for check, error in (("certificates", process.certificate_fault), ("config", process.reload_fault)):
         if error:
@@ -398,7 +399,7 @@ def _node_status(name: str, status: NodeStatus, absent: set[str]) -> Iterator[Fi
     # Beside a node that is down, advice on a limit that is far away would read like the remedy.
     if limit is not None and (not absent or (process.client_connections or 0) >= limit // 2):
         hint = (
-            "raise the open-file limit (LimitNOFILE, ulimit -n) to 65536"
+            "raise the open-file limit (LimitNOFILE, ulimit -n) to 65536; in a container, raise the container's too"
             if limit < NodeLimits().sessions
             else ""
         )
@@ -410,12 +411,19 @@ def _node_status(name: str, status: NodeStatus, absent: set[str]) -> Iterator[Fi
         yield Finding(
             "versions", name, WARN, f"has refused {refused} legacy client sessions", hint, predicate=True
         )
+
+
+def _missing_links(
+    name: str, status: NodeStatus, absent: set[str], replies: Sequence[Reply]
+) -> Iterator[Finding]:
+    """`absent` are the nodes that are down or cut off, which explains their missing links."""
     # A node that has moved is missing at its old address but linked at its new one.
     linked = [member.place for member in status.raft.members if member.linked]
     # During a resize, a node also dials some that are not in its list.
     configured = set() if name in absent else status.configured_names - absent
     if missing := [peer for peer in status.links.missing if peer in configured and peer not in linked]:
-        hint = "if those nodes are running, check their peer ports and look for refused links in the log"
+        ends = [each for each in statuses_of(replies) if each.place in (name, *missing)]
+        hint = check_links(ends, site_of(replies).platform) + ", and look for refused links in their logs"
         yield Finding("ports", name, FAIL, f"has no link to {', '.join(missing)}", hint, predicate=True)
 
 

@@ -88,7 +88,7 @@ def start(cluster: ClusterDirectory, directory: Path, target: ssh.Target | None,
     if here:
         say(f"started {spec.name} as process {start_detached(directory)}; its log is {directory / LOG}")
     else:
-        say(delivery_for(cluster).prepare_start(spec, directory, pushed=target is not None))
+        say(delivery_for(cluster).prepare_start(spec, directory, target))
 
 
 def give_up(cluster: ClusterDirectory, name: str, nodes: NodeList) -> None:
