@@ -177,7 +177,7 @@ def _read(path: Path, model: type[_T]) -> _T | None:
         return msgspec.json.decode(content, type=model, strict=False)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise StateError(
-            f"{path}: {error}; restore it, or run `ticketing node replace`", configuration=True
+            f"{path}: {error}; undo any edit, or run `ticketing node replace`", configuration=True
         ) from None
 
 
