@@ -122,9 +122,11 @@ def test_a_node_that_is_down_gets_the_command_for_its_host():
     command = "`ssh root@c.example systemctl start ticketing@node-3`"
     assert command in map(str, next_steps(cluster_health(answers), answers))
     assert any(command in str(finding.hint) for finding in checks.statuses(answers))
-    restart = command.replace("start", "restart")  # A start does nothing to a process that hangs.
-    assert restart in map(str, next_steps(cluster_health(answers), answers))
-    assert any(restart in str(finding.hint) for finding in checks.statuses(answers))
+    # A start reports success for a process that hangs, and for one that exits again.
+    for words in ("systemctl restart", "journalctl -n 20 -u"):
+        other = command.replace("systemctl start", words)
+        assert other in map(str, next_steps(cluster_health(answers), answers))
+        assert any(other in str(finding.hint) for finding in checks.statuses(answers))
 
 
 @pytest.mark.parametrize(

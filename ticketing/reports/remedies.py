@@ -22,10 +22,14 @@ def start_over_ssh(site: Site, name: str, *, enable: bool = False) -> Command | 
     return cmd.shell(f"{login} {_systemctl_start(name, enable=enable).line()}") if login else None
 
 
-def restart_over_ssh(site: Site, name: str) -> Command | None:
-    """Return the command that replaces a node's hanging process, which a start would leave as it is."""
-    login = site.logins.get(name)
-    return cmd.shell(f"{login} systemctl restart ticketing@{name}") if login else None
+def after_start(site: Site, name: str) -> dict[str, Command]:
+    """Return each reason why `start_over_ssh` may not help, with its command. systemctl reports success in both."""
+    if not (login := site.logins.get(name)):
+        return {}
+    return {
+        "it exits again, read why with": cmd.shell(f"{login} journalctl -n 20 -u ticketing@{name}"),
+        "its process hangs, run": cmd.shell(f"{login} systemctl restart ticketing@{name}"),
+    }
 
 
 def _systemctl_start(name: str, *, enable: bool) -> Command:
@@ -101,9 +105,9 @@ class RestoreNode(Remedy):
             start = cmd.NODE_START(node=name, detach=True)
             return f"start {name} with " + start + "; if its process hangs, end that first"
         replace = "; if its host is gone for good, run " + cmd.NODE_REPLACE(node=name, host="HOST")
-        restart = restart_over_ssh(self.site, name)
-        hangs = "; if its process hangs, " + ("run " + restart if restart else "restart it")
-        return self.start + ", or check its network if it runs" + hangs + replace
+        cases = [f"; if {case} " + command for case, command in after_start(self.site, name).items()]
+        otherwise = joined("", cases) if cases else "; read its log if it exits, and restart it if it hangs"
+        return self.start + ", or check its network if it runs" + otherwise + replace
 
     @property
     def start(self) -> Prose:

@@ -20,7 +20,7 @@ from ticketing.operate.diagnostics.down_nodes import hidden_nodes, hidden_remedy
 from ticketing.reports.diagnosis import ClusterState, serving_leader
 from ticketing.reports.models import LockStats, NodeStatus, parse
 from ticketing.reports.redundancy import consequence, problems, repairs
-from ticketing.reports.remedies import GET_PODS, ReplaceIfGone, RestoreNode, restart_over_ssh, start_over_ssh
+from ticketing.reports.remedies import GET_PODS, ReplaceIfGone, RestoreNode, after_start, start_over_ssh
 
 _IN_THE_VERDICT = ("not_serving", "no_redundancy", "reduced_redundancy", "unreachable")
 _COLUMNS = (
@@ -153,16 +153,15 @@ def _restore(name: str, site: Site) -> Page:
     elif platform is Platform.LOCAL:
         yield f"Start {name}. If its process hangs, end that first:"
         yield cmd.NODE_START(node=name, detach=True)
-    elif (start := start_over_ssh(site, name)) and (restart := restart_over_ssh(site, name)):
-        yield from (f"Start {name}:", start)
-        yield from ("If it runs already, check its network. If its process hangs, run:", restart)
-        yield from ("If its host is lost, run:", cmd.NODE_REPLACE(node=name, host="HOST"))
     else:
-        yield (
-            capitalized(RestoreNode(site, name).start)
-            + ". If it runs already, check its network, or restart it if it hangs. If its host is lost, run:"
-        )
-        yield cmd.NODE_REPLACE(node=name, host="HOST")
+        if start := start_over_ssh(site, name):
+            yield from (f"Start {name}, or check its network if it runs:", start)
+            for case, command in after_start(site, name).items():
+                yield from (f"If {case}:", command)
+        else:
+            yield capitalized(RestoreNode(site, name).start) + ", or check its network if it runs."
+            yield "Read its log if it exits, and restart it if it hangs."
+        yield from ("If its host is lost, run:", cmd.NODE_REPLACE(node=name, host="HOST"))
 
 
 def name_and_role(name: str, role: str | None, *, reachable: bool) -> tuple[State, Cell]:
