@@ -20,7 +20,7 @@ ONE_WORKER = r"--set 'nodeSelector.kubernetes\.io/hostname=worker-5'"
 # It keeps the directory's lock, so that the admin pod cannot renew them.
 SHORT_CERTIFICATES = """
 import pathlib, time
-from ticketing.operate.membership import chart_directory as chart
+from ticketing.operate.kubernetes import chart_directory as chart
 from ticketing.config import issuing
 issuing.NODE_DAYS = 45 / 86400
 with chart.changing(chart.Release.from_environment(), pathlib.Path("/admin/ticketing-cluster")) as cluster:
@@ -32,7 +32,7 @@ with chart.changing(chart.Release.from_environment(), pathlib.Path("/admin/ticke
 
 METRICS = """
 from ticketing.admin.client import run_blocking
-from ticketing.cli.options import admin_access
+from ticketing.operate.lookup.settings import admin_access
 from ticketing.inputs.client_file import ConnectionFlags
 access = admin_access(ConnectionFlags(config="."))
 print(run_blocking(access, lambda client: client.text(access.nodes[2][1], "/metrics")))
