@@ -195,3 +195,12 @@ def test_an_unreachable_client_port_gets_a_hint_unless_all_nodes_are_down():
     assert hint("a:5225", answers).startswith("node-1 is running, so check that no firewall")
     assert "the client address of a running node" in hint("a:1", answers) == hint("a:1", [])
     assert hint("a:5225", replies(None)) == ""
+
+
+def test_a_recovery_that_needs_an_operator_is_not_called_automatic():
+    bodies = [outsider(number) for number in (1, 2, 3)]
+    for body in bodies:
+        body["membership"] |= {"auto_recover": True, "waiting_for": ["node-3: recovery needs an operator"]}
+    cause = str(diagnose_replies(on_hosts(replies(*bodies))).cause)
+    assert cause.endswith("has not formed a new domain yet (node-3: recovery needs an operator)")
+    assert "by itself" not in cause

@@ -509,7 +509,8 @@ def _process_findings(status: NodeStatus, platform: Platform) -> Iterator[Findin
             f"the disk of {name} is full or has failed ({status.disk_fault}); the node keeps running, but it could"
             " not resume or rejoin after a restart, and while it leads, new locks can get `busy`"
         )
-        yield about("disk_failed", message, remedy="free or repair the disk, or replace the node")
+        remedy = "free or repair the disk, correct the directory's owner and mode, or replace the node"
+        yield about("disk_failed", message, remedy=remedy)
     if process.history_fault:
         message = f"{name} cannot write its history ({process.history_fault}); locks are not affected"
         remedy = "check the free space and the permissions of its state directory"

@@ -335,7 +335,9 @@ def _majority_lost(lost: str, missing: set[str], site: Site) -> Diagnosis:
 
 
 def _recovering(lost: str, obstacles: Prose, missing: set[str], site: Site) -> Diagnosis:
-    cause = f"{lost}; with auto_recover, the cluster recovers by itself once its nodes are back"
+    cause: Prose = f"{lost}; with auto_recover, the cluster recovers by itself once its nodes are back"
+    if obstacles and not missing:
+        cause = f"{lost}; all nodes are back, but auto_recover has not formed a new domain yet" + obstacles
     if site.platform is Platform.LOCAL:
         advice = _recovery(site, missing)
     elif missing:
@@ -345,12 +347,7 @@ def _recovering(lost: str, obstacles: Prose, missing: set[str], site: Site) -> D
         )
     else:
         advice = _look_again("30 seconds") + " If the nodes have not recovered by then, " + _FORM_ADVICE + "."
-    return Diagnosis(
-        ClusterState.MAJORITY_LOST,
-        cause if missing else cause + obstacles,
-        capitalized(advice),
-        nodes=frozenset(missing),
-    )
+    return Diagnosis(ClusterState.MAJORITY_LOST, cause, capitalized(advice), nodes=frozenset(missing))
 
 
 def _majority_waits(remaining_s: float, missing: set[str]) -> Diagnosis:
