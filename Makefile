@@ -283,7 +283,7 @@ bench: $(STAMP) ## Run the benchmarks that need no other system
 	$(BIN)/python -m benchmarks.failover --trials 5
 
 # Regenerates every published figure. Needs root, Go, Node and Maven; installs etcd, PostgreSQL and Redis.
-bench-peers: $(STAMP) ## Regenerate every published figure
+bench-peers: compiled ## Regenerate every published figure
 	$(BIN)/python -m benchmarks.report
 
 # Builds a copy of the tree with mypyc (CONTRIBUTING.md). Needs a C compiler.

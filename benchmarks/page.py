@@ -9,7 +9,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from benchmarks import failover, plan
+from benchmarks import capacity, failover, plan
 from benchmarks.figure import NOT_MEASURED, Figure, Runs, markdown, number, ratio, with_range
 from benchmarks.native.plan import SPEED
 from benchmarks.results import FILE, Results
@@ -221,6 +221,8 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     "sale": sale,
     "network": partial(throughput, part=plan.NETWORK),
     "failover": failovers,
+    "leader-cpu": capacity.measured_table,
+    "capacity": capacity.derived_table,
     "key-capacity": key_capacity,
     "figures": lambda results: figures(results, "queue_failover", "resume", "gateway"),
     "sizing": lambda results: figures(results, "sizing"),

@@ -1,6 +1,6 @@
 """Run every published benchmark and regenerate the performance pages.
 
-Needs root, an idle machine and the tools for Go, Node, Rust and the JVM.
+Needs root, an idle machine, the build from `make compiled` and the tools for Go, Node, Rust and the JVM.
 A full run discards all earlier results. Each part runs in its own process, so a failed part loses nothing else.
 Name parts to repeat only those. `rush` names all parts of the rush.
 """
@@ -16,7 +16,7 @@ import sys
 import time
 from pathlib import Path
 
-from benchmarks import compare, failover, page, plan
+from benchmarks import capacity, compare, failover, page, plan
 from benchmarks.figure import print_figures
 from benchmarks.native import measure
 from benchmarks.native.plan import LANGUAGES, REFERENCE, SPEED
@@ -28,8 +28,8 @@ from benchmarks.systems.processes import PROJECT
 
 MODULES = ("sizing", "queue_failover", "resume", "gateway")
 """Each has a function `figures(quick)`."""
-PARTS = (*rush_plan.PARTS, plan.NETWORK, failover.PART, SPEED, *MODULES)
-ROUNDS = dict.fromkeys(PARTS, 5) | {rush_plan.CLIENTS: 3}
+PARTS = (*rush_plan.PARTS, plan.NETWORK, failover.PART, capacity.PART, SPEED, *MODULES)
+ROUNDS = dict.fromkeys(PARTS, 5) | {rush_plan.CLIENTS: 3, capacity.PART: capacity.ROUNDS}
 """The README's figures need five. A round of all clients takes three minutes, and `MODULES` set their own trials."""
 SECONDS, QUICK_S = 3.0, 0.5
 PART_S = 1200.0
@@ -45,6 +45,8 @@ def run_part(part: str, path: Path, quick: bool) -> None:
         compare.run(results, part, rounds, seconds)
     elif part == failover.PART:
         failover.run(results, rounds)
+    elif part == capacity.PART:
+        capacity.run(results, rounds, seconds)
     elif part == SPEED:
         published = [one._replace(rows=tuple(row for row in one.rows if row.published)) for one in LANGUAGES]
         measure.speed(results, [REFERENCE, *published], rounds, seconds)
@@ -94,7 +96,10 @@ def main() -> None:
         parser.error("network namespaces need root: run this as root, or use `make bench`")
     groups = {"rush": rush_plan.PARTS}
     parts = [part for name in options.parts or PARTS for part in groups.get(name, [name])]
-    peers.install()
+    if capacity.PART in parts:
+        capacity.require_compiled_build()
+    if parts != [capacity.PART]:
+        peers.install()
     if {SPEED, rush_plan.CLIENTS} & set(parts):
         for client in rush_plan.ALL_CLIENTS:  # Now, so that a failed build does not end a long run.
             if client.build:
