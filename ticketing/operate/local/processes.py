@@ -198,9 +198,8 @@ def successor_of(name: str, folder: Path) -> NodeProcess:
     """Prepare the background process that follows a local node's restart. Fail if its configuration is invalid."""
     node = load_node(folder)
     # In a file, `auto` means JSON. A log that `node start --detach` began as text must not change its format.
-    is_text = last_lines(node.file.parent / LOG, count=1)[
-        :1
-    ].isdigit()  # A line of text begins with its date.
+    # A line of text begins with its date.
+    is_text = last_lines(node.file.parent / LOG, count=1)[:1].isdigit()
     options = ["--log-format", "text"] if is_text and node.settings.log_format == "auto" else []
     return NodeProcess(name, node.file, *options, detach=True)
 
