@@ -4,7 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 
-.PHONY: demo help helm test test-slow test-deploy test-deploy-short test-kubernetes test-bounds test-matrix test-slow-on-image test-windows test-macos test-macos-all test-pinned build-rust test-rust build-typescript test-typescript build-go test-go lint-go-benchmark build-jvm test-jvm lint-jvm-benchmark check format docs build-dist dist site screenshots sim bench bench-peers compiled test-compiled constraints mutants chaos clean
+.PHONY: demo help helm test test-slow test-deploy test-deploy-short test-kubernetes test-machines test-bounds test-matrix test-slow-on-image test-windows test-macos test-macos-all test-pinned build-rust test-rust build-typescript test-typescript build-go test-go lint-go-benchmark build-jvm test-jvm lint-jvm-benchmark check format docs build-dist dist site screenshots sim bench bench-peers compiled test-compiled constraints mutants chaos clean
 
 demo: $(STAMP) ## Show locking, failover and fencing
 	$(BIN)/ticketing demo
@@ -45,6 +45,11 @@ test-deploy-short: $(STAMP) ## Run the part of test-deploy that CI runs
 test-kubernetes: $(STAMP) ## Follow the operations manual on Kubernetes
 	.ci/install-packages deploy
 	$(PYTEST) --numprocesses 4 tests/deploy/lab/kubernetes
+
+# Runs three machines under QEMU, each with its own kernel, clock and disk (tests/README.md). Needs root.
+test-machines: $(STAMP) ## Reboot emulated machines and cut their power
+	.ci/install-packages machines
+	$(BIN)/pytest -q tests/deploy/lab/emulated
 
 # Installs the project and follows the README twice: with the lowest allowed dependencies, and on the newest Python.
 NEWEST_PYTHON ?= python3.15

@@ -10,8 +10,8 @@ from tests.deploy.lab.machines import require_kernel_support, running_machines
 from tests.deploy.lab.operator import HOSTS, OPERATOR, Operator
 from tests.support.runbook import code_blocks
 
-# Those tests run only when they are named, as `make test-kubernetes` does.
-collect_ignore = ["kubernetes"]
+# Those tests run only when they are named, as `make test-kubernetes` and `make test-machines` do.
+collect_ignore = ["emulated", "kubernetes"]
 
 
 @pytest.fixture(scope="session")

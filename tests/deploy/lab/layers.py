@@ -48,6 +48,17 @@ for deb in /var/cache/apt/archives/*.deb; do
 done > Packages
 echo 'deb [trusted=yes] file:/srv/debs ./' > /added/etc/apt/sources.list
 """
+# The kernel is only unpacked, because its installation would build an initramfs, which the machines do not need.
+_KERNEL = """
+apt-get install -y -qq --no-install-recommends chrony kmod
+systemctl disable chrony
+cd /tmp
+apt-get download -qq $(apt-cache depends linux-image-cloud-amd64 | grep -o 'linux-image-[0-9].*')
+dpkg-deb --fsys-tarfile linux-image-*.deb | tar -xC / --keep-directory-symlink
+rm linux-image-*.deb
+depmod $(ls /lib/modules)
+apt-get clean
+"""
 
 
 def run(*words, **options):
@@ -204,6 +215,12 @@ def kubernetes():
         )
 
     return cached("kubernetes", (base.name, KUBELET_PACKAGES, KUBERNETES), build)
+
+
+def kernel():
+    """Debian's kernel for virtual machines, and chrony, which does not start by itself."""
+    base = debian()
+    return cached("kernel", (base.name, _KERNEL), lambda root: _with_apt(base, root, _KERNEL))
 
 
 def copy_source(target, commit=None):

@@ -40,9 +40,9 @@ exec systemd-nspawn --boot --directory=root --register=no --keep-unit --link-jou
 """
 
 
-def wait_for(probe, what, within_s=120):
+def wait_for(probe, what, within_s=120, step_s=0.5):
     """Poll slowly and for long, because most probes run a command on a machine."""
-    return until_sync(probe, what, within_s, step_s=0.5)
+    return until_sync(probe, what, within_s, step_s)
 
 
 class Shell:
@@ -101,7 +101,7 @@ class Machine(Shell):
 
     def __init__(self, name, folder, stack, network, cgroup, options):
         self.name = name
-        self._folder, self._stack, self._network, self._options = folder, stack, network, options
+        self._folder, self.stack, self.network, self._options = folder, stack, network, options
         self._cgroup = cgroup / name
         self._process = self._init = None
         for part in ("upper", "work", "root"):
@@ -130,11 +130,11 @@ class Machine(Shell):
                 "--pdeathsig",
                 "KILL",
                 "nsenter",
-                f"--net=/run/netns/{self._network.namespace(self.name)}",
+                f"--net=/run/netns/{self.network.namespace(self.name)}",
             ),
             *("unshare", "--cgroup", "--mount", "--pid", "--mount-proc", "--fork", "--kill-child"),
             *("--time", "--monotonic", age, "--boottime", age),
-            *("sh", "-ec", _BOOT, ":".join(map(str, self._stack)), f"--machine={self.name}", *self._options),
+            *("sh", "-ec", _BOOT, ":".join(map(str, self.stack)), f"--machine={self.name}", *self._options),
         ]
         log = self._folder / "boot.log"
         with log.open("w") as output:
@@ -183,14 +183,14 @@ class Machine(Shell):
     def unplug(self):
         """Take the link down and the address away, as before DHCP has answered."""
         self._ip("addr", "flush", "dev", "eth0")
-        self._network.cut(self.name)
+        self.network.cut(self.name)
 
     def plug_in(self):
-        self._network.reconnect(self.name)
-        self._ip("addr", "add", f"{self._network.address(self.name)}/24", "dev", "eth0")
+        self.network.reconnect(self.name)
+        self._ip("addr", "add", f"{self.network.address(self.name)}/24", "dev", "eth0")
 
     def _ip(self, *words):
-        layers.run("ip", "-n", self._network.namespace(self.name), *words)
+        layers.run("ip", "-n", self.network.namespace(self.name), *words)
 
     def unit(self, name, key):
         """Return a property of a systemd unit."""

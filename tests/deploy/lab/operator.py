@@ -23,6 +23,8 @@ class Operator:
     client_command = "/opt/ticketing/bin/python /srv/client.py /root/ticketing-cluster/client.toml"
     within_s = 300
     """The time limit of one command."""
+    wait_s, poll_s = 180, 0.5
+    """The time limit of a wait for a status, and the pause between two requests for it."""
 
     def __init__(self, machines):
         self.machines = machines
@@ -69,7 +71,10 @@ class Operator:
         """Return the first cluster status that meets a precondition of the next step."""
         try:
             return wait_for(
-                lambda: "nodes" in (s := self.run("status", None)) and condition(s) and s, what, 180
+                lambda: "nodes" in (s := self.run("status", None)) and condition(s) and s,
+                what,
+                self.wait_s,
+                self.poll_s,
             )
         except AssertionError:
             self.try_shell(f"{self.ticketing} status")
