@@ -65,7 +65,7 @@ async def test_guide(node, tmp_path):
     assert len(steps) == page.count("ops$") > 0
     for command, expected in steps:
         shown = process_on_terminal(*command.split(), folder=tmp_path, columns=200)
-        text = comparable(" ".join(shown.lines).replace(str(tmp_path), "/root"))
+        text = comparable(" ".join(shown.lines).replace(str(tmp_path), "..."))
         assert shown.code == 0, text
         for part in expected.split("...\n"):
             assert comparable(part) in text
