@@ -204,10 +204,10 @@ class Raft:
         return min(leader_state.next_deadline_ns, leader_state.replication.batch_due_ns)
 
     def electable_from(self) -> int:
-        """Return the index up to which a voter must match this leader's log to be electable without it.
+        """Return the log index that a voter needs in order to be elected once this leader is gone.
 
-        The others could not bring a voter with less up to date: they may have compacted what it lacks, and its log may
-        have diverged for several terms. A majority always has this index.
+        If a voter has less, the other voters may be unable to send it the rest. They may have compacted those entries,
+        or its log may have diverged for several terms. A majority always has this index.
         """
         replica, leader_state = self._replica, self._election.leader_state
         if leader_state is None or replica.commit_index < leader_state.term_start_index:

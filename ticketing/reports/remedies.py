@@ -19,11 +19,14 @@ _ROLLOUT = cmd.shell("kubectl rollout restart") + " on the nodes' StatefulSet"
 def start_over_ssh(site: Site, name: str, *, enable: bool = False) -> Command | None:
     """Return the command that starts a node's service from here, if admin.toml says how to log in to its host."""
     login = site.logins.get(name)
-    return cmd.shell(f"{login} {_systemctl_start(name, enable=enable).line()}") if login else None
+    return cmd.shell(f"{login} {systemctl_start(name, enable=enable).line()}") if login else None
 
 
 def after_start(site: Site, name: str) -> dict[str, Command]:
-    """Return each reason why `start_over_ssh` may not help, with its command. systemctl reports success in both."""
+    """Return what to run if a start does not help, by the words that follow "if" in the advice.
+
+    `systemctl start` reports success both for a process that hangs and for one that exits again.
+    """
     if not (login := site.logins.get(name)):
         return {}
     return {
@@ -32,7 +35,8 @@ def after_start(site: Site, name: str) -> dict[str, Command]:
     }
 
 
-def _systemctl_start(name: str, *, enable: bool) -> Command:
+def systemctl_start(name: str, *, enable: bool) -> Command:
+    """Return the command that starts a node's service on its own host."""
     return cmd.shell("systemctl enable --now" if enable else "systemctl start")(f"ticketing@{name}")
 
 
@@ -80,9 +84,7 @@ class StartNodes(Remedy):
         # Pasted on the operator's machine, `node start` would run a copy of a node there.
         if hosts := [_host_of(site, name) for name in names if _host_of(site, name)]:
             where = _listed([f"{name} on {site.hosts.get(name, 'its host')}" for name in names])
-            example = _systemctl_start(
-                next(name for name in names if _host_of(site, name)), enable=self.first
-            )
+            example = systemctl_start(next(name for name in names if _host_of(site, name)), enable=self.first)
             return f"start {where}, for example with " + example + f" on {hosts[0]}"
         where = "for" if in_tools_container() else "on the host of"
         return "run " + cmd.NODE_START_ON_HOST + f" (or start the service) {where} each stopped node"

@@ -26,14 +26,20 @@ from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import root_login
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import NODE_FILE
-from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform, pod_at
+from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform, Site, pod_at
 from ticketing.inputs.problems import ConfigError
 from ticketing.node.settings import NodeSpec
 from ticketing.operate.credentials.reload import size_problems
 from ticketing.operate.remote.push import HostPlan, plan_push, push, require_valid_certificates, ssh_targets
 from ticketing.operate.remote.ssh import Target
 from ticketing.paths import is_file
-from ticketing.reports.remedies import RestartNode, StartNewDomain, UpdateFiles
+from ticketing.reports.remedies import (
+    RestartNode,
+    StartNewDomain,
+    UpdateFiles,
+    start_over_ssh,
+    systemctl_start,
+)
 
 _APPLY_STEPS = {
     "compose": "run "
@@ -115,8 +121,8 @@ class Delivery:
         """Return how the operator starts a new node. `target` is where SSH has put its files, if it has."""
         name, host = spec.name, parse_address(spec.client).host
         if target is not None:
-            login = root_login(target.destination, target.settings)
-            start = cmd.shell(f"{login} systemctl enable --now ticketing@{name}".lstrip())
+            site = Site(Platform.HOSTS, logins={name: root_login(target.destination, target.settings)})
+            start = start_over_ssh(site, name, enable=True) or systemctl_start(name, enable=True)
             return f"start {name} on {host}: " + start.unquoted
         return self._prepare_container(name, host) or _start_by_hand(name, host, directory)
 

@@ -154,7 +154,10 @@ def _wait(workload: Workload, first: NodePod, read_access: Callable[[], AdminAcc
 
 
 def _nodes_can_do_without(own: NodePod, access: AdminAccess) -> bool:
-    """Decide without Kubernetes. After an uninstall, the node is cut off."""
+    """Return whether the nodes' own statuses allow this one to stop.
+
+    An uninstall removes the other nodes, so it shows as this node being cut off.
+    """
     replies = fetch_statuses(access)
     ready = {status.place for status in statuses_of(replies) if status.ready and not status.stopping}
     pods = (NodePod(number, "", "") for number in NUMBERS if number != own.number)
