@@ -1,6 +1,7 @@
 """Run code with standard output and error on a pseudo-terminal."""
 
 import contextlib
+import errno
 import os
 import re
 import subprocess
@@ -39,18 +40,25 @@ class Shown:
         return [re.sub(r" \(\d[\d.ms]*\)$", "", line) for line in screen if line]
 
 
+def read_until_closed(screen):
+    """Yield everything that is written to a pseudo-terminal, until its other end is closed."""
+    # Linux reports the closed end as EIO. A read that overlaps the last write and the close can get that error
+    # before the written bytes. The reads that begin after it cannot.
+    for _ in range(2):
+        try:
+            while chunk := os.read(screen, 1 << 16):
+                yield chunk
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+
+
 @contextlib.contextmanager
 def terminal(columns=80, **variables):
     screen, device = os.openpty()
     termios.tcsetwinsize(device, (24, columns))
     shown, chunks = Shown(), []
-
-    def read():
-        with contextlib.suppress(OSError):  # Linux reports the closed end as an error.
-            while chunk := os.read(screen, 1 << 16):
-                chunks.append(chunk)
-
-    reader = threading.Thread(target=read)
+    reader = threading.Thread(target=lambda: chunks.extend(read_until_closed(screen)))
     reader.start()
     usual = {"TERM": "xterm-256color", "LC_ALL": "C.UTF-8", "NO_COLOR": "", "COLUMNS": ""}
     try:

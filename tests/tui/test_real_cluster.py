@@ -17,6 +17,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from tests.support.terminal import read_until_closed
 from tests.tui.harness import run_dashboard
 from ticketing.client import Ticket, TicketBroker, TicketError
 from ticketing.inputs.client_file import read_client_file
@@ -163,9 +164,7 @@ class OnTerminal:
 
     def rest(self) -> bytes:
         """Read until the process closes the terminal."""
-        with contextlib.suppress(OSError):
-            while part := os.read(self.master, 65_536):
-                self.seen += part
+        self.seen += b"".join(read_until_closed(self.master))
         return self.seen
 
 
