@@ -35,7 +35,7 @@ from ticketing.inputs.layout import (
     TLS_FOLDER,
     TOKENS_FILE,
 )
-from ticketing.inputs.problems import config_error
+from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.node.settings import NodeList, OperatorCommand
 from ticketing.node.state_files import REPLACE
 from ticketing.paths import exists, is_dir, is_file, is_symlink
@@ -72,6 +72,14 @@ def unfinished_changes(cluster: ClusterDirectory) -> dict[str, Command]:
         f"{name} replacement": cmd.NODE_REPLACE(node=name)
         for name in sorted(names - set(resize.directories if resize else ()))
     }
+
+
+def unfinished_changes_in(folder: Path) -> dict[str, Command]:
+    """Like `unfinished_changes`, for advice that must not fail: a directory that cannot be read has none."""
+    try:
+        return unfinished_changes(ClusterDirectory(folder))
+    except (ConfigError, OSError):
+        return {}
 
 
 def read_command(directory: Path) -> OperatorCommand | None:

@@ -79,6 +79,7 @@ class Hosts:
             "operate.credentials.rollout.VERIFY_S": 0,
             "operate.credentials.tokens.probe": self._probe,
             "operate.credentials.tokens.fetch_statuses": self._statuses,
+            "cli.commands.status.fetch_statuses": lambda access: list(self._statuses(access)),
             "operate.membership.observe.fetch_statuses": self._poll,
             "operate.membership.observe.LeaderClient": lambda _: self.leader,
             "operate.membership.driver.LeaderClient": lambda _: self.leader,

@@ -333,6 +333,25 @@ def test_recovery_resumes_after_an_interruption(pushed, kill_after):
     assert_recovered(hosts)
 
 
+def test_status_leads_back_to_an_interrupted_recovery(pushed):
+    destroy(pushed, "node-2")
+    pushed.run("status", 7)
+    assert "unfinished" not in pushed.output
+    pushed.run(f"{REPLACE} --host d.example --form --no-wait")
+    pushed.run("status", 7)
+    assert "the node-2 replacement is unfinished" in pushed.output
+    assert "first resume it with `ticketing node replace --node node-2`" in pushed.output
+    pushed.run("node replace --node node-2 --yes")
+    assert "ssh root@d.example systemctl enable --now ticketing@node-2" in pushed.output
+    assert_recovered(pushed)
+
+
+def test_status_in_an_outage_does_not_need_a_readable_record_of_changes(pushed):
+    destroy(pushed, "node-2")
+    (pushed.root / "operations.json").write_text("{")
+    assert pushed.run("status", 7)["nodes"]
+
+
 def test_second_host_takes_over_a_recovery(pushed):
     destroy(pushed, "node-2")
     pushed.run(f"{REPLACE} --host dead.example --form --no-wait")

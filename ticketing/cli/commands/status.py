@@ -69,15 +69,29 @@ def status(
         code = ExitCode.DONE if health.grants else ExitCode.UNREACHABLE
         if check and health.served and (health.faults or health.warnings):
             code = ExitCode.UNHEALTHY  # Also while the clocks are apart, as released.
+        in_trouble = not health.grants or any(reply.error for reply in replies)
         return Result(
             health.as_json(),
             _show(health, replies),
             code,
+            notes=_unfinished(context.root) if in_trouble else (),
             page=status_page(health, replies, wide=wide),
             wide=wide,
         )
 
     return repeat(context, fetch, interval_s) if watch else fetch()
+
+
+def _unfinished(cluster: Path) -> list[Note]:
+    """Name an interrupted replacement or resize. The nodes do not know of it, so their advice would leave it undone."""
+    from ticketing.config.replacement import unfinished_changes_in
+
+    return [
+        warning(
+            f"the {subject} is unfinished; unless its command still runs, first resume it with " + command
+        )
+        for subject, command in unfinished_changes_in(cluster).items()
+    ]
 
 
 def _resume_advice(cluster: Path, replies: Sequence[Reply]) -> Prose:

@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from ticketing.admin.client import AdminAccess
-from ticketing.advice import Command
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.find import node_files
 from ticketing.config.load import LoadedNode, load_node
@@ -101,12 +100,6 @@ class LocalNodes:
             with contextlib.suppress(ConfigError, OSError):
                 return not unfinished_changes(ClusterDirectory(self.directory))
         return False
-
-    def unfinished_changes(self) -> dict[str, Command]:
-        """Map each unfinished replacement or resize to the command that resumes it."""
-        with contextlib.suppress(ConfigError, OSError):
-            return unfinished_changes(ClusterDirectory(self.directory))
-        return {}
 
     def _process(self, name: str, *, detach: bool) -> NodeProcess:
         node = self.nodes[name]

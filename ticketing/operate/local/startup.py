@@ -14,6 +14,7 @@ from ticketing.admin.client import Reply, call, diagnose_replies, fetch_statuses
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
 from ticketing.advice import cmd
+from ticketing.config.replacement import unfinished_changes_in
 from ticketing.console.errors import CommandFailed, ExitCode, say
 from ticketing.operate.local.nodes import LocalNodes
 from ticketing.operate.local.processes import NodeProcess
@@ -101,7 +102,7 @@ class Startup:
             )
         message = "the cluster is not serving (" + self._diagnosis.summary + ")"
         hint = self._diagnosis.advice
-        for subject, command in self._local.unfinished_changes().items():
+        for subject, command in unfinished_changes_in(self._local.directory).items():
             hint = f"the {subject} is unfinished, so run " + command + " and then this command again."
             hint += f" If it finds no leader, {FORM_PRECONDITION}, and run " + cmd.FORM + " first"
         raise CommandFailed(message, ExitCode.UNREACHABLE, hint=hint)
