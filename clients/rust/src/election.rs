@@ -67,7 +67,8 @@ impl Lock {
     ///
     /// The work must end when [`Term::stopped`] resolves. The election then releases the lock. If the lease was lost,
     /// it discards the work's result and stands again, because a failure may have been the first sign of the loss.
-    /// Otherwise it returns that result. The request's wait, `max_waiting`, `auto_extend` and `auto_extend_for` do not apply.
+    /// Otherwise it returns that result. The request's wait, `max_waiting` and `auto_extend(false)` do not apply.
+    /// [`auto_extend_for`](Self::auto_extend_for) limits each term, unless the limit is zero.
     ///
     /// A shutdown discards the result too, so use [`try_lead`](Self::try_lead) for work that can fail.
     ///
@@ -124,8 +125,11 @@ impl Lock {
         error_text: fn(&T) -> Option<String>,
         discard: fn(T),
     ) -> Result<T, TicketError> {
-        let mut lock = self.wait(Duration::MAX).auto_extend(true).confirm_release(true);
+        let mut lock = self.wait(Duration::MAX).confirm_release(true);
         lock.max_waiting = None;
+        if lock.extend_for.is_zero() {
+            lock = lock.auto_extend(true);
+        }
         let mut detail = "the election ended, because the broker was closed".to_owned();
         let handle = lock.handle.clone();
         let (_running, election) = watch::channel(());

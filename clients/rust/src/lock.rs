@@ -50,7 +50,7 @@ pub struct Lock {
     pub(crate) max_waiting: Option<usize>,
     lease: Duration,
     min_work_budget: Duration,
-    extend_for: Duration,
+    pub(crate) extend_for: Duration,
     confirm_release: bool,
     shared: bool,
     allow_other_limits: bool,

@@ -1,15 +1,17 @@
 //! Elections, drains, closes, hooks and lost leases in combination.
 
 use std::pin::pin;
-use std::sync::{Arc, OnceLock, mpsc};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Builder;
 
 use super::server::LockServer;
-use super::{LEASE, acquire, broker, runtime};
-use crate::{EventKind, TicketBroker, TicketErrorKind};
+use super::{LEASE, NANOS, SECOND, acquire, broker, runtime, until};
+use crate::clock::Clock;
+use crate::{EventKind, Term, TicketBroker, TicketErrorKind};
 
 #[test]
 fn neither_a_close_nor_a_second_drain_cuts_a_drain_short() {
@@ -69,6 +71,47 @@ fn lead_still_ends_as_closed_whatever_its_work_returns() {
             "half done"
         });
         assert_eq!(election.await.unwrap_err().kind(), TicketErrorKind::Closed);
+    });
+}
+
+#[test]
+fn a_term_is_extended_until_its_limit_and_in_spite_of_auto_extend_false() {
+    let (server, ahead) = (LockServer::start(), &Arc::new(AtomicU64::new(0)));
+    runtime().block_on(async {
+        let builder = TicketBroker::builder().addrs([&server.address]).clock(Clock::moved(ahead.clone()));
+        let broker = builder.connect().unwrap();
+        let lock = |key| broker.lock(key).lease(240 * SECOND);
+        let terms = Mutex::new(Vec::<Term>::new());
+        let hang = |term| {
+            terms.lock().unwrap().push(term);
+            std::future::pending::<()>()
+        };
+        let term = async |number: usize| {
+            until("the term begins", || terms.lock().unwrap().len() > number).await;
+            terms.lock().unwrap()[number].clone()
+        };
+        let unlimited = async {
+            term(0).await;
+            lock("unlimited").auto_extend(false).lead(hang).await
+        };
+        let check = async {
+            let (limited, unlimited) = (term(0).await, term(1).await);
+            let extended = |term: &Term| term.conservative_remaining() > 160 * SECOND;
+            ahead.store(100 * NANOS, Ordering::Relaxed);
+            until("both are extended", || extended(&limited) && extended(&unlimited)).await;
+            // In two rounds, a wrong extension of the other term would have its answer too.
+            for seconds in [240, 330] {
+                ahead.store(seconds * NANOS, Ordering::Relaxed);
+                until("the unlimited one is extended", || extended(&unlimited)).await;
+            }
+            ahead.store(360 * NANOS, Ordering::Relaxed);
+            assert!(limited.is_stopped() && !unlimited.is_stopped());
+        };
+        tokio::select! {
+            ended = lock("limited").auto_extend_for(150 * SECOND).lead(hang) => panic!("{ended:?}"),
+            ended = unlimited => panic!("{ended:?}"),
+            () = check => {}
+        }
     });
 }
 
