@@ -78,7 +78,8 @@ def unfinished_changes_in(folder: Path) -> dict[str, Command]:
     """Like `unfinished_changes`, for advice that must not fail: a directory that cannot be read has none."""
     try:
         return unfinished_changes(ClusterDirectory(folder))
-    except (ConfigError, OSError):
+    # Before Python 3.13, a loop of links is a RuntimeError.
+    except (ConfigError, OSError, RuntimeError, ValueError):
         return {}
 
 

@@ -340,15 +340,19 @@ def test_status_leads_back_to_an_interrupted_recovery(pushed):
     pushed.run(f"{REPLACE} --host d.example --form --no-wait")
     pushed.run("status", 7)
     assert "the node-2 replacement is unfinished" in pushed.output
-    assert "first resume it with `ticketing node replace --node node-2`" in pushed.output
+    assert "resume it with `ticketing node replace --node node-2`" in pushed.output
     pushed.run("node replace --node node-2 --yes")
     assert "ssh root@d.example systemctl enable --now ticketing@node-2" in pushed.output
     assert_recovered(pushed)
 
 
-def test_status_in_an_outage_does_not_need_a_readable_record_of_changes(pushed):
+def test_status_in_an_outage_does_not_need_a_readable_cluster_directory(pushed):
     destroy(pushed, "node-2")
-    (pushed.root / "operations.json").write_text("{")
+    pushed.run(f"{REPLACE} --host d.example --form --no-wait")
+    (pushed.root / "former/loop").symlink_to("loop")
+    (pushed.root / "replacements/node-1-1").mkdir(parents=True)  # Its number is compared with former/.
+    assert pushed.run("status", 7)["nodes"]
+    (pushed.root / "operations.json").write_bytes(b'{"\xff')
     assert pushed.run("status", 7)["nodes"]
 
 

@@ -86,10 +86,9 @@ def _unfinished(cluster: Path) -> list[Note]:
     """Name an interrupted replacement or resize. The nodes do not know of it, so their advice would leave it undone."""
     from ticketing.config.replacement import unfinished_changes_in
 
+    resume = "is unfinished; unless its command still runs, resume it with "
     return [
-        warning(
-            f"the {subject} is unfinished; unless its command still runs, first resume it with " + command
-        )
+        warning(f"the {subject} {resume}" + command + ", which says how to start any new node")
         for subject, command in unfinished_changes_in(cluster).items()
     ]
 
