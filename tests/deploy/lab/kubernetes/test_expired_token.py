@@ -12,7 +12,14 @@ from tests.deploy.lab.machines import wait_for
 from ticketing.operate.kubernetes.pre_stop import FUTILE_S
 
 POD = "ticketing-node-3"
-ASK = f"kubectl exec {POD} -- python -c 'from ticketing.deploy.kubernetes import api; api.get(\"/version\")'"
+SCRIPT = """
+from ticketing.deploy.kubernetes import api
+try:
+    print(api.get("/version")["major"])
+except api.TokenExpiredError:
+    print("expired")
+"""
+ASK = f"kubectl exec {POD} -- python -c '{SCRIPT}'"
 
 
 def encoded(data):
@@ -48,12 +55,12 @@ def test_rollout_waits_for_a_missing_node_after_the_token_has_expired_and_then_g
         uid = operator.pod_ids()[POD]
 
         reissue_token(operator, expires_in_s=3600)
-        operator.shell(ASK)  # So the refusal below is for the time, not for the signature.
+        assert operator.shell(ASK) == "1\n"  # So the refusal below is for the time, not for the signature.
         reissue_token(operator, expires_in_s=-120)
-        assert "TokenExpiredError" in operator.try_shell(ASK).stderr
+        assert operator.shell(ASK) == "expired\n"
         time.sleep(3 * FUTILE_S + 10)
         assert operator.pod_ids()[POD] == uid
-        assert "TokenExpiredError" in operator.try_shell(ASK).stderr
+        assert operator.shell(ASK) == "expired\n"
         operator.shell(f"kubectl exec {POD} -- ticketing run probe --wait 20 -- true")
 
         operator.shell("kubectl set image pod/ticketing-node-1 ticketing=registry.example/ticketing:1")
