@@ -124,10 +124,11 @@ func (b *Broker) handshake(sl *slot, c *connection, config *tls.Config, host, to
 		}
 		g.verified = !config.InsecureSkipVerify
 	} else {
-		// A node with TLS waits for the client to speak first, and a short wait ends before this dial does.
+		// A node with TLS waits for the client to speak first.
 		hint = "; if the node uses TLS, set tls" + b.access.tlsSource + hint
-		b.do(func(*engine) { sl.pending = "it is connected, but has sent no banner yet" + hint })
 	}
+	// A short wait ends before this dial does.
+	b.do(func(*engine) { sl.pending = "it is connected, but has sent no banner yet" + hint })
 	c.input = bufio.NewReaderSize(c.stream, 2*wire.MaxReplyBytes)
 	line, failure := c.readLine("banner", hint)
 	b.do(func(*engine) { sl.pending = "" })

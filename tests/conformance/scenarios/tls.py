@@ -134,9 +134,14 @@ async def a_peer_or_admin_port_with_tls_is_suspected(ctx: Context) -> None:
     peer = tls_context(issuer)
     peer.load_verify_locations(issuer.ca)
     peer.verify_mode = ssl.CERT_REQUIRED
-    servers = [await ctx.server(tls=peer), await ctx.server(tls=tls_context(issuer), silent=True)]
-    brokers = [await ctx.broker(server, tls=str(issuer.ca)) for server in servers]
-    for call in [broker.lock("key", wait=4) for broker in brokers]:
+    admin = await ctx.server(tls=tls_context(issuer), silent=True)
+    at_peer, at_admin = [
+        await ctx.broker(server, tls=str(issuer.ca)) for server in (await ctx.server(tls=peer), admin)
+    ]
+    assert not await at_admin.ready(0)
+    await admin.session()
+    # The first wait ends before the banner's timeout does, and the second one after it.
+    for call in [at_admin.lock("a", wait=0.5), at_admin.lock("b", wait=4), at_peer.lock("c", wait=4)]:
         error = await call.failure()
         assert (error.kind, error.unavailable) == ("timeout", True)
         assert "client port" in error.message

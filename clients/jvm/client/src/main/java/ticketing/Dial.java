@@ -32,9 +32,7 @@ final class Dial {
       "; if this lasts, check that this is the node's client port, not its peer or admin port";
 
   /** A node with TLS waits for the client to speak first, and a client without TLS for the node. */
-  static final String NO_BANNER =
-      "has accepted the connection but sent no banner; it may be frozen, or expect TLS, so check the tls setting"
-          + CHECK_PORT;
+  private static final String CHECK_TLS = ", or expect TLS, so check the tls setting";
 
   private static final long STEP = 3 * Time.SECOND;
   private static final long NEXT_ADDRESS = 250 * Time.MS;
@@ -185,9 +183,13 @@ final class Dial {
     while (link.handshaking()) {
       exchange(link, deadline, "TLS handshake");
     }
-    slot.awaitsBanner = target.context() == null;
+    slot.pending =
+        address
+            + " has accepted the connection but sent no banner; it may be frozen"
+            + (target.context() == null ? CHECK_TLS : "")
+            + CHECK_PORT;
     String first = banner(link);
-    slot.awaitsBanner = false;
+    slot.pending = null;
     if (first.matches("E[a-z_]+")) {
       throw refusal(first);
     }

@@ -44,8 +44,8 @@ final class Pool {
      */
     volatile long blockedAt = Time.NEVER;
 
-    /** Whether the dial is connected without TLS and has no banner yet. Its thread sets it. */
-    volatile boolean awaitsBanner;
+    /** What to report while the dial waits for the banner. Its thread sets it. */
+    volatile @Nullable String pending;
 
     int failures;
     long dialAt;
@@ -310,13 +310,9 @@ final class Pool {
         leader == null ? "no node names a leader" : "the leader " + leader + " is not connected";
     return known
         + slots.stream()
-            .filter(slot -> slot.failure != null || slot.awaitsBanner)
-            .map(
-                slot ->
-                    "; "
-                        + (slot.failure == null
-                            ? slot.address + " " + Dial.NO_BANNER
-                            : slot.failure.getMessage()))
+            .map(slot -> slot.failure == null ? slot.pending : slot.failure.getMessage())
+            .filter(Objects::nonNull)
+            .map(problem -> "; " + problem)
             .distinct()
             .collect(Collectors.joining())
         + "; check the cluster with `ticketing status`";
@@ -378,7 +374,7 @@ final class Pool {
     slot.lookingUp = false;
     slot.tried = true;
     slot.fresh = false;
-    slot.awaitsBanner = false;
+    slot.pending = null;
     slot.failure = failure;
     engine.routesChanged();
   }
