@@ -704,6 +704,7 @@ class TicketBroker:
     def __del__(self) -> None:
         if not sys.is_finalizing() and (runtime := self._own_runtime()) and runtime.phase < Phase.CLOSING:
             connected = any(each.pool.connections and not each.closing for each in runtime.dispatchers())
+            runtime.work.broker_collected = True
             shutdown.close_soon(runtime)
             if connected:
                 warnings.warn(f"{self!r} was never closed", ResourceWarning, source=self, stacklevel=2)

@@ -37,6 +37,8 @@ class OpenWork:
         """One for each running drain, on the background loop's clock."""
         self.time_up_at: float | None = None
         """The latest deadline of any drain. A close sets none, and neither does a drain without time."""
+        self.broker_collected = False
+        """Then its tickets are garbage too, but their finalizers may run after the broker's."""
         self._grace_ends: float | None = None
 
     def holds_nothing(self) -> bool:
@@ -50,6 +52,10 @@ class OpenWork:
     def has_leader(self) -> bool:
         """Return whether any election still has to step down."""
         return any(map(self.is_leading, self.candidates.copy()))
+
+    def is_about_to_release(self) -> bool:
+        """Return whether a close should give a leader, or the tickets of a collected broker, a moment to release."""
+        return self.has_leader() or (self.broker_collected and not self.holds_nothing())
 
     def is_draining(self, now: float) -> bool:
         """Return whether a drain has time left and something to wait for, such as a deposed leader's last steps."""

@@ -26,7 +26,7 @@ from ticketing.client.system.reporter import FLUSH_S, flush_reports
 from ticketing.client.system.threads import flush_relayed
 
 STEP_DOWN_S = 0.5
-"""How long closing waits for the work of an election to stop and release, which spares its successor a lease."""
+"""How long closing waits for a leader or a collected ticket to release, which spares its successor a lease."""
 POLL_S = 0.02
 """A shutdown polls for the end of the open work, which keeps it off the path of every release."""
 
@@ -175,7 +175,7 @@ async def _close(runtime: Runtime) -> None:
         if runtime.work.drain_deadlines:
             await _wait_for_drains(runtime)
         deadline, stepped_down_by = loop.time() + DRAIN_S, loop.time() + STEP_DOWN_S
-        while runtime.work.has_leader() and loop.time() < stepped_down_by:  # noqa: ASYNC110
+        while runtime.work.is_about_to_release() and loop.time() < stepped_down_by:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
         await _disconnect(runtime, deadline)
         flush_reports()  # This blocks the loop, which has nothing left to do.
