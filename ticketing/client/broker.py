@@ -683,6 +683,7 @@ class TicketBroker:
             runtime.check_may_block()
         self._closed = True
         if runtime := self._own_runtime():
+            runtime.work.broker_collected = False  # An owner's finalizer would wait for those that follow it.
             shutdown.close(runtime)
 
     async def __aenter__(self) -> TicketBroker:

@@ -87,6 +87,18 @@ def test_tickets_are_released_if_the_collector_finalizes_their_broker_first(thre
     assert nothing_is_held(threaded)
 
 
+def test_close_in_an_owners_finalizer_does_not_wait_for_the_finalizers_of_the_tickets(threaded, monkeypatch):
+    monkeypatch.setattr("ticketing.client.runtime.shutdown.STEP_DOWN_S", 60)
+    broker = TicketBroker([threaded.address])
+    ticket = broker.acquire_sync(KEYS[0], 5, 30, 0)
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", ResourceWarning)
+        broker.__del__()
+        broker.close()
+    assert not ticket.lost  # A wait would have outlasted the lease.
+    ticket.detach()
+
+
 FORGETFUL = """
 import sys
 from ticketing.client import TicketBroker
