@@ -310,12 +310,20 @@ final class Pool {
         leader == null ? "no node names a leader" : "the leader " + leader + " is not connected";
     return known
         + slots.stream()
-            .map(slot -> slot.failure == null ? slot.pending : slot.failure.getMessage())
+            .map(this::problem)
             .filter(Objects::nonNull)
             .map(problem -> "; " + problem)
             .distinct()
             .collect(Collectors.joining())
         + "; check the cluster with `ticketing status`";
+  }
+
+  private @Nullable String problem(Slot slot) {
+    if (slot.failure != null) {
+      return slot.failure.getMessage();
+    }
+    // A session shows that the settings are right, so the other dial is probably just slower.
+    return sessions.isEmpty() ? slot.pending : null;
   }
 
   /** Lets every address be dialled again, because the result of a dial may have been lost. */
