@@ -414,13 +414,12 @@ def test_a_signal_handler_can_shut_down_a_blocking_election(threaded, leads, cal
         process.send_signal(signal.SIGTERM)
 
 
-def test_the_stop_event_of_a_free_threaded_build_notices_a_signal_that_did_not_wake_it(threaded, monkeypatch):
+def test_the_stop_event_notices_a_signal_that_did_not_wake_it(threaded):
     def work(_ticket, stop):
         assert not stop.wait(0)
         threading.Timer(0.05, _thread.interrupt_main).start()  # marks a signal as pending, and sends none
         stop.wait(60)
 
-    monkeypatch.setattr("ticketing.client.system.threads._FREE_THREADED", True)
     began = time.monotonic()
     with TicketBroker([threaded.address]) as broker, pytest.raises(KeyboardInterrupt):
         broker.lead_sync("key", work)

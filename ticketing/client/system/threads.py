@@ -146,10 +146,7 @@ class _Relay:
 _relay = _Relay()
 
 
-_FREE_THREADED = "t" in getattr(sys, "abiflags", "")
 _SLICE_S = 0.5
-_monotonic = time.monotonic
-"""Bound at import, so that a timeout still ends while an application's test freezes the clock."""
 
 
 def new_signal() -> tuple[Callable[[], object], Callable[[], object]]:
@@ -161,18 +158,20 @@ def new_signal() -> tuple[Callable[[], object], Callable[[], object]]:
         return queue.get, partial(_relay.call, partial(queue.put, None))
     lock = native_lock()
     lock.acquire()
-    return partial(_wait_in_slices, lock.acquire) if _FREE_THREADED else lock.acquire, lock.release
+    return partial(_wait_in_slices, lock.acquire), lock.release
 
 
 def _wait_in_slices(wait: Callable[..., bool], timeout: float | None = None) -> bool:
     """Wake twice a second, so that Python can run signal handlers. Return False after the timeout.
 
-    On a free-threaded build, a signal that arrives just as a wait begins does not interrupt that wait.
+    A signal that arrives just as a wait begins, or that another thread receives, does not interrupt that wait.
+    The slices are counted, because an application's test may have frozen the clock.
     """
-    end_s = math.inf if timeout is None else _monotonic() + timeout
-    while (left_s := end_s - _monotonic()) > _SLICE_S:
+    left_s = math.inf if timeout is None else timeout
+    while left_s > _SLICE_S:
         if wait(timeout=_SLICE_S):
             return True
+        left_s -= _SLICE_S
     return wait(timeout=max(0, left_s))
 
 
@@ -183,7 +182,7 @@ class _SlicedEvent(threading.Event):
 
 def new_event() -> threading.Event:
     """Return an event for the application, whose `wait` never holds up a signal handler."""
-    return _SlicedEvent() if _FREE_THREADED else threading.Event()
+    return threading.Event() if green_library() else _SlicedEvent()
 
 
 def call_application(callback: Callable[[], object]) -> None:
