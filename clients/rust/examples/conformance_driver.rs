@@ -34,6 +34,7 @@ impl From<TicketError> for Failure {
 struct Call {
     id: Value,
     work: Mutex<Option<Work>>,
+    polled: Notify,
     dropped: Notify,
 }
 
@@ -42,7 +43,9 @@ impl Call {
         let work = std::future::poll_fn(|context| {
             let mut work = locked(&self.work);
             let Some(pending) = work.as_mut() else { return Poll::Ready(()) };
-            let result = std::task::ready!(pending.as_mut().poll(context));
+            let progress = pending.as_mut().poll(context);
+            self.polled.notify_one();
+            let result = std::task::ready!(progress);
             *work = None;
             answer(&self.id, result);
             Poll::Ready(())
@@ -329,23 +332,28 @@ impl Driver {
     }
 
     /// Polls a call once before the next one is read, so that calls start in order. A call `inside` a ticket starts
-    /// in the task that holds the ticket.
-    fn begin(self: &Arc<Self>, call: Value) {
+    /// in the task that holds the ticket. A `lock` starts in its own task, because its first poll may get the ticket.
+    async fn begin(self: &Arc<Self>, call: Value) {
         let (id, is_lock) = (call["id"].clone(), call["do"] == "lock");
         let inside = call["inside"].as_u64().and_then(|ticket| locked(&self.callers).get(&ticket).cloned());
         let mut work: Work = Box::pin(self.clone().do_call(call));
-        if inside.is_none() {
+        let starts_own_task = is_lock && inside.is_none();
+        if inside.is_none() && !is_lock {
             if let Poll::Ready(result) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
                 return answer(&id, result);
             }
         }
         let caller = inside.unwrap_or_else(|| self.new_caller());
         let number = id.as_u64().unwrap_or(0);
-        let call = Arc::new(Call { id, work: Mutex::new(Some(work)), dropped: Notify::new() });
+        let call =
+            Arc::new(Call { id, work: Mutex::new(Some(work)), polled: Notify::new(), dropped: Notify::new() });
         locked(&self.calls).insert(number, call.clone());
-        caller.send(call).ok();
+        caller.send(call.clone()).ok();
         if is_lock {
             locked(&self.callers).insert(number, caller);
+        }
+        if starts_own_task {
+            call.polled.notified().await;
         }
     }
 
@@ -396,7 +404,7 @@ async fn main() {
     while let Some(line) = calls.recv().await {
         match serde_json::from_str::<Value>(&line) {
             Ok(call) if call["do"] == "return" => return answer(&call["id"], Ok(json!({}))),
-            Ok(call) => driver.begin(call),
+            Ok(call) => driver.begin(call).await,
             Err(error) => answer(&Value::Null, Err(Failure::Driver(format!("invalid JSON: {error}")))),
         }
     }
