@@ -57,7 +57,12 @@ class Disk:
 
     def reboot(self, host="first"):
         """Mount the image again, and give the node's next process another boot id on this host."""
+        with contextlib.suppress(subprocess.CalledProcessError):  # A failed disk takes no writes.
+            run("sync", "--file-system", self.state)
         run("umount", self.state)
+        # Another test's mount namespace can keep the old file system alive, and mount would reuse it for the same file.
+        shutil.copyfile(self.image, copy := self.image.with_suffix(".new"))
+        copy.replace(self.image)
         run("mount", "-o", "loop", self.image, self.state)
         boot_id = self.node.folder / "boot_id"
         boot_id.write_text(f"{uuid.uuid4()}\n")
