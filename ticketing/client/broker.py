@@ -683,7 +683,8 @@ class TicketBroker:
             runtime.check_may_block()
         self._closed = True
         if runtime := self._own_runtime():
-            runtime.work.broker_collected = False  # An owner's finalizer would wait for those that follow it.
+            # If a finalizer calls this, the tickets' finalizers cannot run until it returns.
+            runtime.work.broker_collected = False
             shutdown.close(runtime)
 
     async def __aenter__(self) -> TicketBroker:

@@ -38,7 +38,7 @@ class OpenWork:
         self.time_up_at: float | None = None
         """The latest deadline of any drain. A close sets none, and neither does a drain without time."""
         self.broker_collected = False
-        """Then its tickets are garbage too, but their finalizers may run after the broker's."""
+        """Whether the broker was garbage-collected. Its tickets were too, but may be finalized after it."""
         self._grace_ends: float | None = None
 
     def holds_nothing(self) -> bool:
