@@ -26,6 +26,28 @@ test("the clock counts a suspension, and ignores steps of the wall clock", () =>
   assert.equal(clock(), 60_110);
 });
 
+test("a pause of the process before any reading neither adds nor hides suspended time", () => {
+  for (let pausedAt = 0; pausedAt < 30; pausedAt++) {
+    const time = { running: 100, suspended: 0, stepped: 0 };
+    let readings = 0;
+    const running = () => {
+      if (readings++ === pausedAt) time.running += 500;
+      return time.running;
+    };
+    const clock = elapsedClock({
+      monotonic: running,
+      wall: () => 1e12 + running() + time.suspended + time.stepped,
+      boot: () => 5000 + running() + time.suspended,
+    });
+    // The first reading may be older than a pause within it.
+    const ahead = () => Math.max(clock() - time.running, clock() - time.running);
+    time.stepped = 1000;
+    assert.equal(ahead(), 0, `paused at reading ${pausedAt}`);
+    time.suspended = 60_000;
+    assert.equal(ahead(), 60_010, `paused at reading ${pausedAt}`);
+  }
+});
+
 test("alarms ring once and in order, however they were set and cleared", async () => {
   const steps = fc.array(fc.tuple(fc.nat(30), fc.option(fc.nat(1000))), { maxLength: 200, size: "max" });
   const property = fc.asyncProperty(steps, async (changes) => {

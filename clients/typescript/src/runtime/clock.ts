@@ -19,7 +19,9 @@ const BOOT_RESOLUTION_MS = 10;
  * the monotonic one, and then tells a suspension from a step of the wall clock.
  */
 export function elapsedClock({ monotonic, wall, boot }: ClockSources): () => number {
-  const bootOffset = boot() - monotonic();
+  // A pause between the two readings makes the result too small, so the greatest of several counts.
+  const bootAhead = () => Math.max(...Array.from({ length: 3 }, () => boot() - monotonic()));
+  const bootOffset = bootAhead();
   let wallOffset = wall() - monotonic();
   let suspendedMs = 0;
   return () => {
@@ -27,7 +29,7 @@ export function elapsedClock({ monotonic, wall, boot }: ClockSources): () => num
     const offset = wall() - reading;
     if (Math.abs(offset - wallOffset) > JUMP_MS) {
       wallOffset = offset;
-      const measured = boot() - monotonic() - bootOffset;
+      const measured = bootAhead() - bootOffset;
       // Rounding up makes a lease end early rather than late.
       if (measured > suspendedMs + JUMP_MS) suspendedMs = measured + BOOT_RESOLUTION_MS;
     }
