@@ -92,7 +92,7 @@ async def test_a_call_that_is_cancelled_during_the_check_cancels_its_request(new
     assert call.cancelled()
 
 
-def test_a_wait_on_a_direct_connection_ends_without_the_leaders_timeout(threaded):
+def test_a_wait_on_a_direct_connection_ends_without_the_leaders_timeout(threaded, monkeypatch):
     threaded.server.inspection = threaded.server.scheduling = True
     answer = threaded.server.answer
     threaded.server.answer = lambda request: (
@@ -101,7 +101,10 @@ def test_a_wait_on_a_direct_connection_ends_without_the_leaders_timeout(threaded
         else answer(request._replace(opcode=frames.Q) if request.opcode == frames.W else request)
     )
     with TicketBroker([threaded.address]) as broker:
-        direct = lent(threaded, broker)
+        monkeypatch.setattr("ticketing.client.net.direct.TICK_S", 60)
+        with monkeypatch.context() as patch:  # A slow warm-up would give the connection to the loop.
+            patch.setattr("ticketing.client.net.direct.PATIENCE_MS", 10_000)
+            direct = lent(threaded, broker)
         unanswered = intercept(threaded, frames.W)
         with pytest.raises(LockTimeout) as caught:
             pair(broker, wait=0.1)
@@ -109,7 +112,7 @@ def test_a_wait_on_a_direct_connection_ends_without_the_leaders_timeout(threaded
         assert unanswered[0].session is direct
 
 
-async def test_a_long_wait_is_one_call_to_the_event_hook(new_server, new_broker, clock):
+async def test_a_long_wait_is_one_call_to_the_event_hook(new_server, new_broker, clock, patient):
     server, events = await new_server(), []
     broker = new_broker(server, on_event=events.append)
     call = asyncio.ensure_future(broker.lock("key", wait=None).acquire())

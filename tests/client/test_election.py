@@ -185,11 +185,14 @@ def wrapping(wraps):
 
 @pytest.mark.parametrize("wraps", [False, True])
 async def test_a_lock_after_the_event_is_a_clean_stop_unless_the_work_wraps_its_refusal(
-    broker, caplog, wraps
+    broker, clock, caplog, wraps
 ):
     def work(_ticket, stop):
         broker.drain_sync(60)
         assert stop.wait(60)
+        # The fake clock moves only when the test's loop runs, and the lock call must be later than the event.
+        stopped_ns = clock.now_ns()
+        until_sync(lambda: clock.now_ns() > stopped_ns, step_s=0.001)
         with wrapping(wraps):
             broker.lock("other").acquire_sync()
 
@@ -275,6 +278,8 @@ async def test_a_drain_cancels_work_that_has_carried_on_after_a_cancellation(
     broker, locks, leader, monkeypatch
 ):
     monkeypatch.setattr("ticketing.client.runtime.shutdown.STEP_DOWN_S", 4)  # for a busy machine
+    # The drain and the election each poll the deadline. On real time, a pause decides which of them sees it first.
+    monkeypatch.setattr(broker._runtime.shared.loop, "time", asyncio.get_running_loop().time)
     leader.task.cancel()
     await soon(lambda: leader.stopping)
     assert not await broker.drain(0.1), "the caller must learn that a save may have been cut short"
@@ -329,8 +334,7 @@ def test_an_exit_survives_a_failed_cleanup_and_a_lost_lease(threaded, request_to
         broker.lead_sync("key", work)
 
 
-def test_no_term_begins_if_a_drain_overtakes_the_grant(threaded, monkeypatch):
-    monkeypatch.setattr("ticketing.client.system.reporter.CATCH_UP_S", 20)
+def test_no_term_begins_if_a_drain_overtakes_the_grant(threaded, patient):
     drains = []
 
     def drain_on_grant(event):

@@ -155,7 +155,7 @@ async def test_refusal_lets_the_loop_run(server, broker, start):
     assert ran
 
 
-async def test_hook_has_seen_a_refusal_when_it_is_raised(server, new_broker, start):
+async def test_hook_has_seen_a_refusal_when_it_is_raised(server, new_broker, start, patient):
     events = []
     lock = new_broker(server, on_event=events.append).lock("seat", max_waiting=1)
     start(lock)

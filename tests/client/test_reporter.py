@@ -57,6 +57,8 @@ def test_lease_is_extended_and_released_and_the_broker_closes(threaded, stall, b
 def test_backlog_is_bounded_and_the_loss_is_logged(threaded, stall, monkeypatch, caplog):
     monkeypatch.setattr(reporter, "BACKLOG_MAX", 5)
     with TicketBroker([threaded.address], on_event=stall.emit) as broker:
+        assert broker.wait_ready_sync(5)
+        threaded.wait_until(lambda: stall.seen and len(threaded.server.open_sessions) == 2)
         for _ in range(10):
             broker.lock("key").acquire_sync().release_sync()
         assert reporter.events._backlog.qsize() == 5
@@ -89,11 +91,6 @@ class SlowList(list):
     def take(self):
         kinds, self[:] = list(self), []
         return kinds
-
-
-@pytest.fixture
-def patient(monkeypatch):
-    monkeypatch.setattr(reporter, "CATCH_UP_S", 30)
 
 
 def test_blocking_call_returns_after_its_events(threaded, patient):

@@ -259,10 +259,12 @@ def test_acquire_does_not_overtake_a_background_release(threaded, broker, pool):
 
 
 def test_block_is_extended_and_an_idle_connection_is_closed(threaded, broker, monkeypatch):
-    monkeypatch.setattr(direct, "TICK_S", 0.1)
     monkeypatch.setattr(direct, "REVIEW_TICKS", 4)
     session = lent(threaded, broker)
     with broker.lock("key", lease=2, auto_extend=True):
+        # The ticks start only now, because an earlier one could take the connection back during the warm-up.
+        monkeypatch.setattr(direct, "TICK_S", 0.1)
+        post(broker._runtime.shared.loop, newest(broker)._tick)
         threaded.wait_until(lambda: threaded.server.log[-1].opcode == frames.EXTEND and session.lost)
 
 

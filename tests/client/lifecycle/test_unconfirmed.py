@@ -73,7 +73,6 @@ def test_blocking_caller_sends_the_release_itself_and_the_next_call_reads_the_re
 
 @pytest.mark.parametrize("fault", [None, "disconnect", "silence", "not held"])
 def test_loop_finishes_a_release_that_no_later_call_reads(threaded, broker, monkeypatch, fault):
-    monkeypatch.setattr("ticketing.client.net.session.ATTEMPT_NS", 50_000_000)
     session, respond = lent(threaded, broker), threaded.server.answer
     actions = {
         None: respond,
@@ -84,6 +83,7 @@ def test_loop_finishes_a_release_that_no_later_call_reads(threaded, broker, monk
     seen = intercept(threaded, frames.RELEASE, actions[fault])
     with broker.lock("key", confirm_release=False):
         monkeypatch.setattr(direct, "PATIENCE_MS", 10)
+        monkeypatch.setattr("ticketing.client.net.session.ATTEMPT_NS", 50_000_000)
     assert broker.settled_sync(10)
     assert (seen[0].session, threaded.locks.holder(b"key")) == (session, None)
 
