@@ -82,8 +82,8 @@ async def test_needed_voter_runs_until_the_stop_timeout(
     dead, stopping = cluster.others(leader)
     async with under_load(cluster, workers=2, wait=1) as (_, load):
         dead.kill()
-        stopping.terminate()
         signalled_s = time.monotonic()
+        stopping.terminate()
         await until_async(lambda: stop_refused(stopping), "the stop is refused")
         await load.more(5)  # Grants continue because the node has not stopped.
     assert await stopping.ended(stop_wait_s + 5) == 0

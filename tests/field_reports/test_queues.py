@@ -49,14 +49,14 @@ async def test_an_expired_wait_leaves_no_waiter(node: NodeProcess, broker: Ticke
 
 async def test_waiting_does_not_shorten_the_lease(broker: TicketBroker, other: TicketBroker) -> None:
     """Reported in https://github.com/etcd-io/etcd/issues/9921"""
+    began = time.monotonic()
     first = await broker.acquire("full-lease", 0, 2, 0)
     # The second caller waits two seconds and still gets its full two-second lease.
-    second = await other.acquire("full-lease", 30, 2, 1.5)
-    granted = time.monotonic()
+    second = await other.acquire("full-lease", 30, 2, 1)
     assert second.token > first.token
     assert first.lost
     third = await broker.acquire("full-lease", 30, 2, 0)
-    assert time.monotonic() - granted >= 1.5
+    assert time.monotonic() - began >= 2 + 2
     assert second.lost
     assert await third.release() is True
     assert await first.release() is False

@@ -41,10 +41,15 @@ async def admitted(
     return reader, writer, session
 
 
-async def expect_closed(reader: asyncio.StreamReader) -> None:
-    """Expect EOF or a reset, with no further data."""
+async def read_until_closed(reader: asyncio.StreamReader) -> bytes:
+    """Return the data before EOF, or nothing after a reset."""
     with contextlib.suppress(ConnectionError, ssl.SSLError):
-        assert await reader.read() == b""
+        return await reader.read()
+    return b""
+
+
+async def expect_closed(reader: asyncio.StreamReader) -> None:
+    assert await read_until_closed(reader) == b""
 
 
 def test_session_gets_its_banner_and_responses_in_order(on_loop: Run, tmp_path: Path, tls: Tls) -> None:
@@ -161,20 +166,22 @@ def test_wrong_token_gets_a_delayed_response_outside_the_pool(on_loop: Run, tmp_
         limits = ShellLimits(refusal_delay_s=0.2, refusals=1)
         async with scripted_server(tmp_path, tls=tls[0], limits=limits) as server:
             loop = asyncio.get_running_loop()
-            first, first_writer = await dial_client(server, tls=tls[1])
-            await first.readline()
-            first_writer.write(b"wrong\n")
-            await server.node.next("data")
+            clients = [await dial_client(server, tls=tls[1]) for _ in range(2)]
+            for reader, _ in clients:
+                await reader.readline()
+            assert len(server.shell.clients.admission) == 2
             sent_at = loop.time()
+            # Both arrive in one iteration, so the delay cannot end between them.
+            for _, writer in clients:
+                writer.write(b"wrong\n")
+            for _ in clients:
+                await server.node.next("data")
             assert len(server.shell.clients.admission) == 0
-            second, second_writer = await dial_client(server, tls=tls[1])
-            await second.readline()
-            second_writer.write(b"wrong\n")
-            await expect_closed(second)  # Over the limit, it is closed without a response.
-            assert await first.read() == b"Eauth_failed\n"
+            responses = [await read_until_closed(reader) for reader, _ in clients]
+            assert sorted(responses) == [b"", b"Eauth_failed\n"], "the one over the limit gets no response"
             assert loop.time() - sent_at > 0.15
-            first_writer.close()
-            second_writer.close()
+            for _, writer in clients:
+                writer.close()
 
     on_loop(scenario())
 

@@ -15,6 +15,7 @@ import pytest
 
 from tests.server.scripted import ScriptedServer, scripted_server
 from tests.support.certificates import Authority, make_authority
+from tests.support.waiting import until
 from ticketing.node.shell import Link
 from ticketing.server.settings import ShellLimits, TlsFiles
 
@@ -127,13 +128,16 @@ def resolver(monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowResolver]:
     resolver.may_answer.set()
 
 
-def test_slow_lookup_serves_the_next_dial(on_loop: Run, tmp_path: Path, resolver: SlowResolver) -> None:
+def test_slow_lookup_serves_the_next_dial(
+    on_loop: Run, tmp_path: Path, resolver: SlowResolver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def scenario() -> None:
         async with two_servers(tmp_path, None, None) as (a, b):
             address = f"localhost:{peer_address(b).rpartition(':')[2]}"
             early = a.shell.dial(address, "peer")
             assert await a.node.next("down") == (early, False)
             assert "not answered yet" in a.logged()
+            monkeypatch.setattr("ticketing.server.peers.LOOK_UP_S", 60)
             resolver.may_answer.set()
             link = a.shell.dial(address, "peer")
             assert await a.node.next("up") is link
@@ -147,6 +151,7 @@ def test_shutdown_does_not_wait_for_a_lookup(on_loop: Run, tmp_path: Path, resol
         async with scripted_server(tmp_path) as server:
             link = server.shell.dial("localhost:1", "peer")
             assert await server.node.next("down") == (link, False)
+            await until(lambda: resolver.asked, "the lookup has begun")
 
     on_loop(scenario())  # This also closes the loop.
     assert resolver.asked == 1
@@ -234,12 +239,15 @@ def test_plain_bytes_on_a_tls_peer_port_are_closed(
 def test_only_unauthenticated_links_time_out(
     on_loop: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ticketing.server.peers.HANDSHAKE_S", 0.1)
-
     async def scenario() -> None:
         async with two_servers(tmp_path, None, None) as (a, b):
             known = a.shell.dial(peer_address(b), "peer")
-            (await b.node.next("up")).purpose = "peer"  # The node does this on authentication.
+            inbound = await b.node.next("up")
+            inbound.purpose = "peer"  # The node does this on authentication.
+            # A short timer could fire before the authentication, so end this link's time by hand.
+            inbound.timer.cancel()
+            b.shell.peers._handshake_timed_out(inbound)
+            monkeypatch.setattr("ticketing.server.peers.HANDSHAKE_S", 0.1)
             unknown = a.shell.dial(peer_address(b), "peer")
             assert await a.node.next("down") == (unknown, False)
             a.shell.send(known, b"x")

@@ -125,7 +125,7 @@ def _(s):
 
 @scenario("locks revoke", 5)
 def _(s):
-    s.patch.setattr("ticketing.admin.leader.COMMAND_S", 0.05)
+    s.patch.setattr("ticketing.admin.leader.RETRY_S", 3600)  # No time is left for a second round.
     return _held(s, error(503, "indeterminate", "the leader changed"))
 
 

@@ -68,9 +68,12 @@ async def main(options, command):
         process_tree.has_proc = bool
     if options.pop("unkillable", False):
         process_tree._send = lambda *_: None  # as if the job belonged to another user
+    margin_s = options.pop("margin_s", None)
     job = Job(command, **options)
     ticket = FakeTicket(log, job.lease_s, lost_after_s=lost_after_s, extends=extends)
     supervisor = Supervisor(job)
+    if margin_s is not None:
+        supervisor._watch._margin_s = margin_s  # How long before the lease's end SIGKILL is sent.
     with supervisor, SignalRelay(supervisor.signals, print) as relay:
         try:
             return await supervisor.run(ticket, relay)

@@ -3,6 +3,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import select
 import signal
 import subprocess
 import sys
@@ -135,7 +136,7 @@ def test_insufficient_lease_releases_without_starting(run: Start) -> None:
 
 
 def test_lease_expiry_sends_sigterm(run: Start) -> None:
-    running = run("sh", "-c", "trap 'echo term >> $MARK; exit 0' TERM; sleep 60 & wait", lease_s=2, grace_s=1)
+    running = run("sh", "-c", "trap 'echo term >> $MARK; exit 0' TERM; sleep 60 & wait", lease_s=4, grace_s=2)
     code, out, err = running.finish()
     assert (code, out, running.marks()) == (11, "", ["term"])
     assert running.lock_events() == ["released"]
@@ -146,9 +147,9 @@ def test_no_process_outlives_the_lease(run: Start) -> None:
     stubborn = 'trap "" TERM; echo $$ >> $MARK; sleep 60; sleep 60'
     stubborn_child = f"echo $$ >> $MARK; sh -c '{stubborn}' & wait"
     frozen = "trap '' TERM; echo $$ >> $MARK; kill -STOP $$"
-    running = [
-        run("sh", "-c", script, lease_s=4, grace_s=0.5) for script in (stubborn, stubborn_child, frozen)
-    ]
+    # A busy machine can miss the real margin of 0.2 s, which `test_lease_watch.py` checks without a clock.
+    options = {"lease_s": 6, "grace_s": 0.5, "margin_s": 2}
+    running = [run("sh", "-c", script, **options) for script in (stubborn, stubborn_child, frozen)]
     assert [one.finish()[0] for one in running] == [11, 11, 11]
     assert running[0].lock_events() == ["released"] * 3
     assert len(running[0].marks()) == 4
@@ -162,21 +163,24 @@ def test_lost_lock_stops_the_command(run: Start) -> None:
 
 
 def test_warn_only_lets_the_command_finish(run: Start) -> None:
-    running = run("sh", "-c", "sleep 1.3; echo done > $MARK", lease_s=1, grace_s=0.2, warn_only=True)
-    code, _, err = running.finish()
+    script = "read line; sleep 0.3; echo done > $MARK"  # It outlasts a grace period after the warning.
+    running = run("sh", "-c", script, lease_s=1, grace_s=0.2, warn_only=True)
+    assert select.select([running.process.stderr], [], [], TIMEOUT_S)[0]
+    code, _, err = running.finish("\n")
     assert (code, running.marks(), running.lock_events()) == (11, ["done"], ["late"])
     assert "warning: " in err
 
 
 def test_extension_outlasts_the_first_lease(run: Start) -> None:
-    running = run("sleep", "1.8", lease_s=1, grace_s=0.2, extend=True, extends=True)
-    assert running.finish()[0] == 0
-    assert running.lock_events().count("extended") >= 3
+    running = run("sh", "-c", "read line; sleep 0.3", lease_s=3, grace_s=0.2, extend=True, extends=True)
+    # Each extension follows a third of the lease.
+    until_sync(lambda: running.lock_events().count("extended") >= 3)
+    assert running.finish("\n")[0] == 0
     assert running.lock_events()[-1] == "released"
 
 
 def test_failed_extensions_do_not_delay_the_signals(run: Start) -> None:
-    running = run("sleep", "60", lease_s=1, grace_s=0.2, extend=True)
+    running = run("sleep", "60", lease_s=3, grace_s=1.5, extend=True)
     code, _, err = running.finish()
     assert (code, "could not be extended" in err) == (11, True)
     assert running.lock_events()[-1] == "released"
@@ -326,7 +330,7 @@ def test_command_on_a_terminal_is_stopped_without_proc(tmp_path, script):
 
 
 def test_max_time_kills_a_command_that_ignores_sigterm(run):
-    running = run("sh", "-c", "trap '' TERM; sleep 600 & echo $! > $MARK; wait", max_time_s=0.5, grace_s=0.2)
+    running = run("sh", "-c", "trap '' TERM; sleep 600 & echo $! > $MARK; wait", max_time_s=2, grace_s=0.2)
     assert (running.finish()[0], running.lock_events()) == (124, ["released"])
     assert not alive(int(running.marks()[0]))
 
