@@ -79,7 +79,7 @@ def test_guide_crontab_runs_a_short_job_once(standalone, tmp_path):
 
 def test_run_extends_and_acquire_does_not(ticketing):
     run, acquire = (
-        ticketing.start(name, name, "--lease", "2s", "--", "sleep", "3") for name in ("run", "acquire")
+        ticketing.start(name, name, "--lease", "4s", "--", "sleep", "4.5") for name in ("run", "acquire")
     )
     assert run.communicate(timeout=TIMEOUT_S) == ("", "")
     assert "--extend" in acquire.communicate(timeout=TIMEOUT_S)[1]
@@ -141,8 +141,8 @@ def test_lock_commands_work_in_a_client_only_install(ticketing):
 def test_key_set_is_held_extended_and_released_as_a_whole(ticketing):
     ticketing.ok("acquire", "taken")
     assert ticketing.run("run", "a", "taken", "--wait", "0", "--", "echo", "ran")[:2] == (3, "")
-    script = "sleep 2.5; echo $TICKETING_KEYS; cat"
-    words = ("run", "b", "a", "b", "--wait", "0", "--lease", "2", "--", "sh", "-c", script)
+    script = "sleep 4.5; echo $TICKETING_KEYS; cat"
+    words = ("run", "b", "a", "b", "--wait", "0", "--lease", "4", "--", "sh", "-c", script)
     with ticketing.start(*words, stdin=subprocess.PIPE) as job:
         assert job.stdout.readline() == "b a\n"
         assert [ticketing.run("acquire", key, "--wait", "0")[0] for key in "ab"] == [3, 3]
