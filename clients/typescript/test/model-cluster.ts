@@ -28,7 +28,7 @@ export class ModelCluster {
   waiters: Request[] = [];
   /** A real leader applies a cancel only after its commit, and answers later requests meanwhile. */
   cancelDelayMs = 0;
-  /** Counts on the library's clock, which a test can slow down. */
+  /** Both delays count on the library's clock, which a test can slow down. */
   inspectionDelayMs = 0;
   /** The opcodes of the requests that the nodes have served. */
   served = "";
@@ -98,7 +98,9 @@ export class ModelCluster {
             key: bytes.toString("utf8", textAt, end).split("\r")[0] as string,
           };
           if (opcode === "C" && this.cancelDelayMs > 0) {
-            setTimeout(() => this.#serve(opcode, request, false, node === this.#leader), this.cancelDelayMs);
+            sleep(this.cancelDelayMs, undefined).then(() =>
+              this.#serve(opcode, request, false, node === this.#leader),
+            );
           } else if (request.owner !== 0n) {
             this.#serve(opcode, request, bytes.readUInt16BE(1) === 0, node === this.#leader);
           }

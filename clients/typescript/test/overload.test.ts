@@ -1,39 +1,22 @@
 /** A caller that gives up costs little, and new acquires never delay a holder. */
 
 import assert from "node:assert/strict";
-import { type TestContext, test } from "node:test";
+import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { HolderLookups } from "../src/explanation.js";
 import { LockTimeoutError, TicketBroker } from "../src/index.js";
 import { Backlog } from "../src/net/backlog.js";
 import { Session } from "../src/net/session.js";
 import { connect } from "./model-cluster.js";
+import { useSteadyClock } from "./steady-clock.js";
+
+useSteadyClock();
 
 async function until(condition: () => unknown): Promise<void> {
   while (!condition()) await setTimeout(1);
 }
 
-/**
- * Lets the library's clock advance by at most 10 ms in each turn of the event loop. The model cluster shares that loop,
- * so a slow turn would otherwise look like a silent leader. A real leader answers in the meantime.
- */
-function ignoreStalls(context: TestContext): void {
-  const clock: { now(): number } = require("../src/runtime/clock.js");
-  const { now } = clock;
-  let time = now();
-  const ticks = setInterval(() => {
-    time = Math.min(time + 10, now());
-  }, 10);
-  // A mock would record each of the many readings.
-  clock.now = () => time;
-  context.after(() => {
-    clearInterval(ticks);
-    clock.now = now;
-  });
-}
-
 test("a broker's first call gets a free key with the shortest wait", async (context) => {
-  ignoreStalls(context);
   const { cluster } = await connect(context);
   await using broker = new TicketBroker({ addrs: cluster.addresses });
   assert.ok(await broker.withLock("key", { waitMs: 0.1 }, (ticket) => ticket.held));
@@ -42,7 +25,6 @@ test("a broker's first call gets a free key with the shortest wait", async (cont
 test("a burst and the calls beside it are served in order, although their waits end in the backlog", async (context) => {
   const { cluster, broker } = await connect(context);
   context.mock.getter(Session.prototype, "roundTripMs", () => 0);
-  ignoreStalls(context);
   cluster.inspectionDelayMs = 150;
   const burst = Array.from({ length: 4200 }, (_, index) =>
     broker.lock(`seat/${index}`, { waitMs: index < 1024 ? 30_000 : 1 }),
@@ -60,7 +42,6 @@ test("calls in the backlog report an outage if the leader falls silent", async (
 });
 
 test("the send window grows with the round trip", async (context) => {
-  ignoreStalls(context);
   for (const [roundTripMs, size] of [
     [1, 1024],
     [25, 2048],
@@ -214,7 +195,6 @@ test("a refusal is marked from any call's outage until the leader speaks", async
 
 test("automatic extension stops at its limit", async (context) => {
   const { cluster, broker } = await connect(context);
-  ignoreStalls(context);
   const ticket = await broker.lock("key", { leaseMs: 1000, autoExtendMs: 900 });
   await until(() => ticket.lost);
   assert.match(ticket.signal.reason.message, /limit of autoExtendMs/);

@@ -5,7 +5,11 @@ import { once } from "node:events";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { Session } from "../src/net/session.js";
+import { sleep } from "../src/runtime/waiting.js";
 import { connect } from "./model-cluster.js";
+import { useSteadyClock } from "./steady-clock.js";
+
+const { stall } = useSteadyClock();
 
 const failure = new Error("cannot flush");
 const ENDINGS: Record<string, (signal: AbortSignal) => unknown> = {
@@ -118,7 +122,7 @@ test("a stall leads to an extension before a third of the lease has passed", asy
   const { broker } = await connect(context);
   await using ticket = await broker.lock("key", { leaseMs: 10_000 });
   const write = context.mock.method(Session.prototype, "sendRepeatable");
-  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2100);
+  stall(2100);
   await setTimeout(20);
   assert.deepEqual([write.mock.calls[0]?.arguments[0]?.op, ticket.held], ["extend", true]);
 });
@@ -128,7 +132,8 @@ test("a drain waits for a leader that has lost its lease", async (context) => {
   const election = broker.lead("key", {}, async (ticket) => {
     cluster.held.clear();
     await ticket.extend();
-    assert.equal(await Promise.race([broker.drain(Infinity), setTimeout(700, "waiting")]), "waiting");
+    const waiting = sleep(700, undefined).then(() => "waiting");
+    assert.equal(await Promise.race([broker.drain(Infinity), waiting]), "waiting");
   });
   await assert.rejects(election, (error: Error) => error.cause === undefined);
 });

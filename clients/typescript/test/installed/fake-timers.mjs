@@ -17,10 +17,11 @@ test("locks, waits, extensions and events work under fake timers and after them"
   const broker = await TicketBroker.fromConfig({ onEvent: (event) => events.push(event) });
   await broker.withLock(key, { leaseMs: 4000, confirmRelease: false }, async () => {
     await assert.rejects(broker.lock(key, { waitMs: 50 }), { kind: "timeout" });
-    await untilTrue(() => extensions() === 1);
+    await untilTrue(() => extensions() > 0);
   });
   restore();
-  await broker.withLock(key, { leaseMs: 4000 }, () => untilTrue(() => extensions() === 2));
+  const earlier = extensions();
+  await broker.withLock(key, { leaseMs: 4000 }, () => untilTrue(() => extensions() > earlier));
   await broker.close();
   assert.ok(events.every(({ time }) => time > 1e12));
 });

@@ -55,9 +55,13 @@ describe("a blocked event loop", { concurrency: true }, () => {
   });
 
   test("a short wait that is written late does not report an outage", async () => {
-    const output = await runProgram(`await broker.lock("late/wait");
+    // The usual patience of 500 ms would turn a pause of the node into an outage. The block must outlast the patience.
+    const session = JSON.stringify(require.resolve("../../src/net/session.js"));
+    const output = await runProgram(`import { Session } from ${session};
+      Object.defineProperty(Session.prototype, "patienceMs", { value: 2500 });
+      await broker.lock("late/wait");
       const waiting = broker.lock("late/wait", { waitMs: 100 });
-      block(1500);
+      block(3000);
       await waiting.catch((error) => console.log(error.kind, error.unavailable));`);
     assert.equal(output, "timeout false");
   });
