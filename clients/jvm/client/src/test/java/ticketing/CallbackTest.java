@@ -38,12 +38,15 @@ class CallbackTest extends OnANode {
       for (int each = 0; each < MANY; each++) {
         Ticket ticket = broker.lock("blocked/" + each);
         ticket.whenLost().thenRun(block);
-        broker.lockAsync(brief("blocked/" + each)).thenAccept(Ticket::close).thenRun(block);
+        broker
+            .lockAsync(LockRequest.of("blocked/" + each))
+            .thenAccept(Ticket::close)
+            .thenRun(block);
         lose(ticket);
       }
       entered.acquire(2 * MANY);
-      assertTrue(broker.lockAsync(brief("after")).thenCompose(Ticket::releaseAsync).get());
-      Ticket ticket = broker.lock(brief("after").withInterruptOnLoss(true));
+      assertTrue(broker.lockAsync(LockRequest.of("after")).thenCompose(Ticket::releaseAsync).get());
+      Ticket ticket = broker.lock(LockRequest.of("after").withInterruptOnLoss(true));
       revoke(ticket);
       ticket.extendAsync();
       assertThrows(InterruptedException.class, () -> Thread.sleep(60_000));

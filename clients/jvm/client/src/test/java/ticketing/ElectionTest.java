@@ -71,8 +71,9 @@ class ElectionTest extends OnANode {
           Runnable loss = ticket::extendAsync;
           Runnable stop = leader::interrupt;
           for (Runnable cause : lossFirst ? List.of(loss, stop) : List.of(stop, loss)) {
-            other.execute(cause);
+            CompletableFuture<Void> sent = CompletableFuture.runAsync(cause, other);
             assertThrows(InterruptedException.class, () -> Thread.sleep(60_000));
+            sent.join(); // The sleep can end while the other thread is still in its call.
           }
           if (!swallowed) {
             throw new InterruptedException();

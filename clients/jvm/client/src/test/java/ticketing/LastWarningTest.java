@@ -50,7 +50,7 @@ class LastWarningTest extends OnANode {
       }
       Thread stopper = new Thread(stop);
       try {
-        broker.lead(brief("warning/" + arguments[1]), ticket -> save(stopper));
+        broker.lead(LockRequest.of("warning/" + arguments[1]), ticket -> save(stopper));
       } catch (TicketException e) {
         Runtime.getRuntime().halt(e.getCause() == null ? 7 : 8);
       }

@@ -44,9 +44,12 @@ class ShutdownTest extends OnANode {
     return task;
   }
 
+  /** Returns once the drain waits. The broker counts as closed before its elections are told. */
   private Future<Boolean> startDrain() throws Exception {
-    Future<Boolean> drain = inBackground(() -> leaving.drain(LONG));
-    until(leaving::isClosed);
+    FutureTask<Boolean> drain = new FutureTask<>(() -> leaving.drain(LONG));
+    Thread thread = new Thread(drain);
+    thread.start();
+    until(() -> drain.isDone() || leaving.isClosed() && thread.getState() == Thread.State.WAITING);
     return drain;
   }
 
