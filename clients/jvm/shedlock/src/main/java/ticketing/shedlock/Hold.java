@@ -102,8 +102,11 @@ final class Hold {
 
   /** Sets a deadline for which the lease is already as long as it can be. */
   synchronized void keepUntil(Instant time) {
-    deadline = System.nanoTime() + nanosUntil(time);
-    schedule();
+    // In this order, a pause between the two clock readings cannot bring the deadline forward.
+    long left = nanosUntil(time);
+    deadline = System.nanoTime() + left;
+    // If the last extension is overdue, any further wait would end the lease that much later.
+    schedule(left() < lastExtension() && endsWithin(left()));
   }
 
   /**
@@ -182,7 +185,7 @@ final class Hold {
     synchronized (this) {
       finish();
       releasing = true;
-      schedule();
+      schedule(false);
     }
     try {
       ticket.close();
@@ -263,7 +266,7 @@ final class Hold {
     } else if (job != null || endsWithin(left)) {
       confirm(left, lease);
     }
-    schedule();
+    schedule(false);
     if (overran) {
       // A logger that blocks must not hold up the timer, which the other jobs share.
       CompletableFuture.runAsync(this::warnOfOverrun);
@@ -286,16 +289,20 @@ final class Hold {
             + " can now start it too; raise lockAtMostFor");
   }
 
-  private synchronized void schedule() {
+  /** Returns how long before the deadline the last extension is due. */
+  private synchronized long lastExtension() {
+    // The broker counts on 99.8 % of a lease, to allow for clocks that run at different rates.
+    return lease.toNanos() / 1000 * 998 - MARGIN;
+  }
+
+  private synchronized void schedule(boolean atOnce) {
     if (next != null) {
       next.cancel(false);
     }
     if (!ended.isDone()) {
       long left = left();
-      // The broker counts on 99.8 % of a lease, to allow for clocks that run at different rates.
-      long lastExtension = lease.toNanos() / 1000 * 998 - MARGIN;
       long period = Math.min(PERIOD, maxLease.toNanos() / 3);
-      long delay = Math.min(left, Math.floorMod(left - lastExtension, period));
+      long delay = atOnce ? 0 : Math.min(left, Math.floorMod(left - lastExtension(), period));
       next = timer.schedule(this::onTimer, releasing ? SECOND : delay, NANOSECONDS);
     }
   }
@@ -313,6 +320,6 @@ final class Hold {
       interrupt();
     }
     ended.complete(true);
-    schedule();
+    schedule(false);
   }
 }

@@ -152,6 +152,32 @@ class TicketingLockProviderTest {
     assertTrue(asked.plus(left).isBefore(granted.plusSeconds(20)));
   }
 
+  /** The slow grant postpones the deadline past the lease, and the job has started 500 ms late. */
+  @Test
+  void aLastExtensionThatIsOverdueGoesOutAtOnce() throws Exception {
+    try (Relay path = new Relay(node)) {
+      path.onGrant.set(
+          () -> {
+            Thread.sleep(1000);
+            return true;
+          });
+      TicketingLockProvider slow = new TicketingLockProvider(path.broker);
+      LockConfiguration job =
+          new LockConfiguration(
+              Instant.now().minusMillis(500), "overdue", Duration.ofSeconds(16), Duration.ZERO);
+      SimpleLock lock = slow.lock(job).orElseThrow();
+      Instant granted = Instant.now();
+      Ticket ticket = slow.ticket("overdue");
+      Instant postponed = job.getLockAtMostUntil().plusSeconds(1);
+      while (Instant.now().plus(ticket.remaining()).isBefore(postponed)) {
+        Thread.sleep(10);
+      }
+      // An extension in the next period would end the lease almost 21 s after the grant.
+      assertTrue(Instant.now().plus(ticket.remaining()).isBefore(granted.plusSeconds(19)));
+      lock.unlock();
+    }
+  }
+
   /** The first lease is renewed, and the second is long enough from the start. */
   @ParameterizedTest
   @ValueSource(ints = {3600, 200})

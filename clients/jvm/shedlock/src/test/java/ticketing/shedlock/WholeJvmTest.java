@@ -1,5 +1,6 @@
 package ticketing.shedlock;
 
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static ticketing.shedlock.TicketingLockProviderTest.job;
 
@@ -7,7 +8,13 @@ import java.lang.ref.Reference;
 import java.lang.ref.WeakReference;
 import java.time.Clock;
 import java.time.Duration;
+import java.time.Instant;
+import java.time.InstantSource;
+import java.time.ZoneOffset;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
 import net.javacrumbs.shedlock.core.ClockProvider;
+import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -35,8 +42,29 @@ class WholeJvmTest {
   }
 
   @Test
+  void aPauseBetweenTwoClockReadingsDoesNotShortenLockAtLeastFor(TicketBroker broker)
+      throws InterruptedException {
+    LockConfiguration job = job("paused", 3600, 2);
+    SimpleLock lock = new TicketingLockProvider(broker).lock(job).orElseThrow();
+    InstantSource paused =
+        () -> {
+          new CompletableFuture<>().completeOnTimeout(null, 500, TimeUnit.MILLISECONDS).join();
+          return Instant.now();
+        };
+    ClockProvider.setClock(paused.withZone(ZoneOffset.UTC));
+    try {
+      lock.unlock();
+    } finally {
+      ClockProvider.setClock(Clock.systemUTC());
+    }
+    broker.lock("shedlock/paused").close();
+    assertFalse(Instant.now().isBefore(job.getLockAtLeastUntil()));
+  }
+
+  @Test
   void theProviderForgetsALockThatHasEnded(TicketBroker broker) throws InterruptedException {
-    TicketingLockProvider provider = new TicketingLockProvider(broker);
+    // After a pause, the short lease can end just before its deadline, which counts as a loss.
+    TicketingLockProvider provider = new TicketingLockProvider(broker).withInterruptOnLoss(false);
     SimpleLock lock = provider.lock(job("unlocked", 3600, 0)).orElseThrow();
     Reference<Ticket> unlocked = new WeakReference<>(provider.ticket("unlocked"));
     lock.unlock();
