@@ -650,6 +650,7 @@ class TicketBroker:
 
         Returns:
             True if no ticket is held any more. Otherwise the remaining keys stay held until their leases expire.
+            The result is also False if the timeout cut short the clean-up of a leader that you had cancelled.
 
         """
         timeout_s = arguments.nanoseconds("timeout", timeout) / SECOND

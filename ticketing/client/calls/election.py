@@ -189,8 +189,11 @@ async def _cancel_when_over(ticket: Ticket, canceller: Canceller) -> int:
     await lease.wait_lost(lambda: runtime.refusing)
     while not lease.is_lost() or lease.release_started:  # work that has released its own ticket runs on
         # Work that somebody else has cancelled may be saving or may have carried on, so it gets the whole drain.
-        time_is_up = runtime.shared.loop.time() >= (runtime.work.time_up_at or math.inf)
-        if runtime.refusing and (time_is_up or not canceller.cancelled_by_others()):
+        if runtime.refusing and not canceller.cancelled_by_others():
+            break
+        if runtime.refusing and (now := runtime.shared.loop.time()) >= (runtime.work.time_up_at or math.inf):
+            if not lease.release_started:
+                runtime.work.save_cut_at = now
             break
         await asyncio.sleep(shutdown.POLL_S)
     canceller.cancel()

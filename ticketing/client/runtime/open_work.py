@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 from dataclasses import dataclass
 
@@ -37,6 +38,8 @@ class OpenWork:
         """One for each running drain, on the background loop's clock."""
         self.time_up_at: float | None = None
         """The latest deadline of any drain. A close sets none, and neither does a drain without time."""
+        self.save_cut_at = -math.inf
+        """When a leader's last save was cancelled, because `time_up_at` had passed."""
         self.broker_collected = False
         """Whether the broker was garbage-collected. Its tickets were too, but may be finalized after it."""
         self._grace_ends: float | None = None

@@ -41,7 +41,7 @@ async def drain(runtime: Runtime, timeout_s: float) -> bool:
         close_soon(runtime)
         return False
     try:
-        return await _wait_for_drains(runtime)
+        return await _succeeds(runtime, deadline)
     finally:
         if _end_drain(runtime, deadline):
             await aclose(runtime)
@@ -54,7 +54,7 @@ def drain_sync(runtime: Runtime, timeout_s: float) -> bool:
         close_soon(runtime)
         return False
     try:
-        return runtime.background.call_sync(partial(_wait_for_drains, runtime))
+        return runtime.background.call_sync(partial(_succeeds, runtime, deadline))
     except BrokerClosed:
         return runtime.work.holds_nothing()
     finally:
@@ -82,12 +82,17 @@ def _is_draining(runtime: Runtime) -> bool:
     return runtime.phase < Phase.DISCONNECTING and runtime.work.is_draining(runtime.shared.loop.time())
 
 
-async def _wait_for_drains(runtime: Runtime) -> bool:
-    """Wait until the open work has ended or no drain has time left. Return whether the process holds nothing."""
+async def _succeeds(runtime: Runtime, deadline: float) -> bool:
+    """Wait for the drains. Return whether the process holds nothing, and this drain has cut no save short."""
+    await _wait_for_drains(runtime)
+    return runtime.work.holds_nothing() and runtime.work.save_cut_at < deadline
+
+
+async def _wait_for_drains(runtime: Runtime) -> None:
+    """Wait until the open work has ended or no drain has time left."""
     await asyncio.sleep(POLL_S)  # another thread may be making a ticket of its grant
     while _is_draining(runtime):  # noqa: ASYNC110
         await asyncio.sleep(POLL_S)
-    return runtime.work.holds_nothing()
 
 
 # --- Closing, on the caller's thread
