@@ -17,8 +17,8 @@ CONCURRENCY = 32
 SCENARIO_S = 120.0
 REAL = "clusters"
 """The subject whose scenarios use real nodes."""
-PROMPT = "handover"
-"""The subject whose scripted servers must answer within a library's 1 s, so it does not share the busy start."""
+PROMPT = ("planned-changes-of-leader", "bounded-waits")
+"""The sections whose scripted servers must answer within 1 s or 500 ms, so they do not share the busy start."""
 Outcomes = dict[str, Exception | None]
 """Each scenario's failure, or None, by name."""
 
@@ -33,8 +33,8 @@ def run_scenarios(library: Library, scenarios: Sequence[Scenario], folder: Path)
     alone = [[scenario] for scenario in scenarios if scenario.alone]
     together = [scenario for scenario in scenarios if not scenario.alone]
     real = [scenario for scenario in together if scenario.subject == REAL]
-    prompt = [scenario for scenario in together if scenario.subject == PROMPT]
-    scripted = [scenario for scenario in together if scenario.subject not in (REAL, PROMPT)]
+    prompt = [scenario for scenario in together if scenario.subject != REAL and scenario.section in PROMPT]
+    scripted = [scenario for scenario in together if scenario not in (*real, *prompt)]
 
     def run(group: Sequence[Scenario]) -> Outcomes:
         return asyncio.run(_run_group(library, group, folder))
