@@ -153,8 +153,8 @@ async def test_stale_data_shows_its_age() -> None:
         for item in cluster.nodes:
             await cluster.kill(item)
         await top.until_shown("NO RESPONSE")
-        then = top.app.state.clock_ns
-        top.app.state.clock_ns = lambda: then() + 200_000_000_000
+        seen_ns = top.app.state.leader_seen_ns
+        top.app.state.clock_ns = lambda: seen_ns + 200_000_000_000
         top.app._tick()
         await top.until(lambda: top.shows("data 3m20s old"), refresh=False)
 
@@ -347,6 +347,7 @@ async def test_a_queue_shows_its_waiters_notes() -> None:
     async with FakeCluster() as cluster:
         cluster.hold(Lock("k", FIRST_TOKEN, waiters=[Waiter("1", "shop", note="order 17")]))
         async with run_dashboard(cluster) as top:
+            await top.until_shown("shop/web-1/417")
             await top.press("enter")
             await top.until_shown("shop: order 17")
 
