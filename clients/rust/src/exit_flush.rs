@@ -131,9 +131,12 @@ impl Socket {
             let remaining = deadline.saturating_duration_since(Instant::now());
             self.tcp.set_nonblocking(remaining.is_zero())?;
             self.tcp.set_read_timeout(Some(remaining).filter(|time| !time.is_zero()))?;
-            match self.tcp.read(&mut buffer)? {
-                0 => break,
-                size => unread += size,
+            match self.tcp.read(&mut buffer) {
+                Ok(0) => break,
+                Ok(size) => unread += size,
+                // The kernel does not restart a read that has a timeout after a signal.
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
             }
         }
         Ok(())
@@ -217,6 +220,33 @@ mod tests {
             std::thread::sleep(Duration::from_millis(10));
             server.write_all(b"reply").expect("the client must keep its socket open");
         }
+        drop(server);
+        client.join().unwrap();
+    }
+
+    /// Linux interrupts a read that has a timeout when the thread handles a signal, and when a stopped process resumes.
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_signal_does_not_end_the_wait_for_the_server() {
+        let mut signals = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::window_change()).unwrap();
+        let (mut socket, mut server) = pair(b"release");
+        socket.linger = Duration::from_secs(60);
+        let (sender, thread) = std::sync::mpsc::channel();
+        let client = std::thread::spawn(move || {
+            sender.send(std::fs::read_link("/proc/thread-self").unwrap()).unwrap();
+            drop(socket);
+        });
+        let thread = thread.recv().unwrap();
+        assert_eq!(read_to_end(&mut server), "release");
+        for _ in 0..3 {
+            // The signal goes to the thread whose id is given.
+            let kill = format!("kill -s WINCH {}", thread.file_name().unwrap().to_string_lossy());
+            let sent = std::process::Command::new("sh").args(["-c", &kill]).status().unwrap();
+            assert!(sent.success(), "the client must still be waiting");
+            signals.recv().await;
+            server.write_all(b"reply").expect("the client must keep its socket open");
+        }
+        assert!(!client.is_finished());
         drop(server);
         client.join().unwrap();
     }
