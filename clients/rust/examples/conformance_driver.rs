@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use ticketing::{KeyState, KeyWatch, Term, Ticket, TicketBroker, TicketError, TlsMode};
@@ -250,8 +250,13 @@ impl Driver {
 
     /// Counts tasks and threads, except those that run calls.
     fn tasks(&self) -> Value {
-        let calls = self.running_callers.load(Ordering::SeqCst);
-        let tasks = Handle::current().metrics().num_alive_tasks().saturating_sub(calls);
+        // A task that has reported its end counts until its worker has dropped it. An odd count means a parked worker.
+        let (metrics, began) = (Handle::current().metrics(), Instant::now());
+        let is_busy = |worker| metrics.worker_park_unpark_count(worker) % 2 == 0;
+        while (0..metrics.num_workers()).any(is_busy) && began.elapsed() < Duration::from_secs(5) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let tasks = metrics.num_alive_tasks().saturating_sub(self.running_callers.load(Ordering::SeqCst));
         let threads = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
         let names = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
         // The log's thread belongs to no broker, and exits when it has nothing to write.

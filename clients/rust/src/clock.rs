@@ -52,6 +52,9 @@ enum Source {
     /// The machine's clock plus an offset.
     #[cfg(test)]
     Moved(Arc<AtomicU64>),
+    /// Only an offset.
+    #[cfg(test)]
+    Stopped(Arc<AtomicU64>),
 }
 
 impl Clock {
@@ -65,12 +68,21 @@ impl Clock {
         Self(Source::Moved(ahead))
     }
 
+    /// A clock that only `ahead` moves, so that no deadline passes on a slow machine.
+    #[cfg(test)]
+    pub(crate) fn stopped(ahead: Arc<AtomicU64>) -> Self {
+        Self(Source::Stopped(ahead))
+    }
+
     /// Reads the clock. Readings never decrease, even across threads.
     pub(crate) fn now(&self) -> Nanos {
         match &self.0 {
             Source::Machine => machine::elapsed(),
             #[cfg(test)]
             Source::Moved(ahead) => machine::elapsed() + ahead.load(Ordering::SeqCst),
+            // A reading of 0 means "unset".
+            #[cfg(test)]
+            Source::Stopped(ahead) => 1_000 * SECOND + ahead.load(Ordering::SeqCst),
         }
     }
 }
@@ -157,11 +169,11 @@ mod tests {
     #[test]
     fn readings_grow_at_the_rate_of_time() {
         let clock = Clock::machine();
-        let (began, first) = (std::time::Instant::now(), clock.now());
-        while began.elapsed().as_millis() < 50 {}
-        let elapsed = clock.now() - first;
-        let by_instant = u64::try_from(began.elapsed().as_nanos()).unwrap();
-        assert!(elapsed >= 49 * MILLISECOND && elapsed <= by_instant + by_instant / 100, "{elapsed} {by_instant}");
+        // One interval lies inside the two readings and one around them, so the bounds hold wherever the thread pauses.
+        let (outer, first, inner) = (Instant::now(), clock.now(), Instant::now());
+        std::thread::sleep(Duration::from_millis(50));
+        let (least, elapsed, most) = (nanos(inner.elapsed()), clock.now() - first, nanos(outer.elapsed()));
+        assert!((least - least / 50..=most + most / 100).contains(&elapsed), "{least} {elapsed} {most}");
     }
 
     #[cfg(target_os = "linux")]

@@ -42,7 +42,7 @@ async fn locks_survive_a_leader_crash() {
     let Some(mut cluster) = Cluster::start(3, &[]) else { return };
     let broker = broker(&cluster);
     assert!(broker.wait_ready(TIMEOUT).await, "{}", cluster.logs());
-    let kept = broker.acquire("kept", SECOND, 200 * SECOND, SECOND).await.expect("it is free");
+    let kept = broker.acquire("kept", TIMEOUT, 200 * SECOND, SECOND).await.expect("it is free");
     assert!(kept.domain().is_some_and(|name| Some(name.to_owned()) == broker.domain()));
 
     cluster.leader().kill();
@@ -68,7 +68,7 @@ async fn waiters_move_to_the_new_leader_after_a_graceful_stop() {
     let Some(mut cluster) = Cluster::start(3, &[]) else { return };
     let broker = broker(&cluster);
     assert!(broker.wait_ready(TIMEOUT).await, "{}", cluster.logs());
-    let holder = broker.acquire("queue", SECOND, 100 * SECOND, SECOND).await.expect("it is free");
+    let holder = broker.acquire("queue", TIMEOUT, 100 * SECOND, SECOND).await.expect("it is free");
     let waiting: Vec<_> = (0..20)
         .map(|_| {
             let broker = broker.clone();
@@ -78,8 +78,9 @@ async fn waiters_move_to_the_new_leader_after_a_graceful_stop() {
             })
         })
         .collect();
-    let stopping = cluster.leader().address.clone();
-    cluster.leader().signal("TERM");
+    let leader = cluster.leader();
+    leader.signal("TERM");
+    let stopping = leader.address.clone();
     while cluster.leader().address == stopping {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -236,7 +237,7 @@ async fn tls_with_a_ca_and_tokens() {
         |token: &str, tls| TicketBroker::builder().addrs(cluster.addresses()).token(token).tls(tls).connect();
     let ours = connect(&cluster.token, TlsMode::Ca(cluster.ca())).expect("a broker");
     assert!(ours.wait_ready(TIMEOUT).await, "{}", cluster.logs());
-    let ticket = ours.acquire("좌석", SECOND, 10 * SECOND, SECOND).await.expect("it is free");
+    let ticket = ours.acquire("좌석", TIMEOUT, 30 * SECOND, SECOND).await.expect("it is free");
     assert_eq!(ticket.key(), "좌석");
     assert_eq!(ticket.release().await, Ok(true));
 
@@ -289,7 +290,7 @@ fn a_program_that_returns_from_main_leaves_no_key_held() {
             let broker = connect();
             for number in 0..KEYS {
                 let key = number.to_string();
-                drop(broker.acquire(key, TIMEOUT, SECOND, Duration::ZERO).await.expect("before its lease ends"));
+                drop(broker.acquire(key, TIMEOUT, 30 * SECOND, SECOND).await.expect("before its lease ends"));
             }
             broker.close().await;
         });

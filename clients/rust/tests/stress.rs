@@ -7,7 +7,7 @@ mod support;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use support::{Cluster, Proxy, Random, TIMEOUT};
 use ticketing::{Ticket, TicketBroker, TicketErrorKind};
@@ -192,10 +192,8 @@ async fn stress(cluster: Cluster, rounds: u64, seed: u64) {
     let settled = broker.settled(7 * SECOND).await;
     broker.close().await;
     // A task exits shortly after it notifies the core.
-    for _ in 0..1_000 {
-        if Handle::current().metrics().num_alive_tasks() <= before {
-            break;
-        }
+    let deadline = Instant::now() + TIMEOUT;
+    while Handle::current().metrics().num_alive_tasks() > before && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     assert_eq!(Handle::current().metrics().num_alive_tasks(), before, "tasks are left");
@@ -207,7 +205,7 @@ async fn stress(cluster: Cluster, rounds: u64, seed: u64) {
     for key in 0..KEYS {
         let key = format!("seat/{key}");
         let ticket =
-            checker.acquire(&key, 5 * SECOND, SECOND, Duration::ZERO).await.expect("a key that is not stuck");
+            checker.acquire(&key, 10 * SECOND, LEASE, Duration::ZERO).await.expect("a key that is not stuck");
         assert_eq!(ticket.release().await, Ok(true));
     }
     checker.close().await;

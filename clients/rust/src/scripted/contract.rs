@@ -73,10 +73,10 @@ fn a_paused_tokio_clock_fails_no_call() {
         server.read(false);
         drop(ticket);
         let mut settled = pin!(broker.settled(60 * SECOND));
-        assert!(
-            tokio::time::timeout(600 * SECOND, settled.as_mut()).await.is_err(),
-            "virtual time ended the wait"
-        );
+        // Jump over most of the time. Running every timer in it can take longer than the release's five real seconds.
+        let waited = tokio::time::timeout(600 * SECOND, settled.as_mut());
+        let (waited, ()) = tokio::join!(waited, tokio::time::advance(590 * SECOND));
+        assert!(waited.is_err(), "virtual time ended the wait");
         server.read(true);
         assert!(settled.await);
         broker.close().await;

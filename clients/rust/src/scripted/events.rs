@@ -1,6 +1,7 @@
 //! The event hook, and the OpenTelemetry adapter on top of it.
 
 use std::sync::{Arc, Mutex, mpsc};
+use std::task::Waker;
 use std::time::{Duration, SystemTime};
 
 use opentelemetry::trace::{FutureExt as _, Status, TraceContextExt as _, Tracer as _, TracerProvider as _};
@@ -8,6 +9,7 @@ use opentelemetry::{Context, KeyValue};
 use opentelemetry_sdk::metrics::data::{AggregatedMetrics, MetricData};
 use opentelemetry_sdk::metrics::{InMemoryMetricExporter, SdkMeterProvider};
 use opentelemetry_sdk::trace::{InMemorySpanExporter, SdkTracerProvider};
+use tokio::runtime::Builder;
 
 use super::server::LockServer;
 use super::{SECOND, runtime, until};
@@ -71,7 +73,8 @@ fn a_delayed_event_has_the_time_and_context_of_its_call_and_then_lets_the_contex
             sender.send((event.time, event.duration, event.context::<Arc<u32>>().map(|id| **id))).unwrap();
         }
     });
-    let runtime = runtime();
+    // On one thread, the connection task has queued the last event before `release` returns.
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let ticket = runtime.block_on(async {
         let broker = builder.connect().unwrap();
         let ticket = REQUEST.scope(request.clone(), broker.lock("k").into_future()).await.unwrap();
@@ -110,7 +113,11 @@ fn opentelemetry_gets_a_child_span_for_each_wait_and_metrics_without_keys() {
         server.stop_listening();
         server.cut();
         until("the sessions have ended", || broker.sessions() == 0).await;
-        broker.lock("k").wait(PAUSE).await.unwrap_err();
+        // The wait starts a moment before its span, so only a pause after the first poll is sure to be in the span.
+        let mut waiter = broker.lock("k").wait(PAUSE).into_future();
+        assert!(waiter.as_mut().poll(&mut std::task::Context::from_waker(Waker::noop())).is_pending());
+        tokio::time::sleep(PAUSE).await;
+        waiter.await.unwrap_err();
         until("all spans are exported", || spans.get_finished_spans().unwrap().len() == 5).await;
     };
     runtime().block_on(work.with_context(parent.clone()));

@@ -25,7 +25,8 @@ impl log::Log for Warnings {
     fn flush(&self) {}
 }
 
-/// Starts recording, and returns a function that lists the warnings about `key`. Tests share one logger.
+/// Starts recording, and returns a function that lists the warnings about `key`. All tests share one logger,
+/// so no other test may use that key.
 fn warnings_about(key: &str) -> impl Fn() -> Vec<String> {
     log::set_logger(&WARNINGS).ok();
     log::set_max_level(log::LevelFilter::Warn);
@@ -65,12 +66,12 @@ fn a_nested_lock_queues_warns_once_and_names_the_first_lock() {
 #[test]
 fn a_lease_that_ends_during_the_work_is_logged_once() {
     let (server, ahead) = (LockServer::start(), Arc::new(AtomicU64::new(0)));
-    let (revoked, blocked, kept) = (warnings_about("revoked"), warnings_about("blocked"), warnings_about("kept"));
+    let (revoked, blocked, kept) = (warnings_about("taken"), warnings_about("blocked"), warnings_about("kept"));
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         let builder = TicketBroker::builder().addrs([&server.address]).clock(Clock::moved(ahead.clone()));
         let broker = builder.connect().unwrap();
-        let ticket = broker.lock("revoked").lease(2 * SECOND).await.unwrap();
-        server.revoke("revoked");
+        let ticket = broker.lock("taken").lease(2 * SECOND).await.unwrap();
+        server.revoke("taken");
         until("the loss is logged", || !revoked().is_empty()).await;
         drop(ticket);
 

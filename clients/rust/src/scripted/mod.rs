@@ -34,6 +34,15 @@ fn broker(servers: &[&LockServer]) -> TicketBroker {
     TicketBroker::builder().addrs(addresses).backoff(millis(2), millis(10)).connect().expect("a broker")
 }
 
+/// Returns a broker that never times out or repeats a request, for tests whose work takes seconds on a busy machine.
+fn patient_broker(server: &LockServer) -> TicketBroker {
+    TicketBroker::builder()
+        .addrs([&server.address])
+        .clock(Clock::stopped(Arc::default()))
+        .connect()
+        .expect("a broker")
+}
+
 async fn acquire(broker: &TicketBroker, key: &str) -> Result<Ticket, TicketError> {
     broker.acquire(key, 5 * SECOND, LEASE, Duration::ZERO).await
 }
@@ -115,7 +124,7 @@ fn an_unresolvable_host_affects_only_its_own_connection() {
 fn dropped_after_any_number_of_polls_nothing_stays_held() {
     let server = LockServer::start();
     runtime().block_on(async {
-        let broker = broker(&[&server]);
+        let broker = patient_broker(&server);
         assert!(broker.wait_ready(5 * SECOND).await);
         for polls in 0..400_u32 {
             {
@@ -132,7 +141,8 @@ fn dropped_after_any_number_of_polls_nothing_stays_held() {
                 until("nothing is held", || server.holder("k").is_none()).await;
             }
         }
-        assert!(broker.settled(6 * SECOND).await);
+        assert!(broker.settled(60 * SECOND).await);
+        until("nothing is held", || server.holder("k").is_none()).await;
         assert_eq!(acquire(&broker, "k").await.unwrap().release().await, Ok(true));
         assert!(server.sessions() <= 2, "dropping a future closed a session");
         broker.close().await;
@@ -143,7 +153,7 @@ fn dropped_after_any_number_of_polls_nothing_stays_held() {
 fn acquires_dropped_behind_a_full_socket_are_never_sent() {
     let server = LockServer::start();
     runtime().block_on(async {
-        let broker = broker(&[&server]);
+        let broker = patient_broker(&server);
         assert!(broker.wait_ready(5 * SECOND).await);
         server.read(false);
         // These exceed the socket buffers plus one write batch.
@@ -156,12 +166,11 @@ fn acquires_dropped_behind_a_full_socket_are_never_sent() {
         for one in &mut pending {
             assert!(one.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         }
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        until("the session has taken the first of them", || broker.unwritten() < pending.len()).await;
         drop(pending);
         server.read(true);
         until("all that was sent is released", || server.acquires() > 0 && server.held() == 0).await;
-        // A slow machine may need more than five seconds for the answers to all of them.
-        broker.settled(6 * SECOND).await;
+        assert!(broker.settled(60 * SECOND).await);
         until("all that was sent is released", || server.held() == 0).await;
         assert!(server.acquires() < 30_000, "all of them were sent");
         broker.close().await;

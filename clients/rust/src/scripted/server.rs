@@ -39,16 +39,32 @@ pub(super) struct LockServer {
     state: Arc<Mutex<State>>,
     reading: watch::Sender<bool>,
     runtime: Runtime,
+    /// Keeps the port from other tests while this server does not listen. Only Linux lets a listener share it.
+    _reservation: Option<TcpSocket>,
+}
+
+fn bound(address: &str) -> std::io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address.parse().map_err(std::io::Error::other)?)?;
+    Ok(socket)
+}
+
+/// Returns once the tasks have ended. An aborted task that is being polled runs on until it waits.
+fn stop(tasks: impl IntoIterator<Item = AbortHandle>) {
+    for task in tasks {
+        task.abort();
+        while !task.is_finished() {
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+    }
 }
 
 /// Uses a small receive buffer, so that the client blocks soon after the server stops reading.
 fn listener(runtime: &Runtime, address: &str) -> std::io::Result<std::net::TcpListener> {
-    let address = address.parse().map_err(std::io::Error::other)?;
     let _inside = runtime.enter();
-    let socket = TcpSocket::new_v4()?;
-    socket.set_reuseaddr(true)?;
+    let socket = bound(address)?;
     socket.set_recv_buffer_size(16 * 1024)?;
-    socket.bind(address)?;
     socket.listen(64)?.into_std()
 }
 
@@ -59,10 +75,13 @@ fn locked(state: &Mutex<State>) -> MutexGuard<'_, State> {
 impl LockServer {
     pub(super) fn start() -> Self {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
-        let listener = listener(&runtime, "127.0.0.1:0").expect("a port");
+        let reservation = cfg!(target_os = "linux").then(|| bound("127.0.0.1:0").expect("a port"));
+        let port = reservation.as_ref().map_or(0, |socket| socket.local_addr().expect("an address").port());
+        let listener = listener(&runtime, &format!("127.0.0.1:{port}")).expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
         let state = Arc::new(Mutex::new(State { token: 1_782_579_200_000_000, ..State::default() }));
-        let server = Self { address, state, reading: watch::Sender::new(true), runtime };
+        let server =
+            Self { address, state, reading: watch::Sender::new(true), runtime, _reservation: reservation };
         server.accept(listener);
         server
     }
@@ -85,9 +104,8 @@ impl LockServer {
     }
 
     pub(super) fn stop_listening(&self) {
-        if let Some(accepting) = locked(&self.state).accepting.take() {
-            accepting.abort();
-        }
+        let accepting = locked(&self.state).accepting.take();
+        stop(accepting);
     }
 
     pub(super) async fn listen_again(&self) {
@@ -101,7 +119,8 @@ impl LockServer {
 
     /// Ends all sessions.
     pub(super) fn cut(&self) {
-        locked(&self.state).links.drain(..).for_each(|link| link.abort());
+        let links = std::mem::take(&mut locked(&self.state).links);
+        stop(links);
     }
 
     /// Pauses or resumes the server. No request sent after a pause is handled before the server resumes.

@@ -143,7 +143,7 @@ fn a_slow_server_still_receives_the_releases_written_before_closing() {
     let ahead = Arc::new(AtomicU64::new(0));
     // On one thread, all releases are queued before the first is written.
     Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-        let builder = TicketBroker::builder().addrs([server.address.clone()]).clock(Clock::moved(ahead.clone()));
+        let builder = TicketBroker::builder().addrs([server.address.clone()]).clock(Clock::stopped(ahead.clone()));
         let broker = builder.connect().unwrap();
         let mut tickets = Vec::new();
         for number in 0..TICKETS {
