@@ -178,8 +178,9 @@ func TestNodeDrainWaitsForALeaderThatHasLostItsLease(t *testing.T) {
 	err := broker.Lead(t.Context(), t.Name(), func(ctx context.Context, ticket *ticketing.Ticket) error {
 		revoke(t, ticket)
 		ticket.Extend(ctx, time.Minute)
+		graceEnds := time.Now().Add(2 * time.Second) // From then on, the drain may end without this work.
 		drained := startDrain(t, broker, t.Context())
-		if time.Sleep(700 * time.Millisecond); len(drained) > 0 {
+		if time.Sleep(700 * time.Millisecond); len(drained) > 0 && time.Now().Before(graceEnds) {
 			return errors.New("the drain ended before the work")
 		}
 		return nil

@@ -329,8 +329,12 @@ func orNull(value any, present bool) any {
 
 // libraryGoroutines counts the goroutines that the library has started.
 func libraryGoroutines() int {
-	// A goroutine that has told Close that it is done needs a moment to leave the list.
-	time.Sleep(100 * time.Millisecond)
-	stacks := make([]byte, 1<<22)
-	return strings.Count(string(stacks[:runtime.Stack(stacks, true)]), "created by ticketing")
+	buffer := make([]byte, 1<<22)
+	for began := time.Now(); ; time.Sleep(time.Millisecond) {
+		// A goroutine that has told Close that it is done stays in the list until it has run again.
+		stacks := string(buffer[:runtime.Stack(buffer, true)])
+		if !strings.Contains(stacks, " [runnable") || time.Since(began) > 5*time.Second {
+			return strings.Count(stacks, "created by ticketing")
+		}
+	}
 }
