@@ -23,6 +23,11 @@ from typing import Any
 
 _RELAYED_MAX = 100_000
 """Log records and events beyond this backlog are dropped. Wake-ups never are."""
+_SLICE_S = 0.5
+"""The main thread waits no longer than this at a time, so that Python can run signal handlers.
+
+A signal that arrives just as a wait begins, or that another thread receives, does not interrupt that wait.
+"""
 
 
 def green_library() -> str | None:
@@ -120,6 +125,7 @@ class _Relay:
             self._reader, self.writer = _socket_pair()
             self.writer.setblocking(False)
             sys.modules[library].spawn(self._run, library, self._reader, self.writer)
+            _keep_waking_hub(library)
 
     def call(self, callback: Callable[[], object]) -> None:
         assert self.writer is not None
@@ -143,10 +149,16 @@ class _Relay:
                 sys.modules[library].spawn(self.backlog.popleft())
 
 
+def _keep_waking_hub(library: str) -> None:
+    """End the hub's wait after every slice. One timer serves all greenlets, and it keeps no program alive."""
+    if library == "gevent":
+        sys.modules[library].get_hub().loop.timer(_SLICE_S, _SLICE_S, ref=False).start(lambda: None)
+    else:
+        hub = importlib.import_module("eventlet.hubs").get_hub()
+        hub.schedule_call_global(_SLICE_S, _keep_waking_hub, library)
+
+
 _relay = _Relay()
-
-
-_SLICE_S = 0.5
 
 
 def new_signal() -> tuple[Callable[[], object], Callable[[], object]]:
@@ -158,31 +170,59 @@ def new_signal() -> tuple[Callable[[], object], Callable[[], object]]:
         return queue.get, partial(_relay.call, partial(queue.put, None))
     lock = native_lock()
     lock.acquire()
-    return partial(_wait_in_slices, lock.acquire), lock.release
+    return partial(_acquire_in_slices, lock) if _runs_signal_handlers() else lock.acquire, lock.release
 
 
-def _wait_in_slices(wait: Callable[..., bool], timeout: float | None = None) -> bool:
-    """Wake twice a second, so that Python can run signal handlers. Return False after the timeout.
+def _runs_signal_handlers() -> bool:
+    return threading.get_ident() == threading.main_thread().ident
 
-    A signal that arrives just as a wait begins, or that another thread receives, does not interrupt that wait.
-    The slices are counted, because an application's test may have frozen the clock.
+
+def _acquire_in_slices(
+    lock: threading.Lock, left_s: float = math.inf, clock: Callable[[], float] = time.monotonic
+) -> bool:
+    """Acquire a lock, and let Python run signal handlers meanwhile. Return False after `left_s`.
+
+    The clock counts the time between slices, which a pause or a busy thread makes long. It is bound at import, and the
+    slices are counted too, because an application's test may freeze or move `time.monotonic`.
     """
-    left_s = math.inf if timeout is None else timeout
+    end_s = left_s if left_s == math.inf else clock() + left_s
     while left_s > _SLICE_S:
-        if wait(timeout=_SLICE_S):
+        if lock.acquire(timeout=_SLICE_S):
             return True
-        left_s -= _SLICE_S
-    return wait(timeout=max(0, left_s))
+        left_s = min(left_s - _SLICE_S, end_s - clock())
+    return lock.acquire(timeout=max(0, left_s))
 
 
-class _SlicedEvent(threading.Event):
+class _SlicedCondition(threading.Condition):
+    """Stays among the waiters between slices, and leaves the event's lock free for a signal handler that sets it."""
+
+    _waiters: deque[threading.Lock]
+
     def wait(self, timeout: float | None = None) -> bool:
-        return _wait_in_slices(super().wait, timeout)
+        is_long = timeout is None or _SLICE_S < timeout <= threading.TIMEOUT_MAX
+        if not (is_long and _runs_signal_handlers()):
+            return super().wait(timeout)
+        waiter = threading.Lock()
+        waiter.acquire()
+        self._waiters.append(waiter)
+        try:
+            self.release()
+            return _acquire_in_slices(waiter, math.inf if timeout is None else float(timeout))
+        finally:
+            self.acquire()
+            if waiter in self._waiters:
+                self._waiters.remove(waiter)
 
 
 def new_event() -> threading.Event:
-    """Return an event for the application, whose `wait` never holds up a signal handler."""
-    return threading.Event() if green_library() else _SlicedEvent()
+    """Return an event for the application, whose `wait` never holds up a signal handler.
+
+    It is no subclass, because an application's test may patch `threading.Event.wait` and expect its own timeout there.
+    """
+    event = threading.Event()
+    if not green_library() and hasattr(getattr(event, "_cond", None), "_waiters"):
+        event._cond = _SlicedCondition(threading.Lock())  # type: ignore[attr-defined]
+    return event
 
 
 def call_application(callback: Callable[[], object]) -> None:
