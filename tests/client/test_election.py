@@ -278,8 +278,6 @@ async def test_a_drain_cancels_work_that_has_carried_on_after_a_cancellation(
     broker, locks, leader, monkeypatch
 ):
     monkeypatch.setattr("ticketing.client.runtime.shutdown.STEP_DOWN_S", 4)  # for a busy machine
-    # The drain and the election each poll the deadline. On real time, a pause decides which of them sees it first.
-    monkeypatch.setattr(broker._runtime.shared.loop, "time", asyncio.get_running_loop().time)
     leader.task.cancel()
     await soon(lambda: leader.stopping)
     assert not await broker.drain(0.1), "the caller must learn that a save may have been cut short"
