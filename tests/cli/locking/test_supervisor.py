@@ -146,7 +146,7 @@ def test_lease_expiry_sends_sigterm(run: Start) -> None:
 def test_no_process_outlives_the_lease(run: Start) -> None:
     stubborn = 'trap "" TERM; echo $$ >> $MARK; sleep 60; sleep 60'
     stubborn_child = f"echo $$ >> $MARK; sh -c '{stubborn}' & wait"
-    frozen = "trap '' TERM; echo $$ >> $MARK; kill -STOP $$"
+    frozen = "trap '' TERM; echo $$ >> $MARK; while :; do kill -STOP $$; done"
     # A busy machine can miss the real margin of 0.2 s, which `test_lease_watch.py` checks without a clock.
     options = {"lease_s": 6, "grace_s": 0.5, "margin_s": 2}
     running = [run("sh", "-c", script, **options) for script in (stubborn, stubborn_child, frozen)]
