@@ -48,6 +48,10 @@ class OpenWork:
         """Return whether every ticket is released, lost or detached."""
         return all(lease.is_lost() for lease in self.leases.copy())
 
+    def is_drained(self, deadline: float) -> bool:
+        """Return the result of the drain with this deadline: nothing is held, and it has cut no save short."""
+        return self.holds_nothing() and self.save_cut_at < deadline
+
     def is_leading(self, candidate: Candidate) -> bool:
         """Return whether a candidate is in a term, or has a grant whose term has not begun yet."""
         return candidate.term is not None or any(lease.key == candidate.key for lease in self.leases.copy())

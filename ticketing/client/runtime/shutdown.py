@@ -56,7 +56,7 @@ def drain_sync(runtime: Runtime, timeout_s: float) -> bool:
     try:
         return runtime.background.call_sync(partial(_succeeds, runtime, deadline))
     except BrokerClosed:
-        return runtime.work.holds_nothing()
+        return runtime.work.is_drained(deadline)
     finally:
         if _end_drain(runtime, deadline):
             close(runtime)
@@ -83,9 +83,8 @@ def _is_draining(runtime: Runtime) -> bool:
 
 
 async def _succeeds(runtime: Runtime, deadline: float) -> bool:
-    """Wait for the drains. Return whether the process holds nothing, and this drain has cut no save short."""
     await _wait_for_drains(runtime)
-    return runtime.work.holds_nothing() and runtime.work.save_cut_at < deadline
+    return runtime.work.is_drained(deadline)
 
 
 async def _wait_for_drains(runtime: Runtime) -> None:

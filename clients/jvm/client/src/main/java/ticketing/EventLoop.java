@@ -58,6 +58,10 @@ final class EventLoop implements Shell {
   private boolean accepting = true;
   private boolean sleeping;
   private boolean drained;
+
+  /** Whether a drain ran out and interrupted a leader's last save. Its release is no success. */
+  private boolean saveCut;
+
   private WeakReference<Object> owner = new WeakReference<>(this);
   private long resignAt = Time.NEVER;
   private long stopAt = Time.NEVER;
@@ -248,7 +252,8 @@ final class EventLoop implements Shell {
         reports.shutdown();
         workers.shutdown();
       } finally {
-        stopped.complete((drained || isDrained()) && elections.ended(each -> !each.isOverdue()));
+        boolean released = !saveCut && (drained || isDrained());
+        stopped.complete(released && elections.ended(each -> !each.isOverdue()));
         elections.stop();
       }
     }
@@ -317,6 +322,7 @@ final class EventLoop implements Shell {
       drained = isDrained();
       boolean timeIsUp = closeAt.get() > 0 && engine.timers.now >= closeTime();
       while (timeIsUp && !elections.whenTimeIsUp.isEmpty()) {
+        saveCut |= !drained;
         workers.losses.execute(elections.whenTimeIsUp.remove());
         resignAt = engine.timers.now + Elections.RESIGN;
       }

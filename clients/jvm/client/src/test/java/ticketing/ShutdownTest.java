@@ -244,7 +244,7 @@ class ShutdownTest extends OnANode {
     handled.await();
     assertFalse(leaving.stopElections(Duration.ofMillis(1)));
     long deadline = Time.now() + 2 * Time.SECOND;
-    leaving.drain(Duration.ofSeconds(2));
+    assertFalse(leaving.drain(Duration.ofSeconds(2)), "the save was cut short");
     // Until the deadline, the task may be in a last save. The end of its lease would be too late.
     assertTrue(heldUntil.get() >= deadline);
     assertNull(election.get().getCause());
