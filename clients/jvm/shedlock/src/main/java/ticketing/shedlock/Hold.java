@@ -103,10 +103,11 @@ final class Hold {
   /** Sets a deadline for which the lease is already as long as it can be. */
   synchronized void keepUntil(Instant time) {
     // In this order, a pause between the two clock readings cannot bring the deadline forward.
-    long left = nanosUntil(time);
-    deadline = System.nanoTime() + left;
+    long duration = nanosUntil(time);
+    deadline = System.nanoTime() + duration;
     // If the last extension is overdue, any further wait would end the lease that much later.
-    schedule(left() < lastExtension() && endsWithin(left()));
+    long left = left();
+    scheduleIn(left < lastExtension() && endsWithin(left) ? 0 : untilNextCheck(left));
   }
 
   /**
@@ -185,7 +186,7 @@ final class Hold {
     synchronized (this) {
       finish();
       releasing = true;
-      schedule(false);
+      schedule();
     }
     try {
       ticket.close();
@@ -266,7 +267,7 @@ final class Hold {
     } else if (job != null || endsWithin(left)) {
       confirm(left, lease);
     }
-    schedule(false);
+    schedule();
     if (overran) {
       // A logger that blocks must not hold up the timer, which the other jobs share.
       CompletableFuture.runAsync(this::warnOfOverrun);
@@ -295,14 +296,20 @@ final class Hold {
     return lease.toNanos() / 1000 * 998 - MARGIN;
   }
 
-  private synchronized void schedule(boolean atOnce) {
+  private long untilNextCheck(long left) {
+    long period = Math.min(PERIOD, maxLease.toNanos() / 3);
+    return Math.min(left, Math.floorMod(left - lastExtension(), period));
+  }
+
+  private synchronized void schedule() {
+    scheduleIn(untilNextCheck(left()));
+  }
+
+  private synchronized void scheduleIn(long delay) {
     if (next != null) {
       next.cancel(false);
     }
     if (!ended.isDone()) {
-      long left = left();
-      long period = Math.min(PERIOD, maxLease.toNanos() / 3);
-      long delay = atOnce ? 0 : Math.min(left, Math.floorMod(left - lastExtension(), period));
       next = timer.schedule(this::onTimer, releasing ? SECOND : delay, NANOSECONDS);
     }
   }
@@ -320,6 +327,6 @@ final class Hold {
       interrupt();
     }
     ended.complete(true);
-    schedule(false);
+    schedule();
   }
 }
