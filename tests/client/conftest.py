@@ -53,12 +53,6 @@ def caplog(caplog):
 
 
 @pytest.fixture
-def patient(monkeypatch):
-    """Make each call wait for its events, even if a busy machine delays the thread that delivers them."""
-    monkeypatch.setattr("ticketing.client.system.reporter.CATCH_UP_S", 30)
-
-
-@pytest.fixture
 async def clock(monkeypatch):
     # The background thread runs on real time, and would mistake a clock jump for a stalled loop.
     monkeypatch.setattr("ticketing.client.runtime.fast_path.SUPERVISE_S", 3600)

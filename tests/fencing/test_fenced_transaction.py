@@ -153,10 +153,7 @@ def test_an_open_transaction_is_refused_before_the_lock_and_left_alone(till):
 
 
 @on(("postgresql", "psycopg"))
-def test_a_transaction_that_begins_during_the_wait_is_refused_and_left_alone(till, node, monkeypatch):
-    # The call must wait for the INSERT, however slow the database is.
-    monkeypatch.setattr("ticketing.client.system.reporter.CATCH_UP_S", 30)
-
+def test_a_transaction_that_begins_during_the_wait_is_refused_and_left_alone(till, node, patient):
     def record(event):
         if event.kind == "acquired":
             till.connection.execute("INSERT INTO sold VALUES (1)")

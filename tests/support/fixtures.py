@@ -63,3 +63,9 @@ async def open_session() -> AsyncIterator[OpenSession]:
     yield open_one
     for session in opened:
         await session.close()
+
+
+@pytest.fixture
+def patient(monkeypatch):
+    """Make each call wait for its events, even if a busy machine delays the thread that delivers them."""
+    monkeypatch.setattr("ticketing.client.system.reporter.CATCH_UP_S", 30)
