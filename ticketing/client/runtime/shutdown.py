@@ -83,6 +83,7 @@ def _is_draining(runtime: Runtime) -> bool:
 
 
 async def _succeeds(runtime: Runtime, deadline: float) -> bool:
+    """Wait for the drains, and return the result of the one with this deadline."""
     await _wait_for_drains(runtime)
     return runtime.work.is_drained(deadline)
 
