@@ -248,19 +248,25 @@ impl Driver {
         Ok(json!({}))
     }
 
-    /// Counts tasks and threads, except those that run calls.
+    /// Counts tasks and threads, except those that run calls, once none of them is starting or ending.
     fn tasks(&self) -> Value {
-        // A task that has reported its end counts until its worker has dropped it. An odd count means a parked worker.
         let (metrics, began) = (Handle::current().metrics(), Instant::now());
-        let is_busy = |worker| metrics.worker_park_unpark_count(worker) % 2 == 0;
-        while (0..metrics.num_workers()).any(is_busy) && began.elapsed() < Duration::from_secs(5) {
+        let parks =
+            || Vec::from_iter((0..metrics.num_workers()).map(|worker| metrics.worker_park_unpark_count(worker)));
+        loop {
+            let parks_before = parks();
+            let tasks = metrics.num_alive_tasks().saturating_sub(self.running_callers.load(Ordering::SeqCst));
+            let threads = thread_names();
+            // A task that has reported its end counts until its worker has dropped it. An odd count means a parked worker.
+            let idle = parks_before.iter().all(|count| count % 2 == 1) && parks() == parks_before;
+            // A new thread has its parent's name until it first runs. The driver has its workers, `main` and a reader.
+            let unnamed = threads.iter().filter(|name| !name.starts_with("ticketing-")).count();
+            if (idle && unnamed <= metrics.num_workers() + 2) || began.elapsed() > Duration::from_secs(5) {
+                // The log's thread belongs to no broker, and exits when it has nothing to write.
+                return json!({"tasks": tasks + threads.iter().filter(|name| *name != "ticketing-log").count()});
+            }
             std::thread::sleep(Duration::from_millis(1));
         }
-        let tasks = metrics.num_alive_tasks().saturating_sub(self.running_callers.load(Ordering::SeqCst));
-        let threads = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
-        let names = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
-        // The log's thread belongs to no broker, and exits when it has nothing to write.
-        json!({"tasks": tasks + names.filter(|name| name.trim() != "ticketing-log").count()})
     }
 
     async fn do_call(self: Arc<Self>, call: Value) -> Result<Value, Failure> {
@@ -375,6 +381,13 @@ impl Driver {
         });
         caller
     }
+}
+
+/// Returns the names of this process's threads, or none on a system without `/proc`.
+fn thread_names() -> Vec<String> {
+    let threads = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
+    let names = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
+    names.map(|name| name.trim().to_owned()).collect()
 }
 
 /// Writes to standard error and blocks when it is full, as common loggers do.
