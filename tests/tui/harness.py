@@ -37,9 +37,10 @@ class Dashboard:
         self.pilot = pilot
 
     async def until(self, condition: Callable[[], Any], *, refresh: bool = True, tries: int = 2000) -> None:
-        """Wait for a condition, for at least 20 s."""
+        """Wait for a condition, for at least 20 s, and then for the screen, which is drawn after the state changes."""
         for _ in range(tries):
             if condition():
+                await self.settle()
                 return
             if refresh:
                 self.app.action_refresh_now()
@@ -99,7 +100,6 @@ async def run_dashboard(cluster, *, size=(120, 40), frozen=False, status_wait_s=
     async with app.run_test(size=size) as pilot:
         top = Dashboard(app, pilot)
         await top.until(lambda: app.state.snapshot, refresh=False)
-        await top.settle()
         yield top
         # As in a terminal, stop the message loop first. `run_test` alone removes the screens under a running app.
         app.exit()

@@ -52,7 +52,6 @@ async def test_screen(cluster, name, size, keys):
         await top.until(lambda: top.app.state.log.events, refresh=False)
         await top.press(*keys)
         await top.until(lambda: name != "key" or top.app.state.snapshot.key, refresh=False)
-        await top.settle()
         assert_golden(name, top.lines())
         assert not glyphs.ascii or all(line.isascii() for line in top.lines())
 
