@@ -71,6 +71,10 @@ def until_free(broker, key):
     until_sync(lambda: not broker.inspect_sync(key).holders, f"{key} is released", STARTUP_S)
 
 
+def until_queued(broker, key):
+    until_sync(lambda: broker.inspect_sync(key).waiting, f"a sale waits for {key}", STARTUP_S)
+
+
 class FencedTransactionChecks:
     """Each test tries all ways in one process, because starting a JVM costs more than the test."""
 
@@ -110,14 +114,14 @@ class FencedTransactionChecks:
         for way in ("pool", "spring"):
             with node.broker().lock(f"queued/{way}") as held:
                 seller.tell(f"sell {way} {held.key}")
-                until_sync(lambda: node.broker().inspect_sync(held.key).waiting, "the sale waits", STARTUP_S)
+                until_queued(node.broker(), held.key)
                 assert seller.ask("state") == IDLE
             assert seller.answer() == "sold"
 
     def test_a_transaction_that_begins_during_the_wait_is_left_alone(self, seller, node, db):
         with node.broker().lock("late") as held:
             seller.tell("sell connection late manual")
-            until_sync(lambda: node.broker().inspect_sync(held.key).waiting, "the sale waits", STARTUP_S)
+            until_queued(node.broker(), held.key)
             assert seller.ask("sql INSERT INTO sales VALUES ('outer', 0)") == "done"
         assert seller.answer() == "INVALID_INPUT"
         until_free(node.broker(), "late")
