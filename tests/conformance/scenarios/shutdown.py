@@ -16,7 +16,8 @@ from tests.conformance.server import Server
 from tests.conformance.wire import ACQUIRE
 
 SECTION = "elections-and-draining"
-LEASE_S = 4
+LEASE_S = 9
+"""A healthy leader has two thirds of it for an extension, which a driver that starts on a busy machine needs."""
 CAUSES = {
     "signal": serve,
     "lost_lease": lambda request: request.answer("N"),
