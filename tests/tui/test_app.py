@@ -420,7 +420,7 @@ async def test_interval_stays_within_its_range() -> None:
         for _ in range(12):
             await top.press("minus")
         assert top.app.state.interval_s == 0.25
-        assert top.shows("refresh 0.25s")
+        await top.until_shown("refresh 0.25s")  # Data that is over 2 s old takes its place.
         await top.press("equals_sign")
         assert top.app.state.interval_s == 0.5
 
