@@ -17,7 +17,7 @@ from tests.conformance.wire import ACQUIRE
 
 SECTION = "elections-and-draining"
 LEASE_S = 9
-"""A healthy leader has two thirds of it for an extension, which a driver that starts on a busy machine needs."""
+"""Long enough that a leader keeps its lease if a busy machine delays its extension by several seconds."""
 CAUSES = {
     "signal": serve,
     "lost_lease": lambda request: request.answer("N"),

@@ -59,7 +59,7 @@ final class EventLoop implements Shell {
   private boolean sleeping;
   private boolean drained;
 
-  /** Whether a drain ran out and interrupted a leader's last save. The drain then returns false. */
+  /** Whether a drain cut a leader's last save short, so that {@link #stopped} reports false. */
   private boolean saveCut;
 
   private WeakReference<Object> owner = new WeakReference<>(this);
