@@ -1,4 +1,4 @@
-"""A temporary PostgreSQL server that listens only on a Unix socket."""
+"""A temporary PostgreSQL server that listens on a Unix socket."""
 
 from __future__ import annotations
 
@@ -9,16 +9,32 @@ import signal
 import subprocess
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import psycopg
 import pytest
 
 from tests.support.needs import missing
+from tests.support.relay import Relay
+from tests.support.waiting import until_sync
 
 USER = "tester"
 DATABASE = "postgres"
 START_S = 30.0
+
+_PGBOUNCER = """
+[databases]
+* = host={folder} user={user}
+[pgbouncer]
+unix_socket_dir = {folder}
+auth_type = any
+pool_mode = transaction
+default_pool_size = 2
+server_round_robin = 1
+ignore_startup_parameters = extra_float_digits
+"""
 
 
 def binaries() -> Path | None:
@@ -43,6 +59,13 @@ class Postgres:
         if self._user is not None:
             os.chown(self.folder, self._user.pw_uid, self._user.pw_gid)
         self._process: subprocess.Popen[bytes] | None = None
+        self._relay: Relay | None = None
+
+    @property
+    def port(self) -> int:
+        """A port on 127.0.0.1. It is relayed, because a port of the server's own would rename its socket."""
+        self._relay = self._relay or Relay(self.folder / ".s.PGSQL.5432")
+        return self._relay.port
 
     def start(self) -> None:
         data = self.folder / "data"
@@ -66,6 +89,8 @@ class Postgres:
             time.sleep(0.02)
 
     def stop(self) -> None:
+        if self._relay is not None:
+            self._relay.close()
         if self._process is not None and self._process.poll() is None:
             self._process.send_signal(signal.SIGINT)  # Fast shutdown.
             try:
@@ -82,8 +107,29 @@ class Postgres:
             connection.execute("CREATE SCHEMA public")
         return DATABASE
 
-    def _answers(self) -> bool:
-        command = [str(self._bin / "pg_isready"), "-q", "-h", str(self.folder), "-U", USER]
+    @contextmanager
+    def pgbouncer(self) -> Iterator[Path]:
+        """Yield the socket of a PgBouncer that gives each transaction the other of two server connections."""
+        program = shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
+        if program is None:
+            missing("PgBouncer is not installed (Debian: apt-get install pgbouncer)")
+        settings = self.folder / "pgbouncer.ini"
+        settings.write_text(_PGBOUNCER.format(folder=self.folder, user=USER))
+        as_user = ["--user", self._user.pw_name] if self._user else []
+        with subprocess.Popen([program, *as_user, settings]) as process:
+            try:
+                until_sync(lambda: self._answers(6432), "PgBouncer answers", START_S)
+                url = f"host={self.folder} port=6432 dbname={DATABASE} user={USER}"
+                with psycopg.connect(url) as first, psycopg.connect(url) as second:
+                    first.execute("SELECT")
+                    second.execute("SELECT")
+                yield self.folder / ".s.PGSQL.6432"
+            finally:
+                process.kill()
+
+    def _answers(self, port: int = 5432) -> bool:
+        command = [str(self._bin / "pg_isready"), "-q", "-h", str(self.folder), "-p", str(port)]
+        command += ["-U", USER, "-d", DATABASE]
         return subprocess.run(command, check=False).returncode == 0
 
     def _run(self, program: str, *words: str | Path) -> None:
