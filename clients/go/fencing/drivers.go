@@ -5,6 +5,7 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
 	"fmt"
 	"reflect"
 )
@@ -12,13 +13,12 @@ import (
 // This file recognises the transactions of pgx and GORM by their shape, so that the module depends on neither.
 // tests/go/test_fencing.py runs it against both.
 
-// A runner runs one statement. If mark is not nil, it receives the statement's result.
-type runner func(mark *int64, statement string, args ...any) error
+// A runner runs one statement. It scans the only row into results.
+type runner func(statement string, args []any, results ...any) error
 
 // Commit keeps out pools and bare connections.
 type (
 	sqlTx interface {
-		ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
 		// GORM's QueryRowContext hides a failure to prepare the statement, and its Scan then panics.
 		QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
 		Commit() error
@@ -58,11 +58,7 @@ func field(v reflect.Value, name string) reflect.Value {
 }
 
 func sqlRunner(ctx context.Context, tx sqlTx) runner {
-	return func(mark *int64, statement string, args ...any) error {
-		if mark == nil {
-			_, err := tx.ExecContext(ctx, statement, args...)
-			return err
-		}
+	return func(statement string, args []any, results ...any) error {
 		rows, err := tx.QueryContext(ctx, statement, args...)
 		if err != nil {
 			return err
@@ -70,35 +66,31 @@ func sqlRunner(ctx context.Context, tx sqlTx) runner {
 		if !rows.Next() {
 			return cmp.Or(rows.Err(), sql.ErrNoRows)
 		}
-		return cmp.Or(rows.Scan(mark), rows.Close())
+		return cmp.Or(rows.Scan(results...), rows.Close())
 	}
 }
 
-// pgxRunner returns nil if tx lacks the methods of a pgx.Tx. Their results have types that only pgx can name.
+// pgxRunner returns nil if tx lacks the QueryRow of a pgx.Tx, whose result has a type that only pgx can name.
 func pgxRunner(ctx context.Context, tx reflect.Value) runner {
-	exec, queryRow := tx.MethodByName("Exec"), tx.MethodByName("QueryRow")
-	if !runsSQL(exec, 2, reflect.TypeFor[error]()) || !runsSQL(queryRow, 1, reflect.TypeFor[scanner]()) {
+	queryRow := tx.MethodByName("QueryRow")
+	if !queriesRow(queryRow) {
 		return nil
 	}
-	return func(mark *int64, statement string, args ...any) error {
+	return func(statement string, args []any, results ...any) error {
 		in := []reflect.Value{reflect.ValueOf(ctx), reflect.ValueOf(statement), reflect.ValueOf(args)}
-		if mark != nil {
-			return queryRow.CallSlice(in)[0].Interface().(scanner).Scan(mark)
-		}
-		err, _ := exec.CallSlice(in)[1].Interface().(error)
-		return err
+		return queryRow.CallSlice(in)[0].Interface().(scanner).Scan(results...)
 	}
 }
 
-// runsSQL reports whether a method takes a context, a statement and its arguments, and has the given results.
-func runsSQL(method reflect.Value, results int, last reflect.Type) bool {
+// queriesRow reports whether a method takes a context, a statement and its arguments, and returns a row.
+func queriesRow(method reflect.Value) bool {
 	if !method.IsValid() {
 		return false
 	}
 	t := method.Type()
 	return t.NumIn() == 3 && t.IsVariadic() && t.In(0) == reflect.TypeFor[context.Context]() &&
 		t.In(1) == reflect.TypeFor[string]() && t.In(2) == reflect.TypeFor[[]any]() &&
-		t.NumOut() == results && t.Out(results-1).Implements(last)
+		t.NumOut() == 1 && t.Out(0).Implements(reflect.TypeFor[scanner]())
 }
 
 type (
@@ -167,24 +159,62 @@ func inTransaction(ctx context.Context, db any) (bool, error) {
 	case sqlTx, pgxCommitter:
 		return true, nil
 	case *sql.Conn:
-		// The driver is unknown, so only the server can say whether two statements share a transaction.
-		var began [2]string
-		for i := range began {
-			if err := db.QueryRowContext(ctx, "SELECT transaction_timestamp()::text").Scan(&began[i]); err != nil {
-				return false, err
-			}
+		var status byte
+		if err := db.Raw(func(conn any) error { status = pgxStatus(conn); return nil }); err != nil {
+			return false, err
 		}
-		return began[0] == began[1], nil
+		if status == unknown {
+			return askServer(ctx, db)
+		}
+		return status != idle, nil
 	}
-	// A *pgxpool.Conn leads to a *pgx.Conn, which leads to the connection that knows the server's state.
+	status := pgxStatus(db)
+	return status != unknown && status != idle, nil
+}
+
+// askServer reports whether a connection is in a transaction, for a driver that does not tell.
+func askServer(ctx context.Context, db *sql.Conn) (bool, error) {
+	// The times are equal in a transaction's first message. Some drivers send several messages for one statement,
+	// and then only a second statement shows whether the two share a transaction.
+	const probe = "SELECT transaction_timestamp()::text, transaction_timestamp() = statement_timestamp()"
+	var began [2]string
+	for i := range began {
+		var first bool
+		if err := db.QueryRowContext(ctx, probe).Scan(&began[i], &first); err != nil || first {
+			return false, err
+		}
+	}
+	return began[0] == began[1], nil
+}
+
+const unknown, idle byte = 0, 'I'
+
+// pgxStatus returns the transaction status that the server last sent on an open pgx connection, or else unknown.
+func pgxStatus(db any) byte {
+	// A wrapper leads to a *pgx.Conn, which leads to the connection that knows the server's state.
 	for _, name := range []string{"Conn", "PgConn"} {
 		if method := reflect.ValueOf(db).MethodByName(name); method.IsValid() &&
 			method.Type().NumIn() == 0 && method.Type().NumOut() == 1 {
 			db = method.Call(nil)[0].Interface()
 		}
+		if isNil(db) {
+			return unknown
+		}
 	}
-	connection, single := db.(interface{ TxStatus() byte })
-	return single && connection.TxStatus() != 'I', nil
+	connection, single := db.(interface {
+		TxStatus() byte
+		IsClosed() bool
+	})
+	if !single || connection.IsClosed() {
+		return unknown
+	}
+	return connection.TxStatus()
+}
+
+// alreadyEnded reports whether a commit or a rollback failed because one of them had been called before.
+func alreadyEnded(err error) bool {
+	// Only an import of pgx could name its ErrTxClosed.
+	return errors.Is(err, sql.ErrTxDone) || err != nil && err.Error() == "tx is closed"
 }
 
 // endsOf returns the two ways to end a transaction, or nil for an unknown type. Both pgx and lib/pq report a commit that

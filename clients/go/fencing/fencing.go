@@ -33,7 +33,9 @@ type StaleTokenError struct {
 }
 
 func (e *StaleTokenError) Error() string {
-	return fmt.Sprintf("fencing: token %d for %q is stale: token %d has already written; roll back", e.Token, e.Key, e.Mark)
+	return fmt.Sprintf("fencing: token %d for %q is stale: token %d has already written; roll back. "+
+		"If new holders are refused too, the mark may come from another cluster, as in a copied database; "+
+		"give each cluster its own marks table", e.Token, e.Key, e.Mark)
 }
 
 // HTTPStatus returns 503, as for a lost lease. ticketing.HTTPStatus calls it.
@@ -110,23 +112,42 @@ func AdvancePgx[Tag any, Row interface{ Scan(...any) error }](ctx context.Contex
 // PostgreSQL cannot share the lock on a row that is missing or uncommitted. Until a key has been written, its
 // readers and writers therefore also take an advisory lock.
 const (
-	unwritten = ` WHERE NOT EXISTS (SELECT FROM {table} WHERE key = $1 AND token > 0)`
+	// Each key takes its advisory lock and then its row before the next key, as in every library and release. A
+	// serializable transaction must not look at the table, or it would conflict with the sales of other keys.
+	// The look-up locks the row, so that nobody prunes it meanwhile. The result is the first stale mark, if there is one.
+	raiseMarks = `WITH ticketing_raised AS (INSERT INTO {table} AS mark (key, token)` +
+		` SELECT wanted.key, $1::bigint FROM (VALUES {keys}) AS wanted (key) WHERE CASE` +
+		` WHEN current_setting('transaction_isolation') = 'serializable' THEN ` + awaitReaders +
+		` WHEN (SELECT true FROM {table} AS known WHERE known.key = wanted.key AND known.token > 0 FOR NO KEY UPDATE)` +
+		` THEN true ELSE ` + awaitReaders + ` END` +
+		` ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token) RETURNING token, key)` +
+		` SELECT token, key FROM ticketing_raised{idle} ORDER BY token = $1::bigint, key COLLATE "C" LIMIT 1`
 
-	raiseMark = `INSERT INTO {table} AS mark (key, token) SELECT $1::text, $2::bigint` +
-		` FROM (SELECT count(pg_advisory_xact_lock(hashtextextended($1, 1)))` + unwritten + `) AS readers` +
-		` ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token) RETURNING token`
-
-	joinReaders = `SELECT count(pg_advisory_xact_lock_shared(hashtextextended($1, 1)))` + unwritten
+	awaitReaders = `pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL`
 
 	// Only one reader inserts, because the others would wait for it. At stricter isolation levels every reader
-	// inserts, which is how it detects an old snapshot.
-	insertMark = `INSERT INTO {table} (key, token) SELECT $1::text, 0 WHERE CASE` +
-		` WHEN EXISTS (SELECT FROM {table} WHERE key = $1) THEN false` +
+	// inserts, which is how it detects an old snapshot. The result is -1 if the statement's snapshot has no row.
+	joinReaders = `WITH ticketing_added AS (INSERT INTO {table} (key, token) SELECT $1::text, 0 WHERE CASE` +
 		` WHEN current_setting('transaction_isolation') <> 'read committed' THEN true` +
-		` ELSE pg_try_advisory_xact_lock(hashtextextended($1, 2)) END ON CONFLICT (key) DO NOTHING`
+		` WHEN EXISTS ` + sharedMark + ` THEN false` +
+		` WHEN pg_advisory_xact_lock_shared(hashtextextended($1::text, 1)) IS NOT NULL` +
+		` THEN pg_try_advisory_xact_lock(hashtextextended($1::text, 2)) END ON CONFLICT (key) DO NOTHING RETURNING token)` +
+		` SELECT COALESCE(token, ` + sharedMark + `, -1) FROM (SELECT max(token) AS token FROM ticketing_added) AS added{idle}`
 
-	shareMark = `SELECT COALESCE((SELECT token FROM {table} WHERE key = $1 FOR SHARE), 0)`
+	rereadMark = `SELECT COALESCE(` + sharedMark + `, 0)`
+
+	sharedMark = `(SELECT token FROM {table} WHERE key = $1::text FOR SHARE)`
 )
+
+// statement fills in the table and the idle timeout, which thus costs no round trip of its own.
+func (o options) statement(template string) string {
+	var idle string
+	if d := o.idleTimeout; d != nil {
+		milliseconds := (*d + time.Millisecond - 1).Milliseconds()
+		idle = fmt.Sprintf(", set_config('idle_in_transaction_session_timeout', '%d', true)", milliseconds)
+	}
+	return strings.NewReplacer("{table}", o.table, "{idle}", idle).Replace(template)
+}
 
 func advance(grant Grant, given []Option, run runner) error {
 	o, err := apply(given)
@@ -137,37 +158,47 @@ func advance(grant Grant, given []Option, run runner) error {
 	if len(keys) == 0 || token == 0 || token >= 1<<62 {
 		return fmt.Errorf("fencing: invalid grant with token %d for %q; pass a ticket", token, keys)
 	}
-	if d := o.idleTimeout; d != nil {
-		milliseconds := (*d + time.Millisecond - 1).Milliseconds()
-		if err := run(nil, fmt.Sprint("SET LOCAL idle_in_transaction_session_timeout = ", milliseconds)); err != nil {
-			return fmt.Errorf("fencing: cannot set the idle timeout: %w", err)
-		}
+	if !grant.Shared() {
+		return raise(run, o, keys, token)
 	}
 	for _, key := range keys {
-		mark, err := lockMark(run, o.table, key, token, grant.Shared())
-		if err != nil {
-			return fmt.Errorf("fencing: cannot lock the mark of %q: %w", key, err)
-		}
-		if uint64(mark) > token {
-			return &StaleTokenError{key, token, uint64(mark)}
+		if err := check(run, o, key, token); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-func lockMark(run runner, table, key string, token uint64, shared bool) (mark int64, err error) {
-	in := func(statement string) string { return strings.ReplaceAll(statement, "{table}", table) }
-	if !shared {
-		err = run(&mark, in(raiseMark), key, int64(token))
-		return mark, err
+func raise(run runner, o options, keys []string, token uint64) error {
+	args, rows := []any{int64(token)}, make([]string, len(keys))
+	for i, key := range keys {
+		args = append(args, key)
+		rows[i] = fmt.Sprintf("($%d::text)", len(args))
 	}
-	for _, statement := range []string{joinReaders, insertMark} {
-		if err := run(nil, in(statement), key); err != nil {
-			return 0, err
-		}
+	var mark int64
+	key := strings.Join(keys, " ") // A statement that fails does not say at which key.
+	err := run(strings.Replace(o.statement(raiseMarks), "{keys}", strings.Join(rows, ", "), 1), args, &mark, &key)
+	return verdict(key, token, mark, err)
+}
+
+func check(run runner, o options, key string, token uint64) error {
+	var mark int64
+	err := run(o.statement(joinReaders), []any{key}, &mark)
+	if err == nil && mark < 0 {
+		// The key's first writer may have committed while this reader waited. Only a new statement can see that.
+		err = run(o.statement(rereadMark), []any{key}, &mark)
 	}
-	err = run(&mark, in(shareMark), key)
-	return mark, err
+	return verdict(key, token, mark, err)
+}
+
+func verdict(key string, token uint64, mark int64, err error) error {
+	if err != nil {
+		return fmt.Errorf("fencing: cannot lock the mark of %q: %w", key, err)
+	}
+	if uint64(mark) > token {
+		return &StaleTokenError{key, token, uint64(mark)}
+	}
+	return nil
 }
 
 // markKeys returns a grant's marks in the order that every library uses, so that row locks cannot deadlock.
@@ -179,5 +210,5 @@ func markKeys(grant Grant) []string {
 		}
 	}
 	slices.Sort(keys)
-	return keys
+	return slices.Compact(keys) // One statement cannot update a row twice.
 }

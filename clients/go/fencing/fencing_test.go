@@ -26,7 +26,7 @@ func TestOnlyATransactionIsAccepted(t *testing.T) {
 }
 
 func TestBadArgumentsRunNoStatement(t *testing.T) {
-	run := func(_ *int64, statement string, _ ...any) error {
+	run := func(statement string, _ []any, _ ...any) error {
 		t.Errorf("ran %s", statement)
 		return nil
 	}

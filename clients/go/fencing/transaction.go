@@ -3,6 +3,7 @@ package fencing
 import (
 	"cmp"
 	"context"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 )
@@ -92,16 +93,38 @@ func transact[Tx any, T Ticket[T]](
 	defer rollback() // After a commit this does nothing. If it fails, the first error matters more.
 
 	tx = withContext(ctx, tx)
-	if err = Advance(ctx, tx, ticket, options...); err == nil {
-		err = work(ctx, tx, ticket)
+	if err = Advance(ctx, tx, ticket, options...); err != nil {
+		return withLoss(withCancellation(ctx, err), ticket)
 	}
+	err = withCancellation(ctx, work(ctx, tx, ticket))
 	if err == nil && ctx.Err() != nil {
 		err = fmt.Errorf("fencing: rolled back, because the context ended or the ticket was given up: %w", ctx.Err())
 	}
-	if err != nil {
-		return withLoss(err, ticket)
+	if err == nil {
+		if err = commit(); alreadyEnded(err) {
+			return fmt.Errorf("%w: %w", errEndedByWork, err)
+		}
+		return err
 	}
-	return commit()
+	if alreadyEnded(rollback()) {
+		err = fmt.Errorf("%w: %w", errEndedByWork, err)
+	}
+	return withLoss(err, ticket)
+}
+
+// Work gets the driver's own transaction, so nothing can refuse its Commit. The driver refuses all later statements.
+var errEndedByWork = errors.New("fencing: the function ended the transaction itself, and if it called Commit, " +
+	"its writes are stored; leave Commit and Rollback to fencing.Transaction")
+
+// withCancellation adds the end of ctx to the errors that lib/pq reports in its place.
+func withCancellation(ctx context.Context, err error) error {
+	const queryCanceled = "57014"
+	var server interface{ SQLState() string }
+	stopped := errors.Is(err, driver.ErrBadConn) || errors.As(err, &server) && server.SQLState() == queryCanceled
+	if stopped && ctx.Err() != nil && !errors.Is(err, ctx.Err()) {
+		return errors.Join(err, ctx.Err())
+	}
+	return err
 }
 
 // withLoss adds a lost lease to an error, which often says only that a context has ended.

@@ -7,152 +7,147 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"sync/atomic"
 	"time"
-
-	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
-	"gorm.io/driver/postgres"
-	"gorm.io/gorm"
-	"gorm.io/gorm/logger"
 
 	"ticketing"
 	"ticketing/fencing"
 )
 
-// A shop is one way to reach the database. tests/support/fenced_sales.py describes the commands that it obeys.
-type shop[Tx any] struct {
-	db   any
-	exec func(Tx, string) error
-	// nest begins a transaction, and returns what a program would then mistakenly pass as its database.
-	nest func() (tx Tx, db any, commit func() error)
+// This file is the seller that tests/fencing/contract/seller.py describes.
+
+type event map[string]any
+
+func report(name string, fields event, err error) {
+	fields["event"] = name
+	if err != nil {
+		fields["error"], fields["status"] = err.Error(), ticketing.HTTPStatus(err)
+	}
+	fmt.Println(string(must(json.Marshal(fields))))
 }
 
-func sell(broker *ticketing.Broker, driver string) {
-	execSQL := func(tx *sql.Tx, statement string) error { _, err := tx.Exec(statement); return err }
-	execPgx := func(tx pgx.Tx, statement string) error { _, err := tx.Exec(ctx, statement); return err }
-	pool := must(sql.Open("pgx", ""))
-	nestSQL := func() (*sql.Tx, any, func() error) { tx := must(pool.Begin()); return tx, tx, tx.Commit }
-	switch driver {
-	case "sql":
-		shop[*sql.Tx]{pool, execSQL, nestSQL}.run(broker)
-	case "sql-func":
-		shop[*sql.Tx]{func(ctx context.Context) (*sql.Tx, error) {
-			return pool.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelSerializable})
-		}, execSQL, nestSQL}.run(broker)
-	case "sql-conn":
-		conn := must(pool.Conn(ctx))
-		shop[*sql.Tx]{conn, execSQL, func() (*sql.Tx, any, func() error) {
-			tx := must(conn.BeginTx(ctx, nil))
-			return tx, conn, tx.Commit
-		}}.run(broker)
-	case "pgx":
-		conn := must(pgx.Connect(ctx, ""))
-		shop[pgx.Tx]{conn, execPgx, func() (pgx.Tx, any, func() error) {
-			tx := must(conn.Begin(ctx))
-			return tx, conn, func() error { return tx.Commit(ctx) }
-		}}.run(broker)
-	case "pgxpool":
-		pool := must(pgxpool.New(ctx, ""))
-		shop[pgx.Tx]{pool, execPgx, func() (pgx.Tx, any, func() error) {
-			conn := must(pool.Acquire(ctx))
-			tx := must(conn.Begin(ctx))
-			return tx, conn, func() error { defer conn.Release(); return tx.Commit(ctx) }
-		}}.run(broker)
-	case "gorm":
-		db := must(gorm.Open(postgres.New(postgres.Config{Conn: pool}), &gorm.Config{Logger: logger.Discard}))
-		exec := func(tx *gorm.DB, statement string) error { return tx.Exec(statement).Error }
-		shop[*gorm.DB]{db, exec, func() (*gorm.DB, any, func() error) {
-			tx := db.Begin()
-			return tx, tx, func() error { return tx.Commit().Error }
-		}}.run(broker)
+// A sale is the context of one call. The test decides when it ends, and with which error.
+type sale struct {
+	context.Context
+	done   chan struct{}
+	err    error
+	steps  chan command
+	ticket atomic.Pointer[ticketing.Ticket]
+}
+
+func (s *sale) Done() <-chan struct{} { return s.done }
+
+func (s *sale) Err() error {
+	select {
+	case <-s.done:
+		return s.err
+	default:
+		return nil
 	}
 }
 
-func (s shop[Tx]) run(broker *ticketing.Broker) {
-	steps, granted := make(chan command), make(chan *ticketing.Ticket, 1)
-	var ticket *ticketing.Ticket
-	cancel := func() {}
+func serve() {
+	var (
+		brokers = map[string]*ticketing.Broker{}
+		opened  command
+		db      *database
+		outer   *transaction
+		current *sale
+	)
 	for input := json.NewDecoder(os.Stdin); input.More(); {
 		var c command
 		must(0, input.Decode(&c))
-		if len(granted) > 0 {
-			ticket = <-granted
-		}
+		var value sql.NullString
+		var err error
 		switch c.Do {
-		case "sell":
-			call, stop := context.WithCancel(ctx)
-			cancel = stop
-			go func() { report(s.sell(call, broker, s.db, c, steps, granted)) }()
-		case "nest":
-			tx, db, commit := s.nest()
-			err := s.sell(ctx, broker, db, c, steps, granted)
-			must(0, errors.Join(s.exec(tx, "INSERT INTO sales VALUES (0)"), commit()))
-			report(err)
-		case "intrude":
-			var commit func() error
-			err := fencing.Transaction(ctx, func(ctx context.Context) (*ticketing.Ticket, error) {
-				var tx Tx
-				tx, _, commit = s.nest()
-				must(0, s.exec(tx, "INSERT INTO sales VALUES (0)"))
-				return broker.LockAll(ctx, c.Keys, ticketing.Lease(250*time.Second))
-			}, s.db, func(context.Context, Tx, *ticketing.Ticket) error { return nil })
-			must(0, commit())
-			report(err)
-		case "cancel":
-			cancel()
-			fmt.Println("ok")
+		case "open":
+			if db != nil {
+				db.close()
+			}
+			if brokers[c.Config] == nil {
+				brokers[c.Config] = must(ticketing.FromConfig(c.Config))
+			}
+			opened, db = c, open(c)
+		case "query":
+			var tx *transaction
+			if tx, err = db.begin(); err == nil {
+				err = errors.Join(tx.scan(c.SQL, &value), tx.commit())
+			}
+		case "outer_begin":
+			outer = must(db.begin())
+			err = outer.exec(ctx, c.SQL)
+		case "outer_commit":
+			err, outer = outer.commit(), nil
+		case "interrupt":
+			current.err = map[string]error{"cancel": context.Canceled, "timeout": context.DeadlineExceeded}[c.How]
+			close(current.done)
 		case "extend":
-			ticket.Extend(ctx, time.Second)
-			fmt.Println("ok")
+			current.ticket.Load().Extend(ctx, time.Second)
+		case "sell":
+			current = &sale{Context: ctx, done: make(chan struct{}), steps: make(chan command, 8)}
+			handle := db.handle
+			if outer != nil {
+				handle = outer.handle
+			}
+			go current.run(brokers[opened.Config], db.block, handle, c)
+			continue
 		default:
-			steps <- c
+			current.steps <- c
+			continue
 		}
+		report("ok", event{"value": value.String}, err)
 	}
 }
 
-func (s shop[Tx]) sell(
-	call context.Context, broker *ticketing.Broker, db any, c command, steps <-chan command, granted chan<- *ticketing.Ticket,
-) (err error) {
+func (s *sale) run(broker *ticketing.Broker, block block, handle any, c command) {
 	defer func() {
 		if problem := recover(); problem != nil {
-			err = fmt.Errorf("panic: %v", problem)
+			report("ended", event{}, fmt.Errorf("panic: %v", problem))
 		}
 	}()
 	terms := []ticketing.Option{ticketing.Lease(250 * time.Second), ticketing.MaxWait(time.Minute)}
-	if c.Limit > 0 {
+	if c.Shared {
+		terms = append(terms, ticketing.Shared())
+	} else if c.Limit > 0 {
 		terms = append(terms, ticketing.Semaphore(c.Limit))
 	}
-	var options []fencing.Option
-	if c.IdleMS > 0 {
-		options = append(options, fencing.IdleTimeout(time.Duration(c.IdleMS)*time.Millisecond))
-	}
-	lock := fencing.LockAll(broker, c.Keys, terms...)
-	return fencing.Transaction(call, lock, db, func(_ context.Context, tx Tx, ticket *ticketing.Ticket) error {
-		if err := s.exec(tx, fmt.Sprintf("INSERT INTO sales VALUES (%d)", ticket.Token())); err != nil {
-			return err
-		}
-		granted <- ticket
-		fmt.Println("working", ticket.Token())
-		for {
-			switch step := <-steps; step.Do {
-			case "return":
-				return nil
-			case "fail":
-				return errors.New("sold out")
-			case "panic":
-				panic("sold out")
-			default:
-				s.exec(tx, step.SQL)
-				fmt.Println("ok")
-			}
-		}
-	}, options...)
+	idle := fencing.IdleTimeout(time.Duration(c.IdleMS) * time.Millisecond)
+	report("ended", event{}, block(s, fencing.LockAll(broker, c.Keys, terms...), handle, idle))
 }
 
-func report(err error) {
-	if err == nil {
-		fmt.Println("committed")
-	} else {
-		fmt.Printf("%d %q\n", ticketing.HTTPStatus(err), err)
+// A block calls fencing.Transaction with one driver's type of transaction.
+type block func(*sale, fencing.Locker[*ticketing.Ticket], any, fencing.Option) error
+
+func blockOf[Tx any](wrap func(Tx) *transaction) block {
+	return func(s *sale, lock fencing.Locker[*ticketing.Ticket], db any, idle fencing.Option) error {
+		return fencing.Transaction(s, lock, db, func(ctx context.Context, tx Tx, ticket *ticketing.Ticket) error {
+			s.ticket.Store(ticket)
+			report("working", event{"token": fmt.Sprint(ticket.Token())}, nil)
+			return s.work(ctx, wrap(tx))
+		}, idle)
+	}
+}
+
+func (s *sale) work(ctx context.Context, tx *transaction) (err error) {
+	for {
+		step := <-s.steps
+		switch step.Do {
+		case "return":
+			return nil
+		case "fail":
+			return errors.New("sold out")
+		case "panic":
+			panic("sold out")
+		case "commit":
+			err = tx.commit()
+		case "rollback":
+			err = tx.rollback()
+		case "sql":
+			err = tx.exec(ctx, step.SQL)
+		}
+		if err != nil && !step.Swallow {
+			return err
+		}
+		report("ran", event{}, nil)
 	}
 }

@@ -1,0 +1,119 @@
+package main
+
+import (
+	"context"
+	"database/sql"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	_ "github.com/jackc/pgx/v5/stdlib"
+	_ "github.com/lib/pq"
+	"gorm.io/driver/postgres"
+	"gorm.io/gorm"
+	"gorm.io/gorm/logger"
+)
+
+// A database hides the differences between drivers. Its handle is what a program passes to the fencing package.
+type database struct {
+	handle any
+	block  block
+	begin  func() (*transaction, error)
+	close  func()
+}
+
+type transaction struct {
+	tx any
+	// handle is what a program would mistakenly pass as its database while the transaction is open.
+	handle           any
+	exec             func(context.Context, string) error
+	scan             func(string, any) error
+	commit, rollback func() error
+}
+
+func ofSQL(tx *sql.Tx) *transaction {
+	return &transaction{
+		tx: tx, handle: tx, commit: tx.Commit, rollback: tx.Rollback,
+		exec: func(ctx context.Context, text string) error { _, err := tx.ExecContext(ctx, text); return err },
+		scan: func(text string, value any) error { return tx.QueryRow(text).Scan(value) },
+	}
+}
+
+func ofPgx(tx pgx.Tx) *transaction {
+	return &transaction{
+		tx: tx, handle: tx,
+		exec:     func(ctx context.Context, text string) error { _, err := tx.Exec(ctx, text); return err },
+		scan:     func(text string, value any) error { return tx.QueryRow(ctx, text).Scan(value) },
+		commit:   func() error { return tx.Commit(ctx) },
+		rollback: func() error { return tx.Rollback(ctx) },
+	}
+}
+
+func ofGORM(tx *gorm.DB) *transaction {
+	return &transaction{
+		tx: tx, handle: tx,
+		exec:     func(_ context.Context, text string) error { return tx.Exec(text).Error },
+		scan:     func(text string, value any) error { return tx.Raw(text).Scan(value).Error },
+		commit:   func() error { return tx.Commit().Error },
+		rollback: func() error { return tx.Rollback().Error },
+	}
+}
+
+func newDatabase[Tx any](
+	handle any, wrap func(Tx) *transaction, begin func(context.Context) (Tx, error), close func(),
+) *database {
+	return &database{handle, blockOf(wrap), func() (*transaction, error) {
+		tx, err := begin(ctx)
+		if err != nil {
+			return nil, err
+		}
+		wrapped := wrap(tx)
+		switch handle.(type) {
+		case *sql.Conn, *pgx.Conn, *pgxpool.Conn:
+			wrapped.handle = handle
+		}
+		return wrapped, nil
+	}, close}
+}
+
+func open(c command) *database {
+	driver, url := "pgx", c.URL
+	if strings.HasPrefix(c.Driver, "pq") {
+		driver = "postgres"
+	} else if c.PgBouncer {
+		url += "?default_query_exec_mode=exec"
+	}
+	switch c.Driver {
+	case "pgx":
+		conn := must(pgx.Connect(ctx, url))
+		return newDatabase(conn, ofPgx, conn.Begin, func() { conn.Close(ctx) })
+	case "pgxpool", "pgxpool-conn":
+		config := must(pgxpool.ParseConfig(url))
+		config.MaxConns = 1
+		pool := must(pgxpool.NewWithConfig(ctx, config))
+		if c.Driver == "pgxpool" {
+			return newDatabase(pool, ofPgx, pool.Begin, pool.Close)
+		}
+		conn := must(pool.Acquire(ctx))
+		return newDatabase(conn, ofPgx, conn.Begin, func() { conn.Release(); pool.Close() })
+	}
+	pool := must(sql.Open(driver, url))
+	pool.SetMaxOpenConns(1)
+	closePool := func() { pool.Close() }
+	begin := func(ctx context.Context) (*sql.Tx, error) { return pool.BeginTx(ctx, nil) }
+	switch c.Driver {
+	case "sql-func":
+		return newDatabase(begin, ofSQL, begin, closePool)
+	case "sql-conn", "pq-conn":
+		conn := must(pool.Conn(ctx))
+		begin = func(ctx context.Context) (*sql.Tx, error) { return conn.BeginTx(ctx, nil) }
+		return newDatabase(conn, ofSQL, begin, func() { conn.Close(); pool.Close() })
+	case "gorm", "gorm-prepared":
+		// With PrepareStmt, GORM has a transaction type of its own.
+		config := &gorm.Config{Logger: logger.Discard, PrepareStmt: c.Driver == "gorm-prepared"}
+		db := must(gorm.Open(postgres.New(postgres.Config{Conn: pool}), config))
+		begin := func(context.Context) (*gorm.DB, error) { tx := db.Begin(); return tx, tx.Error }
+		return newDatabase(db, ofGORM, begin, closePool)
+	}
+	return newDatabase(pool, ofSQL, begin, closePool)
+}
