@@ -2,24 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
-from ticketing.fencing import mysql
-from ticketing.fencing.drivers import adapt
-from ticketing.fencing.marks import (
-    MYSQL,
-    SQLITE,
-    TABLE,
-    TicketLike,
-    idle_statements,
-    is_reader,
-    mark_keys,
-    mark_parameters,
-    mark_statements,
-    marks_schema,
-    require_current,
-    require_transaction,
-)
+from ticketing.fencing.adapters import adapt
+from ticketing.fencing.marks import TABLE, Marks, TicketLike
 
 
 def create_marks(connection: object, *, table: str = TABLE) -> None:
@@ -37,8 +21,7 @@ def create_marks(connection: object, *, table: str = TABLE) -> None:
         TypeError: The driver or database is not supported.
 
     """
-    database = adapt(connection, table)
-    database.execute(marks_schema(database.dialect, table), {})
+    adapt(connection, table).create_marks(table)
 
 
 def advance_mark(
@@ -67,7 +50,7 @@ def advance_mark(
         TypeError: The driver or database is not supported.
 
     """
-    fence(connection, [key], token, table, idle_timeout, shared=False)
+    adapt(connection, table).fence(Marks([key], token, table, idle_timeout, shared=False))
 
 
 def check_mark(
@@ -78,7 +61,7 @@ def check_mark(
     Call this first in a transaction that reads under a shared lock. It blocks writers of the key until that
     transaction finishes. It takes the arguments of `advance_mark`, and raises the same errors.
     """
-    fence(connection, [key], token, table, idle_timeout, shared=True)
+    adapt(connection, table).fence(Marks([key], token, table, idle_timeout, shared=True))
 
 
 def advance_marks(
@@ -89,32 +72,4 @@ def advance_marks(
     For a reader's ticket it calls `check_mark`. It takes the same connections and raises the same errors. After an
     error, roll back to restore all the marks.
     """
-    fence(connection, mark_keys(ticket), ticket.token, table, idle_timeout, shared=is_reader(ticket))
-
-
-def fence(
-    connection: object,
-    keys: Sequence[str],
-    token: int,
-    table: str,
-    idle_timeout: float | None,
-    *,
-    shared: bool,
-) -> None:
-    """Lock and check the marks of `keys` in order. A writer also raises them."""
-    database = adapt(connection, table)
-    statements = mark_statements(database.dialect, table, shared=shared)
-    marks = {key: mark_parameters(database.dialect, key, token) for key in keys}
-    if database.dialect == MYSQL:
-        mysql.limit_idle_time(database, idle_timeout)
-        mysql.fence(database, marks, token, table, shared=shared)
-        return
-    require_transaction(database.in_transaction())
-    for statement in idle_statements(database.dialect, idle_timeout):
-        database.execute(statement, {})
-    for key, parameters in marks.items():
-        rows = [database.execute(statement, parameters) for statement in statements]
-        require_current(key, token, rows[-1], raised=not shared)
-    if database.dialect == SQLITE:
-        # Wrappers such as aiosqlite hide `autocommit=True`, which shows only after a write.
-        require_transaction(database.driver.in_transaction)
+    adapt(connection, table).fence(Marks.of(ticket, table, idle_timeout))

@@ -23,11 +23,12 @@ from ticketing.client.lock import Lock
 from ticketing.client.system.futures import running_loop
 from ticketing.client.system.with_statement import WithStatement, entering_statement, guarded_exit
 from ticketing.client.ticket import Ticket
-from ticketing.fencing.async_transactions import AsyncTransaction, new_async_transaction
-from ticketing.fencing.asynchronous import advance_marks_async
-from ticketing.fencing.blocking import advance_marks
-from ticketing.fencing.marks import SQLITE, TABLE, StaleTokenError, idle_statements, marks_schema
-from ticketing.fencing.transactions import is_database_error, new_transaction
+from ticketing.fencing.adapters import adapt, adapt_async
+from ticketing.fencing.adapters._base import AsyncAdapter
+from ticketing.fencing.adapters.failures import (
+    is_database_error,
+)
+from ticketing.fencing.marks import SQLITE, TABLE, Marks, StaleTokenError, idle_statements, marks_schema
 
 PATIENCE_S = 10.0
 """How long a cancelled task waits for the database to answer a begin, commit or rollback."""
@@ -119,33 +120,33 @@ def _log(ticket: Ticket, what: str, error: BaseException) -> None:
 
 
 def _steps(lock: Lock, connection: object, table: str, idle_timeout: float | None) -> Generator[Ticket]:
-    transaction = new_transaction(connection, table)
+    adapter = adapt(connection, table)
+    adapter.require_idle()
     try:
         with lock as ticket:
             try:
-                transaction.begin()
+                adapter.begin()
                 try:
-                    advance_marks(connection, ticket, table=table, idle_timeout=idle_timeout)
+                    adapter.start(Marks.of(ticket, table, idle_timeout))
                 except StaleTokenError as stale:
                     raise _StaleLeaseError(*stale.args) from None
-                transaction.watch()
                 yield ticket
                 _require_lease(ticket)
-                transaction.prepare()
+                adapter.prepare()
                 _require_lease(ticket)
-                transaction.commit()
+                adapter.commit()
             except BaseException:
                 try:
-                    transaction.roll_back()
+                    adapter.abort()
                 except BaseException as failure:
                     if not is_database_error(failure):
                         # A signal handler raised, perhaps before the rollback.
-                        transaction.roll_back()
+                        adapter.abort()
                         raise
                     _log(ticket, "could not be rolled back, so close its connection", failure)
                 raise
     except TicketError as error:
-        if not transaction.committed:
+        if not adapter.committed:
             raise
         _log(ticket, "is committed, but its release failed", error)  # type: ignore[possibly-undefined]
 
@@ -200,39 +201,39 @@ def _refuse_reuse(block: _Block | _AsyncBlock) -> None:
 async def _async_steps(
     lock: Lock, connection: Any, table: str, idle_timeout: float | None
 ) -> AsyncGenerator[Ticket]:
-    transaction, shield = await new_async_transaction(connection, table), _Shield()
+    adapter, shield = adapt_async(connection, table), _Shield()
+    await adapter.require_idle()
     try:
         async with lock as ticket:
             try:
-                await shield.finish(transaction.begin)
+                await shield.finish(adapter.begin)
                 shield.raise_cancellation()
                 try:
-                    await advance_marks_async(connection, ticket, table=table, idle_timeout=idle_timeout)
+                    await adapter.start(Marks.of(ticket, table, idle_timeout))
                 except StaleTokenError as stale:
                     raise _StaleLeaseError(*stale.args) from None
-                await transaction.watch()
                 yield ticket
                 _require_lease(ticket)
-                await transaction.prepare()
+                await adapter.prepare()
                 _require_lease(ticket)
-                await shield.finish(transaction.commit)
+                await shield.finish(adapter.commit)
             except BaseException:
-                await _roll_back_async(transaction, ticket, shield)
+                await _roll_back_async(adapter, ticket, shield)
                 raise
     except asyncio.CancelledError as cancellation:
-        if not transaction.committed:
+        if not adapter.committed:
             raise
         shield.cancellation = cancellation
     except TicketError as error:
-        if not transaction.committed:
+        if not adapter.committed:
             raise
         _log(ticket, "is committed, but its release failed", error)  # type: ignore[possibly-undefined]
     shield.cancel_later()
 
 
-async def _roll_back_async(transaction: AsyncTransaction, ticket: Ticket, shield: _Shield) -> None:
+async def _roll_back_async(adapter: AsyncAdapter, ticket: Ticket, shield: _Shield) -> None:
     try:
-        await shield.finish(transaction.roll_back)
+        await shield.finish(adapter.abort)
     except Exception as error:
         _log(ticket, "could not be rolled back, so close its connection", error)
     shield.raise_cancellation()

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Sequence
-from typing import Any, Protocol
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple, Protocol
 
 from ticketing.protocol.fields import TOKEN_LIMIT
 
@@ -20,6 +20,9 @@ SQLITE = "sqlite"
 POSTGRESQL = "postgresql"
 MYSQL = "mysql"
 DIALECTS = {SQLITE: SQLITE, POSTGRESQL: POSTGRESQL, MYSQL: MYSQL, "mariadb": MYSQL}
+
+Execute = Callable[[str, dict[str, object]], Any]
+"""Runs SQL with `:name` placeholders, and returns the first row or None."""
 
 _MYSQL_KEY_BYTES = 255
 
@@ -146,6 +149,21 @@ class TicketLike(Protocol):
     @property
     def token(self) -> int:
         """The fencing token."""
+
+
+class Marks(NamedTuple):
+    """The marks that one transaction locks, in order, and its options."""
+
+    keys: Sequence[str]
+    token: int
+    table: str
+    idle_timeout: float | None
+    shared: bool
+
+    @classmethod
+    def of(cls, ticket: TicketLike, table: str, idle_timeout: float | None) -> Marks:
+        """Return the marks of everything that a ticket holds."""
+        return cls(mark_keys(ticket), ticket.token, table, idle_timeout, is_reader(ticket))
 
 
 def mark_keys(ticket: TicketLike) -> list[str]:

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from ticketing.fencing.drivers import Database
 from ticketing.fencing.marks import (
     MYSQL,
     MYSQL_RAISE,
     MYSQL_SNAPSHOT,
+    Execute,
     StaleSnapshotError,
     idle_statements,
     mark_statements,
@@ -26,10 +26,10 @@ _NO_SUCH_SAVEPOINT = 1305
 _IN_TRANSACTION = 1568
 
 
-def is_open(database: Database) -> bool:
+def is_open(execute: Execute) -> bool:
     """Return whether a transaction has begun. The server then refuses to set the next one's access mode."""
     try:
-        database.execute("SET TRANSACTION READ WRITE", {})
+        execute("SET TRANSACTION READ WRITE", {})
     except Exception as error:
         if not _has_code(error, _IN_TRANSACTION):
             raise
@@ -37,11 +37,11 @@ def is_open(database: Database) -> bool:
     return False
 
 
-def limit_idle_time(database: Database, idle_timeout: float | None) -> None:
+def limit_idle_time(execute: Execute, idle_timeout: float | None) -> None:
     """Make MariaDB end this session's idle transactions. Raise `ValueError` on MySQL, which has no such setting."""
     try:
         for statement in idle_statements(MYSQL, idle_timeout):
-            database.execute(statement, {})
+            execute(statement, {})
     except Exception as error:
         if not _has_code(error, _UNKNOWN_VARIABLE):
             raise
@@ -52,31 +52,29 @@ def limit_idle_time(database: Database, idle_timeout: float | None) -> None:
 
 
 def fence(
-    database: Database, marks: Mapping[str, dict[str, object]], token: int, table: str, *, shared: bool
+    execute: Execute, marks: Mapping[str, dict[str, object]], token: int, table: str, *, shared: bool
 ) -> None:
     """Lock and check each mark, given as its key and SQL parameters. A writer also raises them."""
     statements = mark_statements(MYSQL, table, shared=shared)
 
     def in_snapshot(key: str) -> int:
-        row = database.execute(MYSQL_SNAPSHOT.format(table), marks[key])
+        row = execute(MYSQL_SNAPSHOT.format(table), marks[key])
         return 0 if row is None else int(row[0])
 
     # These reads must not leave a snapshot of their own, which would precede the wait for the rows' locks. InnoDB
     # discards it at the rollback, if the transaction had touched no table before.
-    database.execute("SAVEPOINT ticketing_probe", {})
+    execute("SAVEPOINT ticketing_probe", {})
     seen = {key: in_snapshot(key) for key in marks}
-    require_transaction(_roll_back_probe(database))
+    require_transaction(_roll_back_probe(execute))
     current = {}
     for key, parameters in marks.items():
         try:
-            rows = [database.execute(statement, parameters) for statement in statements]
+            rows = [execute(statement, parameters) for statement in statements]
         except Exception as error:
             if not _has_code(error, _RECORD_CHANGED):
                 raise
             # With innodb_snapshot_isolation, MariaDB refuses to lock a row that is newer than the snapshot.
-            row = database.execute(
-                f"SET STATEMENT innodb_snapshot_isolation = OFF FOR {statements[-1]}", parameters
-            )
+            row = execute(f"SET STATEMENT innodb_snapshot_isolation = OFF FOR {statements[-1]}", parameters)
             require_current(key, token, row, raised=False)
             raise _stale_snapshot(key, int(row[0])) from error
         require_current(key, token, rows[-1], raised=False)
@@ -86,9 +84,9 @@ def fence(
         if mark != seen[key] and mark != in_snapshot(key):
             raise _stale_snapshot(key, mark)
         if mark < token and not shared:
-            database.execute(MYSQL_RAISE.format(table), marks[key])
+            execute(MYSQL_RAISE.format(table), marks[key])
             # Without strict mode, a column that is too narrow stores a smaller value in silence.
-            require_current(key, token, database.execute(statements[-1], marks[key]), raised=True)
+            require_current(key, token, execute(statements[-1], marks[key]), raised=True)
 
 
 def _stale_snapshot(key: str, mark: int) -> StaleSnapshotError:
@@ -103,13 +101,13 @@ def _has_code(error: Exception, code: int) -> bool:
     return getattr(error, "orig", error).args[:1] == (code,)
 
 
-def _roll_back_probe(database: Database) -> bool:
+def _roll_back_probe(execute: Execute) -> bool:
     """Return whether a transaction is open. Outside one, the server forgets a savepoint immediately.
 
     MySQL has no `@@in_transaction`, and not every driver exposes the status flags.
     """
     try:
-        database.execute("ROLLBACK TO SAVEPOINT ticketing_probe", {})
+        execute("ROLLBACK TO SAVEPOINT ticketing_probe", {})
     except Exception as error:
         if not _has_code(error, _NO_SUCH_SAVEPOINT):
             raise

@@ -1,0 +1,89 @@
+"""Django. The block is an `atomic` block, so nested blocks and `on_commit` work."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ticketing.fencing.adapters._base import Adapter
+from ticketing.fencing.adapters.drivers import (
+    dialect_named,
+    run,
+)
+from ticketing.fencing.adapters.failures import (
+    UnwindError,
+    broken,
+    log_failed_callback,
+    require_idle,
+)
+
+
+class Django(Adapter):
+    @property
+    def dialect(self) -> str:
+        return dialect_named(self.connection.vendor)
+
+    @property
+    def driver(self) -> Any:
+        self.connection.ensure_connection()
+        return self.connection.connection
+
+    def execute(self, statement: str, parameters: dict[str, object]) -> Any:
+        # Django's cursor translates errors and refuses to run in a broken `atomic` block.
+        return run(self.connection.cursor(), statement, parameters)
+
+    def require_idle(self) -> None:
+        from django.db import transaction
+
+        connection = self.connection
+        blocks = connection.atomic_blocks
+        # Like Django's own durable blocks, this one may run inside the transaction of a `TestCase`.
+        require_idle(
+            not blocks or blocks[-1]._from_testcase,
+            "ATOMIC_REQUESTS is on, so decorate the view with @transaction.non_atomic_requests"
+            if connection.settings_dict["ATOMIC_REQUESTS"]
+            else "move the block out of transaction.atomic()",
+        )
+        if not blocks and connection.connection is not None and not connection.get_autocommit():
+            super().require_idle()
+        self._depth = len(blocks)
+        self._block = transaction.atomic(connection.alias)
+        self._restores_autocommit = False
+        self._manual = False
+        """Whether autocommit is off, so that `atomic` only makes a savepoint."""
+
+    def begin(self) -> None:
+        self._manual = not self._depth and not self.connection.get_autocommit()
+        self._restores_autocommit = not (self._depth or self._manual)
+        self._block.__enter__()
+        if self._restores_autocommit:
+            # This runs before the application's callbacks, which may raise.
+            self.connection.on_commit(self._note_commit)
+
+    def _note_commit(self) -> None:
+        self.committed = True
+
+    def prepare(self) -> None:
+        if self.connection.needs_rollback or self.connection.closed_in_transaction:
+            raise broken()
+        super().prepare()
+
+    def commit(self) -> None:
+        try:
+            self._block.__exit__(None, None, None)
+        except Exception as error:
+            if not self.committed:
+                raise
+            log_failed_callback("on_commit", error)
+        if self._manual:
+            self.connection.commit()
+        self.committed = True
+
+    def abort(self) -> None:
+        if len(self.connection.atomic_blocks) > self._depth:
+            self._block.__exit__(UnwindError, UnwindError(), None)
+        if not self._depth and self.connection.connection is not None:
+            # A signal handler can interrupt `atomic` between its steps.
+            self.connection.in_atomic_block = False
+            self.connection.rollback()
+            if self._restores_autocommit:
+                self.connection.set_autocommit(True)
