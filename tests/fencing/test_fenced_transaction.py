@@ -31,9 +31,9 @@ from ticketing import LeaseLost, LockTimeout, Ticket, TicketBroker
 from ticketing.fencing import (
     NoTransactionError,
     StaleTokenError,
-    fenced,
     fenced_transaction,
     fenced_transaction_async,
+    shield,
 )
 
 pytestmark = pytest.mark.process
@@ -482,7 +482,7 @@ def test_a_cancellation_during_the_commit_waits_for_it(till, broker, node, cause
 
 @on(("postgresql", "asyncpg"))
 def test_a_cancelled_task_does_not_wait_for_ever_for_a_commit(till, broker, monkeypatch):
-    monkeypatch.setattr(fenced, "PATIENCE_S", 0.01)
+    monkeypatch.setattr(shield, "PATIENCE_S", 0.01)
 
     async def sell():
         async with till.fenced(broker.lock("seat")):

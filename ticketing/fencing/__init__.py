@@ -27,6 +27,7 @@ from ticketing.fencing.marks import (
     StaleTokenError,
     marks_schema,
 )
+from ticketing.fencing.models import marks_table
 
 __all__ = [
     "TABLE",
@@ -44,4 +45,5 @@ __all__ = [
     "fenced_transaction",
     "fenced_transaction_async",
     "marks_schema",
+    "marks_table",
 ]

@@ -7,7 +7,7 @@ transaction lies inside an ordinary block of the lock. Closing the generator the
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
+from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -16,44 +16,74 @@ from contextlib import (
 )
 from dataclasses import replace
 from types import TracebackType
-from typing import Any
+from typing import Any, NamedTuple, TypeVar, overload
 
 from ticketing.client.errors import LeaseLost, TicketError
+from ticketing.client.fake_ticket import FakeTicket
 from ticketing.client.lock import Lock
 from ticketing.client.system.futures import running_loop
 from ticketing.client.system.with_statement import WithStatement, entering_statement, guarded_exit
 from ticketing.client.ticket import Ticket
 from ticketing.fencing.adapters import adapt, adapt_async
-from ticketing.fencing.adapters._base import AsyncAdapter
+from ticketing.fencing.adapters._base import Adapter, AsyncAdapter
 from ticketing.fencing.adapters.failures import (
+    LOGGER,
     is_database_error,
 )
+from ticketing.fencing.borrowing import Borrower
 from ticketing.fencing.marks import SQLITE, TABLE, Marks, StaleTokenError, idle_statements, marks_schema
+from ticketing.fencing.shield import Shield
 
-PATIENCE_S = 10.0
-"""How long a cancelled task waits for the database to answer a begin, commit or rollback."""
+C = TypeVar("C")
+
+_NO_ROLLBACK = "could not be rolled back, so close its connection"
+_NO_RELEASE = "is committed, but its release failed"
 
 _abandoned: set[asyncio.Future[None]] = set()
 """Blocks that are being rolled back after a signal. The event loop keeps only weak references to its tasks."""
 
 
+@overload
 def fenced_transaction(
-    lock: Lock, connection: object, *, table: str = TABLE, idle_timeout: float | None = None
-) -> AbstractContextManager[Ticket]:
-    """Return a `with` block that runs one fenced transaction under a lock, and yields the ticket.
+    lock: Lock | FakeTicket, connection: object, *, table: str = TABLE, idle_timeout: float | None = None
+) -> AbstractContextManager[Ticket]: ...
+@overload
+def fenced_transaction(
+    lock: Lock | FakeTicket,
+    *,
+    connect: Callable[[], AbstractContextManager[C]],
+    table: str = TABLE,
+    idle_timeout: float | None = None,
+) -> AbstractContextManager[tuple[C, Ticket]]: ...
+def fenced_transaction(
+    lock: Lock | FakeTicket,
+    connection: object = None,
+    *,
+    connect: Callable[[], AbstractContextManager[Any]] | None = None,
+    table: str = TABLE,
+    idle_timeout: float | None = None,
+) -> AbstractContextManager[Any]:
+    """Return a `with` block that runs one fenced transaction under a lock.
+
+    With `connection`, the block yields the ticket. With `connect`, it yields `(connection, ticket)`.
 
     The block returns if the transaction committed, and raises if it did not. Only an interrupted commit, such as one
     whose connection breaks, leaves the outcome unknown. The block does not wait for the answer to the release.
     The exception of a signal handler always reaches you, even if it comes just after the commit.
 
-    The block logs the error of Django's `on_commit` callback or SQLAlchemy's `after_commit` event, because the commit
-    stands. Tests can run the block inside Django's `TestCase`, or on a SQLAlchemy session with
+    Django's `on_commit` callbacks and SQLAlchemy's `after_commit` hooks run before the release, so they must not wait
+    for the same lock. The block logs their errors, because the commit stands.
+
+    Tests can run the block inside Django's `TestCase`, or on a SQLAlchemy session with
     `join_transaction_mode="create_savepoint"`.
 
     Args:
         lock: The result of `broker.lock`, `lock_all` or `semaphore`. All its options apply except `confirm_release`.
-            A re-entrant lock leaves the release to its outer block.
+            A re-entrant lock leaves the release to its outer block. A unit test can pass a `FakeTicket`.
         connection: Any connection that `advance_mark` accepts. It must not be in a transaction.
+        connect: Instead of `connection`, a function that returns a context manager for one, such as `pool.connection`,
+            `pool.acquire`, `engine.connect` or a `sessionmaker`. The block calls it after the grant, so a waiter holds
+            no connection. The key stays locked during a wait for the pool, so give the pool a timeout.
         table: The marks table.
         idle_timeout: Seconds, as for `advance_mark`.
 
@@ -66,30 +96,76 @@ def fenced_transaction(
         TypeError: The lock, the driver or the database is not supported.
 
     """
-    return _Block(_steps(_checked(lock, table, idle_timeout), connection, table, idle_timeout))
+    return _Block(_steps(_unconfirmed(lock), _Call(connection, connect, table, idle_timeout).checked()))
 
 
+@overload
 def fenced_transaction_async(
-    lock: Lock, connection: Any, *, table: str = TABLE, idle_timeout: float | None = None
-) -> AbstractAsyncContextManager[Ticket]:
+    lock: Lock | FakeTicket, connection: object, *, table: str = TABLE, idle_timeout: float | None = None
+) -> AbstractAsyncContextManager[Ticket]: ...
+@overload
+def fenced_transaction_async(
+    lock: Lock | FakeTicket,
+    *,
+    connect: Callable[[], AbstractAsyncContextManager[C]],
+    table: str = TABLE,
+    idle_timeout: float | None = None,
+) -> AbstractAsyncContextManager[tuple[C, Ticket]]: ...
+def fenced_transaction_async(
+    lock: Lock | FakeTicket,
+    connection: object = None,
+    *,
+    connect: Callable[[], AbstractAsyncContextManager[Any]] | None = None,
+    table: str = TABLE,
+    idle_timeout: float | None = None,
+) -> AbstractAsyncContextManager[Any]:
     """Like `fenced_transaction`, for `async with` and any connection that `advance_mark_async` accepts.
 
     A cancellation before the commit rolls back. One during the commit takes effect at the task's next `await` after
     the block, unless the database does not answer within 10 s of the cancellation. The commit is then interrupted,
     and its outcome is unknown.
+
+    Put `asyncio.timeout` directly around the block, and use `connect`. If the timeout also encloses a session or
+    connection of your own, it can expire in that exit, and raise `TimeoutError` for a transaction that is committed.
     """
-    return _AsyncBlock(_async_steps(_checked(lock, table, idle_timeout), connection, table, idle_timeout))
+    return _AsyncBlock(
+        _async_steps(_unconfirmed(lock), _Call(connection, connect, table, idle_timeout).checked())
+    )
 
 
-def _checked(lock: Lock, table: str, idle_timeout: float | None) -> Lock:
-    """Refuse bad arguments before anything is locked, and return a lock that does not wait for its release."""
+class _Call(NamedTuple):
+    """A block's arguments, apart from its lock."""
+
+    connection: object
+    connect: Callable[[], Any] | None
+    table: str
+    idle_timeout: float | None
+
+    def checked(self) -> _Call:
+        """Refuse bad arguments before anything is locked."""
+        if (self.connection is None) == (self.connect is None):
+            raise TypeError(
+                "cannot choose the fenced transaction's connection; pass exactly one of connection and connect"
+            )
+        if not (self.connect is None or callable(self.connect)):
+            raise TypeError(
+                f"cannot call the {type(self.connect).__name__} that was passed as connect; pass a function without"
+                " calling it, such as connect=pool.acquire, pool.connection or engine.connect"
+            )
+        marks_schema(SQLITE, self.table)
+        idle_statements(SQLITE, self.idle_timeout)
+        return self
+
+
+def _unconfirmed(lock: object) -> Lock | FakeTicket:
+    """Return a lock that does not wait for its release."""
+    if isinstance(lock, FakeTicket):
+        return lock
     if not isinstance(lock, Lock):
         raise TypeError(
             f"cannot lock with a {type(lock).__name__}; pass broker.lock(key), or call advance_marks in your own"
             " transaction if you hold a ticket already"
         )
-    marks_schema(SQLITE, table)
-    idle_statements(SQLITE, idle_timeout)
     return Lock(lock._get_runtime, lock._keys, replace(lock._options, confirm_release=False))
 
 
@@ -113,24 +189,26 @@ def _require_lease(ticket: Ticket) -> None:
 def _log(ticket: Ticket, what: str, error: BaseException) -> None:
     if not isinstance(error, LeaseLost):  # The lock's own block logs that.
         text = "the fenced transaction of %r %s: %s"
-        ticket._runtime.settings.logger.warning(text, ticket.key, what, repr(error))
+        logger = LOGGER if isinstance(ticket, FakeTicket) else ticket._runtime.settings.logger
+        logger.warning(text, ticket.key, what, repr(error))
 
 
 # --- Blocking code
 
 
-def _steps(lock: Lock, connection: object, table: str, idle_timeout: float | None) -> Generator[Ticket]:
-    adapter = adapt(connection, table)
-    adapter.require_idle()
+def _steps(lock: Lock | FakeTicket, call: _Call) -> Generator[Any]:
+    borrower = Borrower()
+    adapter: Any = None if call.connect else _idle(call.connection, call.table)
     try:
         with lock as ticket:
+            result: object = ticket
+            if call.connect:
+                connection = borrower.take(call.connect)
+                adapter, result = _idle(connection, call.table), (connection, ticket)
+                _require_lease(ticket)
             try:
-                adapter.begin()
-                try:
-                    adapter.start(Marks.of(ticket, table, idle_timeout))
-                except StaleTokenError as stale:
-                    raise _StaleLeaseError(*stale.args) from None
-                yield ticket
+                _start(adapter, Marks.of(ticket, call.table, call.idle_timeout))
+                yield result
                 _require_lease(ticket)
                 adapter.prepare()
                 _require_lease(ticket)
@@ -138,28 +216,44 @@ def _steps(lock: Lock, connection: object, table: str, idle_timeout: float | Non
             except BaseException:
                 try:
                     adapter.abort()
-                except BaseException as failure:
-                    if not is_database_error(failure):
+                except BaseException as error:
+                    if not is_database_error(error):
                         # A signal handler raised, perhaps before the rollback.
                         adapter.abort()
                         raise
-                    _log(ticket, "could not be rolled back, so close its connection", failure)
+                    _log(ticket, _NO_ROLLBACK, error)
                 raise
-    except TicketError as error:
-        if not adapter.committed:
+    except BaseException as error:
+        if not (adapter and adapter.committed and isinstance(error, TicketError)):
+            borrower.give_back(error)
             raise
-        _log(ticket, "is committed, but its release failed", error)  # type: ignore[possibly-undefined]
+        _log(ticket, _NO_RELEASE, error)  # type: ignore[possibly-undefined]
+    borrower.give_back(None)
+
+
+def _idle(connection: object, table: str) -> Adapter:
+    adapter = adapt(connection, table)
+    adapter.require_idle()
+    return adapter
+
+
+def _start(adapter: Adapter, marks: Marks) -> None:
+    adapter.begin()
+    try:
+        adapter.start(marks)
+    except StaleTokenError as stale:
+        raise _StaleLeaseError(*stale.args) from None
 
 
 class _Block:
     """Like `contextmanager`, but it also ends the block if a signal handler raises in the entry or the exit."""
 
-    def __init__(self, steps: Generator[Ticket]) -> None:
+    def __init__(self, steps: Generator[Any]) -> None:
         self._steps = steps
         self._manager = contextmanager(lambda: steps)()
         self._used = False
 
-    def __enter__(self) -> Ticket:
+    def __enter__(self) -> Any:
         statement = entering_statement()
         _refuse_reuse(self)
         try:
@@ -198,21 +292,19 @@ def _refuse_reuse(block: _Block | _AsyncBlock) -> None:
 # --- asyncio
 
 
-async def _async_steps(
-    lock: Lock, connection: Any, table: str, idle_timeout: float | None
-) -> AsyncGenerator[Ticket]:
-    adapter, shield = adapt_async(connection, table), _Shield()
-    await adapter.require_idle()
+async def _async_steps(lock: Lock | FakeTicket, call: _Call) -> AsyncGenerator[Any]:
+    borrower, shield = Borrower(), Shield()
+    adapter: Any = None if call.connect else await _idle_async(call.connection, call.table)
     try:
         async with lock as ticket:
+            result: object = ticket
+            if call.connect:
+                connection = await borrower.take_async(call.connect)
+                adapter, result = await _idle_async(connection, call.table), (connection, ticket)
+                _require_lease(ticket)
             try:
-                await shield.finish(adapter.begin)
-                shield.raise_cancellation()
-                try:
-                    await adapter.start(Marks.of(ticket, table, idle_timeout))
-                except StaleTokenError as stale:
-                    raise _StaleLeaseError(*stale.args) from None
-                yield ticket
+                await _start_async(adapter, Marks.of(ticket, call.table, call.idle_timeout), shield)
+                yield result
                 _require_lease(ticket)
                 await adapter.prepare()
                 _require_lease(ticket)
@@ -220,84 +312,53 @@ async def _async_steps(
             except BaseException:
                 await _roll_back_async(adapter, ticket, shield)
                 raise
+    except BaseException as error:
+        if not (adapter and adapter.committed and isinstance(error, TicketError | asyncio.CancelledError)):
+            await borrower.give_back_async(error)
+            raise
+        if isinstance(error, asyncio.CancelledError):
+            shield.cancellation = error
+        else:
+            _log(ticket, _NO_RELEASE, error)  # type: ignore[possibly-undefined]
+    try:
+        await borrower.give_back_async(None)
     except asyncio.CancelledError as cancellation:
-        if not adapter.committed:
-            raise
         shield.cancellation = cancellation
-    except TicketError as error:
-        if not adapter.committed:
-            raise
-        _log(ticket, "is committed, but its release failed", error)  # type: ignore[possibly-undefined]
     shield.cancel_later()
 
 
-async def _roll_back_async(adapter: AsyncAdapter, ticket: Ticket, shield: _Shield) -> None:
+async def _idle_async(connection: object, table: str) -> AsyncAdapter:
+    adapter = adapt_async(connection, table)
+    await adapter.require_idle()
+    return adapter
+
+
+async def _start_async(adapter: AsyncAdapter, marks: Marks, shield: Shield) -> None:
+    await shield.finish(adapter.begin)
+    shield.raise_cancellation()
+    try:
+        await adapter.start(marks)
+    except StaleTokenError as stale:
+        raise _StaleLeaseError(*stale.args) from None
+
+
+async def _roll_back_async(adapter: AsyncAdapter, ticket: Ticket, shield: Shield) -> None:
     try:
         await shield.finish(adapter.abort)
     except Exception as error:
-        _log(ticket, "could not be rolled back, so close its connection", error)
+        _log(ticket, _NO_ROLLBACK, error)
     shield.raise_cancellation()
-
-
-class _Shield:
-    """Holds back the current task's cancellation while the database changes the transaction's state."""
-
-    def __init__(self) -> None:
-        self._earlier = task.cancelling() if (task := asyncio.current_task()) else 0
-        self._running: asyncio.Future[None] | None = None
-        self.cancellation: asyncio.CancelledError | None = None
-
-    async def finish(self, step: Callable[[], Awaitable[None]]) -> None:
-        """Run a step to its end. A cancellation interrupts it only after `PATIENCE_S`."""
-        if self._running is not None:
-            await self._wait(self._running)  # It still runs if a signal handler raised during that step.
-        self._running = asyncio.ensure_future(step())
-        await self._wait(self._running)
-        self._running.result()
-
-    async def _wait(self, running: asyncio.Future[None]) -> None:
-        limit = None
-        while not running.done():
-            if limit is None and self._is_cancelled():
-                limit = running.get_loop().call_later(PATIENCE_S, running.cancel)
-            try:
-                await asyncio.wait([running])
-            except asyncio.CancelledError as cancellation:
-                self.cancellation = cancellation
-        if limit is not None:
-            limit.cancel()
-
-    def _is_cancelled(self, task: asyncio.Task[Any] | None = None) -> bool:
-        task = task or asyncio.current_task()
-        return task is not None and task.cancelling() > self._earlier
-
-    def raise_cancellation(self) -> None:
-        """Raise the cancellation that was held back, if there is one."""
-        if self.cancellation is not None:
-            raise self.cancellation
-
-    def cancel_later(self) -> None:
-        """Repeat the cancellation at the task's next `await`, unless its sender withdraws it, as a timeout does."""
-        if self.cancellation is None or (task := asyncio.current_task()) is None:
-            return
-        message = self.cancellation.args[:1]  # anyio recognizes its own cancellation by this
-
-        def cancel() -> None:
-            if self._is_cancelled(task) and task.cancel(*message):
-                task.uncancel()  # The sender's request is counted already.
-
-        task.get_loop().call_soon(cancel)
 
 
 class _AsyncBlock:
     """The asyncio form of `_Block`. After a signal, a task rolls back and releases, because no caller can wait."""
 
-    def __init__(self, steps: AsyncGenerator[Ticket]) -> None:
+    def __init__(self, steps: AsyncGenerator[Any]) -> None:
         self._steps = steps
         self._manager = asynccontextmanager(lambda: steps)()
         self._used = False
 
-    async def __aenter__(self) -> Ticket:
+    async def __aenter__(self) -> Any:
         statement = entering_statement()
         _refuse_reuse(self)
         try:

@@ -116,7 +116,11 @@ class StaleTokenError(Exception):
 
     def __str__(self) -> str:
         later = "a later token" if self.mark is None else f"token {self.mark}"
-        return f"token {self.token} for {self.key!r} is stale: {later} has already written; roll back"
+        return (
+            f"token {self.token} for {self.key!r} is stale: {later} has already written; roll back."
+            " If new holders are refused too, the mark may come from another cluster, as in a copied database;"
+            " give each cluster its own marks table"
+        )
 
 
 class StaleSnapshotError(Exception):

@@ -127,7 +127,10 @@ async def _refuse_the_stale_write(shop: Shop, second: Ticket, third: Ticket) -> 
         shop.write("ben", second)
     except StaleTokenError as error:
         refused = True
-        _narrate(f"8. Ben woke up and tried to write. The database refused: {error}")
+        _narrate(
+            f"8. Ben woke up and tried to write. The database refused: token {error.token} for {error.key!r} is stale:"
+            f" token {error.mark} has already written; roll back"
+        )
     _check(refused, "the database refuses Ben's stale write")
     _check(shop.read() == ("carla", third.token), "Carla's write stands")
     _check(await third.release(), "Carla's release is confirmed")

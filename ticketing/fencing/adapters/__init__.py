@@ -17,6 +17,16 @@ from ticketing.fencing.adapters._sqlalchemy import AsyncSqlAlchemy, SqlAlchemy
 from ticketing.fencing.adapters._sqlite import Sqlite
 from ticketing.fencing.adapters.drivers import is_a
 
+_POOLS = (
+    ("asyncpg", "Pool", "fenced_transaction_async(lock, connect=pool.acquire)"),
+    ("psycopg_pool", "ConnectionPool", "fenced_transaction(lock, connect=pool.connection)"),
+    ("psycopg_pool", "AsyncConnectionPool", "fenced_transaction_async(lock, connect=pool.connection)"),
+    ("sqlalchemy", "Engine", "fenced_transaction(lock, connect=engine.connect)"),
+    ("sqlalchemy.orm", "sessionmaker", "fenced_transaction(lock, connect=Session)"),
+    ("sqlalchemy.ext.asyncio", "AsyncEngine", "fenced_transaction_async(lock, connect=engine.connect)"),
+    ("sqlalchemy.ext.asyncio", "async_sessionmaker", "fenced_transaction_async(lock, connect=Session)"),
+)
+
 
 def adapt(connection: Any, table: str) -> Adapter:
     """Return the adapter for a blocking connection or session, or raise `TypeError`."""
@@ -68,6 +78,12 @@ def _is_django(connection: object) -> bool:
 def _unsupported(connection: object, supported: str) -> TypeError:
     """Return the error for an object that is not a supported connection."""
     kind = f"{type(connection).__module__}.{type(connection).__qualname__}"
+    for module, name, call in _POOLS:
+        if is_a(connection, module, name):
+            return TypeError(
+                f"cannot use {kind} for fencing: it is not a single connection; pass your transaction's connection"
+                f" or session, or let the block open one with `{call} as (db, ticket)`"
+            )
     return TypeError(
         f"cannot use {kind} for fencing; pass your transaction's connection or session from {supported}"
     )

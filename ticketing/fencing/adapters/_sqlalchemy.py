@@ -95,10 +95,10 @@ class SqlAlchemy(Adapter):
     def _finish_after_failed_hook(self, error: Exception) -> None:
         """Do the steps that the session has skipped, or it would refuse every further statement."""
         self.committed = True
-        log_failed_callback("after_commit", error)
         if self.connection.expire_on_commit:
             self.connection.expire_all()
         self._root.close()
+        log_failed_callback("after_commit", error)
 
     def abort(self) -> None:
         """Roll back."""

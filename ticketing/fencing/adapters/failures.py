@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import inspect
 import logging
+from itertools import pairwise
+from traceback import walk_tb
 
 from ticketing.fencing.marks import (
     NoTransactionError,
 )
+
+LOGGER = logging.getLogger("ticketing.client")
 
 
 def require_idle(
@@ -39,7 +44,24 @@ def is_database_error(error: BaseException) -> bool:
     )
 
 
+def is_from_signal_handler(error: BaseException) -> bool:
+    """Whether a signal handler raised this. Python calls one with a number and the frame that it interrupts."""
+    for (interrupted, _), (frame, _) in pairwise(walk_tb(error.__traceback__)):
+        names, rest, _, values = inspect.getargvalues(frame)
+        extra = values.get(rest or "")
+        arguments = [*map(values.get, names), *(extra if type(extra) is tuple else ())]
+        if any(second is interrupted and isinstance(first, int) for first, second in pairwise(arguments)):
+            return True
+    return False
+
+
+def log_unless_signal(text: str, error: Exception) -> None:
+    """Log an error that the caller would take for a failed commit. Raise it if it is a signal handler's."""
+    if is_from_signal_handler(error):
+        raise error
+    LOGGER.error(text, exc_info=error)
+
+
 def log_failed_callback(name: str, error: Exception) -> None:
-    """Log an error instead of raising it, because the caller would take it for a failed commit."""
-    text = "the fenced transaction is committed, but an %s callback failed"
-    logging.getLogger("ticketing.client").error(text, name, exc_info=error)
+    """Report the error of a callback that ran after the commit."""
+    log_unless_signal(f"the fenced transaction is committed, but an {name} callback failed", error)
