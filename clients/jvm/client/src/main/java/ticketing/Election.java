@@ -4,7 +4,9 @@ import java.io.InterruptedIOException;
 import java.lang.System.Logger.Level;
 import java.nio.channels.ClosedByInterruptException;
 import java.util.Arrays;
+import java.util.List;
 import java.util.Set;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
@@ -48,6 +50,11 @@ final class Election {
   private volatile boolean told;
   private volatile boolean interruptedAgain;
 
+  // The task's latest lock call, apart from retries. Only the task's thread uses these.
+  private List<String> lastKeys = List.of();
+  private CompletableFuture<?> lastResult = new CompletableFuture<>();
+  private boolean retrying;
+
   Election(TicketBroker broker, EventLoop loop, LockRequest request, LeaderTask task) {
     this.broker = broker;
     reports = loop.reports;
@@ -89,6 +96,30 @@ final class Election {
 
   boolean runsOnCurrentThread() {
     return thread.equals(Thread.currentThread());
+  }
+
+  /**
+   * A task that repeats the call that the stop has ended, and has not handled its interrupt yet, is
+   * retrying. The refusal of that call is not a failed last save.
+   */
+  void noteLockCall(List<String> keys, CompletableFuture<?> result) {
+    if (!runsOnCurrentThread()) {
+      return;
+    }
+    retrying =
+        thread.isInterrupted()
+            && keys.equals(lastKeys)
+            && lastResult.handle((lease, error) -> beganBeforeTheStop(error)).getNow(false);
+    if (!retrying) {
+      lastKeys = keys;
+      lastResult = result;
+    }
+  }
+
+  private boolean beganBeforeTheStop(@Nullable Throwable thrown) {
+    return thrown instanceof TicketException error
+        && isStopped()
+        && error.cutShortSince < elections.stoppedAt;
   }
 
   private boolean isStopped() {
@@ -207,9 +238,8 @@ final class Election {
       return false;
     }
     // A lock call that began before the stop is no last save, however the task wraps its error.
-    if (thrown instanceof TicketException error
-        && isStopped()
-        && error.cutShortSince < elections.stoppedAt) {
+    if (beganBeforeTheStop(thrown)
+        || retrying && thrown instanceof TicketException error && error.kind() == Kind.CLOSED) {
       return true;
     }
     // The drain can refuse a lock before the task sees its interrupt.

@@ -334,6 +334,9 @@ public final class TicketBroker implements AutoCloseable {
     request.checkBudget();
     Origin origin = new Origin(request.keys, loop.reports.contexts());
     Acquire acquire = new Acquire(engine, request, origin, Time.now(), explain);
+    for (Election election : loop.elections.running) {
+      election.noteLockCall(request.keys, acquire.result);
+    }
     return call(acquire.result, acquire::start, acquire::undo);
   }
 

@@ -24,6 +24,7 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.Arguments;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.MethodSource;
 import org.junit.jupiter.params.provider.ValueSource;
 
@@ -293,6 +294,34 @@ class ShutdownTest extends OnANode {
       assertTrue(leaving.drain(LONG));
       assertEquals(lastSave, election.get().getCause() != null);
       assertTrue(election.get().getMessage().endsWith("no order"));
+    }
+  }
+
+  @ParameterizedTest
+  @CsvSource({"retry, true", "retry, false", "save another key, true", "handle the stop, true"})
+  void aRetryOfTheEndedWaitIsNoLastSave(String reaction, boolean drain) throws Exception {
+    try (Ticket busy = broker.lock("shutdown/retried")) {
+      Future<TicketException> election =
+          lead(
+              LockRequest.of("shutdown/retries"),
+              ticket -> {
+                assertThrows(TicketException.class, leaving.asLock(busy.key())::lock);
+                if ("handle the stop".equals(reaction)) {
+                  assertTrue(Thread.interrupted());
+                }
+                TicketLock next =
+                    leaving.asLock("save another key".equals(reaction) ? "ledger" : busy.key());
+                assertThrows(TicketException.class, next::lock);
+                throw new IllegalStateException(
+                    "gave up", assertThrows(TicketException.class, next::lock));
+              });
+      untilWaiting(busy.key(), 1);
+      if (drain) {
+        assertTrue(leaving.drain(LONG));
+      } else {
+        leaving.close();
+      }
+      assertEquals("retry".equals(reaction), election.get().getCause() == null);
     }
   }
 

@@ -62,6 +62,24 @@ class ViewTest extends OnANode {
   }
 
   @Test
+  void aLateUnlockLeavesTheSuccessorOnTheSameViewAlone() throws Exception {
+    TicketLock lock = broker.asLock("late");
+    lock.lock();
+    lose(lock.ticket());
+    other.submit(lock::lock).get();
+    assertEquals(Kind.LEASE_LOST, kindOf(lock::unlock));
+    assertThrows(IllegalMonitorStateException.class, lock::unlock);
+    assertFalse(isFree("late"));
+    other.submit(lock::unlock).get();
+    assertTrue(isFree("late"));
+  }
+
+  @Test
+  void aViewHasNoConditionThatCouldLetASecondThreadIn() {
+    assertThrows(UnsupportedOperationException.class, broker.asLock("condition")::newCondition);
+  }
+
+  @Test
   void aViewReentersTheKeySetThatCoversItAndRefusesOneThatOverlaps() throws Exception {
     TicketLock both = broker.asLock(LockRequest.allOf(List.of("from", "to")));
     TicketLock one = broker.asLock("from");
