@@ -98,8 +98,9 @@ class TestContract(Contract):
         *(Driver(name, lacks=LACKS) for name in ("sql-conn", "pgx", "pgxpool-conn")),
         # lib/pq prepares a statement with parameters in a trip of its own.
         Driver("pq", pooled=True, added_trips=2, lacks=LACKS),
-        # It also hides whether a connection is in a transaction, so the block asks before and after the wait.
-        Driver("pq-conn", added_trips=4, lacks=LACKS),
+        # This one sets binary_parameters, which saves that trip. But lib/pq hides whether a connection is in a
+        # transaction, so the block asks before and after the wait.
+        Driver("pq-conn", added_trips=3, lacks=LACKS),
     )
 
     @pytest.fixture(scope="class")

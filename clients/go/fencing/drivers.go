@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"strings"
 )
 
 // This file recognises the transactions of pgx and GORM by their shape, so that the module depends on neither.
@@ -211,10 +212,10 @@ func pgxStatus(db any) byte {
 	return connection.TxStatus()
 }
 
-// alreadyEnded reports whether a commit or a rollback failed because one of them had been called before.
+// alreadyEnded reports whether a call failed because Commit or Rollback had been called before.
 func alreadyEnded(err error) bool {
 	// Only an import of pgx could name its ErrTxClosed.
-	return errors.Is(err, sql.ErrTxDone) || err != nil && err.Error() == "tx is closed"
+	return errors.Is(err, sql.ErrTxDone) || err != nil && strings.HasSuffix(err.Error(), "tx is closed")
 }
 
 // endsOf returns the two ways to end a transaction, or nil for an unknown type. Both pgx and lib/pq report a commit that

@@ -96,25 +96,31 @@ func transact[Tx any, T Ticket[T]](
 	if err = Advance(ctx, tx, ticket, options...); err != nil {
 		return withLoss(withCancellation(ctx, err), ticket)
 	}
-	err = withCancellation(ctx, work(ctx, tx, ticket))
-	if err == nil && ctx.Err() != nil {
-		err = fmt.Errorf("fencing: rolled back, because the context ended or the ticket was given up: %w", ctx.Err())
-	}
-	if err == nil {
-		if err = commit(); alreadyEnded(err) {
-			return fmt.Errorf("%w: %w", errEndedByWork, err)
+	if err = work(ctx, tx, ticket); err != nil {
+		// Work's own errors stay as they are, because callers may compare them with ==.
+		if alreadyEnded(err) && alreadyEnded(rollback()) {
+			err = endedByWork(err)
 		}
-		return err
+		return withLoss(withCancellation(ctx, err), ticket)
 	}
-	if alreadyEnded(rollback()) {
-		err = fmt.Errorf("%w: %w", errEndedByWork, err)
+	if err = ctx.Err(); err != nil {
+		if alreadyEnded(rollback()) {
+			return withLoss(endedByWork(err), ticket)
+		}
+		err = fmt.Errorf("fencing: rolled back, because the context ended or the ticket was given up: %w", err)
+		return withLoss(err, ticket)
 	}
-	return withLoss(err, ticket)
+	if err = commit(); alreadyEnded(err) {
+		return endedByWork(err)
+	}
+	return err
 }
 
 // Work gets the driver's own transaction, so nothing can refuse its Commit. The driver refuses all later statements.
-var errEndedByWork = errors.New("fencing: the function ended the transaction itself, and if it called Commit, " +
-	"its writes are stored; leave Commit and Rollback to fencing.Transaction")
+func endedByWork(err error) error {
+	return fmt.Errorf("fencing: the function ended the transaction itself, and if it called Commit, its writes are "+
+		"stored; leave Commit and Rollback to fencing.Transaction: %w", err)
+}
 
 // withCancellation adds the end of ctx to the errors that lib/pq reports in its place.
 func withCancellation(ctx context.Context, err error) error {

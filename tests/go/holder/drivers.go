@@ -83,6 +83,9 @@ func open(c command) *database {
 	} else if c.PgBouncer {
 		url += "?default_query_exec_mode=exec"
 	}
+	if c.Driver == "pq-conn" {
+		url += "?binary_parameters=yes"
+	}
 	switch c.Driver {
 	case "pgx":
 		conn := must(pgx.Connect(ctx, url))

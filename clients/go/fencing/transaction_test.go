@@ -1,0 +1,79 @@
+package fencing_test
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"strings"
+	"testing"
+
+	"ticketing"
+	"ticketing/fencing"
+	"ticketing/ticketingtest"
+)
+
+// A fakeTx has the shape of a pgx.Tx on an empty marks table. tests/go/test_fencing.py uses the real drivers.
+type fakeTx struct{ ending string }
+
+func (tx *fakeTx) QueryRow(context.Context, string, ...any) *fakeTx { return tx }
+func (tx *fakeTx) Scan(...any) error                                { return nil }
+func (tx *fakeTx) Commit(context.Context) error                     { return tx.end("commit") }
+func (tx *fakeTx) Rollback(context.Context) error                   { return tx.end("rollback") }
+
+func (tx *fakeTx) end(how string) error {
+	if tx.ending != "" {
+		return sql.ErrTxDone
+	}
+	tx.ending = how
+	return nil
+}
+
+// sell runs work under a ticket that needs no node, and returns how the transaction ended.
+func sell(t *testing.T, work func(context.Context, *fakeTx, *ticketing.Ticket) error) (string, error) {
+	ticket, tx := ticketingtest.NewTicket(t, "seat", 7), new(fakeTx)
+	lock := func(context.Context) (*ticketing.Ticket, error) { return ticket, nil }
+	err := fencing.Transaction(t.Context(), lock, func(context.Context) (*fakeTx, error) { return tx, nil }, work)
+	if ticket.Held() {
+		t.Error("the ticket was not released")
+	}
+	return tx.ending, err
+}
+
+func TestATestsTicketCommitsUnlessItIsLost(t *testing.T) {
+	ending, err := sell(t, func(context.Context, *fakeTx, *ticketing.Ticket) error { return nil })
+	if ending != "commit" || err != nil {
+		t.Errorf("while held: %s, %v", ending, err)
+	}
+	ending, err = sell(t, func(_ context.Context, _ *fakeTx, ticket *ticketing.Ticket) error {
+		ticketingtest.Lose(t, ticket)
+		return nil
+	})
+	if ending != "rollback" || !errors.Is(err, ticketing.ErrLeaseLost) {
+		t.Errorf("after a loss: %s, %v", ending, err)
+	}
+}
+
+func TestACommitByWorkIsNotReportedAsARollback(t *testing.T) {
+	for _, lost := range []bool{false, true} {
+		_, err := sell(t, func(ctx context.Context, tx *fakeTx, ticket *ticketing.Ticket) error {
+			if lost {
+				ticketingtest.Lose(t, ticket)
+			}
+			return tx.Commit(ctx)
+		})
+		if err == nil || !strings.Contains(err.Error(), "its writes are stored") {
+			t.Errorf("lost=%v: got %v", lost, err)
+		}
+	}
+}
+
+func TestWorkThatRollsBackKeepsItsOwnError(t *testing.T) {
+	soldOut := errors.New("sold out")
+	_, err := sell(t, func(ctx context.Context, tx *fakeTx, _ *ticketing.Ticket) error {
+		tx.Rollback(ctx)
+		return soldOut
+	})
+	if err != soldOut {
+		t.Errorf("got %v", err)
+	}
+}
