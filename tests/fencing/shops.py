@@ -61,8 +61,9 @@ def open_psycopg2(url, autocommit):
 
 @contextmanager
 def open_pymysql(url, autocommit, begin=False, **options):
+    options |= url.translate_connect_args(username="user")
     with pymysql.connect(
-        database=url.database, autocommit=autocommit or begin, ssl_disabled=True, **url.query, **options
+        autocommit=autocommit or begin, ssl_disabled=True, **url.query, **options
     ) as connection:
         if begin and not autocommit:
             connection.begin()
@@ -80,7 +81,9 @@ def open_django(url, autocommit, proxy=True):
         "ENGINE": "django.db.backends." + url.get_backend_name().replace("sqlite", "sqlite3"),
         "NAME": url.database,
         "USER": url.username,
-        "HOST": "".join(url.query.values()),
+        "HOST": url.host or "".join(url.query.values()),
+        "PORT": url.port,
+        "OPTIONS": _no_tls(url.drivername),
     }
     wrapper = db.connections["default"] = db.ConnectionHandler({"default": options})["default"]
     wrapper.force_debug_cursor = True  # As with DEBUG, which formats every query for the log.
@@ -92,11 +95,15 @@ def open_django(url, autocommit, proxy=True):
         del db.connections["default"]
 
 
-def new_engine(url, driver=None, autocommit=False, create=create_engine):
+def _no_tls(driver):
+    """PyMySQL would load the system's certificates for every connection."""
+    return {"ssl_disabled": True} if "pymysql" in driver else {}
+
+
+def new_engine(url, driver=None, autocommit=False, create=create_engine, **options):
     name = driver or url.drivername.replace("postgresql", "postgresql+psycopg")
-    return create(
-        url.set(drivername=name), poolclass=NullPool, isolation_level="AUTOCOMMIT" if autocommit else None
-    )
+    options = {"poolclass": NullPool, "connect_args": _no_tls(name)} | options
+    return create(url.set(drivername=name), isolation_level="AUTOCOMMIT" if autocommit else None, **options)
 
 
 @contextmanager

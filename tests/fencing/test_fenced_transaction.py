@@ -1,4 +1,4 @@
-"""The rules of "What the block guarantees" in docs/guides/fencing.md, on real databases and real nodes."""
+"""What the table in `contract` leaves out: the features of Python's drivers, anyio, and signals at every point."""
 
 # ruff: noqa: PT012 - the block under test has several statements
 
@@ -20,14 +20,14 @@ import pytest
 from django.db import transaction
 from sqlalchemy import Column, Integer, event
 from sqlalchemy.exc import IntegrityError
-from sqlalchemy.orm import Session, declarative_base, sessionmaker
+from sqlalchemy.orm import Session, declarative_base
 
 from tests.fencing.shops import BusinessError
-from tests.fencing.tills import TILLS, Till
+from tests.fencing.tills import TILLS, Till, done, enter
 from tests.support.fenced_writes import until_one_transaction_waits
 from tests.support.interrupts import Interrupted, Interrupter, arrives
 from tests.support.waiting import until, until_async, until_sync
-from ticketing import LeaseLost, LockTimeout, Ticket, TicketBroker
+from ticketing import FakeTicket, LeaseLost, LockTimeout, Ticket
 from ticketing.fencing import (
     NoTransactionError,
     StaleTokenError,
@@ -44,6 +44,10 @@ def on(*tills):
 
 
 POSTGRESQL = [each for each in TILLS if each[0] == "postgresql"]
+GUARDED = [
+    ("postgresql", name)
+    for name in ("psycopg", "psycopg2", "psycopg2-autocommit", "asyncpg", "async-psycopg")
+]
 ASYNC = [each for each in TILLS if each[1].startswith("async")]
 ASYNC_POSTGRESQL = [each for each in ASYNC if each in POSTGRESQL]
 
@@ -81,132 +85,162 @@ async def assert_usable(till, broker):
     assert till.sold() == [*before, 99]
 
 
-@on(*TILLS)
-def test_the_block_commits_or_rolls_back_before_it_releases(till, broker, monkeypatch):
-    at_release, let_go = [], Ticket._let_go
+@on(("sqlite", "sqlite3"))
+def test_a_stale_token_is_a_lost_lease_also_after_pickling(till):
+    till.outside("INSERT INTO ticketing_marks VALUES ('key', 9)")
+    with (
+        pytest.raises(StaleTokenError) as stale,
+        fenced_transaction(FakeTicket(), connect=till.engine.connect),
+    ):
+        pytest.fail("the body ran")
+    copy = pickle.loads(pickle.dumps(stale.value))
+    assert isinstance(copy, LeaseLost)
+    assert (copy.mark, copy.kind, copy.http_status) == (9, "lease_lost", 503)
 
-    def note_release(ticket):
-        # This would wait if the transaction still locked the mark.
-        till.outside("UPDATE ticketing_marks SET token = token")
-        at_release.append(till.sold())
-        let_go(ticket)
 
+@on(
+    *GUARDED,
+    ("postgresql", "session"),
+    ("postgresql", "async-session"),
+    ("sqlite", "sqlalchemy"),
+    ("mysql", "pymysql"),
+)
+def test_a_commit_in_the_body_is_refused_before_it_happens(till, broker):
     async def scenario():
-        async with till.fenced(broker.lock("seat")) as ticket:
-            await till.sell(1)
-            assert till.sold() == []
-        assert till.outside("SELECT token FROM ticketing_marks") == [ticket.token]
-        with pytest.raises(BusinessError):
-            async with till.fenced(broker.lock("seat")):
-                await till.sell(2)
-                raise BusinessError
-        assert at_release == [[1], [1]]
-        assert till.outside("SELECT token FROM ticketing_marks") == [ticket.token]
-        await assert_usable(till, broker)
-
-    monkeypatch.setattr(Ticket, "_let_go", note_release)
-    till.run(scenario)
-
-
-@on(*TILLS)
-def test_a_stale_token_and_a_lost_lease_roll_back(till, broker, node):
-    async def scenario():
-        till.outside(f"INSERT INTO ticketing_marks VALUES ('stale', {2**53 - 1})")
-        with pytest.raises(StaleTokenError) as stale:
-            async with till.fenced(broker.lock("stale")):
-                pytest.fail("the body ran")
-        copy = pickle.loads(pickle.dumps(stale.value))
-        assert isinstance(copy, LeaseLost)
-        assert (copy.mark, copy.kind, copy.http_status) == (2**53 - 1, "lease_lost", 503)
-        with pytest.raises(LeaseLost, match="rolled back"):
-            async with till.fenced(broker.lock("seat")) as ticket:
-                await till.sell(1)
-                node.expire("seat")
-                assert not (
-                    await ticket.extend() if till.driver.startswith("async") else ticket.extend_sync()
-                )
-        assert till.sold() == []
-        await assert_usable(till, broker)
-
-    till.run(scenario)
-
-
-@on(*TILLS)
-def test_an_open_transaction_is_refused_before_the_lock_and_left_alone(till):
-    async def scenario():
-        with transaction.atomic() if till.driver == "django" else contextlib.nullcontext():
-            if till.driver.endswith(("autocommit", "=True", "level", "pipeline", "asyncpg")):
-                await till.execute("BEGIN")
-            await till.sell(1)
-            with pytest.raises(ValueError, match="already in a transaction"):
-                async with till.fenced(closed.lock("seat")):
-                    pass
-            assert till.sold() == []
-            if "pipeline" not in till.driver:
-                with pytest.raises(Exception, match=r"(?i)unique|duplicate"):
-                    await till.sell(1)
-            if till.driver != "django":
-                await till.execute("ROLLBACK")
-
-    (closed := TicketBroker(["127.0.0.1:1"])).close()
-    till.run(scenario)
-
-
-@on(("postgresql", "psycopg"))
-def test_a_transaction_that_begins_during_the_wait_is_refused_and_left_alone(till, node, patient):
-    def record(event):
-        if event.kind == "acquired":
-            till.connection.execute("INSERT INTO sold VALUES (1)")
-
-    async def scenario():
-        with pytest.raises(ValueError, match="already in a transaction"):
-            async with till.fenced(broker.lock("seat")):
-                await till.sell(2)
-        assert_released(broker)
-        till.connection.commit()
-        assert till.sold() == [1]
-
-    with node.broker(on_event=record) as broker:
-        till.run(scenario)
-
-
-@on(*TILLS)
-def test_a_transaction_that_failed_or_ended_in_the_block_is_not_reported_as_committed(till, broker):
-    async def scenario():
-        with pytest.raises((NoTransactionError, psycopg.errors.UniqueViolation)) as failure:
+        with pytest.raises(Exception, match="cannot commit inside a fenced transaction"):
             async with till.fenced(broker.lock("seat")):
                 await till.sell(1)
-                with contextlib.suppress(Exception):
-                    # MySQL rolls back in this way after a deadlock.
-                    await (till.sell(1) if till.database == "postgresql" else till.execute("ROLLBACK"))
-        assert failure.type is NoTransactionError or "pipeline" in till.driver
-        assert till.sold() == []
-        await assert_usable(till, broker)
-
-    till.run(scenario)
-
-
-@on(("postgresql", "psycopg2"), ("postgresql", "session"), ("mysql", "pymysql"), ("sqlite", "sqlite3"))
-def test_writes_after_a_rollback_in_the_block_are_not_committed_without_their_mark(till, broker):
-    async def scenario():
-        with pytest.raises(NoTransactionError):
-            async with till.fenced(broker.lock("seat")):
-                till.connection.rollback()
-                await till.sell(1)
+                await (till.execute("COMMIT") if "pg" in till.driver else done(till.connection.commit()))
         await assert_usable(till, broker)
         assert till.sold() == [99]
 
     till.run(scenario)
 
 
-@on(*POSTGRESQL, ("sqlite", "sqlite3"), ("sqlite", "django"), ("sqlite", "sqlalchemy"))
+@on(*GUARDED)
+def test_the_body_may_close_all_cursors_and_nest_a_block_but_not_replace_the_transaction(till, broker):
+    async def scenario():
+        async with till.fenced(broker.lock("seat")):
+            await till.sell(1)
+            if hasattr(till.connection, "transaction"):
+                with contextlib.suppress(BusinessError):
+                    async with contextlib.AsyncExitStack() as stack:
+                        await enter(stack, till.connection.transaction())
+                        await till.sell(2)
+                        raise BusinessError
+            await till.execute("CLOSE ALL")
+        with pytest.raises(NoTransactionError):
+            async with till.fenced(broker.lock("seat")):
+                await till.execute("ROLLBACK; BEGIN")
+                await till.sell(3)
+        assert till.sold() == [1]
+
+    till.run(scenario)
+
+
+@on(("postgresql", "psycopg"), ("mysql", "pymysql"), ("mysql", "pymysql-autocommit"))
+def test_a_read_only_connection_stays_so(till):
+    async def scenario():
+        if till.driver == "psycopg":
+            till.connection.read_only = True
+        else:
+            await till.execute("SET SESSION TRANSACTION READ ONLY")
+        with pytest.raises(Exception, match=r"(?i)read.only transaction"):
+            async with till.fenced(FakeTicket()):
+                pytest.fail("the body ran")
+
+    till.run(scenario)
+
+
+@on(("mysql", "pymysql"))
+def test_the_readers_of_a_new_key_survive_the_first_ones_rollback(till):
+    def read():
+        with fenced_transaction(FakeTicket(shared=True), connect=till.engine.connect):
+            return "read"
+
+    waiting = (
+        "SELECT count(*) FROM information_schema.processlist WHERE info RLIKE '^(INSERT|SELECT GET_LOCK)'"
+    )
+    with (
+        ThreadPoolExecutor(3) as threads,
+        contextlib.suppress(BusinessError),
+        fenced_transaction(FakeTicket(shared=True), connect=till.engine.connect),
+    ):
+        others = [threads.submit(read) for _ in range(3)]
+        until_sync(lambda: till.outside(waiting) == [3], "the other readers wait")
+        raise BusinessError
+    assert [each.result() for each in others] == ["read"] * 3
+
+
+@on(("sqlite", "django"), ("sqlite", "session"))
+def test_a_time_limit_in_a_commit_callback_reaches_the_caller(till, broker):
+    def time_is_up(*_):
+        raise BusinessError
+
+    def callback(*_):
+        signal.raise_signal(signal.SIGUSR1)
+
+    async def scenario():
+        with pytest.raises(BusinessError) as limit:
+            async with till.fenced(broker.lock("seat")):
+                await till.sell(1)
+                if till.driver == "django":
+                    transaction.on_commit(callback)
+                else:
+                    event.listen(till.connection(), "after_commit", callback, once=True)
+        assert limit.value.__notes__ == ["The fenced transaction is committed."]
+        await assert_usable(till, broker)
+        assert till.sold() == [1, 99]
+
+    previous = signal.signal(signal.SIGUSR1, time_is_up)
+    try:
+        till.run(scenario)
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+
+
+@on(("postgresql", "django"))
+@pytest.mark.parametrize("fails", [False, True])
+def test_the_idle_limit_ends_with_a_block_in_a_tests_transaction(till, fails):
+    def check(db, cursor):
+        cursor.execute("SET LOCAL idle_in_transaction_session_timeout = '7min'")
+        with contextlib.suppress(BusinessError), fenced_transaction(FakeTicket(), db, idle_timeout=50):
+            assert cursor.execute("SHOW idle_in_transaction_session_timeout").fetchone() == ("50s",)
+            if fails:
+                raise BusinessError
+        assert cursor.execute("SHOW idle_in_transaction_session_timeout").fetchone() == ("7min",)
+
+    async def scenario():
+        test_case = transaction.atomic()
+        test_case._from_testcase = True
+        with test_case:
+            check(till.connection, till.connection.cursor())
+
+    till.run(scenario)
+    with till.engine.begin() as outer:
+        check(Session(outer, join_transaction_mode="create_savepoint"), outer.connection.cursor())
+
+
+@on(*(each for each in TILLS if each not in POSTGRESQL))
+def test_a_transaction_that_the_database_rolled_back_is_not_reported_as_committed(till, broker):
+    async def scenario():
+        with pytest.raises(NoTransactionError):
+            async with till.fenced(broker.lock("seat")):
+                await till.sell(1)
+                await till.execute("ROLLBACK")  # MySQL does this after a deadlock.
+        assert till.sold() == []
+        await assert_usable(till, broker)
+
+    till.run(scenario)
+
+
+@on(("sqlite", "sqlite3"), ("sqlite", "django"), ("sqlite", "sqlalchemy"))
 def test_a_failed_commit_raises_and_releases(till, broker):
     till.outside("CREATE TABLE paid (seat INTEGER REFERENCES sold DEFERRABLE INITIALLY DEFERRED)")
 
     async def scenario():
-        if till.database == "sqlite":
-            await till.execute("PRAGMA foreign_keys = ON")
-            till.connection.commit()
+        await till.execute("PRAGMA foreign_keys = ON")
+        till.connection.commit()
         with pytest.raises(Exception, match=r"(?i)foreign key"):
             async with till.fenced(broker.lock("seat")):
                 await till.sell(1)
@@ -297,24 +331,6 @@ def test_a_session_flushes_inside_the_block_and_refuses_an_outer_transaction(til
     assert till.sold() == [1, 2]
 
 
-@on(("sqlite", "session"))
-@pytest.mark.parametrize(("hook", "sold"), [("before_commit", [99]), ("after_commit", [1, 99])])
-def test_a_sessions_hook_fails_the_block_only_before_the_commit(till, broker, caplog, hook, sold):
-    def fail(_session):
-        raise BusinessError
-
-    new_session = sessionmaker(till.engine)
-    event.listen(new_session, hook, fail, once=True)
-    outcome = pytest.raises(BusinessError) if hook == "before_commit" else contextlib.nullcontext()
-    with new_session() as session:
-        with outcome, fenced_transaction(broker.lock("seat"), session):
-            session.connection().exec_driver_sql("INSERT INTO sold VALUES (1)")
-        with fenced_transaction(broker.lock("seat"), session):
-            session.connection().exec_driver_sql("INSERT INTO sold VALUES (99)")
-    assert till.sold() == sold
-    assert ("BusinessError" in caplog.text) == (hook == "after_commit")
-
-
 # --- Faults
 
 FROZEN_HOLDER = """
@@ -325,7 +341,7 @@ from ticketing.fencing import fenced_transaction
 
 with TicketBroker.from_config(sys.argv[1]) as broker, create_engine(sys.argv[2]).connect() as db:
     try:
-        with fenced_transaction(broker.lock("seat", lease=2), db, idle_timeout=eval(sys.argv[3])):
+        with fenced_transaction(broker.lock("seat", lease=2), db):
             db.exec_driver_sql("INSERT INTO sold VALUES (1)")
             print("selling", flush=True)
             os.kill(os.getpid(), signal.SIGSTOP)
@@ -334,10 +350,9 @@ with TicketBroker.from_config(sys.argv[1]) as broker, create_engine(sys.argv[2])
 """
 
 
-@on(("postgresql", "psycopg"), ("mysql", "pymysql"))
-@pytest.mark.parametrize("idle_timeout", [1, None])
-def test_a_frozen_holder_sells_nothing(till, broker, node, idle_timeout):
-    command = [sys.executable, "-c", FROZEN_HOLDER, node.config, str(till.engine.url), str(idle_timeout)]
+@on(("postgresql", "psycopg"))
+def test_a_frozen_holder_without_an_idle_limit_sells_nothing(till, broker, node):
+    command = [sys.executable, "-c", FROZEN_HOLDER, node.config, str(till.engine.url)]
     with (
         subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as holder,
         ThreadPoolExecutor(1) as thread,
@@ -346,37 +361,14 @@ def test_a_frozen_holder_sells_nothing(till, broker, node, idle_timeout):
             assert holder.stdout.readline() == "selling\n"
             assert_released(broker)
             successor = thread.submit(till.run, lambda: assert_usable(till, broker))
-            if idle_timeout:
-                successor.result(30)
-            else:  # The frozen transaction still locks the mark.
-                until_sync(lambda: held(broker), "the successor has the key")
-                assert not successor.done()
+            until_sync(lambda: held(broker), "the successor has the key")
+            assert not successor.done()  # The frozen transaction still locks the mark.
             holder.send_signal(signal.SIGCONT)
             assert holder.stdout.read() == "not sold\n"
         finally:
             holder.kill()
         successor.result(30)
     assert till.sold() == [99]
-
-
-@on(("postgresql", "asyncpg"))
-def test_sales_stand_when_the_leader_and_then_the_cluster_die(till, make_cluster):
-    async def scenario():
-        cluster = make_cluster()
-        cluster.start()
-        leader = await cluster.wait_healthy(90)
-        async with TicketBroker.from_config(cluster.folder) as broker:
-            async with till.fenced(broker.lock("seat")):
-                await till.sell(1)
-                leader.kill()
-            async with till.fenced(broker.lock("seat", wait=25)):
-                await till.sell(2)
-                for each in cluster.others(leader):
-                    each.kill()
-            assert not await broker.settled(0)  # The block did not wait for its release.
-        assert till.sold() == [1, 2]
-
-    till.run(scenario)
 
 
 @on(("postgresql", "psycopg"), ("postgresql", "asyncpg"))
@@ -398,18 +390,15 @@ def test_a_sale_stands_if_its_broker_closes_or_its_lease_ends_unnoticed(till, br
 
 
 @on(*ASYNC)
-@pytest.mark.parametrize("cause", ["timeout", "anyio", "loss"])
+@pytest.mark.parametrize("cause", ["anyio", "loss"])
 def test_a_cancellation_in_the_body_rolls_back(till, broker, node, cause):
     async def scenario():
-        with contextlib.suppress(TimeoutError, LeaseLost), anyio.CancelScope() as scope:
+        with contextlib.suppress(LeaseLost), anyio.CancelScope() as scope:
             async with (
-                asyncio.timeout(None) as limit,
                 till.fenced(broker.lock("seat", cancel_on_loss=True)) as ticket,
             ):
                 await till.sell(1)
-                if cause == "timeout":
-                    limit.reschedule(0)
-                elif cause == "anyio":
+                if cause == "anyio":
                     scope.cancel()
                 else:
                     node.expire("seat")
@@ -504,23 +493,6 @@ def test_a_cancelled_task_does_not_wait_for_ever_for_a_commit(till, broker, monk
 
 
 # --- Signals
-
-
-@on(*(each for each in TILLS if each not in ASYNC))
-def test_ctrl_c_rolls_back(till, broker):
-    async def scenario():
-        with pytest.raises(KeyboardInterrupt):
-            async with till.fenced(broker.lock("seat")):
-                await till.sell(1)
-                signal.raise_signal(signal.SIGINT)
-        await assert_usable(till, broker)
-        assert till.sold() == [99]
-
-    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
-    try:
-        till.run(scenario)
-    finally:
-        signal.signal(signal.SIGINT, previous)
 
 
 @pytest.fixture

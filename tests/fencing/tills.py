@@ -11,7 +11,9 @@ from contextlib import asynccontextmanager, closing, contextmanager
 from functools import partial
 from inspect import isawaitable
 
+import asyncpg
 import psycopg
+from psycopg_pool import AsyncConnectionPool, ConnectionPool
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import scoped_session, sessionmaker
@@ -20,10 +22,12 @@ from tests.fencing import shops
 from tests.fencing.shops import STOCK, new_engine
 from ticketing.fencing import create_marks, fenced_transaction, fenced_transaction_async
 
+ONE_CONNECTION = {"poolclass": None, "pool_size": 1, "max_overflow": 0}
+
 
 @contextmanager
 def open_sqlite(url, **options):
-    with closing(sqlite3.connect(url.database, timeout=20, **options)) as connection:
+    with closing(sqlite3.connect(url.database, timeout=20, check_same_thread=False, **options)) as connection:
         yield connection, connection.execute
 
 
@@ -41,11 +45,20 @@ def open_engine(url, driver=None):
 
 
 @contextmanager
+def pooled_engine(url, **options):
+    engine = new_engine(url, **ONE_CONNECTION, **options)
+    try:
+        yield engine
+    finally:
+        engine.dispose()
+
+
+@contextmanager
 def open_session(url):
-    engine = new_engine(url)
-    scope = scoped_session(sessionmaker(binds={STOCK: engine}))
-    with scope():
-        yield scope, lambda sql: scope.execute(text(sql), bind_arguments={"bind": engine})
+    with pooled_engine(url) as engine:
+        scope = scoped_session(sessionmaker(binds={STOCK: engine}), lambda: "one scope")
+        with scope():
+            yield scope, lambda sql: scope.execute(text(sql), bind_arguments={"bind": engine})
 
 
 @asynccontextmanager
@@ -65,10 +78,53 @@ async def open_async_engine(url, driver=None):
 
 @asynccontextmanager
 async def open_async_session(url, driver):
-    engine = new_engine(url, driver, create=create_async_engine)
-    scope = async_scoped_session(async_sessionmaker(engine), asyncio.current_task)
-    async with scope():
-        yield scope, lambda sql: scope.execute(text(sql))
+    async with async_sessions(url, driver) as sessions:
+        scope = async_scoped_session(sessions, lambda: "one scope")
+        async with scope():
+            yield scope, lambda sql: scope.execute(text(sql))
+
+
+@asynccontextmanager
+async def async_sessions(url, driver="postgresql+psycopg", **options):
+    engine = new_engine(url, driver, create=create_async_engine, connect_args=options, **ONE_CONNECTION)
+    try:
+        yield async_sessionmaker(engine)
+    finally:
+        await engine.dispose()
+
+
+@asynccontextmanager
+async def asyncpg_pool(url, **options):
+    async with asyncpg.create_pool(str(url), min_size=1, max_size=1, **options) as pool:
+        yield pool.acquire
+
+
+@asynccontextmanager
+async def async_psycopg_pool(url, **options):
+    async with AsyncConnectionPool(str(url), min_size=1, kwargs=options, open=False) as pool:
+        yield pool.connection
+
+
+@contextmanager
+def psycopg_pool(url, **options):
+    with ConnectionPool(str(url), min_size=1, kwargs=options, open=False) as pool:
+        yield pool.connection
+
+
+@contextmanager
+def engine_pool(url, **options):
+    with pooled_engine(url, connect_args=options) as engine:
+        yield engine.connect
+
+
+POOLS = {
+    "asyncpg-pool": asyncpg_pool,
+    "psycopg-pool": psycopg_pool,
+    "async-psycopg-pool": async_psycopg_pool,
+    "engine-pool": engine_pool,
+    "async-session-pool": async_sessions,
+}
+"""Each yields a `connect` function for a pool of one PostgreSQL connection."""
 
 
 _PORTABLE = {
@@ -110,6 +166,22 @@ OPENERS = {
 TILLS = [(database, driver) for database, drivers in OPENERS.items() for driver in drivers]
 
 
+async def done(result):
+    return await result if isawaitable(result) else result
+
+
+async def enter(stack, manager):
+    if hasattr(manager, "__aenter__"):
+        return await stack.enter_async_context(manager)
+    return stack.enter_context(manager)
+
+
+def run_blocking(coroutine):
+    with contextlib.suppress(StopIteration):
+        coroutine.send(None)
+        raise AssertionError("the coroutine suspended")
+
+
 class Till:
     """Sells seats through one connection, and reads the committed sales through another."""
 
@@ -130,9 +202,8 @@ class Till:
 
         if self.driver.startswith("async"):
             return asyncio.run(run_async())
-        with self._manager as (self.connection, self._execute), contextlib.suppress(StopIteration):
-            scenario().send(None)
-            raise AssertionError("the scenario suspended")
+        with self._manager as (self.connection, self._execute):
+            return run_blocking(scenario())
 
     @asynccontextmanager
     async def fenced(self, lock, **options):
@@ -144,8 +215,7 @@ class Till:
                 yield ticket
 
     async def execute(self, sql):
-        if isawaitable(result := self._execute(sql)):
-            await result
+        await done(self._execute(sql))
 
     async def sell(self, seat):
         await self.execute(f"INSERT INTO sold VALUES ({seat})")

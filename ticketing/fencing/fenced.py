@@ -7,6 +7,7 @@ transaction lies inside an ordinary block of the lock. Closing the generator the
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import (
     AbstractAsyncContextManager,
@@ -29,14 +30,15 @@ from ticketing.fencing.adapters._base import Adapter, AsyncAdapter
 from ticketing.fencing.adapters.failures import (
     LOGGER,
     is_database_error,
+    raise_hidden_signal,
 )
 from ticketing.fencing.borrowing import Borrower
-from ticketing.fencing.marks import SQLITE, TABLE, Marks, StaleTokenError, idle_statements, marks_schema
+from ticketing.fencing.marks import SQLITE, TABLE, Marks, StaleTokenError, idle_milliseconds, marks_schema
 from ticketing.fencing.shield import Shield
 
 C = TypeVar("C")
 
-_NO_ROLLBACK = "could not be rolled back, so close its connection"
+_NO_ROLLBACK = "could not be rolled back, so its connection was closed"
 _NO_RELEASE = "is committed, but its release failed"
 
 _abandoned: set[asyncio.Future[None]] = set()
@@ -74,6 +76,9 @@ def fenced_transaction(
     Django's `on_commit` callbacks and SQLAlchemy's `after_commit` hooks run before the release, so they must not wait
     for the same lock. The block logs their errors, because the commit stands.
 
+    After the marks, the block rereads the columns that a SQLAlchemy session has loaded. It leaves collections and
+    versioned objects as they are, and logs a warning once for each. In Django, query again inside the block.
+
     Tests can run the block inside Django's `TestCase`, or on a SQLAlchemy session with
     `join_transaction_mode="create_savepoint"`.
 
@@ -91,7 +96,8 @@ def fenced_transaction(
         TicketError: The lock was not acquired. `LeaseLost` means that the lease ended before the commit. If the
             database found that out, the error is also a `StaleTokenError`.
         NoTransactionError: The transaction failed or ended inside the block, as after Django's `set_rollback(True)`,
-            or SQLAlchemy is in `AUTOCOMMIT` mode. Leave the commit and the rollback to the block.
+            or SQLAlchemy is in `AUTOCOMMIT` mode. Leave the commit and the rollback to the block. Most drivers
+            refuse a `commit()` in the body, with this error or their own. sqlite3 cannot.
         ValueError: The connection is already in a transaction, or an argument is invalid.
         TypeError: The lock, the driver or the database is not supported.
 
@@ -153,7 +159,7 @@ class _Call(NamedTuple):
                 " calling it, such as connect=pool.acquire, pool.connection or engine.connect"
             )
         marks_schema(SQLITE, self.table)
-        idle_statements(SQLITE, self.idle_timeout)
+        idle_milliseconds(self.idle_timeout)
         return self
 
 
@@ -197,7 +203,7 @@ def _log(ticket: Ticket, what: str, error: BaseException) -> None:
 
 
 def _steps(lock: Lock | FakeTicket, call: _Call) -> Generator[Any]:
-    borrower = Borrower()
+    borrower, handled = Borrower(), sys.exception()
     adapter: Any = None if call.connect else _idle(call.connection, call.table)
     try:
         with lock as ticket:
@@ -206,6 +212,8 @@ def _steps(lock: Lock | FakeTicket, call: _Call) -> Generator[Any]:
                 connection = borrower.take(call.connect)
                 adapter, result = _idle(connection, call.table), (connection, ticket)
                 _require_lease(ticket)
+            elif not adapter.joins_late_transaction:
+                adapter.require_idle()  # Other code may have used the connection during the wait.
             try:
                 _start(adapter, Marks.of(ticket, call.table, call.idle_timeout))
                 yield result
@@ -225,7 +233,10 @@ def _steps(lock: Lock | FakeTicket, call: _Call) -> Generator[Any]:
                 raise
     except BaseException as error:
         if not (adapter and adapter.committed and isinstance(error, TicketError)):
+            if adapter and adapter.committed:
+                error.add_note("The fenced transaction is committed.")
             borrower.give_back(error)
+            raise_hidden_signal(error, handled)
             raise
         _log(ticket, _NO_RELEASE, error)  # type: ignore[possibly-undefined]
     borrower.give_back(None)
@@ -238,7 +249,6 @@ def _idle(connection: object, table: str) -> Adapter:
 
 
 def _start(adapter: Adapter, marks: Marks) -> None:
-    adapter.begin()
     try:
         adapter.start(marks)
     except StaleTokenError as stale:
@@ -302,6 +312,8 @@ async def _async_steps(lock: Lock | FakeTicket, call: _Call) -> AsyncGenerator[A
                 connection = await borrower.take_async(call.connect)
                 adapter, result = await _idle_async(connection, call.table), (connection, ticket)
                 _require_lease(ticket)
+            else:
+                await adapter.require_idle()
             try:
                 await _start_async(adapter, Marks.of(ticket, call.table, call.idle_timeout), shield)
                 yield result
@@ -334,10 +346,8 @@ async def _idle_async(connection: object, table: str) -> AsyncAdapter:
 
 
 async def _start_async(adapter: AsyncAdapter, marks: Marks, shield: Shield) -> None:
-    await shield.finish(adapter.begin)
-    shield.raise_cancellation()
     try:
-        await adapter.start(marks)
+        await adapter.start(marks, shield)
     except StaleTokenError as stale:
         raise _StaleLeaseError(*stale.args) from None
 

@@ -33,14 +33,8 @@ _COLUMNS = {
     MYSQL: f"(`key` VARBINARY({_MYSQL_KEY_BYTES}) PRIMARY KEY, token BIGINT NOT NULL) ENGINE=InnoDB",
 }
 
-# PostgreSQL cannot share the lock on a row that is missing or uncommitted. Until a key has been written, its readers
-# and writers therefore also take an advisory lock.
-_UNWRITTEN = "WHERE NOT EXISTS (SELECT FROM {0} WHERE key = :key AND token > 0)"
-
-# PostgreSQL infers one type for all uses of a parameter. The casts of `:key` let the column be `varchar` too.
-
 # Each sequence locks the row, raises the mark, and returns it. Row counts are no substitute: MySQL reports the same
-# count for an equal and a stale token, and a psycopg pipeline reports none.
+# count for an equal and a stale token. PostgreSQL's statements are in `postgresql`.
 _ADVANCE = {
     SQLITE: (
         (
@@ -48,13 +42,6 @@ _ADVANCE = {
             " ON CONFLICT (key) DO UPDATE SET token = max(mark.token, excluded.token)"
         ),
         "SELECT token FROM {} WHERE key = :key",
-    ),
-    POSTGRESQL: (
-        (
-            "INSERT INTO {0} AS mark (key, token) SELECT CAST(:key AS text), CAST(:token AS bigint)"  # noqa: S608
-            f" FROM (SELECT count(pg_advisory_xact_lock(hashtextextended(:key, 1))) {_UNWRITTEN}) AS readers"
-            " ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token) RETURNING token"
-        ),
     ),
     # These leave the row unchanged, so that it can be compared with the snapshot. `MYSQL_RAISE` follows.
     MYSQL: (
@@ -68,18 +55,6 @@ _CHECK = {
     SQLITE: (
         "INSERT OR IGNORE INTO {} (key, token) VALUES (:key, 0)",
         "SELECT token FROM {} WHERE key = :key",
-    ),
-    POSTGRESQL: (
-        f"SELECT count(pg_advisory_xact_lock_shared(hashtextextended(:key, 1))) {_UNWRITTEN}",
-        # Only one reader inserts, because the others would wait for it. The row also stops writers that take no
-        # advisory lock. At stricter isolation levels every reader inserts, which is how it detects an old snapshot.
-        (
-            "INSERT INTO {0} (key, token) SELECT CAST(:key AS text), 0 WHERE CASE"
-            " WHEN EXISTS (SELECT FROM {0} WHERE key = :key) THEN false"
-            " WHEN current_setting('transaction_isolation') <> 'read committed' THEN true"
-            " ELSE pg_try_advisory_xact_lock(hashtextextended(:key, 2)) END ON CONFLICT (key) DO NOTHING"
-        ),
-        "SELECT COALESCE((SELECT token FROM {0} WHERE key = :key FOR SHARE), 0)",
     ),
     MYSQL: (
         "INSERT IGNORE INTO {} (`key`, token) VALUES (UNHEX(:key), 0)",
@@ -169,6 +144,12 @@ class Marks(NamedTuple):
         """Return the marks of everything that a ticket holds."""
         return cls(mark_keys(ticket), ticket.token, table, idle_timeout, is_reader(ticket))
 
+    def parameters(self, dialect: str) -> dict[str, dict[str, object]]:
+        """Return the SQL parameters for each distinct key. Raise `ValueError` if any field is invalid."""
+        _checked_table(self.table)
+        idle_milliseconds(self.idle_timeout)
+        return {key: mark_parameters(dialect, key, self.token) for key in self.keys}
+
 
 def mark_keys(ticket: TicketLike) -> list[str]:
     """Return a ticket's mark keys. All writers use this order, so their row locks cannot deadlock."""
@@ -204,21 +185,17 @@ def mark_statements(dialect: str, table: str, *, shared: bool) -> list[str]:
     ]
 
 
-def idle_statements(dialect: str, idle_timeout: object) -> list[str]:
-    """Return the SQL that makes the database end a transaction that is idle for this many seconds."""
+def idle_milliseconds(idle_timeout: object) -> int | None:
+    """Validate `idle_timeout`, and convert it from seconds."""
     if idle_timeout is None:
-        return []
+        return None
     if type(idle_timeout) is bool or not (
         isinstance(idle_timeout, int | float) and 0 < idle_timeout <= _IDLE_TIMEOUT_MAX_S
     ):
         raise ValueError(
             f"invalid idle_timeout {idle_timeout!r}; pass seconds above 0 and at most {_IDLE_TIMEOUT_MAX_S}, or None"
         )
-    return {
-        SQLITE: [],
-        POSTGRESQL: [f"SET LOCAL idle_in_transaction_session_timeout = {math.ceil(idle_timeout * 1000)}"],
-        MYSQL: [f"SET SESSION idle_transaction_timeout = {math.ceil(idle_timeout)}"],
-    }[dialect]
+    return math.ceil(idle_timeout * 1000)
 
 
 def mark_parameters(dialect: str, key: object, token: object) -> dict[str, object]:

@@ -6,7 +6,9 @@ in the snapshot differs from the locked row, the snapshot is older than some hol
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import math
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, nullcontext, suppress
 
 from ticketing.fencing.marks import (
     MYSQL,
@@ -14,7 +16,6 @@ from ticketing.fencing.marks import (
     MYSQL_SNAPSHOT,
     Execute,
     StaleSnapshotError,
-    idle_statements,
     mark_statements,
     require_current,
     require_transaction,
@@ -22,14 +23,21 @@ from ticketing.fencing.marks import (
 
 _RECORD_CHANGED = 1020
 _UNKNOWN_VARIABLE = 1193
+_NOT_SUPPORTED = 1235
 _NO_SUCH_SAVEPOINT = 1305
 _IN_TRANSACTION = 1568
 
 
 def is_open(execute: Execute) -> bool:
-    """Return whether a transaction has begun. The server then refuses to set the next one's access mode."""
+    """Return whether a transaction has begun."""
+    # Only MariaDB has this variable, and only MariaDB runs this kind of comment.
+    (begun,) = execute("SELECT COALESCE(/*M! @@in_transaction, */ NULL)", {})
+    if begun is not None:
+        return bool(int(begun))
+    # Inside a transaction, MySQL refuses to set the next one's access mode, even to the session's own.
+    (read_only,) = execute("SELECT @@transaction_read_only", {})
     try:
-        execute("SET TRANSACTION READ WRITE", {})
+        execute("SET TRANSACTION READ ONLY" if int(read_only) else "SET TRANSACTION READ WRITE", {})
     except Exception as error:
         if not _has_code(error, _IN_TRANSACTION):
             raise
@@ -40,8 +48,8 @@ def is_open(execute: Execute) -> bool:
 def limit_idle_time(execute: Execute, idle_timeout: float | None) -> None:
     """Make MariaDB end this session's idle transactions. Raise `ValueError` on MySQL, which has no such setting."""
     try:
-        for statement in idle_statements(MYSQL, idle_timeout):
-            execute(statement, {})
+        if idle_timeout is not None:
+            execute(f"SET SESSION idle_transaction_timeout = {math.ceil(idle_timeout)}", {})
     except Exception as error:
         if not _has_code(error, _UNKNOWN_VARIABLE):
             raise
@@ -69,7 +77,8 @@ def fence(
     current = {}
     for key, parameters in marks.items():
         try:
-            rows = [execute(statement, parameters) for statement in statements]
+            with _in_turn(execute, table, parameters) if shared and not seen[key] else nullcontext():
+                rows = [execute(statement, parameters) for statement in statements]
         except Exception as error:
             if not _has_code(error, _RECORD_CHANGED):
                 raise
@@ -87,6 +96,32 @@ def fence(
             execute(MYSQL_RAISE.format(table), marks[key])
             # Without strict mode, a column that is too narrow stores a smaller value in silence.
             require_current(key, token, execute(statements[-1], marks[key]), raised=True)
+
+
+@contextmanager
+def _in_turn(execute: Execute, table: str, parameters: dict[str, object]) -> Iterator[None]:
+    """Let one reader at a time insert a key's row, or wait for it.
+
+    If the row's first insert is rolled back, InnoDB gives each waiter a lock on the gap, and their inserts deadlock.
+    The row lock alone keeps the mark safe, so a reader that does not get its turn goes on.
+    """
+    name = f"SHA2(CONCAT_WS(' ', DATABASE(), '{table}', :key), 256)"
+
+    def call(function: str) -> None:
+        try:
+            execute(f"SELECT {function}", parameters)
+        except Exception as error:
+            if not _has_code(error, _NOT_SUPPORTED):  # Galera may have no named locks.
+                raise
+
+    try:
+        call(f"GET_LOCK({name}, @@innodb_lock_wait_timeout)")
+        yield
+    except BaseException:
+        with suppress(Exception):  # A lost connection has released it.
+            call(f"RELEASE_LOCK({name})")
+        raise
+    call(f"RELEASE_LOCK({name})")
 
 
 def _stale_snapshot(key: str, mark: int) -> StaleSnapshotError:

@@ -33,8 +33,7 @@ def cases(drivers):
                 yield pytest.param(driver, scenario, id=name)
 
 
-@pytest.mark.slow
-class Contract:
+class QuickContract:
     """A subclass lists its `drivers`, and has a class-scoped fixture `seller`."""
 
     drivers = ()
@@ -98,3 +97,8 @@ class Contract:
                     each.reset()
             open_shops.pop().close()
             raise
+
+
+@pytest.mark.slow
+class Contract(QuickContract):
+    """For drivers that need a database server or another language's tools."""

@@ -1,15 +1,17 @@
 """What the block asks of an adapter, and the steps that depend only on the dialect.
 
-The block calls `require_idle` before it locks, then `begin` and `start`, and `prepare` and `commit` after the body.
-If any step from `begin` on fails, it calls `abort`. An adapter serves one call or one block.
+The block calls `require_idle` before and after its wait, then `start`, and `prepare` and `commit` after the body.
+If any step from `start` on fails, it calls `abort`. An adapter serves one call or one block.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any
 
-from ticketing.fencing import mysql
+from ticketing.fencing import mysql, postgresql
 from ticketing.fencing.adapters.drivers import (
     LIBPQ_IDLE,
     LIBPQ_IN_TRANSACTION,
@@ -26,13 +28,12 @@ from ticketing.fencing.marks import (
     POSTGRESQL,
     SQLITE,
     Marks,
-    idle_statements,
-    mark_parameters,
     mark_statements,
     marks_schema,
     require_current,
     require_transaction,
 )
+from ticketing.fencing.shield import Shield
 
 
 class Adapter(ABC):
@@ -40,6 +41,9 @@ class Adapter(ABC):
 
     committed = False
     """Whether the database has confirmed the commit."""
+    joins_late_transaction = False
+    """Whether the block goes on if a transaction began during its wait. Released programs may rely on that."""
+    _outer_limit: str | None = None
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
@@ -55,8 +59,12 @@ class Adapter(ABC):
         return self.connection
 
     @abstractmethod
+    def query(self, statement: str, parameters: dict[str, object]) -> Sequence[Any]:
+        """Run SQL with `:name` placeholders, and return the rows as sequences, whatever the row factory is."""
+
     def execute(self, statement: str, parameters: dict[str, object]) -> Any:
-        """Run SQL with `:name` placeholders, and return the first row as a sequence, or None."""
+        """Like `query`, but return the first row or None."""
+        return next(iter(self.query(statement, parameters)), None)
 
     def create_marks(self, table: str) -> None:
         """Create the marks table."""
@@ -64,41 +72,49 @@ class Adapter(ABC):
 
     def fence(self, marks: Marks) -> None:
         """Lock and check the marks in order, in the open transaction. A writer also raises them."""
-        statements = mark_statements(self.dialect, marks.table, shared=marks.shared)
-        each = {key: mark_parameters(self.dialect, key, marks.token) for key in marks.keys}
+        each = marks.parameters(self.dialect)
         if self.dialect == MYSQL:
             mysql.limit_idle_time(self.execute, marks.idle_timeout)
             mysql.fence(self.execute, each, marks.token, marks.table, shared=marks.shared)
             return
         require_transaction(self._in_transaction())
-        for statement in idle_statements(self.dialect, marks.idle_timeout):
-            self.execute(statement, {})
+        if self.dialect == POSTGRESQL:
+            steps = postgresql.fence(marks)
+            with suppress(StopIteration):
+                step = next(steps)
+                while True:
+                    step = steps.send(self.query(*step))
+            return
+        statements = mark_statements(SQLITE, marks.table, shared=marks.shared)
         for key, parameters in each.items():
             rows = [self.execute(statement, parameters) for statement in statements]
             require_current(key, marks.token, rows[-1], raised=not marks.shared)
-        if self.dialect == SQLITE:
-            # Wrappers such as aiosqlite hide `autocommit=True`, which shows only after a write.
-            require_transaction(self.driver.in_transaction)
+        # Wrappers such as aiosqlite hide `autocommit=True`, which shows only after a write.
+        require_transaction(self.driver.in_transaction)
 
     def require_idle(self) -> None:
         """Raise `ValueError` if the connection is in a transaction. This takes no connection from a pool."""
         require_idle(not self._is_open())
 
     @abstractmethod
-    def begin(self) -> None:
-        """Begin the transaction, unless `start` does."""
-
     def start(self, marks: Marks) -> None:
-        """Fence the block's transaction, and remember it for `prepare`."""
-        self.fence(marks)
-        self._watch()
+        """Begin the block's transaction, and fence it."""
+
+    def _remember_idle_limit(self, marks: Marks) -> None:
+        """Call this inside a test's transaction, where PostgreSQL would keep the block's limit after the block."""
+        if self.dialect == POSTGRESQL and marks.idle_timeout is not None:
+            (self._outer_limit,) = self.execute(f"SELECT current_setting('{postgresql.IDLE_LIMIT}')", {})
+
+    def _restore_idle_limit(self) -> None:
+        if self._outer_limit is not None:
+            self.execute(
+                f"SELECT set_config('{postgresql.IDLE_LIMIT}', :before, true)", {"before": self._outer_limit}
+            )
 
     def _watch(self) -> None:
-        if self._needs_savepoint():
+        """Remember the transaction for `prepare`. PostgreSQL reports its state with every answer instead."""
+        if self.dialect != POSTGRESQL:
             self.execute("SAVEPOINT ticketing_block", {})  # It disappears with its transaction.
-
-    def _needs_savepoint(self) -> bool:
-        return self.dialect != POSTGRESQL
 
     def prepare(self) -> None:
         """Send pending writes, and raise `NoTransactionError` unless the fenced transaction can still commit.
@@ -106,31 +122,50 @@ class Adapter(ABC):
         A commit would not say so. If the application catches an SQL error, PostgreSQL answers the commit by rolling
         back. MySQL after a deadlock, and SQLite after some errors, have rolled back and commit a new transaction.
         """
-        if self._needs_savepoint():
-            self._probe("RELEASE SAVEPOINT ticketing_block")
-        elif not (
-            is_a(self.driver, "psycopg", "Connection")
-            or is_a(self.driver, "psycopg2.extensions", "connection")
-        ):
-            self._probe("SELECT 1")
-        elif libpq_status(self.driver) != LIBPQ_IN_TRANSACTION:
+        if self.dialect != POSTGRESQL:
+            self._probe(lambda: self.execute("RELEASE SAVEPOINT ticketing_block", {}))
+        elif (status := self._libpq_status()) is None:
+            self._probe(lambda: self.execute("SELECT 1", {}))
+        elif status != LIBPQ_IN_TRANSACTION:
             raise broken()
 
-    def _probe(self, statement: str) -> None:
+    def _libpq_status(self) -> int | None:
+        driver = getattr(
+            self.driver, "driver_connection", self.driver
+        )  # SQLAlchemy wraps an asyncio connection.
+        known = is_a(driver, "psycopg", "BaseConnection") or is_a(driver, "psycopg2.extensions", "connection")
+        return libpq_status(driver) if known else None
+
+    def _probe(self, check: Callable[[], object]) -> None:
         try:
-            self.execute(statement, {})
+            check()
         except Exception as error:
             if not is_database_error(error):
                 raise
-            raise broken() from error
+            raise broken(error) from error
 
     @abstractmethod
     def commit(self) -> None:
         """Commit the transaction."""
 
-    @abstractmethod
     def abort(self) -> None:
-        """Roll back, wherever another method failed or was interrupted. This can be repeated."""
+        """End the transaction, wherever another method failed or was interrupted. This can be repeated.
+
+        If the rollback fails, close the connection, because an open transaction would block every later holder.
+        """
+        try:
+            self._roll_back()
+        except Exception as error:
+            if is_database_error(error):
+                with suppress(Exception):
+                    self._close()
+            raise
+
+    @abstractmethod
+    def _roll_back(self) -> None: ...
+
+    def _close(self) -> None:
+        self.connection.close()
 
     def _in_transaction(self) -> bool:
         """Whether the next write will be part of a transaction that outlasts it. MySQL needs a probe instead."""
@@ -161,32 +196,6 @@ class Adapter(ABC):
         return False
 
 
-class DbApi(Adapter):
-    """A driver that has no transaction object."""
-
-    @property
-    def _implicit(self) -> bool:
-        """Whether the driver begins by itself and tracks that. In other modes its methods may do nothing."""
-        return getattr(self.driver, "autocommit", None) is False
-
-    def begin(self) -> None:
-        if not self._implicit:
-            self.execute("BEGIN", {})
-
-    def commit(self) -> None:
-        if self._implicit:
-            self.driver.commit()
-        else:
-            self.execute("COMMIT", {})
-        self.committed = True
-
-    def abort(self) -> None:
-        if self._implicit:
-            self.driver.rollback()
-        else:
-            self.execute("ROLLBACK", {})
-
-
 class AsyncAdapter(ABC):
     """The asyncio form of `Adapter`, which describes these members."""
 
@@ -208,12 +217,8 @@ class AsyncAdapter(ABC):
         """Refuse a connection that is in a transaction."""
 
     @abstractmethod
-    async def begin(self) -> None:
-        """Begin the transaction. The block shields this from cancellation."""
-
-    @abstractmethod
-    async def start(self, marks: Marks) -> None:
-        """Fence the block's transaction. This can be cancelled."""
+    async def start(self, marks: Marks, shield: Shield, /) -> None:
+        """Begin and fence. The wait for the marks can be cancelled. `shield` is for a step that must not be."""
 
     @abstractmethod
     async def prepare(self) -> None:
@@ -226,26 +231,3 @@ class AsyncAdapter(ABC):
     @abstractmethod
     async def abort(self) -> None:
         """Roll back. The block shields this from cancellation."""
-
-
-class AsyncPostgres(AsyncAdapter):
-    """An asyncio driver for PostgreSQL."""
-
-    @abstractmethod
-    async def execute(self, statement: str, parameters: dict[str, object]) -> Any:
-        """Like `Adapter.execute`, but raise `NoTransactionError` outside a transaction."""
-
-    async def create_marks(self, table: str) -> None:
-        await self.connection.execute(marks_schema(POSTGRESQL, table))
-
-    async def fence(self, marks: Marks) -> None:
-        statements = mark_statements(POSTGRESQL, marks.table, shared=marks.shared)
-        for statement in idle_statements(POSTGRESQL, marks.idle_timeout):
-            await self.execute(statement, {})
-        for key in marks.keys:
-            parameters = mark_parameters(POSTGRESQL, key, marks.token)
-            rows = [await self.execute(statement, parameters) for statement in statements]
-            require_current(key, marks.token, rows[-1], raised=not marks.shared)
-
-    async def start(self, marks: Marks) -> None:
-        await self.fence(marks)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from ticketing.fencing.adapters._base import Adapter
 from ticketing.fencing.adapters.drivers import (
     dialect_named,
     run,
+    stop_query,
 )
 from ticketing.fencing.adapters.failures import (
     UnwindError,
@@ -15,9 +17,12 @@ from ticketing.fencing.adapters.failures import (
     log_failed_callback,
     require_idle,
 )
+from ticketing.fencing.marks import Marks
 
 
 class Django(Adapter):
+    joins_late_transaction = True
+
     @property
     def dialect(self) -> str:
         return dialect_named(self.connection.vendor)
@@ -27,7 +32,7 @@ class Django(Adapter):
         self.connection.ensure_connection()
         return self.connection.connection
 
-    def execute(self, statement: str, parameters: dict[str, object]) -> Any:
+    def query(self, statement: str, parameters: dict[str, object]) -> Sequence[Any]:
         # Django's cursor translates errors and refuses to run in a broken `atomic` block.
         return run(self.connection.cursor(), statement, parameters)
 
@@ -51,13 +56,17 @@ class Django(Adapter):
         self._manual = False
         """Whether autocommit is off, so that `atomic` only makes a savepoint."""
 
-    def begin(self) -> None:
+    def start(self, marks: Marks) -> None:
         self._manual = not self._depth and not self.connection.get_autocommit()
         self._restores_autocommit = not (self._depth or self._manual)
         self._block.__enter__()
         if self._restores_autocommit:
             # This runs before the application's callbacks, which may raise.
             self.connection.on_commit(self._note_commit)
+        if self._depth:
+            self._remember_idle_limit(marks)
+        self.fence(marks)
+        self._watch()
 
     def _note_commit(self) -> None:
         self.committed = True
@@ -66,6 +75,7 @@ class Django(Adapter):
         if self.connection.needs_rollback or self.connection.closed_in_transaction:
             raise broken()
         super().prepare()
+        self._restore_idle_limit()
 
     def commit(self) -> None:
         try:
@@ -78,7 +88,8 @@ class Django(Adapter):
             self.connection.commit()
         self.committed = True
 
-    def abort(self) -> None:
+    def _roll_back(self) -> None:
+        stop_query(self.connection.connection)
         if len(self.connection.atomic_blocks) > self._depth:
             self._block.__exit__(UnwindError, UnwindError(), None)
         if not self._depth and self.connection.connection is not None:

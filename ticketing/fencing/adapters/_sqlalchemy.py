@@ -1,25 +1,37 @@
-"""SQLAlchemy's connections and sessions, blocking and asyncio."""
+"""SQLAlchemy's connections and sessions, blocking and asyncio.
+
+Hooks run inside SQLAlchemy's commit, and can spoil the transaction there. The adapter therefore replaces `commit` on
+the pool's proxy of the connection, which SQLAlchemy calls after the last hook, and checks the transaction in it.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Sequence
+from functools import lru_cache, partial
 from typing import Any
 
+from ticketing.fencing.adapters._asyncpg import CheckedTransaction
 from ticketing.fencing.adapters._base import Adapter, AsyncAdapter
+from ticketing.fencing.adapters._loaded_objects import LoadedObjects
 from ticketing.fencing.adapters.drivers import (
+    Override,
     dialect_named,
     is_a,
+    stop_query,
 )
 from ticketing.fencing.adapters.failures import (
     broken,
+    is_from_signal_handler,
     log_failed_callback,
+    refuse_commit,
     require_idle,
 )
 from ticketing.fencing.marks import (
     SQLITE,
     Marks,
+    NoTransactionError,
 )
+from ticketing.fencing.shield import Shield
 
 
 class SqlAlchemy(Adapter):
@@ -28,6 +40,13 @@ class SqlAlchemy(Adapter):
         self._table = table
         self._is_session = is_a(connection, "sqlalchemy.orm", "Session")
         self._taken: Any = None
+        self._root: Any = None
+        self._objects = LoadedObjects(connection)
+        self._override: Override | None = None
+        self._committing = False
+        self._driver_committed = False
+        self._nested = False
+        """Whether the session runs inside a test's transaction."""
 
     @property
     def _core(self) -> Any:
@@ -50,12 +69,9 @@ class SqlAlchemy(Adapter):
         # SQLAlchemy's asyncio adapter hides aiosqlite's transaction state, but it implements autocommit for asyncpg.
         return pooled.driver_connection if self.dialect == SQLITE else pooled.dbapi_connection
 
-    def execute(self, statement: str, parameters: dict[str, object]) -> Any:
-        from sqlalchemy import BigInteger, bindparam, text
-
-        types = [bindparam("token", type_=BigInteger)] if ":token" in statement else []
-        result = self._core.execute(text(statement).bindparams(*types), parameters)
-        return result.first() if result.returns_rows else None
+    def query(self, statement: str, parameters: dict[str, object]) -> Sequence[Any]:
+        result = self._core.execute(_text(statement), parameters)
+        return result.all() if result.returns_rows else ()
 
     def require_idle(self) -> None:
         require_idle(not self.connection.in_transaction())
@@ -68,41 +84,131 @@ class SqlAlchemy(Adapter):
         """Begin. A session takes its connection from the pool at the first statement."""
         self._root = self.connection.begin()
 
+    def start(self, marks: Marks) -> None:
+        from sqlalchemy import event
+
+        if self._root is None:
+            self.begin()
+        self._nested = self._core.in_nested_transaction() or self._has_joined()
+        if self._nested:
+            self._remember_idle_limit(marks)
+        self.fence(marks)
+        self._watch()
+        if self._ends_plainly:
+            pooled = self._core.connection
+            self._override = Override(pooled, commit=partial(self._commit_driver, pooled.commit))
+            self._override.install()
+        if self._is_session:
+            event.listen(self.connection, "before_commit", self._refuse_session_commit, insert=True)
+            self._objects.renew(self._core)
+
+    def _has_joined(self) -> bool:
+        """Whether the session has joined a transaction that it will not commit."""
+        return self._is_session and not self._root._connections[self._core][2]
+
+    @property
+    def _ends_plainly(self) -> bool:
+        """Whether the transaction ends with the driver's `commit` or `rollback`."""
+        return not (self._nested or getattr(self.connection, "twophase", False))
+
+    def _refuse_session_commit(self, session: Any) -> None:
+        if not (self._committing or session.in_nested_transaction()):
+            refuse_commit()
+
+    def _commit_driver(self, commit: Callable[[], None]) -> None:
+        try:
+            if not self._committing:
+                refuse_commit()
+            transaction = getattr(self.driver, "_transaction", None)
+            if is_a(transaction, "asyncpg.transaction", "Transaction"):
+                self.driver._transaction = CheckedTransaction(self.driver.driver_connection, transaction)
+            else:
+                super().prepare()
+        except NoTransactionError:
+            self._roll_back_driver()  # SQLAlchemy now takes the transaction for ended.
+            raise
+        commit()
+        self._driver_committed = True
+        self._remove_hooks()  # An `after_commit` hook may use the connection.
+
     def prepare(self) -> None:
-        """Flush a session, and check the transaction."""
         if self.connection.get_transaction() is not self._root or not self._root.is_active:
             raise broken()
         if self._is_session:
             self.connection.flush()
-        super().prepare()
+            self._objects.restore_deleted()
+            self.connection.flush()
+        if self._core.invalidated or not self._core.in_transaction():
+            raise broken()
+        # A session with several databases might commit another one before `_commit_driver` runs.
+        several = self._is_session and len(set(self._root._connections.values())) > 1
+        if several or not self._ends_plainly:
+            super().prepare()
+            self._watch()
+        self._restore_idle_limit()
 
     def commit(self) -> None:
-        """Commit."""
+        self._committing = True
         try:
             self._root.commit()
-        except Exception as error:
+        except BaseException as error:
             # Only this private state shows that the error is a hook's. A hook of our own would run after the others.
-            if getattr(getattr(self._root, "_state", None), "name", "") == "COMMITTED":
-                self._finish_after_failed_hook(error)
-                return
-            # SQLAlchemy sends no rollback after a failed commit, but SQLite keeps that transaction open.
-            if not (self._core.closed or self._core.invalidated):
-                with suppress(Exception):
-                    self._core.connection.rollback()
-            raise
+            state = getattr(getattr(self._root, "_state", None), "name", "")
+            if not (state == "COMMITTED" or (state == "CLOSED" and self._driver_committed)):
+                raise
+            self._finish_after_failed_hook()
+            if not isinstance(error, Exception):
+                raise
+            log_failed_callback("after_commit", error)
         self.committed = True
+        self._remove_hooks()
 
-    def _finish_after_failed_hook(self, error: Exception) -> None:
+    def _finish_after_failed_hook(self) -> None:
         """Do the steps that the session has skipped, or it would refuse every further statement."""
         self.committed = True
-        if self.connection.expire_on_commit:
-            self.connection.expire_all()
-        self._root.close()
-        log_failed_callback("after_commit", error)
+        if self.connection.get_transaction() is self._root:
+            if self.connection.expire_on_commit:
+                self.connection.expire_all()
+            self._root.close()
 
-    def abort(self) -> None:
-        """Roll back."""
+    def _remove_hooks(self) -> None:
+        from sqlalchemy import event
+
+        if self._override is not None:
+            self._override.remove()
+        hook = (self.connection, "before_commit", self._refuse_session_commit)
+        if self._is_session and event.contains(*hook):
+            event.remove(*hook)
+
+    @property
+    def _is_connected(self) -> bool:
+        """Once a session has closed its connection, the driver's may already serve another caller."""
+        return self._taken is not None and not (self._taken.closed or self._taken.invalidated)
+
+    def _roll_back_driver(self) -> None:
+        """SQLAlchemy sends no rollback after a failed commit, or if a rollback hook raises."""
+        if not self._is_connected:
+            return
+        pooled = self._taken.connection
+        try:
+            stop_query(pooled.dbapi_connection)
+            if self._ends_plainly:
+                pooled.rollback()
+        except BaseException as error:
+            self._close()
+            if not isinstance(error, Exception) or is_from_signal_handler(error):
+                raise
+
+    def _roll_back(self) -> None:
+        self._remove_hooks()
+        if self._is_session:
+            self._objects.restore_deleted()
+        self._roll_back_driver()
         self.connection.rollback()
+
+    def _close(self) -> None:
+        if self._is_connected:
+            self._taken.invalidate()
 
 
 class AsyncSqlAlchemy(AsyncAdapter):
@@ -132,10 +238,9 @@ class AsyncSqlAlchemy(AsyncAdapter):
     async def require_idle(self) -> None:
         await self._run(SqlAlchemy.require_idle)
 
-    async def begin(self) -> None:
-        await self._run(SqlAlchemy.begin)
-
-    async def start(self, marks: Marks) -> None:
+    async def start(self, marks: Marks, shield: Shield) -> None:
+        await shield.finish(lambda: self._run(SqlAlchemy.begin))
+        shield.raise_cancellation()
         await self._run(SqlAlchemy.start, marks)
 
     async def prepare(self) -> None:
@@ -146,6 +251,14 @@ class AsyncSqlAlchemy(AsyncAdapter):
 
     async def abort(self) -> None:
         await self._run(SqlAlchemy.abort)
+
+
+@lru_cache(maxsize=256)
+def _text(statement: str) -> Any:
+    from sqlalchemy import BigInteger, bindparam, text
+
+    types = [bindparam("token", type_=BigInteger)] if ":token" in statement else []
+    return text(statement).bindparams(*types)
 
 
 def _session_connection(session: Any, table: str) -> Any:

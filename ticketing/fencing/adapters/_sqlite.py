@@ -1,26 +1,63 @@
-"""The standard library's sqlite3."""
+"""The standard library's sqlite3.
+
+A commit in the body is found only afterwards. The method cannot be replaced, and an authorizer that refuses it would
+displace the application's own, which cannot be read back.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import closing
 from typing import Any
 
-from ticketing.fencing.adapters._base import DbApi
+from ticketing.fencing.adapters._base import Adapter
 from ticketing.fencing.marks import (
     SQLITE,
+    Marks,
 )
 
 
-class Sqlite(DbApi):
+class Sqlite(Adapter):
     dialect = SQLITE
 
-    def execute(self, statement: str, parameters: dict[str, object]) -> Any:
+    def __init__(self, connection: Any) -> None:
+        super().__init__(connection)
+        # In this mode sqlite3 always keeps a transaction open. In others its methods may do nothing.
+        self._implicit = self.joins_late_transaction = getattr(connection, "autocommit", None) is False
+        self._restores_level = False
+
+    def query(self, statement: str, parameters: dict[str, object]) -> Sequence[Any]:
         with closing(self.connection.cursor()) as cursor:
             cursor.row_factory = None
-            return cursor.execute(statement, parameters).fetchone()
+            return list(cursor.execute(statement, parameters))
 
-    def abort(self) -> None:
-        if self.connection.in_transaction:
-            super().abort()
-        elif self._implicit:  # SQLite has rolled back by itself, and sqlite3 does not begin again then.
+    def start(self, marks: Marks) -> None:
+        if not self._implicit:
             self.execute("BEGIN", {})
+        self.fence(marks)
+        self._watch()
+        if self.connection.isolation_level is None and not isinstance(
+            getattr(self.connection, "autocommit", None), bool
+        ):
+            # If the body ends the transaction, its next write must begin another, which the block rolls back.
+            self._restores_level = True
+            self.connection.isolation_level = ""
+
+    def commit(self) -> None:
+        if self._implicit:
+            self.connection.commit()
+        else:
+            self.execute("COMMIT", {})
+        self.committed = True
+        self._restore_level()
+
+    def _roll_back(self) -> None:
+        if self.connection.in_transaction:
+            self.execute("ROLLBACK", {})
+        if self._implicit:
+            self.execute("BEGIN", {})
+        self._restore_level()
+
+    def _restore_level(self) -> None:
+        if self._restores_level:
+            self.connection.isolation_level = None

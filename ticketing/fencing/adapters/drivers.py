@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import re
 import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any
 
 from ticketing.fencing.marks import (
@@ -11,7 +14,11 @@ from ticketing.fencing.marks import (
 )
 
 LIBPQ_IDLE = 0
+LIBPQ_ACTIVE = 1
 LIBPQ_IN_TRANSACTION = 2
+
+_CANCEL_S = 5.0
+"""How long an interrupted query has to end before its connection is closed."""
 
 
 def is_a(value: object, module: str, *classes: str) -> bool:
@@ -53,8 +60,52 @@ def dialect_named(name: str) -> str:
     return DIALECTS[name]
 
 
-def run(cursor: Any, statement: str, parameters: dict[str, object]) -> Any:
-    """Run a statement on a new cursor, close that, and return the first row or None."""
+def run(cursor: Any, statement: str, parameters: dict[str, object]) -> Sequence[Any]:
+    """Run a statement on a new cursor, close that, and return the rows."""
     with cursor:
         cursor.execute(pyformat(statement), parameters or None)
-        return cursor.fetchone() if returns_row(statement) else None
+        return cursor.fetchall() if returns_row(statement) else ()
+
+
+def stop_query(connection: Any) -> None:
+    """Cancel the query that an exception has left running on a psycopg connection, which would refuse a rollback.
+
+    psycopg does this itself only for Ctrl-C. If the query does not end, this closes the connection.
+    """
+    if not is_a(connection, "psycopg", "Connection") or connection.pgconn.transaction_status != LIBPQ_ACTIVE:
+        return
+    from psycopg import Error
+
+    libpq, deadline = connection.pgconn, time.monotonic() + _CANCEL_S
+    with suppress(Error):
+        if hasattr(connection, "cancel_safe"):
+            connection.cancel_safe(timeout=_CANCEL_S)
+        else:
+            connection.cancel()
+        if libpq.pipeline_status:
+            return  # The pipeline reads its own results.
+        while time.monotonic() < deadline:
+            libpq.consume_input()
+            if libpq.is_busy():
+                time.sleep(0.005)
+            elif libpq.get_result() is None:
+                return
+    libpq.finish()
+
+
+class Override:
+    """Replaces methods of one object during a block."""
+
+    def __init__(self, connection: Any, **methods: Callable[[], object]) -> None:
+        self._attributes, self._methods = vars(connection), methods
+        self._own = {name: self._attributes[name] for name in methods if name in self._attributes}
+
+    def install(self) -> None:
+        """Put the replacements in place."""
+        self._attributes.update(self._methods)
+
+    def remove(self) -> None:
+        """Undo `install`. This can be repeated."""
+        for name in self._methods:
+            self._attributes.pop(name, None)
+        self._attributes.update(self._own)

@@ -6,6 +6,7 @@ import inspect
 import logging
 from itertools import pairwise
 from traceback import walk_tb
+from typing import NoReturn
 
 from ticketing.fencing.marks import (
     NoTransactionError,
@@ -25,11 +26,21 @@ def require_idle(
         )
 
 
-def broken() -> NoTransactionError:
+def broken(cause: Exception | None = None) -> NoTransactionError:
     """Return the error for a transaction that did not last until the end of its block."""
     return NoTransactionError(
         "cannot commit the fenced transaction: it failed or ended inside the block; let database errors leave the"
-        " block or catch them around a savepoint, and do not commit or roll back inside it"
+        " block or catch them around a savepoint, and do not commit or roll back inside it. If your code did"
+        " commit, its writes up to then may be stored"
+        + (f". The database's error was {cause!r}" if cause else "")
+    )
+
+
+def refuse_commit() -> NoReturn:
+    """Raise the error for a commit by the block's body."""
+    raise NoTransactionError(
+        "cannot commit inside a fenced transaction, because later writes would not be fenced; remove the commit, or"
+        " flush the session instead. The block commits when it ends"
     )
 
 
@@ -53,6 +64,23 @@ def is_from_signal_handler(error: BaseException) -> bool:
         if any(second is interrupted and isinstance(first, int) for first, second in pairwise(arguments)):
             return True
     return False
+
+
+def raise_hidden_signal(error: BaseException, handled: BaseException | None) -> None:
+    """Raise a signal handler's exception if `error` comes from a driver's attempt to clean up after it.
+
+    `handled` is the exception that the application was already handling when the block began.
+    """
+    earlier: BaseException | None = error
+    while earlier is not None and earlier is not handled and is_database_error(earlier):
+        earlier = earlier.__context__
+    if (
+        earlier is not None
+        and earlier is not error
+        and earlier is not handled
+        and is_from_signal_handler(earlier)
+    ):
+        raise earlier from None
 
 
 def log_unless_signal(text: str, error: Exception) -> None:

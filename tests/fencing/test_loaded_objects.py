@@ -1,0 +1,180 @@
+"""The block renews what a SQLAlchemy session loaded before the lock, or warns that it cannot."""
+
+import pytest
+from sqlalchemy import JSON, Column, ForeignKey, Integer, Text, event, inspect, literal, select, text
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.ext.mutable import MutableDict
+from sqlalchemy.orm import (
+    Session,
+    declarative_base,
+    deferred,
+    joinedload,
+    query_expression,
+    relationship,
+    selectinload,
+    with_expression,
+    with_loader_criteria,
+)
+from sqlalchemy.orm.exc import StaleDataError
+
+from tests.fencing.shops import new_engine
+from ticketing import FakeTicket
+from ticketing.fencing import create_marks, fenced_transaction, fenced_transaction_async
+from ticketing.fencing.adapters import _loaded_objects
+
+Base = declarative_base()
+
+
+class Buyer(Base):
+    __tablename__ = "buyer"
+    id = Column(Integer, primary_key=True)
+    seats = relationship("Seat", back_populates="buyer")
+
+
+class Seat(Base):
+    __tablename__ = "seat"
+    id = Column(Integer, primary_key=True)
+    kind = Column(Text)
+    buyer_id = Column(ForeignKey("buyer.id"))
+    buyer = relationship(Buyer, back_populates="seats")
+    extras = Column(MutableDict.as_mutable(JSON))
+    view = deferred(Column(Text))
+    rank = query_expression()
+    __mapper_args__ = {"polymorphic_on": kind, "polymorphic_identity": "seat"}  # noqa: RUF012
+
+
+class Box(Seat):
+    __tablename__ = "box"
+    id = Column(ForeignKey("seat.id"), primary_key=True)
+    chairs = Column(Integer)
+    __mapper_args__ = {"polymorphic_identity": "box"}  # noqa: RUF012
+
+
+class Stock(Base):
+    __tablename__ = "stock"
+    hall = Column(Integer, primary_key=True)
+    night = Column(Integer, primary_key=True)
+    units = Column(Integer)
+
+
+class Price(Base):
+    __tablename__ = "price"
+    id = Column(Integer, primary_key=True)
+    cents = Column(Integer)
+    version = Column(Integer)
+    __mapper_args__ = {"version_id_col": version}  # noqa: RUF012
+
+
+@pytest.fixture(
+    params=["sqlite", *(pytest.param(name, marks=pytest.mark.slow) for name in ("postgresql", "mysql"))]
+)
+def db(request, monkeypatch):
+    monkeypatch.setattr(_loaded_objects, "_warned", set())
+    with Session(
+        new_engine(request.getfixturevalue(f"{request.param}_url")), expire_on_commit=False
+    ) as session:
+        Base.metadata.create_all(session.connection())
+        create_marks(session)
+        session.add_all([Buyer(id=1), Seat(id=1), Box(id=2, chairs=4), Price(id=1, cents=10)])
+        session.commit()
+        session.expunge_all()
+        yield session
+
+
+def last_holder(db, *statements):
+    db.commit()
+    with db.bind.begin() as connection:
+        for statement in statements:
+            connection.exec_driver_sql(statement)
+
+
+def block(db):
+    return fenced_transaction(FakeTicket(), db)
+
+
+def test_loaded_columns_and_references_are_renewed_and_the_rest_is_kept(db, caplog):
+    seat = db.get(Seat, 1, options=[joinedload(Seat.buyer), with_expression(Seat.rank, literal(7))])
+    box = db.get(Box, 2)
+    last_holder(db, """UPDATE seat SET buyer_id = 1, extras = '{"tea": 1}'""", "UPDATE box SET chairs = 3")
+    with block(db):
+        assert inspect(seat).unloaded == {"view"}
+        assert (seat.buyer_id, seat.buyer.id, seat.rank, box.chairs) == (1, 1, 7, 3)
+        assert not db.dirty
+        seat.extras["tea"] += 1
+    assert db.scalar(select(Seat.extras).filter_by(id=1)) == {"tea": 2}
+    assert not caplog.text
+
+
+async def test_asyncio_code_reads_the_new_value_without_a_query(db):
+    drivers = {"sqlite": "sqlite+aiosqlite", "postgresql": "postgresql+asyncpg", "mysql": "mysql+aiomysql"}
+    engine = new_engine(db.bind.url, drivers[db.bind.name], create=create_async_engine)
+    async with AsyncSession(engine, expire_on_commit=False) as session:
+        seat = await session.get(Seat, 1)
+        await session.commit()
+        last_holder(db, "UPDATE seat SET buyer_id = 1")
+        async with fenced_transaction_async(FakeTicket(), session):
+            assert seat.buyer_id == 1
+
+
+def test_a_batch_costs_one_query_and_an_expired_object_none(db):
+    db.add_all(stock := [Stock(hall=1, night=night, units=5) for night in range(501)])
+    last_holder(db, "UPDATE stock SET units = 4 WHERE night = 500")
+    sent = []
+    event.listen(db, "do_orm_execute", sent.append)
+    with block(db):
+        assert [each.units for each in stock] == [5] * 500 + [4]
+    db.expire_all()
+    with block(db):
+        assert sorted(each.is_column_load for each in sent) == [False, False, True]
+
+
+def test_a_deleted_row_is_not_found_and_a_write_to_it_fails(db):
+    seat = db.get(Seat, 1)
+    last_holder(db, "DELETE FROM seat WHERE id = 1")
+    with block(db):
+        assert db.get(Seat, 1) is None
+        assert (seat.kind, seat.buyer) == ("seat", None)
+    with pytest.raises(StaleDataError), block(db):
+        seat.buyer_id = 1
+
+
+def test_a_row_that_a_filter_hides_is_renewed(db):
+    @event.listens_for(db, "do_orm_execute")
+    def hide_sold_seats(call):
+        if not call.is_column_load:
+            call.statement = call.statement.options(with_loader_criteria(Seat, Seat.buyer_id.is_(None)))
+
+    seat = db.get(Seat, 1)
+    last_holder(db, "UPDATE seat SET buyer_id = 1")
+    with block(db):
+        assert (db.get(Seat, 1), seat.buyer_id) == (seat, 1)
+
+
+def test_a_collection_gets_one_warning_whose_cure_works(db, caplog):
+    buyer = db.get(Buyer, 1, options=[selectinload(Buyer.seats)])
+    last_holder(db, "UPDATE seat SET buyer_id = 1")
+    with block(db):
+        assert buyer.seats == []
+    with block(db):
+        db.refresh(buyer, ["seats"])
+        assert len(buyer.seats) == 2
+    (warning,) = caplog.messages
+    assert warning.startswith("Buyer.seats was loaded before the lock")
+    assert "session.refresh" in warning
+
+
+def test_a_versioned_object_keeps_its_check(db, caplog):
+    price = db.get(Price, 1)
+    last_holder(db, "UPDATE price SET cents = 20, version = 2")
+    with pytest.raises(StaleDataError), block(db):
+        price.cents += 1
+    assert "Price.cents was loaded before the lock" in caplog.text
+
+
+def test_an_object_that_cannot_be_reread_does_not_fail_the_sale(db, caplog):
+    price = db.get(Price, 1)
+    last_holder(db, "DROP TABLE price")
+    with block(db):
+        db.add(Buyer(id=price.cents))
+    assert db.scalar(text("SELECT max(id) FROM buyer")) == 10
+    assert "Price was loaded before the lock" in caplog.text

@@ -1,0 +1,105 @@
+"""Fencing on PostgreSQL, without I/O. One statement locks a writer's marks and sets the idle limit.
+
+PostgreSQL cannot share the lock on a row that is missing or uncommitted. Until a key has been written, its readers and
+writers therefore also take an advisory lock. Each key takes that lock and then its row before the next key does, in
+every library and release, so they cannot deadlock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Sequence
+from itertools import zip_longest
+from typing import Any
+
+from ticketing.fencing.marks import POSTGRESQL, Marks, idle_milliseconds, require_current
+
+IDLE_LIMIT = "idle_in_transaction_session_timeout"
+
+# At SERIALIZABLE a read of the table would conflict with the writers of other keys, so that level does not look.
+# The others lock the row that they find, or pruning could delete it after they have skipped the advisory lock.
+_WRITER = (
+    "INSERT INTO {table} AS mark (key, token) SELECT wanted.key, CAST({token} AS bigint)"
+    " FROM (VALUES {keys}) AS wanted (key) WHERE CASE"
+    " WHEN current_setting('transaction_isolation') = 'serializable'"
+    " THEN pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL"
+    " WHEN (SELECT true FROM {table} AS known WHERE known.key = wanted.key AND known.token > 0 FOR NO KEY UPDATE)"
+    " THEN true"
+    " ELSE pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL END"
+    " ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token) RETURNING token"
+)
+
+# Only one reader inserts, because the others would wait for it. The row also stops writers that take no advisory
+# lock. At stricter isolation levels every reader inserts, which is how it detects an old snapshot.
+_ADD = (
+    "WITH ticketing_added AS (INSERT INTO {table} (key, token) SELECT {key}, 0 WHERE CASE"
+    " WHEN current_setting('transaction_isolation') <> 'read committed' THEN true"
+    " WHEN EXISTS (SELECT FROM {table} WHERE key = {key} FOR SHARE) THEN false"
+    " WHEN pg_advisory_xact_lock_shared(hashtextextended({key}, 1)) IS NOT NULL"
+    " THEN pg_try_advisory_xact_lock(hashtextextended({key}, 2)) END ON CONFLICT (key) DO NOTHING RETURNING token)"
+)
+_READ = (
+    "COALESCE((SELECT token FROM ticketing_added), (SELECT token FROM {table} WHERE key = {key} FOR SHARE))"
+)
+_READ_AGAIN = "SELECT COALESCE((SELECT token FROM {table} WHERE key = {key} FOR SHARE), 0)"
+
+# A commit runs the query of every open WITH HOLD cursor. This one fails, until the block closes the cursor.
+_GUARD = (
+    "SET LOCAL ticketing.block = 'open'; DECLARE ticketing_block CURSOR WITH HOLD FOR"
+    " SELECT current_setting('cannot commit inside a fenced transaction, so it was rolled back: let the block commit')"
+)
+CLOSE_GUARD = "SAVEPOINT ticketing_end; CLOSE ticketing_block"
+"""Allows the commit. It fails if the transaction has failed or ended, and also if the body ran `CLOSE ALL`."""
+CHECK_WITHOUT_GUARD = (
+    "ROLLBACK TO ticketing_end; SELECT WHERE current_setting('ticketing.block', true) = 'open'"
+)
+"""Follows if the cursor is missing. It returns a row if this is still the fenced transaction."""
+
+
+def fence(marks: Marks) -> Generator[tuple[str, dict[str, object]], Sequence[Any]]:
+    """Yield each statement with its parameters, receive its rows, and raise `StaleTokenError` for a stale token."""
+    keys, limit = list(marks.parameters(POSTGRESQL)), idle_milliseconds(marks.idle_timeout)
+    idle = "" if limit is None else f", set_config('{IDLE_LIMIT}', '{limit}', true)"
+    # PostgreSQL infers one type for all uses of a parameter. The casts let the column be `varchar` too.
+    if marks.shared:
+        names = {"table": marks.table, "key": "CAST(:key AS text)"}
+        for key in keys:
+            (row,) = yield f"{_ADD} SELECT {_READ}{idle}".format(**names), {"key": key}
+            if row[0] is None:  # A row that was committed during the statement needs a new snapshot.
+                (row,) = yield _READ_AGAIN.format(**names), {"key": key}
+            require_current(key, marks.token, row, raised=False)
+    elif keys:
+        named = {f"key{index}": key for index, key in enumerate(keys)}
+        statement = _writer(marks.table, [f"CAST(:{name} AS text)" for name in named], ":token")
+        rows = yield statement + idle, {"token": marks.token, **named}
+        for key, row in zip_longest(keys, rows):
+            require_current(key, marks.token, row, raised=True)
+
+
+def opening(marks: Marks) -> tuple[str, str]:
+    """Return a script without parameters that can follow BEGIN, and its last command tag if the token is current.
+
+    The script guards the transaction and locks the marks. After any other tag, `fence` must decide. The result is a
+    tag because asyncpg returns no rows from a script.
+    """
+    keys, limit = (
+        [_literal(key) for key in marks.parameters(POSTGRESQL)],
+        idle_milliseconds(marks.idle_timeout),
+    )
+    idle = "" if limit is None else f"SET LOCAL {IDLE_LIMIT} = {limit}; "
+    token = f"{marks.token:d}"
+    if marks.shared:
+        # This checks one key, so the tag sends a reader of several keys to `fence`.
+        check = f"{_ADD} SELECT WHERE {_READ} <= {token}".format(table=marks.table, key=keys[0])
+    else:
+        writer = _writer(marks.table, keys, token)
+        check = f"WITH ticketing_raised AS ({writer}) SELECT FROM ticketing_raised WHERE token = {token}"
+    return f"{idle}{_GUARD}; {check}", f"SELECT {len(keys)}"
+
+
+def _writer(table: str, keys: Sequence[str], token: str) -> str:
+    return _WRITER.format(table=table, keys=", ".join(f"({key})" for key in keys), token=token)
+
+
+def _literal(key: str) -> str:
+    # Hex digits mean the same under every client encoding and quoting mode.
+    return f"convert_from(decode('{key.encode().hex()}', 'hex'), 'UTF8')"
