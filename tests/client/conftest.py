@@ -100,3 +100,9 @@ def threaded():
     threaded = ThreadedServer()
     yield threaded
     threaded.stop()
+
+
+@pytest.fixture(params=["lock", "mutex"])
+def new_lock(request):
+    """Runs a scenario for both kinds of `with` block. Call it with a broker, a key and options."""
+    return getattr(TicketBroker, request.param)

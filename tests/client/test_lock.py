@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import ticketing
+from tests.support.client_steps import ticket_of
 from tests.support.fake_server import run_pending
 from tests.support.lock_table import FakeLockTable
 from tests.support.waiting import soon
@@ -268,17 +269,17 @@ def test_refused_key_is_shown(broker, key):
 
 
 @pytest.mark.parametrize("exit_stack", [False, True])
-def test_block_that_moves_between_threads_releases_its_own_ticket(threaded, exit_stack):
+def test_block_that_moves_between_threads_releases_its_own_ticket(threaded, exit_stack, new_lock):
     def dependency():
         if exit_stack:
             with contextlib.ExitStack() as stack:
-                yield stack.enter_context(lock)
+                yield ticket_of(stack.enter_context(lock))
         else:
             with lock as ticket:
-                yield ticket
+                yield ticket_of(ticket)
 
     with TicketBroker([threaded.address]) as broker, ThreadPoolExecutor(1) as pool:
-        lock, stale, live = broker.lock("key"), dependency(), dependency()
+        lock, stale, live = new_lock(broker, "key"), dependency(), dependency()
         broker.release_sync("key", pool.submit(next, stale).result().token)
         ticket = next(live)
         with pytest.raises(LeaseLost):
@@ -299,7 +300,7 @@ async def test_ambiguous_exit_releases_no_live_ticket(broker, locks):
 
 
 @pytest.mark.parametrize("pool", ["executor", "worker loop"])
-def test_exit_on_the_thread_of_another_block_releases_nothing(threaded, pool):
+def test_exit_on_the_thread_of_another_block_releases_nothing(threaded, pool, new_lock):
     def worker_loop():  # like anyio's: every call comes from one frame
         result = None
         while True:
@@ -309,13 +310,18 @@ def test_exit_on_the_thread_of_another_block_releases_nothing(threaded, pool):
     next(worker)
     with TicketBroker([threaded.address]) as broker, ThreadPoolExecutor(1) as executor:
         on_worker = worker.send if pool == "worker loop" else lambda call: executor.submit(call).result()
-        lock = broker.lock("key")
-        broker.release_sync("key", lock.__enter__().token)
-        live = on_worker(lock.__enter__)
+        lock = new_lock(broker, "key")
+        broker.release_sync("key", ticket_of(lock.__enter__()).token)
+        live = on_worker(functools.partial(ticket_of, on_worker(lock.__enter__)))
         leave = functools.partial(lock.__exit__, None, None, None)
-        with pytest.raises(ticketing.TicketError, match="separate Lock"):
+        is_mutex = isinstance(lock, ticketing.Mutex)
+        with pytest.raises(ticketing.TicketError, match="was lost" if is_mutex else "separate Lock"):
             on_worker(leave)
         assert live.extend_sync()
+        if is_mutex:  # It ends its blocks oldest first, where a lock refuses.
+            executor.submit(leave).result()
+            assert threaded.locks.holder(b"key") is None
+            return
         with pytest.raises(ticketing.TicketError, match="separate Lock"):
             executor.submit(leave).result()
         threaded.wait_until(lambda: threaded.locks.holder(b"key") is None)
@@ -323,7 +329,7 @@ def test_exit_on_the_thread_of_another_block_releases_nothing(threaded, pool):
             leave()
 
 
-def test_shared_wrapper_keeps_overlapping_blocks_apart(threaded):
+def test_shared_wrapper_keeps_overlapping_blocks_apart(threaded, new_lock):
     class Wrapper:
         def __enter__(self):
             return lock.__enter__()
@@ -333,10 +339,10 @@ def test_shared_wrapper_keeps_overlapping_blocks_apart(threaded):
 
     def block():
         with wrapper as ticket:
-            yield ticket
+            yield ticket_of(ticket)
 
     with TicketBroker([threaded.address]) as broker:
-        lock, wrapper, stale, live = broker.lock("key"), Wrapper(), block(), block()
+        lock, wrapper, stale, live = new_lock(broker, "key"), Wrapper(), block(), block()
         broker.release_sync("key", next(stale).token)
         ticket = next(live)
         with pytest.raises(LeaseLost):
@@ -345,7 +351,7 @@ def test_shared_wrapper_keeps_overlapping_blocks_apart(threaded):
         live.close()
 
 
-def test_each_way_to_enter_a_shared_lock_ends_its_own_block(threaded):
+def test_each_way_to_enter_a_shared_lock_ends_its_own_block(threaded, new_lock):
     """Revoking each grant lets the blocks overlap, as on a semaphore. `LeaseLost` names the ticket that ended."""
 
     def revoked(ticket):
@@ -361,8 +367,8 @@ def test_each_way_to_enter_a_shared_lock_ends_its_own_block(threaded):
             pass
 
     with TicketBroker([threaded.address]) as broker:
-        lock, stacks = broker.lock("key"), [contextlib.ExitStack() for _ in range(3)]
-        names = [revoked(stack.enter_context(lock)) for stack in stacks]
+        lock, stacks = new_lock(broker, "key"), [contextlib.ExitStack() for _ in range(3)]
+        names = [revoked(ticket_of(stack.enter_context(lock))) for stack in stacks]
         with LocksWhileEntering():
             pass
         for _ in range(50):  # the interpreter rewrites hot code
@@ -403,14 +409,14 @@ async def test_acquire_without_a_block_is_extended(server, broker, locks, clock)
     assert await ticket.release()
 
 
-def test_blocking_block_can_end_in_another_thread_and_reports_loss(threaded):
+def test_blocking_block_can_end_in_another_thread_and_reports_loss(threaded, new_lock):
     with TicketBroker([threaded.address]) as broker, ThreadPoolExecutor(1) as pool:
-        lock = broker.lock("key")
+        lock = new_lock(broker, "key")
         pool.submit(lock.__enter__).result()
         lock.__exit__(None, None, None)
         assert threaded.locks.holder(b"key") is None
         with pytest.raises(LeaseLost), lock as ticket:
-            broker.release_sync("key", ticket.token)
+            broker.release_sync("key", ticket_of(ticket).token)
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,6 @@
 """`broker.mutex()` behaves like `threading.Lock`, and keeps the rules in ticketing/client/mutex.py."""
 
 import contextlib
-import functools
 import gc
 import itertools
 import threading
@@ -11,10 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.support.interrupts import Interrupter, arrives
 from tests.support.waiting import until_sync
 from ticketing import InvalidInputError, LeaseLost, LockTimeout, QueueFull, TicketBroker, TicketError
-from ticketing.client import mutex as mutex_module
+from ticketing.client.blocks import holds
 from ticketing.testing import TemporaryNode
 
 try:
@@ -22,13 +20,11 @@ try:
 except ImportError:  # Debian and conda-forge leave out CPython's tests.
     lock_tests = None
 
-pytestmark = pytest.mark.process
+pytestmark = pytest.mark.smoke
 
 NOT_FOR_A_MUTEX = {
-    "test__is_owned": "private",
     "test_at_fork_reinit": "private",
     "test_recursion_count": "private",
-    "test_release_save_unacquired": "private",
     "test_repr_count": "private",
     "test_uninitialized_repr": "private",
     "test_timeout": "limits how long a call takes, which a busy machine exceeds; its other checks are below",
@@ -60,6 +56,7 @@ def on_a_thread(function, *arguments):
         return thread.submit(function, *arguments).result()
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(lock_tests is None, reason="this Python has no test.lock_tests")
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
 @pytest.mark.parametrize("suite", ["LockTests", "RLockTests"])
@@ -166,7 +163,7 @@ def test_extend_restarts_the_lease_and_reports_a_loss(broker, node, key):
 
 
 def test_lost_grants_that_nobody_releases_do_not_pile_up(broker, key, monkeypatch):
-    monkeypatch.setattr(mutex_module, "LOST_MAX", 2)
+    monkeypatch.setattr(holds, "LOST_MAX", 2)
     mutex = broker.mutex(key)
     for _ in range(6):
         mutex.acquire()
@@ -193,20 +190,161 @@ def test_a_thread_re_enters_through_another_object(broker, key):
     assert not outer.locked()
 
 
-@pytest.mark.filterwarnings("ignore::ResourceWarning")
-def test_a_signal_at_any_point_of_a_with_statement_releases(node, key):
-    def work():
-        with mutex:
-            pass
+def lose(broker, mutex):
+    assert broker.release_sync(mutex.ticket.key, mutex.ticket.token)
 
-    with contextlib.closing(node.broker(direct_connections=0)) as broker:
-        mutex, kept = broker.mutex(key), []
-        work()
-        for point in itertools.count():
-            interrupter = Interrupter(point, TimeoutError())
-            kept.append(arrives(interrupter, functools.partial(interrupter.run, work)))
-            if interrupter.raised_in is None:
-                break
-            until_sync(lambda: not mutex.locked(), interrupter.raised_in, step_s=0.001)
-            assert not mutex._holds, interrupter.raised_in
-    assert point > 50
+
+@contextlib.contextmanager
+def wrapped(mutex):
+    with mutex:
+        yield
+
+
+@pytest.mark.parametrize("form", [lambda mutex: mutex, wrapped, threading.Condition])
+@pytest.mark.parametrize("gap", ["released", "released by another thread", "lost"])
+def test_a_block_ends_the_grant_that_its_body_acquired_again(broker, key, form, gap):
+    mutex = broker.mutex(key)
+    with form(mutex):
+        for _ in range(2):
+            if gap == "lost":
+                lose(broker, mutex)
+            else:
+                mutex.release() if gap == "released" else on_a_thread(mutex.release)
+            assert mutex.acquire()
+    assert not mutex.locked()
+    assert not mutex._holds
+
+
+def test_the_user_of_a_fixture_may_release_and_acquire_again(broker, key):
+    mutex = broker.mutex(key)
+    fixture = wrapped.__wrapped__(mutex)
+    next(fixture)
+    mutex.release()
+    mutex.acquire()
+    next(fixture, None)
+    assert not mutex.locked()
+
+
+def test_blocks_and_calls_mix_as_on_an_rlock(broker, key):
+    mutex = broker.mutex(key, reentrant=True)
+    mutex.acquire()
+    with mutex:
+        mutex.release()
+    with mutex, mutex:
+        for call in (mutex.release, mutex.release, mutex.acquire, mutex.acquire):
+            call()
+    with contextlib.ExitStack() as stack:
+        mutex.acquire()
+        stack.push(mutex)
+    with mutex:
+        mutex.__exit__(None, None, None)
+        mutex.__enter__()
+    assert not mutex.locked()
+    assert not mutex._holds
+
+
+def test_a_block_that_a_watchdog_released_cannot_touch_its_successor(broker, key):
+    mutex = broker.mutex(key)
+    with pytest.raises(KeyError), mutex:  # noqa: PT012
+        on_a_thread(mutex.release)
+        on_a_thread(mutex.acquire)
+        for call in (mutex.release, mutex.extend, lambda: mutex.ticket, threading.Condition(mutex).wait):
+            with pytest.raises(RuntimeError, match="already released"):
+                call()
+        raise KeyError
+    assert mutex.locked()
+    mutex.release()
+
+
+@pytest.mark.parametrize("reentrant", [False, True])
+def test_a_loss_that_owned_has_reported_hinders_nothing(node, key, reentrant):
+    broker = node.broker()
+    mutex = broker.mutex(key, reentrant=reentrant)
+    for _ in range(3):
+        assert mutex.acquire()
+        lose(broker, mutex)
+        assert not mutex.owned()
+    assert len(mutex._holds) == 1
+    with broker.mutex(key, reentrant=reentrant):
+        pass
+    assert mutex.acquire()
+    mutex.release() if reentrant else on_a_thread(mutex.release)
+    assert not mutex.locked()
+    assert broker.drain_sync(20)
+
+
+def test_a_release_after_a_reported_loss_frees_no_successor(broker, key):
+    mutex = broker.mutex(key)
+    mutex.acquire()
+    lose(broker, mutex)
+    assert not mutex.owned()
+    on_a_thread(mutex.acquire)
+    for call in (mutex.extend, mutex.release):
+        with pytest.raises(LeaseLost):
+            call()
+    assert mutex.locked()
+    mutex.release()
+
+
+@pytest.mark.parametrize("depth", [1, 2])
+def test_a_conditions_wait_returns_only_with_the_key(broker, key, depth):
+    def consume():
+        with contextlib.ExitStack() as stack:
+            for _ in range(depth):
+                stack.enter_context(condition)
+            entered.release()
+            assert condition.wait(60)
+            return mutex.ticket.token
+
+    mutex = broker.mutex(key, wait=0, max_waiting=1, reentrant=depth > 1)
+    condition, entered, consumers = threading.Condition(mutex), threading.Semaphore(0), []
+    assert broker.wait_ready_sync(30)
+    with ThreadPoolExecutor(2) as pool:
+        for _ in range(2):
+            consumers.append(pool.submit(consume))
+            assert entered.acquire(timeout=30)
+            until_sync(lambda: not mutex.locked(), "the consumer waits")
+        with condition:
+            condition.notify_all()
+            until_sync(lambda: broker.inspect_sync(key).waiting == 2, "both consumers queue")
+            token = mutex.ticket.token
+        assert all(consumer.result(30) > token for consumer in consumers)
+    assert not mutex.locked()
+    assert not mutex._holds
+
+
+def test_a_condition_over_a_reentrant_mutex_refuses_misuse(broker, key):
+    condition = threading.Condition(broker.mutex(key, reentrant=True))
+    with condition:
+        with pytest.raises(RuntimeError, match="un-acquired"):
+            on_a_thread(condition.notify)
+        with broker.mutex(key, reentrant=True), pytest.raises(RuntimeError, match="another object"):
+            condition.wait(0)
+        assert not condition.wait(0)
+
+
+def test_a_wait_that_fails_takes_neither_a_key_nor_a_notification(broker, key):
+    mutex = broker.mutex(key)
+    condition = threading.Condition(mutex)
+    with ThreadPoolExecutor(1) as pool:
+        with pytest.raises(LeaseLost), condition:  # noqa: PT012
+            lose(broker, mutex)
+            pool.submit(condition.acquire).result()
+            condition.wait(60)
+        assert mutex.locked()
+        woken = pool.submit(condition.wait, 20)
+        with condition:
+            condition.notify()
+        assert woken.result()
+    mutex.release()
+
+
+def test_a_wait_that_cannot_get_the_key_back_raises(node, key):
+    broker = node.broker()
+    mutex = broker.mutex(key)
+    condition = threading.Condition(mutex)
+    with ThreadPoolExecutor(1) as pool, pytest.raises(TicketError, match="clos"), condition:  # noqa: PT012
+        pool.submit(broker.drain_sync, 20)
+        while True:
+            condition.wait(0.01)
+    assert not mutex._holds

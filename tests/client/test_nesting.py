@@ -9,6 +9,7 @@ import pytest
 from asgiref.sync import async_to_sync, sync_to_async
 from greenlet import greenlet
 
+from tests.support.client_steps import ticket_of
 from tests.support.lock_table import FakeLockTable
 from tests.support.waiting import soon
 from ticketing import InsufficientLease, LeaseLost, LockTimeout, TicketBroker
@@ -115,7 +116,7 @@ def test_ticket_is_reentered_only_by_the_caller_inside_its_block(broker):
 
 
 @pytest.mark.parametrize("way", ["explicit", "exit stack", "generator"])
-def test_block_that_outlives_its_pool_job_is_not_reentered_by_the_next_job(broker, way):
+def test_block_that_outlives_its_pool_job_is_not_reentered_by_the_next_job(broker, way, new_lock):
     def generator():
         with lock:
             yield
@@ -130,21 +131,21 @@ def test_block_that_outlives_its_pool_job_is_not_reentered_by_the_next_job(broke
             stack.enter_context(contextlib.contextmanager(generator)())
         return enters(broker)
 
-    lock = broker.lock("key")
+    lock = new_lock(broker, "key")
     with ThreadPoolExecutor(1) as pool, contextlib.ExitStack() as stack:
         assert pool.submit(job).result()
         assert not pool.submit(enters, broker).result()
 
 
-def test_block_whose_key_was_released_by_token_is_not_reentered(broker):
-    with pytest.raises(LeaseLost, match="cannot re-enter"), broker.lock("key") as ticket:  # noqa: PT012
-        broker.release_sync("key", ticket.token)
+def test_block_whose_key_was_released_by_token_is_not_reentered(broker, new_lock):
+    with pytest.raises(LeaseLost, match="cannot re-enter"), new_lock(broker, "key") as ticket:  # noqa: PT012
+        broker.release_sync("key", ticket_of(ticket).token)
         enters(broker)
 
 
-def test_sibling_contexts_and_greenlets_do_not_reenter(broker):
+def test_sibling_contexts_and_greenlets_do_not_reenter(broker, new_lock):
     assert enters(broker)
-    first, second, lock = contextvars.copy_context(), contextvars.copy_context(), broker.lock("key")
+    first, second, lock = contextvars.copy_context(), contextvars.copy_context(), new_lock(broker, "key")
     first.run(lock.__enter__)
     assert not second.run(enters, broker)
     lock.__exit__(None, None, None)
@@ -169,8 +170,8 @@ def test_contexts_copied_under_an_unrelated_lock_do_not_reenter(broker, holder):
             assert not second.run(enters, broker)
 
 
-def test_context_copied_inside_a_block_reenters_it(broker):
-    with broker.lock("unrelated"), broker.lock("key"), broker.lock("later"):
+def test_context_copied_inside_a_block_reenters_it(broker, new_lock):
+    with broker.lock("unrelated"), new_lock(broker, "key"), broker.lock("later"):
         assert contextvars.copy_context().run(enters, broker)
 
 
@@ -189,9 +190,9 @@ def test_request_names_this_brokers_oldest_grants(threaded, broker):
         assert oldest_tokens(callers_holdings(None), broker._runtime) == tuple(tokens[:HOLDS_MAX])
 
 
-def test_next_caller_on_a_pool_thread_does_not_reenter(broker):
+def test_next_caller_on_a_pool_thread_does_not_reenter(broker, new_lock):
     """anyio runs each call in a copy of its caller's context."""
-    lock = broker.lock("key", wait=0, reentrant=True)
+    lock = new_lock(broker, "key", wait=0, reentrant=True)
     contextvars.Context().run(lock.__enter__)
     with pytest.raises(LockTimeout):
         contextvars.Context().run(lock.__enter__)

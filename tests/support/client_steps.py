@@ -71,3 +71,8 @@ def resolve_names_to_loopback(monkeypatch):
     """Make every host resolve to 127.0.0.1, so that a local server can pose as a remote one."""
     look_up = resolver._look_up
     monkeypatch.setattr(resolver, "_look_up", lambda _, port, flags: look_up("127.0.0.1", port, flags))
+
+
+def ticket_of(entered):
+    """The ticket of what a lock's or a mutex's block has just yielded."""
+    return getattr(entered, "ticket", entered)

@@ -18,7 +18,7 @@ from typing import Any, NoReturn, TypeVar, cast
 
 from ticketing.client.blocks.decorator import Keys, decorate, is_async
 from ticketing.client.blocks.loss_watcher import LossWatcher
-from ticketing.client.blocks.open_blocks import Block, OpenBlocks, calling_frame
+from ticketing.client.blocks.open_blocks import Block, OpenBlocks, calling_frame, report_loss
 from ticketing.client.calls.limited_call import LimitedCall
 from ticketing.client.calls.lock_call import GetRuntime, LockCall, LockOptions
 from ticketing.client.errors import TicketError
@@ -182,7 +182,7 @@ class Lock:
             if self._blocks.end(block):
                 block.ticket._exit(statement, kind, error, trace)
         except TicketError:
-            block.report_loss(error)
+            report_loss(block.ticket, error)
             raise
         except BaseException:  # Ctrl-C, perhaps before the release started
             self._blocks.abandon(block)
@@ -190,7 +190,7 @@ class Lock:
         finally:
             statement.watch = None
         if block.lease.lost_while_held or not block.lease.release_started:
-            block.report_loss(error)
+            report_loss(block.ticket, error)
 
     async def _aexit(
         self, statement: WithStatement, kind: object, error: BaseException | None, trace: object
@@ -210,7 +210,7 @@ class Lock:
             elif self._blocks.end(block):
                 await block.ticket._aexit(statement, kind, error, trace)
         except TicketError:
-            block.report_loss(error)
+            report_loss(block.ticket, error)
             raise
         except BaseException:
             self._blocks.abandon(block)
@@ -218,7 +218,7 @@ class Lock:
         finally:
             statement.watch = None
         if block.lease.lost_while_held or not block.lease.release_started:
-            block.report_loss(error)
+            report_loss(block.ticket, error)
 
     @guarded_exit(_exit)
     def __exit__(

@@ -2,45 +2,50 @@
 
 Invariants:
 
-1. Each successful acquire opens one block of a `Lock` of its own, and each release ends one.
-2. A late release never frees a newer grant. A thread ends its own latest block, and a thread without one ends the
-   oldest block.
+1. A block ends its own grant and no other. That includes a grant with which its body has replaced the first one.
+2. A late release never frees a newer grant. A thread ends its own latest hold, and a thread without one ends the
+   oldest grant.
 3. An acquire that waits without limit never returns False, because its callers do not check the result.
+4. A lost grant that `owned` has reported hinders no later acquire, other thread's release or drain.
+5. `Condition.wait` returns only with the key. If it raises, its caller's release frees nothing.
 """
 
 from __future__ import annotations
 
+import contextlib
 import math
-import sys
 import threading
 from collections.abc import Callable
-from types import TracebackType
-from typing import NamedTuple, NoReturn
+from types import FrameType, TracebackType
+from typing import NoReturn
 
+from ticketing.client.blocks.holds import Hold, Holds
+from ticketing.client.blocks.open_blocks import Block, body_calls, calling_frame, report_loss
 from ticketing.client.errors import LeaseLost, LockTimeout
 from ticketing.client.key_state import KeyState
 from ticketing.client.lock import Lock
 from ticketing.client.options import arguments
 from ticketing.client.options.arguments import Seconds
-from ticketing.client.system.with_statement import WithStatement, entering_statement, guarded_exit
+from ticketing.client.system.with_statement import (
+    WithStatement,
+    entering_statement,
+    explicit_exit,
+    guarded_exit,
+)
 from ticketing.client.ticket import Ticket, note_origin
-
-LOST_MAX = 256
-"""How many lost grants a mutex remembers for callers that have not released them."""
-
-
-class _Hold(NamedTuple):
-    owner: object
-    ticket: Ticket
 
 
 class Mutex:
     """A key with the blocking methods of `threading.Lock`. Threads can share it. Only a broker creates one.
 
     `with mutex` acquires and releases the key, and yields the mutex. It raises `LockTimeout` after the mutex's `wait`.
+    The block ends its own grant, on whichever thread it finishes. Its body may release the key and acquire it again.
 
     Unless the mutex is re-entrant, a thread without a grant can release another thread's. It then ends the oldest one,
     so that a late release of a lost grant does not free its successor.
+
+    `threading.Condition(mutex)` works, but a notification reaches only this process. Its `wait` gets the key back with
+    a new fencing token, and ignores the mutex's `wait` and `max_waiting`. If it raises, the caller holds nothing.
     """
 
     def __init__(
@@ -55,12 +60,10 @@ class Mutex:
         new_lock(wait=wait)  # validates the options
         self._key, self._new_lock, self._inspect = key, new_lock, inspect
         self._wait, self._reentrant = wait, reentrant
-        self._threads = threading.local()
-        self._holds: dict[Lock, _Hold] = {}
-        """The open blocks, oldest first."""
+        self._holds = Holds()
 
     def __repr__(self) -> str:
-        state = "locked" if self._open() else "unlocked"
+        state = "locked" if self._holds.granted() else "unlocked"
         return f"<{state} ticketing.Mutex object key={self._key!r} at {id(self):#x}>"
 
     def __reduce__(self) -> NoReturn:
@@ -91,7 +94,7 @@ class Mutex:
         """
         wait = self._wait_for(blocking, timeout, blocking_timeout)
         try:
-            note_origin(self._enter(self._new_lock(wait=wait)))
+            note_origin(self._enter(Hold(self._new_lock(wait=wait))))
         except LockTimeout as error:
             if error.unavailable or wait is None or wait == math.inf:
                 raise
@@ -116,15 +119,17 @@ class Mutex:
                 raise ValueError(f"invalid timeout {timeout!r}; pass seconds, or -1 to wait without limit")
         return None if timeout == -1 else timeout
 
-    def _enter(self, lock: Lock) -> Ticket:
+    def _enter(self, hold: Hold, frame: FrameType | None = None, *, explicit: bool = True) -> Ticket:
+        """Wait for the grant. `frame` enters a block, with an `explicit` call or else a `with` statement."""
         try:
-            ticket = lock.__enter__()
-            self._holds[lock] = _Hold(self._caller(), ticket)
-            if len(self._holds) > LOST_MAX:
-                for old in [old for old, hold in self._open() if hold.ticket.lost][:-LOST_MAX]:
-                    self._abandon(old)
+            ticket = hold.ticket = hold.lock.__enter__()
+            if frame is not None:
+                hold.body, hold.entry = body_calls(frame), Block(ticket, frame) if explicit else None
+            if explicit and self._holds:
+                hold.replaces = self._holds.to_replace(hold)
+            self._holds.add(hold)
         except BaseException:
-            self._abandon(lock)
+            self._holds.abandon(hold)
             raise
         return ticket
 
@@ -140,35 +145,55 @@ class Mutex:
         self._release(None)
 
     def _release(self, error: BaseException | None) -> None:
-        lock, _ = self._current("release")
-        try:
-            if self._holds.pop(lock, None) is not None:
-                lock.__exit__(None, error, None)
-                return
-        except BaseException:
-            self._abandon(lock)
-            raise
-        raise RuntimeError(f"cannot release {self._key!r}: another thread has just released it")
+        hold = self._current("release")
+        self._holds.note_release(hold)
+        if not self._end_grant(hold, error):
+            self._report_ended(hold, "release", error)
 
-    def _abandon(self, lock: Lock) -> None:
-        """End a block without waiting, wherever its entry or exit was interrupted."""
-        self._holds.pop(lock, None)
-        for block in list(lock._blocks):
-            lock._blocks.abandon(block)
+    def _end_grant(self, hold: Hold, error: BaseException | None) -> bool:
+        """Release a hold's grant and wait for the response. Return False if another call has released it."""
+        try:
+            if claimed := self._holds.claim(hold):
+                hold.lock.__exit__(None, error, None)
+        except BaseException:
+            self._holds.drop_grant(hold)
+            raise
+        return claimed
+
+    def _report_ended(self, hold: Hold, action: str, error: BaseException | None = None) -> None:
+        """Raise why a hold has no grant, unless that would hide the block's own error."""
+        report_loss(hold.ticket, error)
+        if error is None:
+            raise RuntimeError(
+                f"cannot {action} {self._key!r}: this caller does not hold it, because its grant was already "
+                "released; call release() only once for each acquire()"
+            )
 
     def locked(self) -> bool:
         """Ask the leader whether anybody holds the key. Errors are those of `TicketBroker.inspect`."""
         return self._inspect(self._key).holder_count > 0
 
     def owned(self) -> bool:
-        """Return whether the calling thread holds the key, and its lease is not known to be lost."""
-        own = self._own()
-        return own is not None and not own[1].ticket.lost
+        """Return whether the calling thread holds the key, and its lease is not known to be lost.
+
+        After False, a lost grant from `acquire` needs no release. This thread's `release` would still raise
+        `LeaseLost`. No other thread may release on its behalf any more, because that would end the next grant.
+        """
+        if (own := self._holds.own()) and not own[-1].ticket.lost:
+            return True
+        self._holds.drop_lost()
+        return False
 
     @property
     def ticket(self) -> Ticket:
         """The grant that `release` would end, with its fencing token. Raises `RuntimeError` if there is none."""
-        return self._current("get the ticket of")[1].ticket
+        return self._ticket("get the ticket of")
+
+    def _ticket(self, action: str) -> Ticket:
+        hold = self._current(action)
+        if hold not in self._holds.granted() and not hold.ticket.lost_while_held:
+            self._report_ended(hold, action)
+        return hold.ticket
 
     def extend(self, lease: Seconds | None = None) -> bool:
         """Restart the lease, as `Ticket.extend` does, and return True. Only `auto_extend=False` needs this.
@@ -181,7 +206,8 @@ class Mutex:
             RuntimeError: As for `release`.
 
         """
-        if not self._current("extend")[1].ticket.extend_sync(lease):
+        ticket = self._ticket("extend")
+        if ticket.lost_while_held or not ticket.extend_sync(lease):
             raise LeaseLost(
                 f"cannot extend {self._key!r}: the lease is lost; release it and acquire it again"
             )
@@ -191,49 +217,99 @@ class Mutex:
         """redis-py's name for `extend()`."""
         return self.extend()
 
+    def _current(self, action: str) -> Hold:
+        if hold := self._holds.to_release(any_thread=not self._reentrant):
+            return hold
+        who = "this thread" if self._reentrant else "this mutex"
+        raise RuntimeError(f"cannot {action} {self._key!r}: {who} does not hold it; call acquire() first")
+
+    # --- `with` blocks
+
     def __enter__(self) -> Mutex:
-        statement, lock = entering_statement(), self._new_lock(wait=self._wait)
+        statement, hold = entering_statement(), Hold(self._new_lock(wait=self._wait))
         if statement is not None:
-            statement.undo, statement.subject = self._abandon, lock
-        self._enter(lock)
+            statement.undo, statement.subject = self._abandon_block, hold
+        self._enter(hold, calling_frame(), explicit=statement is None)
         return self
 
     def _exit(self, statement: WithStatement, _kind: object, error: BaseException | None, _: object) -> None:
-        try:
+        block = statement.subject or self._holds.to_exit(statement.frame)
+        if block is None:  # as after `acquire` and `ExitStack.push`
+            statement.watch = None
             self._release(error)
+            return
+        try:
+            *replaced, hold = self._holds.with_replacements(block)
+            for each in replaced:
+                self._holds.abandon(each)
+            released = self._end_grant(hold, error)
+            self._holds.forget(hold)
         except BaseException:
-            if statement.subject is not None:
-                self._abandon(statement.subject)
+            self._abandon_block(block)
             raise
         finally:
             statement.watch = None
+        if not released:
+            self._report_ended(hold, "release", error)
 
     @guarded_exit(_exit)
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._release(error)
+        self._exit(explicit_exit(calling_frame()), kind, error, trace)
 
-    def _caller(self) -> object:
-        """Identify the thread or greenlet. A thread's number would not do, because a later thread can get it."""
-        greenlet = sys.modules.get("greenlet")
-        current = greenlet.getcurrent() if greenlet else None
-        thread = vars(self._threads).setdefault("identity", object())
-        return thread, current if current and current.parent else None
+    def _abandon_block(self, block: Hold) -> None:
+        for hold in self._holds.with_replacements(block):
+            self._holds.abandon(hold)
 
-    def _open(self) -> list[tuple[Lock, _Hold]]:
-        """Return the open blocks, without those that a forked child has inherited."""
-        return [each for each in self._holds.copy().items() if not each[1].ticket._runtime.inherited]
+    # --- The methods that `threading.Condition` looks for
 
-    def _own(self) -> tuple[Lock, _Hold] | None:
-        caller = self._caller()
-        own = [each for each in self._open() if each[1].owner == caller]
-        return own[-1] if own else None
+    def _is_owned(self) -> bool:
+        """A lost lease counts, so that `wait` reports it. As with `threading.Lock`, a plain mutex has no owner."""
+        if self._reentrant:
+            return bool(self._holds.own())
+        return bool(self._holds.granted()) or self.locked()
 
-    def _current(self, action: str) -> tuple[Lock, _Hold]:
-        if own := self._own():
-            return own
-        if not self._reentrant and (others := self._open()):
-            return others[0]
-        who = "this thread" if self._reentrant else "this mutex"
-        raise RuntimeError(f"cannot {action} {self._key!r}: {who} does not hold it; call acquire() first")
+    def _release_save(self) -> list[Hold]:
+        """Release the key, however often the caller has entered it. The holds stay, so their blocks still end."""
+        holds = []
+        try:
+            holds = self._holds_to_suspend()
+            for hold in holds:
+                hold.waiting = True
+                if not self._end_grant(hold, None):
+                    self._report_ended(hold, "wait on")
+        except BaseException:
+            self._fail_wait(holds, calling_frame())
+            raise
+        return holds
+
+    def _holds_to_suspend(self) -> list[Hold]:
+        current = self._current("wait on")
+        holds = [hold for hold in self._holds.granted() if hold.ticket is current.ticket] or [current]
+        if self._reentrant and len(current.ticket._lease.open_blocks) > len(holds):
+            raise RuntimeError(
+                f"cannot wait on {self._key!r}: this thread also holds it through another object, so it would "
+                "stay locked; use the condition's mutex for every block"
+            )
+        return holds
+
+    def _acquire_restore(self, holds: list[Hold]) -> None:
+        try:
+            for hold in holds:
+                hold.lock = self._new_lock(wait=None, max_waiting=None)
+                hold.ticket = hold.lock.__enter__()
+                self._holds.add(hold)
+                hold.waiting = False
+        except BaseException:
+            self._fail_wait(holds, calling_frame())
+            raise
+
+    def _fail_wait(self, holds: list[Hold], wait: FrameType) -> None:
+        for hold in holds:
+            self._holds.drop_grant(hold)
+            hold.waiting = False
+        # A `wait` that raises stays in the condition's queue, where it would take another thread's notification.
+        # `notify` skips a waiter that is already unlocked.
+        with contextlib.suppress(KeyError, RuntimeError):
+            wait.f_locals["waiter"].release()

@@ -22,7 +22,8 @@ async def use():
     async with broker.lock("child", wait=0):
         pass
 
-with broker.lock("parent") as ticket:
+with getattr(broker, sys.argv[3])("parent") as entered:
+    ticket = getattr(entered, "ticket", entered)
     if os.fork() == 0:
         del dropped
         gc.collect()
@@ -45,9 +46,9 @@ print(os.getpid())
 
 
 @pytest.mark.parametrize("first_use", ["blocking", "async"])
-def test_child_reconnects_and_leaves_the_parents_tickets_alone(threaded, first_use):
+def test_child_reconnects_and_leaves_the_parents_tickets_alone(threaded, first_use, new_lock):
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", PROGRAM, threaded.address, first_use]
-    result = subprocess.run(command, capture_output=True, timeout=30, check=False)
+    result = subprocess.run([*command, new_lock.__name__], capture_output=True, timeout=30, check=False)
     assert (result.returncode, result.stderr.decode()) == (0, "")
     log = threaded.server.log
     for request in log:

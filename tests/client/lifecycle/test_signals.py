@@ -65,6 +65,8 @@ def assert_released(threaded, broker, interrupter):
     [
         *itertools.product(["direct", "handed over", "background"], ["with", "unconfirmed"], [TimeoutError]),
         ("direct", "reentered", KeyboardInterrupt),
+        ("direct", "mutex", TimeoutError),
+        ("background", "mutex", TimeoutError),
         ("direct", "decorator", KeyboardInterrupt),
         ("handed over", "with", KeyboardInterrupt),
         ("background", "with", RuntimeError),
@@ -76,8 +78,9 @@ def test_blocking_lock(threaded, monkeypatch, route, form, error):
     with TicketBroker([threaded.address], on_event=Counters()) as broker:
         lock = broker.lock("key", reentrant=form == "reentered", confirm_release=form != "unconfirmed")
         kept, decorated = [], lock(lambda: None)
+        mutex = broker.mutex("key")
         work = {"reentered": lambda: reentered(lock, kept), "decorator": decorated}.get(
-            form, lambda: block(lock, kept)
+            form, lambda: block(mutex if form == "mutex" else lock, kept)
         )
         work()
         for point in itertools.count():
@@ -92,6 +95,7 @@ def test_blocking_lock(threaded, monkeypatch, route, form, error):
                 break
             assert_released(threaded, broker, interrupter)
             assert not lock._blocks, interrupter.raised_in
+            assert not mutex._holds, interrupter.raised_in
             for connection in broker._runtime.direct.connections:
                 if connection._lent and connection not in connection._free:
                     post(broker._runtime.shared.loop, connection.close, "as the next ticks would")
@@ -150,7 +154,7 @@ def test_leaving_a_tickets_block(threaded, awaited):
             assert error is interrupter.error
 
 
-def test_real_signal_as_the_block_ends(threaded):
+def test_real_signal_as_the_block_ends(threaded, new_lock):
     """`in` runs the search in C, so Python handles the signal only on the first instruction of the exit method."""
 
     def expire(*_):
@@ -163,7 +167,7 @@ def test_real_signal_as_the_block_ends(threaded):
     previous = signal.signal(signal.SIGUSR1, expire)
     try:
         with TicketBroker([threaded.address]) as broker:
-            lock, signals = broker.lock("key"), map(_thread.interrupt_main, [signal.SIGUSR1])
+            lock, signals = new_lock(broker, "key"), map(_thread.interrupt_main, [signal.SIGUSR1])
             with pytest.raises(TimeoutError) as caught:
                 work()
             assert [entry.name for entry in caught.traceback[-2:]] == ["_exit", "expire"]
@@ -172,7 +176,7 @@ def test_real_signal_as_the_block_ends(threaded):
         signal.signal(signal.SIGUSR1, previous)
 
 
-def test_collected_generator_keeps_the_lock_until_its_block_ends(threaded):
+def test_collected_generator_keeps_the_lock_until_its_block_ends(threaded, new_lock):
     def steps():
         with lock:
             try:
@@ -182,7 +186,7 @@ def test_collected_generator_keeps_the_lock_until_its_block_ends(threaded):
                 holders.append(threaded.locks.holder(b"key"))
 
     with TicketBroker([threaded.address]) as broker:
-        lock, holders, cycle = broker.lock("key"), [], [steps()]
+        lock, holders, cycle = new_lock(broker, "key"), [], [steps()]
         next(cycle[0])
         gc.disable()  # The background thread must not be the one that collects it.
         try:
@@ -222,9 +226,9 @@ def test_a_collected_transport_closes_its_socket_without_running_python_code():
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
-def test_limited_call_leaves_no_count(threaded):
+def test_limited_call_leaves_no_count(threaded, new_lock):
     with TicketBroker([threaded.address], direct_connections=0) as broker:
-        lock = broker.lock("key", max_waiting=1)
+        lock = new_lock(broker, "key", max_waiting=1)
         block(lock, [])
         for point in itertools.count():
             interrupter = Interrupter(point, KeyboardInterrupt())

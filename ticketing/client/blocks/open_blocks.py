@@ -13,6 +13,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack
+from inspect import CO_GENERATOR
 from types import FrameType
 
 from ticketing.client.blocks.loss_watcher import LossWatcher, stack_identity
@@ -60,17 +61,53 @@ class Block:
         """Whether this is a forked child's copy."""
         return self.ticket._runtime.inherited
 
-    def report_loss(self, error: BaseException | None) -> None:
-        """Raise `LeaseLost` if the lease was lost, or attach a note if the block raised its own error."""
-        if not self.ticket.lost_while_held or self.inherited:
-            return
-        text = (
-            f"the lease of {self.ticket.key!r} (token {self.ticket.token}) was lost inside the block, so another "
-            "client may have held the lock; check any writes that were not fenced"
-        )
-        if error is None:
-            raise LeaseLost(text)
-        error.add_note(text)
+
+def report_loss(ticket: Ticket, error: BaseException | None) -> None:
+    """Raise `LeaseLost` if the lease was lost, or attach a note if the block raised its own error."""
+    if not ticket.lost_while_held or ticket._runtime.inherited:
+        return
+    text = (
+        f"the lease of {ticket.key!r} (token {ticket.token}) was lost inside the block, so another "
+        "client may have held the lock; check any writes that were not fenced"
+    )
+    if error is None:
+        raise LeaseLost(text)
+    error.add_note(text)
+
+
+def body_calls(frame: FrameType) -> tuple[Call, ...]:
+    """Return the call with which `frame` enters a block, and the calls of any context managers around it."""
+    calls = [(frame, frame.f_lasti)]
+    while outer := frame.f_back:
+        wrapper = (
+            outer if frame.f_code.co_flags & CO_GENERATOR else frame
+        )  # `contextmanager` runs a generator
+        if wrapper.f_code.co_name not in _DELEGATES:
+            break
+        frame = outer
+        calls.append((frame, frame.f_lasti))
+    return tuple(calls)
+
+
+def runs_inside(body: tuple[Call, ...]) -> bool:
+    """Return whether the caller runs in the body of a block, given its `body_calls`."""
+    return max(_progress(body), default=0) > _ONE_CALL
+
+
+def repeats_entry(body: tuple[Call, ...]) -> bool:
+    """Return whether the caller comes from the very call that entered a block, as the jobs of a pool's worker do."""
+    return max(_progress(body), default=sys.maxsize) <= _ONE_CALL
+
+
+def _progress(calls: tuple[Call, ...]) -> list[int]:
+    """For each of these frames that is on the stack, return how far it is from its call."""
+    positions, found = dict(calls), []
+    frame: FrameType | None = sys._getframe()
+    while positions and frame is not None:
+        if frame in positions:
+            found.append(abs(frame.f_lasti - positions.pop(frame)))
+        frame = frame.f_back
+    return found
 
 
 def _callers(frame: FrameType) -> Iterator[FrameType]:
@@ -93,7 +130,7 @@ def _self(frame: FrameType) -> object:
     return frame.f_locals.get("self")
 
 
-def _own_block(blocks: list[Block], frame: FrameType) -> Block | None:
+def own_block(blocks: list[Block], frame: FrameType) -> Block | None:
     """Return the block of the function call, exit stack or object that exits through `frame`, if it is certain.
 
     A pool's worker enters and exits for unrelated callers. It makes both calls from one place in its code, so such
@@ -166,7 +203,7 @@ class OpenBlocks(list[Block]):
 
     def _match(self, frame: FrameType) -> Block:
         blocks = list(self)
-        if own := _own_block(blocks, frame):
+        if own := own_block(blocks, frame):
             return own
         # A forked child inherits the blocks of threads that it does not have.
         blocks = [block for block in blocks if not block.inherited] or blocks

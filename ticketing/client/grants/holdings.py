@@ -91,7 +91,7 @@ def note_entry(lease: LeaseState, can_outlive_job: bool) -> None:
     Contexts that are copied while the thread holds a lock share its holdings, and so do the jobs of a pool's thread.
     """
     if can_outlive_job:
-        lease.pool_job = _pool_job()
+        lease.pool_job = current_pool_job()
     if (loop := running_loop()) is None or asyncio.current_task(loop) is None:
         entry = lease.entry = [True]
         _entries.set((*filter(None, _entries.get()), entry))
@@ -102,7 +102,7 @@ def entered_by_caller(lease: LeaseState) -> bool:
     # No generator: closing an unfinished one would swallow a signal handler's exception.
     if lease.entry is not None and id(lease.entry) not in map(id, _entries.get()):
         return False
-    return lease.pool_job is None or lease.pool_job is _pool_job()
+    return lease.pool_job is None or lease.pool_job is current_pool_job()
 
 
 def forget(lease: LeaseState) -> None:
@@ -113,7 +113,7 @@ def forget(lease: LeaseState) -> None:
         lease.entry.clear()
 
 
-def _pool_job() -> object | None:
+def current_pool_job() -> object | None:
     """Return a weak reference to the `ThreadPoolExecutor` job that this thread is running, if any.
 
     The jobs of one such thread share a context, so only this tells them apart. It walks the stack.
