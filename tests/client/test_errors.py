@@ -1,11 +1,16 @@
 """What an error tells a handler and a programmer."""
 
+import copy
+import json
 import pickle
 
 import pytest
 
+import ticketing
+import ticketing.fencing
 from tests.conformance.vectors import HTTP_STATUS
 from ticketing import InvalidInputError, QueueFull, TicketBroker, TicketError, TicketErrorKind, Unavailable
+from ticketing.advice import cmd, prose_of
 
 
 @pytest.mark.parametrize(
@@ -31,8 +36,8 @@ def test_bad_argument_is_a_value_error():
         pytest.raises(ValueError, match="wait: -1 is negative") as caught,
     ):
         broker.lock("key", wait=-1)
-    copy = pickle.loads(pickle.dumps(caught.value))
-    assert (type(copy), copy.field, str(copy)) == (InvalidInputError, "wait", str(caught.value))
+    twin = pickle.loads(pickle.dumps(caught.value))
+    assert (type(twin), twin.field, str(twin)) == (InvalidInputError, "wait", str(caught.value))
 
 
 def test_error_for_a_long_lease_gives_a_call_that_works(threaded):
@@ -56,3 +61,38 @@ def test_error_for_an_unusable_ca_names_the_file_that_chose_it(tmp_path, monkeyp
         with pytest.raises(TicketError, match="not a usable CA file") as caught:
             TicketBroker.from_config(config, **options)
         assert (caught.value.kind, str(config) in str(caught.value)) == ("io", named)
+
+
+def error_classes():
+    """The exported errors, and the library's private subclasses of them, which programs also catch."""
+    exported = [getattr(module, name) for module in (ticketing, ticketing.fencing) for name in module.__all__]
+    found = [each for each in exported if isinstance(each, type) and issubclass(each, BaseException)]
+    for each in found:
+        found.extend(sub for sub in each.__subclasses__() if sub.__module__.startswith("ticketing."))
+    return sorted({each for each in found if each.__name__ != "_FixedKindError"}, key=str)
+
+
+def example_of(kind):
+    advice = "run " + cmd.STATUS
+    if issubclass(kind, ticketing.fencing.StaleTokenError):
+        return kind("key", 1, 2)
+    if issubclass(kind, InvalidInputError):
+        return kind("too long", "lease", 600, "1 to 250")
+    if not issubclass(kind, TicketError):
+        return kind("failed")
+    error = kind("io", advice, unavailable=True)
+    assert prose_of(error) is advice
+    if isinstance(error, ticketing.LockTimeout):
+        error.state = ticketing.KeyState("key", (), 0, 1, "other", 7)
+    return error
+
+
+@pytest.mark.parametrize("kind", error_classes())
+def test_error_survives_json_pickle_and_copy(kind):
+    def described(error):
+        return type(error), str(error), json.dumps([error.args, vars(error)], sort_keys=True)
+
+    error = example_of(kind)
+    error.add_note("while selling")
+    for twin in (pickle.loads(pickle.dumps(error)), copy.copy(error), copy.deepcopy(error)):
+        assert described(twin) == described(error)

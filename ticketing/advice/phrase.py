@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 from typing import Literal, NoReturn
+from weakref import WeakKeyDictionary
 
 from ticketing.advice.selection import NO_SELECTION, Selection
 
@@ -153,7 +154,18 @@ def joined(separator: str, items: Iterable[Prose]) -> Prose:
     )
 
 
+_phrases: WeakKeyDictionary[BaseException, Phrase] = WeakKeyDictionary()
+
+
+def attach(error: BaseException, message: Phrase) -> str:
+    """Keep a public error's commands outside its attributes, which programs log and pickle. Return the plain text."""
+    _phrases[error] = message
+    return str(message)
+
+
 def prose_of(error: BaseException) -> Prose:
-    """Return an error's message with its commands. They are in its first argument, or in a client error's `_phrase`."""
-    message = getattr(error, "_phrase", None) or next(iter(error.args), None)
+    """Return an error's message with its commands. They are in its first argument, or were attached."""
+    message = next(iter(error.args), None)
+    if isinstance(error, Hashable) and error in _phrases:
+        message = _phrases[error]
     return message if isinstance(message, Phrase) else str(error)

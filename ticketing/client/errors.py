@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from enum import StrEnum
 
-from ticketing.advice import Phrase, Prose, cmd
+from ticketing.advice import Phrase, Prose, attach, cmd
 from ticketing.client.key_state import KeyState
 from ticketing.units import NEVER_NS
 
@@ -73,15 +73,13 @@ class TicketError(Exception):
     """Whether no serving leader answered the call. The error then says nothing about who holds the key."""
     _asked_ns = NEVER_NS
     """For an acquire that a drain or close has ended: when its request began."""
-    _phrase: Phrase | None = None
-    """The message, if it suggests a command. The lock commands point that at their cluster."""
 
     def __init__(
         self, kind: TicketErrorKind | str, message: Prose, *, unavailable: bool | None = None
     ) -> None:
         """`unavailable` defaults to the value of the class."""
         if isinstance(message, Phrase):
-            self._phrase, message = message, str(message)
+            message = attach(self, message)  # The lock commands point its advice at their cluster.
         # Pickle rebuilds an exception from `args`.
         super().__init__(kind, message)
         self.kind = kind if type(kind) is TicketErrorKind else TicketErrorKind(kind)
@@ -91,10 +89,6 @@ class TicketError(Exception):
 
     def __str__(self) -> str:
         return self.message
-
-    def __reduce__(self) -> tuple[object, ...]:
-        # An older release may read the pickle, and has no `Phrase`.
-        return type(self), self.args, {name: value for name, value in vars(self).items() if name != "_phrase"}
 
     @property
     def http_status(self) -> int:
