@@ -50,10 +50,11 @@ async def cause_after_a_drain(node, broker, election):
 
 
 @pytest.mark.parametrize("saves", ["in its handler", "afterwards"])
-async def test_a_last_save_after_an_ended_wait_is_a_failure(node, broker, saves):
+@pytest.mark.parametrize("key", ["progress", "batch"])
+async def test_a_last_save_after_an_ended_wait_is_a_failure(node, broker, saves, key):
     async def save():
         with saving():
-            await broker.lock("progress").acquire()
+            await broker.lock(key).acquire()
 
     async def work(_ticket):
         try:
@@ -104,6 +105,33 @@ async def test_work_that_only_waits_or_tries_again_still_stops_cleanly(node, bro
                     raise
 
     assert await cause_after_a_drain(node, broker, broker.lead("key", work)) is None
+
+
+@pytest.mark.parametrize("blocking", [False, True])
+@pytest.mark.parametrize("last", ["batch", "progress"])
+async def test_a_loop_that_gives_up_stops_cleanly_if_it_only_retried(node, broker, blocking, last):
+    async def work(_ticket):
+        for key in keys:
+            try:
+                await broker.lock(key).acquire()
+            except TicketError as error:
+                errors.append(error)
+        raise SaveFailedError from errors[-1]
+
+    def work_sync(_ticket, stop):
+        for key in keys:
+            try:
+                broker.lock(key).acquire_sync()
+            except TicketError as error:
+                errors.append(error)
+                assert stop.wait(60)
+        raise SaveFailedError from errors[-1]
+
+    keys, errors = ["batch", "batch", last], []
+    election = asyncio.to_thread(broker.lead_sync, "key", work_sync) if blocking else broker.lead("key", work)
+    cause = await cause_after_a_drain(node, broker, election)
+    # The cancellation can end async work before its last attempt.
+    assert (cause is not None) == (last == "progress" and len(errors) == len(keys))
 
 
 def test_an_error_that_a_clean_stop_excuses_is_printed_without_a_logger(node):

@@ -243,7 +243,8 @@ def _undo(dispatcher: Dispatcher, request: Acquire) -> bool:
 def _failed(dispatcher: Dispatcher, request: Acquire, error: BaseException) -> BaseException:
     """Report a failure, or save the queue position for a `Lock` call, which may go on and reports its own end."""
     if dispatcher.closing and isinstance(error, TicketError):
-        interrupted(error, dispatcher.settings, request.started_ns)
+        keys = request.claim.keys if request.claim else (request.key,)
+        interrupted(error, dispatcher.settings, request.started_ns, keys)
     if request.claim is not None:
         request.claim.first_ns = request.first_ns
         return error

@@ -21,7 +21,8 @@ error of step 3 means that a last save did not run, so the caller gets it as the
 is closed. Only the time of the call separates them, so `_interrupted_by_closing` compares it with that of step 2.
 
 The ended wait can reach the work before the cancellation or the event does, and step 3 then runs at once. So that error
-counts as the request to stop too, if the work wraps the later refusal. A loop that merely tries again does not wrap it.
+counts as the request to stop too, if the work wraps the later refusal. A loop that retries the ended wait is
+still in step 1, even if it then gives up with an error of its own.
 
 Blocking work has one more clean case. Its event interrupts nothing, so a healthy loop of `stop.wait(5)` and `with lock`
 also reaches step 3. There, the refusal is a failure only if the work wraps it in an error of its own.
@@ -169,7 +170,7 @@ async def _run(work: Callable[[Ticket], Awaitable[T]], ticket: Ticket, canceller
         # A lock that cancelled work asks for belongs to its clean-up, so its refusal is a failure.
         told_ns = watcher.result() if canceller.withdraw() else NEVER_NS
         cancelled = told_ns != NEVER_NS and isinstance(error, IndeterminateCancelledError)
-        excused = cancelled or _interrupted_by_closing(error, told_ns, calls.first_ns)
+        excused = cancelled or _interrupted_by_closing(error, told_ns, calls)
         clean = excused and not canceller.cancelled_by_others()
         return _Outcome(error=error, shutting_down=runtime.refusing, clean=clean)
     except asyncio.CancelledError:
@@ -221,7 +222,7 @@ def _run_sync(work: Callable[[Ticket, threading.Event], T], ticket: Ticket) -> _
         return _Outcome(work(ticket, stop), shutting_down=runtime.refusing)
     except Exception as error:
         # An event interrupts nothing, so ordinary work may well ask for another lock after it is set.
-        clean = caused_by_closing(error) or _interrupted_by_closing(error, told_ns, calls.first_ns)
+        clean = caused_by_closing(error) or _interrupted_by_closing(error, told_ns, calls)
         return _Outcome(error=error, shutting_down=runtime.refusing, clean=clean)
     finally:
         ended = True
@@ -229,7 +230,7 @@ def _run_sync(work: Callable[[Ticket, threading.Event], T], ticket: Ticket) -> _
         ticket._lease.notify()
 
 
-def _interrupted_by_closing(error: BaseException, told_ns: int, interrupted_ns: int) -> bool:
+def _interrupted_by_closing(error: BaseException, told_ns: int, calls: Interruptions) -> bool:
     """Return whether an error only reports that the shutdown ended calls from before the request to stop.
 
     That request came at `told_ns`. For a wrapped error, it came no later than the first interrupted call's end.
@@ -237,12 +238,12 @@ def _interrupted_by_closing(error: BaseException, told_ns: int, interrupted_ns: 
     seen = set()  # `raise error from error` makes a cycle
     while not caused_by_closing(error):
         if isinstance(error, BaseExceptionGroup):
-            return all(_interrupted_by_closing(each, told_ns, interrupted_ns) for each in error.exceptions)
+            return all(_interrupted_by_closing(each, told_ns, calls) for each in error.exceptions)
         if error.__cause__ is None or id(error) in seen:
             return False
         seen.add(id(error))
-        error, told_ns = error.__cause__, min(told_ns, interrupted_ns)
-    return cast("TicketError", error)._asked_ns <= told_ns
+        error, told_ns = error.__cause__, min(told_ns, calls.first_ns)
+    return calls.asked_ns(cast("TicketError", error)) <= told_ns
 
 
 def _after_block_error(ticket: Ticket, outcome: _Outcome, error: BaseException) -> _Outcome:

@@ -82,7 +82,7 @@ async def _ask(dispatcher: Dispatcher, key: bytes, version: int, token: int, wit
                 if isinstance(response, KeyInfo) or response == BUSY:
                     return response
                 await asyncio.sleep(jitter(_RETRY_PAUSE_S))
-            raise interrupted(BrokerClosed("the broker is closed"), dispatcher.settings, asked_ns)
+            raise interrupted(BrokerClosed("the broker is closed"), dispatcher.settings, asked_ns, (key,))
     return None
 
 

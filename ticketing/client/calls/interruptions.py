@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from traceback import walk_tb
 from typing import TypeVar
+from weakref import WeakKeyDictionary
 
 from ticketing.client.errors import TicketError
 from ticketing.client.options.settings import Settings
 from ticketing.units import NEVER_NS
 
 E = TypeVar("E", bound=TicketError)
+WAITS_MAX = 256
+"""How many ended waits an election remembers."""
 
 
 @dataclass
@@ -21,15 +25,33 @@ class Interruptions:
     """Identifies the election's broker. The work may use and close others."""
     first_ns: int = NEVER_NS
     """When the shutdown first ended or refused one of the calls."""
+    waits: list[TicketError] = field(default_factory=list)
+    """The errors of the calls that had begun by then."""
+    keys: WeakKeyDictionary[TicketError, tuple[bytes, ...]] = field(default_factory=WeakKeyDictionary)
+    """What each failed call asked for."""
+
+    def asked_ns(self, error: TicketError) -> int:
+        """Return when a failed call began, or when the wait began that it retries.
+
+        A retry asks for the same keys, from the very line and function call that caught the wait's error.
+        """
+        path = list(walk_tb(error.__traceback__))
+        for wait in self.waits:
+            if next(walk_tb(wait.__traceback__), None) in path and self.keys[wait] == self.keys.get(error):
+                return wait._asked_ns
+        return error._asked_ns
 
 
 of_work: ContextVar[Interruptions | None] = ContextVar("ticketing_interruptions", default=None)
 """Set while the work of an election runs. Its tasks and its calls on the background thread inherit it."""
 
 
-def interrupted(error: E, settings: Settings, asked_ns: int) -> E:
+def interrupted(error: E, settings: Settings, asked_ns: int, keys: tuple[bytes, ...]) -> E:
     """Record and return the error of a call that began at `asked_ns` and failed while the broker was closing."""
     error._asked_ns = asked_ns
     if (work := of_work.get()) is not None and work.settings is settings:
         work.first_ns = min(work.first_ns, settings.clock())
+        work.keys[error] = keys
+        if asked_ns <= work.first_ns and len(work.waits) < WAITS_MAX:
+            work.waits.append(error)
     return error

@@ -358,7 +358,7 @@ class LockCall:
             raise await self._explained(dispatcher, self._whole_timeout(dispatcher, refused=refused))  # noqa: TRY301 - reported like any other failure
         except BaseException as error:
             if dispatcher.closing and isinstance(error, Indeterminate):  # also while it confirms a cancel
-                interrupted(error, dispatcher.settings, self._deadline_ns - options.wait_ns)
+                interrupted(error, dispatcher.settings, self._deadline_ns - options.wait_ns, claim.keys)
             self._report_failure(error)
             raise
 
