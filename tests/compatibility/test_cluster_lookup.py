@@ -149,6 +149,7 @@ def prod(tmp_path, monkeypatch):
         assert main(words.split()) == 0
     (tmp_path / "app").mkdir()
     shutil.copy("prod/client.toml", "app")
+    shutil.copy("prod/admin.toml", shutil.copytree("app", "operator"))
     (tmp_path / "elsewhere").mkdir()
     monkeypatch.chdir("elsewhere")
     return tmp_path / "prod"
@@ -159,7 +160,17 @@ def enter_job(**options):
     os.environ.update(job_variables(flags, client_settings(flags)))
 
 
-@pytest.mark.parametrize("options", [{}, {"config": "../app"}, {"addrs": ["127.0.0.1:5225"]}])
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"config": "../app"},
+        {"config": "../operator"},
+        {"config": "../prod/node-1"},
+        {"addrs": ["127.0.0.1:5225"]},
+        {"addrs": ["localhost:5225"]},
+    ],
+)
 def test_a_job_keeps_the_current_context_if_that_is_its_cluster(prod, options):
     enter_job(**options)
     assert locate(ConnectionFlags()).source == CURRENT_CONTEXT
@@ -171,7 +182,9 @@ def test_a_job_does_not_take_another_directory_with_the_same_ports_for_its_own(p
     assert admin_settings(ConnectionFlags()).file.samefile(prod.with_name("twin") / "admin.toml")
 
 
-@pytest.mark.parametrize(("address", "has_token"), [("127.0.0.1:5225", True), ("127.0.0.1:1", False)])
+@pytest.mark.parametrize(
+    ("address", "has_token"), [("127.0.0.1:5225", True), ("127.0.0.1:1", False), ("localhost:1", False)]
+)
 def test_a_job_does_not_read_the_pipe_that_configured_its_run(prod, address, has_token):
     reader, writer = os.pipe()
     with os.fdopen(writer, "w") as file:

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 from ticketing.advice.selection import ADDRS_VARIABLE, CONFIG_VARIABLE, CONTEXT_VARIABLE
 from ticketing.inputs import client_file
 from ticketing.inputs.client_file import ConnectionFlags
-from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE
+from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER
 from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.operate.lookup.found import CURRENT_CONTEXT, HERE, JOB_VARIABLE, USER_FOLDER, Found
 from ticketing.operate.lookup.job import outer_flags
@@ -164,11 +164,13 @@ def _nodes_from_files_or_default(flags: ConnectionFlags) -> Found | None:
 def _default() -> Found | None:
     if (outer := outer_flags()) is None:
         return _current_context()
+    from ticketing.operate.lookup.same_cluster import is_cluster_of_job
+
     # With addresses, the file may be another cluster's, so only `client_settings` can follow the job.
     job = Found(Path(outer.config), JOB_VARIABLE) if outer.config and not outer.addrs else None
     with contextlib.suppress(ConfigError, OSError):
         # The context may have rights that `run` lacked, such as an admin.toml.
-        if (current := _current_context()) and _is_cluster_of_job(current, job, outer):
+        if (current := _current_context()) and is_cluster_of_job(current, job, outer):
             return current
     return job
 
@@ -176,17 +178,6 @@ def _default() -> Found | None:
 def _current_context() -> Found | None:
     name = _contexts().current
     return _context(name, CURRENT_CONTEXT) if name else None
-
-
-def _is_cluster_of_job(current: Found, job: Found | None, outer: ConnectionFlags) -> bool:
-    """Compare directories if the job has an operator's files, because local clusters often have the same ports."""
-    if job is not None and any(exists(job.folder / name) for name in (ADMIN_FILE, NODE_FILE)):
-        return job.folder.samefile(current.folder)
-    ours, theirs = (
-        client_file.find_access(flags, {}, Path.cwd()).addrs
-        for flags in (outer, ConnectionFlags(str(current.path)))
-    )
-    return set(ours) <= set(theirs)
 
 
 # What several steps share.

@@ -1,0 +1,52 @@
+"""Decide whether a job's `ticketing run` uses the cluster of the current context."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from pathlib import Path
+
+from ticketing.inputs.addresses import parse_address
+from ticketing.inputs.client_file import ConnectionFlags, find_access, read_admin_file
+from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
+from ticketing.inputs.values import parse_token
+from ticketing.operate.lookup.found import Found
+from ticketing.paths import exists
+
+
+def is_cluster_of_job(current: Found, job: Found | None, outer: ConnectionFlags) -> bool:
+    """Compare addresses. Local clusters often have the same ports, so an operator's files must share a token too."""
+    if job is not None and any(exists(job.folder / name) for name in (ADMIN_FILE, NODE_FILE)):
+        if job.folder.samefile(current.folder):
+            return True
+        (ours, our_tokens), (theirs, their_tokens) = _describe(job), _describe(current)
+        if not (our_tokens & their_tokens) - {""}:
+            return False
+    else:
+        ours, theirs = (
+            find_access(flags, {}, Path.cwd()).addrs for flags in (outer, ConnectionFlags(str(current.path)))
+        )
+    if not (unknown := set(ours) - set(theirs)):
+        return True
+    known = set().union(*map(_endpoints, theirs))
+    return all(known & _endpoints(address) for address in unknown)
+
+
+def _describe(found: Found) -> tuple[tuple[str, ...], set[str]]:
+    """Return the client addresses in an operator's or a node's directory, and its client and admin tokens."""
+    folder = found.folder
+    if found.path.name == NODE_FILE or (exists(folder / NODE_FILE) and not exists(folder / CLIENT_FILE)):
+        from ticketing.config.load import load_node
+        from ticketing.config.node_access import access_from_node
+
+        client, admin = access_from_node(load_node(folder / NODE_FILE))
+        return client.addrs, {parse_token(client.token), admin.token}
+    client = find_access(ConnectionFlags(str(found.path)), {}, Path.cwd())
+    admin_token = read_admin_file(folder / ADMIN_FILE).token if exists(folder / ADMIN_FILE) else ""
+    return client.addrs, {parse_token(client.token), admin_token}
+
+
+def _endpoints(address: str) -> set[object]:
+    with contextlib.suppress(OSError, UnicodeError):
+        return {each[4] for each in socket.getaddrinfo(*parse_address(address), type=socket.SOCK_STREAM)}
+    return set()
