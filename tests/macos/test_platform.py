@@ -44,10 +44,10 @@ def test_the_boot_and_the_hardware_are_known_under_any_name(monkeypatch):
     assert hardware_identity() == ""
 
 
-def test_the_node_of_dev_ends_when_dev_is_killed():
-    with dev() as (process, _):
+def test_the_node_and_the_gateway_end_when_dev_is_killed():
+    with dev("--http") as (process, _):
         children = list(descendants(process.pid))
-        assert any(b"start" in macos.arguments(pid) for pid in children)
+        assert {b"start", b"gateway"} <= {word for pid in children for word in macos.arguments(pid)}
     try:
         until_sync(lambda: not any(map(alive, children)))
     finally:

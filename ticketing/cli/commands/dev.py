@@ -27,9 +27,11 @@ from ticketing.console.page.blocks import (
 from ticketing.console.result import Lines, Result
 from ticketing.console.text import Tone
 from ticketing.inputs.addresses import PORT_MAX
-from ticketing.inputs.client_file import read_client_file
+from ticketing.inputs.client_file import ConnectionFlags, read_client_file
+from ticketing.operate.local.cleanup import if_killed
 from ticketing.operate.local.cluster import HOST, DevCluster
 from ticketing.operate.local.dev_control import CommandLines, execute
+from ticketing.operate.lookup import admin_access
 from ticketing.operate.process_control import caught_signals, die_with_parent, own_command
 
 _HOW_TO_STOP = "Press Ctrl-C to stop the cluster and delete its files."
@@ -121,14 +123,17 @@ def dev(
 def _gateway(cluster: DevCluster, port: int) -> Iterator[str]:
     """Run a gateway process for the cluster, and yield its URL."""
     options = ["--json", "--config", str(cluster.config), "--listen", f"{HOST}:{port}"]
-    with subprocess.Popen(  # noqa: S603
-        own_command("gateway", *options),
-        # The user's variables would point it at another cluster.
-        env={name: value for name, value in os.environ.items() if not name.startswith("TICKETING_")},
-        stdout=subprocess.PIPE,
-        start_new_session=True,
-        preexec_fn=die_with_parent(),  # noqa: PLW1509
-    ) as process:
+    with (
+        subprocess.Popen(  # noqa: S603
+            own_command("gateway", *options),
+            # The user's variables would point it at another cluster.
+            env={name: value for name, value in os.environ.items() if not name.startswith("TICKETING_")},
+            stdout=subprocess.PIPE,
+            start_new_session=True,
+            preexec_fn=die_with_parent(),  # noqa: PLW1509
+        ) as process,
+        if_killed("kill", "-KILL", str(process.pid)),
+    ):
         try:
             assert process.stdout is not None
             url = json.loads(process.stdout.readline() or "{}").get("url")
@@ -144,7 +149,9 @@ def _dashboard(cluster: DevCluster) -> int:
     from ticketing.operate.local.dev_load import Load
 
     with Load(read_client_file(cluster.config)):
-        return run_dashboard(cluster.access(), admin=True)
+        return run_dashboard(
+            admin_access(ConnectionFlags(admin_config=str(cluster.admin_config))), admin=True
+        )
 
 
 def _obey(cluster: DevCluster, stop: Collection[int]) -> int:

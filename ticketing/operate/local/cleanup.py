@@ -19,23 +19,32 @@ from ticketing.server.state_dir import running_pid
 
 
 @contextlib.contextmanager
-def temporary_folder(folder: Path) -> Iterator[None]:
-    """Create `folder`, and remove it and its nodes when the block ends or this process dies."""
+def if_killed(*command: str) -> Iterator[None]:
+    """Run a command if this process dies inside the block. Unlike `die_with_parent`, this also works on macOS."""
     # The pipe closes however this process dies. A shell does the waiting, so a normal run starts no second Python.
     # It has its own session, because test runners kill whole process groups.
     with subprocess.Popen(  # noqa: S603
-        ["/bin/sh", "-c", 'read -r line; exec "$@"', "sh", *own_command(str(folder), module=__name__)],
+        ["/bin/sh", "-c", 'read -r line; "$@"', "sh", *command],
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
         start_new_session=True,
     ) as watcher:
         try:
+            yield
+        finally:
+            watcher.kill()
+
+
+@contextlib.contextmanager
+def temporary_folder(folder: Path) -> Iterator[None]:
+    """Create `folder`, and remove it and its nodes when the block ends or this process dies."""
+    with if_killed(*own_command(str(folder), module=__name__)):
+        try:
             folder.mkdir(mode=0o700)
             yield
         finally:
             _remove(folder)
-            watcher.kill()
 
 
 def _remove(folder: Path) -> None:
