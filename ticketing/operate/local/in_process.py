@@ -12,6 +12,7 @@ from ticketing.advice import Prose, render
 from ticketing.config.load import load_node
 from ticketing.console.errors import audience, say, warn
 from ticketing.operate.local.json_errors import errors_as_json
+from ticketing.operate.local.log_file import adopt_log
 from ticketing.operate.local.owner import node_owner
 from ticketing.server.log import Log
 from ticketing.server.run import run_node
@@ -40,6 +41,7 @@ def run_in_process(
     messages += [("warning", str(problem)) for problem in loaded.warnings if problem.key != "tls"]
     overrides = {"log_format": log_format} if log_format else {}
     settings = msgspec.structs.replace(loaded.settings, **overrides)
+    adopt_log(file.parent, settings.log_format, loaded.settings.log_format)
     _begin_log(settings, messages)
     return run_node(
         settings,

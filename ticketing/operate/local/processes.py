@@ -12,24 +12,19 @@ from pathlib import Path
 
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.load import load_node
-from ticketing.config.ownership import give_to_owner
 from ticketing.config.replacement import unfinished_replacements
 from ticketing.console.errors import CommandFailed, ExitCode, say
 from ticketing.inputs.layout import NODE_FILE, STATE_FOLDER
 from ticketing.inputs.problems import ConfigError
+from ticketing.operate.local.log_file import LOG, format_after_restart, last_lines, open_log
 from ticketing.operate.local.owner import node_owner
 from ticketing.operate.polling import attempts, readable
 from ticketing.operate.process_control import die_with_parent, own_command
 from ticketing.server.state_dir import running_pid
 
-LOG = "node.log"
-"""The log of a background node, in the node's directory."""
-
 START_S = 20.0
 STOP_S = 35.0
 """Nodes that have not exited this long after the first signal are killed. Saving a large state takes seconds."""
-
-_TAIL_BYTES = 16_384
 
 # Popen warns if it is garbage collected while its process runs.
 _detached: list[subprocess.Popen[bytes]] = []
@@ -67,7 +62,7 @@ class NodeProcess:
         with contextlib.ExitStack() as cleanup:
             output = subprocess.PIPE
             if self._echo is None:
-                output = _open_log(self.log.parent)
+                output = open_log(self.log.parent)
                 cleanup.callback(os.close, output)
                 self._log_start = os.fstat(output).st_size
             self.process = subprocess.Popen(  # noqa: S603
@@ -186,31 +181,9 @@ def running_directory(cluster: Path, name: str) -> Path | None:
     return next((folder for folder in folders if node_pid(folder) is not None), None)
 
 
-def last_lines(log: Path, count: int = 5, start: int = 0) -> str:
-    """Return the end of a log after byte `start`, for an error message."""
-    with contextlib.suppress(OSError), log.open("rb") as file:
-        file.seek(max(log.stat().st_size - _TAIL_BYTES, start))
-        return "\n".join(file.read(_TAIL_BYTES).decode(errors="replace").splitlines()[-count:])
-    return ""
-
-
 def successor_of(name: str, folder: Path) -> NodeProcess:
     """Prepare the background process that follows a local node's restart. Fail if its configuration is invalid."""
     node = load_node(folder)
-    # In a file, `auto` means JSON. A log that `node start --detach` began as text must not change its format.
-    # A line of text begins with its date.
-    is_text = last_lines(node.file.parent / LOG, count=1)[:1].isdigit()
-    options = ["--log-format", "text"] if is_text and node.settings.log_format == "auto" else []
+    log_format = format_after_restart(node.file.parent, node.settings.log_format)
+    options = [] if log_format == node.settings.log_format else ["--log-format", log_format]
     return NodeProcess(name, node.file, *options, detach=True)
-
-
-def _open_log(folder: Path) -> int:
-    flags = os.O_WRONLY | os.O_APPEND
-    try:
-        log = os.open(folder / LOG, flags | os.O_CREAT | os.O_EXCL, 0o600)
-    except FileExistsError:
-        # A symbolic link in another user's directory could make root write to any file.
-        foreign = os.geteuid() == 0 and folder.stat().st_uid != 0
-        return os.open(folder / LOG, flags | (os.O_NOFOLLOW if foreign else os.O_CREAT), 0o600)
-    give_to_owner(log, folder)
-    return log

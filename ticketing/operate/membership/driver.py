@@ -27,8 +27,9 @@ from ticketing.node.settings import NodeSpec
 from ticketing.operate.confirm import confirm
 from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.rollout import Policy, roll_out
+from ticketing.operate.local.log_file import LOG, last_lines
 from ticketing.operate.local.owner import node_owner
-from ticketing.operate.local.processes import LOG, last_lines, node_pid
+from ticketing.operate.local.processes import node_pid
 from ticketing.operate.membership import directory, hosts, wanted
 from ticketing.operate.membership.form import form_domain
 from ticketing.operate.membership.model import (

@@ -25,7 +25,8 @@ from ticketing.node.settings import NODES, NodeList, NodeSpec
 from ticketing.node.state_files import PERMIT, RECORD, REPLACE
 from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.rollout import Policy, roll_out
-from ticketing.operate.local.processes import LOG, node_pid, start_detached
+from ticketing.operate.local.log_file import LOG
+from ticketing.operate.local.processes import node_pid, start_detached
 from ticketing.operate.polling import attempts
 from ticketing.operate.remote import ssh
 from ticketing.operate.remote.push import plan_host, push, ssh_target, ssh_targets

@@ -1,0 +1,110 @@
+"""The log of a background node: open it, follow it through rotations, and remember its format."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import os
+import sys
+import time
+from pathlib import Path
+
+from ticketing.config.ownership import give_to_owner
+
+LOG = "node.log"
+"""In the node's directory."""
+FORMAT_FILE = ".log-format"
+"""Beside the log. It has two words: the format that the last process wrote, and its `log.format` setting."""
+CREATE_WAIT_S = 0.2
+"""logrotate reports an error if the new log exists before it has created it, so it gets this long."""
+
+_TAIL_BYTES = 16_384
+_APPEND = os.O_WRONLY | os.O_APPEND | os.O_CREAT
+"""Appending lets another program truncate the log."""
+
+
+def open_log(folder: Path) -> int:
+    """Open a node's log for the process that is about to start."""
+    return _open(folder, LOG)
+
+
+def _open(folder: Path, name: str) -> int:
+    try:
+        file = os.open(folder / name, _APPEND | os.O_EXCL, 0o600)
+    except FileExistsError:
+        return os.open(folder / name, _flags(folder.stat()), 0o600)
+    give_to_owner(file, folder)
+    return file
+
+
+def _flags(folder: os.stat_result) -> int:
+    """A symbolic link in another user's directory could make root write to any file."""
+    return _APPEND | (os.O_NOFOLLOW if os.geteuid() == 0 and folder.st_uid != 0 else 0)
+
+
+def adopt_log(folder: Path, used_format: str, configured_format: str) -> None:
+    """If standard error is this node's log, follow its rotations and record its format. A node also runs without."""
+    with contextlib.suppress(OSError, ValueError):
+        if os.path.samestat(os.fstat(sys.stderr.fileno()), (folder / LOG).stat()):
+            sys.stderr = _RotatedLog(folder)
+            (folder / FORMAT_FILE).unlink(missing_ok=True)
+            with os.fdopen(_open(folder, FORMAT_FILE), "w") as file:
+                file.write(f"{'text' if used_format == 'text' else 'json'} {configured_format}\n")
+
+
+def format_after_restart(folder: Path, configured: str) -> str:
+    """Return the format that the node has been writing, unless `log.format` has since been set to one."""
+    match last_lines(folder / FORMAT_FILE).split():
+        case ["text" | "json" as used, before]:
+            return used if configured in ("auto", before) else configured
+    if configured != "auto" or not os.access(folder / LOG, os.F_OK):
+        return configured
+    # Nodes up to 1.5 record nothing. `--detach` chose text for them, and a line of text begins with its date.
+    start = last_lines(folder / LOG, count=1)[:1]
+    return "text" if start.isdigit() or not start else configured
+
+
+def last_lines(log: Path, count: int = 5, start: int = 0) -> str:
+    """Return the end of a log after byte `start`, for an error message."""
+    with contextlib.suppress(OSError), log.open("rb") as file:
+        file.seek(max(log.stat().st_size - _TAIL_BYTES, start))
+        return "\n".join(file.read(_TAIL_BYTES).decode(errors="replace").splitlines()[-count:])
+    return ""
+
+
+class _RotatedLog(io.TextIOWrapper):
+    """Standard error, which moves to the file that has the log's name before each write. It needs no signal."""
+
+    def __init__(self, folder: Path) -> None:
+        file = io.FileIO(sys.stderr.fileno(), "w", closefd=False)
+        super().__init__(file, sys.stderr.encoding, sys.stderr.errors, write_through=True)
+        self._folder = os.open(folder, os.O_RDONLY)  # `node replace` renames the directory of a running node.
+        self._failing = False
+
+    def write(self, text: str) -> int:
+        try:
+            if self._has_moved():
+                self._reopen()
+            self._failing = False
+        except OSError:  # The old file is better than none, and the next line tries again.
+            self._failing = True
+        return super().write(text)
+
+    def _has_moved(self) -> bool:
+        try:
+            return not os.path.samestat(os.stat(LOG, dir_fd=self._folder), os.fstat(self.fileno()))
+        except FileNotFoundError:
+            if not self._failing:
+                time.sleep(CREATE_WAIT_S)
+            return True
+
+    def _reopen(self) -> None:
+        new = os.open(LOG, _flags(os.fstat(self._folder)), 0o600, dir_fd=self._folder)
+        try:
+            # Standard output would keep a deleted log on the disk.
+            for descriptor in [
+                each for each in (1, self.fileno()) if os.path.sameopenfile(each, self.fileno())
+            ]:
+                os.dup2(new, descriptor)
+        finally:
+            os.close(new)
