@@ -183,3 +183,17 @@ async def test_disconnect_by_name_closes_a_stream_on_an_earlier_secret(server):
         await reload(server, read_only_tokens=())
         _, closed = await request(server.admin, "POST", "/v1/disconnect", {"names": ["viewer"]})
     assert closed["admin_connections"] == 1
+
+
+async def test_a_stream_ends_with_its_token_and_shows_nothing_later(server):
+    with (
+        contextlib.closing(await EventReader.follow(server.admin, token=TOKENS["read-only"])) as removed,
+        contextlib.closing(await EventReader.follow(server.admin)) as kept,
+    ):
+        await reload(server, read_only_tokens=())
+        await request(server.admin, "POST", "/v1/reload", {"reason": "afterwards"})
+        async with asyncio.timeout(30):
+            while lines := await removed.lines():
+                assert "afterwards" not in str(lines)
+            while "afterwards" not in str(lines := await kept.lines()):
+                assert lines

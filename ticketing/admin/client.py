@@ -53,6 +53,16 @@ OPERATOR_CHARS_MAX = 128
 T = TypeVar("T")
 
 
+@dataclass(repr=False)
+class TokenFile:
+    """Where a command finds the next admin token after a rotation. All of its clients share this object."""
+
+    read: Callable[[], str]
+    """Returns the file's present token, or "" if it has no usable one."""
+    adopted: str = ""
+    """The token that has replaced the command's first one."""
+
+
 class AdminAccess(NamedTuple):
     """How to reach the admin API of a cluster."""
 
@@ -63,6 +73,7 @@ class AdminAccess(NamedTuple):
     """A TLS mode as in `client.toml`, or the absolute path of a CA file."""
     logins: Mapping[str, str] = {}
     """As in `Site`. They are only for advice."""
+    file: TokenFile | None = None
 
     @classmethod
     def of(cls, settings: AdminSettings) -> AdminAccess:
@@ -109,15 +120,27 @@ class AdminClient:
     def __init__(self, access: AdminAccess) -> None:
         """Raise `AdminError` if the CA file is unusable."""
         self.access = access
+        self._file = access.file or TokenFile(lambda: "")
         headers = {
             "User-Agent": f"ticketing/{__version__}",
             "Accept": "application/json",
             "Accept-Encoding": "identity",  # Without this header, a proxy may compress the response.
             "Ticketing-Operator": operator(),
         }
-        if access.token:
-            headers["Authorization"] = f"Bearer {access.token}"
-        self._pool = Pool(_tls_context(access.tls), headers)
+        self._pool = Pool(
+            _tls_context(access.tls),
+            lambda: headers | ({"Authorization": f"Bearer {self.token}"} if self.token else {}),
+        )
+
+    @property
+    def token(self) -> str:
+        """The admin token of the next request."""
+        return self._file.adopted or self.access.token
+
+    def token_after(self, used: str) -> str:
+        """Return the token that has replaced `used` in its file, or ""."""
+        found = self._file.read()
+        return "" if found == used else found
 
     async def __aenter__(self) -> Self:
         return self
@@ -194,10 +217,17 @@ class AdminClient:
         await _prepare_name(address)
         content = b"" if body is None else json.dumps(body).encode()
         try:
-            async with self._pool.request(
-                address, method, path, content, timeout_s, stream=stream
-            ) as response:
-                yield response
+            # A command is not repeated, because the file may now belong to a new cluster at the same addresses.
+            for may_repeat in (method == "GET", False):
+                used = self.token
+                async with self._pool.request(
+                    address, method, path, content, timeout_s, stream=stream
+                ) as response:
+                    if response.status == 401 and may_repeat and (token := self.token_after(used)):
+                        self._file.adopted = token
+                        continue
+                    yield response
+                    return
         except TimeoutError:
             raise AdminError("unreachable", f"no answer within {timeout_s:.3g} s", address=address) from None
         except ConnectFailedError as error:

@@ -130,14 +130,18 @@ class EventFeed:
 
         async def follow_node(name: str, address: str) -> None:
             while True:
+                token = ""
                 try:
                     async with aclosing(self._stream(name, address)) as stream:
                         async for report in stream:
+                            token = token or self._client.token
                             reached(name, None)
                             if new := self._duplicates.admit(report):
                                 emit(new)
                 except AdminError as error:
-                    reached(name, error)
+                    # A stream that ends with its token is no outage, and the next one repeats what it has missed.
+                    if not (token and self._client.token_after(token)):
+                        reached(name, error)
                     if error.code == "too_many_readers":
                         await asyncio.sleep(RETRY_BUSY_S)
                 await asyncio.sleep(RETRY_S)

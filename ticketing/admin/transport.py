@@ -10,7 +10,7 @@ import asyncio
 import ssl
 import time
 from collections import defaultdict
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 
 import h11
@@ -116,11 +116,10 @@ class Response:
 class Pool:
     """The connections of one `AdminClient`, for one event loop."""
 
-    def __init__(self, tls: ssl.SSLContext | None, headers: Mapping[str, str]) -> None:
+    def __init__(self, tls: ssl.SSLContext | None, headers: Callable[[], Mapping[str, str]]) -> None:
+        """`headers` is called for each request."""
         self._tls = tls
-        self._headers = [
-            (name.encode(), value.encode(errors="surrogateescape")) for name, value in headers.items()
-        ]
+        self._headers = headers
         self._slots: dict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(CONNECTIONS_MAX))
         self._idle: dict[str, list[Connection]] = defaultdict(list)
         self._open: set[Connection] = set()
@@ -173,7 +172,10 @@ class Pool:
         await asyncio.sleep(0)  # The sockets close in the loop's next iteration.
 
     def _head(self, address: str, method: str, path: str, content: bytes) -> h11.Request:
-        headers = [(b"Host", self._host(address).encode()), *self._headers]
+        headers = [
+            (name.encode(), value.encode(errors="surrogateescape"))
+            for name, value in {"Host": self._host(address), **self._headers()}.items()
+        ]
         if content:
             headers.append((b"Content-Type", b"application/json"))
         if content or method != "GET":

@@ -43,7 +43,7 @@ def new_secret() -> str:
 
 def removal_question(subject: str, *, disconnect: bool) -> str:
     """Say what removing a token does."""
-    sessions = "Its open sessions will be closed." if disconnect else "Open connections continue."
+    sessions = "Its open sessions will be closed." if disconnect else "Open lock sessions continue."
     return f"Nodes will reject new connections that use the {subject}. {sessions}"
 
 

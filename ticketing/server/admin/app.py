@@ -91,7 +91,7 @@ class AdminServer:
         self._open = _OPEN | {"/metrics"} if settings().metrics_open else _OPEN
         self._readiness = Readiness(certificate_expired)
         self._commands = CommandRunner(log)
-        self._stream = EventStream(node, history, self._is_read_only)
+        self._stream = EventStream(node, history, self._is_read_only, self._is_accepted)
         self._connections = AdminConnections(log)
         app = web.Application(middlewares=[self._guard], client_max_size=BODY_BYTES_MAX)
         app.router.add_get("/livez", self._livez)
@@ -164,6 +164,10 @@ class AdminServer:
     def _is_read_only(self, request: web.Request) -> bool:
         caller = caller_of(request, self._settings())
         return caller is None or caller.read_only
+
+    def _is_accepted(self, request: web.Request) -> bool:
+        caller = caller_of(request, self._settings())
+        return caller is not None and not self._node.admin_secret_removed(caller.secret)
 
     async def _livez(self, _request: web.Request) -> web.Response:
         return json_response({"live": True})

@@ -40,8 +40,13 @@ class EventStream:
     """Serves the event stream. Each reader has a position in the node's event log and no buffer of its own."""
 
     def __init__(
-        self, node: NodeApi, history: HistoryWorker, is_read_only: Callable[[web.Request], bool]
+        self,
+        node: NodeApi,
+        history: HistoryWorker,
+        is_read_only: Callable[[web.Request], bool],
+        is_accepted: Callable[[web.Request], bool],
     ) -> None:
+        self._is_accepted = is_accepted
         self._is_read_only = is_read_only
         self._node = node
         self._history = history
@@ -92,7 +97,7 @@ class EventStream:
         try:
             await response.prepare(request)
             lines = _LineWriter(response)
-            while not self._closed:
+            while not self._closed and self._is_accepted(request):  # A stream ends with its token.
                 after = await self._send(lines, after, kinds, changed)
         except (TimeoutError, ConnectionError):
             pass  # The reader disconnected or is stuck.

@@ -1,0 +1,109 @@
+"""Long-running nodes and commands outlive a rotated log and a rotated admin token."""
+
+import contextlib
+import os
+import shutil
+import subprocess
+
+import pytest
+
+from tests.support.cli_process import TIMEOUT_S
+from tests.support.needs import missing
+from tests.support.runbook import examples
+from tests.support.waiting import until_sync
+from ticketing.inputs.client_file import read_admin_file
+from ticketing.operate.local.log_file import FORMAT_FILE, LOG, format_after_restart
+from ticketing.operate.lookup.admin_token import current_token
+
+
+@pytest.fixture
+def operator(cluster, run_cli):
+    """Starts the nodes, and runs commands on them without the cost of a process."""
+
+    def run(*words):
+        code, out, err = run_cli(*words, "--config", str(cluster.path))
+        assert code == 0, err
+        return out.strip()
+
+    cluster.ok("node", "start", "--all", "--detach")
+    return run
+
+
+def revoke_until_shown(cluster, operator, key, files):
+    operator("locks", "revoke", key, cluster.ok("acquire", key).strip(), "--yes", "--reason", "test")
+    until_sync(lambda: any(file.exists() and key in file.read_text() for file in files), key)
+
+
+@pytest.mark.process
+def test_detached_nodes_work_with_logrotate(cluster, operator, tmp_path):
+    if not (logrotate := shutil.which("logrotate") or shutil.which("/usr/sbin/logrotate")):
+        missing("logrotate is not installed (Debian: apt-get install logrotate)")
+    (sample,) = examples("docs/reference/log-events.md", "Rotate the log", "text")
+    logs, config = sorted(cluster.path.glob(f"*/{LOG}")), tmp_path / "logrotate.conf"
+    config.touch(0o600)
+    for way in ("create", "nocreate", "copytruncate"):
+        config.write_text(sample.replace("create", way).replace("/srv/ticketing-cluster", str(cluster.path)))
+        subprocess.run([logrotate, "--force", "--state", tmp_path / "state", config], check=True)
+        assert not any(log.exists() and "after-" in log.read_text() for log in logs)
+        revoke_until_shown(cluster, operator, f"after-{way}", logs)
+    assert not any(log.exists() and "\0" in log.read_text() for log in logs)
+    logs[0].write_text("{}\n")  # The content must not decide the format.
+    cluster.ok("node", "restart", "1")
+    assert {line[0].isdigit() for line in logs[0].read_text().splitlines()[1:]} == {True}
+
+
+@pytest.mark.parametrize(
+    ("record", "log", "configured", "expected"),
+    [
+        ("text auto", "", "auto", "text"),
+        ("json auto", "", "auto", "json"),
+        ("json text", "", "text", "json"),
+        ("text auto", "", "json", "json"),
+        ("", "2026-12-01 info", "auto", "text"),
+        ("", "{}", "auto", "auto"),
+        ("damaged", "", "auto", "text"),
+    ],
+)
+def test_a_restart_keeps_the_format_unless_the_setting_changed(tmp_path, record, log, configured, expected):
+    (tmp_path / FORMAT_FILE).write_text(record)
+    (tmp_path / LOG).write_text(log)
+    assert format_after_restart(tmp_path, configured) == expected
+
+
+@pytest.mark.process
+def test_only_commands_whose_file_has_the_new_token_outlive_a_rotation(cluster, operator, tmp_path):
+    def start(name, *words):
+        with (tmp_path / name).open("w") as file:
+            process = stack.enter_context(cluster.start(*words, "--json", stdout=file, stderr=file))
+        stack.callback(process.kill)
+        until_sync((tmp_path / name).read_text, name)
+        return process, tmp_path / name
+
+    with contextlib.ExitStack() as stack:
+        copy = shutil.copy(cluster.path / "admin.toml", tmp_path)
+        former, denied = start("former", "events", "--follow", "--admin-config", copy)
+        _, events = start("events", "events", "--follow")
+        _, locks = start("locks", "locks", "list", "--watch")
+        revoke_until_shown(cluster, operator, "key-before", [events])
+        operator("token", "rotate", "--kind", "admin", "--yes")
+        revoke_until_shown(cluster, operator, "key-after", [events])
+        cluster.ok("acquire", "key-held")
+        until_sync(lambda: "key-held" in locks.read_text(), "the watch continues")
+        assert former.wait(TIMEOUT_S) != 0
+    assert "key-after" not in denied.read_text()
+    assert "unreachable" not in events.read_text()
+    assert len(lines := events.read_text().splitlines()) == len(set(lines))
+
+
+def test_no_token_comes_from_a_broken_file_a_pipe_or_another_cluster(cluster):
+    file = cluster.path / "admin.toml"
+    first, text = read_admin_file(file), file.read_text()
+    os.mkfifo(cluster.path / "pipe")
+    for changed, expected in (
+        (text.replace(first.token, "next"), "next"),
+        (text.replace("127.0.0.1", "127.0.0.2"), ""),
+        (text.replace(f'token = "{first.token}"', 'token_file = "pipe"'), ""),
+        ("nonsense", ""),
+    ):
+        file.write_text(changed)
+        assert current_token(first) == expected
