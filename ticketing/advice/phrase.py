@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable
+from collections.abc import Iterable
 from typing import Literal, NoReturn
 from weakref import WeakKeyDictionary
 
@@ -165,7 +165,8 @@ def attach(error: BaseException, message: Phrase) -> str:
 
 def prose_of(error: BaseException) -> Prose:
     """Return an error's message with its commands. They are in its first argument, or were attached."""
-    message = next(iter(error.args), None)
-    if isinstance(error, Hashable) and error in _phrases:
-        message = _phrases[error]
+    try:
+        return _phrases[error]
+    except (KeyError, TypeError):  # A built-in error allows no weak reference.
+        message = next(iter(error.args), None)
     return message if isinstance(message, Phrase) else str(error)

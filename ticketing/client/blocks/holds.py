@@ -7,26 +7,28 @@ from __future__ import annotations
 
 import sys
 import threading
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from types import FrameType
-from typing import TYPE_CHECKING
+from typing import Protocol
 
-from ticketing.client.blocks.open_blocks import Block, Call, own_block, repeats_entry, runs_inside
+from ticketing.client.blocks.open_blocks import Block, Call, OpenBlocks, own_block, repeats_entry, runs_inside
 from ticketing.client.grants.holdings import current_pool_job, entered_by_caller
 from ticketing.client.ticket import Ticket
 
-if TYPE_CHECKING:
-    from ticketing.client.lock import Lock
-
 LOST_MAX = 256
 """How many ended grants a mutex remembers for callers that may still release them."""
+
+
+class _Lock(AbstractContextManager[Ticket], Protocol):
+    _blocks: OpenBlocks
 
 
 @dataclass(eq=False, slots=True)
 class Hold:
     """One `acquire` or one block. It can outlive its grant, so that its late end frees no other grant."""
 
-    lock: Lock
+    lock: _Lock
     """A lock of its own, which is entered while the hold has its grant."""
     ticket: Ticket = field(init=False)
     owner: object = None
