@@ -1,0 +1,1 @@
+"""A shop that sells each seat once. See ../../README.md."""

@@ -1,0 +1,9 @@
+"""The pool and the sessions, with the settings that SQLAlchemy recommends for asyncio."""
+
+import os
+
+from sqlalchemy import make_url
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+
+engine = create_async_engine(make_url(os.environ["DATABASE_URL"]).set(drivername="postgresql+asyncpg"))
+sessions = async_sessionmaker(engine, expire_on_commit=False)

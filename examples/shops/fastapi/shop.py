@@ -1,0 +1,71 @@
+"""A shop that sells each seat once. See ../README.md."""
+
+from collections.abc import AsyncIterator
+from typing import Annotated
+
+from database import sessions
+from fastapi import Depends, FastAPI, Header, HTTPException, Request
+from fastapi.responses import JSONResponse
+from models import Customer, Order, Seat
+from sqlalchemy import select
+from sqlalchemy.ext.asyncio import AsyncSession
+
+from ticketing import TicketBroker, TicketError
+from ticketing.fencing import fenced_transaction_async
+
+app = FastAPI()
+broker = TicketBroker.from_config()
+
+
+async def request_session() -> AsyncIterator[AsyncSession]:
+    """Give the login and the handler one session."""
+    async with sessions() as db:
+        yield db
+
+
+Database = Annotated[AsyncSession, Depends(request_session)]
+
+
+async def login(db: Database, authorization: Annotated[str, Header()] = "") -> Customer:
+    """Return the customer whose token the request carries."""
+    token = authorization.removeprefix("Bearer ")
+    if (customer := await db.scalar(select(Customer).filter_by(token=token))) is None:
+        raise HTTPException(401, "unknown token; log in again")
+    return customer
+
+
+Buyer = Annotated[Customer, Depends(login)]
+
+
+@app.exception_handler(TicketError)
+async def not_sold(_request: Request, error: TicketError) -> JSONResponse:
+    """Answer a failed lock. The block has stored nothing."""
+    return JSONResponse({"detail": "nothing was sold; try again"}, error.http_status)
+
+
+@app.get("/me")
+async def me(customer: Buyer) -> dict[str, int]:
+    """Show the customer. This page shares the pool with the sales."""
+    return {"id": customer.id}
+
+
+async def free_seat(db: AsyncSession, seat_id: int) -> Seat:
+    """Return a seat that is for sale."""
+    if (seat := await db.get(Seat, seat_id)) is None:
+        raise HTTPException(404, "there is no such seat")
+    if seat.owner_id is not None:
+        raise HTTPException(409, "the seat is sold; choose another")
+    return seat
+
+
+@app.post("/seats/{seat_id}/buy", status_code=201)
+async def buy(seat_id: int, customer: Buyer, db: Database) -> dict[str, int]:
+    """Sell a seat."""
+    seat = await free_seat(db, seat_id)  # Buyers of a sold seat need not queue.
+    await db.commit()  # Ends the login's transaction, and returns its connection to the pool.
+    lock = broker.lock(f"seat:{seat.id}", wait=30, lease=5)
+    async with fenced_transaction_async(lock, db, idle_timeout=5):
+        seat = await free_seat(db, seat_id)
+        seat.owner_id = customer.id
+        db.add(Order(seat_id=seat_id, customer_id=customer.id))
+    return {"seat": seat_id}
