@@ -10,8 +10,10 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 import asyncpg
+import psycopg
 import pymysql
 import pytest
+from psycopg_pool import ConnectionPool
 from sqlalchemy import text
 from sqlalchemy.exc import OperationalError
 
@@ -23,6 +25,7 @@ from ticketing.fencing import (
     advance_marks,
     check_mark,
     create_marks,
+    fenced_transaction,
     marks_schema,
 )
 from ticketing.testing import TemporaryNode
@@ -30,7 +33,8 @@ from ticketing.testing import TemporaryNode
 PAGE = (Path(__file__).parents[2] / "docs/guides/fencing.md").read_text(encoding="utf-8")
 SECTION = ("clients/python/README.md", "Fence database writes")
 PROGRAM, *SNIPPETS = examples(*SECTION)
-SCHEMA, *SCRIPTS, CONDITIONAL = examples("fencing.md", language="sql")
+SCHEMA, CUTOFF, PRUNE, *SCRIPTS, CONDITIONAL = examples("fencing.md", language="sql")
+ROUTER, TENANT, CALLBACK = examples("fencing.md", "Which writes the block covers")
 SQL = dict(
     zip(itertools.product(["writer", "reader"], ["postgresql", "mysql", "sqlite"]), SCRIPTS, strict=True)
 )
@@ -99,6 +103,96 @@ def test_the_driver_examples_lose_no_sale_under_default_isolation(driver, databa
     with new_engine(url).connect() as connection:
         assert connection.scalar(text("SELECT units FROM stock")) == 4
         assert connection.scalar(text("SELECT token FROM ticketing_marks")) > 0
+
+
+@pytest.fixture
+def seats_url(postgresql_url):
+    with new_engine(postgresql_url).begin() as connection:
+        create_seats(connection)
+    return str(postgresql_url)
+
+
+def test_the_opening_sale_prints_what_its_comments_show(seats_url, node, monkeypatch, capsys):
+    monkeypatch.setenv("TICKETING_CONFIG", str(node.config))
+    source = examples("fencing.md")[0]
+    with ConnectionPool(seats_url, min_size=1) as pool:
+        exec(source, names := {"pool": pool})
+    names["broker"].close()
+    assert capsys.readouterr().out.split() == re.findall(r"# (\w+)", source) == ["True", "False"]
+
+
+ROUTED_PROJECT = """
+import django
+from django.conf import settings
+from django.db import connections, models
+from ticketing import TicketBroker
+from ticketing.fencing import create_marks, fenced_transaction
+
+class Router:
+    db_for_read = db_for_write = lambda *_, **__: "sales"
+
+databases = {name: {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"} for name in ("default", "sales")}
+settings.configure(DATABASES=databases, DATABASE_ROUTERS=[Router()])
+django.setup()
+
+class Sale(models.Model):
+    seat = models.IntegerField()
+
+    class Meta:
+        app_label = "shop"
+
+with connections["sales"].schema_editor() as editor:
+    editor.create_model(Sale)
+create_marks(connections["sales"])
+broker = TicketBroker.from_config()
+
+def send_ticket(sale):
+    with broker.lock(f"seat/{sale.seat}", wait=20):
+        print(*Sale.objects.values_list("seat", flat=True))
+"""
+
+
+@pytest.mark.process
+def test_a_routed_sale_rolls_back_and_later_work_gets_the_key(node, monkeypatch):
+    monkeypatch.setenv("TICKETING_CONFIG", str(node.config))
+    failing = f"try: exec({ROUTER + '    1 / 0'!r})\nexcept ZeroDivisionError: pass\n"
+    program = ROUTED_PROJECT + failing + ROUTER + CALLBACK
+    assert subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60) == "17 18\n"
+
+
+def test_tenants_that_name_the_schema_share_their_marks(seats_url, broker):
+    with broker.lock("seat/17") as stale:
+        pass
+    with psycopg.connect(seats_url, options="-c search_path=shop,public", autocommit=True) as tenant:
+        tenant.execute("CREATE SCHEMA shop")
+        create_marks(tenant)
+        exec(TENANT, {"fenced_transaction": fenced_transaction, "broker": broker, "db": tenant})
+    with psycopg.connect(seats_url) as other, pytest.raises(StaleTokenError):
+        advance_marks(other, stale, table="public.ticketing_marks")
+
+
+def test_pruning_during_a_sale_keeps_the_marks_that_later_holders_need(seats_url, postgresql_url, broker):
+    engine = new_engine(postgresql_url)
+
+    def sell(key):
+        with fenced_transaction(broker.lock(key), connect=engine.connect) as (_, ticket):
+            return ticket
+
+    with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as admin:
+        admin.exec_driver_sql("SET lock_timeout = '5s'")
+        for key in ("old", "sold-again", "in-a-sale", "newest"):
+            sell(key)
+        cutoff = admin.scalar(text(CUTOFF))
+        with broker.lock_all(["old", "sold-again", "in-a-sale"]) as frozen:
+            pass
+        sell("sold-again")
+        with fenced_transaction(broker.lock("in-a-sale"), connect=engine.connect):
+            assert [admin.execute(text(PRUNE), {"cutoff": cutoff}).rowcount for _ in range(2)] == [1, 0]
+        assert "old" not in admin.scalars(text("SELECT key FROM ticketing_marks")).all()
+    sell("old")
+    for key in frozen.keys:
+        with engine.connect() as db, pytest.raises(StaleTokenError):
+            advance_mark(db, key, frozen.token)
 
 
 def run_sql(connection, script, values):
