@@ -35,3 +35,20 @@ class Order(Base):
     id: Mapped[int] = mapped_column(primary_key=True)
     seat_id: Mapped[int]
     customer_id: Mapped[int]
+
+
+class Item(Base):
+    """Unnumbered tickets of one kind."""
+
+    __tablename__ = "items"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    stock: Mapped[int]
+
+
+class ItemOrder(Base):
+    """The record of one sold ticket of an item."""
+
+    __tablename__ = "item_orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    item_id: Mapped[int]
+    customer_id: Mapped[int]

@@ -1,13 +1,14 @@
 """A shop that sells each seat once. See ../README.md."""
 
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Annotated
 
 from database import sessions
 from fastapi import Depends, FastAPI, Header, HTTPException, Request
 from fastapi.responses import JSONResponse
-from models import Customer, Order, Seat
-from sqlalchemy import select
+from models import Customer, Item, ItemOrder, Order, Seat
+from sqlalchemy import select, text
 from sqlalchemy.ext.asyncio import AsyncSession
 
 from ticketing import TicketBroker, TicketError
@@ -69,3 +70,34 @@ async def buy(seat_id: int, customer: Buyer, db: Database) -> dict[str, int]:
         seat.owner_id = customer.id
         db.add(Order(seat_id=seat_id, customer_id=customer.id))
     return {"seat": seat_id}
+
+
+@asynccontextmanager
+async def permit(key: str) -> AsyncIterator[None]:
+    """Admit three buyers at a time, or every buyer during an outage of the cluster."""
+    ticket = None
+    try:
+        ticket = await broker.semaphore(key, 3, wait=2, lease=5, max_waiting=50).acquire()
+    except TicketError as error:
+        if not error.unavailable:
+            raise
+    try:
+        yield
+    finally:
+        if ticket is not None:
+            ticket.close()
+
+
+@app.post("/items/{item_id}/buy", status_code=201)
+async def buy_item(item_id: int, customer: Buyer, db: Database) -> dict[str, int]:
+    """Sell one of many equal tickets. The row lock protects the stock, and the permit protects the pool."""
+    await db.close()  # Returns the login's connection, and forgets the rows that were read before the lock.
+    async with permit(f"item:{item_id}"), db.begin():
+        await db.execute(text("SET LOCAL idle_in_transaction_session_timeout = '5s'"))
+        if (item := await db.get(Item, item_id, with_for_update=True)) is None:
+            raise HTTPException(404, "there is no such item")
+        if item.stock == 0:
+            raise HTTPException(409, "the item is sold out; choose another")
+        item.stock -= 1
+        db.add(ItemOrder(item_id=item_id, customer_id=customer.id))
+    return {"item": item_id, "stock": item.stock}

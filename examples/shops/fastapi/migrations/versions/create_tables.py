@@ -23,4 +23,13 @@ def upgrade() -> None:
         sa.Column("seat_id", sa.Integer, nullable=False),
         sa.Column("customer_id", sa.Integer, nullable=False),
     )
+    op.create_table(
+        "items", sa.Column("id", sa.Integer, primary_key=True), sa.Column("stock", sa.Integer, nullable=False)
+    )
+    op.create_table(
+        "item_orders",
+        sa.Column("id", sa.Integer, primary_key=True),
+        sa.Column("item_id", sa.Integer, nullable=False),
+        sa.Column("customer_id", sa.Integer, nullable=False),
+    )
     op.execute(marks_schema("postgresql"))
