@@ -47,6 +47,12 @@ CASES = [
     (dict.fromkeys(HEALTHY, "1x16 stale") | {"up a": "1x16 0x3"}, ["NotServing", "NodeDown"]),
     ({"serving a": "0x20"}, ["NotServing"]),
     ({"serving a": "1x19 0"}, []),  # An election.
+    ({"clients_silent_seconds a": "0+60x20", "clients_present_seconds b": "0+60x20"}, ["ClientsShutOut"]),
+    ({"clients_silent_seconds a": "0+60x20", "clients_present_seconds b": "0x20"}, []),  # An idle cluster.
+    (
+        {"clients_silent_seconds b": "0+60x20", "clients_present_seconds a": "0+60x20"},
+        [],
+    ),  # A blocked follower.
     ({"redundancy a": "0x20", "up b": "0x20"}, ["NoRedundancy", "NodeDown"]),
     ({"redundancy a": "0x20", 'member_linked a place="node-2"': "_"}, []),  # A standalone node.
     ({"stop_notice_seconds b": "_x19 120 60"}, ["RolloutStuck"]),  # Half of the shortest wait is left.
@@ -58,6 +64,7 @@ CASES = [
     ({"certificate_fault a": "1x20"}, ["CertificateInvalid"]),
     ({"disk_fault a": "1x20"}, ["DiskFailed"]),
     ({"reload_fault a": "1x20"}, ["ReloadFailed"]),
+    ({"tokens_outdated b": "1x20"}, ["TokensOutdated"]),
     ({"loop_busy_ratio a": "0.9x20"}, ["LoopBusy"]),
     ({"loop_longest_turn_seconds a": "0.3x20"}, ["LoopStalling"]),
     ({"client_connections a": "95x20"}, ["ConnectionsNearLimit"]),

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.statuses import replies, voter
 from ticketing.operate.diagnostics import checks
-from ticketing.operate.diagnostics.checks import FAIL, OK, Finding
+from ticketing.operate.diagnostics.checks import FAIL, OK, Check
 
 
 def problems(answers):
@@ -63,7 +63,7 @@ def test_descriptor_limit_is_reported_if_it_is_near(connections, warned):
 def test_ports_and_names_of_running_nodes_are_still_reported():
     answers = [dataclasses.replace(reply, address=f"{reply.name}:7225") for reply in third_is_down()]
     running, down = (
-        [Finding("ports", member.client, FAIL, "refused"), Finding("names", member.place, FAIL, "unknown")]
+        [Check("ports", member.client, FAIL, "refused"), Check("names", member.place, FAIL, "unknown")]
         for member in answers[0].status.raft.members[1:]
     )
     assert checks.without_down_addresses([*running, *down], answers) == running

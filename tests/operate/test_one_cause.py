@@ -12,7 +12,7 @@ from ticketing.admin.ports import wrong_port
 from ticketing.cli.commands.status_page import next_steps
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.operate.diagnostics import checks
-from ticketing.operate.diagnostics.checks import FAIL, OK, Finding
+from ticketing.operate.diagnostics.checks import FAIL, OK, Check
 from ticketing.reports.models import Member
 
 HOSTS = {"node-1": "a.example", "node-2": "b.example", "node-3": "c.example"}
@@ -80,10 +80,10 @@ def test_members_that_answer_have_not_exited_although_they_refuse_each_other():
     assert "form" not in str(diagnosis.advice)
 
 
-def test_a_refused_connection_from_another_host_proves_no_exit():
+def test_a_refused_connection_proves_no_exit():
     answers = replies(voter(1, down=[2, 3], membership=REFUSING), None, None)
     assert "unless it is a firewall" in str(diagnose_replies(on_hosts(answers)).cause)
-    assert "firewall" not in str(diagnose_replies(answers).cause)
+    assert "firewall" in str(diagnose_replies(answers).cause)
 
 
 @pytest.mark.parametrize(
@@ -173,7 +173,7 @@ def test_a_peer_or_admin_port_is_named():
         "admin",
     ]
     (found,) = checks.with_wrong_ports(
-        [Finding("certificates", "a:6225", FAIL, "TLS failed", "check the CA")], answers
+        [Check("certificates", "a:6225", FAIL, "TLS failed", "check the CA")], answers
     )
     assert (found.check, found.detail) == ("ports", "is the peer port of node-1, not its client port")
     assert "a:5225" in found.hint
@@ -188,7 +188,7 @@ def test_the_first_start_enables_the_unit(ssh):
 
 def test_an_unreachable_client_port_gets_a_hint_unless_all_nodes_are_down():
     def hint(address, answers):
-        found = [Finding("ports", address, FAIL, "client port: timed out")]
+        found = [Check("ports", address, FAIL, "client port: timed out")]
         return checks.with_port_hints(found, answers)[0].hint
 
     answers = replies(voter(1, leads=1, addresses={"client": "a:5225"}))

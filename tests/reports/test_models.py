@@ -7,7 +7,8 @@ import msgspec
 from hypothesis import given, settings
 
 from tests.support.statuses import corrupted, outsider, replies, voter
-from ticketing.admin.health import clock_report, cluster_health
+from ticketing.admin.clocks import clock_report
+from ticketing.admin.health import cluster_health
 from ticketing.admin.keys import display_key, with_token_name
 from ticketing.reports.models import LockDetail, NodeStatus, parse
 

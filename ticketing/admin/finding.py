@@ -8,6 +8,10 @@ import msgspec
 
 from ticketing.advice import Prose, joined
 
+CLOCK_CODES = ("clock_wrong", "time_source_failing")
+# A failed history affects no lock, but rows are being lost, and it is the first sign of a full disk.
+_URGENT_NOTICES = ("history_failed", "reduced_redundancy", "cut_off", "not_responding", *CLOCK_CODES)
+
 
 class Finding(msgspec.Struct, frozen=True):
     """Something that an operator should know. Faults and warnings fail `status --check`, and notices do not."""
@@ -27,6 +31,11 @@ class Finding(msgspec.Struct, frozen=True):
     def as_json(self) -> dict[str, str]:
         """Return the keys of JSON output."""
         return {"code": self.code, "message": str(self.message), "level": self.level}
+
+    @property
+    def needs_attention(self) -> bool:
+        """Whether no view may call the cluster or the finding's nodes healthy. Some notices count too."""
+        return self.level != "notice" or self.code in _URGENT_NOTICES
 
     @property
     def warning(self) -> bool:

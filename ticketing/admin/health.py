@@ -1,10 +1,13 @@
-"""Cluster and clock health, derived from the statuses of all nodes. Nothing here prints or picks an exit code."""
+"""Judge a cluster's health from the statuses of all nodes. Nothing here prints or picks an exit code.
+
+`status`, `top`, `doctor` and `node restart` show the findings of `cluster_health`, or act on them.
+"""
 
 from __future__ import annotations
 
 import math
 import time
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any
 
@@ -13,6 +16,7 @@ import msgspec
 from ticketing import features
 from ticketing.admin import old_nodes
 from ticketing.admin.client import Reply, diagnose_replies, platform_of, statuses_of
+from ticketing.admin.clocks import clock_findings
 from ticketing.admin.finding import Finding
 from ticketing.admin.notices import application_findings
 from ticketing.admin.power_cut import (
@@ -22,13 +26,12 @@ from ticketing.admin.power_cut import (
     majority_outlook,
     will_auto_recover,
 )
-from ticketing.advice import cmd
+from ticketing.advice import Prose, cmd
 from ticketing.inputs.platforms import Platform
 from ticketing.protocol.fields import AHEAD_MAX_S
 from ticketing.reports.diagnosis import ClusterState, Diagnosis, check_links, cut_off_nodes, serving_leader
 from ticketing.reports.models import (
     NAMED_CREDENTIALS,
-    ClockStatus,
     NodeList,
     NodeStatus,
     RedundancyLimit,
@@ -39,7 +42,6 @@ from ticketing.reports.redundancy import consequence, problems, repairs
 from ticketing.reports.remedies import (
     RemoveInstallation,
     RestartInTurn,
-    RestartNode,
     StartNewDomain,
     UpdateAdminFile,
     UpdateFiles,
@@ -50,6 +52,9 @@ RENEWAL_HINT = "run " + cmd.CERT_ROTATE + ", with `--ca` if " + cmd.CERT_SHOW + 
 CERTIFICATE_WARNING_DAYS = 30
 DAY_MS = 86_400_000
 
+_NO_CAUSE_YET = (
+    "a node may have only just returned, so look again in a few seconds, and then run " + cmd.DOCTOR
+)
 _SHARED_CREDENTIALS = {
     "client_tokens": "client tokens",
     "peer_secrets": "peer secrets",
@@ -109,6 +114,14 @@ class ClusterHealth(msgspec.Struct, frozen=True):
         """Whether a leader answers and grants locks. `served` is also true while its clock gate is closed."""
         return self.served and self.diagnosis.state is ClusterState.SERVING
 
+    def having(self, *codes: str) -> list[Finding]:
+        """Return the findings with one of these codes."""
+        return [finding for finding in self.findings if finding.code in codes]
+
+    def troubles_of(self, name: str) -> list[Finding]:
+        """Return the findings about a node that need attention."""
+        return [finding for finding in self.findings if finding.needs_attention and name in finding.nodes]
+
     def as_json(self) -> dict[str, Any]:
         """Return the keys of JSON output."""
         fields = {
@@ -121,39 +134,24 @@ class ClusterHealth(msgspec.Struct, frozen=True):
         return {name: msgspec.to_builtins(value) for name, value in fields.items()}
 
 
-class NodeClock(ClockStatus, frozen=True):
-    """One node in `clock -o json`."""
-
-    place: str = ""
-    reachable: bool = False
-    error: str | None = None
-    wall_ms: float | None = None
-
-
-class ClockReport(msgspec.Struct, frozen=True):
-    """The output of `clock -o json`. The leader's measurements decide whether locks are granted."""
-
-    leader: str | None
-    gate: str | None
-    delta_ms: float | None
-    nodes: list[NodeClock]
-    faults: list[str]
-
-
 def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = False) -> ClusterHealth:
     """Summarize the result of `fetch_statuses`, keeping the nodes in configured order."""
     statuses = statuses_of(replies)
     leader = serving_leader(statuses) or NodeStatus()
     diagnosis, platform = diagnose_replies(replies), platform_of(replies)
     cut_off = dict(_cut_off_findings(statuses, platform))
-    findings = [
+    absences = [
         *cut_off.values(),
         *(
             finding
             for reply in replies
             if reply.name not in cut_off and (finding := _role_finding(reply, leader))
         ),
-        *_service_findings(leader, statuses, diagnosis, len(replies)),
+    ]
+    findings = [
+        *absences,
+        *_service_findings(leader, statuses, diagnosis, len(replies), explained=bool(absences)),
+        *clock_findings(leader, statuses),
         *application_findings(leader, statuses),
         *_date_findings(leader, allowed=allow_future_domain),
         *_size_findings(leader, statuses, len(replies)),
@@ -165,7 +163,8 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
         *_upgrade_findings(statuses, platform),
         *_credential_findings(statuses, platform),
         *_named_token_findings(statuses, platform),
-        *(finding for status in statuses for finding in _process_findings(status, platform)),
+        *(finding for status in statuses for finding in _process_findings(status)),
+        *_restart_findings(statuses, platform),
     ]
     # Passed through unparsed, so that the output keeps the keys of newer nodes.
     locks = next(
@@ -197,44 +196,6 @@ def cluster_name(statuses: Sequence[NodeStatus]) -> str:
     return ", ".join(sorted({status.process.cluster_name for status in statuses} - {""}))
 
 
-def clock_report(replies: Sequence[Reply], *, without: Container[str] = ()) -> ClockReport:
-    """Collect the clock measurements from the result of `fetch_statuses`. No clock in `without` is a fault."""
-    leader = serving_leader(statuses_of(replies)) or NodeStatus()
-    nodes = [
-        NodeClock(place=reply.name, error=str(reply.error))
-        if (status := reply.status) is None
-        else NodeClock(
-            place=reply.name, reachable=True, wall_ms=status.wall_ms, **msgspec.structs.asdict(status.clock)
-        )
-        for reply in replies
-    ]
-    faults = clock_faults(leader, without=without) + [
-        _unreachable(reply) for reply in replies if reply.status is None
-    ]
-    if leader.serving and leader.clock.gate != "open":
-        faults.insert(
-            0, f"the clock gate is {leader.clock.gate}: no lock is granted until a majority of clocks agree"
-        )
-    delta_ms = next((node.delta_ms for node in nodes if node.delta_ms), None)
-    return ClockReport(leader.place or None, leader.clock.gate, delta_ms, nodes, faults)
-
-
-def clock_faults(leader: NodeStatus, *, proven_only: bool = False, without: Container[str] = ()) -> list[str]:
-    """Describe each clock that the leader cannot show to be within the limit, or only those that are provably wrong."""
-    problems = {
-        "outside": "is too far from the leader's",
-        "unclear": "may be too far from the leader's",
-        "rate": "runs at a different rate from the leader's",
-    }
-    return [
-        f"the clock of {peer.place} {problems.get(peer.verdict, 'has no recent measurement')}"
-        + ("" if peer.difference_ms is None else f" ({peer.difference_ms:+.1f} ms)")
-        for peer in leader.clock.peers
-        if peer.verdict and peer.verdict != "inside" and peer.place not in without
-        if peer.verdict in ("outside", "rate") or not proven_only
-    ]
-
-
 def certificate_days(status: NodeStatus) -> float | None:
     """Return the days until a node's certificate expires, or None without TLS."""
     expires_ms = status.process.certificate_ends_ms
@@ -256,7 +217,7 @@ def _node_health(reply: Reply, leader: NodeStatus) -> NodeHealth:
         domain=status.domain,
         term=status.raft.term,
         commit_index=status.raft.commit_index,
-        lag=leader.raft.member(status.place).lag,
+        lag=leader.raft.member(status.place).last_lag,
         clock_difference_ms=clock.difference_ms,
         clock_error_ms=clock.error_ms,
         stopping=status.stopping,
@@ -264,10 +225,6 @@ def _node_health(reply: Reply, leader: NodeStatus) -> NodeHealth:
         legacy_sessions=status.sessions.legacy,
         version=status.version,
     )
-
-
-def _unreachable(reply: Reply) -> str:
-    return f"{reply.name} does not answer ({reply.error})"
 
 
 def _cut_off_findings(statuses: Sequence[NodeStatus], platform: Platform) -> Iterator[tuple[str, Finding]]:
@@ -289,7 +246,7 @@ def _role_finding(reply: Reply, leader: NodeStatus) -> Finding | None:
     name, status = reply.name, reply.status
     about = partial(Finding, nodes=(name,))
     if status is None:
-        return about("unreachable", _unreachable(reply))
+        return about("unreachable", f"{name} does not answer ({reply.error})")
     if status.stopping:
         return about("stopping", f"{name} is stopping")
     if status.role == "candidate":
@@ -300,12 +257,17 @@ def _role_finding(reply: Reply, leader: NodeStatus) -> Finding | None:
         return about("not_voter", f"{name} is running but has not joined the cluster")
     if leader.serving and status.domain != leader.domain:
         return about("other_domain", f"{name} is in another domain, {status.domain}", remedy="restart it")
+    if leader.raft.member(name).alive is False:
+        problem = f"{name} is running, but has not responded to the leader in the last second"
+        remedy = f"if this lasts, check its load and both directions of its link to {leader.place}"
+        return about("not_responding", problem, "notice", remedy=remedy)
     return None
 
 
 def _service_findings(
-    leader: NodeStatus, statuses: Sequence[NodeStatus], diagnosis: Diagnosis, size: int
+    leader: NodeStatus, statuses: Sequence[NodeStatus], diagnosis: Diagnosis, size: int, *, explained: bool
 ) -> Iterator[Finding]:
+    """`explained` says that another finding names a node that the leader cannot count on."""
     if diagnosis.state is not ClusterState.SERVING:
         yield Finding("not_serving", diagnosis.summary)
     elif not leader.serving:
@@ -313,7 +275,8 @@ def _service_findings(
     limit = leader.raft.redundancy_limit
     if not limit.causes:
         if leader.raft.redundancy == 0 and size > 1:
-            yield Finding("no_redundancy", _next_failure(statuses))
+            known = explained or any(status.disk_fault for status in statuses)
+            yield Finding("no_redundancy", _next_failure(statuses), remedy="" if known else _NO_CAUSE_YET)
     elif diagnosis.state is ClusterState.SERVING:
         message = f"{consequence(limit)}, because {problems(limit.causes)}"
         nodes = tuple(sorted({name for cause in limit.causes for name in cause.nodes}))
@@ -495,7 +458,24 @@ def _named_token_findings(statuses: Sequence[NodeStatus], platform: Platform) ->
         yield Finding("credentials_differ", message, remedy=UpdateFiles(platform))
 
 
-def _process_findings(status: NodeStatus, platform: Platform) -> Iterator[Finding]:
+def _restart_findings(statuses: Sequence[NodeStatus], platform: Platform) -> Iterator[Finding]:
+    pending = {each.place: each.process.restart_needed for each in statuses if each.process.restart_needed}
+    for keys in dict.fromkeys(pending.values()):
+        names = tuple(name for name in pending if pending[name] == keys)
+        message = (
+            f"{', '.join(names)} {'need' if len(names) > 1 else 'needs'} a restart to apply {', '.join(keys)}"
+        )
+        yield Finding("restart_needed", message, "notice", names, restart_remedy(keys, platform))
+
+
+def restart_remedy(keys: Sequence[str], platform: Platform) -> Prose:
+    """Return how to apply changed settings that a reload does not apply."""
+    if DOMAIN_SETTINGS.isdisjoint(keys):
+        return RestartInTurn(platform)
+    return "that takes a new domain, so " + StartNewDomain(platform)
+
+
+def _process_findings(status: NodeStatus) -> Iterator[Finding]:
     name, process, days = status.place, status.process, certificate_days(status)
     about = partial(Finding, nodes=(name,))
     if process.certificate_fault:
@@ -517,12 +497,6 @@ def _process_findings(status: NodeStatus, platform: Platform) -> Iterator[Findin
         yield about("history_failed", message, "notice", remedy=remedy)
     if process.reload_fault:
         yield about("reload_failed", f"{name} could not reload its files: {process.reload_fault}", "warning")
-    if keys := ", ".join(process.restart_needed):
-        message = f"{name} needs a restart to apply {keys}"
-        restart = "run " + RestartNode(platform, name)
-        if not DOMAIN_SETTINGS.isdisjoint(process.restart_needed):
-            restart = "that takes a new domain, so " + StartNewDomain(platform)
-        yield about("restart_needed", message, "notice", remedy=restart)
     if status.sessions.legacy:
         # Only a notice: supported clients use the legacy frame too, and the node cannot tell them from unsafe ones.
         message = f"sessions on {name} that use the legacy acquire frame: {status.sessions.legacy}"

@@ -169,7 +169,7 @@ def diagnose(
         ):
             return _majority_cut_off(view, cut_off, voters, site)
         return _with_last_resort(_majority_unreachable(silent - lost, known, voters, site), site)
-    cause = _loss(lost, known, unproven=set() if site.platform is Platform.LOCAL else lost & missing)
+    cause = _loss(lost, known, unproven=lost & missing)
     if len(majorities) == len(memberships):
         found = _majority_incomplete(cause, _obstacles(majorities[:1], read), missing, site)
     elif all(membership.auto_recover for membership in memberships):
@@ -180,7 +180,7 @@ def diagnose(
 
 
 def _loss(lost: set[str], statuses: Sequence[NodeStatus], *, unproven: set[str]) -> str:
-    """Say who has lost the state. The `unproven` nodes only refuse connections, as a firewall on another host can."""
+    """Say who has lost the state. The `unproven` nodes only refuse connections, as a firewall can too."""
     cause = f"{_list(lost)} no longer hold the in-memory lock state"
     if unproven:
         cause += f" (unless it is a firewall that refuses the connections to {_list(unproven)})"

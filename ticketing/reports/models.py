@@ -94,6 +94,8 @@ class Member(NamedAddresses, frozen=True):
     heard_ms: Number | None = None
     match_index: str | None = None
     lag: Count | None = None
+    alive: bool | None = None
+    """Whether the verdict counts on it. Only a leader knows, and versions up to 1.5 do not say."""
 
     @property
     def silent(self) -> bool:
@@ -104,6 +106,11 @@ class Member(NamedAddresses, frozen=True):
     def known_lag(self) -> int | None:
         """The lag, unless the member is out of contact. `lag` then counts from its last response."""
         return None if self.linked is False or self.silent else self.lag
+
+    @property
+    def last_lag(self) -> int | None:
+        """The lag since its last response. If this leader never had one, `lag` is only the length of the log."""
+        return self.known_lag if self.match_index == "0" else self.lag
 
 
 class Cause(Model, frozen=True):

@@ -149,17 +149,6 @@ class ReplaceIfGone(Remedy):
 
 
 @dataclass(frozen=True, eq=False)
-class RestartNode(Remedy):
-    """Restart one node. The words follow "run"."""
-
-    platform: Platform
-    name: str
-
-    def words(self) -> Prose:
-        return _ROLLOUT if self.platform is Platform.KUBERNETES else cmd.NODE_RESTART(self.name)
-
-
-@dataclass(frozen=True, eq=False)
 class RestartInTurn(Remedy):
     """Restart every node, one at a time."""
 

@@ -13,12 +13,17 @@ from ticketing.tui.rates import SERIES
 from ticketing.tui.state import DashboardState
 
 FORMAT = 1
+_NOTICES_AMONG_FAULTS = ("reduced_redundancy", "clock_wrong")
+"""Scripts test whether `faults` is empty, so no other notice may join these."""
 
 
 def to_json(state: DashboardState, snapshot: Snapshot) -> dict[str, Any]:
     """Return a snapshot as a JSON-ready object."""
     cluster, locks = snapshot.cluster, snapshot.locks
-    notices = [str(finding.message) for finding in cluster.notices]
+    faults = [
+        each for each in cluster.findings if each.level != "notice" or each.code in _NOTICES_AMONG_FAULTS
+    ]
+    notices = [str(each.message) for each in (*cluster.findings, *cluster.notices) if each not in faults]
     return {
         "format": FORMAT,
         "wall_ms": snapshot.wall_ms,
@@ -30,7 +35,7 @@ def to_json(state: DashboardState, snapshot: Snapshot) -> dict[str, Any]:
             "redundancy": cluster.redundancy,
             "clock_gate": cluster.leader.clock.gate or "unknown",
             "answering": len(cluster.responding),
-            "faults": [str(finding.message) for finding in cluster.findings],
+            "faults": [str(finding.message) for finding in faults],
             **({"notices": notices} if notices else {}),
         },
         "nodes": [_node(node, snapshot) for node in cluster.nodes],
@@ -61,7 +66,7 @@ def _node(node: NodeView, snapshot: Snapshot) -> dict[str, Any]:
         "age_ms": _rounded(age_ms(node.status_ns, snapshot.taken_ns)),
         **_pick(status, "role", "serving", "stopping", "node_id", "domain", "version"),
         **_pick(status.raft, "term", "commit_index", "applied_index"),
-        "lag": snapshot.cluster.leader.raft.member(node.name).lag,
+        "lag": snapshot.cluster.leader.raft.member(node.name).last_lag,
         "clock_difference_ms": clock.difference_ms,
         "clock_error_ms": clock.error_ms,
         "clock_verdict": clock.verdict,

@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from ticketing.admin.client import Reply
-from ticketing.admin.finding import Finding
-from ticketing.admin.health import clock_faults, cluster_health
+from ticketing.admin.health import cluster_health
 from ticketing.admin.keys import with_token_name
 from ticketing.admin.notices import NOTICE_CODES
 from ticketing.reports.diagnosis import serving_leader
@@ -59,12 +58,9 @@ class ClusterView:
             node.reply.error and node.reply.error.refused for node in nodes
         )
         """Whether failed authentication hides the state of the cluster."""
-        self.findings = [
-            *(each for level in ("fault", "warning") for each in self.health.findings if each.level == level),
-            *(each for each in self.health.findings if each.code == "reduced_redundancy"),
-            *(Finding("clock_wrong", text) for text in clock_faults(self.leader, proven_only=True)),
-        ]
-        """What needs attention."""
+        urgent = (each for each in self.health.findings if each.needs_attention)
+        self.findings = sorted(urgent, key=lambda each: ("fault", "warning", "notice").index(each.level))
+        """What needs attention, worst first."""
         self.notices = [each for each in self.health.findings if each.code in NOTICE_CODES]
         """What applications suffer in a healthy cluster."""
 

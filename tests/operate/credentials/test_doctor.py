@@ -21,7 +21,7 @@ from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.load import load_node
 from ticketing.inputs.client_file import Access
 from ticketing.operate.diagnostics import checks
-from ticketing.operate.diagnostics.checks import Finding
+from ticketing.operate.diagnostics.checks import Check
 from ticketing.operate.diagnostics.port_probe import Probe, probe
 
 NOW_MS = 1_796_051_000_000
@@ -33,7 +33,7 @@ def _fake_probe_and_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ticketing.cli.commands.doctor.time.time_ns", lambda: NOW_MS * 1_000_000)
 
 
-def bad(found: list[Finding]) -> list[tuple[str, str, str]]:
+def bad(found: list[Check]) -> list[tuple[str, str, str]]:
     return [(finding.check, finding.subject, finding.verdict) for finding in found if finding.verdict != "ok"]
 
 
@@ -329,7 +329,7 @@ def test_legacy_clients_cause_warnings():
 def test_diagnosis_and_its_advice_are_shown():
     down = replies(None, None, None)
     diagnosis = diagnose_replies(down)
-    assert Finding("nodes", "cluster", "fail", diagnosis.summary, diagnosis.advice) in checks.statuses(down)
+    assert Check("nodes", "cluster", "fail", diagnosis.summary, diagnosis.advice) in checks.statuses(down)
 
 
 @pytest.mark.parametrize("case", VALID + INVALID)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Annotated
 
 import msgspec
 import typer
 
-from ticketing.admin.client import fetch_statuses, require_any
-from ticketing.admin.health import ClockReport, clock_report
+from ticketing.admin.client import fetch_statuses, require_any, statuses_of
+from ticketing.admin.clocks import ClockReport, clock_findings, clock_report
 from ticketing.advice import cmd
 from ticketing.cli.options import (
     AdminContext,
@@ -26,7 +27,7 @@ from ticketing.console.page.blocks import Column, Page, State, Table, Verdict, d
 from ticketing.console.result import Lines, Result, table, warning
 from ticketing.console.text import UNICODE, Cell, Tone
 from ticketing.console.words import listed, sentence
-from ticketing.reports.models import PeerClock
+from ticketing.reports.models import NodeStatus, PeerClock
 
 _VERDICTS = {
     "inside": Cell("within limit"),
@@ -58,13 +59,14 @@ def clock(
     access, interval_s = context.access, interval(every)
 
     def fetch() -> Result:
-        clocks = clock_report(require_any(fetch_statuses(access)))
+        replies = require_any(fetch_statuses(access))
+        clocks = clock_report(replies)
         code = ExitCode.UNHEALTHY if check and clocks.faults else ExitCode.DONE
         return Result(
             msgspec.to_builtins(clocks),
             _show(clocks),
             ExitCode.UNREACHABLE if clocks.leader is None else code,
-            page=_page(clocks, wide=wide),
+            page=_page(clocks, statuses_of(replies), wide=wide),
             wide=wide,
         )
 
@@ -106,23 +108,21 @@ def _show(clocks: ClockReport) -> Lines:
         yield warning(fault)
 
 
-def _page(clocks: ClockReport, *, wide: bool) -> Page:
+def _page(clocks: ClockReport, statuses: Sequence[NodeStatus], *, wide: bool) -> Page:
     # Without a leader, any node's measurements can still show the wrong clock.
-    answering = [node for node in clocks.nodes if node.reachable]
-    base = next((node for node in answering if node.place == clocks.leader), answering[0])
-    yield _verdict(clocks, base.peers)
-    for fault in clocks.faults:
+    base = next((status for status in statuses if status.place == clocks.leader), statuses[0])
+    findings = list(clock_findings(base, statuses))
+    suspects = sorted({name for finding in findings for name in finding.nodes})
+    yield _verdict(clocks, base.clock.peers, suspects)
+    for fault in (*clocks.faults, *(each.problem for each in findings if each.code == "time_source_failing")):
         yield detail(sentence(fault))
     yield ""
-    suspects = [peer.place for peer in base.peers if peer.verdict in ("outside", "rate")]
-    if len(suspects) == len(base.peers) > 1:
-        suspects = [base.place]  # A clock that differs from all the others is the wrong one.
     rows = []
     for node in clocks.nodes:
         dot = Tone.BAD if not node.reachable else Tone.WARN if node.place in suspects else Tone.GOOD
-        peer = base.peer(node.place)
+        peer = base.clock.peer(node.place)
         state = _VERDICTS.get(peer.verdict or "", _NOT_MEASURED)
-        if node is base:
+        if node.place == base.place:
             state = Cell("reference")
         elif not node.reachable:
             state = Cell("unreachable", Tone.BAD)
@@ -151,18 +151,18 @@ def _page(clocks: ClockReport, *, wide: bool) -> Page:
     if suspects:
         page = "docs/operations/troubleshooting.md#clocks"
         yield f"Fix time synchronization on the host of {listed(suspects)}. See {page}."
-    elif clocks.leader is None or len(answering) < len(clocks.nodes):
+    elif clocks.leader is None or len(statuses) < len(clocks.nodes):
         yield "For the cause and the next step, run:"
         yield cmd.STATUS
 
 
-def _verdict(clocks: ClockReport, peers: tuple[PeerClock, ...]) -> Verdict:
+def _verdict(clocks: ClockReport, peers: tuple[PeerClock, ...], suspects: Sequence[str]) -> Verdict:
     if clocks.leader is None:
         return Verdict(Tone.BAD, "No leader is serving, so no node decides whether the clocks agree.")
     limit = cell(clocks.delta_ms and clocks.delta_ms / 2, "{:g} ms")
     if clocks.gate != "open":
         return Verdict(Tone.BAD, f"Too few clocks agree to within {limit}.")
-    if clocks.faults:
+    if clocks.faults or suspects:
         return Verdict(Tone.WARN, f"A majority of the clocks agrees to within {limit}, which is enough.")
     if not peers:
         return Verdict(Tone.GOOD, "A single node has no other clock to disagree with.")

@@ -230,7 +230,7 @@ def push_files(
             text, code = f"has not loaded the files: {result.detail}", ExitCode.UNHEALTHY
         line: Prose = f"{plan.node.name}: {text}"
         if keys:
-            line += "; " + delivery.restart_advice(plan.node.name, keys)
+            line += "; " + delivery.restart_advice(keys)
         elif keys is None and NODE_FILE in plan.changed and result and result.outcome != "unreachable":
             line += "; if you changed more than credentials, restart the node"
         lines.append(line)
@@ -249,7 +249,7 @@ def _nothing_to_push(cluster: ClusterDirectory, only: str | None) -> Iterator[Pr
     yield "All nodes are on this machine; there is nothing to push."
     for node in cluster.nodes(only):
         if is_running(node.file) and (keys := restart_needed(node)):
-            yield f"{node.name}: " + delivery_for(cluster).restart_advice(node.name, keys)
+            yield f"{node.name}: " + delivery_for(cluster).restart_advice(keys)
 
 
 @app.command(epilog=example("ticketing config rebuild --ssh-user root"))

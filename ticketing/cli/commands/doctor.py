@@ -33,7 +33,7 @@ from ticketing.inputs.client_file import Access, AdminSettings, ConnectionFlags
 from ticketing.inputs.layout import CLIENT_FILE, NODE_FILE
 from ticketing.inputs.problems import ConfigError
 from ticketing.operate.diagnostics import checks
-from ticketing.operate.diagnostics.checks import FAIL, OK, SKIP, WARN, Finding
+from ticketing.operate.diagnostics.checks import FAIL, OK, SKIP, WARN, Check
 from ticketing.operate.diagnostics.replicas import replicas
 from ticketing.operate.lookup import admin_settings, client_settings, locate
 from ticketing.paths import exists, is_file
@@ -72,7 +72,7 @@ def doctor(
 
 def find_target(
     flags: ConnectionFlags,
-) -> tuple[Access | None, AdminSettings | None, list[Finding], Path | None]:
+) -> tuple[Access | None, AdminSettings | None, list[Check], Path | None]:
     """Return the arguments of `examine`, from `client.toml`, this host's `node.toml`, or else `admin.toml` alone."""
     try:
         access = client_settings(flags)
@@ -100,7 +100,7 @@ def _unread_file(flags: ConnectionFlags) -> Path | None:
     return None
 
 
-def report(found: list[Finding], *, show_all: bool = False) -> Result:
+def report(found: list[Check], *, show_all: bool = False) -> Result:
     """Return the command's output for these findings."""
     ok = all(finding.verdict != FAIL for finding in found)
     return Result(
@@ -114,11 +114,11 @@ def report(found: list[Finding], *, show_all: bool = False) -> Result:
 def examine(
     access: Access | None,
     admin: AdminSettings | None,
-    problems: list[Finding],
+    problems: list[Check],
     folder: Path | None,
     *,
     allow_future_domain: bool = False,
-) -> list[Finding]:
+) -> list[Check]:
     """Run all checks on the files in `folder` and on the running nodes."""
     found = list(problems)
     nodes: list[LoadedNode] = []
@@ -135,7 +135,7 @@ def examine(
     if access is None:
         detail = "skipped, because there is no client.toml"
         hint = "run " + cmd.DOCTOR + " in the cluster directory for the skipped checks"
-        found += [Finding(check, subject, SKIP, detail, hint) for check, subject in _NEED_CLIENT_FILE]
+        found += [Check(check, subject, SKIP, detail, hint) for check, subject in _NEED_CLIENT_FILE]
     else:
         # Each further lookup of these would fail just as slowly.
         unknown = {finding.subject for finding in names if finding.verdict == FAIL}
@@ -155,14 +155,14 @@ def examine(
     return [*found, *replicas(api, replies), *checks.recovery(replies)]
 
 
-def _admin(flags: ConnectionFlags) -> tuple[AdminSettings | None, list[Finding]]:
+def _admin(flags: ConnectionFlags) -> tuple[AdminSettings | None, list[Check]]:
     try:
         return admin_settings(flags), []
     except ConfigError as error:
         if flags.admin_config is not None:
             raise
         return None, [
-            Finding("config", "admin.toml", WARN, str(problem), "pass --admin-config to check the nodes too")
+            Check("config", "admin.toml", WARN, str(problem), "pass --admin-config to check the nodes too")
             for problem in error.problems
         ]
 
@@ -185,7 +185,7 @@ def _nodes(folder: Path) -> list[LoadedNode]:
     return found
 
 
-def _show(found: list[Finding], *, show_all: bool) -> Lines:
+def _show(found: list[Check], *, show_all: bool) -> Lines:
     shown = [finding for finding in found if show_all or finding.verdict != OK]
     shown.sort(key=lambda finding: finding.verdict != FAIL)
     if shown:
@@ -202,7 +202,7 @@ def _show(found: list[Finding], *, show_all: bool) -> Lines:
     yield f"{counts[OK]} passed, {counts[WARN]} with warnings, {counts[FAIL]} failed{skipped}"
 
 
-def _page(found: list[Finding], *, show_all: bool) -> Page:
+def _page(found: list[Check], *, show_all: bool) -> Page:
     counts = Counter(finding.verdict for finding in found)
     others = [f"{counts[OK]} passed", *([f"{counts[SKIP]} skipped"] if counts[SKIP] else [])]
     warnings = [counted(counts[WARN], "warning")] if counts[WARN] else []
@@ -217,7 +217,7 @@ def _page(found: list[Finding], *, show_all: bool) -> Page:
         yield Verdict(Tone.GOOD, f"All {counts[OK]} checks passed.")
     answer = next((finding for finding in found if finding.check == "recovery"), None)
     # Equal findings about several nodes share a line, and findings with one remedy share that.
-    subjects: dict[Finding, list[str]] = {}
+    subjects: dict[Check, list[str]] = {}
     for finding in sorted(found, key=lambda finding: list(_TONES).index(finding.verdict)):
         if finding.verdict != OK or (show_all and finding is not answer):
             subjects.setdefault(finding._replace(subject=""), []).append(finding.subject)
@@ -232,7 +232,7 @@ def _page(found: list[Finding], *, show_all: bool) -> Page:
         yield from ("", "After a power cut now, " + answer.detail + ".")
 
 
-def _sentences(finding: Finding, subjects: list[str], answer: Finding | None) -> list[Prose]:
+def _sentences(finding: Check, subjects: list[str], answer: Check | None) -> list[Prose]:
     if finding.check == "recovery":
         first = answer is not None and finding.detail == answer.detail
         return [sentence("after a power cut now, " * first + finding.detail)]

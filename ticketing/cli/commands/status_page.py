@@ -7,8 +7,7 @@ from collections.abc import Sequence
 import msgspec
 
 from ticketing.admin.client import Reply, site_of, statuses_of
-from ticketing.admin.finding import Finding
-from ticketing.admin.health import ClusterHealth, NodeHealth, clock_faults
+from ticketing.admin.health import ClusterHealth, NodeHealth
 from ticketing.advice import Prose, capitalized, cmd
 from ticketing.console.cells import cell, measurement, text
 from ticketing.console.numbers import count
@@ -46,14 +45,14 @@ def status_page(health: ClusterHealth, replies: Sequence[Reply], *, wide: bool) 
             yield detail(f"After a power cut now, {health.majority_recovery}.")
     yield ""
     leader = serving_leader(statuses_of(replies)) or NodeStatus()
-    yield Table(_COLUMNS, [_row(node, leader, wide=wide) for node in health.nodes])
+    yield Table(_COLUMNS, [_row(node, health, leader, wide=wide) for node in health.nodes])
     yield ""
     if wide:
         yield Facts([("Domain", health.domain or ""), ("Next fencing token", locks.next_token or "")])
         yield ""
     yield from warnings(health)
     for finding in health.findings:
-        if not _needs_attention(finding):
+        if not finding.needs_attention:
             yield Verdict(Tone.DIM, sentence(finding.message))
     yield ""
     yield from next_steps(health, replies)
@@ -80,7 +79,7 @@ def verdict(health: ClusterHealth, replies: Sequence[Reply]) -> Page:
     elif not health.served:
         yield Verdict(Tone.WARN, f"{name} has a leader, but this machine cannot reach its admin port.")
         yield detail(sentence(diagnosis.cause))
-    elif any(finding.code == "clients_shut_out" for finding in health.findings):
+    elif health.having("clients_shut_out"):
         yield Verdict(Tone.BAD, f"{name} has a leader, but its clients do not reach it.")
     elif (limit := leader.raft.redundancy_limit).causes:
         yield Verdict(Tone.WARN, f"{name} is serving, but {text(consequence(limit))}.")
@@ -89,7 +88,8 @@ def verdict(health: ClusterHealth, replies: Sequence[Reply]) -> Page:
             yield detail(f"It can still lose {health.redundancy} of its {size} nodes.")
     elif health.redundancy == 0 and size > 1:
         yield Verdict(Tone.WARN, f"{name} is serving, but one more failure would stop it.")
-    elif any(map(_needs_attention, health.findings)) or clock_faults(leader, proven_only=True):
+        yield from (detail(sentence(each.remedy)) for each in health.having("no_redundancy") if each.remedy)
+    elif any(finding.needs_attention for finding in health.findings):
         yield Verdict(Tone.WARN, f"{name} is serving, but needs attention.")
     elif size == 1:
         yield Verdict(Tone.GOOD, f"{name} is healthy. It has one node, so any failure would stop it.")
@@ -106,16 +106,13 @@ def verdict(health: ClusterHealth, replies: Sequence[Reply]) -> Page:
 
 def warnings(health: ClusterHealth) -> Page:
     """Say what needs attention, apart from what the verdict has said."""
-    shut_out = any(finding.code == "clients_shut_out" for finding in health.findings)
-    said = ("unreachable",) if shut_out and health.grants else _IN_THE_VERDICT
+    said = {"unreachable"} if health.having("clients_shut_out") and health.grants else {*_IN_THE_VERDICT}
+    causes = () if health.redundancy_limit is msgspec.UNSET else health.redundancy_limit.causes
+    if health.diagnosis.state is ClusterState.CLOCKS_APART or any(cause.code == "clock" for cause in causes):
+        said.add("clock_wrong")
     for finding in health.findings:
-        if _needs_attention(finding) and finding.code not in said:
+        if finding.needs_attention and finding.code not in said:
             yield Verdict(Tone.WARN, sentence(finding.message))
-
-
-def _needs_attention(finding: Finding) -> bool:
-    # A failed history passes `status --check`, but rows are being lost, and it is the first sign of a full disk.
-    return finding.level != "notice" or finding.code in ("history_failed", "reduced_redundancy", "cut_off")
 
 
 def next_steps(health: ClusterHealth, replies: Sequence[Reply]) -> Page:
@@ -128,10 +125,6 @@ def next_steps(health: ClusterHealth, replies: Sequence[Reply]) -> Page:
         yield sentence(text(f"{repairs(causes)}, then check the result:"))
         only_clocks = all(cause.code in ("clock", "time_source") for cause in causes)
         yield cmd.CLOCK if only_clocks else cmd.DOCTOR
-    elif wrong := clock_faults(leader, proven_only=True):
-        yield Verdict(Tone.WARN, sentence("; ".join(wrong)))
-        yield "Fix time synchronization on that host, and check the result:"
-        yield cmd.CLOCK
     for reply in replies:
         if reply.error is None:
             continue
@@ -164,20 +157,27 @@ def _restore(name: str, site: Site) -> Page:
         yield from ("If its host is lost, run:", cmd.NODE_REPLACE(node=name, host="HOST"))
 
 
-def name_and_role(name: str, role: str | None, *, reachable: bool) -> tuple[State, Cell]:
+def name_and_role(
+    health: ClusterHealth, name: str, role: str | None, *, reachable: bool
+) -> tuple[State, Cell]:
     """Return the first two values of a node's row."""
     if not reachable:
         return State(name, Tone.BAD), Cell("unreachable", Tone.BAD)
     if role in ("leader", "follower"):
-        return State(name, Tone.GOOD), Cell(role, Tone.NAME if role == "leader" else Tone.PLAIN)
+        tone = Tone.WARN if health.troubles_of(name) else Tone.GOOD
+        return State(name, tone), Cell(role, Tone.NAME if role == "leader" else Tone.PLAIN)
     return State(name, Tone.WARN), Cell(text(role), Tone.WARN)
 
 
-def _row(node: NodeHealth, leader: NodeStatus, *, wide: bool) -> Sequence[str | Cell | State]:
+def _row(
+    node: NodeHealth, health: ClusterHealth, leader: NodeStatus, *, wide: bool
+) -> Sequence[str | Cell | State]:
     off = leader.clock.peer(node.place).verdict in ("outside", "rate", "unclear")
     clock = measurement(node.clock_difference_ms, node.clock_error_ms if wide or off else None)
     return (
-        *name_and_role(node.place, "stopping" if node.stopping else node.role, reachable=node.reachable),
+        *name_and_role(
+            health, node.place, "stopping" if node.stopping else node.role, reachable=node.reachable
+        ),
         *map(text, (node.node_id, node.term, node.commit_index)),
         count(leader.raft.member(node.place).known_lag if node.reachable else None),
         Cell(clock, Tone.BAD if off else Tone.PLAIN),

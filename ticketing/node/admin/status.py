@@ -264,6 +264,7 @@ class StatusReporter:
         progress, own = raft.progress(record.member), record.member == raft.me
         heard_ns = self._peers.heard_ns.get(record.incarnation)
         non_voter = "leaving" if raft.configuration.joint else "learner"
+        coordinator = self._leadership.coordinator if raft.role is Role.LEADER else None
         return models.Member(
             **contact(record),
             peer=record.peer or None,
@@ -275,6 +276,9 @@ class StatusReporter:
             heard_ms=0 if own else None if heard_ns is None else (self._shell.elapsed_ns() - heard_ns) // MS,
             match_index=None if progress is None else str(progress.match),
             lag=None if progress is None else max(0, raft.last_index - progress.match),
+            alive=None
+            if coordinator is None
+            else coordinator.view().alive(record.member, self._shell.elapsed_ns()),
         )
 
     def redundancy(self, raft: Raft) -> tuple[int, tuple[models.Cause, ...]]:

@@ -11,8 +11,8 @@ import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
+from ticketing.admin.health import restart_remedy
 from ticketing.admin.port_forward import KUBECTL
-from ticketing.admin.power_cut import DOMAIN_SETTINGS
 from ticketing.advice import Prose, cmd
 from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
@@ -34,8 +34,6 @@ from ticketing.operate.remote.push import HostPlan, plan_push, push, require_val
 from ticketing.operate.remote.ssh import Target
 from ticketing.paths import is_file
 from ticketing.reports.remedies import (
-    RestartNode,
-    StartNewDomain,
     UpdateFiles,
     start_over_ssh,
     systemctl_start,
@@ -110,12 +108,9 @@ class Delivery:
         """Return what to do about a node that lacks the current files. Outside Kubernetes, that is `on_hosts`."""
         return UpdateFiles(self.platform, on_hosts)
 
-    def restart_advice(self, name: str, keys: Sequence[str]) -> Prose:
+    def restart_advice(self, keys: Sequence[str]) -> Prose:
         """Return what to do about a node that has not applied these changed settings."""
-        how: Prose = RestartNode(self.platform, name)
-        if not DOMAIN_SETTINGS.isdisjoint(keys):
-            how = "that takes a new domain, so " + StartNewDomain(self.platform)
-        return f"needs a restart to apply {', '.join(keys)} (" + how + ")"
+        return f"needs a restart to apply {', '.join(keys)} (" + restart_remedy(keys, self.platform) + ")"
 
     def prepare_start(self, spec: NodeSpec, directory: Path, target: Target | None) -> Prose:
         """Return how the operator starts a new node. `target` is where SSH has put its files, if it has."""

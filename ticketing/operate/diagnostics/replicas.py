@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from ticketing.admin.client import AdminAccess, Reply, call_all, statuses_of
 from ticketing.advice import Prose, cmd, prose_of
-from ticketing.operate.diagnostics.checks import FAIL, OK, WARN, Finding
+from ticketing.operate.diagnostics.checks import FAIL, OK, WARN, Check
 from ticketing.reports.diagnosis import cut_off_nodes
 from ticketing.reports.models import Checksum, parse, to_int
 
@@ -19,7 +19,7 @@ TIMEOUT_S = 30.0
 """A node waits up to 3 s for the index, and needs a few seconds for a million locks."""
 
 
-def replicas(access: AdminAccess, statuses: Sequence[Reply]) -> list[Finding]:
+def replicas(access: AdminAccess, statuses: Sequence[Reply]) -> list[Check]:
     """Return one finding, or none if fewer than two members respond."""
     cut_off = cut_off_nodes(statuses_of(statuses))  # They would never reach the others' index.
     applied = {
@@ -58,7 +58,7 @@ def replicas(access: AdminAccess, statuses: Sequence[Reply]) -> list[Finding]:
     ]
 
 
-def _compare(sums: dict[str, Checksum]) -> Finding:
+def _compare(sums: dict[str, Checksum]) -> Check:
     first = next(iter(sums.values()))
     if all(item.checksum == first.checksum for item in sums.values()):
         return _finding(OK, f"{', '.join(sums)} are equal at index {first.index}, {first.held} locks held")
@@ -71,5 +71,5 @@ def _compare(sums: dict[str, Checksum]) -> Finding:
     return _finding(FAIL, f"differ at index {first.index}: {listing}", hint)
 
 
-def _finding(verdict: str, detail: Prose, hint: Prose = "") -> Finding:
-    return Finding("state", "replicas", verdict, detail, hint)
+def _finding(verdict: str, detail: Prose, hint: Prose = "") -> Check:
+    return Check("state", "replicas", verdict, detail, hint)

@@ -91,6 +91,10 @@ METRICS = {
         "Age of the oldest queued request that asked to wait at most 254 s (leader only)"
     ),
     "sessions": MetricSpec("Client sessions, open or unauthenticated", label="state"),
+    "clients_silent_seconds": MetricSpec("Time since any client sent this node something, under this leader"),
+    "clients_present_seconds": MetricSpec(
+        "Time for which running libraries have been connected, under this leader"
+    ),
     "token_held": MetricSpec("Keys and permits held with a named token", label="token_name"),
     "token_max_held": MetricSpec("The token's max-held quota, if it has one", label="token_name"),
     "token_waiting": MetricSpec("The token's queued requests (leader only)", label="token_name"),
@@ -98,6 +102,7 @@ METRICS = {
     "token_sessions": MetricSpec("The token's open sessions", label="token_name"),
     "token_quota_refusals": MetricSpec("Acquires refused because of a quota", "counter", "token_name"),
     "token_denied": MetricSpec("Requests for keys outside the token's prefixes", "counter", "token_name"),
+    "tokens_outdated": MetricSpec("1 while this node has missed a change of tokens"),
     "removed_token_sessions": MetricSpec("Open sessions whose token has been removed"),
     "loop_busy_ratio": MetricSpec("Share of one core used by the event loop in the last 10 s"),
     "loop_cpu_seconds": MetricSpec("CPU time of the event loop's thread", "counter"),
@@ -208,6 +213,9 @@ def _node_values(status: NodeStatus, stats: Statistics) -> Values:
         "longest_wait_seconds": stats.longest_wait_s,
         "longest_limited_wait_seconds": stats.longest_limited_wait_s,
         "sessions": {"open": status.sessions.open, "unauthenticated": status.sessions.unauthenticated},
+        "clients_silent_seconds": _seconds(status.clients.silent_ms),
+        "clients_present_seconds": _seconds(status.clients.present_ms),
+        "tokens_outdated": status.tokens.outdated,
         "disk_fault": status.disk_fault is not None,
         "loop_gaps": status.loop.gaps,
     }

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ticketing.admin.health import CERTIFICATE_WARNING_DAYS, certificate_days
+from ticketing.admin.health import certificate_days
 from ticketing.console.numbers import count, difference, duration, percent
 from ticketing.console.text import UNKNOWN, Cell, Line, Tone, wrap
 from ticketing.tui.model import ClusterView, NodeView
@@ -76,8 +76,15 @@ def _cells(state: DashboardState, cluster: ClusterView, node: NodeView) -> list[
     lag = cluster.leader.raft.member(node.name).known_lag
     name = f"{glyphs.gone if node.error else glyphs.alive} {glyphs.safe(node.name)}"
     role = "stopping" if status.stopping else glyphs.safe(status.role)
+    troubles = {finding.code for finding in cluster.health.troubles_of(node.name)}
+    days = certificate_days(status)
+    expiry = (
+        Cell(UNKNOWN, Tone.DIM)
+        if days is None
+        else Cell(f"{days:.0f}d", _warn_if("certificate_expiring" in troubles))
+    )
     return [
-        Cell(name, Tone.BAD if node.error else Tone.NAME if leads else Tone.PLAIN),
+        Cell(name, Tone.BAD if node.error else Tone.WARN if troubles else Tone.NAME if leads else Tone.PLAIN),
         Cell(role, Tone.GOOD if leads and role == "leader" else _warn_if(role != "follower")),
         *(Cell(glyphs.safe(number)) for number in (raft.term, raft.commit_index, raft.applied_index)),
         Cell(count(lag), _warn_if((lag or 0) > LAG_WARNING)),
@@ -88,19 +95,11 @@ def _cells(state: DashboardState, cluster: ClusterView, node: NodeView) -> list[
         Cell(count(status.sessions.open)),
         Cell(percent(process.loop_busy), _warn_if((process.loop_busy or 0) > BUSY_WARNING)),
         Cell(glyphs.safe(status.version)),
-        Cell("BAD", Tone.BAD) if process.certificate_fault else _days_left(certificate_days(status)),
+        Cell("BAD", Tone.BAD) if process.certificate_fault else expiry,
         Cell(
             duration(state.age_ms(node.status_ns)), Tone.BAD if state.is_stale(node.status_ns) else Tone.DIM
         ),
     ]
-
-
-def _days_left(days: float | None) -> Cell:
-    return (
-        Cell(UNKNOWN, Tone.DIM)
-        if days is None
-        else Cell(f"{days:.0f}d", _warn_if(days < CERTIFICATE_WARNING_DAYS))
-    )
 
 
 def _warn_if(condition: bool) -> Tone:

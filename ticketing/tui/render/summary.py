@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ticketing.admin.client import any_expired
+from ticketing.admin.finding import CLOCK_CODES
 from ticketing.advice import Prose, render
 from ticketing.console.numbers import count, duration, rate, sparkline, utc
 from ticketing.console.text import Cell, Glyphs, Line, Tone, wrap
 from ticketing.reports.diagnosis import ClusterState
 from ticketing.reports.models import Change, NodeStatus
 from ticketing.tui.events import Event
-from ticketing.tui.model import Snapshot
+from ticketing.tui.model import ClusterView, Snapshot
 from ticketing.tui.rates import Rates
 from ticketing.tui.state import DashboardState
 
@@ -46,9 +47,7 @@ def health_line(state: DashboardState) -> Line:
                     f"{cluster.redundancy or 'none'} may fail", Tone.GOOD if cluster.redundancy else Tone.WARN
                 )
             )
-        parts.append(
-            Cell("clocks OK", Tone.GOOD) if leader.clock.gate == "open" else Cell("clocks unknown", Tone.WARN)
-        )
+        parts.append(_clocks(cluster))
     else:
         problem = "leader unreachable" if diagnosis.state is ClusterState.SERVING else diagnosis.title
         title = Cell(f"{glyphs.gone} {'ACCESS DENIED' if cluster.refused else problem.upper()}", Tone.BAD)
@@ -60,6 +59,17 @@ def health_line(state: DashboardState) -> Line:
         parts.sort(key=lambda part: part.tone not in (Tone.WARN, Tone.BAD))
         title, parts = Cell(glyphs.safe(name)), [title, *parts]
     return [title, *(cell for part in parts for cell in (_GAP, part))]
+
+
+def _clocks(cluster: ClusterView) -> Cell:
+    causes = {cause.code for cause in cluster.leader.raft.redundancy_limit.causes}
+    if cluster.health.having(*CLOCK_CODES) or causes & {"clock", "time_source"}:
+        return Cell("clock fault", Tone.WARN)
+    return (
+        Cell("clocks OK", Tone.GOOD)
+        if cluster.leader.clock.gate == "open"
+        else Cell("clocks unknown", Tone.WARN)
+    )
 
 
 def _freshness(state: DashboardState) -> Cell:

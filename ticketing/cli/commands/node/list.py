@@ -153,7 +153,7 @@ def _page(listing: dict[str, Any], health: ClusterHealth, replies: Sequence[Repl
         ),
         [
             (
-                *name_and_role(node["place"], node["role"], reachable=node["reachable"]),
+                *name_and_role(health, node["place"], node["role"], reachable=node["reachable"]),
                 text(node["node_id"]),
                 text(node["member"]),
                 "-" if node["heard_ms"] is None else f"{duration(node['heard_ms'])} ago",

@@ -10,6 +10,17 @@ groups:
         annotations:
           summary: No node is serving locks. Run `ticketing status`.
           runbook_url: "<<runbooks>>#ticketingnotserving"
+      - alert: TicketingClientsShutOut
+        # An idle cluster has a silent leader too, but no running library on another node.
+        expr: >-
+          ticketing_clients_silent_seconds{job="<<job>>"} >= 15
+          and on (instance) ticketing_serving{job="<<job>>"} == 1
+          and on (job) ticketing_clients_present_seconds{job="<<job>>"} >= 15
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Clients reach other nodes, but not the leader {{ $labels.instance }}. Run `ticketing status`.
+          runbook_url: "<<runbooks>>#ticketingclientsshutout"
       - alert: TicketingNodeDown
         expr: up{job="<<job>>"} == 0
         for: 1m
@@ -75,6 +86,14 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} rejected its changed files. Run `ticketing status`.
           runbook_url: "<<runbooks>>#ticketingreloadfailed"
+      - alert: TicketingTokensOutdated
+        # A pod can take two minutes to get its changed Secret.
+        expr: ticketing_tokens_outdated{job="<<job>>"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} has missed a change of tokens. Run `ticketing status`.
+          runbook_url: "<<runbooks>>#ticketingtokensoutdated"
       - alert: TicketingLoopBusy
         expr: ticketing_loop_busy_ratio{job="<<job>>"} > 0.8
         for: 5m
