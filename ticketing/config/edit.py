@@ -11,7 +11,7 @@ from typing import Any
 
 from ticketing.config.ownership import permissions_for
 from ticketing.durable import write_atomically
-from ticketing.inputs.files import read_bytes, reason
+from ticketing.inputs.files import read_bytes, reason, with_plain_newlines
 from ticketing.inputs.problems import config_error
 from ticketing.inputs.reader import read_toml
 
@@ -35,7 +35,7 @@ def edited(path: Path, values: Mapping[str, object]) -> bytes:
         text = read_bytes(path).decode("utf-8-sig")
         # tomlkit ends the lines that it adds with LF, also in a file from Windows.
         newline = "\r\n" if 0 < text.count("\r\n") == text.count("\n") else "\n"
-        document = tomlkit.parse(_with_new_keys(text.replace(newline, "\n"), expected, values))
+        document = tomlkit.parse(_with_new_keys(with_plain_newlines(text), expected, values))
         for key, value in values.items():
             _assign(expected, key, value)
             _assign(document, key, value)

@@ -12,7 +12,8 @@ from ticketing.advice import Prose, cmd
 from ticketing.config.directory.journal import Changes
 from ticketing.config.edit import edited
 from ticketing.config.load import LoadedNode, load_node, values_by_key
-from ticketing.config.models import NodeFile
+from ticketing.config.models import ClusterTable, NodeFile, NodeTable
+from ticketing.inputs.files import with_plain_newlines
 from ticketing.inputs.problems import ConfigError, config_error
 
 _BY_HAND = "edit that node's node.toml, and run " + cmd.CONFIG_PUSH
@@ -60,6 +61,16 @@ def settings_of(model: NodeFile) -> dict[str, object]:
     return {key: value for key, value in values_by_key(model).items() if not key.startswith(excluded)}
 
 
+def restoring(key: str, value: object) -> Prose:
+    """Return the step that gives a key of node.toml an earlier value again."""
+    defaults = settings_of(NodeFile(node=NodeTable(place=""), cluster=ClusterTable(nodes=())))
+    if key not in defaults:
+        return f"restore {key} in node.toml"
+    if value == defaults[key]:
+        return "run " + cmd.CONFIG_UNSET(key)
+    return "run " + cmd.CONFIG_SET(key, str(value).lower() if isinstance(value, bool) else value)
+
+
 def checked_edits(files: Sequence[Path], values: Mapping[str, object]) -> Changes:
     """Return the nodes' files with `values` set, without writing them. Raise `ConfigError` if one would be invalid."""
     changes: Changes = {}
@@ -69,7 +80,7 @@ def checked_edits(files: Sequence[Path], values: Mapping[str, object]) -> Change
             content = _without_empty_table(content, key.partition(".")[0])
         changes[file] = content
         try:
-            load_node(file, text=content.decode())
+            load_node(file, text=with_plain_newlines(content.decode()))
         except ConfigError as error:
             # The lines are those of a draft that is never written.
             problems = [problem._replace(file=None, line=0) for problem in error.problems]

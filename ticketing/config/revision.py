@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import re
 
-_LINE = re.compile(r"(?m)^# Token revision: ([0-9]{1,18}) ([0-9a-f]+)\b[^\r\n]*")
+_LINE = re.compile(r"(?<![^\r\n\ufeff])# Token revision: ([0-9]{1,18}) ([0-9a-f]+)\b[^\r\n]*")
+"""It follows any kind of line end, or a byte order mark."""
 
 
 def read_revision(text: str) -> tuple[int, str]:
@@ -21,4 +22,4 @@ def with_revision(text: str, revision: int, digest: str) -> str:
     line = f"# Token revision: {revision} {digest} (set by `ticketing`; keep this line)"
     if _LINE.search(text):
         return _LINE.sub(line, text)
-    return line + ("\r\n" if "\r\n" in text else "\n") + text
+    return line + ("\r\n" if "\r\n" in text else "\n") + text.removeprefix("\ufeff")

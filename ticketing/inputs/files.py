@@ -48,10 +48,15 @@ def read_text(path: Path) -> str:
     if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         raise config_error("is not UTF-8 but UTF-16; save it as UTF-8", file=path)
     try:
-        return re.sub(r"\r\n?", "\n", content.decode())
+        return with_plain_newlines(content.decode())
     except UnicodeDecodeError as error:
         message = f"is not UTF-8 (byte 0x{content[error.start]:02x}); save it as UTF-8"
         raise ConfigError([Problem(path, "", message, content.count(b"\n", 0, error.start) + 1)]) from None
+
+
+def with_plain_newlines(text: str) -> str:
+    """Turn each CRLF and CR into LF."""
+    return re.sub(r"\r\n?", "\n", text)
 
 
 def read_secret_file(path: Path) -> tuple[str, str]:

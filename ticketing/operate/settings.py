@@ -15,6 +15,7 @@ from ticketing.inputs.platforms import Platform
 from ticketing.operate.credentials.delivery import Delivery, delivery_for
 from ticketing.operate.credentials.reload import restart_needed
 from ticketing.operate.credentials.rollout import Outcome, Policy, require_no_replacement, roll_out
+from ticketing.operate.setting_costs import costs
 from ticketing.reports.remedies import RestartInTurn, StartNewDomain
 
 
@@ -29,6 +30,8 @@ class Changed(NamedTuple):
     restart: list[str]
     """The nodes that run with another value, or that may and cannot be asked."""
     next_steps: list[Prose]
+    warnings: list[Prose]
+    """What the change will cost or cannot undo, each with the way back."""
 
 
 def change_setting(cluster: ClusterDirectory, key: str, text: str | None) -> Changed:
@@ -49,9 +52,9 @@ def change_setting(cluster: ClusterDirectory, key: str, text: str | None) -> Cha
         outcome = roll_out(cluster, f"{key} changed", Policy.BEST_EFFORT, tokens_changed=True)
         nodes = cluster.nodes()
     undelivered = delivery.out_of_reach(nodes)
+    silent = [each.place for each in outcome.reloads if each.outcome == "unreachable"]
     if delivery.platform is Platform.LOCAL:
         # A local node that does not run from this directory is stopped, unless it answers from a copy.
-        silent = {each.place for each in outcome.reloads if each.outcome == "unreachable"}
         outcome.stopped = [name for name in undelivered if name in silent]
         undelivered = [name for name in undelivered if name not in silent]
     restart = [
@@ -60,7 +63,8 @@ def change_setting(cluster: ClusterDirectory, key: str, text: str | None) -> Cha
         if node.name not in outcome.stopped and _needs_restart(old, node, key)
     ]
     steps = list(_next_steps(delivery, key, undelivered, restart=bool(restart)))
-    return Changed(settings_of(nodes[0].model)[key], outcome, undelivered, restart, steps)
+    warnings = list(costs(key, before[0], nodes[0], silent, delivery.platform))
+    return Changed(settings_of(nodes[0].model)[key], outcome, undelivered, restart, steps, warnings)
 
 
 def _next_steps(delivery: Delivery, key: str, undelivered: list[str], *, restart: bool) -> Iterator[Prose]:

@@ -151,3 +151,39 @@ def test_the_chart_keeps_its_settings(hosts, monkeypatch):
     monkeypatch.setenv(CHART_VALUES, "values")
     hosts.refuses("config set limits.keys 500", 2)
     assert "--set settings.limits.keys=500" in hosts.output
+
+
+@pytest.mark.parametrize(
+    ("words", "cost"),
+    [
+        (f"cluster.first_token {18_000_000_000 << 20}", "can never be lowered"),
+        ("node.stop_wait_s 120", "allow 155 s"),
+        ("node.resume_within_s 0", "discards all locks"),
+        ("history.enabled false", "deletes its history"),
+        ("history.max_mib 1", "deletes the history"),
+        ("cluster.first_token 5", ""),
+        ("node.stop_wait_s 5", ""),
+    ],
+)
+def test_a_costly_change_warns_and_names_the_way_back(hosts, words, cost):
+    key, text = words.split()
+    warnings = change_setting(ClusterDirectory(hosts.root), key, text).warnings
+    assert [cost in str(each) and f"config unset {key}" in str(each) for each in warnings] == [True] * bool(
+        cost
+    )
+
+
+@pytest.mark.parametrize("mark", [b"", b"\xef\xbb\xbf"], ids=["plain", "BOM"])
+@pytest.mark.parametrize(
+    ("end", "count"), [(b"\r\n", -1), (b"\r", -1), (b"\r\n", 5)], ids=["CRLF", "CR", "mixed"]
+)
+def test_each_spelling_that_a_node_reads_can_be_edited(make_hosts, mark, end, count):
+    hosts = make_hosts("local")
+    for command in ("config set limits.keys 500", "token add", "config unset limits.keys"):
+        for file in hosts.root.glob("**/*.toml"):
+            file.write_bytes(mark + file.read_text("utf-8-sig").encode().replace(b"\n", end, count))
+        before = on_hosts(hosts)
+        hosts.run(command)
+        content = (hosts.root / "node-1/node.toml").read_bytes()
+        assert (on_hosts(hosts) != before, content.count(b"Token revision")) == (True, 1)
+        assert (end, count) != (b"\r\n", -1) or content.count(b"\n") == content.count(b"\r\n")

@@ -144,7 +144,8 @@ def set_value(
     """Change a setting on all nodes.
 
     Checks the value and the hosts, edits every node.toml or none, keeps the comments, and delivers the files.
-    The output says whether the nodes need a restart. Exits with 9 if a host then fails to take its file.
+    The output says whether the nodes need a restart, and warns of what the change will cost or cannot undo.
+    Exits with 9 if a host then fails to take its file.
     """
     return _change(context, key, value)
 
@@ -166,6 +167,10 @@ def _change(context: DirectoryContext, key: str, text: str | None) -> Result:
     restart = (
         f"A restart is needed on {listed(changed.restart)}." if changed.restart else "No restart is needed."
     )
+    if changed.outcome.stopped and not changed.restart:
+        restart += " A stopped node applies the value when it starts."
+    for cost in changed.warnings:
+        warn(cost)
     fields = {
         "key": key,
         "value": changed.value,

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import time
-
 from ticketing.console.errors import warn, whole_number
-from ticketing.node.state.initial import FIRST_TOKEN_MAX, TOKENS_PER_S
-from ticketing.protocol.fields import AHEAD_MAX_S
+from ticketing.node.state.initial import FIRST_TOKEN_MAX
+from ticketing.operate.setting_costs import highest_accepted_token
 
 
 def parse_first_token(text: str) -> int:
     """Parse the option, and warn if clients would take the value for a wrong clock."""
     token = whole_number(text, "--first-token", 0, FIRST_TOKEN_MAX)
-    if token > (accepted := int(time.time() + AHEAD_MAX_S) * TOKENS_PER_S):
+    if token > (accepted := highest_accepted_token()):
         warn(
             f"clients without allow_future_domain may refuse a first token above {accepted}, and a cluster cannot"
             " lower it later; use a smaller --first-token if your databases allow it"
