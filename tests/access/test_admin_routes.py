@@ -54,6 +54,7 @@ ROUTES = {
     "POST /v1/transfer": (ADMIN, 400),
     "POST /v1/leave": (ADMIN, 400),
     "POST /v1/stop-notice": (ADMIN, 400),
+    "POST /v1/start-check": (ADMIN, 400),
     "POST /v1/form": (ADMIN, 400),
     "POST /v1/reload": (ADMIN, 400),
     "POST /v1/disconnect": (ADMIN, 400),

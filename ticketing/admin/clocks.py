@@ -49,8 +49,8 @@ def clock_findings(reference: NodeStatus, statuses: Sequence[NodeStatus]) -> Ite
         yield Finding("clock_wrong", problems[name], "notice", (suspect,), remedy)
     for status in filter(_fails_chrony_check, statuses):
         problem = f"{status.place} cannot lead, because its clock check fails ({status.clock.source})"
-        remedy = "fix chrony on its host, or correct the [clock] table of node.toml"
-        yield Finding("time_source_failing", problem, "notice", (status.place,), remedy)
+        advice = "fix chrony on its host, or correct the [clock] table of node.toml"
+        yield Finding("time_source_failing", problem, "notice", (status.place,), advice)
 
 
 def _fails_chrony_check(status: NodeStatus) -> bool:

@@ -761,6 +761,17 @@ class CanStop(Model, frozen=True):
     """Present if the only obstacle is that the remaining majority could not grant locks, which `--force` overrides."""
 
 
+class StartCheck(Model, frozen=True):
+    """The response of `POST /v1/start-check`. It is empty if the check gave no result."""
+
+    version: str = ""
+    """The installed version that ran the check, which may differ from the running one."""
+    problem: str = ""
+    """Why a start would fail."""
+    peer_secrets: tuple[str, ...] = ()
+    """The fingerprints of the peer secrets in the files."""
+
+
 class Checksum(Model, frozen=True):
     """The response of `GET /v1/checksum`."""
 

@@ -28,8 +28,8 @@ from ticketing.protocol.fields import split_address
 from ticketing.reports.diagnosis import ClusterState, diagnose
 from ticketing.server.exception_handler import ExceptionHandler
 from ticketing.server.log import Log
-from ticketing.server.net.listener import ListenError
-from ticketing.server.net.tls import TlsFilesError
+from ticketing.server.net.listener import ListenError, bind_all, close_all, join_address
+from ticketing.server.net.tls import TlsContexts, TlsFilesError
 from ticketing.server.service import Listeners, LoadSettings, MakeNode, Service
 from ticketing.server.settings import ServerSettings
 from ticketing.server.state_dir import StateError, StateLock, read_state
@@ -102,6 +102,21 @@ def run_node(
         if lock is not None:
             lock.release()
         log.close()
+
+
+def start_problem(settings: ServerSettings) -> str:
+    """Take those steps of `run_node` that a running node allows, and return why one fails, or ""."""
+    try:
+        check_exposure(settings, lambda *_, **__: None)
+        read_state(settings.state_dir)
+        if settings.tls is not None:
+            TlsContexts(settings.tls)
+        for address in filter(None, (settings.listen_client, settings.listen_peer, settings.listen_admin)):
+            # The running node has the ports, so only the hosts can be tried.
+            close_all(bind_all("listen", join_address(split_address(address, allow_zero_port=True)[0], 0)))
+    except (StartError, StateError, TlsFilesError, ListenError) as error:
+        return str(error)
+    return ""
 
 
 async def _main(make_service: Callable[..., Service], ready_fd: int | None) -> int:
@@ -204,7 +219,7 @@ def raise_descriptor_limit() -> int:
     return DESCRIPTORS_WANTED if soft == resource.RLIM_INFINITY else soft
 
 
-def check_exposure(settings: ServerSettings, log: Log) -> None:
+def check_exposure(settings: ServerSettings, log: Callable[..., None]) -> None:
     """Beyond loopback, warn about missing TLS, and refuse missing authentication unless `insecure` is set."""
     listeners = (
         ("client", settings.listen_client, bool(settings.node.client_tokens), "client tokens"),

@@ -90,6 +90,8 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Allow listening beyond loopback without TLS or tokens."""
     limits: ShellLimits = ShellLimits()
     history: HistorySettings = HistorySettings()
+    start_check: tuple[str, ...] = ()
+    """The command that checks whether this node could start again. Empty if it has no file."""
     fixed: dict[str, object] = {}
     """The values from `node.toml` that a reload does not apply, by key."""
     files: Signatures = {}

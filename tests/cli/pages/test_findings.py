@@ -15,6 +15,7 @@ from ticketing.cli.commands import clock, status
 from ticketing.cli.commands.status_page import name_and_role, status_page
 from ticketing.console.text import Tone
 from ticketing.operate.diagnostics import checks
+from ticketing.operate.restart import harm
 from ticketing.tui.model import ClusterView, LockList, NodeView, Snapshot
 from ticketing.tui.query import Query
 from ticketing.tui.render import summary
@@ -195,6 +196,14 @@ def test_each_finding_that_fails_the_check_has_an_alert():
     assert {each.code for each in found if each.level != "notice"} == {*ALERTS, *NO_ALERT}
     rules = (SOURCE / "deploy/chart/files/ticketing.rules.yml").read_text()
     assert set(ALERTS.values()) <= set(re.findall(r"alert: Ticketing(\w+)", rules))
+
+
+@pytest.mark.parametrize("code", CASES)
+def test_each_fault_forbids_a_restart_unless_a_restart_may_help(code):
+    health = cluster_health(replies(*CASES[code][0]))
+    (finding,) = health.having(code)
+    allowed = finding.warning or code in ("credentials_differ", "domain_refused", "clients_shut_out")
+    assert (finding not in harm.forbidding(health, curing=False)) == allowed
 
 
 def test_a_pending_change_gets_one_remedy():

@@ -109,7 +109,8 @@ class Shutdown:
         self._callbacks.append(done)
         if not self.stopping:
             self._restart, self._discard = restart, discard
-            timeout_ns = min(APPROVAL_TIMEOUT_NS, self._local.settings.stop_wait_ns)
+            # Without any wait, every request would be refused, even the restart that undoes that setting.
+            timeout_ns = min(APPROVAL_TIMEOUT_NS, self._local.settings.stop_wait_ns) or APPROVAL_TIMEOUT_NS
             self._start(StopAttempt(now_ns, timeout_ns, optional=True, may_halt=may_halt), now_ns)
 
     def _start(self, attempt: StopAttempt, now_ns: int) -> None:

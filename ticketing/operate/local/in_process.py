@@ -14,6 +14,7 @@ from ticketing.console.errors import audience, say, warn
 from ticketing.operate.local.json_errors import errors_as_json
 from ticketing.operate.local.log_file import adopt_log
 from ticketing.operate.local.owner import node_owner
+from ticketing.operate.process_control import own_command
 from ticketing.server.log import Log
 from ticketing.server.run import run_node
 from ticketing.server.settings import ServerSettings
@@ -40,7 +41,8 @@ def run_in_process(
     # The node logs the warning about TLS itself, for each listener.
     messages += [("warning", str(problem)) for problem in loaded.warnings if problem.key != "tls"]
     overrides = {"log_format": log_format} if log_format else {}
-    settings = msgspec.structs.replace(loaded.settings, **overrides)
+    check = tuple(own_command(str(file), module="ticketing.operate.local.start_check"))
+    settings = msgspec.structs.replace(loaded.settings, start_check=check, **overrides)
     adopt_log(file.parent, settings.log_format, loaded.settings.log_format)
     _begin_log(settings, messages)
     return run_node(

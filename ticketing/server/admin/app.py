@@ -35,6 +35,7 @@ from ticketing.server.admin.metrics import MetricsPage
 from ticketing.server.admin.readiness import Readiness
 from ticketing.server.admin.scans import ScanRunner
 from ticketing.server.admin.sessions import SessionRoutes
+from ticketing.server.admin.start_check import StartCheckRoute
 from ticketing.server.admin.status_json import status_json
 from ticketing.server.admin.stop_notice import StopNotice
 from ticketing.server.admin.stream import EventStream
@@ -106,6 +107,7 @@ class AdminServer:
         LockRoutes(node, self._commands, scans).add_to(app.router)
         HistoryRoutes(node, scans, history).add_to(app.router)
         MemberRoutes(node, self._commands).add_to(app.router)
+        StartCheckRoute(settings().start_check).add_to(app.router)
         notice = StopNotice(self._commands)
         notice.add_to(app.router)
         MetricsPage(node, process_status, settings, notice.left_s).add_to(app.router)

@@ -20,6 +20,7 @@ from ticketing.console.page.blocks import Page, Verdict
 from ticketing.console.result import Result, table
 from ticketing.console.text import Tone
 from ticketing.console.words import counted
+from ticketing.operate.restart.obstacles import known_obstacles
 from ticketing.reports.models import CanStop, parse
 
 app = new_app()
@@ -30,11 +31,13 @@ def can_stop(node: Node = None, *, context: AdminContext) -> Result:
     """Check whether a node can stop safely.
 
     Without a node, check each node separately. Changes nothing, and exits with 9 if the other nodes could not
-    grant locks without it, or if a full or failed disk would keep it from rejoining.
+    grant locks without it, or if its disk, its files or its peer secret would keep it from rejoining.
     """
     access = context.access
     nodes, leader = access.nodes if node is None else [find_node(access, node)], LeaderClient(access)
     found = {name: parse(CanStop, leader.get("/v1/can-stop", {"place": name})) for name, _ in nodes}
+    for name, obstacle in known_obstacles(access, [name for name in found if found[name].can_stop]).items():
+        found[name] = msgspec.structs.replace(found[name], can_stop=False, reason=obstacle)
     rows = [
         (name, "yes" if row.can_stop else "no", cell(row.redundancy_after), row.reason or "")
         for name, row in found.items()

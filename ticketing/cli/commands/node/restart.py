@@ -10,7 +10,7 @@ import contextlib
 import os
 import signal
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -19,11 +19,12 @@ import typer
 
 from ticketing.admin import old_nodes
 from ticketing.admin.client import AdminAccess, fetch_status, fetch_statuses
+from ticketing.admin.errors import AdminError
 from ticketing.admin.health import ClusterHealth, cluster_health
 from ticketing.admin.leader import LeaderClient
 from ticketing.advice import Prose, cmd, joined
 from ticketing.cli.arguments import seconds
-from ticketing.cli.commands.node.stop import Force, NoResume, force_hint, stop_node, wait_until_unlocked
+from ticketing.cli.commands.node.stop import NoResume, force_hint, stop_node, wait_until_unlocked
 from ticketing.cli.commands.node.transfer_leader import require_leader, transfer
 from ticketing.cli.options import (
     AdminContext,
@@ -35,7 +36,7 @@ from ticketing.cli.options import (
 )
 from ticketing.config.directory.journal import lock_directory
 from ticketing.console import steps
-from ticketing.console.errors import CommandFailed, ExitCode, usage_error
+from ticketing.console.errors import CommandFailed, ExitCode, usage_error, warn
 from ticketing.console.page.blocks import Verdict
 from ticketing.console.result import Result
 from ticketing.console.text import Tone
@@ -51,6 +52,8 @@ from ticketing.operate.local.processes import (
 )
 from ticketing.operate.polling import attempts
 from ticketing.operate.process_control import caught_signals
+from ticketing.operate.restart import harm, leadership
+from ticketing.operate.restart.obstacles import start_obstacles
 from ticketing.raft.quorum import majority
 from ticketing.reports.models import CanStop, NodeStatus, parse
 from ticketing.reports.remedies import RestoreNode
@@ -72,7 +75,10 @@ def restart(
         bool, typer.Option("--supervised", help="Leave starting to a supervisor such as systemd.")
     ] = False,
     no_resume: NoResume = False,
-    force: Force = False,
+    force: Annotated[
+        bool,
+        typer.Option("--force", help="Go on even if a node could not start or is harmed, or grants halt."),
+    ] = False,
     wait: Annotated[str, typer.Option(metavar="DURATION", help="Time for each node to rejoin.")] = "300",
     reason: Reason = "",
     *,
@@ -85,8 +91,9 @@ def restart(
     A node that runs from this cluster directory is started again in the background, and logs to node.log in its
     directory. Any other node exits with 13, and the command waits for its supervisor or for you to start it.
 
-    Exits with 9 if the cluster is unhealthy or could not grant locks without one of the nodes, and with 7 if a node
-    does not rejoin in time. If the command is interrupted, run it again.
+    Exits with 9 before any stop if the cluster is unhealthy or could not grant locks without one of the nodes, or if a
+    node could not start again. If a node comes back with a new fault, the command stops there, prints the way back and
+    exits with 9. It exits with 7 if a node does not rejoin in time. If the command is interrupted, run it again.
     """
     wait_s = seconds(wait, "--wait", 1, 86_400)
     access, cluster = context.access, context.root
@@ -102,19 +109,29 @@ def restart(
         steps.showing(as_json=context.json),
     ):
         done = [] if supervised else _finish_interrupted(access, cluster, wait_s)
-        health = _require_healthy(access, discard=no_resume)
+        health = _require_healthy(access, names, discard=no_resume)
+        curable, reached = harm.curable(health).intersection(names), leadership.with_clients(health)
         names = sorted(
-            set(names) - {row["place"] for row in done}, key=lambda name: (name == health.leader, name)
+            set(names) - {row["place"] for row in done},
+            key=lambda name: (name not in curable, name == health.leader, name),
         )
         if health.redundancy_limit is not msgspec.UNSET and not force:
-            _require_dispensable(access, names)
+            # A cure changes the answers for the later nodes.
+            _require_dispensable(access, names[:1] if curable else names)
         # Check that every local node can be started again before stopping the first.
         successors = {name: None if supervised else _successor(cluster, name) for name in names}
+        if not force:
+            _require_startable(access, successors)
         steps.plan([_STEP.format(name) for name in names])
         done += [
-            _restart(access, name, successor, wait_s, reason, discard=no_resume, force=force)
+            _restart(access, name, successor, wait_s, reason, reached, discard=no_resume, force=force)
             for name, successor in successors.items()
         ]
+    if better := leadership.better_leader(access, reached if health.leader in names else ()):
+        leader = transfer(access, *better, reason)
+        warn(
+            f"no client has reached {better[0]}, so {leader} leads instead; check the client port of {better[0]}"
+        )
     restarted = [row["place"] for row in done]
     page = [Verdict(Tone.GOOD, f"Restarted {listed(restarted)}.")]
     return Result({"restarted": done}, f"restarted {', '.join(restarted)}", page=page)
@@ -138,7 +155,8 @@ def _finish_interrupted(access: AdminAccess, cluster: Path, wait_s: float) -> li
             started_s = time.monotonic()
             if stopped := running_directory(cluster, name) is None:
                 start_nodes([successor_of(name, cluster / name)])
-            row = _wait_until_rejoined(access, name, NodeStatus(), wait_s, started_s)
+            new = _wait_until_rejoined(access, name, NodeStatus(), wait_s)
+            row = _finish_step(name, NodeStatus(), new, started_s)
             done += [row] if stopped else []
             marker.unlink()
     return done
@@ -150,7 +168,7 @@ def _successor(cluster: Path, name: str) -> NodeProcess | None:
     return None if folder is None else successor_of(name, folder)
 
 
-def _require_healthy(access: AdminAccess, *, discard: bool) -> ClusterHealth:
+def _require_healthy(access: AdminAccess, names: Sequence[str], *, discard: bool) -> ClusterHealth:
     health = require_leader(access)
     if len(access.nodes) == 1 and (discard or not fetch_status(access, access.nodes[0][1]).resume_within_s):
         how = (
@@ -160,23 +178,11 @@ def _require_healthy(access: AdminAccess, *, discard: bool) -> ClusterHealth:
         )
         hint = "to restart it anyway, " + how
         raise CommandFailed("a standalone node loses its locks when it restarts without resuming", hint=hint)
-    # A restart is one way to make a node load new credentials, or to end the term of a leader that clients miss.
-    harmless = ["credentials_differ", "domain_refused", "clients_shut_out"]
-    if _spare_voters(health):
-        harmless.append(
-            "no_redundancy"
-        )  # The leader then decides for each node, so the faulty one can restart.
-    if faults := [
-        found.message for found in health.findings if not found.warning and found.code not in harmless
-    ]:
+    curing = not harm.curable(health).isdisjoint(names)
+    if faults := [finding.message for finding in harm.forbidding(health, curing=curing)]:
         message = "cannot restart nodes while the cluster is unhealthy: " + joined("; ", faults)
         raise CommandFailed(message, ExitCode.UNHEALTHY, hint="run " + cmd.DOCTOR)
     return health
-
-
-def _spare_voters(health: ClusterHealth) -> int | None:
-    """Return how many voters run beyond a majority, whatever their links, clocks and disks."""
-    return health.redundancy if health.redundancy_limit is msgspec.UNSET else health.redundancy_limit.by_count
 
 
 def _require_dispensable(access: AdminAccess, names: Sequence[str]) -> None:
@@ -186,6 +192,16 @@ def _require_dispensable(access: AdminAccess, names: Sequence[str]) -> None:
             raise CommandFailed(
                 f"cannot restart {name}: {answer.reason}", ExitCode.UNHEALTHY, hint=force_hint(answer.causes)
             )
+
+
+def _require_startable(access: AdminAccess, successors: Mapping[str, NodeProcess | None]) -> None:
+    files = {name: successor.file if successor else None for name, successor in successors.items()}
+    if obstacles := start_obstacles(access, files):
+        raise CommandFailed(
+            "\n".join(f"cannot restart {name}: {obstacle}" for name, obstacle in obstacles.items()),
+            ExitCode.UNHEALTHY,
+            hint="no node was stopped; fix that and run the command again, or add --force to skip this check",
+        )
 
 
 def _ask_can_stop(access: AdminAccess, name: str) -> CanStop:
@@ -198,6 +214,7 @@ def _restart(
     successor: NodeProcess | None,
     wait_s: float,
     reason: str,
+    reached: Sequence[str],
     *,
     discard: bool,
     force: bool,
@@ -210,7 +227,7 @@ def _restart(
     if len(access.nodes) > 1:
         if health.leader == name:
             steps.waiting("Transferring its leadership.")
-            leader = transfer(access, name, None, reason)
+            leader = _hand_over(access, name, leadership.successor(health, reached), reason)
             steps.waiting(plain=f"Transferred leadership from {name} to {leader}.")
         _wait_until_stoppable(access, name, force=force)
     steps.waiting("Stopping it.")
@@ -220,22 +237,45 @@ def _restart(
             "Waiting for it to be started on its host.",
             plain=f"Stopped {name}. Waiting for it to be started on its host.",
         )
-        return _wait_until_rejoined(access, name, old, wait_s, started_s)
-    folder = successor.file.parent
-    pid = node_pid(folder)
-    with contextlib.suppress(FileExistsError):
-        (folder / MARKER).touch(exist_ok=False)  # This form does not follow a symbolic link.
-    with caught_signals() as interrupted:
-        stop_node(access, name, address, reason=reason, discard=discard, force=force)
-        wait_until_unlocked(folder, pid)
-        steps.waiting("Starting it.")
-        start_nodes([successor])
-    steps.waiting("Waiting for it to rejoin.", plain=f"Restarted {name}. Waiting for it to rejoin.")
-    if interrupted:
-        signal.raise_signal(interrupted[0])
-    row = _wait_until_rejoined(access, name, old, wait_s, started_s)
-    (folder / MARKER).unlink()
-    return row
+        new = _wait_until_rejoined(access, name, old, wait_s)
+    else:
+        folder = successor.file.parent
+        pid = node_pid(folder)
+        with contextlib.suppress(FileExistsError):
+            (folder / MARKER).touch(exist_ok=False)  # This form does not follow a symbolic link.
+        with caught_signals() as interrupted:
+            stop_node(access, name, address, reason=reason, discard=discard, force=force)
+            wait_until_unlocked(folder, pid)
+            steps.waiting("Starting it.")
+            start_nodes([successor])
+        steps.waiting("Waiting for it to rejoin.", plain=f"Restarted {name}. Waiting for it to rejoin.")
+        if interrupted:
+            signal.raise_signal(interrupted[0])
+        new = _wait_until_rejoined(access, name, old, wait_s)
+        (folder / MARKER).unlink()
+    if not force:
+        harm.require_unharmed(access, name, old, health)
+    return _finish_step(name, old, new, started_s)
+
+
+def _hand_over(access: AdminAccess, name: str, preferred: str | None, reason: str) -> str:
+    if preferred is not None:
+        try:
+            return transfer(access, name, preferred, reason)
+        except AdminError as error:
+            if error.code != "no_transfer":
+                raise
+    return transfer(access, name, None, reason)
+
+
+def _finish_step(name: str, old: NodeStatus, new: NodeStatus, started_s: float) -> dict[str, Any]:
+    took_s = round(time.monotonic() - started_s, 1)
+    how = "resumed" if new.node_id == old.node_id else "rejoined"
+    steps.finish(
+        "it resumed from its saved state" if how == "resumed" else "it copied the locks from the leader",
+        plain=f"{name} {how} with node id {new.node_id} after {took_s} s.",
+    )
+    return {"place": name, "node_id": new.node_id, "seconds": took_s}
 
 
 def _wait_until_stoppable(access: AdminAccess, name: str, *, force: bool) -> None:
@@ -251,33 +291,25 @@ def _wait_until_stoppable(access: AdminAccess, name: str, *, force: bool) -> Non
     raise CommandFailed(f"cannot stop {name}: " + reason, hint="run the command again later")
 
 
-def _wait_until_rejoined(
-    access: AdminAccess, name: str, old: NodeStatus, wait_s: float, started_s: float
-) -> dict[str, Any]:
+def _wait_until_rejoined(access: AdminAccess, name: str, old: NodeStatus, wait_s: float) -> NodeStatus:
     """Wait until the node's new process votes, and all other voters run."""
     tolerated = len(access.nodes) - majority(len(access.nodes))
     for _ in attempts(wait_s, 0.3):
         replies = fetch_statuses(access, timeout_s=1.0)
         node = next(reply.status for reply in replies if reply.name == name) or old
         votes = node.process_identity != old.process_identity and node.role in ("follower", "leader")
-        if votes and _spare_voters(cluster_health(replies)) == tolerated:
-            took_s = round(time.monotonic() - started_s, 1)
-            how = "resumed" if node.node_id == old.node_id else "rejoined"
-            steps.finish(
-                "it resumed from its saved state"
-                if how == "resumed"
-                else "it copied the locks from the leader",
-                plain=f"{name} {how} with node id {node.node_id} after {took_s} s.",
-            )
-            return {"place": name, "node_id": node.node_id, "seconds": took_s}
+        if votes and harm.spare_voters(cluster_health(replies)) == tolerated:
+            return node
     site = Site.of(dict(access.nodes), access.logins)
     check: Prose = "its log, " + RestoreNode(site, name).start + " if it is down"
     if site.platform is Platform.KUBERNETES:
         check = "its pod and its log"
     elif site.platform is Platform.LOCAL:
         check = "its log, start it with " + cmd.NODE_START(node=name, detach=True) + " if it is down"
+    undo = harm.undoing(old)
+    way_back = undo and "; if the new settings are the cause, first " + undo + ", and end its process"
     raise CommandFailed(
         f"{name} did not rejoin within {wait_s:g} s",
         ExitCode.UNREACHABLE,
-        hint="check " + check + ", and run this command again",
+        hint="check " + check + ", and run this command again" + way_back,
     )

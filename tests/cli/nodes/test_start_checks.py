@@ -1,0 +1,119 @@
+"""`node restart` and `can-stop` refuse a node that could not come back, but only on evidence."""
+
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.cli.nodes.restarting import RestartingNodes
+from tests.support.fake_admin import error, node_status
+from ticketing import __version__
+from ticketing.config.directory.create import plan_cluster, write_cluster
+from ticketing.config.edit import set_values
+from ticketing.operate.local import start_check
+from ticketing.server.admin.start_check import StartCheckRoute
+
+RESTART = ("node", "restart", "--supervised")
+
+
+@pytest.fixture
+def nodes(fake_admin, monkeypatch):
+    return RestartingNodes(fake_admin, monkeypatch)
+
+
+@pytest.mark.parametrize(
+    ("answer", "code"),
+    [
+        pytest.param({"version": __version__, "problem": "unknown key"}, 9, id="a typing error"),
+        pytest.param({"version": "99.0", "problem": "unknown key"}, 9, id="the upgrade rejects it too"),
+        pytest.param({"version": __version__}, 0, id="the upgrade knows the key"),
+        pytest.param({"version": "0.1.0", "problem": "unknown key"}, 0, id="the upgrade is in another image"),
+        pytest.param({}, 0, id="no result"),
+        pytest.param(error(404, "not_found", "Not Found"), 0, id="an older node"),
+    ],
+)
+def test_a_file_that_the_running_node_rejects(nodes, fake_admin, run_cli, answer, code):
+    fake_admin.on("GET", "/v1/status", node_status(3, process={"reload_fault": "unknown key"}), "node-3")
+    fake_admin.on("POST", "/v1/start-check", answer, "node-3")
+    assert [run_cli("node", "can-stop", name)[0] for name in "23"] == [0, code]
+    got, _, err = run_cli(*RESTART, "--rolling")
+    assert (got, "unknown key" in err, bool(nodes.order)) == (code, bool(code), not code)
+    assert run_cli(*RESTART, "3", "--force")[0] == 0
+
+
+@pytest.mark.parametrize(
+    ("loaded", "on_file", "code"),
+    [
+        ("a a b", "a a b", 9),
+        ("a a ba", "a a ba", 9),
+        ("a a ab", "a a ab", 0),  # The steps of a rotation.
+        ("ab ab ba", "ab ab ba", 0),
+        ("ba ba b", "ba ba b", 0),
+        ("a a b", "b b b", 0),  # The others are about to load it.
+        ("a a b", "a a a", 0),  # The file has just been corrected.
+    ],
+)
+def test_peer_secrets(nodes, fake_admin, run_cli, loaded, on_file, code):
+    def load(secrets):
+        loads = ({"loaded": {"peer_secrets": [*own]}} for own in secrets.split())
+        fake_admin.statuses(*(node_status(n, process=own) for n, own in enumerate(loads, 1)))
+        return {}
+
+    load(on_file)
+    assert run_cli("node", "can-stop", "3")[0] == code
+    load(loaded)
+    fake_admin.on("POST", "/v1/reload", lambda _: load(on_file))
+    assert run_cli(*RESTART, "3")[0] == code
+
+
+def test_a_peer_secret_that_the_node_has_not_loaded_yet(nodes, fake_admin, run_cli):
+    fake_admin.statuses(*(node_status(n, process={"loaded": {"peer_secrets": ["a"]}}) for n in (1, 2, 3)))
+    fake_admin.on("POST", "/v1/start-check", {"version": __version__, "peer_secrets": ["b"]})
+    assert (run_cli(*RESTART, "3")[0], nodes.order) == (9, [])
+
+
+@pytest.fixture
+def file(tmp_path):
+    write_cluster(plan_cluster(nodes=3, hosts=(), tls=True, now_ms=1), tmp_path / "cluster")
+    return tmp_path / "cluster/node-1/node.toml"
+
+
+@pytest.mark.parametrize(
+    "pattern", ["node.toml", "node.tokens.toml", "state/record.json", "**/*.key", "**/ca.pem"]
+)
+def test_the_check_reads_what_a_start_reads(file, pattern):
+    assert start_check.check_start(file)["problem"] == ""
+    damaged = next(file.parent.glob(pattern), file.parent / pattern)
+    damaged.write_text("nonsense")
+    assert damaged.name in start_check.check_start(file)["problem"]
+
+
+def test_the_check_finds_a_broken_installation(file, tmp_path):
+    (tmp_path / "msgspec.py").write_text("import half_installed")
+    command = [sys.executable, "-m", start_check.__name__, file]
+    found = json.loads(subprocess.check_output(command, env=os.environ | {"PYTHONPATH": str(tmp_path)}))
+    assert "half_installed" in found["problem"]
+
+
+@pytest.mark.parametrize("command", [(), ("/no/such/python",), (sys.executable, "-m", "no_such_check")])
+def test_a_moved_or_older_installation_is_no_obstacle(command):
+    assert StartCheckRoute(command)._run().problem == ""
+
+
+@pytest.mark.process
+def test_real_nodes_survive_a_typing_error_and_a_harmful_setting(cluster):
+    cluster.ok("node", "start", "--all", "--detach")
+    token, pids = cluster.ok("acquire", "key", "--lease", "250"), cluster.pids()
+    set_values(cluster.path / "node-3/node.toml", {"node.stop_wiat_s": 5})
+    code, _, err = cluster.run(*RESTART, "3")
+    assert (code, "stop_wiat_s" in err, cluster.pids()) == (9, True, pids)
+    set_values(cluster.path / "node-3/node.toml", {"node.stop_wiat_s": None})
+
+    cluster.ok("config", "set", "clock.chronyc", "/no/such/chronyc")
+    code, _, err = cluster.run("node", "restart", "--rolling")
+    assert (code, "config unset clock.chronyc" in err, len({*cluster.pids()} - {*pids})) == (9, True, 1)
+    cluster.ok("config", "unset", "clock.chronyc")
+    cluster.ok("node", "restart", "--rolling")
+    cluster.ok("release", "key", token)

@@ -1,0 +1,46 @@
+"""Check whether a node could start from its files and this installation, without disturbing its running process.
+
+A running node runs this module in a new process, because its own code may be older than the installed one. The output
+is a `StartCheck` as JSON, which other versions read. The imports are part of the check, so they are not at the top.
+"""
+
+from __future__ import annotations
+
+import importlib
+import json
+import sys
+from pathlib import Path
+
+from ticketing import __version__
+
+_NEEDED_MODULES = ("ticketing.cli.quick", "ticketing.operate.local.in_process", "ticketing.server.admin")
+
+
+def check_start(file: Path) -> dict[str, object]:
+    """Return the fields of a `StartCheck`."""
+    try:
+        for module in _NEEDED_MODULES:
+            importlib.import_module(module)
+    except (ImportError, SyntaxError) as error:
+        problem = f"the installation in {sys.prefix} is broken ({error}); install ticketing again"
+        return {"version": __version__, "problem": problem}
+    return {"version": __version__} | _check_files(file)
+
+
+def _check_files(file: Path) -> dict[str, object]:
+    from ticketing.config.check import check_certificate
+    from ticketing.config.load import load_node
+    from ticketing.inputs.problems import ConfigError
+    from ticketing.server.fingerprints import loaded_secrets
+    from ticketing.server.run import start_problem
+
+    try:
+        node = load_node(file)
+    except ConfigError as error:
+        return {"problem": str(error)}
+    problem = start_problem(node.settings) or (check_certificate(node).error if node.settings.tls else "")
+    return {"problem": problem, "peer_secrets": loaded_secrets(node.settings)["peer_secrets"]}
+
+
+if __name__ == "__main__":
+    json.dump(check_start(Path(sys.argv[1])), sys.stdout)

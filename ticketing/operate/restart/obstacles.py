@@ -1,0 +1,96 @@
+"""Find out before a stop whether a node could start again and rejoin.
+
+Invariant: only evidence is an obstacle. A node that is too old to check itself, or whose check gives no result, has
+none.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from ticketing import __version__
+from ticketing.admin.client import AdminAccess, call, fetch_statuses
+from ticketing.admin.errors import AdminError
+from ticketing.operate.local.start_check import check_start
+from ticketing.reports.models import NodeStatus, StartCheck, parse
+
+CHECK_S = 20.0
+"""Longer than a node lets its check run."""
+_NO_LINK = (
+    "it could not rejoin, because its peer secret matches no other node's; give it the cluster's secret"
+)
+
+
+def start_obstacles(access: AdminAccess, files: Mapping[str, Path | None]) -> dict[str, str]:
+    """Check the named nodes, and return why each one that fails could not come back.
+
+    A node with a file is one that this installation will start. Any other checks itself on its host.
+    """
+    statuses = _statuses(access)
+    checks = _ask(access, statuses, [name for name, file in files.items() if file is None])
+    checks |= {name: parse(StartCheck, check_start(file)) for name, file in files.items() if file}
+    if _without_link(statuses, checks) & files.keys():
+        # The files may agree already, and the nodes would notice that within seconds.
+        for _, address in access.nodes:
+            with contextlib.suppress(AdminError):
+                call(access, address, "POST", "/v1/reload", {"reason": "check before a restart"})
+        statuses = _statuses(access)
+    return _obstacles(files, statuses, checks)
+
+
+def known_obstacles(access: AdminAccess, names: Sequence[str]) -> dict[str, str]:
+    """Like `start_obstacles`, but fit for polling: only a node that has rejected its files checks itself."""
+    statuses = _statuses(access) if names else {}
+    suspects = [name for name, status in statuses.items() if name in names and status.process.reload_fault]
+    return _obstacles(names, statuses, _ask(access, statuses, suspects))
+
+
+def _statuses(access: AdminAccess) -> dict[str, NodeStatus]:
+    return {reply.name: reply.status or NodeStatus() for reply in fetch_statuses(access)}
+
+
+def _obstacles(
+    names: Iterable[str], statuses: Mapping[str, NodeStatus], checks: Mapping[str, StartCheck]
+) -> dict[str, str]:
+    unlinked = {name: _NO_LINK for name in names if name in _without_link(statuses, checks)}
+    return unlinked | {
+        name: f"it could not start again: {own.problem}" for name, own in checks.items() if own.problem
+    }
+
+
+def _ask(
+    access: AdminAccess, statuses: Mapping[str, NodeStatus], names: Sequence[str]
+) -> dict[str, StartCheck]:
+    def ask(name: str) -> StartCheck:
+        with contextlib.suppress(AdminError):
+            body = call(access, dict(access.nodes)[name], "POST", "/v1/start-check", {}, timeout_s=CHECK_S)
+            check = parse(StartCheck, body)
+            # If this command has another version than the node and its installation, the next process may come from
+            # another image or directory. That one may know a setting that this one rejects.
+            if check.version == __version__ or check.version != statuses[name].version:
+                return check
+        return StartCheck()
+
+    with ThreadPoolExecutor() as pool:
+        return dict(zip(names, pool.map(ask, names), strict=True))
+
+
+def _without_link(statuses: Mapping[str, NodeStatus], checks: Mapping[str, StartCheck]) -> set[str]:
+    """Return the nodes that could link to no other. Each end presents its first secret, and accepts all of its own."""
+    secrets = {
+        name: checks.get(name, StartCheck()).peer_secrets
+        or (() if status.process.reload_fault else status.process.loaded.get("peer_secrets", ()))
+        for name, status in statuses.items()
+    }
+    if len(secrets) < 2 or not all(secrets.values()):
+        return set()
+    return {
+        name
+        for name, own in secrets.items()
+        if not any(
+            own[0] in theirs and theirs[0] in own for other, theirs in secrets.items() if other != name
+        )
+    }
