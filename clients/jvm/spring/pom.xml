@@ -37,6 +37,18 @@
       <version>6.2.11</version>
       <optional>true</optional>
     </dependency>
+    <dependency>
+      <groupId>org.springframework</groupId>
+      <artifactId>spring-orm</artifactId>
+      <version>6.2.11</version>
+      <scope>provided</scope>
+    </dependency>
+    <dependency>
+      <groupId>org.hibernate.orm</groupId>
+      <artifactId>hibernate-core</artifactId>
+      <version>6.6.29.Final</version>
+      <scope>provided</scope>
+    </dependency>
     <!-- Only Boot4HealthIndicator uses Spring Boot 4. Everything else is compiled for 3.5 and runs on both. -->
     <dependency>
       <groupId>org.springframework.boot</groupId>

@@ -1,8 +1,9 @@
 package ticketing;
 
+import java.lang.System.Logger.Level;
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.sql.Statement;
+import java.util.concurrent.atomic.AtomicBoolean;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -12,18 +13,32 @@ import org.jspecify.annotations.Nullable;
  * commit or rollback has ended, and a lease that is known to be lost never commits.
  */
 final class FencedTransaction {
+  private static final String ENDED_EARLY =
+      "the work has ended its fenced transaction itself, so its writes may be committed even if the call fails;"
+          + " remove its commit or rollback, which Fencing.withCommitGuard() helps to find";
+  private static final AtomicBoolean WARNED = new AtomicBoolean();
+
   private FencedTransaction() {}
 
   static <T extends @Nullable Object, E extends Exception> T run(
       Fencing fencing, Ticket ticket, Fencing.Transaction transaction, Fencing.Work<T, E> work)
       throws InterruptedException, SQLException, E {
     boolean open = false;
+    boolean endedEarly = false;
     try {
       Connection connection = transaction.begin();
       open = true;
-      fencing.advance(connection, ticket);
-      T result = work.call(connection, ticket);
-      requireIntact(connection);
+      fencing.advance(connection, ticket, true);
+      T result;
+      try {
+        result = work.call(connection, ticket);
+      } finally {
+        endedEarly = TransactionState.of(connection) == TransactionState.IDLE;
+      }
+      if (endedEarly && !WARNED.getAndSet(true)) {
+        Reports.LOG.log(Level.WARNING, ENDED_EARLY);
+      }
+      Fencing.requireIntact(connection);
       ticket.stopInterrupting();
       if (!ticket.isHeld()) {
         throw TicketException.rolledBack(ticket.key(), null);
@@ -40,6 +55,9 @@ final class FencedTransaction {
       if (open) {
         rollBack(transaction, e);
       }
+      if (endedEarly) {
+        e.addSuppressed(new IllegalStateException(ENDED_EARLY));
+      }
       if (interrupted && !stoppedForLoss) {
         Thread.currentThread().interrupt();
       }
@@ -49,15 +67,6 @@ final class FencedTransaction {
       throw e;
     } finally {
       ticket.releaseUnconfirmed();
-    }
-  }
-
-  /**
-   * After an SQL error that the work has caught, PostgreSQL takes COMMIT for ROLLBACK, silently.
-   */
-  private static void requireIntact(Connection connection) throws SQLException {
-    try (Statement statement = connection.createStatement()) {
-      statement.execute("SELECT 1");
     }
   }
 

@@ -3,17 +3,14 @@ package ticketing;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.sql.Connection;
-import java.sql.PreparedStatement;
-import java.sql.ResultSet;
 import java.sql.SQLException;
+import java.sql.Statement;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.Comparator;
 import java.util.List;
 import java.util.Objects;
 import java.util.OptionalInt;
-import java.util.regex.Matcher;
-import java.util.regex.Pattern;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
 
@@ -23,41 +20,16 @@ import org.jspecify.annotations.Nullable;
  */
 public final class Fencing {
   /** Uses the table {@code ticketing_marks}, without an idle timeout. */
-  public static final Fencing DEFAULT = new Fencing("ticketing_marks", 0);
-
-  // PostgreSQL cannot share the lock on a row that is missing or uncommitted. Until a key has been
-  // written, its readers and writers therefore also take an advisory lock.
-  private static final String UNWRITTEN =
-      "WHERE NOT EXISTS (SELECT FROM {0} WHERE key = :key AND token > 0)";
-
-  static final List<String> WRITER =
-      List.of(
-          "INSERT INTO {0} AS mark (key, token) SELECT :key, CAST(:token AS bigint)"
-              + " FROM (SELECT count(pg_advisory_xact_lock(hashtextextended(:key, 1))) "
-              + UNWRITTEN
-              + ") AS readers ON CONFLICT (key)"
-              + " DO UPDATE SET token = GREATEST(mark.token, excluded.token) RETURNING token");
-
-  static final List<String> READER =
-      List.of(
-          "SELECT count(pg_advisory_xact_lock_shared(hashtextextended(:key, 1))) " + UNWRITTEN,
-          // Only one reader inserts, because the others would wait for it. At stricter isolation
-          // levels every reader inserts, which is how it detects an old snapshot.
-          "INSERT INTO {0} (key, token) SELECT :key, 0 WHERE CASE"
-              + " WHEN EXISTS (SELECT FROM {0} WHERE key = :key) THEN false"
-              + " WHEN current_setting('transaction_isolation') <> 'read committed' THEN true"
-              + " ELSE pg_try_advisory_xact_lock(hashtextextended(:key, 2)) END"
-              + " ON CONFLICT (key) DO NOTHING",
-          "SELECT COALESCE((SELECT token FROM {0} WHERE key = :key FOR SHARE), 0)");
-
-  private static final Pattern PARAMETER = Pattern.compile(":key|:token");
+  public static final Fencing DEFAULT = new Fencing("ticketing_marks", 0, false);
 
   private final String table;
   private final long idleMs;
+  private final boolean guarded;
 
-  private Fencing(String table, long idleMs) {
+  private Fencing(String table, long idleMs, boolean guarded) {
     this.table = table;
     this.idleMs = idleMs;
+    this.guarded = guarded;
   }
 
   /** Uses another table, given as an unquoted name or schema.name. */
@@ -65,7 +37,7 @@ public final class Fencing {
     if (!name.matches("[A-Za-z_]\\w{0,62}(\\.[A-Za-z_]\\w{0,62})?")) {
       throw new InvalidInputException("table", name, "an unquoted name or schema.name");
     }
-    return new Fencing(name, idleMs);
+    return new Fencing(name, idleMs, guarded);
   }
 
   /**
@@ -77,7 +49,17 @@ public final class Fencing {
     if (nanos <= 0 || nanos > 86_400 * Time.SECOND) {
       throw new InvalidInputException("idle_timeout", timeout, "above 0 and at most one day");
     }
-    return new Fencing(table, (nanos + Time.MS - 1) / Time.MS);
+    return new Fencing(table, (nanos + Time.MS - 1) / Time.MS, guarded);
+  }
+
+  /**
+   * Gives the {@link Work} a proxy of its connection that refuses {@code commit()}, {@code
+   * rollback()} and {@code setAutoCommit(true)} with an {@link SQLException}. The transaction then
+   * rolls back. Savepoints still work. Use {@code unwrap} instead of a cast to reach the driver's
+   * connection.
+   */
+  public Fencing withCommitGuard() {
+    return new Fencing(table, idleMs, true);
   }
 
   /** Returns the statement that creates the table, for a migration. */
@@ -153,7 +135,8 @@ public final class Fencing {
   public <T extends @Nullable Object, E extends Exception> T callInTransaction(
       TicketBroker broker, LockRequest request, Transaction transaction, Work<T, E> work)
       throws InterruptedException, SQLException, E {
-    return FencedTransaction.run(this, broker.lock(request), transaction, work);
+    return FencedTransaction.run(
+        this, broker.lock(request), transaction, guarded ? CommitGuard.around(work) : work);
   }
 
   /**
@@ -189,6 +172,10 @@ public final class Fencing {
    * @throws InvalidInputException if the connection is in autocommit mode or is not to PostgreSQL
    */
   public void advance(Connection connection, Ticket ticket) throws SQLException {
+    advance(connection, ticket, false);
+  }
+
+  void advance(Connection connection, Ticket ticket, boolean oneTicket) throws SQLException {
     if (connection.getAutoCommit()) {
       throw new InvalidInputException(
           "connection",
@@ -196,16 +183,26 @@ public final class Fencing {
           "in a transaction, or the mark would not protect your write");
     }
     requirePostgres(connection);
-    if (idleMs > 0) {
-      execute(connection, "SET LOCAL idle_in_transaction_session_timeout = " + idleMs, "", 0);
+    Marks marks = new Marks(table, idleMs, oneTicket);
+    List<String> keys = markKeys(ticket.keys(), ticket.slot());
+    if (ticket.isShared()) {
+      marks.check(connection, keys, ticket.token());
+    } else {
+      marks.raise(connection, keys, ticket.token());
     }
-    for (String key : markKeys(ticket.keys(), ticket.slot())) {
-      long mark = 0;
-      for (String sql : ticket.isShared() ? READER : WRITER) {
-        mark = execute(connection, sql.replace("{0}", table), key, ticket.token());
-      }
-      if (mark > ticket.token() || !ticket.isShared() && mark != ticket.token()) {
-        throw new StaleTokenException(key, ticket.token(), mark);
+  }
+
+  /**
+   * Checks that the transaction can still commit. After an SQL error, PostgreSQL silently rolls
+   * back at the commit. A {@link Transaction} whose commit runs callbacks calls this after the last
+   * one. With the PostgreSQL JDBC driver, a check that passes takes no round trip.
+   *
+   * @throws SQLException if an earlier error has aborted the transaction
+   */
+  public static void requireIntact(Connection connection) throws SQLException {
+    if (TransactionState.of(connection) != TransactionState.OPEN) {
+      try (Statement statement = connection.createStatement()) {
+        statement.execute("SELECT 1");
       }
     }
   }
@@ -225,22 +222,5 @@ public final class Fencing {
         .map(key -> slot.isPresent() ? key + " " + slot.getAsInt() : key)
         .sorted(Comparator.comparing(key -> key.getBytes(UTF_8), Arrays::compareUnsigned))
         .toList();
-  }
-
-  private static long execute(Connection connection, String sql, String key, long token)
-      throws SQLException {
-    try (PreparedStatement statement =
-        connection.prepareStatement(PARAMETER.matcher(sql).replaceAll("?"))) {
-      Matcher parameters = PARAMETER.matcher(sql);
-      for (int index = 1; parameters.find(); index++) {
-        statement.setObject(index, ":key".equals(parameters.group()) ? key : (Object) token);
-      }
-      if (!statement.execute()) {
-        return 0;
-      }
-      try (ResultSet rows = statement.getResultSet()) {
-        return rows.next() ? rows.getLong(1) : 0;
-      }
-    }
   }
 }

@@ -2,13 +2,23 @@ package ticketing;
 
 import java.lang.System.Logger.Level;
 import java.sql.Connection;
+import java.sql.ResultSet;
 import java.sql.SQLException;
+import java.sql.Statement;
+import java.util.Arrays;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
 
 /** One transaction on the caller's connection, or on one that is borrowed for it. */
 final class JdbcTransaction implements Fencing.Transaction {
   private static final String ACTIVE_TRANSACTION = "25001";
+  private static final String FAILED_TRANSACTION = "25P02";
+
+  // PostgreSQL numbers its own relations below 16384.
+  private static final String UNTOUCHED =
+      """
+      SELECT txid_current_if_assigned() IS NULL AND NOT EXISTS (SELECT FROM pg_locks
+        WHERE pid = pg_backend_pid() AND (locktype = 'advisory' OR relation >= 16384))""";
 
   private final @Nullable DataSource pool;
   private @Nullable Connection connection;
@@ -19,12 +29,12 @@ final class JdbcTransaction implements Fencing.Transaction {
   }
 
   JdbcTransaction(Connection connection) throws SQLException {
-    check(connection);
     this.pool = null;
     this.connection = connection;
+    check();
   }
 
-  private static void check(Connection connection) throws SQLException {
+  private void check() throws SQLException {
     Fencing.requirePostgres(connection);
     try {
       // JDBC cannot be asked for an open transaction, but it forbids this call during one.
@@ -32,6 +42,10 @@ final class JdbcTransaction implements Fencing.Transaction {
     } catch (SQLException e) {
       if (!ACTIVE_TRANSACTION.equals(e.getSQLState())) {
         throw e;
+      }
+      if (pool != null && isOnlySetUp()) {
+        connection.commit(); // A rollback, also that of a failed sale, would undo the set-up.
+        return;
       }
       InvalidInputException refusal =
           new InvalidInputException(
@@ -43,6 +57,30 @@ final class JdbcTransaction implements Fencing.Transaction {
     }
   }
 
+  /**
+   * A pool without autocommit begins a transaction when it sets the schema or tests a connection.
+   * Unlike a caller's unfinished work, that transaction has used no table and holds no lock.
+   */
+  private boolean isOnlySetUp() throws SQLException {
+    // Spring's proxies hand out the caller's transaction, which may so far have only settings.
+    boolean shared =
+        Arrays.stream(connection.getClass().getInterfaces())
+            .map(Class::getName)
+            .anyMatch("org.springframework.jdbc.datasource.ConnectionProxy"::equals);
+    if (shared) {
+      return false;
+    }
+    try (Statement statement = connection.createStatement();
+        ResultSet rows = statement.executeQuery(UNTOUCHED)) {
+      return rows.next() && rows.getBoolean(1);
+    } catch (SQLException e) {
+      if (FAILED_TRANSACTION.equals(e.getSQLState())) {
+        return false;
+      }
+      throw e;
+    }
+  }
+
   @Override
   public Connection begin() throws SQLException {
     boolean begun = false;
@@ -50,7 +88,7 @@ final class JdbcTransaction implements Fencing.Transaction {
       if (pool != null) {
         connection = pool.getConnection();
       }
-      check(connection); // The caller's own may have begun a transaction during the wait.
+      check(); // The caller's own may have begun a transaction during the wait.
       boolean autoCommit = connection.getAutoCommit();
       connection.setAutoCommit(false);
       restoreAutoCommit = autoCommit;

@@ -19,7 +19,8 @@ public final class StaleTokenException extends RuntimeException {
             + key
             + "' is stale: token "
             + mark
-            + " has already written; roll back");
+            + " has already written; roll back. If new holders are refused too, the mark may come"
+            + " from another cluster, as in a copied database; give each cluster its own marks table");
     this.key = key;
     this.mark = mark;
   }

@@ -1,21 +1,17 @@
 package ticketing.spring;
 
-import java.lang.System.Logger.Level;
-import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.function.Consumer;
 import java.util.function.Function;
+import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.jspecify.annotations.NullMarked;
 import org.jspecify.annotations.Nullable;
 import org.springframework.jdbc.UncategorizedSQLException;
-import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.jdbc.support.SQLExceptionSubclassTranslator;
 import org.springframework.transaction.PlatformTransactionManager;
-import org.springframework.transaction.TransactionDefinition;
-import org.springframework.transaction.TransactionStatus;
-import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.util.ClassUtils;
 import ticketing.Fencing;
 import ticketing.InvalidInputException;
 import ticketing.LockRequest;
@@ -29,12 +25,15 @@ import ticketing.TicketBroker;
  */
 @NullMarked
 public final class FencedTransactions {
-  private static final System.Logger LOG = System.getLogger("ticketing");
+  static final boolean HIBERNATE =
+      Stream.of("org.hibernate.Session", "org.springframework.orm.jpa.EntityManagerHolder")
+          .allMatch(name -> ClassUtils.isPresent(name, FencedTransactions.class.getClassLoader()));
 
   private final TicketBroker broker;
   private final PlatformTransactionManager manager;
   private final DataSource database;
   private final Fencing fencing;
+  private final boolean releaseConnection;
 
   /**
    * Creates the bean.
@@ -47,10 +46,30 @@ public final class FencedTransactions {
       PlatformTransactionManager manager,
       DataSource database,
       Fencing fencing) {
+    this(broker, manager, database, fencing, false);
+  }
+
+  private FencedTransactions(
+      TicketBroker broker,
+      PlatformTransactionManager manager,
+      DataSource database,
+      Fencing fencing,
+      boolean releaseConnection) {
     this.broker = broker;
     this.manager = manager;
     this.database = database;
     this.fencing = fencing;
+    this.releaseConnection = releaseConnection;
+  }
+
+  /**
+   * Returns a copy that gives the request's connection back to the pool before it waits for a lock.
+   * With open-in-view, Hibernate otherwise keeps the connection of an earlier query, so waiters can
+   * drain the pool. Entities stay managed. Open result streams are closed, and the work may get
+   * another connection, without the first one's settings and temporary tables.
+   */
+  public FencedTransactions withConnectionRelease() {
+    return new FencedTransactions(broker, manager, database, fencing, true);
   }
 
   /** Like {@link #call}, for work without a result. */
@@ -68,6 +87,10 @@ public final class FencedTransactions {
    * as {@link Fencing#callInTransaction} does, with Spring's exceptions for the database's errors.
    * It only logs the exception of an {@code afterCommit} callback, because the commit stands.
    *
+   * <p>Before the work runs, the call reloads the unchanged fields of the Hibernate entities that
+   * the session already has. It skips versioned entities, and warns once of other state that it
+   * cannot reload, such as a collection.
+   *
    * @return the work's result, if the commit succeeded
    * @throws InvalidInputException if the thread is already in a transaction
    */
@@ -79,84 +102,24 @@ public final class FencedTransactions {
           "in a transaction",
           "outside one, because that transaction would commit after the release; remove @Transactional from the caller");
     }
+    if (releaseConnection && HIBERNATE) {
+      OpenSessions.releaseConnections();
+    }
     try {
       return fencing.callInTransaction(
-          broker, request, new Managed(), (connection, ticket) -> work.apply(ticket));
+          broker,
+          request,
+          new ManagedTransaction(manager, database),
+          (connection, ticket) -> {
+            if (HIBERNATE) {
+              OpenSessions.reloadEntities(connection);
+            }
+            return work.apply(ticket);
+          });
     } catch (SQLException e) {
       String task = "a fenced transaction";
       RuntimeException translated = new SQLExceptionSubclassTranslator().translate(task, null, e);
       throw translated == null ? new UncategorizedSQLException(task, null, e) : translated;
-    }
-  }
-
-  /** Runs before the application's callbacks, because Spring skips the rest when one throws. */
-  private static final class CommitWitness implements TransactionSynchronization {
-    boolean committed;
-
-    @Override
-    public int getOrder() {
-      return HIGHEST_PRECEDENCE;
-    }
-
-    @Override
-    public void afterCommit() {
-      committed = true;
-    }
-  }
-
-  private final class Managed implements Fencing.Transaction {
-    private final CommitWitness witness = new CommitWitness();
-    private @Nullable TransactionStatus status;
-
-    @Override
-    public Connection begin() {
-      status = manager.getTransaction(TransactionDefinition.withDefaults());
-      boolean begun = false;
-      try {
-        Connection connection = managedConnection();
-        if (TransactionSynchronizationManager.isSynchronizationActive()) {
-          TransactionSynchronizationManager.registerSynchronization(witness);
-        }
-        begun = true;
-        return connection;
-      } finally {
-        if (!begun) {
-          rollback();
-        }
-      }
-    }
-
-    /** The commit of another data source's manager would not cover the marks. */
-    private Connection managedConnection() {
-      if (!TransactionSynchronizationManager.hasResource(database)) {
-        throw new InvalidInputException(
-            "database",
-            database.getClass().getName(),
-            "the data source of the transaction manager; declare a FencedTransactions bean with a matching pair");
-      }
-      return DataSourceUtils.getConnection(database);
-    }
-
-    @Override
-    public void commit() {
-      try {
-        manager.commit(status);
-      } catch (Exception e) { // A Kotlin callback can throw a checked exception.
-        if (!witness.committed) {
-          throw e;
-        }
-        LOG.log(
-            Level.ERROR,
-            "the fenced transaction is committed, but an afterCommit callback failed",
-            e);
-      }
-    }
-
-    @Override
-    public void rollback() {
-      if (!status.isCompleted()) { // A failed commit has rolled back.
-        manager.rollback(status);
-      }
     }
   }
 }

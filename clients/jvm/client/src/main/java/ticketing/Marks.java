@@ -1,0 +1,119 @@
+package ticketing;
+
+import java.sql.Connection;
+import java.sql.PreparedStatement;
+import java.sql.ResultSet;
+import java.sql.SQLException;
+import java.util.Collections;
+import java.util.List;
+import java.util.OptionalLong;
+
+/**
+ * The statements on one table of marks. The driver sends the first one together with BEGIN.
+ *
+ * <p>PostgreSQL cannot share the lock on a row that is missing or uncommitted. Until a key has been
+ * written, its readers and writers therefore also take an advisory lock.
+ *
+ * @param idleMs the transaction's idle timeout, or 0 to keep the connection's
+ * @param oneTicket whether the transaction has no other tickets. One with thousands would fill the
+ *     server's lock table if every key took an advisory lock.
+ */
+record Marks(String table, long idleMs, boolean oneTicket) {
+  // Each key takes its advisory lock and its row before the next key does, as in every library.
+  // At SERIALIZABLE, reading the table would make the sales of different keys conflict.
+  // The look-up locks the row, so that nobody prunes it before the update.
+  private static final String WRITER =
+      """
+      INSERT INTO {table} AS mark (key, token)
+      SELECT wanted.key, CAST(? AS bigint) FROM (VALUES {keys}) AS wanted (key) WHERE CASE
+        WHEN {oneTicket} AND current_setting('transaction_isolation') = 'serializable'
+          THEN pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL
+        WHEN (SELECT true FROM {table} AS known
+          WHERE known.key = wanted.key AND known.token > 0 FOR NO KEY UPDATE) THEN true
+        ELSE pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL END
+      ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token)
+      RETURNING token, key""";
+
+  // Only one reader inserts, because the others would wait for it. At stricter isolation levels
+  // every reader inserts, which is how it detects an old snapshot.
+  private static final String READER =
+      """
+      WITH ticketing_added AS (
+        INSERT INTO {table} (key, token) SELECT {key}, 0 WHERE CASE
+          WHEN current_setting('transaction_isolation') <> 'read committed' THEN true
+          WHEN EXISTS (SELECT FROM {table} WHERE key = {key} FOR SHARE) THEN false
+          WHEN pg_advisory_xact_lock_shared(hashtextextended({key}, 1)) IS NOT NULL
+            THEN pg_try_advisory_xact_lock(hashtextextended({key}, 2)) END
+        ON CONFLICT (key) DO NOTHING RETURNING token)
+      SELECT COALESCE(
+        (SELECT token FROM ticketing_added),
+        (SELECT token FROM {table} WHERE key = {key} FOR SHARE))""";
+
+  private static final String READER_AGAIN =
+      "SELECT token FROM {table} WHERE key = {key} FOR SHARE";
+
+  /** Raises a writer's marks, in the order of the keys. */
+  void raise(Connection connection, List<String> keys, long token) throws SQLException {
+    String values = String.join(", ", Collections.nCopies(keys.size(), "({key})"));
+    try (PreparedStatement statement =
+        connection.prepareStatement(sql(WRITER.replace("{keys}", values) + idleColumn()))) {
+      statement.setLong(1, token);
+      for (int index = 0; index < keys.size(); index++) {
+        statement.setString(index + 2, keys.get(index));
+      }
+      try (ResultSet rows = statement.executeQuery()) {
+        for (String key : keys) {
+          if (!rows.next()) { // A trigger or a rule has dropped the write.
+            throw new StaleTokenException(key, token, 0);
+          }
+          long mark = rows.getLong(1);
+          if (mark != token) {
+            throw new StaleTokenException(key, token, mark);
+          }
+        }
+      }
+    }
+  }
+
+  /** Checks a reader's marks, and keeps writers from them until the transaction ends. */
+  void check(Connection connection, List<String> keys, long token) throws SQLException {
+    for (String key : keys) {
+      OptionalLong mark = read(connection, READER + idleColumn(), key);
+      if (mark.isEmpty()) { // Only a new snapshot shows a row that was inserted meanwhile.
+        mark = read(connection, READER_AGAIN, key);
+      }
+      if (mark.orElse(0) > token) {
+        throw new StaleTokenException(key, token, mark.orElse(0));
+      }
+    }
+  }
+
+  private OptionalLong read(Connection connection, String template, String key)
+      throws SQLException {
+    String sql = sql(template);
+    long parameters = sql.chars().filter(each -> each == '?').count();
+    try (PreparedStatement statement = connection.prepareStatement(sql)) {
+      for (int index = 1; index <= parameters; index++) {
+        statement.setString(index, key);
+      }
+      try (ResultSet rows = statement.executeQuery()) {
+        return rows.next() && rows.getObject(1) != null
+            ? OptionalLong.of(rows.getLong(1))
+            : OptionalLong.empty();
+      }
+    }
+  }
+
+  private String idleColumn() {
+    return idleMs == 0
+        ? ""
+        : ", set_config('idle_in_transaction_session_timeout', '" + idleMs + "', true)";
+  }
+
+  private String sql(String template) {
+    return template
+        .replace("{oneTicket}", String.valueOf(oneTicket))
+        .replace("{table}", table)
+        .replace("{key}", "CAST(? AS text)");
+  }
+}
