@@ -9,7 +9,15 @@ import pytest
 from tests.conformance.library import JAVA_OPTIONS, PROJECT, jvm_library
 from tests.examples.service import SERVICES
 from tests.jvm.guide import blocks, spring_dependencies
-from tests.jvm.maven import BOOT_3, coordinates, java_options, run_maven, with_dependencies
+from tests.jvm.maven import (
+    BOOT_3,
+    BOOT_4,
+    coordinates,
+    java_options,
+    jdbc_url_of,
+    run_maven,
+    with_dependencies,
+)
 from tests.support.postgres import (
     USER,
     postgres,  # noqa: F401 (a fixture)
@@ -17,10 +25,11 @@ from tests.support.postgres import (
 from ticketing.fencing import create_marks
 from ticketing.testing import TemporaryNode
 
-# The test database listens only on a Unix socket.
-UNIX_SOCKETS = (
-    "com.kohlschutter.junixsocket:junixsocket-common:2.10.1",
-    "com.kohlschutter.junixsocket:junixsocket-native-common:2.10.1",
+TEST_TOOLS = (
+    "org.junit.jupiter:junit-jupiter::test",
+    "org.junit.platform:junit-platform-console::test",
+    "org.mockito:mockito-core::test",
+    "com.grack:nanojson:1.9:test",
 )
 KOTLIN = "<groupId>org.jetbrains.kotlin</groupId><version>2.1.21</version>"
 KOTLIN_POM = f"""
@@ -79,7 +88,7 @@ def spring_project(project, tmp_path_factory):
     @functools.cache
     def build(boot):
         folder = tmp_path_factory.mktemp("spring")
-        shutil.copytree(PROJECT / "tests/jvm/shop/src", folder / "src")
+        shutil.copytree(PROJECT / "tests/jvm/shop/src/main", folder / "src/main")
         *beans, test = blocks("java", "spring/README.md")
         write_source(folder / "src/main/java/shop/Guide.java", IMPORTS, "".join(blocks("java")[1:-1] + beans))
         assertions = "import static org.junit.jupiter.api.Assertions.*;\n"
@@ -87,10 +96,29 @@ def spring_project(project, tmp_path_factory):
         write_source(
             folder / "src/test/java/reports/ReportTest.java", TEST_IMPORTS, assertions + test + application
         )
-        pom = with_dependencies((project / "pom.xml").read_text(), *spring_dependencies(boot), *UNIX_SOCKETS)
+        pom = with_dependencies((project / "pom.xml").read_text(), *spring_dependencies(boot))
         parent = coordinates(f"org.springframework.boot:spring-boot-starter-parent:{boot}")
         (folder / "pom.xml").write_text(pom.replace("<properties>", f"<parent>{parent}</parent><properties>"))
         run_maven("mvn --quiet compile dependency:copy-dependencies -DincludeScope=runtime", folder)
+        return folder
+
+    return build
+
+
+@pytest.fixture(scope="session")
+def jpa_project(project, tmp_path_factory):
+    """A function that builds the example shop for a Spring Boot version, with the tests of tests/jvm/shop."""
+
+    @functools.cache
+    def build(boot):
+        folder = tmp_path_factory.mktemp("jpa") / "shop"
+        shutil.copytree(PROJECT / "examples/shops/spring", folder, ignore=shutil.ignore_patterns("target"))
+        shutil.copytree(PROJECT / "tests/jvm/shop/src/test", folder / "src/test")
+        pom = with_dependencies((folder / "pom.xml").read_text(), *TEST_TOOLS)
+        if boot == BOOT_3:
+            pom = pom.replace(BOOT_4, BOOT_3).replace("starter-webmvc", "starter-web")
+        (folder / "pom.xml").write_text(pom)
+        run_maven("mvn --quiet test-compile dependency:copy-dependencies", folder)
         return folder
 
     return build
@@ -129,7 +157,7 @@ def node():
 
 @pytest.fixture
 def db(postgres):  # noqa: F811
-    url = f"host={postgres.folder} dbname={postgres.new_database()} user={USER}"
+    url = f"host=127.0.0.1 port={postgres.port} dbname={postgres.new_database()} user={USER}"
     with psycopg.connect(url, autocommit=True) as connection:
         create_marks(connection)
         yield connection
@@ -137,7 +165,4 @@ def db(postgres):  # noqa: F811
 
 @pytest.fixture
 def jdbc_url(db):
-    socket = (
-        f"socketFactory=org.newsclub.net.unix.AFUNIXSocketFactory$FactoryArg&socketFactoryArg={db.info.host}"
-    )
-    return f"jdbc:postgresql://localhost/{db.info.dbname}?user={USER}&sslmode=disable&{socket}/.s.PGSQL.5432"
+    return jdbc_url_of(db)

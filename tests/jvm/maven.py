@@ -27,6 +27,10 @@ def java_options(folder):
     return [*JAVA_OPTIONS, "-cp", f"{folder}/target/classes:{folder}/target/dependency/*"]
 
 
+def jdbc_url_of(db):
+    return f"jdbc:postgresql://{db.info.host}:{db.info.port}/{db.info.dbname}?user={db.info.user}"
+
+
 def run_maven(script, folder):
     environment = os.environ | {"DIST": str(dist("jvm")), "MAVEN_OPTS": " ".join(JAVA_OPTIONS)}
     with shared_network():

@@ -9,24 +9,22 @@ import os
 import re
 import subprocess
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import psycopg
 import pytest
 
 from tests.conformance.clusters import STARTUP_S
 from tests.examples.service import SERVICES, ServiceChecks, assert_quoted
-from tests.jvm.fenced_transaction import FencedTransactionChecks
+from tests.jvm.fenced_transaction import FrameworkChecks, JvmContract
 from tests.jvm.guide import blocks
 from tests.jvm.maven import BOOT_3, BOOT_4, coordinates, java_options, run_maven, run_tests, with_dependencies
 from tests.support import runbook
 from tests.support.cluster import Cluster
-from tests.support.fenced_writes import marks, python_ticket, until_one_transaction_waits, write
+from tests.support.fenced_writes import marks, python_ticket, write
 from tests.support.packages import run_on_a_cluster
 from tests.support.waiting import until, until_async
 from ticketing import __version__
-from ticketing.fencing import StaleTokenError, advance_marks, marks_schema
+from ticketing.fencing import StaleTokenError, marks_schema
 
 pytestmark = pytest.mark.slow
 
@@ -169,35 +167,11 @@ def test_a_stale_python_permit_is_rejected_and_a_java_permit_writes_twice(holder
     assert marks(db) == {"slots 0": int(token)}
 
 
-def test_a_java_reader_blocks_a_python_writer_and_is_stale_afterwards(holder, node, db):
-    first, token = python_ticket(node, "page", shared=True), holder("read page")
-    # The first reader inserts the row and rolls back, so only the advisory lock protects the second.
-    with psycopg.connect(db.info.dsn) as connection:
-        advance_marks(connection, first)
-        assert holder("begin") == token
-        connection.rollback()
-    for each in (first.token, int(token)):
-        assert node.broker().release_sync("page", each)
-    writer = python_ticket(node, "page")
-    with ThreadPoolExecutor(1) as threads:
-        writing = threads.submit(write, db.info.dsn, writer)
-        try:
-            until_one_transaction_waits(db)
-        finally:
-            assert holder("commit") == token
-        writing.result()
-    assert holder("begin") == f"stale page {writer.token}"
+class TestContract(JvmContract):
+    pass
 
 
-def test_the_idle_timeout_ends_a_frozen_java_transaction(holder, node, db):
-    token = holder("lock idle")
-    assert holder("begin-idle") == token
-    node.expire("idle")
-    write(f"{db.info.dsn} options='-c lock_timeout=60s'", python_ticket(node, "idle"))
-    assert holder("commit") == "error"
-
-
-class TestFencedTransaction(FencedTransactionChecks):
+class TestFrameworks(FrameworkChecks):
     pass
 
 

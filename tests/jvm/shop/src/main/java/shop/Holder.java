@@ -6,8 +6,6 @@ import java.io.BufferedReader;
 import java.io.InputStreamReader;
 import java.sql.Connection;
 import java.sql.DriverManager;
-import java.sql.SQLException;
-import java.time.Duration;
 import java.util.List;
 import ticketing.Fencing;
 import ticketing.LockRequest;
@@ -33,8 +31,6 @@ public final class Holder {
         } catch (StaleTokenException e) {
           db.rollback();
           System.out.println("stale " + e.key() + " " + e.mark());
-        } catch (SQLException e) {
-          System.out.println("error");
         }
       }
     }
@@ -45,11 +41,8 @@ public final class Holder {
     List<String> rest = words.subList(1, words.size());
     switch (words.get(0)) {
       case "lock" -> ticket = broker.lock(LockRequest.allOf(rest));
-      case "read" -> ticket = broker.lock(LockRequest.reader(rest.get(0)));
       case "permit" -> ticket = broker.lock(LockRequest.permit(rest.get(0), 1));
       case "begin" -> Fencing.DEFAULT.advance(db, ticket);
-      case "begin-idle" ->
-          Fencing.DEFAULT.withIdleTimeout(Duration.ofSeconds(2)).advance(db, ticket);
       case "commit" -> db.commit();
       case "schema" -> {
         return Fencing.DEFAULT.withTable(rest.get(0)).schema();

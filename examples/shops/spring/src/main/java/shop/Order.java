@@ -1,0 +1,26 @@
+package shop;
+
+import jakarta.persistence.Entity;
+import jakarta.persistence.GeneratedValue;
+import jakarta.persistence.GenerationType;
+import jakarta.persistence.Id;
+import jakarta.persistence.ManyToOne;
+import jakarta.persistence.Table;
+
+@Entity
+@Table(name = "orders")
+class Order {
+  @Id
+  @GeneratedValue(strategy = GenerationType.IDENTITY)
+  Long id;
+
+  @ManyToOne Seat seat;
+  @ManyToOne Customer customer;
+
+  protected Order() {}
+
+  Order(Seat seat, Customer customer) {
+    this.seat = seat;
+    this.customer = customer;
+  }
+}

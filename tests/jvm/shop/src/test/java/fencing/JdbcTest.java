@@ -1,0 +1,263 @@
+package fencing;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import com.zaxxer.hikari.HikariDataSource;
+import java.sql.Connection;
+import java.sql.DriverManager;
+import java.sql.SQLException;
+import java.sql.Statement;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+import org.mockito.Mockito;
+import org.springframework.dao.DataAccessException;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.SingleConnectionDataSource;
+import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.transaction.TransactionStatus;
+import org.springframework.transaction.UnexpectedRollbackException;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionTemplate;
+import ticketing.Fencing;
+import ticketing.InvalidInputException;
+import ticketing.StubTicket;
+import ticketing.TicketBroker;
+import ticketing.TicketException;
+import ticketing.spring.FencedTransactions;
+
+/** What JDBC, HikariCP and Spring add to the contract of all libraries. */
+class JdbcTest extends OnADatabase {
+  private static final String SELL = "INSERT INTO sales DEFAULT VALUES";
+
+  private final JdbcTransactionManager manager = new JdbcTransactionManager(pool);
+
+  @BeforeEach
+  void createTables() {
+    other.execute(
+        """
+        DROP TABLE IF EXISTS sales, shop.sales; DELETE FROM ticketing_marks;
+        CREATE SCHEMA IF NOT EXISTS shop; CREATE TABLE sales (); CREATE TABLE shop.sales ()""");
+  }
+
+  private static void execute(Connection db, String sql) throws SQLException {
+    try (Statement statement = db.createStatement()) {
+      statement.execute(sql);
+    }
+  }
+
+  void sellAnd(Fencing.VoidWork<Exception> rest) throws Exception {
+    Fencing.DEFAULT.runInTransaction(
+        broker,
+        SEAT.withInterruptOnLoss(true),
+        pool,
+        (db, ticket) -> {
+          execute(db, SELL);
+          rest.run(db, ticket);
+        });
+  }
+
+  private void sellWith(TransactionSynchronization callback) throws InterruptedException {
+    new FencedTransactions(broker, manager, pool, Fencing.DEFAULT)
+        .run(
+            SEAT,
+            ticket -> {
+              new JdbcTemplate(pool).execute(SELL);
+              TransactionSynchronizationManager.registerSynchronization(callback);
+            });
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void aPoolWithoutAutocommitKeepsItsSetUpAfterAFailedSale(boolean schema) throws Exception {
+    Fencing fencing = Fencing.DEFAULT.withTable("public.ticketing_marks");
+    try (HikariDataSource manual = newPool()) {
+      manual.setAutoCommit(false);
+      manual.setSchema(schema ? "shop" : null);
+      manual.setConnectionInitSql(schema ? null : "SET search_path = shop");
+      assertThrows(
+          SQLException.class,
+          () ->
+              fencing.runInTransaction(
+                  broker, SEAT, manual, (db, ticket) -> execute(db, "TABLE missing")));
+      fencing.runInTransaction(broker, SEAT, manual, (db, ticket) -> execute(db, SELL));
+    }
+    assertEquals(1, count("shop.sales"));
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {SELL, "TABLE sales", "SELECT pg_advisory_xact_lock(7)", "SELECT 1 / 0"})
+  void aDataSourceThatHandsOutUnfinishedWorkIsRefused(String work) throws Exception {
+    try (Connection mine = pool.getConnection()) {
+      mine.setAutoCommit(false);
+      try {
+        execute(mine, work);
+      } catch (SQLException e) {
+        assertEquals("22012", e.getSQLState());
+      }
+      var source = new SingleConnectionDataSource(mine, false);
+      assertThrows(
+          InvalidInputException.class,
+          () -> Fencing.DEFAULT.runInTransaction(broker, SEAT, source, (db, ticket) -> {}));
+    }
+    assertEquals(0, count("sales"));
+  }
+
+  @Test
+  void aConnectionKeepsItsModeAndItsIdentity() throws Exception {
+    try (Connection mine = DriverManager.getConnection(pool.getJdbcUrl())) {
+      mine.setAutoCommit(false);
+      Fencing.DEFAULT.runInTransaction(broker, SEAT, mine, (db, ticket) -> assertEquals(mine, db));
+      assertFalse(mine.getAutoCommit());
+      mine.setReadOnly(true);
+      SQLException error =
+          assertThrows(
+              SQLException.class,
+              () -> Fencing.DEFAULT.runInTransaction(broker, SEAT, mine, (db, ticket) -> {}));
+      assertEquals("25006", error.getSQLState());
+    }
+  }
+
+  @Test
+  void workMayCommitWithoutTheGuardAndALaterErrorSaysSo() throws Exception {
+    sellAnd((db, ticket) -> db.commit());
+    Exception error =
+        assertThrows(
+            ArithmeticException.class,
+            () ->
+                sellAnd(
+                    (db, ticket) -> {
+                      db.commit();
+                      throw new ArithmeticException();
+                    }));
+    assertTrue(error.getSuppressed()[0].getMessage().contains("may be committed"));
+    assertEquals(2, count("sales"));
+  }
+
+  @Test
+  void theGuardAllowsSavepointsAndRemembersACaughtRefusal() {
+    Fencing.VoidWork<RuntimeException> work =
+        (db, ticket) -> {
+          execute(db, SELL);
+          db.rollback(db.setSavepoint());
+          assertThrows(SQLException.class, () -> db.setAutoCommit(true));
+        };
+    Fencing guarded = Fencing.DEFAULT.withCommitGuard().withTable("public.ticketing_marks");
+    Exception error =
+        assertThrows(SQLException.class, () -> guarded.runInTransaction(broker, SEAT, pool, work));
+    assertTrue(error.getMessage().startsWith("cannot call setAutoCommit"), error.getMessage());
+    assertEquals(0, count("sales"));
+  }
+
+  @Test
+  void advanceTakesNoAdvisoryLockForAWrittenKey() throws Exception {
+    other.execute("INSERT INTO ticketing_marks VALUES ('seat', 1)");
+    try (Connection db = pool.getConnection()) {
+      db.setTransactionIsolation(Connection.TRANSACTION_SERIALIZABLE);
+      db.setAutoCommit(false);
+      Fencing.DEFAULT.advance(db, new StubTicket(SEAT, 2));
+      assertEquals(0, count("pg_locks WHERE locktype = 'advisory'"));
+    }
+  }
+
+  @Test
+  void aLostLeaseInterruptsTheWorkOnRequest() {
+    TicketException error =
+        assertThrows(
+            TicketException.class,
+            () ->
+                sellAnd(
+                    (db, ticket) -> {
+                      broker.adopt(ticket.key(), ticket.token()).close();
+                      ticket.extendAsync();
+                      Thread.sleep(200_000);
+                    }));
+    assertEquals(TicketException.Kind.LEASE_LOST, error.kind());
+    assertFalse(Thread.interrupted());
+    assertEquals(0, count("sales"));
+  }
+
+  @Test
+  void aStubTicketSellsUntilItIsLost() throws Exception {
+    StubTicket held = new StubTicket(SEAT, 1);
+    StubTicket lost = new StubTicket(SEAT, 2);
+    TicketBroker mocked = Mockito.mock(TicketBroker.class);
+    Mockito.when(mocked.lock(SEAT)).thenReturn(held, lost);
+    Fencing.DEFAULT.runInTransaction(mocked, SEAT, pool, (db, ticket) -> execute(db, SELL));
+    assertFalse(held.isHeld());
+    assertThrows(
+        TicketException.class,
+        () ->
+            Fencing.DEFAULT.runInTransaction(
+                mocked,
+                SEAT,
+                pool,
+                (db, ticket) -> {
+                  execute(db, SELL);
+                  lost.lose();
+                }));
+    assertEquals(1, count("sales"));
+  }
+
+  @Test
+  void anInterruptDuringTheCommitStaysSet() throws Exception {
+    sellWith(
+        new TransactionSynchronization() {
+          @Override
+          public void beforeCompletion() {
+            Thread.currentThread().interrupt();
+          }
+        });
+    assertTrue(Thread.interrupted());
+    assertEquals(1, count("sales"));
+  }
+
+  @Test
+  void aCallbackThatAsksForARollbackGetsOne() {
+    var callback =
+        new TransactionSynchronization() {
+          @Override
+          public void beforeCommit(boolean readOnly) {
+            new TransactionTemplate(manager)
+                .executeWithoutResult(TransactionStatus::setRollbackOnly);
+          }
+        };
+    assertThrows(UnexpectedRollbackException.class, () -> sellWith(callback));
+    assertEquals(0, count("sales"));
+  }
+
+  @Test
+  void anErrorThatSpringOnlyLogsFailsTheSale() {
+    var callback =
+        new TransactionSynchronization() {
+          @Override
+          public void beforeCompletion() {
+            new JdbcTemplate(pool).execute("TABLE missing");
+          }
+        };
+    assertThrows(DataAccessException.class, () -> sellWith(callback));
+    assertEquals(0, count("sales"));
+  }
+
+  @Test
+  void theManagersTimeoutRollsBack() {
+    JdbcTransactionManager limited = new JdbcTransactionManager(pool);
+    limited.setDefaultTimeout(1);
+    FencedTransactions fenced = new FencedTransactions(broker, limited, pool, Fencing.DEFAULT);
+    Exception error =
+        assertThrows(
+            RuntimeException.class,
+            () ->
+                fenced.run(
+                    SEAT,
+                    ticket -> new JdbcTemplate(pool).execute(SELL + "; SELECT pg_sleep(200)")));
+    assertTrue(error.getMessage().matches("(?s).*(canceling|timed out).*"), error.getMessage());
+    assertEquals(0, count("sales"));
+    assertEquals(0, count("pg_stat_activity WHERE state LIKE 'idle in%'"));
+  }
+}

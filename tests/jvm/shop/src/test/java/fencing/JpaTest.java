@@ -1,0 +1,261 @@
+package fencing;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import fencing.Model.Box;
+import fencing.Model.Night;
+import fencing.Model.Offer;
+import fencing.Model.Place;
+import fencing.Model.Price;
+import fencing.Model.Sale;
+import fencing.Model.Seat;
+import fencing.Model.Sofa;
+import fencing.Model.State;
+import fencing.Model.Stay;
+import fencing.Model.Voucher;
+import jakarta.persistence.EntityManager;
+import jakarta.persistence.EntityManagerFactory;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.logging.Logger;
+import org.hibernate.SessionFactory;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.springframework.dao.DataAccessException;
+import org.springframework.dao.OptimisticLockingFailureException;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.orm.jpa.EntityManagerHolder;
+import org.springframework.orm.jpa.JpaTransactionManager;
+import org.springframework.transaction.TransactionTimedOutException;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import ticketing.Fencing;
+import ticketing.Ticket;
+import ticketing.TicketException;
+import ticketing.spring.FencedTransactions;
+
+/** Each test is a request with open-in-view, which loads entities before it takes the lock. */
+class JpaTest extends OnADatabase {
+  private static final Logger LOG = Logger.getLogger("ticketing");
+
+  private final List<String> logged = new ArrayList<>();
+  private final EntityManagerFactory factory = Model.open(pool, "create-only");
+  private final FencedTransactions fenced =
+      new FencedTransactions(broker, new JpaTransactionManager(factory), pool, Fencing.DEFAULT);
+  private EntityManager entities;
+  private Seat seat;
+
+  @BeforeEach
+  void beginRequest() {
+    logged.clear();
+    LOG.setFilter(
+        entry -> !entry.getMessage().contains("before the lock") || logged.add(entry.getMessage()));
+    other.execute(
+        """
+        TRUNCATE seat, box, offer, stay, voucher CASCADE;
+        INSERT INTO box (id, version) VALUES (1, 0), (2, 0);
+        INSERT INTO seat (dtype, id, cents, aisle) VALUES ('Seat', 1, 10, 'A'), ('Sofa', 2, 10, 'A');
+        INSERT INTO sale (seat_id) VALUES (1);
+        INSERT INTO offer (id) VALUES (1);
+        INSERT INTO voucher (id) VALUES (1);
+        INSERT INTO stay (room, night) VALUES (1, 2)""");
+    entities = factory.createEntityManager();
+    TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(entities));
+    seat = entities.find(Seat.class, 1);
+  }
+
+  @AfterEach
+  void endRequest() {
+    TransactionSynchronizationManager.unbindResource(factory);
+    entities.close();
+    assertEquals(List.of(), logged);
+  }
+
+  private void assertWarnedOnce(String name, String reason) throws InterruptedException {
+    fenced.run(SEAT, ticket -> {});
+    fenced.run(SEAT, ticket -> {});
+    assertEquals(1, logged.size(), logged.toString());
+    String warning = logged.remove(0);
+    assertTrue(warning.contains(name + " was loaded") && warning.contains(reason), warning);
+  }
+
+  @Test
+  void theWorkSeesEveryKindOfValue() throws Exception {
+    Sofa sofa = entities.find(Sofa.class, 2);
+    Price price = seat.price;
+    other.execute(
+        "UPDATE seat SET buyer = 'b', state = 'SOLD', tags = '{t}', cents = 20, aisle = 'B', guest = 'g', paid = 'Y'");
+    fenced.run(
+        SEAT,
+        ticket -> {
+          assertEquals(seat, entities.find(Seat.class, 1));
+          assertEquals(
+              List.of("b", "B", State.SOLD, List.of("t"), 20, new Place("B", null), "g"),
+              List.of(
+                  seat.buyer,
+                  seat.label,
+                  seat.state,
+                  seat.tags,
+                  price.cents,
+                  seat.place,
+                  sofa.guest));
+          assertTrue(seat.paid);
+          price.currency = "EUR";
+        });
+    assertEquals(1, count("seat WHERE currency = 'EUR' AND cents = 20 AND buyer = 'b'"));
+  }
+
+  @Test
+  void theWorkSeesAReferenceChange() throws Exception {
+    other.execute("UPDATE seat SET box_id = 1");
+    Seat withProxy = entities.find(Seat.class, 2);
+    other.execute("UPDATE seat SET box_id = 2");
+    fenced.run(SEAT, ticket -> assertEquals(List.of(2, 2), List.of(seat.box.id, withProxy.box.id)));
+    other.execute("UPDATE seat SET box_id = NULL");
+    fenced.run(SEAT, ticket -> assertNull(seat.box));
+  }
+
+  @Test
+  void theWorkSeesRowsWithACompositeIdOrARestriction() throws Exception {
+    Offer offer = entities.find(Offer.class, 1);
+    Stay stay = entities.find(Stay.class, new Night(1, 2));
+    other.execute("UPDATE offer SET buyer = 'b', seat_id = 1; UPDATE stay SET buyer = 'c'");
+    fenced.run(
+        SEAT,
+        ticket ->
+            assertEquals(List.of("b", seat, "c"), List.of(offer.buyer, offer.seat, stay.buyer)));
+  }
+
+  @Test
+  void aReferenceSurvivesWhenARestrictionHidesItsTarget() throws Exception {
+    other.execute("UPDATE sale SET offer_id = 1");
+    Sale sale = entities.createQuery("FROM Sale", Sale.class).getSingleResult();
+    other.execute("UPDATE offer SET buyer = 'b'");
+    fenced.run(SEAT, ticket -> sale.note = "buyer " + sale.offer.buyer);
+    assertEquals(1, count("sale WHERE offer_id = 1 AND note = 'buyer b'"));
+  }
+
+  @Test
+  void aThousandEntitiesCostOneStatementAndNoneCostNothing() throws Exception {
+    other.execute("INSERT INTO seat (dtype, id) SELECT 'Seat', generate_series(3, 1001)");
+    entities.createQuery("FROM Seat WHERE id > 2", Seat.class).getResultList();
+    other.execute("UPDATE seat SET buyer = 'b'");
+    var statistics = factory.unwrap(SessionFactory.class).getStatistics();
+    statistics.clear();
+    fenced.run(SEAT, ticket -> assertEquals("b", entities.find(Seat.class, 1001).buyer));
+    entities.clear();
+    fenced.run(SEAT, ticket -> {});
+    assertEquals(1, statistics.getPrepareStatementCount());
+  }
+
+  @Test
+  void anEarlierChangeIsSavedBesideTheLastHolders() throws Exception {
+    seat.note = "mine";
+    other.execute("UPDATE seat SET buyer = 'b'");
+    fenced.run(SEAT, ticket -> {});
+    assertEquals(1, count("seat WHERE note = 'mine' AND buyer = 'b'"));
+    assertEquals(1, seat.sales.size());
+  }
+
+  @Test
+  void aConflictingChangeIsKeptWithAWarning() throws Exception {
+    seat.note = "mine";
+    other.execute("UPDATE seat SET note = 'theirs'");
+    assertWarnedOnce("Seat.note", "another writer");
+    assertEquals(1, count("seat WHERE note = 'mine'"));
+  }
+
+  @Test
+  void aLoadedCollectionStaysUsableWithAWarning() throws Exception {
+    List<Sale> sales = seat.sales;
+    sales.get(0).note = "before";
+    sales.add(new Sale());
+    fenced.run(SEAT, ticket -> sales.add(new Sale()));
+    assertWarnedOnce("Seat.sales", "collections");
+    assertEquals(List.of(3, 1), List.of(count("sale"), count("sale WHERE note = 'before'")));
+  }
+
+  @Test
+  void anInverseReferenceGetsAWarning() throws Exception {
+    entities.find(Voucher.class, 1);
+    assertWarnedOnce("Voucher.sale", "mapping");
+  }
+
+  @Test
+  void aReadOnlyEntityGetsAWarning() throws Exception {
+    entities.find(Offer.class, 1, Map.of("org.hibernate.readOnly", true));
+    assertWarnedOnce("Offer", "read-only");
+  }
+
+  @Test
+  void aDeletedRowGetsAWarningAndCannotBeSold() throws Exception {
+    other.execute("DELETE FROM sale; DELETE FROM seat");
+    assertWarnedOnce("Seat", "deleted");
+    assertThrows(
+        OptimisticLockingFailureException.class,
+        () -> fenced.run(SEAT, ticket -> seat.buyer = "b"));
+  }
+
+  @Test
+  void aVersionStillDetectsTheConflict() {
+    Box box = entities.find(Box.class, 1);
+    other.execute("UPDATE box SET buyer = 'b', version = 1");
+    assertThrows(
+        OptimisticLockingFailureException.class, () -> fenced.run(SEAT, ticket -> box.buyer = "c"));
+  }
+
+  @Test
+  void anErrorThatAnEntityListenerCatchesFailsTheSale() {
+    seat.listener =
+        () ->
+            assertThrows(
+                DataAccessException.class, () -> new JdbcTemplate(pool).execute("TABLE missing"));
+    Exception error =
+        assertThrows(DataAccessException.class, () -> fenced.run(SEAT, ticket -> seat.buyer = "b"));
+    assertTrue(error.getMessage().contains("aborted"), error.getMessage());
+    assertEquals(0, count("pg_stat_activity WHERE state LIKE 'idle in%'"));
+  }
+
+  @Test
+  void aTimeoutInACallbackLeavesNothingForTheNextSale() throws Exception {
+    var callback =
+        new TransactionSynchronization() {
+          @Override
+          public void beforeCommit(boolean readOnly) {
+            seat.buyer = "b";
+            entities.persist(new Sale());
+            throw new TransactionTimedOutException("too late");
+          }
+        };
+    assertThrows(
+        TransactionTimedOutException.class,
+        () ->
+            fenced.run(
+                SEAT,
+                ticket -> TransactionSynchronizationManager.registerSynchronization(callback)));
+    fenced.run(SEAT, ticket -> {});
+    assertEquals(List.of(0, 1), List.of(count("seat WHERE buyer = 'b'"), count("sale")));
+  }
+
+  @Test
+  void aWaiterGivesItsConnectionBackOnlyOnRequest() throws Exception {
+    FencedTransactions releasing = fenced.withConnectionRelease();
+    Ticket rival = broker.lockAsync(SEAT).get();
+    for (FencedTransactions each : List.of(fenced, releasing)) {
+      assertEquals(1, pool.getHikariPoolMXBean().getActiveConnections());
+      assertThrows(
+          TicketException.class, () -> each.run(SEAT.withWait(Duration.ZERO), ticket -> {}));
+    }
+    rival.close();
+    assertEquals(0, pool.getHikariPoolMXBean().getActiveConnections());
+    releasing.run(SEAT, ticket -> seat.buyer = "b");
+    assertEquals(1, count("seat WHERE buyer = 'b'"));
+    assertEquals(1, seat.sales.size());
+  }
+}

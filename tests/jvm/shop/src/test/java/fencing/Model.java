@@ -1,0 +1,149 @@
+package fencing;
+
+import jakarta.persistence.CascadeType;
+import jakarta.persistence.Convert;
+import jakarta.persistence.Embeddable;
+import jakarta.persistence.Embedded;
+import jakarta.persistence.Entity;
+import jakarta.persistence.EntityManagerFactory;
+import jakarta.persistence.EnumType;
+import jakarta.persistence.Enumerated;
+import jakarta.persistence.FetchType;
+import jakarta.persistence.GeneratedValue;
+import jakarta.persistence.GenerationType;
+import jakarta.persistence.Id;
+import jakarta.persistence.IdClass;
+import jakarta.persistence.ManyToOne;
+import jakarta.persistence.OneToMany;
+import jakarta.persistence.OneToOne;
+import jakarta.persistence.PostUpdate;
+import jakarta.persistence.Transient;
+import jakarta.persistence.Version;
+import java.io.Serializable;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import javax.sql.DataSource;
+import org.hibernate.annotations.Formula;
+import org.hibernate.annotations.JdbcTypeCode;
+import org.hibernate.annotations.SQLRestriction;
+import org.hibernate.type.SqlTypes;
+import org.hibernate.type.YesNoConverter;
+import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
+import org.springframework.orm.jpa.vendor.HibernateJpaVendorAdapter;
+
+/** Entities with one attribute of each common kind. */
+final class Model {
+  private Model() {}
+
+  enum State {
+    FREE,
+    SOLD
+  }
+
+  @Embeddable
+  static class Price {
+    Integer cents;
+    String currency;
+  }
+
+  @Embeddable
+  record Place(String aisle, Integer number) {}
+
+  @Entity(name = "Seat")
+  static class Seat {
+    @Id int id;
+    String buyer;
+    String note;
+
+    @Enumerated(EnumType.STRING)
+    State state;
+
+    @JdbcTypeCode(SqlTypes.ARRAY)
+    List<String> tags;
+
+    @Formula("upper(buyer)")
+    String label;
+
+    @Convert(converter = YesNoConverter.class)
+    Boolean paid;
+
+    @Embedded Price price;
+    @Embedded Place place;
+
+    @ManyToOne(fetch = FetchType.LAZY)
+    Box box;
+
+    @OneToMany(mappedBy = "seat", cascade = CascadeType.ALL)
+    List<Sale> sales = new ArrayList<>();
+
+    @Transient Runnable listener = () -> {};
+
+    @PostUpdate
+    void updated() {
+      listener.run();
+    }
+  }
+
+  @Entity(name = "Sofa")
+  static class Sofa extends Seat {
+    String guest;
+  }
+
+  @Entity(name = "Sale")
+  static class Sale {
+    @Id
+    @GeneratedValue(strategy = GenerationType.IDENTITY)
+    Long id;
+
+    @ManyToOne Seat seat;
+    @OneToOne Voucher voucher;
+    @ManyToOne Offer offer;
+    String note;
+  }
+
+  @Entity(name = "Voucher")
+  static class Voucher {
+    @Id int id;
+
+    @OneToOne(mappedBy = "voucher")
+    Sale sale;
+  }
+
+  @Entity(name = "Box")
+  static class Box {
+    @Id int id;
+    @Version int version;
+    String buyer;
+  }
+
+  @Entity(name = "Offer")
+  @SQLRestriction("buyer IS NULL")
+  static class Offer {
+    @Id int id;
+    String buyer;
+    @OneToMany List<Box> boxes;
+    @ManyToOne Seat seat;
+  }
+
+  record Night(int room, int night) implements Serializable {}
+
+  @Entity(name = "Stay")
+  @IdClass(Night.class)
+  static class Stay {
+    @Id int room;
+    @Id int night;
+    String buyer;
+  }
+
+  static EntityManagerFactory open(DataSource pool, String schemaAction) {
+    var factory = new LocalContainerEntityManagerFactoryBean();
+    factory.setDataSource(pool);
+    factory.setPackagesToScan("fencing");
+    factory.setJpaVendorAdapter(new HibernateJpaVendorAdapter());
+    factory.setJpaPropertyMap(
+        Map.of("hibernate.hbm2ddl.auto", schemaAction, "hibernate.generate_statistics", true));
+    factory.afterPropertiesSet();
+    return factory.getObject();
+  }
+}
