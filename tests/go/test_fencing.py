@@ -76,6 +76,18 @@ def test_only_a_transaction_is_fenced_and_a_database_error_is_returned(go, db):
     assert marks(db) == {}
 
 
+@pytest.fixture
+def serializable(monkeypatch):
+    monkeypatch.setenv("PGOPTIONS", "-c default_transaction_isolation=serializable")
+
+
+def test_an_own_transaction_spends_no_advisory_lock_on_a_written_key(serializable, go, db):
+    go("describe", keys=["seat"], token="7")
+    assert [go("begin"), go("commit"), go("begin")] == ["ok"] * 3
+    assert db.execute("SELECT pid FROM pg_locks WHERE mode = 'SIReadLock'").fetchall()
+    assert not db.execute("SELECT pid FROM pg_locks WHERE locktype = 'advisory'").fetchall()
+
+
 def test_another_table_has_the_same_schema(go, db):
     assert go("schema", table="shop.marks") == marks_schema("postgresql", "shop.marks")
     db.execute("CREATE SCHEMA shop")

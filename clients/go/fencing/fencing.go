@@ -47,7 +47,12 @@ type Option func(*options)
 type options struct {
 	table       string
 	idleTimeout *time.Duration
+	oneTicket   bool
 }
+
+// oneTicket allows an advisory lock for every key. A caller's own transaction may fence thousands of keys, whose
+// advisory locks would fill PostgreSQL's lock table.
+func oneTicket(o *options) { o.oneTicket = true }
 
 // Table names another marks table: an unquoted name, optionally with a schema. Two clusters that share a
 // database need separate tables.
@@ -113,11 +118,11 @@ func AdvancePgx[Tag any, Row interface{ Scan(...any) error }](ctx context.Contex
 // readers and writers therefore also take an advisory lock.
 const (
 	// Each key takes its advisory lock and then its row before the next key, as in every library and release. A
-	// serializable transaction must not look at the table, or it would conflict with the sales of other keys.
+	// serializable block must not look at the table, or it would conflict with the sales of other keys.
 	// The look-up locks the row, so that nobody prunes it meanwhile. The result is the first stale mark, if there is one.
 	raiseMarks = `WITH ticketing_raised AS (INSERT INTO {table} AS mark (key, token)` +
 		` SELECT wanted.key, $1::bigint FROM (VALUES {keys}) AS wanted (key) WHERE CASE` +
-		` WHEN current_setting('transaction_isolation') = 'serializable' THEN ` + awaitReaders +
+		` WHEN {oneTicket} AND current_setting('transaction_isolation') = 'serializable' THEN ` + awaitReaders +
 		` WHEN (SELECT true FROM {table} AS known WHERE known.key = wanted.key AND known.token > 0 FOR NO KEY UPDATE)` +
 		` THEN true ELSE ` + awaitReaders + ` END` +
 		` ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token) RETURNING token, key)` +
@@ -146,7 +151,7 @@ func (o options) statement(template string) string {
 		milliseconds := (*d + time.Millisecond - 1).Milliseconds()
 		idle = fmt.Sprintf(", set_config('idle_in_transaction_session_timeout', '%d', true)", milliseconds)
 	}
-	return strings.NewReplacer("{table}", o.table, "{idle}", idle).Replace(template)
+	return strings.NewReplacer("{table}", o.table, "{idle}", idle, "{oneTicket}", fmt.Sprint(o.oneTicket)).Replace(template)
 }
 
 func advance(grant Grant, given []Option, run runner) error {

@@ -93,7 +93,7 @@ func transact[Tx any, T Ticket[T]](
 	defer rollback() // After a commit this does nothing. If it fails, the first error matters more.
 
 	tx = withContext(ctx, tx)
-	if err = Advance(ctx, tx, ticket, options...); err != nil {
+	if err = Advance(ctx, tx, ticket, append([]Option{oneTicket}, options...)...); err != nil {
 		return withLoss(withCancellation(ctx, err), ticket)
 	}
 	if err = work(ctx, tx, ticket); err != nil {
