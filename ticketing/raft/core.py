@@ -207,13 +207,16 @@ class Raft:
         """Return the log index that a voter needs in order to be elected once this leader is gone.
 
         If a voter has less, the other voters may be unable to send it the rest. They may have compacted those entries,
-        or its log may have diverged for several terms. A majority always has this index.
+        its log may have diverged for several terms, or it may not know whom to ask. A majority always has this index.
         """
         replica, leader_state = self._replica, self._election.leader_state
         if leader_state is None or replica.commit_index < leader_state.term_start_index:
             return 0
         kept_after = replica.log.base_keeping(replica.commit_index, replica.settings.log_keep_bytes)
-        return max(kept_after, leader_state.term_start_index)
+        changed_at = replica.configurations.newest_index
+        if changed_at > replica.commit_index:
+            changed_at = replica.configurations.previous_index
+        return max(kept_after, leader_state.term_start_index, changed_at)
 
     def progress(self, member: Member) -> ProgressView | None:
         """Return a member's replication progress. Return None for a non-member, or if this is not the leader."""

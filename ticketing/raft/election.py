@@ -44,7 +44,7 @@ class Election:
 
     __slots__ = (
         "_campaigns",
-        "_log_needed",
+        "_needed",
         "_replica",
         "_votes",
         "barriers_lost",
@@ -66,8 +66,8 @@ class Election:
         self._votes: dict[Member, bool] = {}
         self._campaigns = 0
         """The campaigns since this member last led or heard a leader."""
-        self._log_needed = False
-        """We refused a vote because our log is newer, and have heard no leader since."""
+        self._needed = False
+        """Since we last heard a leader, a candidate has shown an older log, or a promotion that we lack."""
         self.deadline_ns = 0
         self._restart_timer(now_ns)
         if replica.configurations.newest.voters == (replica.me,):
@@ -85,7 +85,7 @@ class Election:
         self.role = _FOLLOWER
         self.leader = leader
         self.heard_ns, self.heard_term = now_ns, term
-        self._campaigns, self._log_needed = 0, False
+        self._campaigns, self._needed = 0, False
         self._restart_timer(now_ns)
 
     def enter_term(self, term: int, now_ns: int) -> None:
@@ -111,7 +111,7 @@ class Election:
 
     def on_restored(self, term: int, now_ns: int) -> None:
         """Handle an installed snapshot. Any campaign based on the old log is abandoned."""
-        self._log_needed = False
+        self._needed = False
         if term > self._replica.term:
             self.enter_term(term, now_ns)
         elif self.role in (Role.PRE_CANDIDATE, Role.CANDIDATE):
@@ -143,14 +143,15 @@ class Election:
     # --- campaigning
 
     def _may_campaign(self) -> bool:
-        """Return whether this member is a voter, or a non-voter whose log is needed.
+        """Return whether this member is a voter, or a non-voter that may be the only one able to win.
 
-        After a crash during a replacement, a process outside the configuration can hold the only up-to-date log.
+        After a crash during a replacement, a process outside the configuration can hold the only up-to-date log,
+        or be the only one that reaches both majorities.
         """
         newest = self._replica.configurations.newest
         if newest.is_voter(self._replica.me):
             return True
-        return self._log_needed and bool(newest.voters)
+        return self._needed and bool(newest.voters)
 
     def _campaign(self, role: Role, *, transfer: bool, now_ns: int) -> None:
         replica = self._replica
@@ -201,10 +202,15 @@ class Election:
         if message.term > self._replica.term:
             self.enter_term(message.term, now_ns)
         elif self.role is Role.PRE_CANDIDATE and message.prospective == self._replica.term + 1:
+            log = self._replica.log
+            asked_with = (log.last_index, log.last_term)
             if message.tail is not None:
                 self._replica.extend(message.tail, now_ns)
             self._votes[sender] = message.granted
             self._count(now_ns)
+            if asked_with != (log.last_index, log.last_term):
+                # Ask again soon. Otherwise each message of a long gap would cost an election timeout.
+                self._campaign_by(now_ns + CAMPAIGN_STAGGER_NS)
 
     def on_vote_answer(self, sender: Member, message: VoteAnswer, now_ns: int) -> None:
         """Count a response to the current election."""
@@ -224,17 +230,21 @@ class Election:
         if granted and self._is_behind(message.last_index, message.last_term):
             granted = False
             self._campaign_instead_of(sender, now_ns)
-            if self._may_block_elections():
+            if self._may_block(sender):
                 tail = replica.tail_after(message.last_index, message.last_term, now_ns)
+        elif granted and not replica.configurations.newest.is_voter(replica.me):
+            # Only voters are asked, so we have missed our promotion. A campaign fetches that entry.
+            self._needed = True
         replica.send(sender, PreVoteAnswer(replica.term, message.term + 1, granted, tail))
 
-    def _may_block_elections(self) -> bool:
+    def _may_block(self, asker: Member) -> bool:
         """Return whether our newer log may keep out the only members that can reach a majority.
 
-        With three voters it cannot, because we and the pre-candidate are a majority.
+        It cannot if we and the asker are two of three voters, and so a majority. A swap involves four members.
         """
         newest = self._replica.configurations.newest
-        return self._campaigns >= FUTILE_CAMPAIGNS and max(len(newest.voters), len(newest.outgoing)) > 3
+        involved = {*newest.voters, *newest.outgoing, self._replica.me, asker}
+        return self._campaigns >= FUTILE_CAMPAIGNS and len(involved) > 3
 
     def _campaign_instead_of(self, lagging: Member, now_ns: int) -> None:
         """Campaign soon, because the first member to time out lacks entries, as a batched one usually does.
@@ -243,8 +253,13 @@ class Election:
         """
         me = self._replica.me
         others = [voter for voter in self._replica.configurations.newest.voters if voter != lagging]
-        if me in others and self.role is not Role.CANDIDATE:
-            self.deadline_ns = min(self.deadline_ns, now_ns + (others.index(me) + 1) * CAMPAIGN_STAGGER_NS)
+        if me in others:
+            self._campaign_by(now_ns + (others.index(me) + 1) * CAMPAIGN_STAGGER_NS)
+
+    def _campaign_by(self, deadline_ns: int) -> None:
+        """Shorten the election timer, unless that would abandon a request for real votes."""
+        if self.role is not Role.CANDIDATE:
+            self.deadline_ns = min(self.deadline_ns, deadline_ns)
 
     def on_vote_request(self, sender: Member, message: VoteRequest, now_ns: int) -> None:
         """Vote for the term's first candidate whose log is at least as up to date as ours (thesis 3.4, 3.6.1)."""
@@ -274,7 +289,7 @@ class Election:
     def _is_behind(self, last_index: int, last_term: int) -> bool:
         if not self._replica.is_behind(last_index, last_term):
             return False
-        self._log_needed = True
+        self._needed = True
         return True
 
     def _restart_timer(self, now_ns: int) -> None:

@@ -90,7 +90,7 @@ MIX_OF = {
     Mutant(
         "newer-entries-not-shared",
         "ticketing/raft/election.py",
-        "            if self._may_block_elections():\n",
+        "            if self._may_block(sender):\n",
         "            if False:\n",
         "a voter that cannot win blocks the only one that could",
         TOO_MUCH,
