@@ -427,6 +427,7 @@ class Node:
         self._activity.recorder.begin(snapshot.table)
         self._learn_nodes(member)
         self._members_changed(member)
+        self._probes.report_for_promotion()
 
     def _discard_state(self, member: MemberState) -> None:
         self.checksums.drop()

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from ticketing import features
 from ticketing.node.bootstrap.covers import all_keep_covers
 from ticketing.node.membership.actions import Done, ProposeChange, SendAccepted, Transfer
-from ticketing.node.membership.liveness import ClusterView, MemberView
+from ticketing.node.membership.liveness import SILENT_NS, ClusterView, MemberView
 from ticketing.node.membership.messages import JoinAccepted, JoinRequest, JoinResponse, StopRequest, encode
 from ticketing.node.membership.replacement import Replacement, ReplacementView
 from ticketing.node.membership.stop_approval import PendingStops, StopApprovals
@@ -100,13 +100,29 @@ class Coordinator:
             faults=self._faults.current(now_ns),
             covers=all_keep_covers(configuration.members()),
             electable_from=raft.electable_from(),
+            committed_configuration=raft.committed_configuration,
+            departing=tuple(
+                voter
+                for voter in raft.committed_configuration.outgoing
+                if voter not in voters and self._is_heard(voter, now_ns)
+            ),
         )
+        if configuration.learners:
+            view = view._replace(
+                learner_faults=self._faults.current(now_ns, with_learners=True) - view.faults
+            )
         # A stopping leader counts as lost once it has a successor or is nearly out of time. If all voters want to
         # stop, it stays and approves one, which can lead when it is back. Otherwise all would time out together.
         attempt = self._stops.own
         if attempt is not None and (attempt.until_ns - now_ns < REJOIN_NS or view.successors(now_ns)):
             return view._replace(leaving=(*view.leaving, raft.me))
         return view
+
+    def _is_heard(self, member: Member, now_ns: int) -> bool:
+        heard_ns = self._peers.heard_ns.get(member.incarnation, 0)
+        return member == self._raft.me or (
+            self._peers.linked(member.incarnation) and now_ns - heard_ns < SILENT_NS
+        )
 
     def _level_in_use(self) -> int:
         if self._state.applied_term != self._raft.term:

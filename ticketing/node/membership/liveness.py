@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Container, Iterable, Mapping
 from typing import NamedTuple
 
-from ticketing.node.membership.verdict import Conditions, Fault, halting_causes
+from ticketing.node.membership.verdict import Conditions, Fault, halting_causes, weakening_causes
 from ticketing.node.membership.voter_faults import describe_causes
 from ticketing.node.settings import NodeList
 from ticketing.node.state.members import Members
@@ -82,6 +82,11 @@ class ClusterView(NamedTuple):
     """Grants need a majority of working disks."""
     electable_from: int = 0
     """A voter with a shorter log needs a leader to catch up."""
+    learner_faults: frozenset[Fault] = frozenset()
+    """The faults that would count as well if the learners voted."""
+    committed_configuration: Configuration | None = None
+    departing: tuple[Member, ...] = ()
+    """Live voters whose removal is not committed yet. Raft no longer tracks them, but an election may need them."""
 
     @property
     def stable(self) -> bool:
@@ -121,11 +126,24 @@ class ClusterView(NamedTuple):
         """Return the input of the verdict."""
         alive = frozenset(member for member in self.configuration.members() if self.alive(member, now_ns))
         behind = frozenset(member for member, peer in self.peers.items() if peer.match < self.electable_from)
-        return Conditions(self.configuration, alive, self.faults, self.me, self.covers, behind)
+        return Conditions(
+            self.configuration,
+            alive.union(self.departing),
+            self.faults,
+            self.me,
+            self.covers,
+            behind,
+            self.committed_configuration,
+        )
 
     def halting_causes(self, stopping: Member, now_ns: int) -> tuple[Cause, ...]:
         """Return why the other voters could not grant locks after a stop, although they are a majority."""
         return describe_causes(halting_causes(self.conditions(now_ns), stopping), self.members)
+
+    def weakening_causes(self, voters: tuple[Member, ...], now_ns: int) -> tuple[Cause, ...]:
+        """Return why a change to these voters would lower the redundancy."""
+        conditions = self.conditions(now_ns)._replace(faults=self.faults | self.learner_faults)
+        return describe_causes(weakening_causes(conditions, voters), self.members)
 
     def successors(self, now_ns: int) -> list[Member]:
         """Return the voters that can take over leadership, best first: current tokens, fewest faults, longest log.

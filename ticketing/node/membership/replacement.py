@@ -1,8 +1,9 @@
 """The leader's decisions when a new process replaces a node's voter. See design/specification.md#cluster.
 
 Replacements run one at a time. The process becomes a learner with a new node id and catches up. One joint change
-swaps it for the old voter. The replacement ends when the new voter has applied the final configuration. No step
-reduces redundancy, because only a learner that has caught up enters a majority.
+swaps it for the old voter. The replacement ends when the new voter has applied the final configuration. To preserve
+redundancy, only a learner that has caught up enters a majority, and a working voter stays while a cut link would make
+the verdict worse without it.
 
 A resize takes the same steps with two learners, or with none. Voters can rejoin while it waits.
 
@@ -43,12 +44,14 @@ from ticketing.node.membership.resize import (
     open_resize,
     replacing_learners,
 )
+from ticketing.node.membership.voter_faults import LASTING_NS
 from ticketing.node.settings import CLOCK_GENERATION_MAX, NodeList, NodeSpec
 from ticketing.node.state.members import ListChange, MemberRecord, MembersChange
 from ticketing.raft.membership import moving_to, swapping, with_learner, without_learner
 from ticketing.raft.types import Configuration, Member
 from ticketing.reports.audit import Code, attribution
 from ticketing.reports.models import AuditAction
+from ticketing.reports.redundancy import problems, repairs
 from ticketing.units import SECOND
 
 LEARNER_SILENT_NS = 10 * SECOND
@@ -97,6 +100,8 @@ class Replacement:
         self._history = CommitHistory(election_timeout_ns)
         self._notified: set[int] = set()
         """Node ids of the learners that this leader has sent `JoinAccepted`."""
+        self._connecting_until_ns = 0
+        """Until then, the newest learner may report a link that is only being set up."""
         self._applied: dict[int, int] = {}
         """The highest applied index that each node id has reported."""
         self._completed = 0
@@ -278,6 +283,7 @@ class Replacement:
         if learner.node_id not in self._notified:
             self._notified &= {member.node_id for member in view.configuration.learners}
             self._notified.add(learner.node_id)
+            self._connecting_until_ns = now_ns + LASTING_NS
             self._pending.pop(record.place, None)
             return SendAccepted(record.incarnation, self._accepted(record))
         name = record.place
@@ -448,7 +454,16 @@ class Replacement:
         if not resize.planned and not all(view.gone(voter, now_ns) for voter in outgoing):
             # Without an operator's request, a mistake in one node's file must not remove live voters.
             return f"the node list lacks {view.names_of(outgoing)}, which may still be running"
-        return None
+        return self._weakening(voters, view, now_ns) if resize.planned else None
+
+    def _weakening(self, voters: tuple[Member, ...], view: ClusterView, now_ns: int) -> str | None:
+        """Return why the cluster could lose fewer nodes with these voters, or None."""
+        causes = view.weakening_causes(voters, now_ns)
+        if not causes:
+            return None
+        if now_ns < self._connecting_until_ns:
+            return "the leader checks the new links first"
+        return f"the change would lower the redundancy, because {problems(causes)}; {repairs(causes)}"
 
     def _swap_obstacle(self, record: MemberRecord, view: ClusterView, now_ns: int) -> str | None:
         """Return why a learner cannot be promoted yet, or None."""
@@ -460,7 +475,11 @@ class Replacement:
             return f"{record.place} has no voter"
         if not record.command_id and not view.gone(old.member, now_ns):
             return f"a link to {old.member} is up: {view.describe(old.member, now_ns)}"
-        return self._other_voter_missing(old.member, view, now_ns)
+        missing = self._other_voter_missing(old.member, view, now_ns)
+        if missing is not None or not view.alive(old.member, now_ns):
+            return missing
+        kept = (voter for voter in view.configuration.voters if voter != old.member)
+        return self._weakening((*kept, record.member), view, now_ns)
 
     @staticmethod
     def _other_voter_missing(old: Member, view: ClusterView, now_ns: int) -> str | None:

@@ -13,6 +13,7 @@ from functools import lru_cache
 from itertools import combinations
 from typing import NamedTuple
 
+from ticketing.raft.membership import leaving_joint
 from ticketing.raft.quorum import majority
 from ticketing.raft.types import Configuration, Member
 
@@ -53,6 +54,8 @@ class Conditions(NamedTuple):
     """Grants need a majority of working disks, as with `recover_with = "majority"`."""
     behind: frozenset[Member] = frozenset()
     """Voters that lag too far to be elected, as while they get a snapshot. They still vote."""
+    committed: Configuration | None = None
+    """The configuration that returns if an open change is lost with its leader."""
 
 
 class Verdict(NamedTuple):
@@ -76,6 +79,17 @@ def spare_voters(configuration: Configuration, alive: Container[Member]) -> int:
 
 @lru_cache(maxsize=16)  # The node asks several times a second, and the conditions seldom change.
 def predict(conditions: Conditions) -> Verdict:
+    """Return the worst verdict of the configurations that the survivors of a loss may have to pass through."""
+    newest = conditions.configuration
+    possible = dict.fromkeys(
+        (newest, conditions.committed or newest, leaving_joint(newest) if newest.joint else newest)
+    )
+    verdicts = [_predict_in(conditions._replace(configuration=each)) for each in possible]
+    worst = min(verdicts, key=lambda each: (each.redundancy, each.by_count))
+    return worst._replace(by_count=min(each.by_count for each in verdicts))
+
+
+def _predict_in(conditions: Conditions) -> Verdict:
     """Try every loss that would leave a majority alive. Five voters have 16 of them."""
     alive = sorted(filter(conditions.configuration.is_voter, conditions.alive))
     by_count = spare_voters(conditions.configuration, alive)
@@ -99,6 +113,17 @@ def halting_causes(conditions: Conditions, stopping: Member) -> tuple[Fault, ...
         return ()
     faulty = any(stopping in each.voters and running.issuperset(each.voters) for each in conditions.faults)
     return () if faulty and predict(conditions._replace(alive=running)).redundancy < 0 else after.causes
+
+
+def weakening_causes(conditions: Conditions, voters: tuple[Member, ...]) -> tuple[Fault, ...]:
+    """Return the cut links that would lower the redundancy after a change to these voters, or during it.
+
+    A smaller cluster can lose fewer voters anyway. That has no cause, and so does not count.
+    """
+    links = frozenset(each for each in conditions.faults if each.kind is FaultKind.LINK)
+    conditions = conditions._replace(faults=links)
+    after = predict(conditions._replace(configuration=Configuration(voters, conditions.configuration.voters)))
+    return after.causes if after.redundancy < predict(conditions).redundancy else ()
 
 
 def _grants(conditions: Conditions) -> bool:

@@ -14,7 +14,7 @@ from ticketing.node.clock.messages import FaultReport
 from ticketing.node.membership.verdict import Fault, FaultKind, fault
 from ticketing.node.state.local import LocalProcess
 from ticketing.node.state.members import Members
-from ticketing.raft.types import Member
+from ticketing.raft.types import Configuration, Member
 from ticketing.reports.models import Cause
 from ticketing.units import MS, SECOND
 
@@ -41,11 +41,26 @@ class VoterFaults:
         """For how long each check has failed. That of a link fails from one response to the next."""
         self._absent_ns: dict[str, int] = {}
         """When each peer was last absent or unknown."""
+        self._responded_ns: dict[str, int] = {}
+        """When each peer last responded, if that is less than `ABSENT_NS` ago."""
         self._observed_ns = 0
 
-    def responded(self, name: str) -> None:
+    @property
+    def on_trial(self) -> bool:
+        """Whether this is the learner of a move or a resize, whose promotion depends on its report.
+
+        It reports each link as cut until it works, so the leader need not wait `LASTING_NS` for a healthy one.
+        """
+        member = self._local.member
+        if member is None or member.raft.me not in member.raft.configuration.learners:
+            return False
+        own = [each for each in self._local.member_records if each.place == self._local.spec.name]
+        return any(each.member == member.raft.me and (each.command_id or len(own) == 1) for each in own)
+
+    def responded(self, name: str, now_ns: int) -> None:
         """Note a response to a clock probe, which proves that a link works in both directions."""
         self._failing_ns.pop((FaultKind.LINK, name), None)
+        self._responded_ns[name] = now_ns
 
     def receive(self, incarnation: int, report: FaultReport | None) -> bool:
         """Replace a peer's report. Return whether it has stopped saying that its clock disagrees with ours."""
@@ -66,7 +81,9 @@ class VoterFaults:
         passed_ns, self._observed_ns = min(now_ns - self._observed_ns, STEP_MAX_NS), now_ns
         members = {record.incarnation for record in records}
         self._reports = {peer: report for peer, report in self._reports.items() if peer in members}
-        others = sorted({record.place for record in records} - {me})
+        self._responded_ns = {name: ns for name, ns in self._responded_ns.items() if now_ns - ns < ABSENT_NS}
+        # During a move, the other host of this node is a peer too.
+        others = sorted({each.place for each in records if each.incarnation != self._local.incarnation})
         agreeing = {
             record.place for record in records if self._clock.agrees(record.incarnation, now_ns, wall_ns)
         }
@@ -75,6 +92,9 @@ class VoterFaults:
         if others and self._clock.source_synchronised is False:
             failing.append((FaultKind.TIME_SOURCE, me))
         self._failing_ns = {check: self._failing_ns.get(check, 0) + passed_ns for check in failing}
+        if self.on_trial:
+            unproven = (name for name in others if name not in self._responded_ns)
+            self._failing_ns |= {(FaultKind.LINK, name): LASTING_NS for name in unproven}
         present = {
             name for name in self._absent_ns if self._failing_ns.get((FaultKind.LINK, name), 0) < ABSENT_NS
         }
@@ -91,13 +111,16 @@ class VoterFaults:
         apart = tuple(name for kind, name in lasting if kind is FaultKind.CLOCK and name not in unreached)
         return FaultReport(unreached, apart, any(kind is FaultKind.TIME_SOURCE for kind, _ in lasting))
 
-    def current(self, now_ns: int) -> frozenset[Fault]:
-        """Return the faults of all voters, as far as this member knows them."""
+    def current(self, now_ns: int, *, with_learners: bool = False) -> frozenset[Fault]:
+        """Return the faults of all voters, or of all members, as far as this member knows them."""
         assert self._local.member is not None
         raft, records = self._local.member.raft, self._local.member_records
-        failed = self._disks.of_voters(raft.configuration, raft.me, now_ns)
+        newest = raft.configuration
+        outgoing = newest.outgoing or raft.committed_configuration.outgoing
+        counted = Configuration(newest.members() if with_learners else newest.voters, outgoing)
+        failed = self._disks.of_voters(counted, raft.me, now_ns)
         faults = {fault(FaultKind.DISK, voter) for voter in failed}
-        names = {each.member: each.place for each in records if raft.configuration.is_voter(each.member)}
+        names = {each.member: each.place for each in records if counted.is_voter(each.member)}
         for voter in names:
             report = self.own if voter == raft.me else self._reports.get(voter.incarnation)
             if report is not None:

@@ -49,7 +49,7 @@ class ClockProbes:
                 self._clock.hurry(incarnation, now_ns)
                 self.send_due()
         else:
-            self._faults.responded(frame.peer.place)
+            self._faults.responded(frame.peer.place, now_ns)
             self._clock.reply(incarnation, message, now_ns, wall_ns)
 
     def tick(self) -> None:
@@ -57,9 +57,15 @@ class ClockProbes:
         now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
         member = self._local.member
         if self._faults.observe(now_ns, wall_ns) and member is not None:
-            for voter in (member.raft.leader,) if member.raft.leader else member.raft.configuration.voters:
+            leader, voters = member.raft.leader, member.raft.configuration.voters
+            for voter in (leader,) if leader and not self._faults.on_trial else voters:
                 self._clock.hurry(voter.incarnation, now_ns)
         self.send_due()
+
+    def report_for_promotion(self) -> None:
+        """Send a new learner's faults before it acknowledges its snapshot, after which it could be promoted."""
+        if self._faults.on_trial:
+            self.tick()
 
     def send_due(self) -> None:
         """Send the clock probes that are due, and forget the clocks of unreachable non-members."""
