@@ -13,6 +13,7 @@ import pytest
 from tests.support.cluster import PROJECT, Cluster, NodeProcess, run_ticketing, until_queued, wait_status
 from tests.support.fixtures import MakeCluster
 from tests.support.packages import run
+from tests.support.releases import LAST_RELEASE
 from tests.support.releases import restart as restart_with
 from tests.support.waiting import until_async
 from tests.workload.load import under_load
@@ -21,7 +22,7 @@ from ticketing.node.peers.handshake import FORMAT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
-RESUMING_VERSIONS = ["0817268", "f5aab883", "758f3c81", "d76df217"]
+RESUMING_VERSIONS = ["0817268", "f5aab883", "758f3c81", "d76df217", LAST_RELEASE]
 """These save their state when they stop, so a restart needs no snapshot."""
 OLDER_VERSIONS = [
     ("4eab79b", 1),
@@ -43,6 +44,16 @@ async def transfer_leadership(cluster: Cluster, node: NodeProcess) -> None:
         return await cluster.leader() is node
 
     await until_async(leads, f"{node.place} leads")
+
+
+async def crash_as_leader(cluster: Cluster, node: NodeProcess, load) -> None:
+    await transfer_leadership(cluster, node)
+    await load.more()
+    node.kill()
+    await cluster.leader(among=cluster.others(node))
+    await load.more()
+    node.start()
+    await cluster.wait_healthy()
 
 
 def logged(node: NodeProcess, event: str) -> list[dict[str, Any]]:
@@ -110,8 +121,8 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
         assert formats == {other.place: FORMAT for other in cluster.others(node)}
 
 
-@pytest.mark.parametrize("commit", RESUMING_VERSIONS[-1:])
-async def test_the_last_release_upgrades_and_rolls_back_under_load(
+@pytest.mark.parametrize("commit", [LAST_RELEASE])
+async def test_the_last_release_upgrades_fails_over_and_rolls_back_under_load(
     make_cluster: MakeCluster, previous: Path
 ) -> None:
     cluster = make_cluster(program=previous)
@@ -123,13 +134,19 @@ async def test_the_last_release_upgrades_and_rolls_back_under_load(
                 await workload.keep(3)
                 await restart_with(node, program)
                 await cluster.wait_healthy()
+                if node is cluster.nodes[0]:
+                    # It alone runs this version, so a node of the other version must take over and readmit it.
+                    await crash_as_leader(cluster, node, load)
+                elif node is cluster.nodes[1] and program is PROJECT:
+                    # The survivors run different versions, and need each other's vote.
+                    await crash_as_leader(cluster, node, load)
                 await load.more()
                 await workload.assert_kept()
             assert not await asks_for_another_restart(cluster)
         await workload.release_kept()
 
 
-@pytest.mark.parametrize("commit", ["f5aab883", "758f3c81", "d76df217"])
+@pytest.mark.parametrize("commit", RESUMING_VERSIONS[1:])
 async def test_locks_waiters_and_history_survive_an_upgrade_and_its_rollback(
     make_cluster: MakeCluster, previous: Path
 ) -> None:
