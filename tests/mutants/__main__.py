@@ -9,7 +9,7 @@ import time
 from concurrent.futures import FIRST_COMPLETED, wait
 
 from tests.mutants import seeds
-from tests.mutants.catalog import MUTANTS
+from tests.mutants.catalog import MUTANTS, departures
 from tests.mutants.catalog.majority import HAZARD_OF
 from tests.mutants.catalog.verdict import MIX_OF
 from tests.mutants.mutant import ROOT, Mutant
@@ -19,10 +19,14 @@ from tests.sim import majority, verdict
 
 BATCH = 8
 """Seeds for each task. Loading a mutant costs about half a seed."""
+SEARCH_BATCH = 100
+"""The same for the Raft search, whose schedules are much shorter."""
 
 
 def _candidate(mutant: Mutant, entry: seeds.Recorded, number: int) -> int:
     """Return a seed of the kind of run that can expose a mutant."""
+    if mutant in departures.MUTANTS:
+        return number
     if mutant in HAZARD_OF:
         return majority.seed_with(HAZARD_OF[mutant], number)
     if mutant in MIX_OF:
@@ -45,9 +49,10 @@ def refresh(wanted: list[Mutant], minutes: float, jobs: int) -> bool:
         batches[mutant] += 1
         if batches[mutant] == 1 and entry.seed is not None:
             return mutant, [entry.seed]
-        entry.searched += BATCH
+        batch = SEARCH_BATCH if mutant in departures.MUTANTS else BATCH
+        entry.searched += batch
         return mutant, [
-            _candidate(mutant, entry, number) for number in range(entry.searched - BATCH, entry.searched)
+            _candidate(mutant, entry, number) for number in range(entry.searched - batch, entry.searched)
         ]
 
     with workers(jobs) as pool:

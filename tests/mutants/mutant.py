@@ -17,6 +17,8 @@ class Mutant(NamedTuple):
     """What the mutated code does wrong."""
     rule: str
     """The invariant that is expected to catch it. For readers only."""
+    judge: str = "tests.sim.run"
+    """The module whose `run_seed` must catch it."""
 
     def matches(self, root: Path) -> bool:
         path = root / self.file

@@ -51,19 +51,19 @@ def first_catch(
     The catching seed runs again without the mutant, unless it is in `passing`. Call this only in a worker: it
     replaces the process's copy of the product.
     """
-    run_seed = _load(mutant)
+    run_seed = _load(mutant, mutant.judge)
     for seed in seeds:
         if time.monotonic() > until_s:
             break
         failure = _failure(run_seed, seed)
         if failure.startswith(CAUGHT_BY):
-            return Catch(seed, failure, "" if seed in passing else _unmutated_failure(seed))
+            return Catch(seed, failure, "" if seed in passing else _unmutated_failure(seed, mutant.judge))
     return None
 
 
 @functools.cache
-def _unmutated_failure(seed: int) -> str:
-    return _failure(_load(None), seed)
+def _unmutated_failure(seed: int, judge: str) -> str:
+    return _failure(_load(None, judge), seed)
 
 
 def _failure(run_seed, seed: int) -> str:
@@ -78,8 +78,8 @@ def _failure(run_seed, seed: int) -> str:
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
 
 
-def _load(mutant: Mutant | None):
-    """Import the product and the simulator again, with the mutant applied, and return their `run_seed`."""
+def _load(mutant: Mutant | None, judge: str):
+    """Import the product and the judge again, with the mutant applied, and return their `run_seed`."""
     for name in [name for name in sys.modules if RELOADED.match(name)]:
         del sys.modules[name]
     # A mutant's finalizers may raise. That must not fail a run of the next mutant.
@@ -87,7 +87,7 @@ def _load(mutant: Mutant | None):
     gc.collect()
     # The importer stays installed, because the product imports some modules on first use.
     sys.meta_path[:] = [_Importer(mutant), *(f for f in sys.meta_path if not isinstance(f, _Importer))]
-    return importlib.import_module("tests.sim.run").run_seed
+    return importlib.import_module(judge).run_seed
 
 
 class _Importer(NamedTuple):

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.mutants import seeds
-from tests.mutants.catalog import MUTANTS
+from tests.mutants.catalog import MUTANTS, departures
 from tests.mutants.chaos_catalog import MUTANTS as CHAOS_MUTANTS
 from tests.mutants.mutant import ROOT
 from tests.mutants.profiles import PROFILES
@@ -40,6 +40,8 @@ def test_the_recorded_seed_catches_the_mutant(worker, mutant):
     recorded = RECORDED[mutant.name]
     if not recorded.rule:
         pytest.xfail(f"the mutant has survived {recorded.searched} seeds: {advice}")
-    catch = worker.submit(first_catch, mutant, [recorded.seed], passing=RUN_BY_TEST_SIM).result()
+    passing = () if mutant in departures.MUTANTS else RUN_BY_TEST_SIM
+    catch = worker.submit(first_catch, mutant, [recorded.seed], passing=passing).result()
     assert catch is not None, f"seed {recorded.seed} no longer catches the mutant: {advice}"
-    assert not catch.unmutated_failure, f"replay with: python -m tests.sim --seed {catch.seed}"
+    program = mutant.judge.removesuffix(".run")
+    assert not catch.unmutated_failure, f"replay with: python -m {program} --seed {catch.seed}"

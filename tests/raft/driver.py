@@ -67,8 +67,7 @@ def output_of(raft: Raft, now_ns: int) -> Output:
     """Take the output, and check that it is empty if `has_output` said so."""
     expected = raft.has_output
     output = raft.take_output(now_ns)
-    parts = [name for name in dir(output) if not name.startswith("_")]
-    assert expected or not any(getattr(output, part) for part in parts), (
+    assert expected or not any(getattr(output, part) for part in Output.__struct_fields__), (
         "has_output was False, but there is output"
     )
     return output

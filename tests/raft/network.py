@@ -1,7 +1,7 @@
 """A Raft cluster in virtual time, on a seeded network that drops, delays, duplicates and reorders messages.
 
 After every event it checks each member's invariants, the four Raft safety properties, that barriers see all earlier
-commits, and that no timestamp precedes its proposal.
+commits, that no timestamp precedes its proposal, and that a member keeps what it has acknowledged in its term.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from tests.raft.driver import output_of
 from tests.raft.invariants import Witness
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
-from ticketing.raft.messages import Message, decode, decode_change, encode
+from ticketing.raft.messages import AppendReply, Message, decode, decode_change, encode
 from ticketing.raft.output import Output
 from ticketing.raft.types import (
     BLANK,
@@ -56,6 +56,10 @@ class Process:
         self.outputs: list[Output] = []
         self.proposed = 0
         self.seen: dict[int, Entry] = {}
+        self.checked = ()
+        """The ends of the log when it was last checked as a whole."""
+        self.acknowledged = (0, 0, 0)
+        """The term of its newest acknowledgement, and the index and term of that entry."""
         self.timer_at = -1
 
     def now(self) -> int:
@@ -72,7 +76,9 @@ class Process:
 class Network:
     """The members, the messages in flight, and methods to inject faults."""
 
-    def __init__(self, seed: int, voters: int = 3, settings: RaftSettings | None = None) -> None:
+    def __init__(
+        self, seed: int, voters: int = 3, settings: RaftSettings | None = None, learners: int = 0
+    ) -> None:
         self.rng = random.Random(seed)
         self.settings = settings or RaftSettings()
         self.now = 0
@@ -98,8 +104,8 @@ class Network:
         self.barriers: dict[tuple[Member, int], int] = {}
         self.barriers_through = 0
         self._next_id = 1
-        members = tuple(self._new_member() for _ in range(voters))
-        base = first_base(Configuration(members))
+        members = tuple(self._new_member() for _ in range(voters + learners))
+        base = first_base(Configuration(members[:voters], learners=members[voters:]))
         self.digests[base.index] = 0
         self.configurations[base.index] = base.configuration
         for member in members:
@@ -236,7 +242,16 @@ class Network:
         if process.stopped_at is not None:
             process.inbox.append((sender, data))
             return
-        process.raft.step(sender, decode(data), process.now())
+        self._step(process, sender, decode(data))
+
+    def _step(self, process: Process, sender: Member, message: Message) -> None:
+        process.raft.step(sender, message, process.now())
+        self.flush(process)
+
+    def _install(self, process: Process, snapshot: Snapshot) -> None:
+        if process.raft.role is not Role.LEADER and process.raft.restore(snapshot.base, process.now()):
+            process.digest = snapshot.digest
+            assert snapshot.base.configuration == self._configuration_at(snapshot.base.index)
         self.flush(process)
 
     def _send_snapshot(self, process: Process, target: Member) -> None:
@@ -247,10 +262,7 @@ class Network:
             receiver = self.processes[target]
             reached = receiver.running and (process.member, target) not in self.cut
             if reached and self.rng.random() >= self.snapshots_fail:
-                if receiver.raft.restore(snapshot.base, receiver.now()):
-                    receiver.digest = snapshot.digest
-                    assert snapshot.base.configuration == self._configuration_at(snapshot.base.index)
-                self.flush(receiver)
+                self._install(receiver, snapshot)
             else:
                 reached = False
             tell(reached)
@@ -301,8 +313,11 @@ class Network:
 
     def _check(self, process: Process, output: Output) -> None:
         raft = process.raft
-        process.witness.observe()
+        ends = (raft._replica.log.base_index, raft.last_index, raft.last_term)
+        process.witness.observe(whole=ends != process.checked)
+        process.checked = ends
         self._check_log_matching(process)
+        self._check_messages(process, output)
         if raft.role is Role.LEADER:
             known = self.leaders.get(raft.term)
             assert known in (None, process.member), (
@@ -322,6 +337,20 @@ class Network:
         for member in output.rolled_back:
             raise AssertionError(f"{process.member} wrongly reports {member} as rolled back")
         process.outputs.append(output)
+
+    @staticmethod
+    def _check_messages(process: Process, output: Output) -> None:
+        """Rollback detection relies on both of these rules."""
+        term, log = process.raft.term, process.raft._replica.log
+        acknowledged_in, index, entry_term = process.acknowledged
+        if acknowledged_in == term and index >= log.base_index:
+            assert log.contains(index, entry_term), f"{process.member} dropped acknowledged entry {index}"
+        for _, message in output.messages:
+            assert message.term <= term, f"{process.member} sent {message} in term {term}"
+            if type(message) is AppendReply and message.term == term and message.match >= log.base_index:
+                process.acknowledged = max(
+                    process.acknowledged, (term, message.match, log.term_at(message.match))
+                )
 
     def _decide(self, process: Process, entry: Entry) -> None:
         index = entry.index

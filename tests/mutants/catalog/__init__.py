@@ -1,9 +1,10 @@
-"""Plausible mistakes that a review could miss and that the simulator must catch."""
+"""Plausible mistakes that a review could miss and that the simulator or the Raft search must catch."""
 
-from tests.mutants.catalog import clocks, locks, majority, node, raft, resuming, verdict
+from tests.mutants.catalog import clocks, departures, locks, majority, node, raft, resuming, verdict
 
 MUTANTS = (
     *raft.MUTANTS,
+    *departures.MUTANTS,
     *locks.MUTANTS,
     *clocks.MUTANTS,
     *node.MUTANTS,
