@@ -153,6 +153,7 @@ test-jvm: $(STAMP) ## Check and test the JVM libraries
 	$(BIN)/python -m tests.go.with_node $(MAVEN) clients/jvm spotless:check package pmd:check
 	$(MAVEN) tests/jvm/shop spotless:check pmd:check
 	$(MAVEN) examples/service/java/lint.xml spotless:check pmd:check
+	$(MAVEN) examples/shops/spring/lint.xml spotless:check pmd:check
 ifneq ($(CONFORMANCE),no)
 	$(BIN)/pytest -q tests/jvm tests/conformance -k jvm
 endif

@@ -85,11 +85,12 @@ async def run_example(source, url, broker):
     [
         *itertools.product(["django", "sqlalchemy"], ["sqlite", "postgresql", "mysql"]),
         ("asyncpg", "postgresql"),
+        ("time limit", "postgresql"),
     ],
 )
 def test_the_driver_examples_lose_no_sale_under_default_isolation(driver, database, broker, request):
     url = request.getfixturevalue(f"{database}_url")
-    source = SNIPPETS[["django", "sqlalchemy", "asyncpg"].index(driver)]
+    source = SNIPPETS[["django", "sqlalchemy", "asyncpg", "time limit"].index(driver)]
     with new_engine(url).begin() as connection:
         create_marks(connection)
         connection.execute(text("CREATE TABLE stock AS SELECT 10 AS units"))
