@@ -16,23 +16,34 @@ class Shield:
     def __init__(self) -> None:
         self._earlier = task.cancelling() if (task := asyncio.current_task()) else 0
         self._running: asyncio.Future[None] | None = None
+        self._waiter: asyncio.Future[None] | None = None
         self.cancellation: asyncio.CancelledError | None = None
 
     async def finish(self, step: Callable[[], Awaitable[None]]) -> None:
         """Run a step to its end. A cancellation interrupts it only after `PATIENCE_S`."""
         if self._running is not None:
             await self._wait(self._running)  # It still runs if a signal handler raised during that step.
-        self._running = asyncio.ensure_future(step())
+        self._running = asyncio.ensure_future(self._run(step))
         await self._wait(self._running)
         self._running.result()
 
+    async def _run(self, step: Callable[[], Awaitable[None]]) -> None:
+        await step()
+        self._wake()  # The task's callback would come one iteration later, and delay the release.
+
+    def _wake(self, _task: object = None) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
+
     async def _wait(self, running: asyncio.Future[None]) -> None:
         limit = None
+        running.add_done_callback(self._wake)
         while not running.done():
             if limit is None and self._is_cancelled():
                 limit = running.get_loop().call_later(PATIENCE_S, running.cancel)
+            self._waiter = running.get_loop().create_future()
             try:
-                await asyncio.wait([running])
+                await self._waiter
             except asyncio.CancelledError as cancellation:
                 self.cancellation = cancellation
         if limit is not None:

@@ -25,7 +25,7 @@ class Asyncpg(AsyncPostgres):
         return list(await self.connection.fetch(numbered, *parameters.values()))
 
     async def run_script(self, script: str) -> str:
-        return str(await self.connection.execute(script))
+        return await _execute(self.connection, script)
 
     async def require_idle(self) -> None:
         require_idle(not self.connection.is_in_transaction())
@@ -66,5 +66,18 @@ class CheckedTransaction:
     async def commit(self) -> None:
         self._connection._top_xact = None
         ended = not (self._connection.is_closed() or self._connection.is_in_transaction())
-        if ended or await self._connection.execute("COMMIT") != "COMMIT":
+        if ended or await _execute(self._connection, "COMMIT") != "COMMIT":
             raise broken()
+
+
+async def _execute(connection: Any, script: str) -> str:
+    from asyncpg import InternalClientError
+
+    try:
+        return str(await connection.execute(script))
+    except InternalClientError as error:
+        # asyncpg raises this between the server's last message and the end of the socket.
+        error.add_note(
+            "The server has probably closed the connection, as it does after idle_timeout. See its log."
+        )
+        raise

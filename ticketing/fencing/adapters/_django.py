@@ -7,6 +7,7 @@ from typing import Any
 
 from ticketing.fencing.adapters._base import Adapter
 from ticketing.fencing.adapters.drivers import (
+    Override,
     dialect_named,
     run,
     stop_query,
@@ -15,6 +16,7 @@ from ticketing.fencing.adapters.failures import (
     UnwindError,
     broken,
     log_failed_callback,
+    log_unless_signal,
     require_idle,
 )
 from ticketing.fencing.marks import Marks
@@ -22,6 +24,7 @@ from ticketing.fencing.marks import Marks
 
 class Django(Adapter):
     joins_late_transaction = True
+    _override: Override | None = None
 
     @property
     def dialect(self) -> str:
@@ -60,16 +63,10 @@ class Django(Adapter):
         self._manual = not self._depth and not self.connection.get_autocommit()
         self._restores_autocommit = not (self._depth or self._manual)
         self._block.__enter__()
-        if self._restores_autocommit:
-            # This runs before the application's callbacks, which may raise.
-            self.connection.on_commit(self._note_commit)
         if self._depth:
             self._remember_idle_limit(marks)
         self.fence(marks)
         self._watch()
-
-    def _note_commit(self) -> None:
-        self.committed = True
 
     def prepare(self) -> None:
         if self.connection.needs_rollback or self.connection.closed_in_transaction:
@@ -78,17 +75,38 @@ class Django(Adapter):
         self._restore_idle_limit()
 
     def commit(self) -> None:
+        from django.db import connections
+
+        wrapper = connections[self.connection.alias]
+
+        def commit() -> None:
+            override.remove()
+            wrapper.commit()
+            self.committed = True  # `atomic` can still fail, when it restores autocommit or runs callbacks.
+
+        self._override = override = Override(wrapper, commit=commit)
+        override.install()
         try:
             self._block.__exit__(None, None, None)
         except Exception as error:
             if not self.committed:
                 raise
-            log_failed_callback("on_commit", error)
+            if wrapper.autocommit:
+                log_failed_callback("on_commit", error)
+            else:
+                log_unless_signal(
+                    "the fenced transaction is committed, but its connection broke before the on_commit callbacks",
+                    error,
+                )
+                wrapper.close()
+        override.remove()
         if self._manual:
             self.connection.commit()
         self.committed = True
 
     def _roll_back(self) -> None:
+        if self._override is not None:
+            self._override.remove()
         stop_query(self.connection.connection)
         if len(self.connection.atomic_blocks) > self._depth:
             self._block.__exit__(UnwindError, UnwindError(), None)
@@ -98,3 +116,10 @@ class Django(Adapter):
             self.connection.rollback()
             if self._restores_autocommit:
                 self.connection.set_autocommit(True)
+
+    def _close(self) -> None:
+        if not self._manual:
+            self.connection.close()
+        elif getattr(self.connection.connection, "open", True):
+            # After its own `close`, Django would reconnect and silently forget `set_autocommit(False)`.
+            self.connection.connection.close()

@@ -6,6 +6,7 @@ import inspect
 import logging
 from itertools import pairwise
 from traceback import walk_tb
+from types import FrameType
 from typing import NoReturn
 
 from ticketing.fencing.marks import (
@@ -57,11 +58,15 @@ def is_database_error(error: BaseException) -> bool:
 
 def is_from_signal_handler(error: BaseException) -> bool:
     """Whether a signal handler raised this. Python calls one with a number and the frame that it interrupts."""
-    for (interrupted, _), (frame, _) in pairwise(walk_tb(error.__traceback__)):
+    frames = [frame for frame, _ in walk_tb(error.__traceback__)]
+    for frame in frames:
         names, rest, _, values = inspect.getargvalues(frame)
         extra = values.get(rest or "")
         arguments = [*map(values.get, names), *(extra if type(extra) is tuple else ())]
-        if any(second is interrupted and isinstance(first, int) for first, second in pairwise(arguments)):
+        if any(
+            type(second) is FrameType and second in frames and isinstance(first, int)
+            for first, second in pairwise(arguments)
+        ):
             return True
     return False
 
