@@ -126,7 +126,7 @@ def open_session(url, autocommit, scoped=False):
 @asynccontextmanager
 async def open_asyncpg(url, autocommit):
     async with (
-        asyncpg.create_pool(str(url), min_size=1, max_size=1) as pool,
+        asyncpg.create_pool(str(url), min_size=0, max_size=1) as pool,
         pool.acquire() as connection,
         nullcontext() if autocommit else connection.transaction(),
     ):

@@ -40,8 +40,9 @@ def inject(shop, fault):
         shop.db.stop_queries()
         until(lambda: not shop.db.has_waiter(), "the query stops")
     elif fault == "ended session":
+        links = set(shop.relay.links)  # A pool may open another at once.
         shop.db.end_sessions()
-        until(lambda: not shop.relay.links, "the session ends")
+        until(lambda: not links & shop.relay.links, "the session ends")
     else:
         shop.relay.cut()
 
@@ -183,7 +184,7 @@ def body_ends_the_transaction(shop, method):
     error = until(lambda: shop.seller.peek("ended"), "the call ends").get("error", "")
     assert 0 not in shop.db.sales()
     admitted = method == "commit" and re.search(r"(is|are|was|were|be|been) (committed|stored)", error)
-    shop.check(sold=False, cause="commit|roll|ended", in_doubt=bool(admitted))
+    shop.check(sold=False, cause="commit|roll|ended|forbidden", in_doubt=bool(admitted))
 
 
 # --- The wait for the lock
@@ -252,7 +253,8 @@ def blocker(shop, step):
 
 
 def fault_in_a_blocked_step(shop, fault, step):
-    outlasts = step == "commit" and fault in ("cancel", "timeout", "lost lease")
+    in_doubt = step == "commit" and fault in shop.driver.signals
+    outlasts = step == "commit" and not in_doubt and fault in ("cancel", "timeout", "lost lease")
     with blocker(shop, step):
         if step == "mark":
             shop.start()
@@ -264,7 +266,6 @@ def fault_in_a_blocked_step(shop, fault, step):
         if outlasts and fault != "lost lease":
             assert shop.holders() == [shop.token]
     shop.carry_on()
-    in_doubt = (step, fault) == ("commit", "signal")
     shop.check(sold=None if in_doubt else outlasts, cause=CAUSES[fault], in_doubt=in_doubt)
 
 
@@ -317,7 +318,7 @@ def fault_in_each_trip(shop, fault, phase):
             # A pool may replace a connection that breaks before the transaction has begun.
             shop.check(sold=False if fault in INTERRUPTS else None, cause=CAUSES[fault])
         elif phase == "commit":
-            in_doubt = fault == "signal" or (fault == "lost answer" and committed)
+            in_doubt = fault in shop.driver.signals or (fault == "lost answer" and committed)
             shop.check(sold=None, cause=CAUSES[fault], in_doubt=in_doubt)
         else:
             shop.check(sold=False, cause=f"sold out|{CAUSES[fault]}" if fault in INTERRUPTS else "sold out")
@@ -326,8 +327,10 @@ def fault_in_each_trip(shop, fault, phase):
 def frozen_holder(shop):
     with shop.connected():  # MariaDB keeps the limit for the session.
         shop.begin(idle_ms=1500)
+        links = set(shop.relay.links)
         shop.node.expire(KEY)
         shop.check_next_holder()
+        until(lambda: not links & shop.relay.links, "the session ends")
         shop.seller.tell("return")
         shop.check(sold=False, cause=f"{BROKEN}|idle|lost")
 

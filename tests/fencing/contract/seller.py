@@ -48,6 +48,8 @@ class Driver:
     """The most round trips that the block may add to the driver's own transaction on PostgreSQL."""
     lacks: dict[str, str] = field(default_factory=dict)
     """The features and scenarios that the driver cannot run, each with the reason."""
+    signals: tuple[str, ...] = ("signal",)
+    """The interrupts that arrive as signals, and so cannot wait for a commit."""
 
 
 class Seller:
