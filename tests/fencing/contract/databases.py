@@ -153,7 +153,9 @@ class SQLite(Database):
         super().__init__()
 
     def connect(self, timeout=30):
-        connection = sqlite3.connect(self._path, timeout, isolation_level=None, check_same_thread=False)
+        connection = sqlite3.connect(
+            self._path, timeout=timeout, isolation_level=None, check_same_thread=False
+        )
         connection.execute("PRAGMA synchronous = OFF")
         return connection
 

@@ -11,15 +11,23 @@ from tests.fencing.tills import POOLS, TILLS
 
 ORMS = ("django", "sqlalchemy", "session", "engine")
 FAULTS = ("cancel", "timeout", "signal", "stopped query", "ended session", "lost request", "lost answer")
-TWINS = {
-    "psycopg-pool": "psycopg",
-    "engine-pool": "sqlalchemy",
-    "psycopg-autocommit": "psycopg",
-    "async-psycopg-pool": "async-psycopg",
-    "async-sqlalchemy": "async-session-pool",
-    "pymysql-autocommit": "pymysql",
+WITH_FAULTS = {
+    "postgresql": (
+        "asyncpg-pool",
+        "psycopg",
+        "async-psycopg",
+        "psycopg2",
+        "django",
+        "django-manual",
+        "sqlalchemy",
+        "session",
+        "async-session",
+        "async-session-pool",
+    ),
+    "mysql": ("pymysql", "django", "async-session"),
+    "sqlite": ("sqlite3", "django", "session", "async-session"),
 }
-"""Faults take most of the time, so each adapter meets them in one of two forms."""
+"""Faults take most of the time, so the other forms of the same adapters leave them out."""
 LATE = "a transaction begins during the wait"
 
 
@@ -29,7 +37,7 @@ def driver(database, name):
 
     blocking = not name.startswith("async")
     gaps = [
-        *((fault, name in TWINS, f"{TWINS.get(name)} covers it") for fault in FAULTS),
+        *((fault, name not in WITH_FAULTS[database], "another form covers it") for fault in FAULTS),
         ("cancel", blocking, "blocking code cannot be cancelled"),
         ("signal", not blocking, "asyncio turns Ctrl-C into a cancellation"),
         (
