@@ -112,6 +112,16 @@ def test_separate_tables_keep_separate_marks(dsn: str) -> None:
             advance_mark(connection, KEY, 4, table="shop.marks_of_b")
 
 
+def test_a_serializable_transaction_of_your_own_spends_no_advisory_lock_on_a_written_key(dsn):
+    with psycopg.connect(dsn) as connection:
+        connection.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
+        create_marks(connection)
+        for token, locks in ((10, 1), (11, 0)):
+            advance_mark(connection, KEY, token)
+            assert connection.execute("SELECT FROM pg_locks WHERE locktype = 'advisory'").rowcount == locks
+            connection.commit()
+
+
 def test_the_primary_key_is_the_lock_key_alone() -> None:
     connection = sqlite3.connect(":memory:")
     connection.execute(marks_schema("sqlite"))

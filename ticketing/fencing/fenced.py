@@ -215,7 +215,7 @@ def _steps(lock: Lock | FakeTicket, call: _Call) -> Generator[Any]:
             elif not adapter.joins_late_transaction:
                 adapter.require_idle()  # Other code may have used the connection during the wait.
             try:
-                _start(adapter, Marks.of(ticket, call.table, call.idle_timeout))
+                _start(adapter, Marks.of(ticket, call.table, call.idle_timeout, in_block=True))
                 yield result
                 _require_lease(ticket)
                 adapter.prepare()
@@ -315,7 +315,9 @@ async def _async_steps(lock: Lock | FakeTicket, call: _Call) -> AsyncGenerator[A
             else:
                 await adapter.require_idle()
             try:
-                await _start_async(adapter, Marks.of(ticket, call.table, call.idle_timeout), shield)
+                await _start_async(
+                    adapter, Marks.of(ticket, call.table, call.idle_timeout, in_block=True), shield
+                )
                 yield result
                 _require_lease(ticket)
                 await adapter.prepare()

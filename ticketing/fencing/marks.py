@@ -138,11 +138,15 @@ class Marks(NamedTuple):
     table: str
     idle_timeout: float | None
     shared: bool
+    in_block: bool = False
+    """Whether these are a block's marks, of which a transaction has only a few."""
 
     @classmethod
-    def of(cls, ticket: TicketLike, table: str, idle_timeout: float | None) -> Marks:
+    def of(
+        cls, ticket: TicketLike, table: str, idle_timeout: float | None, *, in_block: bool = False
+    ) -> Marks:
         """Return the marks of everything that a ticket holds."""
-        return cls(mark_keys(ticket), ticket.token, table, idle_timeout, is_reader(ticket))
+        return cls(mark_keys(ticket), ticket.token, table, idle_timeout, is_reader(ticket), in_block)
 
     def parameters(self, dialect: str) -> dict[str, dict[str, object]]:
         """Return the SQL parameters for each distinct key. Raise `ValueError` if any field is invalid."""

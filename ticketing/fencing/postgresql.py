@@ -15,13 +15,17 @@ from ticketing.fencing.marks import POSTGRESQL, Marks, idle_milliseconds, requir
 
 IDLE_LIMIT = "idle_in_transaction_session_timeout"
 
-# At SERIALIZABLE a read of the table would conflict with the writers of other keys, so that level does not look.
-# The others lock the row that they find, or pruning could delete it after they have skipped the advisory lock.
-_WRITER = (
-    "INSERT INTO {table} AS mark (key, token) SELECT wanted.key, CAST({token} AS bigint)"
-    " FROM (VALUES {keys}) AS wanted (key) WHERE CASE"
+# At SERIALIZABLE a read of the table would conflict with the writers of other keys, so a block does not look. Another
+# transaction does, because it may fence more keys than the server has advisory locks.
+_WITHOUT_READING = (
     " WHEN current_setting('transaction_isolation') = 'serializable'"
     " THEN pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL"
+)
+
+# A writer locks the row that it finds, or pruning could delete the row after the writer has skipped the advisory lock.
+_WRITER = (
+    "INSERT INTO {table} AS mark (key, token) SELECT wanted.key, CAST({token} AS bigint)"
+    " FROM (VALUES {keys}) AS wanted (key) WHERE CASE{without_reading}"
     " WHEN (SELECT true FROM {table} AS known WHERE known.key = wanted.key AND known.token > 0 FOR NO KEY UPDATE)"
     " THEN true"
     " ELSE pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL END"
@@ -69,7 +73,7 @@ def fence(marks: Marks) -> Generator[tuple[str, dict[str, object]], Sequence[Any
             require_current(key, marks.token, row, raised=False)
     elif keys:
         named = {f"key{index}": key for index, key in enumerate(keys)}
-        statement = _writer(marks.table, [f"CAST(:{name} AS text)" for name in named], ":token")
+        statement = _writer(marks, [f"CAST(:{name} AS text)" for name in named], ":token")
         rows = yield statement + idle, {"token": marks.token, **named}
         for key, row in zip_longest(keys, rows):
             require_current(key, marks.token, row, raised=True)
@@ -91,13 +95,18 @@ def opening(marks: Marks) -> tuple[str, str]:
         # This checks one key, so the tag sends a reader of several keys to `fence`.
         check = f"{_ADD} SELECT WHERE {_READ} <= {token}".format(table=marks.table, key=keys[0])
     else:
-        writer = _writer(marks.table, keys, token)
+        writer = _writer(marks, keys, token)
         check = f"WITH ticketing_raised AS ({writer}) SELECT FROM ticketing_raised WHERE token = {token}"
     return f"{idle}{_GUARD}; {check}", f"SELECT {len(keys)}"
 
 
-def _writer(table: str, keys: Sequence[str], token: str) -> str:
-    return _WRITER.format(table=table, keys=", ".join(f"({key})" for key in keys), token=token)
+def _writer(marks: Marks, keys: Sequence[str], token: str) -> str:
+    return _WRITER.format(
+        table=marks.table,
+        without_reading=_WITHOUT_READING if marks.in_block else "",
+        keys=", ".join(f"({key})" for key in keys),
+        token=token,
+    )
 
 
 def _literal(key: str) -> str:
