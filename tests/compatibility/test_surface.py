@@ -13,8 +13,18 @@ LIVE = {line for line in RELEASED if line.startswith(("json ", "route ", "metric
 ONLY_ON_LINUX = {"file node-N/.state.claim", "metric ticketing_resident_bytes gauge"}
 
 
+def requires_less(line, current):
+    """Whether a function's last required arguments have become optional, which breaks no call."""
+    function, found, required = line.removesuffix(")").partition(" requires (")
+    names = required.split(", ")
+    return found and any(
+        f"{function}{found}{', '.join(names[:count])})" in current for count in range(len(names))
+    )
+
+
 def test_python_names_commands_exit_codes_and_config_keys_stay():
-    assert sorted(RELEASED - LIVE - set(static_surface())) == []
+    current = set(static_surface())
+    assert sorted(line for line in RELEASED - LIVE - current if not requires_less(line, current)) == []
 
 
 @pytest.mark.smoke
