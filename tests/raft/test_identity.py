@@ -70,9 +70,10 @@ def test_member_that_loses_acknowledged_entries_is_reported_and_ignored() -> Non
     assert driver.raft.commit_index == 4
     assert driver.raft.transfer(B, driver.now) == "rolled_back"
     assert {member for member, _ in only(AppendEntries, driver.wait(100 * MS))} == {C}
+    driver.raft.after_stall(100 * MS, driver.now)
     view = driver.raft.progress(B)
     assert view is not None
-    assert view.rolled_back
+    assert (view.rolled_back, view.heard_ns) == (True, 0)
 
 
 def test_response_to_an_earlier_round_proves_no_rollback() -> None:

@@ -2,13 +2,16 @@
 
 from collections import Counter
 
-from tests.raft.search.run import QUICK, explain, missed, run_seed
+import pytest
+
+from tests.raft.search.run import QUICK, SLOW, explain, missed, run_seed
 from ticketing.raft.replica import Replica
 
 
-def test_no_schedule_fails_and_every_departure_is_reached():
+@pytest.mark.parametrize("seeds", [QUICK, pytest.param(SLOW, marks=pytest.mark.slow)], ids=str)
+def test_no_schedule_fails_and_every_departure_is_reached(seeds):
     reached = Counter()
-    for seed in QUICK:
+    for seed in seeds:
         result = run_seed(seed)
         assert not result.failure, explain(seed)
         reached += result.reached

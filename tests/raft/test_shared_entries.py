@@ -7,8 +7,9 @@ one, could ask. It commits only what a later configuration proves to be committe
 import msgspec
 import pytest
 
-from tests.raft.driver import FIVE, THREE, A, B, C, Driver, commands
+from tests.raft.driver import FIVE, THREE, A, B, C, D, Driver, commands, leader
 from ticketing.raft.election import FUTILE_CAMPAIGNS
+from ticketing.raft.membership import with_learner
 from ticketing.raft.messages import (
     LogTail,
     PreVoteAnswer,
@@ -138,3 +139,12 @@ def test_version_1_4_reads_the_answer_and_sends_one_without_a_tail():
     with_tail, released = PreVoteAnswer(2, 3, False, LogTail(2, 2, commands(2))), Released(2, 3, False)
     assert msgspec.msgpack.decode(encode(with_tail), type=Released) == released
     assert encode(decode(msgspec.msgpack.encode(released))) == msgspec.msgpack.encode(released)
+
+
+def test_electable_voter_needs_the_terms_first_entry_and_the_committed_configuration():
+    assert Driver().raft.electable_from() == 0
+    driver = leader()
+    index = driver.raft.propose_configuration(ConfigurationChange(with_learner(THREE, D)), driver.now)
+    assert driver.raft.electable_from() == index - 1
+    driver.acknowledge(B)
+    assert driver.raft.electable_from() == index

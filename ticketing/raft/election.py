@@ -240,11 +240,11 @@ class Election:
     def _may_block(self, asker: Member) -> bool:
         """Return whether our newer log may keep out the only members that can reach a majority.
 
-        It cannot if we and the asker are two of three voters, and so a majority. A swap involves four members.
+        It cannot if we and the asker are a majority, as two of three voters are.
         """
         newest = self._replica.configurations.newest
-        involved = {*newest.voters, *newest.outgoing, self._replica.me, asker}
-        return self._campaigns >= FUTILE_CAMPAIGNS and len(involved) > 3
+        both = {self._replica.me: True, asker: True}
+        return self._campaigns >= FUTILE_CAMPAIGNS and outcome(newest, both) is not Vote.WON
 
     def _campaign_instead_of(self, lagging: Member, now_ns: int) -> None:
         """Campaign soon, because the first member to time out lacks entries, as a batched one usually does.

@@ -11,6 +11,7 @@ from tests.raft.search.progress import check_progress
 
 QUICK = range(300)
 """The seeds of `make test`."""
+SLOW = range(300, 1_000)
 
 
 class Result(NamedTuple):

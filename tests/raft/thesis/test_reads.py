@@ -232,3 +232,13 @@ def test_follower_stall_does_not_end_the_leader_lease() -> None:
     driver.now += 5_000 * MS
     driver.raft.after_stall(5_000 * MS, driver.now)
     assert not driver.pre_vote(C, 2, (1, 1))
+
+
+def test_response_to_a_forgotten_round_does_not_show_that_its_sender_is_alive() -> None:
+    driver = leader()
+    answered_ns = driver.raft.progress(C).answered_ns
+    for _ in range(70):
+        driver.wait(50 * MS)
+        driver.acknowledge(B)
+    driver.receive(C, AppendReply(2, 3, 2, 2))
+    assert driver.raft.progress(C).answered_ns == answered_ns

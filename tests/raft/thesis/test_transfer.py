@@ -4,9 +4,9 @@ import pytest
 
 from tests.raft.driver import FIVE, THREE, A, B, C, D, Driver, E, commands, leader, only, refusal_of
 from ticketing.raft.election import Role
-from ticketing.raft.membership import with_learner
+from ticketing.raft.membership import swapping, with_learner
 from ticketing.raft.messages import AppendEntries, PreVoteRequest, StaleTerm, TimeoutNow, VoteRequest
-from ticketing.raft.types import Configuration
+from ticketing.raft.types import Configuration, ConfigurationChange
 from ticketing.units import MS
 
 
@@ -126,3 +126,16 @@ def test_one_transfer_at_a_time() -> None:
     assert driver.raft.transfer(C, driver.now) == "transferring"
     assert driver.raft.transfer(B, driver.now) is None
     assert Driver().raft.transfer(B, 0) == "not_leader"
+
+
+@pytest.mark.parametrize("target", [B, C])
+def test_leader_that_is_removed_during_a_transfer_keeps_its_target(target) -> None:
+    driver = leader(with_learner(THREE, D))
+    driver.raft.propose_configuration(
+        ConfigurationChange(swapping(driver.raft.configuration, A, D)), driver.now
+    )
+    assert driver.raft.transfer(target, driver.now) is None
+    for _ in ("joint", "final"):
+        driver.acknowledge(*{B, C, D} - {target})
+    assert only(TimeoutNow, driver.acknowledge(target)) == [(target, TimeoutNow(2))]
+    assert driver.has_role(Role.FOLLOWER)
