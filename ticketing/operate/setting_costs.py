@@ -11,7 +11,7 @@ from ticketing.config.load import LoadedNode
 from ticketing.config.node_settings import restoring, settings_of
 from ticketing.deploy.cluster import STOP_MARGIN_S
 from ticketing.inputs.platforms import Platform
-from ticketing.node.state.initial import TOKENS_PER_S
+from ticketing.node.state.initial import FIRST_TOKEN_MAX, TOKENS_PER_S
 from ticketing.protocol.fields import AHEAD_MAX_S
 
 _MUST_MATCH_SAVED_STATE = ("cluster.delta_ms", "cluster.first_token", "cluster.recover_with")
@@ -58,6 +58,8 @@ def _other_costs(key: str, old: LoadedNode, new: LoadedNode, platform: Platform)
         yield (
             f"clients without allow_future_domain may refuse a first token above {accepted}, and once a new domain"
             " has used it, the fencing tokens can never be lowered"
+            + f"; no later domain can form once they reach {FIRST_TOKEN_MAX}"
+            * (after.cluster.first_token > FIRST_TOKEN_MAX // 2)
         )
     # A pod's grace period comes from the same manifest as its settings.
     if after.node.stop_wait_s > before.node.stop_wait_s and platform is not Platform.KUBERNETES:
