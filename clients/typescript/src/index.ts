@@ -21,6 +21,13 @@ export {
 } from "./core/errors.js";
 export type { Holder, KeyState } from "./core/state.js";
 export {
+  fencedTransaction,
+  type TransactionHook,
+  type TransactionOf,
+  type TransactionOptions,
+  type TransactionSource,
+} from "./fencing/block.js";
+export {
   advanceMarks,
   type Database,
   type Fenced,
@@ -30,14 +37,8 @@ export {
   NoTransactionError,
   type QueryFunction,
   StaleTokenError,
-} from "./fencing.js";
+} from "./fencing/marks.js";
 export type { TlsMode } from "./net/settings.js";
 export type * from "./options.js";
 export type { BrokerEvent, DetailedEvent, Logger } from "./runtime/telemetry.js";
 export { type ExtendOptions, type ReleaseOptions, Ticket } from "./ticket.js";
-export {
-  fencedTransaction,
-  type TransactionOf,
-  type TransactionOptions,
-  type TransactionSource,
-} from "./transaction.js";

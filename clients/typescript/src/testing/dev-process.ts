@@ -44,8 +44,8 @@ export class DevProcess {
         resolve(`\`ticketing dev\` exited (${signal ?? code}): ${stderr.trim()}`),
       );
     });
-    // A test that forgets to close the node must still end.
-    for (const handle of [child, ...(child.stdio as unknown as Socket[])]) handle.unref();
+    // A test that forgets to close the node must still end. In Bun, some pipes have no `unref`.
+    for (const handle of [child, ...(child.stdio as unknown as Socket[])]) handle.unref?.();
   }
 
   /** Resolves to the path of the node's `client.toml` once the node serves. */

@@ -1,14 +1,21 @@
 /** Fencing on PostgreSQL, with the same `ticketing_marks` table and row locks as the other libraries. */
 
-import { checkDuration, checkKeys, checkOptions, checkToken, invalid } from "./core/checks.js";
-import { quote } from "./core/errors.js";
-import { jsonFields } from "./core/json.js";
+import { checkDuration, checkKeys, checkOptions, checkToken, invalid } from "../core/checks.js";
+import { quote } from "../core/errors.js";
+import { jsonFields } from "../core/json.js";
 
 const IDLE_TIMEOUT_MS_MAX = 86_400_000;
-export const TRANSACTION_ID = "SELECT txid_current()::text AS value";
+const TRANSACTION_ID = "txid_current()::text";
 
-/** Runs a statement and returns the `value` of its first row. Numbers travel as text, because drivers convert a bigint differently. */
-type Read = (sql: string) => Promise<string | undefined>;
+/** Numbers travel as text, because drivers convert a bigint differently. */
+interface Row {
+  readonly value: string;
+  /** The transaction's id. */
+  readonly id?: string;
+}
+
+/** Runs a statement that returns at least one row. */
+export type Read = (sql: string) => Promise<readonly [Row, ...Row[]]>;
 type Rows = readonly unknown[] | { readonly rows: readonly unknown[] };
 
 /**
@@ -61,7 +68,11 @@ export class StaleTokenError extends Error {
     /** The highest token that has written. */
     readonly mark: bigint,
   ) {
-    super(`token ${token} for ${quote(key)} is stale: token ${mark} has already written; roll back`);
+    super(
+      `token ${token} for ${quote(key)} is stale: token ${mark} has already written; roll back. ` +
+        "If new holders are refused too, the mark may come from another cluster, as in a copied database; " +
+        "give each cluster its own marks table",
+    );
   }
 
   /** The fields and the message. The tokens become decimal strings. */
@@ -104,7 +115,10 @@ export async function advanceMarks(
   ticket: Fenced,
   options: FenceOptions = {},
 ): Promise<void> {
-  await fence(database, ticket, checkFenceOptions(options));
+  const fence = prepareFence(ticket, checkFenceOptions(options));
+  const read = reader(database);
+  await requireTransaction(read);
+  await fence(read);
 }
 
 export function checkFenceOptions(options: FenceOptions): CheckedOptions {
@@ -115,32 +129,39 @@ export function checkFenceOptions(options: FenceOptions): CheckedOptions {
   return { table, idleTimeoutMs };
 }
 
-/** Advances the marks, and returns the transaction's id. */
-export async function fence(
-  database: Database,
+export async function transactionId(read: Read): Promise<string> {
+  return (await read(`SELECT ${TRANSACTION_ID} AS value`))[0].value;
+}
+
+/** A query function hides its connection, so only the server can say whether two statements share a transaction. */
+export async function requireTransaction(read: Read): Promise<void> {
+  const first = await transactionId(read);
+  if (first !== (await transactionId(read))) throw new NoTransactionError();
+}
+
+/** Checks a ticket, and returns the function that advances its marks and resolves to the transaction's id. */
+export function prepareFence(
   ticket: Fenced,
   { table, idleTimeoutMs }: CheckedOptions,
-): ReturnType<Read> {
+): (read: Read) => Promise<string | undefined> {
   const token = checkToken(ticket?.token);
   const keys = markKeys(ticket);
-  const read = reader(database);
-
-  // A query function hides its connection, so only the server can say whether two statements share a transaction.
-  const transaction = await read(TRANSACTION_ID);
+  // These travel with the marks, because every round trip delays the next holder.
+  let columns = `${TRANSACTION_ID} AS id`;
   if (idleTimeoutMs !== undefined) {
-    await read(
-      `SELECT set_config('idle_in_transaction_session_timeout', '${Math.ceil(idleTimeoutMs)}', true) AS value`,
-    );
+    columns += `, set_config('idle_in_transaction_session_timeout', '${Math.ceil(idleTimeoutMs)}', true)`;
   }
-  if (transaction !== (await read(TRANSACTION_ID))) throw new NoTransactionError();
-
-  for (const key of keys) {
-    const text = literal(key);
-    const mark = await (ticket.shared ? lockMark(read, table, text) : raiseMark(read, table, text, token));
-    if (mark === undefined) throw unreadable();
-    if (BigInt(mark) > token) throw new StaleTokenError(key, token, BigInt(mark));
-  }
-  return transaction;
+  return async (read) => {
+    const marks: Row[] = [];
+    if (ticket.shared) for (const key of keys) marks.push(await lockMark(read, table, key, columns));
+    else marks.push(...(await raiseMarks(read, table, keys, token, columns)));
+    for (const [index, key] of keys.entries()) {
+      const mark = marks[index]?.value;
+      if (!mark) throw unreadable();
+      if (BigInt(mark) > token) throw new StaleTokenError(key, token, BigInt(mark));
+    }
+    return marks[0]?.id;
+  };
 }
 
 /**
@@ -152,34 +173,50 @@ function literal(text: string): string {
   return `E'${text.replace(/[^\w ./\u0080-\uffff-]/g, hex)}'::text`;
 }
 
-/** A key that nobody has written may have no row to lock, so its readers and writers meet at an advisory lock. */
-function lockUnwritten(lock: string, table: string, keySql: string): string {
-  return `SELECT count(${lock}(hashtextextended(${keySql}, 1)))::text AS value
-    WHERE NOT EXISTS (SELECT FROM ${table} WHERE key = ${keySql} AND token > 0)`;
-}
-
-function raiseMark(read: Read, table: string, keySql: string, token: bigint): ReturnType<Read> {
+/**
+ * Returns the marks in the order of `keys`. A key that nobody has written may have no row to lock, so its readers and
+ * writers meet at an advisory lock. A serializable writer always takes that lock, because a look at the table would
+ * conflict with the writers of other keys.
+ */
+function raiseMarks(
+  read: Read,
+  table: string,
+  keys: string[],
+  token: bigint,
+  columns: string,
+): ReturnType<Read> {
+  const awaitReaders = "pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL";
   return read(
     `INSERT INTO ${table} AS mark (key, token)
-      SELECT ${keySql}, ${token}::bigint FROM (${lockUnwritten("pg_advisory_xact_lock", table, keySql)}) AS readers
-      ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token) RETURNING token::text AS value`,
+      SELECT wanted.key, ${token}::bigint FROM (VALUES (${keys.map(literal).join("), (")})) AS wanted (key) WHERE CASE
+        WHEN current_setting('transaction_isolation') = 'serializable' THEN ${awaitReaders}
+        WHEN (SELECT known.token FROM ${table} AS known WHERE known.key = wanted.key) > 0 THEN true
+        ELSE ${awaitReaders} END
+      ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token)
+      RETURNING token::text AS value, ${columns}`,
   );
 }
 
-async function lockMark(read: Read, table: string, keySql: string): ReturnType<Read> {
-  await read(lockUnwritten("pg_advisory_xact_lock_shared", table, keySql));
-  // The row stops writers that take no advisory lock. Only one reader inserts it, or the others would wait for that
-  // one. At stricter isolation levels every reader inserts, which is how PostgreSQL detects an old snapshot.
-  await read(
-    `INSERT INTO ${table} (key, token) SELECT ${keySql}, 0 WHERE CASE
-      WHEN EXISTS (SELECT FROM ${table} WHERE key = ${keySql}) THEN false
-      WHEN current_setting('transaction_isolation') <> 'read committed' THEN true
-      ELSE pg_try_advisory_xact_lock(hashtextextended(${keySql}, 2)) END
-      ON CONFLICT (key) DO NOTHING RETURNING token::text AS value`,
+/**
+ * The inserted row stops writers that take no advisory lock. Only one reader inserts it, or the others would wait for
+ * that one. At stricter isolation levels every reader inserts, which is how PostgreSQL detects an old snapshot.
+ */
+async function lockMark(read: Read, table: string, key: string, columns: string): Promise<Row> {
+  const text = literal(key);
+  const locked = `(SELECT token::text FROM ${table} WHERE key = ${text} FOR SHARE)`;
+  const [mark] = await read(
+    `WITH ticketing_added AS (
+      INSERT INTO ${table} (key, token) SELECT ${text}, 0 WHERE CASE
+        WHEN current_setting('transaction_isolation') <> 'read committed' THEN true
+        WHEN EXISTS ${locked} THEN false
+        WHEN pg_advisory_xact_lock_shared(hashtextextended(${text}, 1)) IS NOT NULL
+          THEN pg_try_advisory_xact_lock(hashtextextended(${text}, 2)) END
+      ON CONFLICT (key) DO NOTHING RETURNING token)
+    SELECT COALESCE((SELECT token::text FROM ticketing_added), ${locked}, '') AS value, ${columns}`,
   );
-  return read(
-    `SELECT COALESCE((SELECT token FROM ${table} WHERE key = ${keySql} FOR SHARE), 0)::text AS value`,
-  );
+  if (mark.value) return mark;
+  // A writer may have committed the first mark after that statement took its snapshot.
+  return (await read(`SELECT COALESCE(${locked}, '0') AS value, ${columns}`))[0];
 }
 
 /** All libraries lock the rows in UTF-8 byte order, so that overlapping key sets cannot deadlock. */
@@ -189,7 +226,7 @@ function markKeys({ keys, slot }: Fenced): string[] {
     .sort((one, other) => Buffer.compare(Buffer.from(one), Buffer.from(other)));
 }
 
-function runner(database: Database): (sql: string) => PromiseLike<unknown> {
+function runner(database: Database, refusal: () => Error): (sql: string) => PromiseLike<unknown> {
   const { query, raw, execute } = (database ?? {}) as Record<string, unknown>;
   // A Knex transaction is also a function, which starts a query on a table.
   if (typeof database === "function") {
@@ -198,19 +235,16 @@ function runner(database: Database): (sql: string) => PromiseLike<unknown> {
   if (typeof query === "function") return (sql) => query.call(database, sql, []);
   const method = raw ?? execute;
   if (typeof method === "function") return (sql) => method.call(database, sql);
-  throw unreadable();
+  throw refusal();
 }
 
-export function reader(database: Database): Read {
-  const run = runner(database);
+export function reader(database: Database, refusal = unreadable): Read {
+  const run = runner(database, refusal);
   return async (sql) => {
     const result = await run(sql);
     const rows: unknown = Array.isArray(result) ? result : (result as { rows?: unknown } | undefined)?.rows;
-    if (!Array.isArray(rows)) throw unreadable();
-    if (rows.length === 0) return undefined;
-    const value: unknown = rows[0]?.value;
-    if (typeof value !== "string") throw unreadable();
-    return value;
+    if (!Array.isArray(rows) || typeof rows[0]?.value !== "string") throw unreadable();
+    return rows as [Row, ...Row[]];
   };
 }
 

@@ -1,0 +1,215 @@
+/** How each driver runs a transaction. They are recognised by their shape, so the package depends on none. */
+
+import { invalid } from "../core/checks.js";
+import { InvalidInputError, messageOf } from "../core/errors.js";
+import { Guard, type Holder } from "./guard.js";
+import { type Database, type Read, reader, requireTransaction } from "./marks.js";
+import { ConnectionErrors, isIdle, type PgClient } from "./pg.js";
+
+interface OpenTransaction {
+  /** What the work writes with. */
+  readonly transaction: unknown;
+  readonly read: Read;
+  readonly guard: Guard | undefined;
+}
+
+export type Body<T = unknown> = (open: OpenTransaction) => Promise<T>;
+export type Transact = (body: Body, holder: Holder) => Promise<void>;
+
+/** The members by which the drivers and their transactions differ. */
+export interface Driver {
+  transaction?(run: (transaction: Driver) => Promise<unknown>): PromiseLike<unknown>;
+  connect?(): Promise<PgClient>;
+  /** A `pg` pool. */
+  readonly totalCount?: number;
+  /** A Knex transaction. */
+  readonly isTransaction?: boolean;
+  /** A transaction of Knex or Drizzle. */
+  readonly rollback?: unknown;
+  /** What a Drizzle database sends its statements to. */
+  readonly $client?: Driver;
+  /** The connection of a Drizzle transaction, and its number of savepoints. */
+  readonly session?: { readonly client?: PgClient };
+  readonly nestedIndex?: number;
+  /** A TypeORM entity manager. */
+  readonly queryRunner?: QueryRunner;
+}
+
+interface KnexTransaction {
+  readonly client: { acquireConnection(): Promise<PgClient> };
+  readonly parentTransaction?: unknown;
+  isCompleted(): boolean;
+  commit(value: unknown): unknown;
+  rollback(error: unknown): unknown;
+}
+
+interface QueryRunner {
+  readonly isTransactionActive: boolean;
+  readonly transactionDepth: number;
+  readonly databaseConnection?: PgClient;
+  commitTransaction(): Promise<void>;
+  release(): Promise<void>;
+}
+
+const TRANSACTION_START = "SELECT transaction_timestamp()::text AS value";
+
+/** The single connections of running calls. Two calls on one of them would share a transaction. */
+const inUse = new WeakSet<object>();
+/** The hooks whose statements were seen to share a transaction. A mistake in a hook shows at its first call. */
+const verified = new WeakSet<object>();
+
+export function transactor(driver: Driver): Transact {
+  if (typeof driver.transaction === "function")
+    return (body, holder) => inOrmTransaction(driver as Required<Driver>, body, holder);
+  if (typeof driver.connect === "function")
+    return (body, holder) => inPgTransaction(driver as Required<Driver>, body, holder);
+  throw unknownDatabase();
+}
+
+async function inPgTransaction(driver: Required<Driver>, body: Body, holder: Holder): Promise<void> {
+  const pooled = isPool(driver);
+  const client = pooled ? await driver.connect() : (driver as unknown as PgClient);
+  const errors = new ConnectionErrors(client);
+  const guard = Guard.attach(client, holder);
+  let begun = false;
+  const read = reader(async (sql) => {
+    if (!begun) {
+      begun = true;
+      const results = await client.query(guard ? `BEGIN; ${sql}` : "BEGIN");
+      // A test tool that replaces BEGIN with a savepoint drops the rest.
+      if (guard && Array.isArray(results)) return results[1];
+    }
+    return client.query(sql, []);
+  });
+  try {
+    await body({ transaction: client, read, guard }).finally(() => guard?.endWork());
+    await client.query("COMMIT");
+  } catch (error) {
+    if (begun) await client.query("ROLLBACK").catch(errors.note);
+    throw error;
+  } finally {
+    await guard?.finish();
+    if (pooled) client.release(errors.first !== undefined);
+    errors.stop();
+  }
+}
+
+async function inOrmTransaction(orm: Required<Driver>, body: Body, holder: Holder): Promise<void> {
+  let guard: Guard | undefined;
+  let errors: ConnectionErrors | undefined;
+  let restore: (() => void) | undefined;
+  try {
+    await orm.transaction(async (transaction) => {
+      const read = reader(transaction as Database, unknownDatabase);
+      const client = await connectionOf(transaction);
+      // Knex and TypeORM listen on their connections themselves, but Drizzle does not.
+      if (typeof client?.on === "function") errors = new ConnectionErrors(client);
+      guard = Guard.attach(client, holder);
+      if (guard && transaction.isTransaction) guardKnex(transaction as KnexTransaction, guard);
+      if (transaction.queryRunner) restore = guardTypeOrm(transaction.queryRunner, guard, holder);
+      if (!guard && !verified.has(orm)) {
+        await requireTransaction(read);
+        verified.add(orm);
+      }
+      return body({ transaction, read, guard }).finally(() => guard?.endWork());
+    });
+    guard?.requireCommitted();
+  } catch (error) {
+    throw guard?.refusal ?? error;
+  } finally {
+    await guard?.finish();
+    errors?.stop();
+    restore?.();
+  }
+}
+
+/** Returns the connection that an ORM's transaction owns. A hook may pass a savepoint, which owns none. */
+async function connectionOf(transaction: Driver): Promise<PgClient | undefined> {
+  const { queryRunner, session, nestedIndex, isTransaction } = transaction;
+  if (queryRunner) return queryRunner.transactionDepth > 1 ? undefined : queryRunner.databaseConnection;
+  if (!isTransaction) return nestedIndex ? undefined : session?.client;
+  const knex = transaction as Partial<KnexTransaction>;
+  // After a failed BEGIN, Knex gives the connection back and still calls the function.
+  return knex.parentTransaction || knex.isCompleted?.() ? undefined : knex.client?.acquireConnection();
+}
+
+/** Knex gives the connection back after either of these methods, even if the statement fails. */
+function guardKnex(transaction: KnexTransaction, guard: Guard): void {
+  const { commit, rollback } = transaction;
+  transaction.commit = (value) => {
+    guard.refuseEarlyCommit();
+    return commit(value);
+  };
+  transaction.rollback = (error) => guard.endWork().then(() => rollback(error));
+}
+
+/** Keeps TypeORM's subscribers from falsifying the result. Returns the function that restores the runner. */
+function guardTypeOrm(runner: QueryRunner, guard: Guard | undefined, holder: Holder): () => void {
+  const { commitTransaction, release } = runner;
+  // TypeORM throws the error of an `afterTransactionCommit` subscriber, which a caller would take for a failed commit.
+  runner.commitTransaction = async () => {
+    const wasActive = runner.isTransactionActive;
+    try {
+      await commitTransaction.call(runner);
+    } catch (error) {
+      if (!wasActive || runner.isTransactionActive) throw error;
+      holder.warn(`the fenced transaction is committed, but a subscriber failed: ${messageOf(error)}`);
+    }
+  };
+  // If a `beforeTransactionRollback` subscriber fails, TypeORM gives the connection back without a rollback.
+  runner.release = async () => {
+    await guard?.finish();
+    await release.call(runner);
+  };
+  return () => Object.assign(runner, { commitTransaction, release });
+}
+
+function isPool(driver: Driver): boolean {
+  return typeof driver.totalCount === "number";
+}
+
+/** Refuses a database that is in a transaction, and returns the function that ends this call's use of it. */
+export async function claim(driver: Driver): Promise<() => void> {
+  const single = singleConnection(driver);
+  if (single && inUse.has(single)) throw inTransaction();
+  if (single) inUse.add(single);
+  const free = () => single && inUse.delete(single);
+  await requireIdle(driver).catch((error) => {
+    free();
+    throw error;
+  });
+  return free;
+}
+
+/** A pool costs no statement, so the callers that a rush refuses do not reach the database. */
+export async function requireIdle(driver: Driver): Promise<void> {
+  if (driver.isTransaction || driver.rollback || driver.queryRunner?.isTransactionActive)
+    throw inTransaction();
+  const single = singleConnection(driver);
+  if (!single || isIdle(single)) return;
+  const read = reader(single as Database);
+  const [began] = await read(TRANSACTION_START);
+  if (began.value === (await read(TRANSACTION_START))[0].value) throw inTransaction();
+}
+
+function singleConnection(driver: Driver): Driver | undefined {
+  const source = driver.transaction ? driver.$client : driver;
+  return typeof source?.connect === "function" && !isPool(source) ? source : undefined;
+}
+
+function inTransaction(): Error {
+  return new InvalidInputError(
+    "database",
+    "(already in a transaction, whose commit would come after the release)",
+    "a pool or an idle connection",
+    "in a transaction of your own, use advanceMarks",
+  );
+}
+
+export function unknownDatabase(): Error {
+  return invalid(
+    "database",
+    {},
+    "a pg pool or client, a Knex instance, a Drizzle database, a TypeORM data source, or a TransactionHook for another ORM",
+  );
+}

@@ -1,0 +1,78 @@
+/** What the block needs from a connection of the `pg` package. */
+
+import type { EventEmitter } from "node:events";
+import { connect, type Socket } from "node:net";
+import { within } from "../runtime/waiting.js";
+
+const CANCEL_MS = 5000;
+const CANCEL_REQUEST_CODE = 80_877_102;
+
+export interface PgResult {
+  readonly rows: unknown[];
+}
+
+export interface PgClient extends Pick<EventEmitter, "on" | "off"> {
+  query(...parameters: unknown[]): Promise<PgResult>;
+  release(destroy: boolean): void;
+}
+
+/** The JavaScript client. Unlike the native one or a wrapper, it shows the server's messages. */
+export interface WireClient extends PgClient {
+  readonly connection: EventEmitter & { readonly stream: Socket };
+  readonly readyForQuery: boolean;
+  readonly host: string;
+  readonly port: number;
+  readonly processID: number;
+  readonly secretKey: number;
+  /** Older versions lack this. */
+  getTransactionStatus?(): string | null;
+}
+
+export function isWireClient(client: unknown): client is WireClient {
+  const { connection, processID } = Object(client);
+  return typeof connection?.prependListener === "function" && typeof processID === "number";
+}
+
+/** Whether the client knows, without a round trip, that it is outside a transaction. */
+export function isIdle(client: unknown): boolean {
+  return isWireClient(client) && client.readyForQuery && client.getTransactionStatus?.() === "I";
+}
+
+/**
+ * Asks the server to stop the client's running statement. Closing the client would not do that, so the statement would
+ * keep its locks. Resolves to false if the request may still arrive, and hit a later statement.
+ */
+export async function cancelStatement(client: WireClient): Promise<boolean> {
+  const { host, port } = client;
+  const request = Buffer.alloc(16);
+  for (const [index, word] of [16, CANCEL_REQUEST_CODE, client.processID, client.secretKey].entries()) {
+    request.writeInt32BE(word | 0, index * 4);
+  }
+  const { remoteAddress = host, remotePort = port } = client.connection.stream;
+  const socket = host.startsWith("/")
+    ? connect(`${host}/.s.PGSQL.${port}`)
+    : connect(remotePort, remoteAddress);
+  // The server's only answer is to close the connection.
+  const handled = new Promise<boolean>((resolve) => socket.on("close", (failed) => resolve(!failed)));
+  socket.on("error", () => {}).resume();
+  socket.write(request);
+  return within(CANCEL_MS, handled, () => false).finally(() => socket.destroy());
+}
+
+/** Without a listener, pg ends the process when the idle timeout closes a connection. The next statement fails anyway. */
+export class ConnectionErrors {
+  /** Why the connection broke. Later errors only say that it has. */
+  first: Error | undefined;
+  readonly note = (error: Error): void => {
+    this.first ??= error;
+  };
+
+  constructor(private readonly client: PgClient) {
+    client.on("error", this.note);
+  }
+
+  /** A broken connection keeps its listener, because it can report further errors while it closes. */
+  stop(): void {
+    if (!this.first) this.client.off("error", this.note);
+  }
+}
