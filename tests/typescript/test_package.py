@@ -6,6 +6,7 @@ These tests are in one file so that one process installs the package once.
 import contextlib
 import io
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -17,13 +18,14 @@ import psycopg
 import pytest
 
 from tests.examples.service import SERVICES, ServiceChecks, assert_quoted
-from tests.support import fenced_sales, runbook
-from tests.support.fenced_sales import FencedSaleChecks
+from tests.examples.shop_rush import Shop, check_oversells, check_rush
+from tests.fencing.contract import Contract, Driver, ProcessSeller
+from tests.support import runbook
 from tests.support.fenced_writes import until_one_transaction_waits
 from tests.support.needs import missing
 from tests.support.new_user import PROJECT
 from tests.support.packages import run, run_on_a_cluster
-from tests.typescript.guide import GUIDE, LIBRARY
+from tests.typescript.guide import GUIDE, LIBRARY, SHOP
 from ticketing.fencing import StaleTokenError, advance_marks, create_marks
 from ticketing.testing import TemporaryNode
 
@@ -73,21 +75,42 @@ def test_the_live_tests_pass(built, node):
     assert "# fail 0" in run("node", *options, *files, cwd=LIBRARY)
 
 
+def prisma(project, *arguments, package="prisma", env=os.environ):
+    """Run Prisma's command without its downloads and its check for updates."""
+    engines = ("PRISMA_SCHEMA_ENGINE_BINARY", "PRISMA_QUERY_ENGINE_LIBRARY")
+    env = env | {"CHECKPOINT_DISABLE": "1"} | dict.fromkeys(engines, shutil.which("false"))
+    run("node", f"node_modules/{package}/build/index.js", *arguments, cwd=project, env=env)
+
+
+def migrate(project, *arguments, without="", env=os.environ):
+    """Migrate to the shop's schema. Only Prisma 6 can do so without a native engine, and it needs a `url`."""
+    schema = (SHOP / "prisma/schema.prisma").read_text().replace(without, "")
+    (project / "prisma/6.prisma").write_text(schema.replace("db {", 'db {\nurl = env("DATABASE_URL")'))
+    options = ("--config", "wasm-migrations.mjs", "--schema", "prisma/6.prisma")
+    prisma(project, *arguments, *options, package="prisma6", env=env)
+
+
 @pytest.fixture(scope="module")
 def examples(project):
-    """Save the guide's examples, and compile them in strict mode against the installed declarations."""
+    """Save the guide's examples and the shop, and compile them in strict mode against the installed declarations."""
     for name, (source, _) in EXAMPLES.items():
         (project / name).write_text(source)
-    # Drizzle's own declarations do not compile.
-    run(*TSC, "--skipLibCheck", "orms.mts", cwd=project)
-    run(*TSC, *(name for name in EXAMPLES if name.endswith(".mts") and name != "orms.mts"), cwd=project)
+    shutil.copytree(INSTALLED, project, dirs_exist_ok=True)
+    shutil.copytree(SHOP / "prisma", project / "prisma", dirs_exist_ok=True)
+    shutil.copy(SHOP / "prisma.config.ts", project)
+    prisma(project, "generate")
+    typed = {name for name in EXAMPLES if name.endswith(".mts")}
+    with_orms = {name for name in typed if re.search("drizzle|kysely|typeorm", EXAMPLES[name][0])}
+    # The ORMs' own declarations do not all compile.
+    run(*TSC, "--skipLibCheck", *with_orms, shutil.copy(SHOP / "shop.mts", project), cwd=project)
+    run(*TSC, *typed - with_orms, cwd=project)
     return project
 
 
 @pytest.mark.parametrize("name", [name for name, (_, output) in EXAMPLES.items() if output])
 def test_an_example_prints_what_the_guide_says(examples, node, name, request):
     source, output = EXAMPLES[name]
-    if '"pg"' in source:
+    if "marksSchema" in source:
         request.getfixturevalue("database")
     assert run("node", name.replace(".mts", ".mjs"), cwd=examples) == output
 
@@ -278,14 +301,15 @@ def python(database):
         yield connection
 
 
-def fence(token, keys=("seat",), *, shared=False, options="{}"):
+def fence(token, keys):
     """Return the JavaScript that begins a transaction and fences it."""
-    ticket = f"{{ keys: {json.dumps(keys)}, token: {token}n, shared: {json.dumps(shared)} }}"
-    return f"await db.query('BEGIN'); await advanceMarks(db, {ticket}, {options});"
+    return (
+        f"await db.query('BEGIN'); await advanceMarks(db, {{ keys: {json.dumps(keys)}, token: {token}n }});"
+    )
 
 
-def grant(token, keys=("seat",), *, shared=False):
-    return SimpleNamespace(keys=keys, token=token, slot=None, shared=shared)
+def grant(token, keys):
+    return SimpleNamespace(keys=keys, token=token, slot=None, shared=False)
 
 
 def until_a_transaction_waits():
@@ -317,32 +341,6 @@ def test_each_language_rejects_the_others_stale_holder(script, python, node, in_
     assert script(write) == "StaleTokenError"
 
 
-@pytest.mark.parametrize("written", [False, True])
-def test_readers_share_a_mark_and_block_the_other_languages_writer(script, python, written):
-    if written:
-        advance_marks(python, grant(1))
-        python.commit()
-    with ThreadPoolExecutor(1) as thread:
-        # Python inserts any missing row and rolls it back, so only the TypeScript reader's own locks remain.
-        advance_marks(python, grant(2, shared=True))
-        assert script(fence(3, shared=True)) is None
-        python.rollback()
-        writer = thread.submit(advance_marks, python, grant(4))
-        until_a_transaction_waits()
-        assert script("await db.query('COMMIT')") is None
-        writer.result(60)
-        python.rollback()
-
-        assert script(fence(5, shared=True)) is None
-        advance_marks(python, grant(6, shared=True))
-        assert script("await db.query('ROLLBACK')") is None
-        writer = thread.submit(script, fence(7) + "await db.query('COMMIT')")
-        until_a_transaction_waits()
-        python.commit()
-        assert writer.result(60) is None
-    assert script(fence(5, shared=True)) == "StaleTokenError"
-
-
 @pytest.mark.parametrize("schema", MARKS["schemas"]["postgresql"], ids=["own", "varchar"])
 @pytest.mark.parametrize("runner", ["trx", "(sql, values) => trx.raw(sql, values)"], ids=["knex", "function"])
 def test_the_shared_vectors_give_the_same_marks(script, python, schema, runner):
@@ -371,12 +369,6 @@ def test_key_sets_lock_their_marks_in_byte_order(script, python):
         assert writer.result(60) is None
 
 
-def test_the_idle_timeout_frees_the_mark_of_a_frozen_holder(script, python):
-    assert script(fence(1, options="{ idleTimeoutMs: 2000 }")) is None
-    advance_marks(python, grant(2))
-    assert script("await db.query('COMMIT')") is not None
-
-
 def test_any_query_function_works_but_only_in_a_transaction(script, python):
     create_marks(python, table="other")
     python.commit()
@@ -391,31 +383,82 @@ def test_any_query_function_works_but_only_in_a_transaction(script, python):
     assert python.execute("SELECT * FROM other").fetchall() == [("seat", top)]
 
 
-class TestTransaction(FencedSaleChecks):
-    drivers = ("pool", "client", "knex", "drizzle", "typeorm")
-    single_connections = ("client",)
+ONE_INTERRUPT = dict.fromkeys(("timeout", "signal"), "Node has only the AbortSignal, which `cancel` tests")
+NO_HOOKS = ONE_INTERRUPT | {"hooks": "the driver has no commit hooks"}
+BEHIND_A_HOOK = ONE_INTERRUPT | dict.fromkeys(
+    ("hooks", "commit", "rollback", "outer", "query_timeout"),
+    "a TransactionHook hides the connection, as the guide says",
+)
 
-    @pytest.fixture(params=drivers)
-    def driver(self, request):
-        return request.param
 
-    @pytest.fixture
-    def seller_command(self, project):
-        return ["node", shutil.copy(INSTALLED / "seller.mjs", project)]
+class TestContract(Contract):
+    drivers = (
+        Driver("pool", pooled=True, added_trips=0, lacks=NO_HOOKS),
+        Driver("client", added_trips=0, lacks=NO_HOOKS),
+        Driver("knex", pooled=True, lacks=NO_HOOKS),
+        Driver("drizzle", pooled=True, lacks=NO_HOOKS),
+        Driver("typeorm", pooled=True, lacks=ONE_INTERRUPT),
+        Driver("prisma", pooled=True, added_trips=2, lacks=BEHIND_A_HOOK),
+        Driver("sequelize", pooled=True, added_trips=2, lacks=BEHIND_A_HOOK),
+        Driver("kysely", pooled=True, added_trips=2, lacks=BEHIND_A_HOOK),
+    )
 
-    def test_a_sale_stands_although_a_subscriber_fails_after_the_commit(
-        self, seller_command, shop, postgres, db
-    ):
-        with fenced_sales.started([*seller_command, "typeorm-subscriber"], shop.config, postgres) as seller:
-            token = seller.begin()
-            answers = [seller.ask("return")]
-            assert "committed" in answers[0]
-            answers.append(seller.hear())
-        assert sorted(answers) == [
-            "committed",
-            "the fenced transaction is committed, but a subscriber failed: no mail",
-        ]
-        assert fenced_sales.sales(db) == [token]
+    @pytest.fixture(scope="class")
+    @classmethod
+    def seller(cls, examples):
+        with ProcessSeller(["node", "seller.mjs"], cwd=examples) as seller:
+            yield seller
+
+
+def test_the_block_copes_with_the_habits_of_each_driver(examples, database):
+    assert "# fail 0" in run("node", "--test-reporter=tap", "block.mjs", cwd=examples)
+
+
+@pytest.mark.parametrize("tool", ["prisma", "drizzle"])
+def test_a_migration_keeps_the_marks_only_as_the_guide_declares_them(examples, python, tool):
+    def push(*, declared):
+        if tool == "prisma":
+            (model,) = (source for language, source in GUIDE if language == "prisma")
+            options = ("--skip-generate", "--accept-data-loss")
+            migrate(examples, "db", "push", *options, without="" if declared else model)
+        else:
+            (examples / "pushed.ts").write_text(EXAMPLES["schema.mts"][0] if declared else "")
+            options = ("--dialect=postgresql", "--schema=pushed.ts", "--url", os.environ["DATABASE_URL"])
+            run("node_modules/.bin/drizzle-kit", "push", "--force", *options, cwd=examples)
+
+    def write(token):
+        with python.transaction():
+            advance_marks(python, grant(token, ["seat"]))
+
+    with python.transaction():
+        create_marks(python)
+    write(2)
+    push(declared=True)
+    with pytest.raises(StaleTokenError):
+        write(1)
+    push(declared=False)
+    with python.transaction():
+        assert python.execute("SELECT to_regclass('ticketing_marks')").fetchone() == (None,)
+    push(declared=True)
+    write(2**62 - 1)
+
+
+def prisma_shop(project, program):
+    return Shop(
+        start=lambda env: [shutil.which("node"), program],
+        migrate=lambda env: migrate(project, "migrate", "deploy", env=env),
+        cwd=project,
+    )
+
+
+def test_the_prisma_shop_sells_each_seat_once(examples, tmp_path):
+    check_rush(prisma_shop(examples, "shop.mjs"), tmp_path)
+
+
+def test_the_prisma_shop_oversells_without_its_lock(examples, tmp_path):
+    source = (examples / "shop.mjs").read_text()
+    (examples / "unlocked.mjs").write_text(source.replace("`seat:${id}`", "crypto.randomUUID()"))
+    check_oversells(prisma_shop(examples, "unlocked.mjs"), tmp_path)
 
 
 def test_the_sample_for_node_redlock_prints_what_the_page_says(project, node):

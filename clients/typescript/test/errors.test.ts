@@ -3,6 +3,7 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
+import * as library from "../src/index.js";
 import { httpStatus, LockTimeoutError, StaleTokenError, TicketError } from "../src/index.js";
 import { fakeTicket } from "../src/testing/index.js";
 import { connect } from "./model-cluster.js";
@@ -39,6 +40,24 @@ test("the status is not in an error's JSON, and a program can still set its own"
   const replaced = new LockTimeoutError("held").httpStatus;
   Object.defineProperty(TicketError.prototype, "httpStatus", original);
   assert.equal(replaced, 418);
+});
+
+test("every public error can be logged as JSON, and cloned", () => {
+  const errors = [
+    new library.InvalidInputError("key", "", "a key"),
+    new library.LeaseLostError("key", 1n),
+    new LockTimeoutError("held"),
+    new library.NoTransactionError(),
+    new StaleTokenError("key", 1n, 2n),
+    new TicketError("closed", "closed", { cause: new StaleTokenError("key", 1n, 2n) }),
+  ];
+  assert.deepEqual(
+    errors.map((error) => JSON.parse(JSON.stringify({ error })).error.name),
+    Object.keys(library)
+      .filter((name) => name.endsWith("Error"))
+      .sort(),
+  );
+  for (const error of errors) assert.equal(structuredClone(error).message, error.message);
 });
 
 test("a long lease is refused with its remedy", async (context) => {

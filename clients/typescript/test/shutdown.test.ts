@@ -203,6 +203,24 @@ test("a drain that ends a leader's wait for another lock is a clean stop, also i
   assert.ok(warnings.some((line) => line.endsWith("no order")));
 });
 
+for (const checks of [true, false]) {
+  test(`a leader that retries its wait ${checks ? "stops cleanly with" : "fails without"} a look at its signal`, async (context) => {
+    const { broker } = await connect(context);
+    await using _busy = await broker.lock("busy");
+    const election = broker.lead("key", {}, async (_ticket, signal) => {
+      let cause: unknown;
+      for (let attempt = 0; attempt < 3; attempt++) {
+        if (checks) signal.throwIfAborted();
+        const order = broker.lock("busy", { waitMs: Infinity });
+        broker.drain(Infinity);
+        cause = await order.catch((error) => error);
+      }
+      throw new Error("no order", { cause });
+    });
+    await assert.rejects(election, (error: Error) => !error.cause === checks);
+  });
+}
+
 for (const name of ["AbortError", "TimeoutError"]) {
   const clean = name === "AbortError";
   test(`another signal's ${name} is ${clean ? "a clean stop" : "a failure"}`, async (context) => {

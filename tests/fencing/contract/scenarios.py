@@ -184,7 +184,7 @@ def body_ends_the_transaction(shop, method):
     error = until(lambda: shop.seller.peek("ended"), "the call ends").get("error", "")
     assert 0 not in shop.db.sales()
     admitted = method == "commit" and re.search(r"(is|are|was|were|be|been) (committed|stored)", error)
-    shop.check(sold=False, cause="commit|roll|ended|forbidden", in_doubt=bool(admitted))
+    shop.check(sold=False, cause="commit|roll|ended|already complete|forbidden", in_doubt=bool(admitted))
 
 
 # --- The wait for the lock

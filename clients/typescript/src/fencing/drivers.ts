@@ -28,8 +28,9 @@ export interface Driver {
   readonly rollback?: unknown;
   /** What a Drizzle database sends its statements to. */
   readonly $client?: Driver;
-  /** The connection of a Drizzle transaction, and its number of savepoints. */
-  readonly session?: { readonly client?: PgClient };
+  /** The pool of a Drizzle database, or the connection of its transaction. */
+  readonly session?: { client?: PgClient };
+  /** The number of savepoints around a Drizzle transaction. */
   readonly nestedIndex?: number;
   /** A TypeORM entity manager. */
   readonly queryRunner?: QueryRunner;
@@ -99,7 +100,7 @@ async function inOrmTransaction(orm: Required<Driver>, body: Body, holder: Holde
   let errors: ConnectionErrors | undefined;
   let restore: (() => void) | undefined;
   try {
-    await orm.transaction(async (transaction) => {
+    await ormTransaction(orm, async (transaction) => {
       const read = reader(transaction as Database, unknownDatabase);
       const client = await connectionOf(transaction);
       // Knex and TypeORM listen on their connections themselves, but Drizzle does not.
@@ -123,6 +124,43 @@ async function inOrmTransaction(orm: Required<Driver>, body: Body, holder: Holde
   }
 }
 
+/** If a connection breaks during BEGIN, Drizzle lets its error end the process, and never gives it back to the pool. */
+async function ormTransaction(
+  orm: Required<Driver>,
+  run: (transaction: Driver) => Promise<unknown>,
+): Promise<unknown> {
+  const { session, $client: pool } = orm;
+  const own = session?.client;
+  if (!own || own !== pool || !isPool(pool)) return orm.transaction(run);
+  let beginning: { release: PgClient["release"]; errors: ConnectionErrors } | undefined;
+  const connect = async () => {
+    const client = await (pool as Required<Driver>).connect();
+    beginning = { release: client.release.bind(client), errors: new ConnectionErrors(client) };
+    return client;
+  };
+  let ended: PromiseLike<unknown>;
+  // Drizzle asks for the connection before it first awaits, so no other call sees this pool.
+  session.client = Object.create(pool, { connect: { value: connect } });
+  try {
+    ended = orm.transaction((transaction) => {
+      beginning?.errors.stop();
+      beginning = undefined;
+      return run(transaction);
+    });
+  } finally {
+    session.client = own;
+  }
+  try {
+    return await ended;
+  } finally {
+    try {
+      beginning?.release(true);
+    } catch {
+      // A version of Drizzle without this fault has released it already.
+    }
+  }
+}
+
 /** Returns the connection that an ORM's transaction owns. A hook may pass a savepoint, which owns none. */
 async function connectionOf(transaction: Driver): Promise<PgClient | undefined> {
   const { queryRunner, session, nestedIndex, isTransaction } = transaction;
@@ -130,7 +168,7 @@ async function connectionOf(transaction: Driver): Promise<PgClient | undefined> 
   if (!isTransaction) return nestedIndex ? undefined : session?.client;
   const knex = transaction as Partial<KnexTransaction>;
   // After a failed BEGIN, Knex gives the connection back and still calls the function.
-  return knex.parentTransaction || knex.isCompleted?.() ? undefined : knex.client?.acquireConnection();
+  return knex.parentTransaction || knex.isCompleted?.() ? undefined : knex.client?.acquireConnection?.();
 }
 
 /** Knex gives the connection back after either of these methods, even if the statement fails. */

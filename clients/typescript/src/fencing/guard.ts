@@ -22,7 +22,7 @@ export interface Holder {
 
 type Callback = (error: unknown, result?: PgResult) => void;
 
-const QUERY_CANCELED = "57014";
+const WARNING = "01000";
 const EXPECTED = "a function that neither commits nor rolls back";
 
 export function endedByWork(committed: boolean): Error {
@@ -48,8 +48,7 @@ export class Guard {
   #lastError: Error | undefined;
   #ended = false;
   #committed = false;
-  /** A cancellation has ended the commit's wait for a synchronous standby, so a failover could still lose it. */
-  #unreplicated = false;
+  #warned = false;
 
   /** Returns undefined for a client that does not show the server's messages. */
   static attach(client: unknown, holder: Holder): Guard | undefined {
@@ -110,7 +109,7 @@ export class Guard {
       this.#ended ||= this.#committed;
     },
     notice: ({ code }: { code: string }) => {
-      this.#unreplicated ||= code === QUERY_CANCELED;
+      this.#warned ||= code === WARNING;
     },
     errorMessage: (error: Error) => {
       if (this.#status !== "E") this.#lastError = error;
@@ -162,9 +161,11 @@ export class Guard {
       await this.#send(sql);
       this.#committed = this.#lastTag !== "ROLLBACK";
     } catch (error) {
+      this.#warned = false;
       // A COMMIT goes on after `query_timeout`. Its outcome arrives before the answer to the next statement.
       await this.#force("ROLLBACK", error);
-      if (!this.#committed || this.#unreplicated) throw error;
+      // The server warns if the cancellation has ended its wait for a standby. A failover could lose that commit.
+      if (!this.#committed || this.#warned) throw error;
     } finally {
       this.#leave();
     }

@@ -176,7 +176,7 @@ function literal(text: string): string {
 /**
  * Returns the marks in the order of `keys`. A key that nobody has written may have no row to lock, so its readers and
  * writers meet at an advisory lock. A serializable writer always takes that lock, because a look at the table would
- * conflict with the writers of other keys.
+ * conflict with the writers of other keys. The look locks the row, so that pruning cannot remove it meanwhile.
  */
 function raiseMarks(
   read: Read,
@@ -190,7 +190,8 @@ function raiseMarks(
     `INSERT INTO ${table} AS mark (key, token)
       SELECT wanted.key, ${token}::bigint FROM (VALUES (${keys.map(literal).join("), (")})) AS wanted (key) WHERE CASE
         WHEN current_setting('transaction_isolation') = 'serializable' THEN ${awaitReaders}
-        WHEN (SELECT known.token FROM ${table} AS known WHERE known.key = wanted.key) > 0 THEN true
+        WHEN (SELECT true FROM ${table} AS known WHERE known.key = wanted.key AND known.token > 0 FOR NO KEY UPDATE)
+          THEN true
         ELSE ${awaitReaders} END
       ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token)
       RETURNING token::text AS value, ${columns}`,

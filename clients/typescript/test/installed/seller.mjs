@@ -1,108 +1,102 @@
-// Sells with `fencedTransaction`. tests/support/fenced_sales.py describes the commands.
+// Sells with `fencedTransaction`. tests/fencing/contract/seller.py describes the commands.
 
-import { EventEmitter, once } from "node:events";
+import { EventEmitter, on } from "node:events";
 import { createInterface } from "node:readline";
-import pg from "pg";
 import { fencedTransaction, httpStatus, TicketBroker } from "ticketing-client";
+import { open } from "./databases.mjs";
 
-const query = (transaction, sql) => transaction.query(sql);
+const report = (event, fields) => console.log(JSON.stringify({ event, ...fields }));
 
-async function inOwnTransaction(client, run) {
-  await client.query("BEGIN");
-  await run(client);
-  await client.query("COMMIT");
+/** Prisma and Sequelize keep the server's message in fields of their own. */
+function describe(error) {
+  const cause = error.cause ?? error.original;
+  return `${error.originalMessage ?? error}${cause ? `, caused by ${describe(cause)}` : ""}`;
 }
 
-/** Each returns the database, a function that runs a statement, and one that opens a transaction of the program's own. */
-const DRIVERS = {
-  async pool() {
-    const pool = new pg.Pool({ max: 1 }); // A connection that is not given back stops the next sale.
-    const nest = async (run) => {
-      const client = await pool.connect();
-      await inOwnTransaction(client, run).finally(() => client.release());
-    };
-    return [pool, query, nest];
-  },
-  async client() {
-    const client = new pg.Client();
-    await client.connect();
-    return [client, query, (run) => inOwnTransaction(client, run)];
-  },
-  async knex() {
-    const db = (await import("knex")).default({ client: "pg", connection: {}, log: { warn() {} } });
-    return [db, (transaction, sql) => transaction.raw(sql)];
-  },
-  async drizzle() {
-    const db = (await import("drizzle-orm/node-postgres")).drizzle(new pg.Pool());
-    return [db, (transaction, sql) => transaction.execute(sql)];
-  },
-  async typeorm() {
-    const { DataSource } = await import("typeorm");
-    return [await new DataSource({ type: "postgres" }).initialize(), query];
-  },
-  async "typeorm-subscriber"() {
-    const [source] = await DRIVERS.typeorm();
-    source.subscribers.push({ afterTransactionCommit: () => Promise.reject(new Error("no mail")) });
-    process.on("warning", ({ name, message }) => name === "TicketingWarning" && console.log(message));
-    return [source, query];
+const failHook = () => Promise.reject(new Error("hook failed"));
+
+const SUBSCRIBERS = {
+  fail_before_commit: { beforeTransactionCommit: failHook },
+  fail_after_commit: { afterTransactionCommit: failHook },
+  spoil_before_commit: {
+    beforeTransactionCommit: ({ manager }) => manager.query("SELECT * FROM missing").catch(() => {}),
   },
 };
 
-const [database, execute, nest = (run) => database.transaction(run)] = await DRIVERS[process.argv[2]]();
-const broker = await TicketBroker.fromConfig();
-const steps = new EventEmitter();
-let controller;
-let ticket;
+const brokers = {};
+let broker;
+let database;
+let outer;
+let sale;
 
-function sell(source, { keys, limit, idle_ms }, locker = broker) {
-  controller = new AbortController();
+async function sell({ keys, limit, shared, idle_ms, hook }) {
+  sale = { controller: new AbortController(), steps: new EventEmitter() };
+  const steps = on(sale.steps, "step");
   const options = {
     leaseMs: 250_000,
     waitMs: 60_000,
     idleTimeoutMs: idle_ms,
-    signal: controller.signal,
-    ...(limit && { limit }),
+    signal: sale.controller.signal,
+    ...(limit ? { limit } : { shared }),
   };
-  return fencedTransaction(locker, limit ? keys[0] : keys, source, options, async (transaction, granted) => {
-    ticket = granted;
-    await execute(transaction, `INSERT INTO sales VALUES (${ticket.token})`);
-    console.log(`working ${ticket.token}`);
-    for (;;) {
-      const [step] = await once(steps, "step");
-      if (step.do === "return") return "committed";
-      if (step.do !== "sql") throw new Error("sold out");
-      await execute(transaction, step.sql).catch(() => {});
-      console.log("ok");
+  const work = async (transaction, ticket) => {
+    sale.ticket = ticket;
+    report("working", { token: String(ticket.token) });
+    for await (const [step] of steps) {
+      if (step.do === "return") return;
+      if (step.do === "fail") throw new Error("sold out");
+      if (step.do === "panic") throw "sold out";
+      try {
+        await (step.sql ? database.execute(transaction, step.sql) : database.end(transaction, step.do));
+      } catch (error) {
+        if (!step.swallow) throw error;
+      }
+      report("ran");
     }
-  }).catch((error) => `${httpStatus(error)} ${JSON.stringify(`${error.message} ${error.cause ?? ""}`)}`);
+  };
+  if (hook) database.source.subscribers.push(SUBSCRIBERS[hook]);
+  const source = outer?.transaction ?? database.source;
+  const failure = await fencedTransaction(broker, limit ? keys[0] : keys, source, options, work).catch(
+    (error) => ({ error: describe(error), status: httpStatus(error) }),
+  );
+  if (hook) database.source.subscribers.pop();
+  report("ended", failure);
 }
+
+const COMMANDS = {
+  async open({ driver, url, config, query_timeout_ms }) {
+    await database?.close().catch(() => {});
+    broker = brokers[config] ??= await TicketBroker.fromConfig({ path: config });
+    database = await open(driver, { connectionString: url, query_timeout: query_timeout_ms });
+  },
+  async query({ sql }) {
+    const result = await database.transaction((transaction) => database.execute(transaction, sql));
+    return { value: String(Object.values((result.rows ?? result)[0])[0]) };
+  },
+  outer_begin: ({ sql }) =>
+    new Promise((begun, reject) => {
+      const ended = database.transaction(async (transaction) => {
+        await database.execute(transaction, sql);
+        await new Promise((commit) => {
+          outer = { transaction, commit, ended };
+          begun();
+        });
+      });
+      ended.catch(reject);
+    }),
+  async outer_commit() {
+    outer.commit();
+    await outer.ended;
+    outer = undefined;
+  },
+  interrupt: async () => sale.controller.abort(),
+  extend: async () => void (await sale.ticket.extend().catch(() => {})),
+};
 
 for await (const line of createInterface({ input: process.stdin })) {
   const command = JSON.parse(line);
-  if (command.do === "sell") {
-    sell(database, command).then(console.log);
-  } else if (command.do === "nest") {
-    let result;
-    await nest(async (transaction) => {
-      result = await sell(transaction, command);
-      await execute(transaction, "INSERT INTO sales VALUES (0)");
-    });
-    console.log(result);
-  } else if (command.do === "intrude") {
-    const lock = async (...parameters) => {
-      await execute(database, "BEGIN; INSERT INTO sales VALUES (0)");
-      return broker.lock(...parameters);
-    };
-    const result = await sell(database, command, { lock });
-    await execute(database, "COMMIT");
-    console.log(result);
-  } else if (command.do === "cancel") {
-    controller.abort(new Error("cancelled"));
-    console.log("ok");
-  } else if (command.do === "extend") {
-    await ticket.extend();
-    console.log("ok");
-  } else {
-    steps.emit("step", command);
-  }
+  const run = COMMANDS[command.do];
+  if (run) report("ok", await run(command).catch((error) => ({ error: describe(error) })));
+  else if (command.do === "sell") sell(command);
+  else sale.steps.emit("step", command);
 }

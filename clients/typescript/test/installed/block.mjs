@@ -1,0 +1,230 @@
+// What the shared contract cannot stage, because it is peculiar to pg or to one ORM.
+
+import assert from "node:assert/strict";
+import { after, test } from "node:test";
+import pg from "pg";
+import { fencedTransaction, marksSchema } from "ticketing-client";
+import { fakeTicket } from "ticketing-client/testing";
+import { open } from "./databases.mjs";
+
+const SELL = "INSERT INTO sales VALUES (1)";
+const broker = { lock: async (keys) => fakeTicket(keys) };
+const observer = new pg.Client();
+await observer.connect();
+await observer.query(`${marksSchema()}; CREATE TABLE sales (seat int);
+  CREATE FUNCTION hang() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    PERFORM pg_sleep(600);
+  EXCEPTION WHEN query_canceled THEN
+    IF NEW.seat = 2 THEN RAISE; END IF;
+    RETURN NULL;
+  END $$;
+  CREATE CONSTRAINT TRIGGER hang AFTER INSERT ON sales INITIALLY DEFERRED
+    FOR EACH ROW WHEN (NEW.seat > 1) EXECUTE FUNCTION hang()`);
+after(() => observer.end());
+
+/** Plays a case, lets the next buyer use the connection, and then counts the sales. */
+function check(name, drivers, sold, play, settings = {}) {
+  for (const driver of drivers) {
+    test(`${name}: ${driver}`, async (context) => {
+      await observer.query("DELETE FROM sales");
+      const database = await open(driver, { connectionString: process.env.DATABASE_URL, ...settings });
+      context.after(database.close);
+      const sell = (then = () => {}, source = database.source) =>
+        fencedTransaction(broker, "seat", source, async (tx, ticket) => {
+          await database.execute(tx, SELL);
+          await then(tx, ticket);
+        });
+      await play(sell, database, context);
+      await fencedTransaction(broker, "seat", database.source, () => {});
+      assert.equal((await observer.query("TABLE sales")).rowCount, sold);
+    });
+  }
+}
+
+const GUARDED = ["pool", "knex", "drizzle", "typeorm"];
+const LIMIT = { query_timeout: 1200 };
+const naming = (pattern) => (error) => pattern.test(`${error} ${error.cause}`);
+const soldOut = () => Promise.reject(new Error("sold out"));
+
+check("a fake ticket is released, or lost", ["pool"], 1, async (sell) => {
+  const tickets = [];
+  await sell((_, ticket) => tickets.push(ticket));
+  assert.equal(tickets[0].held, false);
+  await assert.rejects(
+    sell((_, ticket) => ticket.lose()),
+    { kind: "lease_lost" },
+  );
+});
+
+check("a commit in a script is refused", GUARDED, 0, (sell, { execute }) =>
+  assert.rejects(
+    sell((tx) => execute(tx, `BEGIN; ${SELL}; COMMIT`)),
+    naming(/commit was refused/),
+  ),
+);
+
+check("a commit behind the guard's back is admitted", ["client"], 1, (sell, { source }) =>
+  assert.rejects(sell(source.query.bind(source, "COMMIT", [], undefined)), /writes are committed/),
+);
+
+check("a commit behind a hook is admitted", ["prisma", "sequelize", "kysely"], 1, (sell) =>
+  assert.rejects(
+    sell(({ query }) => query("COMMIT")),
+    /writes are committed/,
+  ),
+);
+
+check("work that rolls back and throws keeps its error", GUARDED, 0, (sell, { end }) =>
+  assert.rejects(
+    sell((tx) => end(tx, "rollback").then(soldOut)),
+    /sold out/,
+  ),
+);
+
+check("nested transactions work", GUARDED.slice(1), 2, (sell, { execute }) =>
+  sell(async (tx) => {
+    await tx.transaction((inner) => execute(inner, SELL));
+    await assert.rejects(
+      tx.transaction((inner) => execute(inner, SELL).then(soldOut)),
+      /sold out/,
+    );
+  }),
+);
+
+check("a hook may pass a savepoint of a test's transaction", GUARDED.slice(1), 1, (sell, { transaction }) =>
+  transaction((outer) => sell(undefined, { transaction: (run) => outer.transaction(run) })),
+);
+
+check(
+  "buyers who queue for one connection keep their own results",
+  GUARDED,
+  5,
+  async (_, { source, execute }) => {
+    const buy = (_, seat) =>
+      fencedTransaction(broker, `seat/${seat}`, source, async (tx) => {
+        await execute(tx, SELL);
+        if (seat % 2) await soldOut();
+      }).catch((error) => assert.deepEqual([seat % 2, error.message], [1, "sold out"]));
+    await Promise.all(Array.from({ length: 10 }, buy));
+  },
+);
+
+check("the pool may set up its connections", ["pool", "drizzle"], 1, (sell, { source }) => {
+  (source.$client ?? source).on("connect", (client) => client.query("SET search_path = public"));
+  return sell();
+});
+
+check("a wrapper around a pool works", ["pool"], 1, async (sell, { source }) => {
+  const connect = async () => {
+    const client = await source.connect();
+    return Object.fromEntries(
+      ["query", "on", "off", "release"].map((name) => [name, client[name].bind(client)]),
+    );
+  };
+  await sell(undefined, { totalCount: 1, connect });
+  const spoil = (client) => client.query("SELECT 1 / 0").catch(() => {});
+  await assert.rejects(sell(spoil, { totalCount: 1, connect }), /aborted/);
+});
+
+check("a test tool may turn the transaction into a savepoint", ["pool"], 1, async (sell, { source }) => {
+  const client = await source.connect();
+  const query = client.query.bind(client);
+  await query("BEGIN");
+  client.query = (sql) => query(sql.replace(/^BEGIN.*/s, "SAVEPOINT s").replace(/^COMMIT/, "RELEASE s"));
+  client.release();
+  await sell();
+  delete client.query;
+  await query("COMMIT");
+});
+
+check("a hook without a transaction is refused", ["pool"], 0, (sell, { source }) =>
+  assert.rejects(sell(undefined, { transaction: (run) => run(source) }), { name: "NoTransactionError" }),
+);
+
+check(
+  "a commit that times out is cancelled",
+  ["knex"],
+  0,
+  (sell) =>
+    assert.rejects(
+      sell((trx) => trx.raw("INSERT INTO sales VALUES (2)")),
+      /timeout/,
+    ),
+  LIMIT,
+);
+
+check(
+  "a commit that outlasts its timeout is a sale",
+  ["drizzle"],
+  2,
+  (sell) => sell((tx) => tx.execute("INSERT INTO sales VALUES (3)")),
+  LIMIT,
+);
+
+check(
+  "a commit that no standby has confirmed stays in doubt",
+  ["pool"],
+  1,
+  async (sell) => {
+    const configure = async (names) => {
+      await observer.query(`ALTER SYSTEM SET synchronous_standby_names = '${names}'`);
+      await observer.query("SELECT pg_reload_conf()");
+      // The checkpointer publishes the setting, and reads it between two checkpoints at the latest.
+      while (
+        (await observer.query("SHOW synchronous_standby_names")).rows[0].synchronous_standby_names !== names
+      );
+      await observer.query("CHECKPOINT; CHECKPOINT");
+    };
+    await configure("absent");
+    await assert.rejects(sell(), /timeout/).finally(() => configure(""));
+  },
+  LIMIT,
+);
+
+check("a connection that cannot roll back is closed", GUARDED, 0, async (sell, _, context) => {
+  const { query } = pg.Client.prototype;
+  context.mock.method(pg.Client.prototype, "query", function (sql, ...rest) {
+    return /^rollback/i.test(sql) ? Promise.reject(new Error("timeout")) : query.call(this, sql, ...rest);
+  });
+  await assert.rejects(sell(soldOut), /sold out/);
+});
+
+check(
+  "statement_timeout is safe behind a hook",
+  ["prisma", "kysely"],
+  0,
+  (sell) =>
+    assert.rejects(
+      sell(({ query }) => query("SELECT pg_sleep(600)")),
+      /statement timeout/,
+    ),
+  { statement_timeout: 1200 },
+);
+
+check("a subscriber cannot prevent the rollback", ["typeorm"], 0, (sell, { source }) => {
+  source.subscribers.push({ beforeTransactionRollback: () => Promise.reject(new Error("no mail")) });
+  return assert.rejects(sell(soldOut), /sold out/);
+});
+
+check("a lease that is lost in a subscriber does not commit", ["typeorm"], 0, (sell, { source }) =>
+  assert.rejects(
+    sell((_, ticket) => source.subscribers.push({ beforeTransactionCommit: () => ticket.lose() })),
+    { name: "LeaseLostError" },
+  ),
+);
+
+check("a subscriber's error after the commit is a warning", ["typeorm"], 1, async (sell, { source }) => {
+  const warned = new Promise((resolve) =>
+    process.on("warning", ({ name, message }) => name === "TicketingWarning" && resolve(message)),
+  );
+  source.subscribers.push({ afterTransactionCommit: () => Promise.reject(new Error("no mail")) });
+  await sell();
+  assert.match(await warned, /is committed, but a subscriber failed: no mail/);
+});
+
+check("an unfinished nested transaction is no sale", ["typeorm"], 0, (sell) =>
+  assert.rejects(
+    sell(({ queryRunner }) => queryRunner.startTransaction()),
+    /rolled back/,
+  ),
+);

@@ -1,0 +1,53 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import fc from "fast-check";
+import { endingOf } from "../src/core/sql.js";
+
+const FUNCTION = "CREATE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT 1; END";
+const CASES = {
+  commit: [
+    "COMMIT;",
+    " end",
+    "/* why */ Commit and chain",
+    "-- it's done\nCOMMIT",
+    "PREPARE TRANSACTION 'a'",
+    "SELECT $1, a$b$; COMMIT",
+    "SELECT date'\\'; COMMIT",
+    `${FUNCTION}; END`,
+  ],
+  rollback: ["ROLLBACK", "abort work", "SELECT 1; rollback and chain"],
+  none: [
+    "",
+    "ROLLBACK TO a",
+    "rollback work to savepoint a",
+    "PREPARE a AS SELECT 1",
+    "SELECT CASE WHEN a THEN 1\nEND",
+    "DO $$ BEGIN NULL; END $$",
+    "/* /* */ ; COMMIT */",
+    "SELECT 1 -- ; COMMIT",
+    FUNCTION,
+  ],
+};
+
+test("the statements that end a transaction are found", () => {
+  for (const [ending, texts] of Object.entries(CASES)) {
+    for (const sql of texts) assert.equal(endingOf(sql) ?? "none", ending, sql);
+  }
+});
+
+test("quoted text neither ends a transaction nor hides the end", () => {
+  const unit = fc.constantFrom("; COMMIT;", "'", '"', "\\", "$$", "--", "/*", "*/", "\n", "e");
+  const property = fc.property(fc.string({ unit }), (text) => {
+    for (const quoted of [
+      `'${text.replaceAll("'", "''")}'`,
+      `"${text.replaceAll('"', '""')}"`,
+      `E'${text.replace(/['\\]/g, "\\$&")}'`,
+      `E'${text.replace(/['\\]/g, "$&$&")}'`,
+      `$tag$${text}$tag$`,
+    ]) {
+      assert.equal(endingOf(`SELECT ${quoted}`), undefined);
+      assert.equal(endingOf(`SELECT ${quoted}; COMMIT`), "commit");
+    }
+  });
+  fc.assert(property, { seed: 1, numRuns: 500 });
+});
