@@ -126,6 +126,7 @@ export async function fencedTransaction<Source extends TransactionSource, T>(
         const id = await fence(read);
         check();
         const result = await work(transaction as TransactionOf<Source>, held);
+        guard?.requireConnected();
         if (!guard?.intact) await requireIntact(read, id);
         check();
         return result;

@@ -68,7 +68,12 @@ export class Guard {
   /** Whether the transaction is known to be open, with no failed or running statement. */
   get intact(): boolean {
     const open = this.#phase === "working" && this.#status === "T" && !this.#ended;
-    return open && this.#client.readyForQuery && !this.#errors.first;
+    return open && this.#client.readyForQuery;
+  }
+
+  /** Throws the reason why the connection broke. TypeORM would only say that it has released the connection. */
+  requireConnected(): void {
+    if (this.#errors.first) throw this.#errors.first;
   }
 
   refuseEarlyCommit(): void {
@@ -133,7 +138,7 @@ export class Guard {
       return deliver(ending === "commit" ? this.#commit(text) : this.#rollBack(text), callback);
     }
     try {
-      if (this.#errors.first && !submit) throw this.#errors.first;
+      if (!submit) this.requireConnected();
       if (this.#ended && this.#phase === "working" && ending !== "rollback")
         throw endedByWork(this.#committed);
       if (ending === "commit") this.refuseEarlyCommit();
@@ -157,7 +162,7 @@ export class Guard {
       throw error;
     }
     try {
-      if (this.#errors.first) throw this.#errors.first;
+      this.requireConnected();
       await this.#send(sql);
       this.#committed = this.#lastTag !== "ROLLBACK";
     } catch (error) {

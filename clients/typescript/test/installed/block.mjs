@@ -1,6 +1,7 @@
 // What the shared contract cannot stage, because it is peculiar to pg or to one ORM.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { after, test } from "node:test";
 import pg from "pg";
 import { fencedTransaction, marksSchema } from "ticketing-client";
@@ -200,6 +201,15 @@ check(
     ),
   { statement_timeout: 1200 },
 );
+
+check("a closed connection is reported with its reason", ["typeorm"], 0, (sell) => {
+  const freeze = async (tx) => {
+    const closed = once(await tx.queryRunner.connect(), "error");
+    await tx.query("SET LOCAL idle_in_transaction_session_timeout = 10");
+    await closed;
+  };
+  return assert.rejects(sell(freeze), /idle-in-transaction timeout/);
+});
 
 check("a subscriber cannot prevent the rollback", ["typeorm"], 0, (sell, { source }) => {
   source.subscribers.push({ beforeTransactionRollback: () => Promise.reject(new Error("no mail")) });
