@@ -369,6 +369,12 @@ def test_key_sets_lock_their_marks_in_byte_order(script, python):
         assert writer.result(60) is None
 
 
+def test_a_serializable_batch_takes_no_advisory_lock_for_a_written_key(script, python):
+    assert script("await db.query('SET default_transaction_isolation = serializable')") is None
+    assert script(fence(1, ["seat"]) + "await db.query('COMMIT');" + fence(2, ["seat"])) is None
+    assert not python.execute("SELECT FROM pg_locks WHERE locktype = 'advisory'").fetchall()
+
+
 def test_any_query_function_works_but_only_in_a_transaction(script, python):
     create_marks(python, table="other")
     python.commit()
@@ -457,6 +463,8 @@ def test_the_prisma_shop_sells_each_seat_once(examples, tmp_path):
 
 def test_the_prisma_shop_oversells_without_its_lock(examples, tmp_path):
     source = (examples / "shop.mjs").read_text()
+    # Prisma's time limit would undo the double sales that wait behind the frozen worker.
+    source = source.replace("{ adapter:", "{ transactionOptions: { timeout: 120_000 }, adapter:")
     (examples / "unlocked.mjs").write_text(source.replace("`seat:${id}`", "crypto.randomUUID()"))
     check_oversells(prisma_shop(examples, "unlocked.mjs"), tmp_path)
 

@@ -117,7 +117,7 @@ export async function fencedTransaction<Source extends TransactionSource, T>(
     };
     // PostgreSQL only warns about a second BEGIN, so a transaction that began during the wait would share the commit.
     await requireIdle(driver);
-    const fence = prepareFence(held, marks);
+    const fence = prepareFence(held, marks, { onlyTicket: true });
     return await commit(
       transact,
       { check, warn: (message) => held.warn(message) },

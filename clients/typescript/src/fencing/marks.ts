@@ -143,6 +143,7 @@ export async function requireTransaction(read: Read): Promise<void> {
 export function prepareFence(
   ticket: Fenced,
   { table, idleTimeoutMs }: CheckedOptions,
+  { onlyTicket = false } = {},
 ): (read: Read) => Promise<string | undefined> {
   const token = checkToken(ticket?.token);
   const keys = markKeys(ticket);
@@ -154,7 +155,7 @@ export function prepareFence(
   return async (read) => {
     const marks: Row[] = [];
     if (ticket.shared) for (const key of keys) marks.push(await lockMark(read, table, key, columns));
-    else marks.push(...(await raiseMarks(read, table, keys, token, columns)));
+    else marks.push(...(await raiseMarks(read, table, keys, token, columns, onlyTicket)));
     for (const [index, key] of keys.entries()) {
       const mark = marks[index]?.value;
       if (!mark) throw unreadable();
@@ -175,8 +176,10 @@ function literal(text: string): string {
 
 /**
  * Returns the marks in the order of `keys`. A key that nobody has written may have no row to lock, so its readers and
- * writers meet at an advisory lock. A serializable writer always takes that lock, because a look at the table would
- * conflict with the writers of other keys. The look locks the row, so that pruning cannot remove it meanwhile.
+ * writers meet at an advisory lock. The look at the table locks the row, so that pruning cannot remove it meanwhile.
+ *
+ * At SERIALIZABLE, that look conflicts with the writers of other keys, so a transaction's `onlyTicket` takes the advisory
+ * lock without it. A transaction with thousands of tickets would run out of those locks.
  */
 function raiseMarks(
   read: Read,
@@ -184,12 +187,13 @@ function raiseMarks(
   keys: string[],
   token: bigint,
   columns: string,
+  onlyTicket: boolean,
 ): ReturnType<Read> {
   const awaitReaders = "pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL";
   return read(
     `INSERT INTO ${table} AS mark (key, token)
       SELECT wanted.key, ${token}::bigint FROM (VALUES (${keys.map(literal).join("), (")})) AS wanted (key) WHERE CASE
-        WHEN current_setting('transaction_isolation') = 'serializable' THEN ${awaitReaders}
+        WHEN ${onlyTicket} AND current_setting('transaction_isolation') = 'serializable' THEN ${awaitReaders}
         WHEN (SELECT true FROM ${table} AS known WHERE known.key = wanted.key AND known.token > 0 FOR NO KEY UPDATE)
           THEN true
         ELSE ${awaitReaders} END
