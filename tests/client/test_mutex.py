@@ -215,6 +215,35 @@ def test_a_block_ends_the_grant_that_its_body_acquired_again(broker, key, form, 
     assert not mutex._holds
 
 
+@pytest.mark.parametrize("form", [lambda mutex: mutex, wrapped, threading.Condition])
+def test_another_thread_may_acquire_again_for_a_block(broker, key, form):
+    mutex = broker.mutex(key)
+    with form(mutex):
+        for elsewhere in (True, False, True):
+            mutex.release()
+            assert on_a_thread(mutex.acquire) if elsewhere else mutex.acquire()
+            assert mutex.extend()
+    assert not mutex.locked()
+    assert not mutex._holds
+
+
+@pytest.mark.parametrize("failure", [KeyError, RuntimeError, LeaseLost])
+def test_a_block_that_did_not_get_the_key_back_frees_no_successor(broker, key, failure):
+    mutex = broker.mutex(key)
+    with pytest.raises(failure), mutex:  # noqa: PT012
+        if failure is LeaseLost:
+            lose(broker, mutex)
+        with contextlib.suppress(LeaseLost):
+            mutex.release()
+        on_a_thread(mutex.acquire)
+        if failure is KeyError:
+            raise KeyError
+        if failure is RuntimeError:
+            assert not mutex.acquire(blocking=False)
+    assert mutex.locked()
+    mutex.release()
+
+
 def test_the_user_of_a_fixture_may_release_and_acquire_again(broker, key):
     mutex = broker.mutex(key)
     fixture = wrapped.__wrapped__(mutex)
@@ -273,7 +302,8 @@ def test_a_loss_that_owned_has_reported_hinders_nothing(node, key, reentrant):
     assert broker.drain_sync(20)
 
 
-def test_a_release_after_a_reported_loss_frees_no_successor(broker, key):
+@pytest.mark.parametrize("run", [lambda call: call(), on_a_thread])
+def test_a_release_after_a_reported_loss_frees_no_successor(broker, key, run):
     mutex = broker.mutex(key)
     mutex.acquire()
     lose(broker, mutex)
@@ -281,7 +311,7 @@ def test_a_release_after_a_reported_loss_frees_no_successor(broker, key):
     on_a_thread(mutex.acquire)
     for call in (mutex.extend, mutex.release):
         with pytest.raises(LeaseLost):
-            call()
+            run(call)
     assert mutex.locked()
     mutex.release()
 

@@ -55,6 +55,7 @@ class SharedMutex(RuleBasedStateMachine):
         self.mutex = broker.mutex("key", wait=0, reentrant=reentrant)
         self.threads = [ThreadPoolExecutor(1) for _ in range(3)]
         self.uses, self.lost, self.holder = [], set(), None
+        self.reported = []  # Lost grants that `owned` has dropped, until their thread has the key again.
 
     def on(self, thread, *call):
         try:
@@ -69,6 +70,7 @@ class SharedMutex(RuleBasedStateMachine):
         self.ticket = self.on(thread, lambda: self.mutex.ticket)
         self.holder = self.ticket.token
         self.uses.append(Use(thread, self.holder, steps))
+        self.reported = [use for use in self.reported if use.thread != thread]
 
     def end(self, use):
         """Return the outcome of ending a use."""
@@ -117,7 +119,7 @@ class SharedMutex(RuleBasedStateMachine):
     @precondition(lambda self: self.unreleased() and not self.reentrant)
     @rule()
     def release_from_a_new_thread(self):
-        use = self.unreleased()[0]
+        use = self.reported.pop(0) if self.reported else self.unreleased()[0]
         with ThreadPoolExecutor(1) as pool:
             error = pool.submit(self.mutex.release).exception(30)
         assert (error and type(error)) is self.end(use)
@@ -130,6 +132,8 @@ class SharedMutex(RuleBasedStateMachine):
         if owned:
             self.release(thread)
         else:
+            self.reported += [use for use in own if not use.block]
+            self.reported.sort(key=lambda use: use.token)
             self.uses = [use for use in self.uses if use.block or use not in own]
 
     @invariant()

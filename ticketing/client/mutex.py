@@ -3,10 +3,12 @@
 Invariants:
 
 1. A block ends its own grant and no other. That includes a grant with which its body has replaced the first one.
+   A body that releases a valid grant, does not ask again and returns must have had another thread acquire for it.
 2. A late release never frees a newer grant. A thread ends its own latest hold, and a thread without one ends the
    oldest grant.
 3. An acquire that waits without limit never returns False, because its callers do not check the result.
-4. A lost grant that `owned` has reported hinders no later acquire, other thread's release or drain.
+4. A lost grant that `owned` has reported hinders no later acquire or drain. It absorbs another thread's late release
+   only until its own thread has the key again.
 5. `Condition.wait` returns only with the key. If it raises, its caller's release frees nothing.
 """
 
@@ -122,6 +124,8 @@ class Mutex:
     def _enter(self, hold: Hold, frame: FrameType | None = None, *, explicit: bool = True) -> Ticket:
         """Wait for the grant. `frame` enters a block, with an `explicit` call or else a `with` statement."""
         try:
+            if explicit:
+                self._holds.note_request()
             ticket = hold.ticket = hold.lock.__enter__()
             if frame is not None:
                 hold.body, hold.entry = body_calls(frame), Block(ticket, frame) if explicit else None
@@ -149,6 +153,8 @@ class Mutex:
         self._holds.note_release(hold)
         if not self._end_grant(hold, error):
             self._report_ended(hold, "release", error)
+        elif not (self._reentrant or hold.ticket.lost_while_held):
+            self._holds.note_step_out(hold)
 
     def _end_grant(self, hold: Hold, error: BaseException | None) -> bool:
         """Release a hold's grant and wait for the response. Return False if another call has released it."""
@@ -176,8 +182,8 @@ class Mutex:
     def owned(self) -> bool:
         """Return whether the calling thread holds the key, and its lease is not known to be lost.
 
-        After False, a lost grant from `acquire` needs no release. This thread's `release` would still raise
-        `LeaseLost`. No other thread may release on its behalf any more, because that would end the next grant.
+        After False, a lost grant from `acquire` needs no release. A `release` would still raise `LeaseLost`.
+        Once this thread has the key again, another thread's `release` ends the new grant.
         """
         if (own := self._holds.own()) and not own[-1].ticket.lost:
             return True
@@ -239,6 +245,9 @@ class Mutex:
             self._release(error)
             return
         try:
+            # An error may have skipped the acquire, and the grant would then be another caller's.
+            if error is None and (handed := self._holds.handed_back(block)):
+                handed.replaces = block
             *replaced, hold = self._holds.with_replacements(block)
             for each in replaced:
                 self._holds.abandon(each)

@@ -40,6 +40,10 @@ class Hold:
     """The block whose body has acquired the key again with this hold."""
     released_by: object = None
     """The block's own caller, if it has released the grant from outside `body`, as the user of a fixture does."""
+    stepped_out: bool = False
+    """Whether the block's body has released a valid grant, and has not asked for the key since."""
+    release_due: bool = False
+    """Whether `owned` has dropped the lost grant, and another thread may still release on its behalf."""
     waiting: bool = False
     """Whether its caller is in `Condition.wait`."""
 
@@ -59,6 +63,9 @@ class Holds:
     def add(self, hold: Hold) -> None:
         """Record that the caller has entered a hold's lock."""
         hold.owner = self._caller()
+        for old in self._all.copy():
+            if old.owner == hold.owner:
+                old.release_due = False
         self._all[hold] = None
         self._granted[hold] = True
         if len(self._all) > LOST_MAX:
@@ -76,6 +83,25 @@ class Holds:
             self.forget(hold)
         elif self._entered_here(hold) and not runs_inside(hold.body):
             hold.released_by = self._job()
+
+    def note_step_out(self, hold: Hold) -> None:
+        """Record that a valid grant was released, if a block's own body did that."""
+        block = hold.replaces or hold
+        block.stepped_out = self._is_inside(block)
+
+    def note_request(self) -> None:
+        """Record that the caller asks for the key itself, so no other thread does that for its blocks."""
+        for hold in self._all.copy():
+            if hold.stepped_out and self._is_inside(hold):
+                hold.stepped_out = False
+
+    def handed_back(self, block: Hold) -> Hold | None:
+        """Return what another thread has acquired, outside any block, since this block's body released the key."""
+        if not block.stepped_out:
+            return None
+        later = [hold for hold in self.granted() if hold.ticket.token > block.ticket.token]
+        loose = [hold for hold in later if not (hold.body or hold.replaces)]
+        return loose[0] if loose else None
 
     def forget(self, hold: Hold) -> None:
         """Remove a hold that no later call can mean."""
@@ -99,6 +125,7 @@ class Holds:
                 if not hold.body:
                     self.forget(hold)
             for hold in lost:
+                hold.release_due = True
                 if self.claim(hold):
                     self.drop_grant(hold)
 
@@ -117,8 +144,9 @@ class Holds:
             # Re-entered holds share a ticket, so leave the blocks their part for as long as possible.
             return ([hold for hold in own if hold.ticket is own[-1].ticket and not hold.body] or own)[-1]
         if ended := self._ended_for_caller():
-            return ended[-1]
-        others = self.granted() or [hold for hold in self._ended() if not hold.body]
+            return self.handed_back(ended[-1]) or ended[-1]
+        due = [hold for hold in self._ended() if hold.release_due]
+        others = due or self.granted() or [hold for hold in self._ended() if not hold.body]
         return others[0] if others and any_thread else None
 
     def to_exit(self, frame: FrameType) -> Hold | None:
