@@ -134,6 +134,41 @@ async def test_a_loop_that_gives_up_stops_cleanly_if_it_only_retried(node, broke
     assert (cause is not None) == (last == "progress" and len(errors) == len(keys))
 
 
+@pytest.mark.parametrize("blocking", [False, True])
+@pytest.mark.parametrize("call", ["lock", "acquire"])
+@pytest.mark.parametrize("saves", [False, True])
+async def test_a_helper_may_wrap_each_attempt_of_a_retry(node, broker, blocking, call, saves):
+    async def attempt():
+        try:
+            await (broker.lock("batch").acquire() if call == "lock" else broker.acquire("batch", 60, 30, 0))
+        except asyncio.CancelledError:  # It can be a `TicketError` too.
+            if saves:
+                await attempt()
+            raise
+        except TicketError as error:
+            raise SaveFailedError from error
+
+    def attempt_sync():
+        with saving():
+            broker.lock("batch").acquire_sync() if call == "lock" else broker.acquire_sync("batch", 60, 30, 0)
+
+    async def work(_ticket):
+        for ignored in tries:
+            with contextlib.suppress(ignored):
+                await attempt()
+        await attempt()
+
+    def work_sync(_ticket, _stop):
+        for ignored in tries:
+            with contextlib.suppress(ignored):
+                attempt_sync()
+        attempt_sync()
+
+    tries = [SaveFailedError, SaveFailedError if saves else ()]
+    election = asyncio.to_thread(broker.lead_sync, "key", work_sync) if blocking else broker.lead("key", work)
+    assert (await cause_after_a_drain(node, broker, election) is not None) == saves
+
+
 def test_an_error_that_a_clean_stop_excuses_is_printed_without_a_logger(node):
     program = f"""if True:
         from ticketing import BrokerClosed, TicketBroker

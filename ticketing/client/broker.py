@@ -19,6 +19,7 @@ from ticketing.client.blocks.decorator import Keys, is_async
 from ticketing.client.calls import election, inspection
 from ticketing.client.calls.acquire import acquire
 from ticketing.client.calls.failures import refusal_error
+from ticketing.client.calls.interruptions import note_caller
 from ticketing.client.calls.lock_call import LockOptions
 from ticketing.client.calls.timeouts import convert_at_timeout
 from ticketing.client.errors import BrokerClosed, IndeterminateCancelledError, LockTimeout, TicketError
@@ -470,6 +471,9 @@ class TicketBroker:
         except IndeterminateCancelledError:
             convert_at_timeout()
             raise
+        except TicketError as error:
+            note_caller(error)
+            raise
 
     def acquire_sync(
         self,
@@ -483,9 +487,13 @@ class TicketBroker:
         """Blocking form of `acquire`. An interruption such as Ctrl-C cancels the request."""
         request, extend_ns = _validate(key, wait, lease, min_work_budget), _extend_ns(auto_extend)
         runtime = self._get_runtime(None)
-        return note_origin(
-            runtime.call_sync(partial(self._acquire, runtime, request, extend_ns), Ticket.close)
-        )
+        try:
+            return note_origin(
+                runtime.call_sync(partial(self._acquire, runtime, request, extend_ns), Ticket.close)
+            )
+        except TicketError as error:
+            note_caller(error)
+            raise
 
     async def _acquire(
         self, runtime: Runtime, request: tuple[bytes, int, int, int], extend_ns: int, dispatcher: Dispatcher

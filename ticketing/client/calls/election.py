@@ -161,7 +161,7 @@ async def _run(work: Callable[[Ticket], Awaitable[T]], ticket: Ticket, canceller
     """Run the work in the calling task, and cancel it when it must stop."""
     runtime = ticket._runtime
     watcher = asyncio.create_task(_cancel_when_over(ticket, canceller), name="ticketing election")
-    outer, calls = of_work.get(), Interruptions(runtime.settings)
+    outer, calls = of_work.get(), Interruptions(runtime.settings, id(sys._getframe()))
     try:
         of_work.set(calls)
         result = None if runtime.refusing else await work(ticket)  # a shutdown can overtake the grant
@@ -215,7 +215,7 @@ def _run_sync(work: Callable[[Ticket, threading.Event], T], ticket: Ticket) -> _
 
     if runtime.refusing:  # a shutdown has overtaken the grant
         return _Outcome(shutting_down=True)
-    outer, calls = of_work.get(), Interruptions(runtime.settings)
+    outer, calls = of_work.get(), Interruptions(runtime.settings, id(sys._getframe()))
     try:
         of_work.set(calls)
         threading.Thread(target=watch, name="ticketing-election", daemon=True).start()

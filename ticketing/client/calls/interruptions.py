@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import sys
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from traceback import walk_tb
+from traceback import walk_stack, walk_tb
+from types import CodeType
 from typing import TypeVar
 from weakref import WeakKeyDictionary
 
@@ -23,21 +25,30 @@ class Interruptions:
 
     settings: Settings
     """Identifies the election's broker. The work may use and close others."""
+    runner: int
+    """The `id` of the frame that runs the work. A reference would form a cycle."""
     first_ns: int = NEVER_NS
     """When the shutdown first ended or refused one of the calls."""
     waits: list[TicketError] = field(default_factory=list)
     """The errors of the calls that had begun by then."""
     keys: WeakKeyDictionary[TicketError, tuple[bytes, ...]] = field(default_factory=WeakKeyDictionary)
     """What each failed call asked for."""
+    stacks: WeakKeyDictionary[TicketError, list[tuple[CodeType, int]]] = field(
+        default_factory=WeakKeyDictionary
+    )
+    """The lines that led to each failed call of the work's own thread or task."""
 
     def asked_ns(self, error: TicketError) -> int:
         """Return when a failed call began, or when the wait began that it retries.
 
-        A retry asks for the same keys, from the very line and function call that caught the wait's error.
+        A retry asks for the same keys, from the very line and function call that caught the wait's error. If a
+        helper catches the error of each attempt, the work must reach that helper through the same lines.
         """
-        path = list(walk_tb(error.__traceback__))
+        path, stack = list(walk_tb(error.__traceback__)), self.stacks.get(error)
         for wait in self.waits:
-            if next(walk_tb(wait.__traceback__), None) in path and self.keys[wait] == self.keys.get(error):
+            same_call = next(walk_tb(wait.__traceback__), None) in path
+            same_lines = stack is not None and stack == self.stacks.get(wait)
+            if (same_call or same_lines) and self.keys[wait] == self.keys.get(error):
                 return wait._asked_ns
         return error._asked_ns
 
@@ -55,3 +66,15 @@ def interrupted(error: E, settings: Settings, asked_ns: int, keys: tuple[bytes, 
         if asked_ns <= work.first_ns and len(work.waits) < WAITS_MAX:
             work.waits.append(error)
     return error
+
+
+def note_caller(error: BaseException) -> None:
+    """Record the lines that led to an interrupted call. Its traceback will lack those above the first handler."""
+    if (work := of_work.get()) is None or not isinstance(error, TicketError) or error._asked_ns == NEVER_NS:
+        return
+    stack: list[tuple[CodeType, int]] = []
+    for frame, line in walk_stack(sys._getframe(1)):
+        if id(frame) == work.runner:
+            work.stacks[error] = stack
+            return
+        stack.append((frame.f_code, line))

@@ -19,7 +19,7 @@ from ticketing.client.blocks.decorator import Keys
 from ticketing.client.calls.acquire import acquire, conclude, give_up, report_asked
 from ticketing.client.calls.failures import describe_keys
 from ticketing.client.calls.inspection import explain_timeout
-from ticketing.client.calls.interruptions import interrupted
+from ticketing.client.calls.interruptions import interrupted, note_caller
 from ticketing.client.errors import (
     OUT_OF_SCOPE,
     AccessDenied,
@@ -288,6 +288,7 @@ class LockCall:
 
     def _report_failure(self, error: BaseException) -> None:
         """Report the end of the call, once. The caller's thread and the loop may both notice it."""
+        note_caller(error)
         self._runtime.settings.note_failure(error)
         asked_ns, self._claim.asked_ns = self._claim.asked_ns, 0
         if asked_ns and (events := self._runtime.settings.events) is not None:
