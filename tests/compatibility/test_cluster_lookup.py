@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import subprocess
+import threading
 import tomllib
 from pathlib import Path
 
@@ -166,7 +167,6 @@ def enter_job(**options):
         {},
         {"config": "../app"},
         {"config": "../operator"},
-        {"config": "../prod/node-1"},
         {"addrs": ["127.0.0.1:5225"]},
         {"addrs": ["localhost:5225"]},
     ],
@@ -175,6 +175,33 @@ def test_a_job_keeps_the_current_context_if_that_is_its_cluster(prod, options):
     enter_job(**options)
     assert locate(ConnectionFlags()).source == CURRENT_CONTEXT
     assert admin_settings(ConnectionFlags()).file == prod / "admin.toml"
+
+
+@pytest.mark.parametrize(
+    ("context", "job"),
+    [("app", "prod"), ("app", "operator"), ("operator", "prod"), ("backup", "prod"), ("prod", "prod/node-1")],
+)
+def test_a_job_keeps_the_files_that_its_context_cannot_replace(prod, context, job):
+    shutil.copytree(prod, "../backup")
+    assert main(["context", "add", "other", f"../{context}"]) == main(["context", "use", "other"]) == 0
+    enter_job(config=f"../{job}")
+    assert locate(ConnectionFlags()).folder.samefile(f"../{job}")
+
+
+@pytest.mark.parametrize("port", [1, 5225])
+def test_a_job_does_not_wait_for_a_silent_name_server(prod, monkeypatch, port):
+    def look_up(*_address, **_options):
+        asked.set()
+        ended.wait(30)
+        ended.set()
+        return []
+
+    asked, ended = threading.Event(), threading.Event()
+    enter_job(addrs=[f"localhost:{port}"])
+    monkeypatch.setattr("socket.getaddrinfo", look_up)
+    assert locate(ConnectionFlags()) is None
+    assert (asked.is_set(), ended.is_set()) == (port == 5225, False)
+    ended.set()
 
 
 def test_a_job_does_not_take_another_directory_with_the_same_ports_for_its_own(prod):

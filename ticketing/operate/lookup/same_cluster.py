@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
+import threading
 from pathlib import Path
 
 from ticketing.inputs.addresses import parse_address
@@ -13,12 +14,17 @@ from ticketing.inputs.values import parse_token
 from ticketing.operate.lookup.found import Found
 from ticketing.paths import exists
 
+LOOKUP_S = 2.0
+"""The limit on all name lookups together. The context's name server may be unreachable, and the job needs none."""
+
 
 def is_cluster_of_job(current: Found, job: Found | None, outer: ConnectionFlags) -> bool:
     """Compare addresses. Local clusters often have the same ports, so an operator's files must share a token too."""
     if job is not None and any(exists(job.folder / name) for name in (ADMIN_FILE, NODE_FILE)):
         if job.folder.samefile(current.folder):
             return True
+        if not _adds_nodes(current, job):
+            return False
         (ours, our_tokens), (theirs, their_tokens) = _describe(job), _describe(current)
         if not (our_tokens & their_tokens) - {""}:
             return False
@@ -28,8 +34,30 @@ def is_cluster_of_job(current: Found, job: Found | None, outer: ConnectionFlags)
         )
     if not (unknown := set(ours) - set(theirs)):
         return True
-    known = set().union(*map(_endpoints, theirs))
-    return all(known & _endpoints(address) for address in unknown)
+    return _are_aliases(unknown, set(theirs))
+
+
+def _adds_nodes(current: Found, job: Found) -> bool:
+    """Any other context could take away the job's rights, or make it change the wrong copy of the nodes' files."""
+    from ticketing.config.directory.find import node_paths
+
+    return not node_paths(job.folder) and bool(node_paths(current.folder))
+
+
+def _are_aliases(ours: set[str], theirs: set[str]) -> bool:
+    """Return whether each of our addresses resolves to one of theirs in time."""
+
+    def compare() -> None:
+        known = set().union(*map(_endpoints, theirs))
+        if all(known & _endpoints(address) for address in ours):
+            same.set()
+
+    same = threading.Event()
+    if {parse_address(each)[1] for each in ours} <= {parse_address(each)[1] for each in theirs}:
+        lookups = threading.Thread(target=compare, daemon=True)  # `getaddrinfo` has no timeout.
+        lookups.start()
+        lookups.join(LOOKUP_S)
+    return same.is_set()
 
 
 def _describe(found: Found) -> tuple[tuple[str, ...], set[str]]:
