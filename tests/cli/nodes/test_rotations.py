@@ -61,13 +61,23 @@ def test_detached_nodes_work_with_logrotate(cluster, operator, tmp_path):
         ("text auto", "", "json", "json"),
         ("", "2026-12-01 info", "auto", "text"),
         ("", "{}", "auto", "auto"),
-        ("damaged", "", "auto", "text"),
+        ("damaged", "", "auto", "auto"),
     ],
 )
 def test_a_restart_keeps_the_format_unless_the_setting_changed(tmp_path, record, log, configured, expected):
     (tmp_path / FORMAT_FILE).write_text(record)
     (tmp_path / LOG).write_text(log)
     assert format_after_restart(tmp_path, configured) == expected
+
+
+@pytest.mark.parametrize(("record", "used"), [("", "text"), ("", "json"), ("text auto", "json")])
+def test_an_older_node_keeps_the_format_of_its_emptied_log(tmp_path, record, used):
+    (tmp_path / FORMAT_FILE).write_text(record)
+    (tmp_path / LOG).touch()
+    words = ["sh", "-c", "echo; read -r line", "sh", "--log-format", "text", "--log-format", used]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as node:
+        node.stdout.readline()
+        assert format_after_restart(tmp_path, "auto", node.pid) == used
 
 
 @pytest.mark.process
