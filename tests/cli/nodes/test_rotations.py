@@ -43,8 +43,11 @@ def test_detached_nodes_work_with_logrotate(cluster, operator, tmp_path):
     config.touch(0o600)
     for way in ("create", "nocreate", "copytruncate"):
         config.write_text(sample.replace("create", way).replace("/srv/ticketing-cluster", str(cluster.path)))
+        for log in logs:  # A node's own lines would not do, because it may still be writing them.
+            with log.open("a") as file:
+                file.write("old line\n")
         subprocess.run([logrotate, "--force", "--state", tmp_path / "state", config], check=True)
-        assert not any(log.exists() and "after-" in log.read_text() for log in logs)
+        assert not any(log.exists() and "old line" in log.read_text() for log in logs)
         revoke_until_shown(cluster, operator, f"after-{way}", logs)
     assert not any(log.exists() and "\0" in log.read_text() for log in logs)
     logs[0].write_text("{}\n")  # The content must not decide the format.
