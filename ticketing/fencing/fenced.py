@@ -76,8 +76,9 @@ def fenced_transaction(
     Django's `on_commit` callbacks and SQLAlchemy's `after_commit` hooks run before the release, so they must not wait
     for the same lock. The block logs their errors, because the commit stands.
 
-    After the marks, the block rereads the columns that a SQLAlchemy session has loaded. It leaves collections and
-    versioned objects as they are, and logs a warning once for each. In Django, query again inside the block.
+    After the marks, the block rereads the columns that a SQLAlchemy session has loaded. It leaves collections,
+    versioned objects and mutable values such as plain JSON as they are, and logs a warning once for each. In Django,
+    query again inside the block.
 
     Tests can run the block inside Django's `TestCase`, or on a SQLAlchemy session with
     `join_transaction_mode="create_savepoint"`.

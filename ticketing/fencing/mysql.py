@@ -22,6 +22,7 @@ from ticketing.fencing.marks import (
 )
 
 _RECORD_CHANGED = 1020
+_UNKNOWN_ERROR = 1105
 _UNKNOWN_VARIABLE = 1193
 _NOT_SUPPORTED = 1235
 _NO_SUCH_SAVEPOINT = 1305
@@ -65,9 +66,9 @@ def fence(
     """Lock and check each mark, given as its key and SQL parameters. A writer also raises them."""
     statements = mark_statements(MYSQL, table, shared=shared)
 
-    def in_snapshot(key: str) -> int:
+    def in_snapshot(key: str) -> int | None:
         row = execute(MYSQL_SNAPSHOT.format(table), marks[key])
-        return 0 if row is None else int(row[0])
+        return None if row is None else int(row[0])
 
     # These reads must not leave a snapshot of their own, which would precede the wait for the rows' locks. InnoDB
     # discards it at the rollback, if the transaction had touched no table before.
@@ -77,7 +78,8 @@ def fence(
     current = {}
     for key, parameters in marks.items():
         try:
-            with _in_turn(execute, table, parameters) if shared and not seen[key] else nullcontext():
+            # A reader that sees its own insert must not queue behind those that wait for that row.
+            with _in_turn(execute, table, parameters) if shared and seen[key] is None else nullcontext():
                 rows = [execute(statement, parameters) for statement in statements]
         except Exception as error:
             if not _has_code(error, _RECORD_CHANGED):
@@ -90,7 +92,7 @@ def fence(
         current[key] = int(rows[-1][0])
     for key, mark in current.items():
         # A holder may have committed since the probe. Only a second read shows whether the snapshot is old.
-        if mark != seen[key] and mark != in_snapshot(key):
+        if mark != (seen[key] or 0) and mark != (in_snapshot(key) or 0):
             raise _stale_snapshot(key, mark)
         if mark < token and not shared:
             execute(MYSQL_RAISE.format(table), marks[key])
@@ -111,7 +113,8 @@ def _in_turn(execute: Execute, table: str, parameters: dict[str, object]) -> Ite
         try:
             execute(f"SELECT {function}", parameters)
         except Exception as error:
-            if not _has_code(error, _NOT_SUPPORTED):  # Galera may have no named locks.
+            # MariaDB Galera and Percona XtraDB Cluster may refuse named locks, each with its own code.
+            if not (_has_code(error, _NOT_SUPPORTED) or _has_code(error, _UNKNOWN_ERROR)):
                 raise
 
     try:

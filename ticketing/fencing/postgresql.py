@@ -93,7 +93,7 @@ def opening(marks: Marks) -> tuple[str, str]:
     token = f"{marks.token:d}"
     if marks.shared:
         # This checks one key, so the tag sends a reader of several keys to `fence`.
-        check = f"{_ADD} SELECT WHERE {_READ} <= {token}".format(table=marks.table, key=keys[0])
+        check = f"{_ADD} SELECT WHERE {_READ} <= {token}".format(table=marks.table, key=f"(SELECT {keys[0]})")
     else:
         writer = _writer(marks, keys, token)
         check = f"WITH ticketing_raised AS ({writer}) SELECT FROM ticketing_raised WHERE token = {token}"
@@ -110,5 +110,6 @@ def _writer(marks: Marks, keys: Sequence[str], token: str) -> str:
 
 
 def _literal(key: str) -> str:
-    # Hex digits mean the same under every client encoding and quoting mode.
-    return f"convert_from(decode('{key.encode().hex()}', 'hex'), 'UTF8')"
+    # Hex digits mean the same under every client encoding and quoting mode. `convert_from` has the collation "C",
+    # which would bypass the index of a column with another. From a subquery, "default" yields to the column's.
+    return f"convert_from(decode('{key.encode().hex()}', 'hex'), 'UTF8') COLLATE \"default\""

@@ -8,9 +8,10 @@ class compares the loaded columns, and only those that differ are refreshed.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
+from ticketing.fencing.adapters.drivers import is_a
 from ticketing.fencing.adapters.failures import LOGGER, is_from_signal_handler
 from ticketing.fencing.marks import POSTGRESQL
 
@@ -44,7 +45,7 @@ class LoadedObjects:
                 groups[state.mapper, names].append(state)
             else:
                 _warn(state.class_.__name__, "it has an identity token")
-        # On PostgreSQL a failed query spoils the transaction. The commit releases the savepoint.
+        # On PostgreSQL a failed query spoils the transaction.
         saved = bool(groups) and connection.dialect.name == POSTGRESQL
         if saved:
             connection.exec_driver_sql("SAVEPOINT ticketing_reread")
@@ -58,6 +59,8 @@ class LoadedObjects:
                 if saved:
                     connection.exec_driver_sql("ROLLBACK TO SAVEPOINT ticketing_reread")
                 _warn(mapper.class_.__name__, f"the query failed with {error!r}")
+        if saved:
+            connection.exec_driver_sql("RELEASE SAVEPOINT ticketing_reread")
 
     def _renew_class(self, connection: Any, mapper: Any, names: Sequence[str], states: Sequence[Any]) -> None:
         from sqlalchemy import select, tuple_
@@ -76,16 +79,25 @@ class LoadedObjects:
                 rows = {
                     row[: len(key)]: row[len(key) :] for row in self._session.execute(query.where(wanted))
                 }
-                for identity, state in batch.items():
-                    # A missing row is deleted, or hidden by one of the application's filters. A refresh tells which.
-                    changed = _changed(state, names, rows[identity]) if identity in rows else names
-                    if changed and mapper.version_id_col is not None:
+                # A missing row is deleted, or hidden by one of the application's filters. A refresh tells which.
+                changes = {
+                    state: changed
+                    for identity, state in batch.items()
+                    if (changed := _changed(state, names, rows[identity]) if identity in rows else names)
+                }
+                if changes and _has_namesake(connection, mapper):
+                    _warn(mapper.class_.__name__, "several schemas have its table, and the model names none")
+                    return
+                for state, changed in changes.items():
+                    if mapper.version_id_col is not None:
                         _warn(
                             f"{mapper.class_.__name__}.{changed[0]}",
                             "a reload would defeat its version check",
                         )
-                    elif changed:
-                        self._refresh(state, changed)
+                    elif state.identity not in rows and _has_row_security(connection, mapper):
+                        _warn(mapper.class_.__name__, "row-level security may hide its row")
+                    elif replaceable := _replaceable(state, changed):
+                        self._refresh(state, replaceable)
 
     def _refresh(self, state: Any, columns: Sequence[str]) -> None:
         from sqlalchemy.exc import InvalidRequestError
@@ -131,6 +143,44 @@ def _changed(state: Any, names: Sequence[str], values: Sequence[object]) -> list
     return [
         name for name, value in zip(names, values, strict=True) if (state.dict[name] == value) is not True
     ]
+
+
+def _replaceable(state: Any, names: Sequence[str]) -> list[str]:
+    """Leave out, with a warning, each value that may hold a change which the session has not seen."""
+    kept = [name for name in names if _can_change_unseen(state.dict[name])]
+    for name in kept:
+        _warn(f"{state.class_.__name__}.{name}", "a reload would undo any change that was made in place")
+    return [name for name in names if name not in kept]
+
+
+def _can_change_unseen(value: Any) -> bool:
+    parts: Iterable[object] = [value]
+    if is_a(value, "sqlalchemy.ext.mutable", "MutableDict", "MutableList", "MutableSet"):
+        parts = value.values() if isinstance(value, dict) else value  # These track only their top level.
+    # By Python's convention, only an immutable type has a hash of its value.
+    return any(part is not None and type(part).__hash__ in (None, object.__hash__) for part in parts)
+
+
+def _has_namesake(connection: Any, mapper: Any) -> bool:
+    """Whether the query may have read another tenant's table, because the body has yet to set `search_path`."""
+    unqualified = [table for table in mapper.tables if connection.schema_for_object(table) is None]
+    return _ask_catalog(connection, "count(*) > count(DISTINCT relname)", unqualified)
+
+
+def _has_row_security(connection: Any, mapper: Any) -> bool:
+    return _ask_catalog(connection, "bool_or(row_security_active(oid))", mapper.tables)
+
+
+def _ask_catalog(connection: Any, aggregate: str, tables: Sequence[Any]) -> bool:
+    """Evaluate a condition over PostgreSQL's tables and views that have these tables' names."""
+    from sqlalchemy import column, literal_column, select, text
+
+    if not tables or connection.dialect.name != POSTGRESQL:
+        return False
+    named = column("relname").in_([str(table.name) for table in tables])
+    query: Any = select(literal_column(aggregate)).select_from(text("pg_catalog.pg_class"))
+    own = text("relkind IN ('r', 'p', 'v') AND relnamespace <> to_regnamespace('information_schema')")
+    return bool(connection.scalar(query.where(named, own)))
 
 
 def _references(state: Any, names: Sequence[str]) -> list[str]:

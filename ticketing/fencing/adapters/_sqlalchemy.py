@@ -201,10 +201,19 @@ class SqlAlchemy(Adapter):
 
     def _roll_back(self) -> None:
         self._remove_hooks()
-        if self._is_session:
-            self._objects.restore_deleted()
-        self._roll_back_driver()
-        self.connection.rollback()
+        try:
+            if self._is_session:
+                self._objects.restore_deleted()
+                self._roll_back_savepoints()
+        finally:
+            self._roll_back_driver()
+            self.connection.rollback()
+
+    def _roll_back_savepoints(self) -> None:
+        """A session rolls back to each open savepoint, which would fail after the driver's rollback."""
+        while self._is_connected and (savepoint := self.connection.get_nested_transaction()):
+            stop_query(self._taken.connection.dbapi_connection)
+            savepoint.rollback()
 
     def _close(self) -> None:
         if self._is_connected:
