@@ -121,12 +121,12 @@ const (
 	// serializable block must not look at the table, or it would conflict with the sales of other keys.
 	// The look-up locks the row, so that nobody prunes it meanwhile. The result is the first stale mark, if there is one.
 	raiseMarks = `WITH ticketing_raised AS (INSERT INTO {table} AS mark (key, token)` +
-		` SELECT wanted.key, $1::bigint FROM (VALUES {keys}) AS wanted (key) WHERE CASE` +
+		` SELECT wanted.key, {token}::bigint FROM (VALUES {keys}) AS wanted (key) WHERE CASE` +
 		` WHEN {oneTicket} AND current_setting('transaction_isolation') = 'serializable' THEN ` + awaitReaders +
 		` WHEN (SELECT true FROM {table} AS known WHERE known.key = wanted.key AND known.token > 0 FOR NO KEY UPDATE)` +
 		` THEN true ELSE ` + awaitReaders + ` END` +
 		` ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token) RETURNING token, key)` +
-		` SELECT token, key FROM ticketing_raised{idle} ORDER BY token = $1::bigint, key COLLATE "C" LIMIT 1`
+		` SELECT {columns} FROM ticketing_raised{idle} ORDER BY token = {token}::bigint, key COLLATE "C" LIMIT 1`
 
 	awaitReaders = `pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL`
 
@@ -175,14 +175,22 @@ func advance(grant Grant, given []Option, run runner) error {
 }
 
 func raise(run runner, o options, keys []string, token uint64) error {
-	args, rows := []any{int64(token)}, make([]string, len(keys))
+	var args []any
+	rows := make([]string, len(keys))
 	for i, key := range keys {
 		args = append(args, key)
 		rows[i] = fmt.Sprintf("($%d::text)", len(args))
 	}
 	var mark int64
 	key := strings.Join(keys, " ") // A statement that fails does not say at which key.
-	err := run(strings.Replace(o.statement(raiseMarks), "{keys}", strings.Join(rows, ", "), 1), args, &mark, &key)
+	// Programs' SQL mocks expect a key and then the token, and answer with one column.
+	args = append(args, int64(token))
+	columns, results := "token", []any{&mark}
+	if len(keys) > 1 {
+		columns, results = "token, key", append(results, &key)
+	}
+	fill := strings.NewReplacer("{keys}", strings.Join(rows, ", "), "{token}", fmt.Sprint("$", len(args)), "{columns}", columns)
+	err := run(fill.Replace(o.statement(raiseMarks)), args, results...)
 	return verdict(key, token, mark, err)
 }
 

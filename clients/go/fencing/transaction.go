@@ -97,11 +97,7 @@ func transact[Tx any, T Ticket[T]](
 		return withLoss(withCancellation(ctx, err), ticket)
 	}
 	if err = work(ctx, tx, ticket); err != nil {
-		// Work's own errors stay as they are, because callers may compare them with ==.
-		if alreadyEnded(err) && alreadyEnded(rollback()) {
-			err = endedByWork(err)
-		}
-		return withLoss(withCancellation(ctx, err), ticket)
+		return withLoss(err, ticket) // Callers may compare this error and that of the commit with ==.
 	}
 	if err = ctx.Err(); err != nil {
 		if alreadyEnded(rollback()) {
@@ -110,10 +106,7 @@ func transact[Tx any, T Ticket[T]](
 		err = fmt.Errorf("fencing: rolled back, because the context ended or the ticket was given up: %w", err)
 		return withLoss(err, ticket)
 	}
-	if err = commit(); alreadyEnded(err) {
-		return endedByWork(err)
-	}
-	return err
+	return commit()
 }
 
 // Work gets the driver's own transaction, so nothing can refuse its Commit. The driver refuses all later statements.

@@ -1,9 +1,12 @@
 package fencing_test
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 
@@ -54,26 +57,62 @@ func TestATestsTicketCommitsUnlessItIsLost(t *testing.T) {
 }
 
 func TestACommitByWorkIsNotReportedAsARollback(t *testing.T) {
-	for _, lost := range []bool{false, true} {
-		_, err := sell(t, func(ctx context.Context, tx *fakeTx, ticket *ticketing.Ticket) error {
-			if lost {
-				ticketingtest.Lose(t, ticket)
-			}
-			return tx.Commit(ctx)
+	_, err := sell(t, func(ctx context.Context, tx *fakeTx, ticket *ticketing.Ticket) error {
+		ticketingtest.Lose(t, ticket)
+		return tx.Commit(ctx)
+	})
+	if err == nil || !strings.Contains(err.Error(), "its writes are stored") {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestErrorsAfterAnEarlyEndCanBeCompared(t *testing.T) {
+	for _, own := range []error{nil, sql.ErrTxDone, errors.New("sold out")} {
+		_, err := sell(t, func(ctx context.Context, tx *fakeTx, _ *ticketing.Ticket) error {
+			tx.Rollback(ctx)
+			return own
 		})
-		if err == nil || !strings.Contains(err.Error(), "its writes are stored") {
-			t.Errorf("lost=%v: got %v", lost, err)
+		if err != cmp.Or(own, sql.ErrTxDone) {
+			t.Errorf("work returned %v: got %v", own, err)
 		}
 	}
 }
 
-func TestWorkThatRollsBackKeepsItsOwnError(t *testing.T) {
-	soldOut := errors.New("sold out")
-	_, err := sell(t, func(ctx context.Context, tx *fakeTx, _ *ticketing.Ticket) error {
-		tx.Rollback(ctx)
-		return soldOut
+func TestACancelledStatementKeepsTheDriversError(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	lock := func(context.Context) (*ticketing.Ticket, error) { return ticketingtest.NewTicket(t, "seat", 7), nil }
+	begin := func(context.Context) (*fakeTx, error) { return new(fakeTx), nil }
+	err := fencing.Transaction(ctx, lock, begin, func(context.Context, *fakeTx, *ticketing.Ticket) error {
+		cancel()
+		return driver.ErrBadConn
 	})
-	if err != soldOut {
+	if err != driver.ErrBadConn {
 		t.Errorf("got %v", err)
+	}
+}
+
+// A mockTx records what an SQL mock would check.
+type mockTx struct {
+	fakeTx
+	args    []any
+	columns int
+}
+
+func (tx *mockTx) QueryRow(_ context.Context, _ string, args ...any) *mockTx {
+	tx.args = args
+	return tx
+}
+
+func (tx *mockTx) Scan(results ...any) error {
+	tx.columns = len(results)
+	return nil
+}
+
+func TestAMockOfOneMarkGetsTheKeyAndTokenAndReturnsOneColumn(t *testing.T) {
+	tx := new(mockTx)
+	err := fencing.Advance(t.Context(), tx, ticketingtest.NewTicket(t, "seat", 7))
+	if err != nil || !slices.Equal(tx.args, []any{"seat", int64(7)}) || tx.columns != 1 {
+		t.Errorf("got %+v, %v", tx, err)
 	}
 }

@@ -3,12 +3,13 @@ package main
 import (
 	"context"
 	"database/sql"
+	sqldriver "database/sql/driver"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	_ "github.com/jackc/pgx/v5/stdlib"
-	_ "github.com/lib/pq"
+	"github.com/lib/pq"
 	"gorm.io/driver/postgres"
 	"gorm.io/gorm"
 	"gorm.io/gorm/logger"
@@ -29,6 +30,12 @@ type transaction struct {
 	exec             func(context.Context, string) error
 	scan             func(string, any) error
 	commit, rollback func() error
+}
+
+// fromPq reports whether lib/pq may have returned err in place of a context's error.
+func fromPq(err error) bool {
+	_, server := err.(*pq.Error)
+	return server || err == sqldriver.ErrBadConn
 }
 
 func ofSQL(tx *sql.Tx) *transaction {

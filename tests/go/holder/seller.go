@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"ticketing"
 	"ticketing/fencing"
 )
@@ -22,6 +24,9 @@ func report(name string, fields event, err error) {
 	fields["event"] = name
 	if err != nil {
 		fields["error"], fields["status"] = err.Error(), ticketing.HTTPStatus(err)
+	}
+	if err == pgx.ErrTxClosed { // It means the same, but its text does not say so.
+		fields["error"] = sql.ErrTxDone.Error()
 	}
 	fmt.Println(string(must(json.Marshal(fields))))
 }
@@ -143,7 +148,9 @@ func (s *sale) work(ctx context.Context, tx *transaction) (err error) {
 		case "rollback":
 			err = tx.rollback()
 		case "sql":
-			err = tx.exec(ctx, step.SQL)
+			if err = tx.exec(ctx, step.SQL); fromPq(err) {
+				err = errors.Join(err, ctx.Err()) // The guide leaves this check to the program.
+			}
 		}
 		if err != nil && !step.Swallow {
 			return err
