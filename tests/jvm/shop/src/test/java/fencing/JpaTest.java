@@ -10,11 +10,13 @@ import fencing.Model.Night;
 import fencing.Model.Offer;
 import fencing.Model.Place;
 import fencing.Model.Price;
+import fencing.Model.Report;
 import fencing.Model.Sale;
 import fencing.Model.Seat;
 import fencing.Model.Sofa;
 import fencing.Model.State;
 import fencing.Model.Stay;
+import fencing.Model.Tax;
 import fencing.Model.Voucher;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
@@ -109,6 +111,62 @@ class JpaTest extends OnADatabase {
           price.currency = "EUR";
         });
     assertEquals(1, count("seat WHERE currency = 'EUR' AND cents = 20 AND buyer = 'b'"));
+  }
+
+  private void loadSeatWith(String columns) {
+    other.execute("UPDATE seat SET " + columns);
+    entities.clear();
+    seat = entities.find(Seat.class, 1);
+  }
+
+  @Test
+  void anEntityWithoutATableDoesNotStopTheSale() throws Exception {
+    other.execute("DROP TABLE report");
+    entities
+        .createNativeQuery("SELECT 1 AS id, count(*) AS sold FROM sale", Report.class)
+        .getResultList();
+    fenced.run(SEAT, ticket -> seat.buyer = "b");
+    assertEquals(1, count("seat WHERE buyer = 'b'"));
+    assertWarnedOnce("Report", "table");
+  }
+
+  @Test
+  void aChangeToAHeldPartOfAnEmbeddedObjectIsSaved() throws Exception {
+    loadSeatWith("percent = 7");
+    Tax tax = seat.price.tax;
+    other.execute("UPDATE seat SET cents = 20");
+    fenced.run(SEAT, ticket -> tax.percent = 19);
+    assertEquals(1, count("seat WHERE percent = 19"));
+    assertEquals(20, seat.price.cents);
+  }
+
+  @Test
+  void aChangeToAHeldListIsSavedWithAWarning() throws Exception {
+    loadSeatWith("tags = '{}'");
+    List<String> tags = seat.tags;
+    other.execute("UPDATE seat SET tags = '{theirs}'");
+    fenced.run(SEAT, ticket -> tags.add("mine"));
+    assertEquals(1, count("seat WHERE tags = '{mine}'"));
+    assertWarnedOnce("Seat.tags", "another writer");
+  }
+
+  @Test
+  void aSharedImmutableValueDoesNotChange() throws Exception {
+    loadSeatWith("fee = 1");
+    Box quoted = new Box();
+    quoted.fee = seat.fee;
+    other.execute("UPDATE seat SET fee = 2");
+    fenced.run(SEAT, ticket -> entities.persist(quoted));
+    assertEquals(1, count("box WHERE fee = 1"));
+    assertEquals(2, seat.fee.amount());
+  }
+
+  @Test
+  void theWorkSeesAConvertedValueWithoutEquals() throws Exception {
+    loadSeatWith("history = 'a'");
+    other.execute("UPDATE seat SET history = 'ab'");
+    fenced.run(SEAT, ticket -> seat.history.text += "c");
+    assertEquals(1, count("seat WHERE history = 'abc'"));
   }
 
   @Test

@@ -1,5 +1,6 @@
 package fencing;
 
+import jakarta.persistence.AttributeConverter;
 import jakarta.persistence.CascadeType;
 import jakarta.persistence.Convert;
 import jakarta.persistence.Embeddable;
@@ -45,6 +46,47 @@ final class Model {
   static class Price {
     Integer cents;
     String currency;
+    @Embedded Tax tax;
+  }
+
+  @Embeddable
+  static class Tax {
+    Integer percent;
+  }
+
+  /** An immutable value that is no record. */
+  @Embeddable
+  static class Fee {
+    private Integer fee;
+
+    Integer amount() {
+      return fee;
+    }
+  }
+
+  /** It is not serializable and has no equals, as is common for a JSON column. */
+  static class History {
+    String text;
+  }
+
+  static class HistoryConverter implements AttributeConverter<History, String> {
+    @Override
+    public String convertToDatabaseColumn(History history) {
+      return history == null ? null : history.text;
+    }
+
+    @Override
+    public History convertToEntityAttribute(String text) {
+      History history = new History();
+      history.text = text;
+      return text == null ? null : history;
+    }
+  }
+
+  @Entity(name = "Report")
+  static class Report {
+    @Id int id;
+    long sold;
   }
 
   @Embeddable
@@ -68,6 +110,10 @@ final class Model {
     @Convert(converter = YesNoConverter.class)
     Boolean paid;
 
+    @Convert(converter = HistoryConverter.class)
+    History history;
+
+    @Embedded Fee fee;
     @Embedded Price price;
     @Embedded Place place;
 
@@ -114,6 +160,7 @@ final class Model {
   static class Box {
     @Id int id;
     @Version int version;
+    @Embedded Fee fee;
     String buyer;
   }
 

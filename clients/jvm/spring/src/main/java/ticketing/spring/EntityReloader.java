@@ -1,15 +1,22 @@
 package ticketing.spring;
 
 import java.lang.System.Logger.Level;
+import java.lang.reflect.Modifier;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.sql.Savepoint;
 import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.Collections;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
+import java.util.WeakHashMap;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Consumer;
+import java.util.function.Supplier;
 import org.hibernate.Hibernate;
 import org.hibernate.JDBCException;
 import org.hibernate.bytecode.enhance.spi.LazyPropertyInitializer;
@@ -17,6 +24,7 @@ import org.hibernate.engine.spi.EntityEntry;
 import org.hibernate.engine.spi.SessionImplementor;
 import org.hibernate.engine.spi.Status;
 import org.hibernate.persister.entity.EntityPersister;
+import org.hibernate.type.BasicType;
 import org.hibernate.type.ComponentType;
 import org.hibernate.type.EntityType;
 import org.hibernate.type.Type;
@@ -34,8 +42,16 @@ final class EntityReloader {
   /** The number of mapped attributes bounds it. */
   private static final Set<List<String>> WARNED = ConcurrentHashMap.newKeySet();
 
+  private static final Set<EntityPersister> READABLE =
+      Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
+
+  /** The SQLSTATE class of a missing table, column or privilege. */
+  private static final String INVALID_QUERY = "42";
+
+  private static final String CONFLICT = "both this session and another writer have changed it";
+
   private final SessionImplementor session;
-  private final Connection connection;
+  private final List<Replaced> replaced = new ArrayList<>();
 
   private record Loaded(Object entity, Object id, EntityPersister mapping, Object[] state) {
     String name(int index) {
@@ -43,20 +59,56 @@ final class EntityReloader {
     }
   }
 
-  EntityReloader(SessionImplementor session, Connection connection) {
+  /** A field of an entity or of an embedded object. */
+  private record Slot(
+      String name, Type type, Supplier<@Nullable Object> get, Consumer<@Nullable Object> set) {}
+
+  /** A mutable value that the reload has replaced, and that the application may still hold. */
+  private record Replaced(Slot slot, Object value, Object copy, @Nullable Object successor) {}
+
+  EntityReloader(SessionImplementor session) {
     this.session = session;
-    this.connection = connection;
   }
 
   void run() throws SQLException {
-    for (var group : loadedEntities().entrySet()) {
-      try {
-        reload(group.getKey(), group.getValue());
-      } catch (JDBCException e) {
-        throw e.getSQLException();
-      } catch (RuntimeException | LinkageError e) { // An unusual mapping must not stop all sales.
-        warn(group.getKey().getEntityName(), "reloading it failed", e);
+    try {
+      for (var group : loadedEntities().entrySet()) {
+        tryReload(group.getKey(), group.getValue());
       }
+    } catch (LinkageError e) {
+      warn("an entity", "this version of Hibernate is not supported", e);
+    }
+  }
+
+  /** Puts back each replaced value that the work has changed, so that Hibernate saves it. */
+  void keepChanges() {
+    for (Replaced each : replaced) {
+      if (each.slot.get.get() == each.successor && !same(each.slot.type, each.copy, each.value)) {
+        each.slot.set.accept(each.value);
+        warn(each.slot.name, CONFLICT, null);
+      }
+    }
+  }
+
+  /** An entity from a native query may have no table or column, so a first read can be undone. */
+  private void tryReload(EntityPersister mapping, List<Loaded> entities) throws SQLException {
+    Connection connection =
+        session.getJdbcCoordinator().getLogicalConnection().getPhysicalConnection();
+    Savepoint before = READABLE.contains(mapping) ? null : connection.setSavepoint();
+    try {
+      reload(connection, mapping, entities);
+      READABLE.add(mapping);
+    } catch (JDBCException e) {
+      if (before == null || !String.valueOf(e.getSQLState()).startsWith(INVALID_QUERY)) {
+        throw e.getSQLException();
+      }
+      connection.rollback(before);
+      warn(mapping.getEntityName(), "its table cannot be read", e);
+    } catch (RuntimeException e) { // An unusual mapping must not stop all sales.
+      warn(mapping.getEntityName(), "reloading it failed", e);
+    }
+    if (before != null) {
+      connection.releaseSavepoint(before);
     }
   }
 
@@ -89,7 +141,7 @@ final class EntityReloader {
     return groups;
   }
 
-  private void reload(EntityPersister mapping, List<Loaded> entities) {
+  private void reload(Connection connection, EntityPersister mapping, List<Loaded> entities) {
     StoredRows rows = new StoredRows(session, mapping);
     rows.fetch(connection, entities.stream().map(Loaded::id).toList());
     for (Loaded loaded : entities) {
@@ -116,20 +168,80 @@ final class EntityReloader {
     Type type = loaded.mapping.getPropertyTypes()[index];
     Object old = loaded.state[index];
     Object stored = type instanceof EntityType target ? reference(target, old, column) : column;
-    if (type.isSame(old, stored)) {
+    if (same(type, old, stored)) {
       return;
     }
-    Object current = loaded.mapping.getValue(loaded.entity, index);
-    if (!type.isSame(old, current)) {
-      warn(loaded.name(index), "both this session and another writer have changed it", null);
+    Slot slot =
+        new Slot(
+            loaded.name(index),
+            type,
+            () -> loaded.mapping.getValue(loaded.entity, index),
+            value -> loaded.mapping.setValue(loaded.entity, index, value));
+    if (!same(type, old, slot.get.get())) {
+      warn(slot.name, CONFLICT, null);
       return;
     }
-    if (type instanceof ComponentType embedded && current != null && stored != null) {
-      // The application may hold the embedded object, and change it later.
-      stored = embedded.replacePropertyValues(current, embedded.getPropertyValues(stored), session);
-    }
-    loaded.mapping.setValue(loaded.entity, index, stored);
+    store(slot, stored);
     loaded.state[index] = type.deepCopy(stored, session.getFactory());
+  }
+
+  private void store(Slot slot, @Nullable Object stored) {
+    Object current = slot.get.get();
+    if (same(slot.type, current, stored)) {
+      return;
+    }
+    if (slot.type instanceof ComponentType embedded && canBecome(current, stored)) {
+      // The application may hold the embedded object, and change it later.
+      for (int index = 0; index < embedded.getSubtypes().length; index++) {
+        store(part(slot.name, embedded, current, index), embedded.getPropertyValue(stored, index));
+      }
+      slot.set.accept(current); // A getter may have returned a copy.
+      return;
+    }
+    if (current != null && slot.type.isMutable()) {
+      Object copy = slot.type.deepCopy(current, session.getFactory());
+      if (same(slot.type, current, copy)) {
+        replaced.add(new Replaced(slot, current, copy, stored));
+      }
+    }
+    slot.set.accept(stored);
+  }
+
+  private static Slot part(String name, ComponentType embedded, Object owner, int index) {
+    return new Slot(
+        name,
+        embedded.getSubtypes()[index],
+        () -> embedded.getPropertyValue(owner, index),
+        value -> {
+          Object[] values = embedded.getPropertyValues(owner);
+          values[index] = value;
+          embedded.setPropertyValues(owner, values);
+        });
+  }
+
+  /** Programs share immutable objects, such as an amount of money, so those must not change. */
+  private static boolean canBecome(@Nullable Object current, @Nullable Object stored) {
+    if (current == null || stored == null || current instanceof Record) {
+      return false;
+    }
+    Class<?> type = current.getClass();
+    int closed = Modifier.PRIVATE | Modifier.STATIC | Modifier.FINAL;
+    boolean openField =
+        Arrays.stream(type.getDeclaredFields())
+            .anyMatch(each -> (each.getModifiers() & closed) == 0);
+    boolean setter =
+        Arrays.stream(type.getMethods()).anyMatch(each -> each.getName().matches("set[A-Z].*"));
+    return type.equals(stored.getClass()) && (openField || setter);
+  }
+
+  /** The class of a converted value may have no {@code equals}, so its columns also count. */
+  private static boolean same(Type type, @Nullable Object one, @Nullable Object other) {
+    return type.isSame(one, other)
+        || one != null
+            && other != null
+            && type instanceof BasicType<?> basic
+            && Objects.deepEquals(
+                basic.convertToRelationalValue(one), basic.convertToRelationalValue(other));
   }
 
   private @Nullable Object reference(EntityType target, @Nullable Object old, @Nullable Object id) {

@@ -110,12 +110,10 @@ public final class FencedTransactions {
           broker,
           request,
           new ManagedTransaction(manager, database),
-          (connection, ticket) -> {
-            if (HIBERNATE) {
-              OpenSessions.reloadEntities(connection);
-            }
-            return work.apply(ticket);
-          });
+          (connection, ticket) ->
+              HIBERNATE
+                  ? OpenSessions.withReloadedEntities(() -> work.apply(ticket))
+                  : work.apply(ticket));
     } catch (SQLException e) {
       String task = "a fenced transaction";
       RuntimeException translated = new SQLExceptionSubclassTranslator().translate(task, null, e);

@@ -2,10 +2,10 @@ package ticketing.spring;
 
 import jakarta.persistence.EntityManager;
 import jakarta.transaction.Synchronization;
-import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.function.Supplier;
 import org.hibernate.engine.spi.SessionImplementor;
 import org.jspecify.annotations.Nullable;
 import org.springframework.orm.jpa.EntityManagerHolder;
@@ -25,10 +25,14 @@ final class OpenSessions {
     }
   }
 
-  static void reloadEntities(Connection connection) throws SQLException {
-    for (SessionImplementor session : find(true)) {
-      new EntityReloader(session, connection).run();
+  static <T extends @Nullable Object> T withReloadedEntities(Supplier<T> work) throws SQLException {
+    List<EntityReloader> reloaders = find(true).stream().map(EntityReloader::new).toList();
+    for (EntityReloader reloader : reloaders) {
+      reloader.run();
     }
+    T result = work.get();
+    reloaders.forEach(EntityReloader::keepChanges);
+    return result;
   }
 
   /** Hibernate flushes, and so calls entity listeners, after Spring's last callback. */
