@@ -123,7 +123,8 @@ export async function fencedTransaction<Source extends TransactionSource, T>(
       { check, warn: (message) => held.warn(message) },
       async ({ transaction, read, guard }) => {
         check();
-        const id = await fence(read);
+        // A hook or a stub may pass on only the column `value`.
+        const id = (await fence(read)) ?? (await transactionId(read));
         check();
         const result = await work(transaction as TransactionOf<Source>, held);
         guard?.requireConnected();
@@ -141,9 +142,9 @@ export async function fencedTransaction<Source extends TransactionSource, T>(
 }
 
 /** Fails if the work has ended the transaction, or caught an SQL error, after which a commit silently rolls back. */
-async function requireIntact(read: Read, id: string | undefined): Promise<void> {
+async function requireIntact(read: Read, id: string): Promise<void> {
   if ((await transactionId(read)) === id) return;
-  const [{ value }] = await read(`SELECT COALESCE(txid_status(${BigInt(id ?? 0)}), '') AS value`);
+  const [{ value }] = await read(`SELECT COALESCE(txid_status(${BigInt(id)}), '') AS value`);
   throw endedByWork(value === "committed");
 }
 

@@ -49,6 +49,7 @@ interface QueryRunner {
   readonly transactionDepth: number;
   readonly databaseConnection?: PgClient;
   commitTransaction(): Promise<void>;
+  rollbackTransaction(): Promise<void>;
   release(): Promise<void>;
 }
 
@@ -118,7 +119,7 @@ async function inOrmTransaction(orm: Required<Driver>, body: Body, holder: Holde
   } catch (error) {
     throw guard?.refusal ?? error;
   } finally {
-    await guard?.finish();
+    await guard?.finishOrm();
     errors?.stop();
     restore?.();
   }
@@ -183,9 +184,10 @@ function guardKnex(transaction: KnexTransaction, guard: Guard): void {
 
 /** Keeps TypeORM's subscribers from falsifying the result. Returns the function that restores the runner. */
 function guardTypeOrm(runner: QueryRunner, guard: Guard | undefined, holder: Holder): () => void {
-  const { commitTransaction, release } = runner;
+  const { commitTransaction, rollbackTransaction, release } = runner;
   // TypeORM throws the error of an `afterTransactionCommit` subscriber, which a caller would take for a failed commit.
   runner.commitTransaction = async () => {
+    guard?.expectEnd("commit");
     const wasActive = runner.isTransactionActive;
     try {
       await commitTransaction.call(runner);
@@ -194,12 +196,16 @@ function guardTypeOrm(runner: QueryRunner, guard: Guard | undefined, holder: Hol
       holder.warn(`the fenced transaction is committed, but a subscriber failed: ${messageOf(error)}`);
     }
   };
+  runner.rollbackTransaction = () => {
+    guard?.expectEnd("rollback");
+    return rollbackTransaction.call(runner);
+  };
   // If a `beforeTransactionRollback` subscriber fails, TypeORM gives the connection back without a rollback.
   runner.release = async () => {
     await guard?.finish();
     await release.call(runner);
   };
-  return () => Object.assign(runner, { commitTransaction, release });
+  return () => Object.assign(runner, { commitTransaction, rollbackTransaction, release });
 }
 
 function isPool(driver: Driver): boolean {

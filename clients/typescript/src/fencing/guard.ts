@@ -9,7 +9,7 @@
  */
 
 import { InvalidInputError } from "../core/errors.js";
-import { endingOf } from "../core/sql.js";
+import { type Ending, endingOf } from "../core/sql.js";
 import { nextTick } from "../runtime/host.js";
 import { ConnectionErrors, cancelStatement, isWireClient, type PgResult, type WireClient } from "./pg.js";
 
@@ -49,6 +49,7 @@ export class Guard {
   #ended = false;
   #committed = false;
   #warned = false;
+  #endRequested: Ending | undefined;
 
   /** Returns undefined for a client that does not show the server's messages. */
   static attach(client: unknown, holder: Holder): Guard | undefined {
@@ -89,9 +90,14 @@ export class Guard {
     if (this.#phase === "working") this.#phase = "ending";
   }
 
+  /** Records that the driver means to end the transaction. During the work, such a call ends only a savepoint. */
+  expectEnd(ending: Ending): void {
+    if (this.#phase === "ending") this.#endRequested ??= ending;
+  }
+
   /** TypeORM only releases a savepoint if the work has left a nested transaction open. */
   requireCommitted(): void {
-    if (this.#committed) return;
+    if (this.#committed || this.#endRequested !== "commit") return;
     const remedy = "the transaction was rolled back";
     throw new InvalidInputError(
       "work",
@@ -105,6 +111,12 @@ export class Guard {
   async finish(): Promise<void> {
     if (this.#phase !== "detached" && this.#status !== "I") await this.#force("ROLLBACK");
     this.#detach();
+  }
+
+  /** Like `finish`, but keeps a transaction that the ORM never meant to end, such as one that a test's hook lends. */
+  async finishOrm(): Promise<void> {
+    if (this.#endRequested) await this.finish();
+    else this.#detach();
   }
 
   readonly #listeners = Object.entries({
@@ -135,6 +147,7 @@ export class Guard {
     );
     const ending = typeof text === "string" ? endingOf(text) : undefined;
     if (ending && this.#phase === "ending") {
+      this.expectEnd(ending);
       return deliver(ending === "commit" ? this.#commit(text) : this.#rollBack(text), callback);
     }
     try {

@@ -154,9 +154,13 @@ export function prepareFence(
   }
   return async (read) => {
     const marks: Row[] = [];
-    if (ticket.shared) for (const key of keys) marks.push(await lockMark(read, table, key, columns));
-    else marks.push(...(await raiseMarks(read, table, keys, token, columns, onlyTicket)));
     for (const [index, key] of keys.entries()) {
+      if (ticket.shared) {
+        marks.push(await lockMark(read, table, key, columns));
+      } else if (index === marks.length) {
+        // One statement raises all marks, unless the query function passes on only the first row.
+        marks.push(...(await raiseMarks(read, table, keys.slice(index), token, columns, onlyTicket)));
+      }
       const mark = marks[index]?.value;
       if (!mark) throw unreadable();
       if (BigInt(mark) > token) throw new StaleTokenError(key, token, BigInt(mark));

@@ -96,6 +96,30 @@ check("a hook may pass a savepoint of a test's transaction", GUARDED.slice(1), 1
   transaction((outer) => sell(undefined, { transaction: (run) => outer.transaction(run) })),
 );
 
+check("a hook may lend a test's own transaction", GUARDED, 1, (sell, { transaction }) =>
+  transaction(async (outer) => {
+    const hook = { transaction: (run) => run(outer) };
+    await sell(undefined, hook);
+    await assert.rejects(fencedTransaction(broker, "seat", hook, soldOut), /sold out/);
+  }),
+);
+
+check("a test's hook may roll back every sale", ["knex"], 0, (sell, { source }) => {
+  const transaction = async (run) => {
+    const trx = await source.transaction();
+    await run(trx).finally(() => trx.rollback());
+  };
+  return sell(undefined, { transaction });
+});
+
+test("a stub may answer every statement with one value", async () => {
+  const query = async () => [{ value: "1" }];
+  const stub = { transaction: (run) => run({ query }) };
+  for (const keys of ["seat", ["aisle", "seat"]]) {
+    assert.equal(await fencedTransaction(broker, keys, stub, () => "sold"), "sold");
+  }
+});
+
 check(
   "buyers who queue for one connection keep their own results",
   GUARDED,
