@@ -1,5 +1,7 @@
-"""Measure `lock()` beside other systems and its own variants.
+"""Measure ticketing beside other systems and its own variants.
 
+`sale` sells stock in PostgreSQL under each kind of lock, and `frozen` stops a holder in that sale.
+`network` and `loopback` take locks that nobody else wants.
 All systems stay running and are measured alternately, so that changes in machine speed affect all alike.
 """
 
@@ -10,14 +12,46 @@ import contextlib
 import os
 import statistics
 from collections.abc import Collection
+from functools import partial
+
+import uvloop
 
 from benchmarks import load, page
 from benchmarks.figure import percentile
 from benchmarks.plan import LOOPBACK, NETWORK, SYSTEMS, WORKLOADS
 from benchmarks.results import Results
+from benchmarks.sale import frozen, tables
+from benchmarks.sale import measure as sale
+from benchmarks.sale.recipes import RECIPES
 from benchmarks.support import disk, peers
 from benchmarks.support.delayed_network import one_ms_apart
 from benchmarks.systems.etcd import Etcd
+from benchmarks.systems.postgres import Postgres
+from ticketing.server.run import raise_descriptor_limit
+
+SALE_PARTS = (sale.PART, frozen.PART)
+TABLES = {
+    sale.PART: tables.SALE_BLOCKS.values(),
+    frozen.PART: [tables.frozen],
+    NETWORK: [partial(page.throughput, part=NETWORK)],
+    LOOPBACK: [partial(page.throughput, part=LOOPBACK), page.ratios],
+}
+
+
+def run_sale(results: Results, part: str, rounds: int, seconds: float, without: Collection[str] = ()) -> None:
+    """Run one of `SALE_PARTS` on the delayed network."""
+    raise_descriptor_limit()
+    names = dict.fromkeys(recipe.system for recipe in RECIPES if recipe.system not in without)
+    with one_ms_apart() as network, contextlib.ExitStack() as stack:
+        systems = {
+            name: stack.enter_context(SYSTEMS[name](network.servers, network.prefix)) for name in names
+        }
+        results.versions.update({name: version for name in names if (version := systems[name].version())})
+        os.environ["SSL_CERT_FILE"] = os.devnull  # redis-py would load all public CAs for each connection.
+        if part == sale.PART:
+            uvloop.run(sale.run(results, systems, rounds, seconds))
+        else:
+            frozen.run(results, systems, rounds)
 
 
 def run(results: Results, part: str, rounds: int, seconds: float, without: Collection[str] = ()) -> None:
@@ -58,19 +92,22 @@ def run(results: Results, part: str, rounds: int, seconds: float, without: Colle
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("part", nargs="?", choices=WORKLOADS, default=LOOPBACK, help="network needs root")
+    parser.add_argument(
+        "part", nargs="?", choices=TABLES, default=LOOPBACK, help="all but loopback need root"
+    )
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=3.0, help="measured time of each run")
     parser.add_argument("--without", nargs="*", default=[], choices=SYSTEMS, help="systems to leave out")
     options = parser.parse_args()
-    if options.part == NETWORK and os.geteuid() != 0:
-        parser.error("the network part creates network namespaces: run it as root")
-    if options.part == NETWORK:
+    if options.part in SALE_PARTS and Postgres.name in options.without:
+        parser.error("the sale keeps its stock in PostgreSQL: remove postgres from --without")
+    if options.part != LOOPBACK:
+        if os.geteuid() != 0:
+            parser.error(f"the {options.part} part creates network namespaces: run it as root")
         peers.install()  # Inside its namespace, the client host reaches no registry.
-    results = Results()
-    run(results, options.part, options.rounds, options.seconds, options.without)
-    print(page.throughput(results, options.part))
-    print(page.sale(results) if options.part == NETWORK else page.ratios(results))
+    results, measure = Results(), run_sale if options.part in SALE_PARTS else run
+    measure(results, options.part, options.rounds, options.seconds, options.without)
+    print(*(table(results) for table in TABLES[options.part]), sep="\n\n")
 
 
 if __name__ == "__main__":

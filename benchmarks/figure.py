@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import math
 import statistics
+import textwrap
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 NOT_MEASURED = "Not measured in this run."
 Runs = list[dict[str, Any]]
+fill = partial(textwrap.fill, width=120, break_on_hyphens=False)
 
 
 class Figure(NamedTuple):
@@ -37,6 +40,14 @@ def with_range(values: Sequence[float], show: Callable[[float], str] = number) -
     """Format the median, then the lowest and the highest value if they differ."""
     low, middle, high = map(show, (min(values), statistics.median(values), max(values)))
     return middle if low == high else f"{middle} ({low} to {high})"
+
+
+def values(runs: Runs, statistic: str, unit: float = 1) -> list[float]:
+    return [run[statistic] / unit for run in runs]
+
+
+def median(runs: Runs, statistic: str, unit: float = 1) -> float:
+    return statistics.median(values(runs, statistic, unit))
 
 
 def ratio(runs: Runs, baseline: Runs, statistic: str = "rate") -> str:

@@ -9,7 +9,6 @@ import asyncio
 import itertools
 import multiprocessing
 import os
-import random
 import time
 from collections.abc import Iterator, Sequence
 from multiprocessing.connection import Connection
@@ -24,27 +23,20 @@ from benchmarks.systems.system import System
 RESPONSE_S = 60.0
 OWN_KEYS = 1_000
 HOLD_S = 0.005
-"""The critical section of a sale."""
-LATER_S = 0.005
-"""Requests that are closer together than this can cross on the network, so neither overtakes the other."""
+"""How long a holder sleeps in the benchmarks that have no database."""
 
 
 class Workload(NamedTuple):
-    """Tasks share one process and one client. Each process has its own."""
+    """Tasks share one process and one client. Each process has its own. Nobody contends, and blocks are empty."""
 
     name: str
     style: Literal["processes", "tasks"]
     workers: int
-    seats: int = 0
-    """In a sale, tasks choose among this many keys and hold them. Otherwise nobody contends, and blocks are empty."""
     warm_up_s: float = 0.5
-    """Long enough for busy blocking clients to open their direct connections, and for a sale's queues to form."""
+    """Long enough for busy blocking clients to open their direct connections."""
 
     def keys(self, prefix: str, worker: int) -> Iterator[str]:
         """Yield the key of each pair of one worker."""
-        if self.seats:
-            choices = random.Random(worker)
-            return (f"{prefix}-{choices.randrange(self.seats)}" for _ in itertools.count())
         return (f"{prefix}-{worker}-{number % OWN_KEYS}" for number in itertools.count())
 
 
@@ -54,16 +46,6 @@ class Grant(NamedTuple):
     key: str
     asked: float
     granted: float
-
-
-def overtaken(grants: Sequence[Grant], begin: float) -> int:
-    """Count the grants from `begin` on whose key went first to a request made at least `LATER_S` later."""
-    latest: dict[str, float] = {}
-    count = 0
-    for key, asked, granted in sorted(grants, key=lambda grant: grant.granted):
-        latest[key] = max(latest.get(key, asked), asked)
-        count += granted >= begin and latest[key] - asked >= LATER_S
-    return count
 
 
 def measure(
@@ -119,7 +101,6 @@ def summarize(
         "p50_us": percentile(waits_us, 50),
         "p99_us": percentile(waits_us, 99),
         "max_us": max(waits_us),
-        "overtaken_percent": 100 * overtaken(grants, begin) / len(waits_us),
         **{f"{name}_cpu_us": used / pairs / 1000 for name, used in used_ns.items()},
     }
     return {name: round(value, 1) for name, value in stats.items()}
@@ -140,7 +121,7 @@ def _work(
     die_with_parent()
     os.environ["SSL_CERT_FILE"] = system.ca  # redis-py would load all public CAs for each connection.
     if workload.style == "tasks":
-        uvloop.run(_work_in_tasks(system, client, workload, keys, pipe))
+        uvloop.run(_work_in_tasks(system, client, keys, pipe))
         return
     (own,), grants = keys, []
     with system.blocking(client) as lock:
@@ -155,10 +136,8 @@ def _work(
         pipe.recv()  # Stays connected until it is killed, so that its CPU time and its server's can be read.
 
 
-async def _work_in_tasks(
-    system: System, client: str, workload: Workload, keys: list[Iterator[str]], pipe: Connection
-) -> None:
-    grants, held = [], set()
+async def _work_in_tasks(system: System, client: str, keys: list[Iterator[str]], pipe: Connection) -> None:
+    grants = []
     connected = asyncio.Barrier(len(keys))
 
     async def connect(number: int) -> None:
@@ -170,12 +149,6 @@ async def _work_in_tasks(
         while (asked := time.monotonic()) < end:
             async with lock(key := next(own)):
                 grants.append((key, asked, time.monotonic()))
-                if workload.seats:
-                    if key in held:
-                        raise RuntimeError(f"{system.title} gave one seat to two buyers; check its client")
-                    held.add(key)
-                    await asyncio.sleep(HOLD_S)
-                    held.remove(key)
 
     async with system.asynchronous(client) as lock:
         await asyncio.gather(*map(connect, range(len(keys))))

@@ -3,18 +3,28 @@
 from __future__ import annotations
 
 import re
-import statistics
-import textwrap
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
 from benchmarks import capacity, failover, plan
-from benchmarks.figure import NOT_MEASURED, Figure, Runs, markdown, number, ratio, with_range
+from benchmarks.figure import (
+    NOT_MEASURED,
+    Figure,
+    Runs,
+    fill,
+    markdown,
+    median,
+    number,
+    ratio,
+    values,
+    with_range,
+)
 from benchmarks.native.plan import SPEED
 from benchmarks.results import FILE, Results
 from benchmarks.rush import chart
 from benchmarks.rush import tables as rush
+from benchmarks.sale import tables as sale
 from benchmarks.systems.processes import PROJECT
 
 PAGES = (
@@ -23,6 +33,7 @@ PAGES = (
     "benchmarks/tables/details.md",
     "benchmarks/tables/libraries.md",
     "benchmarks/tables/rush.md",
+    "benchmarks/tables/sale.md",
     "docs/operations/plan.md",
 )
 COLUMNS = {
@@ -39,7 +50,6 @@ RATIOS = {
     "Rate of 16 processes, ticketing to redis-py, both with TLS": (plan.PROCESSES, plan.REDIS, "rate"),
 }
 """A workload on loopback, the subject that ours is divided by, and the statistic."""
-fill = partial(textwrap.fill, width=120, break_on_hyphens=False)
 
 
 def label(system: str, client: str) -> str:
@@ -52,40 +62,16 @@ def runs_of(results: Results, part: str) -> dict[tuple[str, str, str], Runs]:
     return {key[1:]: runs for key, runs in groups.items() if key[0] == part}
 
 
-def values(runs: Runs, statistic: str, unit: float = 1) -> list[float]:
-    return [run[statistic] / unit for run in runs]
-
-
-def median(runs: Runs, statistic: str, unit: float = 1) -> float:
-    return statistics.median(values(runs, statistic, unit))
-
-
 def throughput(results: Results, part: str) -> str:
     """List the workloads without contention. The first row of each is the baseline of its relative rates."""
     baselines: dict[str, Runs] = {}
     rows, columns = [], {}
     for (workload, *subject), runs in runs_of(results, part).items():
-        if workload != plan.SALE.name:
-            columns = {title: column for title, column in COLUMNS.items() if column[0] in runs[0]}
-            rates = with_range(values(runs, "rate")), ratio(runs, baselines.setdefault(workload, runs))
-            cells = (number(median(runs, *column)) for column in columns.values())
-            rows.append([workload, label(*subject), *rates, *cells])
+        columns = {title: column for title, column in COLUMNS.items() if column[0] in runs[0]}
+        rates = with_range(values(runs, "rate")), ratio(runs, baselines.setdefault(workload, runs))
+        cells = (number(median(runs, *column)) for column in columns.values())
+        rows.append([workload, label(*subject), *rates, *cells])
     return markdown(["Workload", "System", "Pairs/s", "Relative rate", *columns], rows)
-
-
-def sale(results: Results) -> str:
-    rows = [
-        [
-            label(*subject),
-            with_range(values(runs, "rate")),
-            number(median(runs, "p50_us", 1000)),
-            with_range(values(runs, "max_us", 1000)),
-            with_range(values(runs, "overtaken_percent")),
-        ]
-        for (workload, *subject), runs in runs_of(results, plan.NETWORK).items()
-        if workload == plan.SALE.name
-    ]
-    return markdown(["System", "Sales/s", "Median wait, ms", "Longest wait, ms", "Buyers overtaken, %"], rows)
 
 
 def ratios(results: Results) -> str:
@@ -99,34 +85,17 @@ def ratios(results: Results) -> str:
 
 
 def headline(results: Results) -> str:
-    """The README's table, with a column for each system."""
+    """The README's table of locks without a database, with a column for each system."""
     if not (groups := runs_of(results, plan.NETWORK)):
         return NOT_MEASURED
-    measurements = {
-        "Locks/s, 1 process": (plan.ONE_PROCESS, "rate", 1),
-        "Locks/s, 64 asyncio tasks": (plan.TASKS, "rate", 1),
-        "Sale: sales/s": (plan.SALE, "rate", 1),
-        "Sale: longest wait, ms": (plan.SALE, "max_us", 1000),
-        "Sale: buyers overtaken, %": (plan.SALE, "overtaken_percent", 1),
-    }
+    workloads = {"Locks/s, 1 process": plan.ONE_PROCESS, "Locks/s, 64 asyncio tasks": plan.TASKS}
     rows = [
-        [title, *(number(median(groups[work.name, *subject], *how)) for subject in plan.HEADLINE)]
-        for title, (work, *how) in measurements.items()
+        [title, *(number(median(groups[work.name, *subject], "rate")) for subject in plan.HEADLINE)]
+        for title, work in workloads.items()
     ]
     systems = [subject.system for subject in plan.HEADLINE]
     names = [re.split("[ ,]", plan.SYSTEMS[system].title)[0] for system in systems]
-    return markdown(["Measurement", *names], rows + rush.headline_rows(results, systems))
-
-
-def key_capacity(results: Results) -> str:
-    if not (runs := runs_of(results, plan.NETWORK).get((plan.SALE.name, *plan.OURS))):
-        return NOT_MEASURED
-    rate = median(runs, "rate") / plan.SALE.seats
-    return fill(
-        "In the [benchmark](../../benchmarks/tables/README.md#a-sale-many-buyers-few-seats), with a holding time of"
-        f" 5 ms and 1 ms added to each round trip, each key changed hands {rate:.0f} times a second."
-        " Plan for half of that."
-    )
+    return markdown(["Measurement", *names], [*rows, rush.headline_row(results, systems)])
 
 
 def failovers(results: Results) -> str:
@@ -202,10 +171,10 @@ def conditions(results: Results) -> str:
 
 
 def durations(results: Results) -> str:
-    groups = results.grouped("rushes", "part", "seconds") | results.grouped("runs", "part", "seconds")
     rows = [
         [f"`{part}`", str(len({run["round"] for run in runs})), f"{seconds:g}"]
-        for (part, seconds), runs in groups.items()
+        for kind in ("sales", "rushes", "runs")
+        for (part, seconds), runs in results.grouped(kind, "part", "seconds").items()
     ]
     return markdown(["Part", "Rounds", "Measured seconds per round"], rows)
 
@@ -218,19 +187,20 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     "durations": durations,
     "headline": headline,
     "failover-sentence": failover_sentence,
-    "sale": sale,
+    "headline-sale": sale.headline,
+    **sale.SALE_BLOCKS,
+    "frozen": sale.frozen,
     "network": partial(throughput, part=plan.NETWORK),
     "failover": failovers,
     "leader-cpu": capacity.measured_table,
     "capacity": capacity.derived_table,
-    "key-capacity": key_capacity,
+    "key-capacity": sale.key_capacity,
     "figures": lambda results: figures(results, "queue_failover", "resume", "gateway"),
     "sizing": lambda results: figures(results, "sizing"),
     SPEED: partial(throughput, part=SPEED),
     **rush.BY_PART,
     "rush-side-effects": rush.side_effects,
     "chart": partial(chart.link, path=f"../../{chart.FILE}"),
-    "headline-chart": partial(chart.link, path=str(chart.FILE)),
 }
 
 

@@ -27,7 +27,6 @@ HEADLINE = (OURS, Subject(Etcd.name), Subject(Postgres.name), REDIS)
 ONE_PROCESS = Workload("1 process", "processes", 1)
 PROCESSES = Workload("16 processes", "processes", 16, warm_up_s=2.0)
 TASKS = Workload("64 tasks", "tasks", 64)
-SALE = Workload("sale", "tasks", 64, seats=4)
 
 NETWORK, LOOPBACK = "network", "loopback"
 """In the network part, each server has its own host, 1 ms from the others and from the clients."""
@@ -41,7 +40,6 @@ WORKLOADS = {
         ),
         PROCESSES: (OURS, Subject(Postgres.name)),
         TASKS: HEADLINE,
-        SALE: HEADLINE,
     },
     LOOPBACK: {PROCESSES: (OURS, PLAIN, REDIS), TASKS: (OURS, PLAIN)},
 }

@@ -13,9 +13,7 @@ def main() -> None:
     clients = {client.name: client for client in plan.ALL_CLIENTS}
     parts = {part.removeprefix("rush_"): part for part in plan.PARTS}
     parser = argparse.ArgumentParser(prog="python -m benchmarks.rush", description=__doc__)
-    parser.add_argument(
-        "what", choices=[*clients, *parts], help="a client or a part; peers and lost_worker need root"
-    )
+    parser.add_argument("what", choices=[*clients, *parts], help="a client or a part; peers needs root")
     parser.add_argument(
         "--waits", type=float, nargs="+", default=plan.WAITS_S, help="of a client, in seconds"
     )

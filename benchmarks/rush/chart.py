@@ -55,7 +55,9 @@ def _text(x: int, y: int, text: str, anchor: str = "start") -> str:
 
 
 def _axes() -> Iterator[str]:
-    yield _text(20, TOP - 22, "Sales a second (4 seats, each held for 5 ms, allow at most 800)")
+    yield _text(
+        20, TOP - 22, "Sales a second (no database: holders sleep for 5 ms, so 4 seats allow at most 800)"
+    )
     for sales in range(0, SALES_MAX + 1, 200):
         yield f'<path d="M{LEFT} {_y(sales)}H{RIGHT}" stroke="#ddd"/>'
         yield _text(LEFT - 10, _y(sales) + 5, str(sales), "end")

@@ -1,4 +1,4 @@
-"""The four parts of the rush. Each adds its measurements to the results."""
+"""The three parts of the rush. Each adds its measurements to the results."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from benchmarks.results import Results
-from benchmarks.rush import lost_worker, plan
+from benchmarks.rush import plan
 from benchmarks.rush.measure import Shops, measure, open_shops
 from benchmarks.systems.ours import ThreeNodes
 from benchmarks.systems.system import System
@@ -63,16 +63,6 @@ def clients(run: Run) -> None:
                             run.record(number, system, shops, plan.Load(client.rate, wait_s, limit), client)
 
 
-def lost(run: Run) -> None:
-    for make_system in plan.LOST_SYSTEMS:
-        with make_system() as system:
-            system.short_lease_s = plan.LOST_LEASE_S
-            for _ in range(run.rounds):
-                pause_s = lost_worker.pause_s(system)
-                run.results.add("pauses", run.part, {"system": system.name, "pause_s": pause_s})
-                print(f"{system.name}, a lost worker: {pause_s} s", flush=True)
-
-
 def crash(run: Run) -> None:
     for number in range(run.rounds):
         with ThreeNodes() as system, open_shops(system) as shops:
@@ -81,4 +71,4 @@ def crash(run: Run) -> None:
 
 def run_part(run: Run) -> None:
     logging.getLogger("ticketing").setLevel(logging.ERROR)  # The bystander would report a lost leader.
-    {plan.PEERS: peers, plan.CLIENTS: clients, plan.LOST: lost, plan.CRASH: crash}[run.part](run)
+    {plan.PEERS: peers, plan.CLIENTS: clients, plan.CRASH: crash}[run.part](run)

@@ -11,7 +11,7 @@ from benchmarks.systems.ours import ThreeNodes, ThreeNodesLimited
 from benchmarks.systems.postgres import Postgres
 from benchmarks.systems.redis import Redis
 
-PEERS, LOST, CLIENTS, CRASH = PARTS = "rush_peers", "rush_lost_worker", "rush_clients", "rush_crash"
+PEERS, CLIENTS, CRASH = PARTS = "rush_peers", "rush_clients", "rush_crash"
 
 
 class Load(NamedTuple):
@@ -34,8 +34,6 @@ CLIENT_MAX_WAITING = 10
 HEADLINE = Load(6_000, 0.5)
 CHART = (Load(500, 0.5), Load(2_000, 0.5), HEADLINE, Load(10_000, 0.5))
 CHART_SYSTEMS = (ThreeNodesLimited, ThreeNodes, Postgres, Redis, Etcd)
-LOST_SYSTEMS = (ThreeNodes, Postgres, Redis, Etcd)
-LOST_LEASE_S = 2
 
 
 class Client(NamedTuple):

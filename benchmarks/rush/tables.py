@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import math
-import statistics
 from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from benchmarks.figure import Runs, markdown, number, with_range
+from benchmarks.figure import Runs, markdown, median, number, with_range
 from benchmarks.results import Results
 from benchmarks.rush import plan
 from benchmarks.systems.ours import ThreeNodes, ThreeNodesLimited
@@ -34,11 +33,6 @@ def _buyers_cores(runs: Runs) -> str:
     return _hundredths([run["client_cpu_us"] * run["rate"] * run["arrived_percent"] / 1e8 for run in runs])
 
 
-def _pause(results: Results, system: str) -> str:
-    runs = results.grouped("pauses", "system").get((system,))
-    return with_range([run["pause_s"] for run in runs], "{:.1f}".format) if runs else ""
-
-
 def peers(results: Results) -> str:
     rows = []
     for (rate, system, workers), runs in grouped(results, plan.PEERS, "rate", "system", "workers").items():
@@ -48,34 +42,20 @@ def peers(results: Results) -> str:
     return markdown(titles, rows)
 
 
-def lost(results: Results) -> str:
-    trials = results.grouped("pauses", "system")
-    rows = [[TITLES[system], str(len(runs)), _pause(results, system)] for (system,), runs in trials.items()]
-    return markdown(["System", "Trials", "Pause, s"], rows)
-
-
-def headline_rows(results: Results, systems: list[str]) -> list[list[str]]:
-    """The rush's rows of the README's table. ticketing's sales are shown with and without a limit."""
-    rushes, pauses = grouped(results, plan.PEERS, "rate", "system"), results.grouped("pauses", "system")
-
-    def middle(runs: Runs | None, field: str, show: Callable[[float], str] = number) -> str:
-        return show(statistics.median(run[field] for run in runs)) if runs else ""
+def headline_row(results: Results, systems: list[str]) -> list[str]:
+    """The rush's row of the README's table. ticketing's sales are shown with and without a limit."""
+    rushes = grouped(results, plan.PEERS, "rate", "system")
 
     def sales(system: str) -> str:
-        return middle(rushes.get((plan.HEADLINE.rate, system)), "sales_per_s")
+        runs = rushes.get((plan.HEADLINE.rate, system))
+        return number(median(runs, "sales_per_s")) if runs else ""
 
     def sales_cell(system: str) -> str:
         if system != ThreeNodes.name:
             return sales(system)
         return f"{sales(ThreeNodesLimited.name)} ({sales(system)} without `max_waiting`)"
 
-    return [
-        [f"Rush of {plan.HEADLINE.rate:,} buyers/s: sales/s", *map(sales_cell, systems)],
-        [
-            f"Pause after a holder freezes ({plan.LOST_LEASE_S} s lease), s",
-            *(middle(pauses.get((system,)), "pause_s", "{:.1f}".format) for system in systems),
-        ],
-    ]
+    return [f"Rush of {plan.HEADLINE.rate:,} buyers/s, sleeping holders: served/s", *map(sales_cell, systems)]
 
 
 def clients(results: Results) -> str:
@@ -125,4 +105,4 @@ def side_effects(results: Results) -> str:
     return markdown(["Measurement", *columns], rows if columns else [])
 
 
-BY_PART = {plan.PEERS: peers, plan.CLIENTS: clients, plan.LOST: lost, plan.CRASH: crash}
+BY_PART = {plan.PEERS: peers, plan.CLIENTS: clients, plan.CRASH: crash}

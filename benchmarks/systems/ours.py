@@ -22,6 +22,7 @@ from ticketing.node.settings import NodeSpec
 
 UNCONFIRMED = "`confirm_release=False`"
 NO_DIRECT = "`direct_connections=0`"
+SEMAPHORE = "`semaphore()`"
 
 
 class ThreeNodes(System):
@@ -82,7 +83,8 @@ class ThreeNodes(System):
     async def asynchronous(self, client: str) -> AsyncIterator[LockFactory]:
         async with self._broker() as broker:
             lease_s = self.short_lease_s or LEASE_S
-            yield partial(broker.lock, lease=lease_s, confirm_release=client != UNCONFIRMED)
+            lock = broker.semaphore if client == SEMAPHORE else broker.lock
+            yield partial(lock, lease=lease_s, confirm_release=client != UNCONFIRMED)
 
 
 class Standalone(ThreeNodes):

@@ -27,7 +27,7 @@ LOCK, UNLOCK = (f"SELECT pg_advisory_{verb}(hashtextextended({{}}, 0))" for verb
 
 
 class Postgres(System):
-    """Needs root. Advisory locks are never written to the log, so the disk does not matter."""
+    """Needs root. Its files are in memory, so a commit waits for no disk."""
 
     name = "postgres"
     title = "PostgreSQL advisory locks, 1 server"
@@ -86,12 +86,11 @@ class Postgres(System):
     async def asynchronous(self, client: str) -> AsyncIterator[LockFactory]:
         acquire, release = LOCK.format("$1"), UNLOCK.format("$1")
         tls = ssl.create_default_context(cafile=self.ca)
-        login = self._login | {"server_settings": {"idle_session_timeout": f"{self.short_lease_s}s"}}
         idle: list[asyncpg.Connection] = []  # asyncpg's pool would add a query to each release.
 
         @contextlib.asynccontextmanager
         async def lock(key: str) -> AsyncIterator[None]:
-            connection = idle.pop() if idle else await asyncpg.connect(**login, ssl=tls)
+            connection = idle.pop() if idle else await asyncpg.connect(**self._login, ssl=tls)
             await connection.execute(acquire, key)
             yield
             await connection.execute(release, key)
@@ -102,6 +101,21 @@ class Postgres(System):
         finally:
             for connection in idle:
                 connection.terminate()
+
+    def pool(self, size: int, idle_s: int) -> asyncpg.Pool:
+        """Return a pool whose connections the server closes after `idle_s` seconds of silence in a transaction."""
+
+        async def keep_settings(_connection: asyncpg.Connection) -> None:
+            """Replace the default reset, which would occupy each returned connection for another round trip."""
+
+        return asyncpg.create_pool(
+            **self._login,
+            ssl=ssl.create_default_context(cafile=self.ca),
+            min_size=size,
+            max_size=size,
+            reset=keep_settings,
+            server_settings={"idle_in_transaction_session_timeout": f"{idle_s}s"},
+        )
 
     def version(self) -> str:
         server = first_line(str(binaries() / "postgres"), "--version").split()[2]

@@ -50,12 +50,14 @@ class Redis(System):
     @contextlib.asynccontextmanager
     async def asynchronous(self, client: str) -> AsyncIterator[LockFactory]:
         async with self._asyncio.Redis(**self._options) as redis:
-            yield partial(redis.lock, timeout=LEASE_S, lock_class=self.asynchronous_lock())
+            yield partial(
+                redis.lock, timeout=self.short_lease_s or LEASE_S, lock_class=self.asynchronous_lock()
+            )
 
     @contextlib.asynccontextmanager
     async def for_a_rush(self) -> AsyncIterator[LockFactory]:
         async with self.asynchronous("") as lock:
-            yield partial(lock, sleep=RUSH_POLL_S, timeout=self.short_lease_s or LEASE_S)
+            yield partial(lock, sleep=RUSH_POLL_S)
 
     def blocking_lock(self) -> type:
         return client_library("redis.lock").Lock

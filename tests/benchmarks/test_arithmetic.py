@@ -4,7 +4,8 @@ import pytest
 
 from benchmarks.failover import longest_gap
 from benchmarks.figure import percentile, ratio
-from benchmarks.load import Grant, overtaken, summarize
+from benchmarks.load import Grant, summarize
+from benchmarks.sale.measure import overtaken
 
 
 def test_a_percentile_is_the_nearest_rank():
@@ -17,7 +18,7 @@ def test_only_grants_in_the_window_count_but_a_starved_worker_shows():
     grants = [Grant("a", *times) for times in ((9.0, 9.9), (10.1, 10.101), (10.2, 10.203), (10.0, 12.0))]
     stats = summarize(grants, begin=10, seconds=0.5, used_ns={"server": 40_000, "client": 10_000})
     assert (stats["rate"], stats["p50_us"], stats["max_us"]) == (4, 3_000, 2_000_000)
-    assert (stats["server_cpu_us"], stats["client_cpu_us"], stats["overtaken_percent"]) == (20, 5, 33.3)
+    assert (stats["server_cpu_us"], stats["client_cpu_us"]) == (20, 5)
     with pytest.raises(RuntimeError, match="no pair"):
         summarize([], 10, 0.5, {})
 

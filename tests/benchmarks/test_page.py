@@ -60,12 +60,6 @@ def test_the_tls_ratios_divide_by_plain_on_loopback():
     ]
 
 
-def test_the_capacity_of_one_key_is_its_share_of_the_median_sale():
-    results = Results()
-    add_runs(results, plan.NETWORK, plan.SALE, plan.OURS, 1, 480, 9000)
-    assert "changed hands 120 times" in page.key_capacity(results)
-
-
 def test_the_derived_capacity_counts_every_round_and_the_ratio_stays_within_one():
     results = Results()
     rounds = {"cluster": [(100, 3000), (500, 1000)], "cluster-compiled": [(50, 1000), (400, 1000)]}

@@ -5,7 +5,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from benchmarks.results import FILE, Results
-from benchmarks.rush import chart, lost_worker, plan, tables
+from benchmarks.rush import chart, plan, tables
 from benchmarks.rush.measure import measure, open_shops
 from benchmarks.systems.ours import Standalone
 from benchmarks.systems.processes import PROJECT
@@ -24,14 +24,10 @@ def test_the_chart_and_its_table_show_each_systems_sales():
             run = {"system": system.name, "sales_per_s": sales, "arrived_percent": 100 if sales else 60}
             run |= {"workers": 100, "first_second": 50, "client_cpu_us": 100}
             results.add("rushes", plan.PEERS, load._asdict() | run)
-    results.add("pauses", plan.LOST, {"system": "cluster", "pause_s": 2.31})
     assert "| 10,000 | etcd, 3 nodes on disk | 100 | 0; only 60 % arrived | 50 | 0.60 |" in tables.peers(
         results
     )
-    assert tables.headline_rows(results, ["cluster", "etcd"]) == [
-        ["Rush of 6,000 buyers/s: sales/s", "400 (600 without `max_waiting`)", "0"],
-        ["Pause after a holder freezes (2 s lease), s", "2.3", ""],
-    ]
+    assert tables.headline_row(results, ["cluster", "etcd"])[1:] == ["400 (600 without `max_waiting`)", "0"]
     last = ET.fromstring(chart.draw(results)).findall(f"*[@cx='{chart.RIGHT}']")
     heights = [(chart.BOTTOM - int(point.get("cy"))) / (chart.BOTTOM - chart.TOP) for point in last]
     assert heights == [0.5, 0.75, 1, 0.25, 0]
@@ -46,10 +42,3 @@ def test_patient_buyers_are_served_and_use_every_grant(client):
         stats = measure(node, shops, plan.CALM._replace(rate=200, max_waiting=100), 0.5)
     assert stats["served"] == stats["arrived_percent"] > 0  # 100 buyers were planned.
     assert stats["unused_percent"] == stats["elections"] == 0
-
-
-@pytest.mark.slow
-def test_the_worker_freezes_while_it_holds_the_key():
-    with Standalone() as node:
-        node.short_lease_s = plan.LOST_LEASE_S
-        assert lost_worker.pause_s(node) > plan.LOST_LEASE_S / 2

@@ -8,40 +8,20 @@ from pathlib import Path
 import pytest
 
 from benchmarks import capacity, failover, load
-from benchmarks.load import HOLD_S, Workload, measure
+from benchmarks.load import Workload, measure
 from benchmarks.support.delayed_network import DelayedNetwork
 from benchmarks.systems.ours import NO_DIRECT, UNCONFIRMED, Standalone, ThreeNodes
-from benchmarks.systems.postgres import Postgres
-from benchmarks.systems.system import System
 from tests.support.needs import missing, need_namespaces
-from tests.support.postgres import binaries
 
 pytestmark = pytest.mark.process
 DELAY_S = 0.002
-SALE = Workload("", "tasks", 4, seats=1)
+TASKS = Workload("", "tasks", 4)
 PROCESSES = Workload("", "processes", 2)
 
 
-class NoLock(System):
-    title, ca = "no lock", ""
-
-    @contextlib.asynccontextmanager
-    async def asynchronous(self, client):
-        yield contextlib.nullcontext
-
-
-def test_a_sale_fails_if_the_lock_excludes_nobody(capfd):
-    with pytest.raises(RuntimeError, match="worker process failed"):
-        measure(NoLock(), "", SALE, 0.1)
-    assert "no lock gave one seat to two buyers" in capfd.readouterr().err
-
-
-def test_postgres_serves_both_styles():
-    if os.geteuid() != 0 or not binaries():
-        missing("this benchmark needs root and PostgreSQL (Debian: apt-get install postgresql)")
-    with Postgres() as server:
-        assert measure(server, "", SALE, 0.5)["p50_us"] >= HOLD_S * 1e6
-        assert measure(server, "", PROCESSES, 0.5)["server_cpu_us"] > 0
+@pytest.mark.parametrize("workload", [TASKS, PROCESSES], ids=lambda workload: workload.style)
+def test_postgres_serves_both_styles(database, workload):
+    assert measure(database, "", workload, 0.5)["server_cpu_us"] > 0
 
 
 def test_the_capacity_counts_only_the_leader_and_refuses_a_run_with_an_election(monkeypatch):
@@ -73,8 +53,5 @@ def test_workers_pay_the_round_trips_and_leave_no_namespace():
         nodes = stack.enter_context(ThreeNodes(network.servers, network.prefix))
         # An acquire takes one round trip to the leader, and one to a follower.
         assert measure(nodes, UNCONFIRMED, PROCESSES, 0.5)["p50_us"] >= 4 * DELAY_S * 1e6
-        sale = measure(nodes, "", SALE, 1)
-    assert sale["rate"] <= 1 / (HOLD_S + 2 * DELAY_S)
-    assert sale["overtaken_percent"] == 0
     assert Path("/proc/thread-self/ns/net").readlink() == before
     assert not list(Path("/run/netns").glob(f"ticketing-test-{os.getpid()}.*"))
