@@ -103,9 +103,14 @@ class Member(NamedAddresses, frozen=True):
         return (self.heard_ms or 0) > 2_000
 
     @property
+    def out_of_contact(self) -> bool:
+        """Whether it has no link or is silent."""
+        return self.linked is False or self.silent
+
+    @property
     def known_lag(self) -> int | None:
         """The lag, unless the member is out of contact. `lag` then counts from its last response."""
-        return None if self.linked is False or self.silent else self.lag
+        return None if self.out_of_contact else self.lag
 
     @property
     def last_lag(self) -> int | None:

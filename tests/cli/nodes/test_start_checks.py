@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from tests.cli.nodes.restarting import RestartingNodes
-from tests.support.fake_admin import error, node_status
+from tests.support.fake_admin import error, member, node_status
 from ticketing import __version__
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.edit import set_values
@@ -74,6 +74,26 @@ def test_a_peer_secret_that_the_node_has_not_loaded_yet(nodes, fake_admin, run_c
     assert (run_cli(*RESTART, "3")[0], nodes.order) == (9, [])
 
 
+@pytest.mark.parametrize("contact", [{"linked": False}, {"heard_ms": 5_000}])
+def test_can_stop_does_not_wait_for_a_dead_host(nodes, fake_admin, run_cli, contact):
+    fake_admin.statuses(node_status(1, raft={"members": [member(1), member(2), member(3) | contact]}))
+    assert run_cli("node", "can-stop", "3")[0] == 0
+    assert "node-3" not in {request.place for request in fake_admin.requests}
+
+
+@pytest.mark.parametrize("flags", [(), ("--force",)])
+def test_a_complete_restart_succeeds_without_its_last_transfer(
+    nodes, fake_admin, run_cli, monkeypatch, flags
+):
+    def better_leader(*_):
+        fake_admin.on("POST", "/v1/transfer", error(409, "no_transfer", "a transfer is running"))
+        return "node-2", "node-1"
+
+    monkeypatch.setattr("ticketing.operate.restart.leadership.better_leader", better_leader)
+    code, out, err = run_cli(*RESTART, "1", *flags)
+    assert (code, out, "transfer-leader --to" in err) == (0, "restarted node-1\n", not flags)
+
+
 @pytest.fixture
 def file(tmp_path):
     write_cluster(plan_cluster(nodes=3, hosts=(), tls=True, now_ms=1), tmp_path / "cluster")
@@ -88,6 +108,13 @@ def test_the_check_reads_what_a_start_reads(file, pattern):
     damaged = next(file.parent.glob(pattern), file.parent / pattern)
     damaged.write_text("nonsense")
     assert damaged.name in start_check.check_start(file)["problem"]
+
+
+def test_a_missing_file_is_no_obstacle_where_a_supervisor_could_mount_it(file, tmp_path):
+    set_values(file, {"tls.key": str(tmp_path / "run/secrets/node.key")})
+    assert not start_check.check_start(file).get("problem")
+    set_values(file, {"tls.key": "missing.key"})
+    assert "missing.key" in start_check.check_start(file)["problem"]
 
 
 def test_the_check_finds_a_broken_installation(file, tmp_path):

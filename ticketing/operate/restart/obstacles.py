@@ -14,6 +14,7 @@ from pathlib import Path
 from ticketing import __version__
 from ticketing.admin.client import AdminAccess, call, fetch_statuses
 from ticketing.admin.errors import AdminError
+from ticketing.admin.leader import LeaderClient
 from ticketing.operate.local.start_check import check_start
 from ticketing.reports.models import NodeStatus, StartCheck, parse
 
@@ -41,9 +42,17 @@ def start_obstacles(access: AdminAccess, files: Mapping[str, Path | None]) -> di
     return _obstacles(files, statuses, checks)
 
 
-def known_obstacles(access: AdminAccess, names: Sequence[str]) -> dict[str, str]:
+def known_obstacles(access: AdminAccess, leader: LeaderClient, names: Sequence[str]) -> dict[str, str]:
     """Like `start_obstacles`, but fit for polling: only a node that has rejected its files checks itself."""
-    statuses = _statuses(access) if names else {}
+    if not names:
+        return {}
+    try:
+        raft = parse(NodeStatus, leader.get("/v1/status")).raft
+    except AdminError:
+        return {}
+    # A host that the leader does not hear is probably down, and a request to it would wait for its timeout.
+    heard = tuple((name, address) for name, address in access.nodes if not raft.member(name).out_of_contact)
+    statuses = {name: NodeStatus() for name, _ in access.nodes} | _statuses(access._replace(nodes=heard))
     suspects = [name for name, status in statuses.items() if name in names and status.process.reload_fault]
     return _obstacles(names, statuses, _ask(access, statuses, suspects))
 

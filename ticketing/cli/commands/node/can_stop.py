@@ -36,7 +36,8 @@ def can_stop(node: Node = None, *, context: AdminContext) -> Result:
     access = context.access
     nodes, leader = access.nodes if node is None else [find_node(access, node)], LeaderClient(access)
     found = {name: parse(CanStop, leader.get("/v1/can-stop", {"place": name})) for name, _ in nodes}
-    for name, obstacle in known_obstacles(access, [name for name in found if found[name].can_stop]).items():
+    approved = [name for name in found if found[name].can_stop]
+    for name, obstacle in known_obstacles(access, leader, approved).items():
         found[name] = msgspec.structs.replace(found[name], can_stop=False, reason=obstacle)
     rows = [
         (name, "yes" if row.can_stop else "no", cell(row.redundancy_after), row.reason or "")

@@ -127,11 +127,8 @@ def restart(
             _restart(access, name, successor, wait_s, reason, reached, discard=no_resume, force=force)
             for name, successor in successors.items()
         ]
-    if better := leadership.better_leader(access, reached if health.leader in names else ()):
-        leader = transfer(access, *better, reason)
-        warn(
-            f"no client has reached {better[0]}, so {leader} leads instead; check the client port of {better[0]}"
-        )
+    if health.leader in names and not force and (better := leadership.better_leader(access, reached)):
+        _move_to_clients(access, *better, reason)
     restarted = [row["place"] for row in done]
     page = [Verdict(Tone.GOOD, f"Restarted {listed(restarted)}.")]
     return Result({"restarted": done}, f"restarted {', '.join(restarted)}", page=page)
@@ -266,6 +263,19 @@ def _hand_over(access: AdminAccess, name: str, preferred: str | None, reason: st
             if error.code != "no_transfer":
                 raise
     return transfer(access, name, None, reason)
+
+
+def _move_to_clients(access: AdminAccess, leader: str, target: str, reason: str) -> None:
+    """Only warn if the transfer fails, because the restart is complete and a script must not repeat it."""
+    try:
+        transfer(access, leader, target, reason)
+    except (AdminError, CommandFailed) as error:
+        warn(
+            f"no client has reached {leader}, and {target} could not take over ({error}); check the client port of"
+            f" {leader}, or run " + cmd.NODE_TRANSFER_LEADER(to=target)
+        )
+    else:
+        warn(f"no client has reached {leader}, so {target} leads instead; check the client port of {leader}")
 
 
 def _finish_step(name: str, old: NodeStatus, new: NodeStatus, started_s: float) -> dict[str, Any]:
