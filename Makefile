@@ -54,12 +54,12 @@ test-machines: $(STAMP) ## Reboot emulated machines and cut their power
 # Installs the project and follows the README twice: with the lowest allowed dependencies, and on the newest Python.
 NEWEST_PYTHON ?= python3.15
 test-bounds: $(STAMP) ## Follow the README with the oldest dependencies and the newest Python
-	TESTS_LOWEST_BOUNDS=1 $(BIN)/pytest -q tests/docs/test_first_steps.py
-	TESTS_PYTHON=$(NEWEST_PYTHON) $(BIN)/pytest -q tests/docs/test_first_steps.py
+	TESTS_LOWEST_BOUNDS=1 $(BIN)/pytest -q tests/project/docs/test_first_steps.py
+	TESTS_PYTHON=$(NEWEST_PYTHON) $(BIN)/pytest -q tests/project/docs/test_first_steps.py
 
 # Runs the Python client on a Windows interpreter under Wine, which is not Windows. Needs Wine and micromamba.
 test-windows: $(STAMP) ## Test the Python client under Wine
-	$(BIN)/python -m tests.windows
+	$(BIN)/python -m tests.libraries.windows
 
 # An imitation on Linux, which is not macOS (tests/README.md). Needs root, `ip` and a C compiler.
 test-macos: $(STAMP) ## Follow the README and test the platform's code on an imitated Mac
@@ -75,7 +75,7 @@ PINNED := build/pinned
 test-pinned: $(STAMP) ## Test the reading of times with the python-dateutil of constraints.txt
 	rm -rf $(PINNED)
 	$(BIN)/python -m pip install --quiet --target $(PINNED) --constraint constraints.txt python-dateutil
-	PYTHONPATH=$(CURDIR)/$(PINNED) $(BIN)/pytest -q tests/compatibility/test_times.py tests/cli/inspect/test_period.py
+	PYTHONPATH=$(CURDIR)/$(PINNED) $(BIN)/pytest -q tests/project/compatibility/test_times.py tests/cli/inspect/test_period.py
 
 # Compiles what test-rust runs.
 build-rust:
@@ -109,12 +109,12 @@ test-typescript: $(STAMP) build-typescript ## Check and test the TypeScript libr
 	cd $(TYPESCRIPT) && npm run --silent check:package
 	cd $(TYPESCRIPT) && npm test --silent
 ifneq ($(CONFORMANCE),no)
-	$(BIN)/pytest -q tests/conformance tests/typescript -k typescript
+	$(BIN)/pytest -q tests/conformance tests/libraries/typescript -k typescript
 endif
 
 # Everything is compiled with the race detector, so that all steps share one set of compiled packages.
 GO := GOFLAGS="$$(go env GOFLAGS) -race"
-GO_TESTS = $(GO) $(BIN)/python -m tests.go.with_node sh -ec 'for module in . gocronlock otelticketing; do go test -C clients/go/$$module ./...; done'
+GO_TESTS = $(GO) $(BIN)/python -m tests.libraries.go.with_node sh -ec 'for module in . gocronlock otelticketing; do go test -C clients/go/$$module ./...; done'
 STATICCHECK := $(CURDIR)/clients/go/build/staticcheck
 lint-go = cd $(1) && $(GO) go vet ./... && $(GO) $(STATICCHECK) ./...
 
@@ -127,15 +127,15 @@ build-go:
 
 # Needs Go 1.26 for staticcheck. CONFORMANCE=no leaves the scenarios, fencing and the guide to `make test-slow`.
 test-go: $(STAMP) build-go $(STATICCHECK) ## Check and test the Go library
-	! gofmt -l clients/go tests/go examples/service/go benchmarks/native/go | grep .
+	! gofmt -l clients/go tests/libraries/go examples/service/go benchmarks/native/go | grep .
 	$(call lint-go,clients/go)
 	$(call lint-go,clients/go/gocronlock)
 	$(call lint-go,clients/go/otelticketing)
-	$(call lint-go,tests/go/holder)
+	$(call lint-go,tests/libraries/go/holder)
 	$(call lint-go,examples/service/go)
 	$(GO_TESTS)
 ifneq ($(CONFORMANCE),no)
-	$(BIN)/pytest -q tests/go tests/conformance -k 'go] or test_fencing or test_guide or together'
+	$(BIN)/pytest -q tests/libraries/go tests/conformance -k 'go] or test_fencing or test_guide or together'
 endif
 
 # Not part of test-go, because it compiles etcd's client. The race detector would only make that slower.
@@ -150,12 +150,12 @@ build-jvm:
 
 # CONFORMANCE=no leaves the scenarios, fencing, Spring and the guide to `make test-slow`.
 test-jvm: $(STAMP) ## Check and test the JVM libraries
-	$(BIN)/python -m tests.go.with_node $(MAVEN) clients/jvm spotless:check package pmd:check
-	$(MAVEN) tests/jvm/shop spotless:check pmd:check
+	$(BIN)/python -m tests.libraries.go.with_node $(MAVEN) clients/jvm spotless:check package pmd:check
+	$(MAVEN) tests/libraries/jvm/shop spotless:check pmd:check
 	$(MAVEN) examples/service/java/lint.xml spotless:check pmd:check
 	$(MAVEN) examples/shops/spring/lint.xml spotless:check pmd:check
 ifneq ($(CONFORMANCE),no)
-	$(BIN)/pytest -q tests/jvm tests/conformance -k jvm
+	$(BIN)/pytest -q tests/libraries/jvm tests/conformance -k jvm
 endif
 
 # Not part of test-jvm, because it downloads Redisson.
@@ -213,7 +213,7 @@ test-on-jdk-%: export JAVA_HOME = $(firstword $(wildcard $(RUNTIMES)/jdk-$*/lib/
 test-on-jdk-%: $(STAMP) | $(RUNTIMES)/jdk-%
 	mvn --version
 	rm -rf clients/jvm/*/target
-	$(BIN)/python -m tests.go.with_node $(MAVEN) clients/jvm package
+	$(BIN)/python -m tests.libraries.go.with_node $(MAVEN) clients/jvm package
 	$(call conformance,jvm)
 
 test-on-rust-%: export PATH = $(RUNTIMES)/rust-$*/bin:$(CURDIR)/$(BIN):$(OUTER_PATH)
@@ -261,7 +261,7 @@ build-dist: $(STAMP) helm
 
 # Also installs each package outside the checkout and takes a lock with it. The tests skip a language that is not built.
 dist: build-dist build-rust build-typescript build-go build-jvm ## Build and try the release packages
-	TESTS_DIST=$(CURDIR)/dist $(BIN)/pytest -q -m package tests/deploy tests/docs tests/examples tests/go tests/jvm tests/typescript
+	TESTS_DIST=$(CURDIR)/dist $(BIN)/pytest -q -m package tests/deploy tests/project/docs tests/project/examples tests/libraries/go tests/libraries/jvm tests/libraries/typescript
 
 # Builds the manual as a site in build/site, and fails on a broken link. Needs npm, which fetches Mermaid and TypeDoc.
 SITE := .site
@@ -304,8 +304,8 @@ compiled: $(STAMP) ## Build a copy with mypyc
 # The tests of what is compiled, and the simulator's runs compared byte for byte with those of the sources.
 DIGESTS ?= 0..199
 test-compiled: compiled ## Test that copy
-	cd $(COMPILED) && ../$(BIN)/python -m pytest -q tests/protocol tests/raft tests/locks tests/node tests/server tests/e2e
-	$(BIN)/python -m tests.compiled --seeds $(DIGESTS)
+	cd $(COMPILED) && ../$(BIN)/python -m pytest -q tests/protocol tests/raft tests/locks tests/node tests/server tests/processes/e2e
+	$(BIN)/python -m tests.project.compiled --seeds $(DIGESTS)
 
 # Pins the image's packages to their newest allowed versions (CONTRIBUTING.md).
 constraints: ## Pin the image's packages
@@ -314,18 +314,18 @@ constraints: ## Pin the image's packages
 	echo '# Every Python package that the image contains or is built with. `make constraints` rewrites this file.' > constraints.txt
 	build/constraints/bin/pip freeze --all --exclude pip --exclude ticketing-server >> constraints.txt
 
-# Refreshes tests/mutants/seeds.json, which `make test-slow` replays.
+# Refreshes tests/sim/mutants/seeds.json, which `make test-slow` replays.
 mutants: $(STAMP) ## Find a simulator seed that catches each mutant
-	$(BIN)/python -m tests.chaos.mutants --check
+	$(BIN)/python -m tests.processes.chaos.mutants --check
 	$(BIN)/python -m tests.conformance.mutants --check
-	$(BIN)/python -m tests.mutants
+	$(BIN)/python -m tests.sim.mutants
 
 # Injects faults into a real cluster in network namespaces. Needs root; see design/chaos.md.
 MINUTES ?= 60
 SEED ?= 1
 NODES ?= 5
 chaos: $(STAMP) ## Inject faults into a real cluster for MINUTES minutes
-	$(BIN)/python -m tests.chaos --seed $(SEED) --minutes $(MINUTES) --nodes $(NODES)
+	$(BIN)/python -m tests.processes.chaos --seed $(SEED) --minutes $(MINUTES) --nodes $(NODES)
 
 PACKAGES := '.[dev]'
 # The pip that comes with Python 3.11 takes twice as long.

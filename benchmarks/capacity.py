@@ -13,7 +13,7 @@ from benchmarks import load
 from benchmarks.figure import Runs, markdown, number, ratio, with_range
 from benchmarks.results import Results
 from benchmarks.systems.ours import NO_DIRECT, ThreeNodes, ThreeNodesCompiled
-from tests.compiled.runs import COMPILED, is_current
+from tests.project.compiled.runs import COMPILED, is_current
 
 PART = "capacity"
 ROUNDS = 6

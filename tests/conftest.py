@@ -25,34 +25,34 @@ _HERE = Path(__file__).parent
 _LAST = "sim/test_sim.py"
 """The simulator's seeds take both processors, so they come after all else."""
 _WITHOUT_LOOPBACK = (
-    "chaos/",
+    "processes/chaos/",
     "inputs/",
     "locks/",
-    "mutants/",
+    "sim/mutants/",
     "node/",
     "protocol/",
     "raft/",
     "sim/",
     "tui/test_app.py",
-    "workload/",
+    "processes/workload/",
 )
 """Tests that cannot clash over a port: they use no sockets, only port 0, or their own namespaces."""
 
 _SLOW = (
-    "access/test_wire.py",
-    "chaos/",
+    "processes/access/test_wire.py",
+    "processes/chaos/",
     "cli/inspect/test_exit_codes.py",
     "cli/locking/test_connection.py",
     "client/lifecycle/test_loops.py",
     "conformance/",
-    "field_reports/",
-    "frameworks/",
-    "hostile/",
-    "mutants/",
+    "processes/field_reports/",
+    "libraries/frameworks/",
+    "processes/hostile/",
+    "sim/mutants/",
     "operate/credentials/",
     "server/admin/test_routes.py",
     "tui/test_app.py",
-    "workload/",
+    "processes/workload/",
 )
 """Suites and files that belong to `make test-slow` as a whole, so that `make test` takes about three minutes."""
 

@@ -19,7 +19,7 @@ PLACES = {
     "benchmarks/native/jvm/pom.xml": _MAVEN,
     "examples/service/java/*.xml": _MAVEN,
     "examples/shops/spring/*.xml": _MAVEN,
-    "tests/jvm/shop/pom.xml": _MAVEN,
+    "tests/libraries/jvm/shop/pom.xml": _MAVEN,
     "ticketing/deploy/chart/Chart.yaml": r"^(?:version|appVersion): ",
     "clients/jvm/README.md": _MAVEN,
     "docs/guides/moving.md": _MAVEN,

@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Iterator
 
 from benchmarks.systems.processes import die_with_parent
-from tests.chaos.forwarder import WAITING_MAX, open_device
+from tests.processes.chaos.forwarder import WAITING_MAX, open_device
 from tests.support.namespaces import network
 
 CLIENT, *SERVERS = MACHINES = ("client", "one", "two", "three")

@@ -13,7 +13,7 @@ from typing import Any, ClassVar
 from benchmarks.rawclient import open_socket
 from benchmarks.systems.processes import PROJECT, free_ports, python_module, wait_until
 from benchmarks.systems.system import LEASE_S, LockFactory, System
-from tests.compiled.runs import COMPILED
+from tests.project.compiled.runs import COMPILED
 from ticketing import TicketBroker
 from ticketing.admin.client import AdminAccess, fetch_statuses
 from ticketing.config.directory.create import make_cluster, write_cluster

@@ -11,8 +11,8 @@ import sys
 
 import pytest
 
-from tests.frameworks.harness import PROJECT
 from tests.gateway.support import Api, certificates, gateway_process, program, queued
+from tests.libraries.frameworks.harness import PROJECT
 from tests.support.runbook import examples
 from ticketing.protocol.fields import WAIT_MAX
 

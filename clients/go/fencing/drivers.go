@@ -12,7 +12,7 @@ import (
 )
 
 // This file recognises the transactions of pgx and GORM by their shape, so that the module depends on neither.
-// tests/go/test_fencing.py runs it against both.
+// tests/libraries/go/test_fencing.py runs it against both.
 
 // A runner runs one statement. It scans the only row into results.
 type runner func(statement string, args []any, results ...any) error

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// tests/go/test_fencing.py runs the SQL on PostgreSQL.
+// tests/libraries/go/test_fencing.py runs the SQL on PostgreSQL.
 
 type grant uint64
 

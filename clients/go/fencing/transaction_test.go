@@ -15,7 +15,7 @@ import (
 	"ticketing/ticketingtest"
 )
 
-// A fakeTx has the shape of a pgx.Tx on an empty marks table. tests/go/test_fencing.py uses the real drivers.
+// A fakeTx has the shape of a pgx.Tx on an empty marks table. tests/libraries/go/test_fencing.py uses the real drivers.
 type fakeTx struct{ ending string }
 
 func (tx *fakeTx) QueryRow(context.Context, string, ...any) *fakeTx { return tx }

@@ -1,4 +1,4 @@
-//! Lets rustfmt and Clippy check the example service. tests/docs/test_rust_guides.py runs it.
+//! Lets rustfmt and Clippy check the example service. tests/project/docs/test_rust_guides.py runs it.
 
 #[cfg(unix)]
 #[expect(dead_code)]

@@ -1,4 +1,4 @@
-"""What `config push` decides. tests/operations/test_ssh.py tests the transport against a real sshd."""
+"""What `config push` decides. tests/processes/procedures/test_ssh.py tests the transport against a real sshd."""
 
 import shutil
 

@@ -47,7 +47,7 @@ SAMPLE = [
     ("clock.chronyc", "/no/such/chronyc", "running"),
     ("limits.keys", "lowest", "running"),
 ]
-RELEASED = set((Path(__file__).parents[2] / "compatibility/released.txt").read_text().split())
+RELEASED = set((Path(__file__).parents[2] / "project/compatibility/released.txt").read_text().split())
 ROLLING = ("node", "restart", "--rolling", "--supervised")
 
 

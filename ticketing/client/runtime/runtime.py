@@ -11,7 +11,7 @@ An acquire departs from this order where it must follow an earlier one (invarian
 
 `shutdown.py` drains and closes a runtime, and `process.py` handles forks and the exit.
 
-Invariants, each tested in tests/client/lifecycle or tests/frameworks:
+Invariants, each tested in tests/client/lifecycle or tests/libraries/frameworks:
 
 1. No caller depends on another caller's loop or thread. The background thread serves everyone. One application loop
    at a time may also have a `FastPath`, and a few blocking callers a `DirectConnection` each. Both only save

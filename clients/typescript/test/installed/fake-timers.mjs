@@ -1,4 +1,4 @@
-// tests/typescript runs this in Jest, Vitest and node:test, with the lines that define `test`, `fake` and `restore` in front.
+// tests/libraries/typescript runs this in Jest, Vitest and node:test, with the lines that define `test`, `fake` and `restore` in front.
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { promisify } from "node:util";

@@ -1,4 +1,4 @@
-// tests/typescript runs this with the packed library and the OpenTelemetry SDK.
+// tests/libraries/typescript runs this with the packed library and the OpenTelemetry SDK.
 import assert from "node:assert/strict";
 import { setImmediate, setTimeout } from "node:timers/promises";
 import { metrics, SpanStatusCode, trace } from "@opentelemetry/api";

@@ -1,4 +1,4 @@
-/** What is particular to JavaScript, on a real node. tests/typescript starts the node and sets TICKETING_CONFIG. */
+/** What is particular to JavaScript, on a real node. tests/libraries/typescript starts the node and sets TICKETING_CONFIG. */
 
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";

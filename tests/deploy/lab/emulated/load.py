@@ -10,9 +10,9 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.processes.workload.load import Progress
+from tests.processes.workload.workers import FINISH_S, Profile, Workload
 from tests.support.cluster import PROJECT, die_with_parent, environment
-from tests.workload.load import Progress
-from tests.workload.workers import FINISH_S, Profile, Workload
 
 _PROFILE = Profile({"acquire_and_release": 9, "long": 1}, workers=2, keys=1, pause_s=0.5)
 """Unlike those of `STEADY`, these actions accept that the cluster does not answer."""

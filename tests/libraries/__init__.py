@@ -1,0 +1,1 @@
+"""The client libraries in their own toolchains, frameworks and systems."""

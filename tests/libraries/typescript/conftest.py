@@ -1,0 +1,82 @@
+"""A project outside the checkout that has installed the packed TypeScript library."""
+
+import json
+import os
+import shutil
+
+import pytest
+
+from tests.libraries.typescript.guide import GUIDE, LIBRARY, SHOP
+from tests.support.needs import missing
+from tests.support.own_network import shared_network
+from tests.support.packages import dist, run
+from tests.support.postgres import (
+    DATABASE,
+    USER,
+    postgres,  # noqa: F401 (a fixture)
+)
+from ticketing.testing import TemporaryNode
+
+COMPANIONS = (
+    "@opentelemetry/api@1.9.0",
+    "@opentelemetry/sdk-metrics@2.12.2",
+    "@opentelemetry/sdk-trace-node@2.12.2",
+    "drizzle-kit@0.31.11",
+    "drizzle-orm@0.45.4",
+    "esbuild@0.28.2",
+    "jest@30.5.2",
+    "knex@3.3.0",
+    "kysely@0.28.21",
+    "prisma6@npm:prisma@6.19.3",
+    "sequelize@6.37.8",
+    "typeorm@1.1.4",
+    "vitest@4.1.12",
+)
+"""What applications use beside the library. These are not in its lock file, so that building it stays quick."""
+
+
+@pytest.fixture(scope="session")
+def built():
+    if not shutil.which("npm") or not (LIBRARY / "build/test").is_dir():
+        missing("the TypeScript library is not built: make build-typescript")
+
+
+@pytest.fixture(scope="session")
+def project(built, tmp_path_factory):
+    """Follow the guide's installation."""
+    application = tmp_path_factory.mktemp("typescript")
+    (application / "package.json").write_text("{}")
+    (install,) = (script for language, script in GUIDE if language == "sh")
+    locked = json.loads((LIBRARY / "package-lock.json").read_text())["packages"]
+    tools = [
+        f"{name}@{locked[f'node_modules/{name}']['version']}" for name in ("pg", "@types/pg", "@types/node")
+    ]
+    shop = json.loads((SHOP / "package.json").read_text())
+    packages = shop["dependencies"] | shop["devDependencies"]
+    tools += [f"{name}@{version}" for name, version in packages.items() if "prisma" in name]
+    with shared_network(), pytest.MonkeyPatch.context() as patch:
+        patch.setenv("npm_config_prefer_offline", "true")
+        patch.setenv("DIST", str(dist("typescript")))
+        run("bash", "-ec", install, cwd=application)
+        # Prisma's scripts would download its native engines.
+        run("npm", "install", "--no-audit", "--ignore-scripts", *tools, *COMPANIONS, cwd=application)
+    return application
+
+
+@pytest.fixture(scope="module")
+def node():
+    """A node that child processes find through the environment."""
+    with TemporaryNode() as started, pytest.MonkeyPatch.context() as patch:
+        for name in [name for name in os.environ if name.startswith("TICKETING_") and "TESTS" not in name]:
+            patch.delenv(name)
+        patch.setenv("TICKETING_CONFIG", str(started.config))
+        yield started
+
+
+@pytest.fixture
+def database(postgres, monkeypatch):  # noqa: F811
+    """An empty database that libpq and `pg` find through the environment."""
+    for name, value in {"HOST": postgres.folder, "USER": USER, "DATABASE": postgres.new_database()}.items():
+        monkeypatch.setenv(f"PG{name}", str(value))
+    monkeypatch.setenv("DATABASE_URL", f"postgresql://{USER}@localhost/{DATABASE}?host={postgres.folder}")
+    monkeypatch.setenv("PGOPTIONS", "-c lock_timeout=60s")  # A failed test must not leave a thread waiting.

@@ -1,0 +1,64 @@
+"""Links between pages, and pointers from the code to pages, lead somewhere."""
+
+import re
+
+from tests.project.docs.pages import PAGES
+from tests.support.new_user import PROJECT
+
+POINTER = r"\b((?:(?:docs|design|clients|benchmarks)/[\w/-]+|UPGRADING)\.md)(?:#([\w-]+))?"
+
+
+def prose(page):
+    return re.sub(r"^```.*?^```", "", page.read_text(), flags=re.MULTILINE | re.DOTALL)
+
+
+def links(page):
+    return re.findall(r"\]\((?!https?:)([^)\s]+)\)", prose(page))
+
+
+def exists(target, anchor):
+    if not (anchor and target.is_file()):
+        return target.exists()
+    headings = re.findall(r"^#+ (.*)", prose(target), re.MULTILINE)
+    return anchor in {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def test_links_between_pages():
+    broken = []
+    for page in PAGES:
+        for link in links(page):
+            path, _, anchor = link.partition("#")
+            if not exists(page.parent / path if path else page, anchor):
+                broken.append(f"{page.relative_to(PROJECT)}: {link}")
+    assert not broken, "\n".join(broken)
+
+
+def test_pointers_from_the_code():
+    patterns = (
+        "ticketing/**/*.py",
+        "tests/**/*.py",
+        "benchmarks/**/*.py",
+        "clients/rust/src/**/*.rs",
+        "Makefile",
+    )
+    broken = [
+        f"{source.relative_to(PROJECT)}: {path}#{anchor}"
+        for pattern in patterns
+        for source in PROJECT.glob(pattern)
+        for path, anchor in re.findall(POINTER, source.read_text())
+        if not exists(PROJECT / path, anchor)
+    ]
+    assert not broken, "\n".join(broken)
+
+
+def test_what_released_messages_and_alert_rules_print():
+    """test_incident_pages.py checks the alerts' anchors in runbooks.md."""
+    printed = """
+        guides/testing.md  operations/clocks.md  operations/kubernetes.md  operations/resize.md
+        operations/quorum-loss.md#recover-with-a-majority  operations/quorum-loss.md#without-an-operator
+        operations/replace-a-node.md#retire-a-host  operations/restart-and-upgrade.md  operations/runbooks.md
+        operations/set-up.md  packages.md#choose-one-python-distribution  reference/clients.md
+        reference/configuration.md  reference/exit-codes.md
+    """
+    pointers = [pointer.partition("#") for pointer in printed.split()]
+    assert [path for path, _, anchor in pointers if not exists(PROJECT / "docs" / path, anchor)] == []

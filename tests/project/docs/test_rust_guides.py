@@ -1,0 +1,119 @@
+"""The Rust examples of the guide, in a new project that uses the released crate."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.conformance.library import rust_library
+from tests.project.examples.service import SERVICES, ServiceChecks, assert_quoted
+from tests.support import runbook
+from tests.support.new_user import PROJECT, code_blocks
+from tests.support.packages import dist, registries, run, run_on_a_cluster
+from ticketing import __version__
+from ticketing.operate.local.cluster import DevCluster
+
+pytestmark = [pytest.mark.slow, pytest.mark.package]
+
+GUIDE = "clients/rust/README.md"
+# The same dependencies and target directory reuse what `make test-rust` has compiled.
+TARGET = PROJECT / "clients/rust/target"
+
+
+@pytest.fixture(scope="module")
+def shop(tmp_path_factory):
+    """A project that has followed the installation guide."""
+    if not rust_library().command:  # A built driver shows that Cargo is installed and new enough.
+        pytest.skip(rust_library().missing)
+    guide = dict(reversed(code_blocks(GUIDE)))
+    shop = tmp_path_factory.mktemp("rust") / "shop"
+    run("cargo", "new", "--vcs", "none", shop)
+    run("sh", "-ec", guide["sh"], cwd=shop, env=os.environ | {"DIST": str(dist("rust"))})
+    manifest = shop / "Cargo.toml"
+    manifest.write_text(manifest.read_text().replace("[dependencies]\n", guide["toml"]))
+    shutil.copy(shop / f"ticketing-{__version__}/Cargo.lock", shop)
+    return shop
+
+
+@pytest.fixture(scope="module")
+def run_example(shop):
+    """Return a function that runs the guide's tests with only the given environment."""
+    (install,), (tests,) = (runbook.examples(GUIDE, "Test your code", kind) for kind in ("sh", "rust,no_run"))
+    (shop / "tests").mkdir()
+    (shop / "tests/report.rs").write_text(tests)
+    with registries():
+        run("sh", "-ec", install, cwd=shop)
+        built = run(
+            *("cargo", "test", "--no-run", "--test", "report", "--message-format", "json"),
+            *("--target-dir", TARGET),
+            cwd=shop,
+        )
+    (program,) = re.findall(r'"executable":"([^"]*/report-[^"]*)"', built)
+
+    def run_example(**variables):
+        environment = {name: str(value) for name, value in variables.items()}
+        done = subprocess.run(
+            [program], capture_output=True, text=True, check=False, timeout=300, env=environment
+        )
+        return done.stdout + done.stderr
+
+    return run_example
+
+
+def test_the_crate_takes_a_lock_without_its_optional_dependencies(shop):
+    (program,) = runbook.examples(GUIDE, "Take your first lock", "rust,no_run")
+    (shop / "src/main.rs").write_text(program)
+    with registries():
+        run("cargo", "build", "--target-dir", TARGET, cwd=shop)
+        assert not re.search("opentelemetry|serde_json", run("cargo", "tree", "--edges", "normal", cwd=shop))
+    assert re.fullmatch(r"fencing token \d+\n", run_on_a_cluster(TARGET / "debug/shop", cwd=shop))
+
+
+def test_the_helper_starts_its_own_nodes_and_leaves_nothing(run_example, tmp_path):
+    output = run_example(
+        PATH=Path(sys.executable).parent, TMPDIR=tmp_path, TICKETING_TOKEN="of-a-real-cluster"
+    )
+    assert "ok. 4 passed" in output, output
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_the_helper_uses_a_running_node_without_the_command(run_example, tmp_path):
+    with DevCluster(1) as cluster:
+        cluster.wait_for(cluster.view, "the node", 120)
+        output = run_example(PATH=tmp_path, TICKETING_TEST_CONFIG=cluster.config, TICKETING_TOKEN="other")
+    assert "ok. 4 passed" in output, output
+
+
+def test_the_helper_says_what_is_missing(run_example, tmp_path):
+    output = run_example(PATH=tmp_path)
+    assert "is not on PATH. Install the server with `uv tool install PATH`" in output, output
+    output = run_example(PATH=tmp_path, TICKETING_TEST_CONFIG=tmp_path / "absent.toml")
+    assert f"cannot reach the node that TICKETING_TEST_CONFIG names ({tmp_path}/absent.toml)" in output, (
+        output
+    )
+
+
+@pytest.fixture(scope="module")
+def service_command(shop):
+    crate = shop / f"ticketing-{__version__}"
+    service = shutil.copytree(
+        SERVICES / "rust", shop.parent / "service", ignore=shutil.ignore_patterns("target")
+    )
+    manifest = service / "Cargo.toml"
+    manifest.write_text(manifest.read_text().replace("../../../clients/rust", str(crate)))
+    shutil.copy(crate / "Cargo.lock", service)
+    with registries():
+        run("cargo", "build", "--target-dir", TARGET, cwd=service)
+    return [TARGET / "debug/box-office"]
+
+
+class TestService(ServiceChecks):
+    pass
+
+
+def test_the_guide_quotes_the_service():
+    assert_quoted(GUIDE, SERVICES / "rust/src/main.rs")

@@ -1,0 +1,105 @@
+"""The conversion of pages for `make site`, the ways to each page, and what diagrams repeat from elsewhere."""
+
+import re
+
+from tests.project.docs.pages import MANUAL, PAGES
+from tests.support.new_user import PROJECT, code_blocks
+from tools.site import api, pages
+
+DOCS = PROJECT / "docs"
+POINTERS = {DOCS / path for path in pages.POINTER_PAGES}
+USER_PAGES = [
+    *MANUAL,
+    PROJECT / "UPGRADING.md",
+    *(page for page in PAGES if PROJECT / "clients" in page.parents),
+]
+
+
+def test_links_and_nested_lists_change_only_outside_code():
+    code = "```yaml\n  - calls[0](a.md)\n```\n"
+    page = "- [a](a.md#top), [b](https://b.example), [c](#c)\n  - nested\n\n"
+    assert pages.convert(page + code, str.upper) == (
+        "- [a](A.MD#top), [b](https://b.example), [c](#c)\n    - nested\n\n" + code
+    )
+
+
+def test_the_attributes_of_a_rust_block_are_removed():
+    assert pages.convert("```rust,no_run\nlock()\n```\n", str) == "```rust\nlock()\n```\n"
+
+
+def test_go_declarations_become_headings():
+    text = (
+        'package p // import "m/p"\n\nPackage p locks.\n\nTYPES\n\n'
+        "type B struct {\n\tN int\n}\n    A B counts.\n\nfunc (b *B) Add(n int)\n    Add adds.\n\n    It is safe.\n"
+    )
+    assert api.go_markdown(text) == (
+        '## package p\n\n```go\nimport "m/p"\n```\n\nPackage p locks.\n\n'
+        "### B\n\n```go\ntype B struct {\n\tN int\n}\n```\n\nA B counts.\n\n"
+        "### B.Add\n\n```go\nfunc (b *B) Add(n int)\n```\n\nAdd adds.\n\nIt is safe.\n"
+    )
+
+
+def linked_pages(page):
+    targets = ((page.parent / link).resolve() for link in pages.links(page.read_text()))
+    return [target for target in targets if target.suffix == ".md"]
+
+
+def test_the_menu_has_every_page_once():
+    sections = pages.navigation((DOCS / "contents.md").read_text())
+    assert list(sections) == ["Start", "Use", "Run", "Repair", "Reference", "Design", "Benchmarks"]
+    listed = [(DOCS / link).resolve() for links in sections.values() for link in links.values()]
+    assert len(listed) == len(set(listed))
+    engineering = {*PROJECT.glob("design/*.md"), *PROJECT.glob("benchmarks/tables/*.md")}
+    unlisted = {DOCS / "index.md", DOCS / "contents.md", *POINTERS}
+    assert {*USER_PAGES, *engineering} - set(listed) == unlisted
+
+
+def test_the_index_is_short_and_gives_each_reader_one_link():
+    index = (DOCS / "index.md").read_text()
+    assert len(index.split()) <= 200
+    assert {len(pages.links(line)) for line in index.splitlines()} == {0, 1}
+
+
+def test_links_lead_from_the_readme_to_every_page():
+    reached = [PROJECT / "README.md"]
+    for page in reached:
+        reached += set(linked_pages(page)) - set(reached)
+    assert set(PAGES) - set(reached) == POINTERS
+
+
+def test_a_users_page_does_not_link_into_the_design():
+    found = set()
+    for page in set(USER_PAGES) - {DOCS / "index.md", DOCS / "contents.md"}:
+        text = page.read_text()
+        if page.name == "guarantees.md":
+            text = text.partition("\n## How we know it is correct\n")[0]
+        found |= {f"{page.relative_to(PROJECT)}: {link}" for link in pages.links(text) if "design/" in link}
+    assert sorted(found) == []
+
+
+def test_one_page_says_how_to_read_each_api():
+    headings = re.findall(r"^## (.*)", (DOCS / "reference/apis.md").read_text(), re.MULTILINE)
+    assert headings == [reference.name for reference in api.REFERENCES]
+
+
+def test_the_architecture_lists_every_package():
+    page = (PROJECT / "design/architecture.md").read_text()
+    (diagram,) = (text for kind, text in code_blocks("design/architecture.md") if kind == "mermaid")
+    names = {path.parent.name for path in PROJECT.glob("ticketing/*/__init__.py")} | {
+        path.stem for path in PROJECT.glob("ticketing/[a-z]*.py")
+    }
+    assert {name for name in names if f"\n| `{name}` |" not in page} == set()
+    assert names - set(re.findall(r"\w+", diagram)) == set()
+
+
+def test_one_operations_page_has_the_headings_that_an_operator_searches_for():
+    """The site's search ranks by headings, and boosts only pages in this folder."""
+    texts = {page.name: page.read_text() for page in MANUAL if page.parent.name == "operations"}
+    for words in ("who held", "force release", "hot key"):
+        found = [name for name, text in texts.items() if re.search(f"(?im)^##.*{words}", text)]
+        assert found == ["investigate-a-lock.md"]
+
+
+def test_user_pages_name_no_commit():
+    user_pages = [PROJECT / "README.md", *MANUAL]
+    assert [page.name for page in user_pages if re.search("9c2d369|6077f92|5b25216", page.read_text())] == []

@@ -1,0 +1,14 @@
+"""Plausible mistakes that a review could miss and that the simulator or the Raft search must catch."""
+
+from tests.sim.mutants.catalog import clocks, departures, locks, majority, node, raft, resuming, verdict
+
+MUTANTS = (
+    *raft.MUTANTS,
+    *departures.MUTANTS,
+    *locks.MUTANTS,
+    *clocks.MUTANTS,
+    *node.MUTANTS,
+    *resuming.MUTANTS,
+    *majority.MUTANTS,
+    *verdict.MUTANTS,
+)
