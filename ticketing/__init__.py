@@ -40,7 +40,7 @@ if TYPE_CHECKING:
         Unsupported,
     )
 
-__version__ = "1.5.0"
+__version__ = "1.6.0"
 
 __all__ = [
     "AccessDenied",
