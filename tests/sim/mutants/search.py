@@ -19,7 +19,7 @@ from tests.sim.mutants.mutant import ROOT, Mutant
 
 CAUGHT_BY = ("Violation", "AssertionError")
 """A simulator invariant or a product assertion. Any other crash does not show that the checks work."""
-RELOADED = re.compile(r"ticketing\b|tests\.(?!mutants\b)")
+RELOADED = re.compile(r"ticketing\b|tests\.(?!sim\.mutants\b)")
 """The modules that each mutant gets its own copy of. The simulator's checks import helpers from other suites."""
 SEED_CPU_S = 30
 """A mutant can make the node loop for ever. Such a run is abandoned and catches nothing."""
