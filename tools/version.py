@@ -22,6 +22,7 @@ PLACES = {
     "tests/libraries/jvm/shop/pom.xml": _MAVEN,
     "ticketing/deploy/chart/Chart.yaml": r"^(?:version|appVersion): ",
     "clients/jvm/README.md": _MAVEN,
+    "clients/jvm/spring/README.md": _MAVEN,
     "docs/guides/moving.md": _MAVEN,
     "README.md": _STATUS_ROW,
     "docs/getting-started.md": f"{_STATUS_ROW}|^ticketing ",

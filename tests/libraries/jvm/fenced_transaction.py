@@ -64,7 +64,8 @@ class FrameworkChecks:
         run(*java_for_tests(folder), *junit, "--select-package=fencing", env=variables)
 
     def test_the_guide_quotes_the_shop(self):
-        assert_quoted("clients/jvm/spring/README.md", SHOP / CONTROLLER)
+        for source in (CONTROLLER, "src/main/java/shop/Shop.java", "pom.xml", "schema.sql"):
+            assert_quoted("clients/jvm/spring/README.md", SHOP / source)
 
     def test_the_shop_creates_the_librarys_marks_table(self):
         assert marks_schema("postgresql") in (SHOP / "schema.sql").read_text()

@@ -66,7 +66,10 @@ def run_example(shop):
 
 def test_the_crate_takes_a_lock_without_its_optional_dependencies(shop):
     (program,) = runbook.examples(GUIDE, "Take your first lock", "rust,no_run")
-    (shop / "src/main.rs").write_text(program)
+    (errors,) = runbook.examples(GUIDE, "Handle errors", "rust,no_run")
+    reserve = "assert_eq!(errors::reserve_seat(&broker).await, 200); broker.close()"
+    (shop / "src/main.rs").write_text(program.replace("broker.close()", reserve) + "mod errors;")
+    (shop / "src/errors.rs").write_text(errors.replace("async fn", "pub async fn"))
     with registries():
         run("cargo", "build", "--target-dir", TARGET, cwd=shop)
         assert not re.search("opentelemetry|serde_json", run("cargo", "tree", "--edges", "normal", cwd=shop))

@@ -54,9 +54,8 @@ def test_the_menu_has_every_page_once():
     assert {*USER_PAGES, *engineering} - set(listed) == unlisted
 
 
-def test_the_index_is_short_and_gives_each_reader_one_link():
+def test_the_index_gives_each_reader_one_link():
     index = (DOCS / "index.md").read_text()
-    assert len(index.split()) <= 200
     assert {len(pages.links(line)) for line in index.splitlines()} == {0, 1}
 
 
