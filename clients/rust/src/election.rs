@@ -97,7 +97,7 @@ impl Lock {
     ///
     /// The error of a lock call that was already waiting when the shutdown began is a clean stop, and so is an error
     /// whose text includes it. The election logs it, and quotes it in `Closed`. The refusal of a later call is returned,
-    /// because that call may have been a last save.
+    /// because the work may have needed that lock to save its state.
     ///
     /// If the program has no logger, these errors go to standard error.
     ///
