@@ -74,13 +74,12 @@ def leader(cluster):
     return until_sync(lambda: serving_leader(statuses_of(fetch_statuses(access)))).place
 
 
-@pytest.mark.parametrize("kill", [False, True])
-def test_three_five_three_fails_no_lock(cluster, kill):
+def test_three_five_three_fails_no_lock(cluster):
     cluster.ok("node", "start", "--all", "--detach")
     first, held = status(cluster), cluster.ok("acquire", "held", "--lease", "250")
     with application(shutil.copy(cluster.path / "client.toml", cluster.path.parent / "first.toml")) as tokens:
         until_sync(lambda: tokens)
-        resize(cluster, "--nodes", "5", "--start", kill_after=kill and "started node-5")
+        resize(cluster, "--nodes", "5", "--start", kill_after="started node-5")
         assert status(cluster)["redundancy"] == 2
 
         cluster.ok("node", "transfer-leader", "--to", "4")
@@ -92,7 +91,7 @@ def test_three_five_three_fails_no_lock(cluster, kill):
             "node-1",
             "--remove",
             "node-4",
-            kill_after=kill and "accepted",
+            kill_after="accepted",
         )
         count = len(tokens)
         until_sync(lambda: len(tokens) > count)

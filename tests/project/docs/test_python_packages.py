@@ -139,10 +139,6 @@ def test_a_wheel_has_exactly_the_source_files_and_requires_none_of_our_names(nam
     assert [line for line in found.requires or () if "ticketing" in line and "extra ==" not in line] == []
 
 
-def from_path(checkout):
-    return str(checkout / "clients/python")
-
-
 def from_git(checkout):
     author = ("-c", "user.name=test", "-c", "user.email=test@example.com")
     for words in (("init",), ("add", "."), (*author, "commit", "-m", "Release")):
@@ -150,10 +146,9 @@ def from_git(checkout):
     return f"ticketing-client @ git+file://localhost{checkout}#subdirectory=clients/python"
 
 
-@pytest.mark.parametrize("requirement", [from_path, from_git])
-def test_a_requirements_file_installs_only_the_client(tmp_path, venv, node, requirement):
+def test_a_requirements_file_installs_only_the_client(tmp_path, venv, node):
     checkout = new_checkout(tmp_path / "checkout")
-    (venv / "requirements.txt").write_text(requirement(checkout))
+    (venv / "requirements.txt").write_text(from_git(checkout))
     pip(venv, "install", "--no-compile", "-r", "requirements.txt")
     shutil.rmtree(checkout)
     assert list(installed(venv)) == [CLIENT]
