@@ -6,7 +6,6 @@ Only processes started here are signalled. The kernel kills them if the test run
 from __future__ import annotations
 
 import asyncio
-import atexit
 import contextlib
 import ctypes
 import functools
@@ -15,7 +14,6 @@ import itertools
 import json
 import os
 import secrets
-import shutil
 import signal
 import socket
 import ssl
@@ -72,11 +70,21 @@ def environment(**more: str) -> dict[str, str]:
 @functools.cache
 def checkout(revision: str, folder: str = "ticketing") -> Path:
     """Return a tree with one folder of a revision, such as a node's `program`. Tests share it, and so its bytecode."""
-    directory = Path(tempfile.mkdtemp(prefix=f"ticketing-{revision}-"))
-    atexit.register(shutil.rmtree, directory)
-    command = ["git", "-c", "safe.directory=*", "archive", "--format=zip", revision, folder]
-    with zipfile.ZipFile(io.BytesIO(subprocess.check_output(command, cwd=PROJECT, timeout=30))) as archive:
-        archive.extractall(directory)
+
+    def git(*words: str) -> bytes:
+        return subprocess.check_output(["git", "-c", "safe.directory=*", *words], cwd=PROJECT, timeout=30)
+
+    directory = PROJECT / "build/releases" / git("rev-parse", f"{revision}:{folder}").decode().strip()
+    if not directory.exists():
+        directory.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=directory.parent) as work:
+            with zipfile.ZipFile(io.BytesIO(git("archive", "--format=zip", revision, folder))) as archive:
+                archive.extractall(Path(work, "tree"))
+            try:
+                Path(work, "tree").rename(directory)
+            except OSError:
+                if not directory.exists():  # Otherwise another test process was first.
+                    raise
     return directory
 
 
