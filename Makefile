@@ -4,7 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 
-.PHONY: demo help helm test test-slow test-deploy test-deploy-short test-kubernetes test-machines test-bounds test-matrix test-slow-on-image test-windows test-macos test-macos-all test-pinned build-rust test-rust build-typescript test-typescript build-go test-go lint-go-benchmark build-jvm test-jvm lint-jvm-benchmark check format docs build-dist dist site screenshots sim bench bench-peers compiled test-compiled constraints mutants chaos clean
+.PHONY: demo help helm test test-slow test-exhaustive venv-on-image test-deploy test-deploy-short test-kubernetes test-machines test-bounds test-matrix test-slow-on-image test-windows test-macos test-macos-all test-pinned build-rust test-rust build-typescript test-typescript build-go test-go lint-go-benchmark build-jvm test-jvm lint-jvm-benchmark check format docs build-dist dist site screenshots sim bench bench-peers compiled test-compiled constraints mutants chaos clean
 
 demo: $(STAMP) ## Show locking, failover and fencing
 	$(BIN)/ticketing demo
@@ -28,9 +28,14 @@ export PATH := $(PATH):$(HELM)/bin
 helm:
 	command -v helm >/dev/null || ! command -v micromamba >/dev/null || micromamba create --quiet --yes --prefix $(HELM) --channel conda-forge kubernetes-helm=4
 
-# All other tests. Those that need root or a missing program are skipped and say so; .ci/run installs the programs.
+# Tests that need root or a missing program are skipped and say so; .ci/run installs the programs.
+# The slow tests wait more than the quick ones, so they get a fourth process.
 test-slow: $(STAMP) helm ## Run the tests with real clusters, databases and frameworks
-	$(PYTEST) --numprocesses 3 -m 'not ($(QUICK))'
+	$(PYTEST) --numprocesses 4 --durations 20 -m 'not ($(QUICK))' $(TESTS)
+
+# The shops' cases need the libraries that build-typescript and build-jvm compile.
+test-exhaustive: $(STAMP) ## Run the seeds, searches and mutants that CI only samples
+	TICKETING_TESTS_EXHAUSTIVE=1 $(PYTEST) --numprocesses 2 -m exhaustive $(TESTS)
 
 # Follows the operations manual under a booted systemd and Compose (tests/deploy/lab/README.md). Needs root.
 test-deploy: $(STAMP) ## Follow the operations manual under systemd and Compose
@@ -142,6 +147,8 @@ endif
 lint-go-benchmark: $(STATICCHECK)
 	cd benchmarks/native/go && go vet ./... && $(STATICCHECK) ./...
 
+# Maven ends before the optimising compiler can pay off.
+export MAVEN_OPTS ?= -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
 MAVEN := mvn --batch-mode --quiet --file
 
 # Compiles the library and its conformance driver. Needs Java 17 or later, and Maven.
@@ -224,8 +231,11 @@ test-on-rust-%: $(STAMP) | $(RUNTIMES)/rust-%
 	$(call conformance,rust)
 
 IMAGE_PYTHON = python-$(shell sed -n 's/^FROM python:\([0-9.]*\)-slim$$/\1/p' Dockerfile)
-test-slow-on-image: ## Run test-slow on the image's version of Python
+venv-on-image:
 	$(MAKE) $(RUNTIMES)/$(IMAGE_PYTHON)
+	$(MAKE) build/venvs/$(IMAGE_PYTHON)/.installed $(call with-python,$(IMAGE_PYTHON))
+
+test-slow-on-image: venv-on-image ## Run test-slow on the image's version of Python
 	$(MAKE) test-slow $(call with-python,$(IMAGE_PYTHON))
 
 check: $(STAMP) ## Run the Python linters, the type checker and the import rules
@@ -314,7 +324,7 @@ constraints: ## Pin the image's packages
 	echo '# Every Python package that the image contains or is built with. `make constraints` rewrites this file.' > constraints.txt
 	build/constraints/bin/pip freeze --all --exclude pip --exclude ticketing-server >> constraints.txt
 
-# Refreshes tests/sim/mutants/seeds.json, which `make test-slow` replays.
+# Refreshes tests/sim/mutants/seeds.json, which `make test-slow test-exhaustive` replays.
 mutants: $(STAMP) ## Find a simulator seed that catches each mutant
 	$(BIN)/python -m tests.processes.chaos.mutants --check
 	$(BIN)/python -m tests.conformance.mutants --check
@@ -337,4 +347,4 @@ $(STAMP): pyproject.toml
 	touch $(STAMP)
 
 clean: ## Delete everything that make has built
-	rm -rf $(VENV) $(COMPILED) $(SITE) dist build/runtimes build/venvs build/site build/windows build/helm build/syft build/constraints $(PINNED) clients/rust/target clients/go/build clients/jvm/target clients/jvm/*/target $(addprefix $(TYPESCRIPT)/,node_modules dist build) .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) $(COMPILED) $(SITE) dist build/releases build/runtimes build/venvs build/site build/windows build/helm build/syft build/constraints $(PINNED) clients/rust/target clients/go/build clients/jvm/target clients/jvm/*/target $(addprefix $(TYPESCRIPT)/,node_modules dist build) .mypy_cache .ruff_cache .pytest_cache .hypothesis

@@ -15,6 +15,7 @@ import hypothesis
 import pytest
 
 from tests.support.own_network import leave_shared_network
+from tests.support.sampling import EXHAUSTIVE
 
 pytest_plugins = ["tests.support.command_fixtures", "tests.support.fixtures", "tests.support.releases"]
 
@@ -22,13 +23,15 @@ hypothesis.settings.register_profile("seeded", derandomize=True, deadline=None)
 hypothesis.settings.load_profile("seeded")
 
 _HERE = Path(__file__).parent
-_LAST = "sim/test_sim.py"
-"""The simulator's seeds take both processors, so they come after all else."""
+_FIRST = ("conformance/", "cli/", "client/", "gateway/", "libraries/", "project/")
+"""The longest files start early, so that the workers end together.
+
+The conformance scenarios have deadlines, so lighter suites run beside them and the compilers come afterwards.
+"""
 _WITHOUT_LOOPBACK = (
     "processes/chaos/",
     "inputs/",
     "locks/",
-    "sim/mutants/",
     "node/",
     "protocol/",
     "raft/",
@@ -59,9 +62,23 @@ _SLOW = (
 _separate = pytest.StashKey[bool]()
 
 
+class _EarlyFailures:
+    """Prints each failure when it happens, because pytest's own report can be many minutes away."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._config = config
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if report.failed:
+            lines = (f"FAILED {report.nodeid}", *report.longreprtext.splitlines()[-40:])
+            self._config.get_terminal_writer().write("\n".join(("", *lines, "")), flush=True)
+
+
 def pytest_configure(config: pytest.Config) -> None:
-    """Give each xdist worker a private loopback interface, if permitted."""
+    """Give each xdist worker a private loopback interface, if permitted, and report its failures early."""
     config.stash[_separate] = hasattr(config, "workerinput") and leave_shared_network()
+    if config.getoption("numprocesses", None):
+        config.pluginmanager.register(_EarlyFailures(config))
 
 
 @pytest.hookimpl(wrapper=True)
@@ -80,10 +97,19 @@ def pytest_collection() -> Generator[None, object, object]:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Distribute whole files. If workers share a loopback, one worker runs every test that binds ports."""
 
-    def file(item: pytest.Item) -> str:
-        return item.path.relative_to(_HERE).as_posix()
+    names = {path: path.relative_to(_HERE).as_posix() for path in {item.path for item in items}}
 
-    items.sort(key=lambda item: file(item) == _LAST)
+    def file(item: pytest.Item) -> str:
+        return names[item.path]
+
+    def turn(item: pytest.Item) -> int:
+        name = file(item)
+        return next((place for place, folder in enumerate(_FIRST) if name.startswith(folder)), len(_FIRST))
+
+    if not EXHAUSTIVE:
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("exhaustive")])
+        items[:] = [item for item in items if not item.get_closest_marker("exhaustive")]
+    items.sort(key=turn)
     for item in items:
         if file(item).startswith(_SLOW):
             item.add_marker(pytest.mark.slow)

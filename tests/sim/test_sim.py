@@ -13,7 +13,13 @@ from tests.sim.fixed_seeds import CAMPAIGN, MAJORITY, QUICK, VERDICT
 
 
 @pytest.mark.parametrize(
-    "seeds", [QUICK, *(pytest.param(each, marks=pytest.mark.slow) for each in (CAMPAIGN, MAJORITY))], ids=str
+    "seeds",
+    [
+        QUICK,
+        pytest.param(MAJORITY, marks=pytest.mark.slow),
+        pytest.param(CAMPAIGN, marks=pytest.mark.exhaustive),
+    ],
+    ids=str,
 )
 def test_no_seed_violates_an_invariant(seeds: range) -> None:
     violations: list[str] = []

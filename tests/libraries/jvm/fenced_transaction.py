@@ -73,6 +73,7 @@ class FrameworkChecks:
     def test_the_shop_sells_each_seat_once_in_a_rush(self, jpa_project, tmp_path):
         check_rush(shop_in(jpa_project(BOOT_4)), tmp_path)
 
+    @pytest.mark.exhaustive
     def test_the_shop_oversells_without_its_lock(self, jpa_project, tmp_path):
         folder = shutil.copytree(jpa_project(BOOT_4), tmp_path / "shop")
         source = folder / CONTROLLER

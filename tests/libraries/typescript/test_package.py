@@ -461,6 +461,7 @@ def test_the_prisma_shop_sells_each_seat_once(examples, tmp_path):
     check_rush(prisma_shop(examples, "shop.mjs"), tmp_path)
 
 
+@pytest.mark.exhaustive
 def test_the_prisma_shop_oversells_without_its_lock(examples, tmp_path):
     source = (examples / "shop.mjs").read_text()
     # Prisma's time limit would undo the double sales that wait behind the frozen worker.

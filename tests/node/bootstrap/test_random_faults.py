@@ -10,10 +10,11 @@ from random import Random
 import pytest
 
 from tests.node.bootstrap.model import BootstrapCluster
+from tests.support.sampling import sample
 from ticketing.units import SECOND
 
 Event = Callable[[BootstrapCluster, Random], object]
-SEEDS = [*range(10), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(10, 50))]
+SEEDS = sample(range(50), range(10))
 
 
 def deliver(cluster: BootstrapCluster, rng: Random) -> None:

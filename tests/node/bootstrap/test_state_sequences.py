@@ -16,6 +16,7 @@ from tests.node import fake_shell
 from tests.node.bootstrap.real_files import use_real_files
 from tests.node.bootstrap.steps import acquire, form, kill, stop
 from tests.support.file_times import wait_for_a_new_file_time
+from tests.support.sampling import sample
 from ticketing.client.net.domain import AHEAD_MAX_S
 from ticketing.durable import write_atomically
 from ticketing.node.state.initial import TOKENS_PER_S, clock_token
@@ -157,7 +158,7 @@ def _hosts_with_files(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(14))
+@pytest.mark.parametrize("seed", sample(range(14), [0, 1, 6, 7]))
 def test_tokens_rise_and_clients_are_served_whatever_happens_to_the_state(seed, tmp_path):
     history = History(Random(seed), tmp_path)
     for _ in range(STEPS):

@@ -200,7 +200,9 @@ def check_seed(kind, step, seed):
     check_promise(kind, step, cuts, dead, deaf, losses)
 
 
-@pytest.mark.parametrize("seeds", [range(1), pytest.param(range(1, 4), marks=pytest.mark.slow)], ids=str)
+@pytest.mark.parametrize(
+    "seeds", [range(1), pytest.param(range(1, 4), marks=pytest.mark.exhaustive)], ids=str
+)
 @pytest.mark.parametrize("step", STEPS)
 @pytest.mark.parametrize("kind", HOSTS)
 def test_verdict_holds_at_every_step(kind, step, seeds):

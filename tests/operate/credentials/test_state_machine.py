@@ -10,7 +10,7 @@ After every command, each replaced or removed host boots again:
 - no list in any node's files refuses a current node.
 At the end, repeating the unfinished commands must bring all files to the same credentials and node list.
 
-Set TICKETING_OPERATOR_SEEDS to run more seeds.
+Set TICKETING_OPERATOR_SEEDS to run more seeds in `make test-exhaustive`.
 """
 
 import itertools
@@ -20,6 +20,7 @@ import random
 import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, trusts
+from tests.support.sampling import sample
 from ticketing.config.credentials.certificate_files import load_certificates
 from ticketing.config.credentials.secret_files import KINDS, by_fingerprint
 from ticketing.config.directory.cluster import ClusterDirectory
@@ -206,7 +207,7 @@ class Machine:
         assert not ClusterDirectory(hosts.root).operations.rotations
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", sample(range(SEEDS), [0]))
 def test_operator_commands(make_hosts, seed):
     machine = Machine(make_hosts("ssh"), seed)
     machine.run("config push", 0)

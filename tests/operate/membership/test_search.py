@@ -5,6 +5,7 @@ import pytest
 from tests.operate.membership import site
 from tests.operate.membership.scenario import PROCEDURES
 from tests.operate.membership.search import play, scratch, search
+from tests.support.sampling import sample
 from ticketing.operate.membership import wanted
 
 pytestmark = pytest.mark.slow
@@ -81,7 +82,7 @@ def test_hints_lead_out(title):
     assert violation_of(title) is None
 
 
-@pytest.mark.parametrize("name", PROCEDURES)
+@pytest.mark.parametrize("name", sample(PROCEDURES, ["replace", "grow", "form"]))
 def test_sample_of_the_search(name):
     result = search(name, limits=(6, 8))
     assert result.violations == []

@@ -3,11 +3,10 @@
 Locks may go only if the command said so. A restart that meets harm stops, and prints a way back that works.
 
 The cases come from the schema. A setting that no release has gets every trial, and the released ones get a sample.
-`TICKETING_ALL_SETTINGS=1` runs every trial of every setting.
+`make test-exhaustive` runs the other trials.
 """
 
 import bisect
-import os
 import tomllib
 from pathlib import Path
 
@@ -58,8 +57,9 @@ def cases():
         else:
             choices = ["opposite"] if isinstance(default, bool) else ["lowest", "highest", "extra digit"]
         trials = [(key, choice, state) for choice in choices for state in ("running", "stopped")]
-        in_full = key not in RELEASED or os.environ.get("TICKETING_ALL_SETTINGS")
-        yield from (trial for trial in trials if in_full or trial in SAMPLE)
+        for trial in trials:
+            kept = key not in RELEASED or trial in SAMPLE
+            yield pytest.param(*trial, marks=() if kept else pytest.mark.exhaustive)
 
 
 def value_of(choice, key, file):

@@ -8,12 +8,13 @@ import pytest
 
 from tests.processes.workload.load import under_load
 from tests.support.cluster import Cluster
+from tests.support.sampling import sample
 
 NEXT_GRANT_S = 15.0
 """A timeout, not a latency goal. The benchmarks measure failover time."""
 
 
-@pytest.mark.parametrize("trial", range(3))
+@pytest.mark.parametrize("trial", sample(range(3), [0]))
 async def test_killed_leader_loses_no_delivered_grant(cluster: Cluster, trial: int) -> None:
     leader = await cluster.leader()
     async with under_load(cluster) as (workload, load):
@@ -31,7 +32,7 @@ async def test_killed_leader_loses_no_delivered_grant(cluster: Cluster, trial: i
         assert await cluster.leader() is not leader
 
 
-@pytest.mark.parametrize("trial", range(3))
+@pytest.mark.parametrize("trial", sample(range(3), [0]))
 async def test_stopped_leader_loses_no_delivered_grant(cluster: Cluster, trial: int) -> None:
     leader = await cluster.wait_healthy()
     async with under_load(cluster) as (workload, load):

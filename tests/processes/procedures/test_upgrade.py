@@ -16,6 +16,7 @@ from tests.support.fixtures import MakeCluster
 from tests.support.packages import run
 from tests.support.releases import LAST_RELEASE
 from tests.support.releases import restart as restart_with
+from tests.support.sampling import sample
 from tests.support.waiting import until_async
 from ticketing import TicketBroker
 from ticketing.node.peers.handshake import FORMAT
@@ -146,7 +147,7 @@ async def test_the_last_release_upgrades_fails_over_and_rolls_back_under_load(
         await workload.release_kept()
 
 
-@pytest.mark.parametrize("commit", RESUMING_VERSIONS[1:])
+@pytest.mark.parametrize("commit", sample(RESUMING_VERSIONS[1:], [LAST_RELEASE]))
 async def test_locks_waiters_and_history_survive_an_upgrade_and_its_rollback(
     make_cluster: MakeCluster, previous: Path
 ) -> None:

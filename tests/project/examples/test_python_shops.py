@@ -7,18 +7,17 @@ import pytest
 from tests.project.examples.python_shops import DJANGO, FASTAPI
 from tests.project.examples.service import assert_quoted
 from tests.project.examples.shop_rush import check_oversells, check_rush
-
-each_shop = pytest.mark.parametrize("shop", [FASTAPI, DJANGO], ids=["fastapi", "django"])
+from tests.support.sampling import sample
 
 
 @pytest.mark.process
-@each_shop
+@pytest.mark.parametrize("shop", [FASTAPI, DJANGO], ids=["fastapi", "django"])
 def test_each_seat_is_sold_once(shop, tmp_path):
     check_rush(shop, tmp_path)
 
 
 @pytest.mark.process
-@each_shop
+@pytest.mark.parametrize("shop", sample([FASTAPI, DJANGO], [DJANGO]), ids=["fastapi", "django"])
 def test_the_rush_fails_if_each_buyer_locks_another_key(shop, tmp_path):
     copy = shutil.copytree(shop.cwd, tmp_path / "shop")
     for source in copy.rglob("*.py"):

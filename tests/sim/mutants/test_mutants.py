@@ -9,9 +9,10 @@ from tests.sim.mutants.chaos_catalog import MUTANTS as CHAOS_MUTANTS
 from tests.sim.mutants.mutant import ROOT
 from tests.sim.mutants.profiles import PROFILES
 from tests.sim.mutants.search import first_catch, workers
+from tests.support.sampling import EXHAUSTIVE, sample
 
 RECORDED = seeds.load()
-RUN_BY_TEST_SIM = range(QUICK.start, CAMPAIGN.stop)
+RUN_BY_TEST_SIM = range(QUICK.start, CAMPAIGN.stop) if EXHAUSTIVE else QUICK
 
 
 @pytest.fixture(scope="module")
@@ -32,11 +33,19 @@ def test_the_chaos_mutants_match_the_source():
     assert [mutant.name for mutant in CHAOS_MUTANTS if not mutant.matches(ROOT)] == []
 
 
+def advice_for(mutant):
+    return f"run `python -m tests.sim.mutants {mutant.name}` and commit tests/sim/mutants/seeds.json"
+
+
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_the_recorded_seed_catches_the_mutant(worker, mutant):
-    advice = f"run `python -m tests.sim.mutants {mutant.name}` and commit tests/sim/mutants/seeds.json"
+def test_the_mutant_matches_the_source_and_has_a_seed(mutant):
     assert mutant.matches(ROOT), f"{mutant.file} has changed: update the mutant in tests/sim/mutants/catalog"
-    assert mutant.name in RECORDED, f"the mutant has no recorded seed: {advice}"
+    assert mutant.name in RECORDED, f"the mutant has no recorded seed: {advice_for(mutant)}"
+
+
+@pytest.mark.parametrize("mutant", sample(MUTANTS, MUTANTS[::15]), ids=lambda mutant: mutant.name)
+def test_the_recorded_seed_catches_the_mutant(worker, mutant):
+    advice = advice_for(mutant)
     recorded = RECORDED[mutant.name]
     if not recorded.rule:
         pytest.xfail(f"the mutant has survived {recorded.searched} seeds: {advice}")

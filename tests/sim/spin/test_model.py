@@ -12,6 +12,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.support.needs import missing
+from tests.support.sampling import sample
 
 pytestmark = pytest.mark.slow
 
@@ -205,7 +206,9 @@ def steps(model, trail):
     return "\n".join(found.values())
 
 
-@pytest.mark.parametrize("name", SEARCHES)
+@pytest.mark.parametrize(
+    "name", sample(SEARCHES, ["three-domains", "resuming-and-replacement", "majority-opt-out"])
+)
 def test_the_properties_hold_in_every_state(name, tmp_path):
     report = search(tmp_path, SEARCHES[name])
     assert "errors: 0" in report, report
@@ -213,7 +216,7 @@ def test_the_properties_hold_in_every_state(name, tmp_path):
     print(name, re.search(r"\S+ states, stored", report)[0])
 
 
-@pytest.mark.parametrize("name", ASSUMPTIONS)
+@pytest.mark.parametrize("name", sample(ASSUMPTIONS, ["BOUND_BEFORE_GRANT", "MARK_ON_MAJORITY"]))
 def test_each_assumption_is_needed(name, tmp_path):
     violation, limits = ASSUMPTIONS[name]
     assert f"assertion violated {violation} " in search(tmp_path, limits, off=name)
