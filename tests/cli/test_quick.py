@@ -71,14 +71,16 @@ def test_help_and_syntax_errors_are_left_to_typer(line):
 
 
 @pytest.mark.parametrize("name", ["node.toml", "pod-0.toml", "-x"])
-def test_typer_starts_the_same_node(name, tmp_path, monkeypatch):
+@pytest.mark.parametrize("rest", [(), ("--ready-fd", "7")])
+def test_typer_starts_the_same_node(name, rest, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / name).touch()
-    invocation = Invocation.split(["node", "start", "--config", name])
+    invocation = Invocation.split(["node", "start", "--config", name, *rest])
+    file, ready_fd = node_to_start(invocation)
     with mock.patch("ticketing.operate.local.in_process.run_in_process", return_value=0) as run:
         run_with_typer(invocation)
     assert run.call_args == mock.call(
-        node_to_start(invocation), rejoin=True, resume=True, log_format=None, ready_fd=None, notes=[]
+        file, rejoin=True, resume=True, log_format=None, ready_fd=ready_fd, notes=[]
     )
 
 

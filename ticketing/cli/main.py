@@ -100,10 +100,11 @@ def _choose(invocation: Invocation) -> Callable[[Invocation], int]:
 
     if lock_command := quick.parse_lock_command(invocation):
         return lock_command
-    if file := quick.node_to_start(invocation):
+    if node := quick.node_to_start(invocation):
         from ticketing.operate.local.in_process import run_in_process
 
-        return lambda _: run_in_process(file)
+        file, ready_fd = node
+        return lambda _: run_in_process(file, ready_fd=ready_fd)
     quick.warn_of_double_installation(invocation)  # not for the lock commands, whose output cron would mail
     try:
         from ticketing.cli.app import run_with_typer

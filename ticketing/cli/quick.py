@@ -72,13 +72,17 @@ def parse_lock_command(invocation: Invocation) -> LockCommand | None:
     return LockCommand(name, options)
 
 
-def node_to_start(invocation: Invocation) -> Path | None:
-    """Return the node's file if the command is just `node start --config FILE`, as in a service unit."""
+def node_to_start(invocation: Invocation) -> tuple[Path, int | None] | None:
+    """Return the node's file and `--ready-fd`, if the command is that of a service unit or of `node restart`."""
     match invocation.words:
-        case ["node", "start", "--config" | "-c", name] if os.path.isfile(name):  # noqa: PTH113 - never raises
-            file = Path(name)
-            return None if file.name in (CLIENT_FILE, ADMIN_FILE) else file
-    return None
+        case ["node", "start", "--config" | "-c", name]:
+            ready_fd = None
+        case ["node", "start", "--config", name, "--ready-fd", number] if number.isdecimal():
+            ready_fd = int(number)
+        case _:
+            return None
+    is_node = os.path.isfile(name) and Path(name).name not in (CLIENT_FILE, ADMIN_FILE)  # noqa: PTH113 - never raises
+    return (Path(name), ready_fd) if is_node else None
 
 
 def explanation_for(invocation: Invocation) -> Callable[[Invocation], int] | None:
