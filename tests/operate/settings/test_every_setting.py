@@ -20,6 +20,7 @@ from ticketing.config.models import ClusterTable, NodeFile, NodeTable
 from ticketing.config.node_settings import restoring, settings_of
 from ticketing.inputs.problems import ConfigError
 from ticketing.node.state.initial import FIRST_TOKEN_MAX
+from ticketing.units import SECOND
 
 pytestmark = pytest.mark.slow
 
@@ -158,3 +159,15 @@ def test_a_restart_ends_on_a_node_that_the_clients_reach(site, reached):
     site.on_pause = reconnect
     code, said = site.told(*ROLLING)
     assert (code, site.leader(), "client port" in said) == (0, open_hosts[-1], reached is None)
+
+
+def test_a_restart_does_not_wait_for_clients_that_have_left(site):
+    def restart():
+        began_ns = site.world.now_ns
+        assert site.told(*ROLLING)[0] == 0
+        return site.world.now_ns - began_ns
+
+    without_clients_ns = restart()
+    site.connect(leader := site.leader())
+    assert restart() < without_clients_ns + 2 * SECOND
+    assert (site.leader(), site.acquire()) == (leader, "G")

@@ -6,6 +6,7 @@ is a `StartCheck` as JSON, which other versions read. The imports are part of th
 
 from __future__ import annotations
 
+import gc
 import importlib
 import json
 import sys
@@ -60,4 +61,7 @@ def _may_await_a_mount(file: Path) -> bool:
 
 
 if __name__ == "__main__":
+    # A restart waits for this process, and collections during the imports and at the exit would take a fifth of it.
+    gc.disable()
     json.dump(check_start(Path(sys.argv[1])), sys.stdout)
+    gc.freeze()

@@ -6,10 +6,6 @@ from collections.abc import Sequence
 
 from ticketing.admin.client import AdminAccess, fetch_statuses
 from ticketing.admin.health import ClusterHealth, cluster_health
-from ticketing.operate.polling import attempts
-
-RECONNECT_S = 5.0
-"""Longer than a library's longest back-off."""
 
 
 def with_clients(health: ClusterHealth) -> list[str]:
@@ -27,15 +23,15 @@ def successor(health: ClusterHealth, reached: Sequence[str]) -> str | None:
 
 
 def better_leader(access: AdminAccess, reached: Sequence[str]) -> tuple[str, str] | None:
-    """Return the leader and a better one, if the clients come back only to other nodes.
+    """Return the leader and a better one, if clients are known to reach only other nodes.
 
-    `reached` are the nodes that had clients before the restart.
+    `reached` are the nodes that had clients before the restart. That is evidence enough: waiting for the clients to
+    come back would take seconds, and some never do.
     """
-    better = None
-    for _ in attempts(RECONNECT_S, 0.2) if reached else ():
-        health = cluster_health(fetch_statuses(access, timeout_s=1.0))
-        if health.leader in (*reached, *with_clients(health)):
-            return None
-        target = next((name for name in with_clients(health) if not health.troubles_of(name)), None)
-        better = (health.leader, target) if health.leader and target else None
-    return better
+    if not reached:
+        return None
+    health = cluster_health(fetch_statuses(access, timeout_s=1.0))
+    proven = (*with_clients(health), *reached)
+    if health.leader is None or health.leader in proven:
+        return None
+    return next(((health.leader, name) for name in proven if not health.troubles_of(name)), None)

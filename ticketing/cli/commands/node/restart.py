@@ -267,15 +267,16 @@ def _hand_over(access: AdminAccess, name: str, preferred: str | None, reason: st
 
 def _move_to_clients(access: AdminAccess, leader: str, target: str, reason: str) -> None:
     """Only warn if the transfer fails, because the restart is complete and a script must not repeat it."""
+    advice = f"if clients are running, check the client port of {leader}"
     try:
         transfer(access, leader, target, reason)
     except (AdminError, CommandFailed) as error:
         warn(
-            f"no client has reached {leader}, and {target} could not take over ({error}); check the client port of"
-            f" {leader}, or run " + cmd.NODE_TRANSFER_LEADER(to=target)
+            f"no client has reached {leader}, and {target} could not take over ({error}); {advice}, or run "
+            + cmd.NODE_TRANSFER_LEADER(to=target)
         )
     else:
-        warn(f"no client has reached {leader}, so {target} leads instead; check the client port of {leader}")
+        warn(f"no client has reached {leader}, so {target} leads instead; {advice}")
 
 
 def _finish_step(name: str, old: NodeStatus, new: NodeStatus, started_s: float) -> dict[str, Any]:
@@ -290,7 +291,7 @@ def _finish_step(name: str, old: NodeStatus, new: NodeStatus, started_s: float) 
 
 def _wait_until_stoppable(access: AdminAccess, name: str, *, force: bool) -> None:
     reason: Prose = ""
-    for _ in attempts(CAN_STOP_S, 0.3):
+    for _ in attempts(CAN_STOP_S, 0.05):
         answer = _ask_can_stop(access, name)
         if answer.can_stop or (force and answer.causes):
             return
@@ -304,7 +305,7 @@ def _wait_until_stoppable(access: AdminAccess, name: str, *, force: bool) -> Non
 def _wait_until_rejoined(access: AdminAccess, name: str, old: NodeStatus, wait_s: float) -> NodeStatus:
     """Wait until the node's new process votes, and all other voters run."""
     tolerated = len(access.nodes) - majority(len(access.nodes))
-    for _ in attempts(wait_s, 0.3):
+    for _ in attempts(wait_s):
         replies = fetch_statuses(access, timeout_s=1.0)
         node = next(reply.status for reply in replies if reply.name == name) or old
         votes = node.process_identity != old.process_identity and node.role in ("follower", "leader")
