@@ -6,8 +6,11 @@ import pytest
 
 from tests.node.fake_shell import OWNER, formed
 from ticketing.admin.event_text import describe
+from ticketing.locks.manager.granting import liveness
+from ticketing.locks.manager.granting.lost_clients import LAST_CHANCE_VISITS
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
+from ticketing.protocol.rights import Rights
 from ticketing.reports.models import StreamEvent, parse
 from ticketing.units import MS, SECOND
 
@@ -253,6 +256,48 @@ def test_client_that_sends_no_clock_samples_is_never_skipped(shop):
     shop.run(2.1)
     legacy.wake()
     assert list(shop.tokens) == [1, 2, 3]
+
+
+def test_client_without_clock_samples_is_served_behind_more_lost_ones_than_one_slice(shop, monkeypatch):
+    monkeypatch.setattr(liveness, "CHECKS_PER_SLICE", 2)
+    for _ in range(6):
+        frozen_worker(shop).ask()
+    Worker(shop, legacy=True).client.send(frames.encode_acquire(60, 1, 1, b"k"))
+    shop.run(1.6)
+    assert list(shop.tokens) == [1]
+
+
+def test_last_chance_does_not_overlook_a_rival_far_behind(shop):
+    Worker(shop).ask()
+    shop.run(0.2)
+    lost = frozen_worker(shop)
+    lost.ask(wait=1, lease=30)
+    lost.ask(lease=30, times=LAST_CHANCE_VISITS)
+    healthy = Worker(shop).ask()
+    shop.run(2)
+    assert healthy in shop.tokens
+
+
+def test_doubted_client_gets_no_last_chance_at_a_key_that_is_held(shop):
+    Worker(shop).ask(b"j", lease=30)
+    Worker(shop).ask()
+    lost = frozen_worker(shop)
+    lost.ask()
+    lost.ask(b"j", wait=2)
+    shop.run(3)
+    lost.read()
+    assert lost.client.opcodes() == "T"
+
+
+def test_last_chance_keeps_to_the_quota(shop):
+    Worker(shop).ask(b"j k")
+    paused = frozen_worker(shop)
+    paused.client.session.rights = Rights("team", max_held=1)
+    paused.ask(b"j", wait=2, lease=30)
+    paused.ask(b"k", wait=3, lease=30)
+    shop.run(4)
+    paused.read()
+    assert paused.client.opcodes() == "GB"
 
 
 def test_next_waiter_is_served_when_the_doubted_one_leaves(shop):

@@ -283,6 +283,18 @@ def test_missing_keys_are_noticed() -> None:
         loader.finish()
 
 
+def test_surplus_keys_are_noticed() -> None:
+    loader = SnapshotLoader(header_of(filled(0)), 0, 0)
+    with pytest.raises(BadSnapshot, match="more held keys than the 0 in the header"):
+        loader.feed(msgspec.msgpack.encode([GOOD]))
+
+
+def test_finish_merges_more_extended_locks_than_one_slice() -> None:
+    table = filled(1_200)
+    table.apply([Extend(held.key, held.token, 60) for held in list(table.held.values())], SECOND)
+    assert len(Reading(table, SECOND).check().held) == 1_200
+
+
 def test_format_1_is_pinned() -> None:
     # Nodes of different versions exchange snapshots, so changing these bytes needs a new format number.
     table = filled(1)
