@@ -33,7 +33,7 @@ from ticketing.fencing.adapters.failures import (
     raise_hidden_signal,
 )
 from ticketing.fencing.borrowing import Borrower
-from ticketing.fencing.marks import SQLITE, TABLE, Marks, StaleTokenError, idle_milliseconds, marks_schema
+from ticketing.fencing.marks import TABLE, Marks, StaleTokenError, checked_table, idle_milliseconds
 from ticketing.fencing.shield import Shield
 
 C = TypeVar("C")
@@ -159,7 +159,7 @@ class _Call(NamedTuple):
                 f"cannot call the {type(self.connect).__name__} that was passed as connect; pass a function without"
                 " calling it, such as connect=pool.acquire, pool.connection or engine.connect"
             )
-        marks_schema(SQLITE, self.table)
+        checked_table(self.table)
         idle_milliseconds(self.idle_timeout)
         return self
 

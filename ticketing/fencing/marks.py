@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from typing import Any, NamedTuple, Protocol
 
 from ticketing.protocol.fields import TOKEN_LIMIT
@@ -24,13 +25,13 @@ DIALECTS = {SQLITE: SQLITE, POSTGRESQL: POSTGRESQL, MYSQL: MYSQL, "mariadb": MYS
 Execute = Callable[[str, dict[str, object]], Any]
 """Runs SQL with `:name` placeholders, and returns the first row or None."""
 
-_MYSQL_KEY_BYTES = 255
+MYSQL_KEY_BYTES = 255
 
 # Keys compare as bytes, whatever the database's default collation is.
 _COLUMNS = {
     SQLITE: "(key TEXT PRIMARY KEY, token INTEGER NOT NULL) WITHOUT ROWID",
     POSTGRESQL: '(key text COLLATE "C" PRIMARY KEY, token bigint NOT NULL)',
-    MYSQL: f"(`key` VARBINARY({_MYSQL_KEY_BYTES}) PRIMARY KEY, token BIGINT NOT NULL) ENGINE=InnoDB",
+    MYSQL: f"(`key` VARBINARY({MYSQL_KEY_BYTES}) PRIMARY KEY, token BIGINT NOT NULL) ENGINE=InnoDB",
 }
 
 # Each sequence locks the row, raises the mark, and returns it. Row counts are no substitute: MySQL reports the same
@@ -150,7 +151,7 @@ class Marks(NamedTuple):
 
     def parameters(self, dialect: str) -> dict[str, dict[str, object]]:
         """Return the SQL parameters for each distinct key. Raise `ValueError` if any field is invalid."""
-        _checked_table(self.table)
+        checked_table(self.table)
         idle_milliseconds(self.idle_timeout)
         return {key: mark_parameters(dialect, key, self.token) for key in self.keys}
 
@@ -179,14 +180,12 @@ def marks_schema(dialect: str, table: str = TABLE) -> str:
     """
     if dialect not in DIALECTS:
         raise ValueError(f"unsupported dialect {dialect!r}; use one of {', '.join(DIALECTS)}")
-    return f"CREATE TABLE IF NOT EXISTS {_checked_table(table)} {_COLUMNS[DIALECTS[dialect]]}"
+    return f"CREATE TABLE IF NOT EXISTS {checked_table(table)} {_COLUMNS[DIALECTS[dialect]]}"
 
 
 def mark_statements(dialect: str, table: str, *, shared: bool) -> list[str]:
     """Return a writer's or reader's SQL, with `:name` placeholders. The last statement returns the mark."""
-    return [
-        statement.format(_checked_table(table)) for statement in (_CHECK if shared else _ADVANCE)[dialect]
-    ]
+    return [statement.format(checked_table(table)) for statement in (_CHECK if shared else _ADVANCE)[dialect]]
 
 
 def idle_milliseconds(idle_timeout: object) -> int | None:
@@ -209,8 +208,8 @@ def mark_parameters(dialect: str, key: object, token: object) -> dict[str, objec
     if not isinstance(token, int) or isinstance(token, bool) or not 0 < token < TOKEN_LIMIT:
         raise ValueError(f"invalid fencing token {token!r}; pass ticket.token")
     if dialect == MYSQL:
-        if len(key.encode()) > _MYSQL_KEY_BYTES:
-            raise ValueError(f"the key is longer than {_MYSQL_KEY_BYTES} bytes; pass ticket.key")
+        if len(key.encode()) > MYSQL_KEY_BYTES:
+            raise ValueError(f"the key is longer than {MYSQL_KEY_BYTES} bytes; pass ticket.key")
         # Hex makes the stored bytes independent of the connection's character set.
         key = key.encode().hex()
     return {"key": key, "token": token}
@@ -232,8 +231,9 @@ def require_transaction(in_transaction: bool) -> None:
         )
 
 
-def _checked_table(table: str) -> str:
-    # The name is interpolated into SQL.
+@lru_cache(maxsize=64)
+def checked_table(table: str) -> str:
+    """Return the table's name if it is safe to interpolate into SQL, or raise `ValueError`."""
     if re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]{0,62}(\.[A-Za-z_][A-Za-z0-9_]{0,62})?", table) is None:
         raise ValueError(f"invalid table name {table!r}; use an unquoted name or schema.name")
     return table

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ticketing.fencing.marks import SQLITE, TABLE, marks_schema
+from ticketing.fencing.marks import MYSQL_KEY_BYTES, TABLE, checked_table
 
 
 def marks_table(metadata: Any, table: str = TABLE) -> Any:
@@ -23,12 +23,11 @@ def marks_table(metadata: Any, table: str = TABLE) -> Any:
     """
     import sqlalchemy as sql
 
-    marks_schema(SQLITE, table)
-    schema, _, name = table.rpartition(".")
+    schema, _, name = checked_table(table).rpartition(".")
     key = (
         sql.Text()
         .with_variant(sql.Text(collation="C"), "postgresql")
-        .with_variant(sql.VARBINARY(255), "mysql", "mariadb")
+        .with_variant(sql.VARBINARY(MYSQL_KEY_BYTES), "mysql", "mariadb")
     )
     return sql.Table(
         name,
