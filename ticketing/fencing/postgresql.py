@@ -7,6 +7,7 @@ every library and release, so they cannot deadlock.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Generator, Sequence
 from itertools import zip_longest
 from typing import Any
@@ -19,18 +20,23 @@ IDLE_LIMIT = "idle_in_transaction_session_timeout"
 # transaction does, because it may fence more keys than the server has advisory locks.
 _WITHOUT_READING = (
     " WHEN current_setting('transaction_isolation') = 'serializable'"
-    " THEN pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL"
+    " THEN pg_advisory_xact_lock(hashtextextended({key}, 1)) IS NOT NULL"
 )
 
 # A writer locks the row that it finds, or pruning could delete the row after the writer has skipped the advisory lock.
 _WRITER = (
-    "INSERT INTO {table} AS mark (key, token) SELECT wanted.key, CAST({token} AS bigint)"
-    " FROM (VALUES {keys}) AS wanted (key) WHERE CASE{without_reading}"
-    " WHEN (SELECT true FROM {table} AS known WHERE known.key = wanted.key AND known.token > 0 FOR NO KEY UPDATE)"
+    "INSERT INTO {table} AS mark (key, token) SELECT {key}, CAST({token} AS bigint){source} WHERE CASE{without_reading}"
+    " WHEN (SELECT true FROM {table} AS known WHERE known.key = {key} AND known.token > 0 FOR NO KEY UPDATE)"
     " THEN true"
-    " ELSE pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL END"
-    " ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token) RETURNING token"
+    " ELSE pg_advisory_xact_lock(hashtextextended({key}, 1)) IS NOT NULL END"
+    " ON CONFLICT (key) DO UPDATE SET token ="
 )
+# Either ending locks every row, also that of a stale token.
+_RETURN_MARKS = " GREATEST(mark.token, excluded.token) RETURNING token"
+_COUNT_CURRENT = " excluded.token WHERE mark.token <= excluded.token"
+
+_PLAIN_KEY = re.compile(r"[A-Za-z0-9_./: -]+")
+"""These characters mean the same in a string under every client encoding and quoting mode."""
 
 # Only one reader inserts, because the others would wait for it. The row also stops writers that take no advisory
 # lock. At stricter isolation levels every reader inserts, which is how it detects an old snapshot.
@@ -74,7 +80,7 @@ def fence(marks: Marks) -> Generator[tuple[str, dict[str, object]], Sequence[Any
     elif keys:
         named = {f"key{index}": key for index, key in enumerate(keys)}
         statement = _writer(marks, [f"CAST(:{name} AS text)" for name in named], ":token")
-        rows = yield statement + idle, {"token": marks.token, **named}
+        rows = yield statement + _RETURN_MARKS + idle, {"token": marks.token, **named}
         for key, row in zip_longest(keys, rows):
             require_current(key, marks.token, row, raised=True)
 
@@ -83,33 +89,36 @@ def opening(marks: Marks) -> tuple[str, str]:
     """Return a script without parameters that can follow BEGIN, and its last command tag if the token is current.
 
     The script guards the transaction and locks the marks. After any other tag, `fence` must decide. The result is a
-    tag because asyncpg returns no rows from a script.
+    tag because asyncpg returns no rows from a script. The server plans it for every block, so it should stay simple.
     """
-    keys, limit = (
-        [_literal(key) for key in marks.parameters(POSTGRESQL)],
-        idle_milliseconds(marks.idle_timeout),
-    )
+    keys = [_literal(key) for key in marks.parameters(POSTGRESQL)]
+    limit = idle_milliseconds(marks.idle_timeout)
     idle = "" if limit is None else f"SET LOCAL {IDLE_LIMIT} = {limit}; "
     token = f"{marks.token:d}"
     if marks.shared:
         # This checks one key, so the tag sends a reader of several keys to `fence`.
         check = f"{_ADD} SELECT WHERE {_READ} <= {token}".format(table=marks.table, key=f"(SELECT {keys[0]})")
-    else:
-        writer = _writer(marks, keys, token)
-        check = f"WITH ticketing_raised AS ({writer}) SELECT FROM ticketing_raised WHERE token = {token}"
-    return f"{idle}{_GUARD}; {check}", f"SELECT {len(keys)}"
+        return f"{idle}{_GUARD}; {check}", f"SELECT {len(keys)}"
+    inline = len(keys) == 1 and _PLAIN_KEY.fullmatch(marks.keys[0]) is not None
+    writer = _writer(marks, keys, token, inline=inline)
+    return f"{idle}{_GUARD}; {writer}{_COUNT_CURRENT}", f"INSERT 0 {len(keys)}"
 
 
-def _writer(marks: Marks, keys: Sequence[str], token: str) -> str:
+def _writer(marks: Marks, keys: Sequence[str], token: str, *, inline: bool = False) -> str:
+    """`inline` repeats the only key in place of a subquery, which is quicker to plan."""
+    key = keys[0] if inline else "wanted.key"
     return _WRITER.format(
         table=marks.table,
-        without_reading=_WITHOUT_READING if marks.in_block else "",
-        keys=", ".join(f"({key})" for key in keys),
+        without_reading=_WITHOUT_READING.format(key=key) if marks.in_block else "",
+        key=key,
+        source="" if inline else f" FROM (VALUES ({'), ('.join(keys)})) AS wanted (key)",
         token=token,
     )
 
 
 def _literal(key: str) -> str:
-    # Hex digits mean the same under every client encoding and quoting mode. `convert_from` has the collation "C",
+    if _PLAIN_KEY.fullmatch(key):
+        return f"CAST('{key}' AS text)"
+    # Any other key travels as hex digits, so nothing needs an escape. `convert_from` has the collation "C",
     # which would bypass the index of a column with another. From a subquery, "default" yields to the column's.
     return f"convert_from(decode('{key.encode().hex()}', 'hex'), 'UTF8') COLLATE \"default\""
