@@ -35,6 +35,7 @@ from ticketing.fencing import (
     fenced_transaction_async,
     shield,
 )
+from ticketing.fencing.adapters import _asyncpg, _sqlalchemy
 
 pytestmark = pytest.mark.process
 
@@ -134,6 +135,48 @@ def test_the_body_may_close_all_cursors_and_nest_a_block_but_not_replace_the_tra
                 await till.execute("ROLLBACK; BEGIN")
                 await till.sell(3)
         assert till.sold() == [1]
+
+    till.run(scenario)
+
+
+@on(("postgresql", "asyncpg"), ("postgresql", "async-session"))
+def test_the_block_works_without_the_private_state_of_its_driver(till, broker, monkeypatch):
+    for adapter in (_asyncpg, _sqlalchemy):
+        monkeypatch.setattr(adapter, "has_known_state", lambda _: False)
+    will_commit = _sqlalchemy._will_commit
+    monkeypatch.setattr(_sqlalchemy, "_will_commit", lambda _: will_commit(object()))
+
+    async def scenario():
+        with pytest.raises(BusinessError):
+            async with till.fenced(broker.lock("seat")):
+                await till.sell(1)
+                raise BusinessError
+        with pytest.raises(NoTransactionError):
+            async with till.fenced(broker.lock("seat")):
+                await till.sell(2)
+                with pytest.raises(Exception, match="missing"):
+                    await till.execute("SELECT * FROM missing")
+        await assert_usable(till, broker)
+        with pytest.raises(StaleTokenError):
+            async with till.fenced(FakeTicket("seat")):
+                pytest.fail("the body ran")
+        assert till.sold() == [99]
+
+    till.run(scenario)
+
+
+@on(("postgresql", "asyncpg"), ("postgresql", "psycopg2"))
+def test_the_opening_script_stores_each_key_as_it_is(till):
+    keys = [f"a{chr(code)}" for code in range(33, 127)] + ["é"]
+
+    async def scenario():
+        await till.execute("SET standard_conforming_strings = off")
+        if till.driver == "psycopg2":
+            till.connection.commit()
+        for key in keys:
+            async with till.fenced(FakeTicket(key)):
+                pass
+        assert till.outside("SELECT key FROM ticketing_marks ORDER BY key") == sorted(keys)
 
     till.run(scenario)
 

@@ -67,15 +67,16 @@ class AsyncPostgres(AsyncAdapter):
         if await self.run_script(begin + script) != passed:
             await self.fence(marks)
 
-    async def commit_guarded(self) -> None:
+    async def close_guard(self, *, commit: bool) -> None:
         try:
-            await self.run_script(f"{postgresql.CLOSE_GUARD}; COMMIT")
+            await self.run_script(postgresql.CLOSE_GUARD + ("; COMMIT" if commit else ""))
         except Exception as error:
             _raise_unless_guard_is_missing(error)
             if await self.run_script(postgresql.CHECK_WITHOUT_GUARD) != "SELECT 1":
                 raise broken() from None
-            await self.run_script("COMMIT")
-        self.committed = True
+            if commit:
+                await self.run_script("COMMIT")
+        self.committed = commit
 
 
 def _raise_unless_guard_is_missing(error: Exception) -> None:

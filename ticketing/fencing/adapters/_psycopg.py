@@ -143,7 +143,7 @@ class AsyncPsycopg(AsyncPostgres):
     async def commit(self) -> None:
         if self._own:
             self._own.leave()
-            await self.commit_guarded()
+            await self.close_guard(commit=True)
         else:
             await self._block.__aexit__(None, None, None)
             self.committed = True

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
 from typing import Any
 
-from ticketing.fencing.adapters._asyncpg import CheckedTransaction
+from ticketing.fencing.adapters._asyncpg import CheckedTransaction, has_known_state
 from ticketing.fencing.adapters._base import Adapter, AsyncAdapter
 from ticketing.fencing.adapters._loaded_objects import LoadedObjects
 from ticketing.fencing.adapters.drivers import (
@@ -104,7 +104,7 @@ class SqlAlchemy(Adapter):
 
     def _has_joined(self) -> bool:
         """Whether the session has joined a transaction that it will not commit."""
-        return self._is_session and not self._root._connections[self._core][2]
+        return self._is_session and _will_commit(self._root).get(self._core) is False
 
     @property
     def _ends_plainly(self) -> bool:
@@ -120,8 +120,9 @@ class SqlAlchemy(Adapter):
             if not self._committing:
                 refuse_commit()
             transaction = getattr(self.driver, "_transaction", None)
-            if is_a(transaction, "asyncpg.transaction", "Transaction"):
-                self.driver._transaction = CheckedTransaction(self.driver.driver_connection, transaction)
+            native = getattr(self.driver, "driver_connection", None)
+            if is_a(transaction, "asyncpg.transaction", "Transaction") and has_known_state(native):
+                self.driver._transaction = CheckedTransaction(native, transaction)
             else:
                 super().prepare()
         except NoTransactionError:
@@ -141,7 +142,7 @@ class SqlAlchemy(Adapter):
         if self._core.invalidated or not self._core.in_transaction():
             raise broken()
         # A session with several databases might commit another one before `_commit_driver` runs.
-        several = self._is_session and len(set(self._root._connections.values())) > 1
+        several = self._is_session and len(_will_commit(self._root)) != 1
         if several or not self._ends_plainly:
             super().prepare()
             self._watch()
@@ -268,6 +269,18 @@ def _text(statement: str) -> Any:
 
     types = [bindparam("token", type_=BigInteger)] if ":token" in statement else []
     return text(statement).bindparams(*types)
+
+
+def _will_commit(root: Any) -> dict[Any, bool]:
+    """Return the connections of a session's transaction, and whether the session will commit each.
+
+    SQLAlchemy keeps this private. If its form is unknown, the result is empty, and the adapter checks the transaction
+    both before and during the commit.
+    """
+    try:
+        return {connection: commits for connection, _, commits, _ in root._connections.values()}
+    except (AttributeError, TypeError, ValueError):
+        return {}
 
 
 def _session_connection(session: Any, table: str) -> Any:
