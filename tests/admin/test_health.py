@@ -5,7 +5,8 @@ from dataclasses import replace
 import pytest
 
 from tests.support.statuses import outsider, replies, voter
-from ticketing.admin.health import DAY_MS, cluster_health
+from ticketing.admin.details import DAY_MS
+from ticketing.admin.health import cluster_health
 
 LEADER, SECOND, THIRD = (voter(n, leads=1) for n in (1, 2, 3))
 

@@ -17,8 +17,8 @@ def node(number, *, auto_recover=True, body=None, **process):
 
 def answer(*bodies):
     found = list(recovery(replies(*bodies)))
-    assert all(finding.hint for finding in found[1:])
-    return found[0].verdict, " ".join(str(finding.detail) for finding in found)
+    assert all(finding.remedy for finding in found[1:])
+    return found[0].level, " ".join(str(finding.problem) for finding in found)
 
 
 def codes(*bodies):
@@ -64,7 +64,7 @@ def test_a_standalone_node_needs_no_setting():
 )
 def test_each_obstacle_is_named(third, reason, code):
     verdict, text = answer(node(1), node(2), third)
-    assert (verdict, reason in text) == ("warn", True), text
+    assert (verdict, reason in text) == ("warning", True), text
     assert code in codes(node(1), node(2), third)
 
 
@@ -77,7 +77,7 @@ def test_an_older_node_leaves_the_answer_open():
 
 def test_a_node_that_no_peer_hears_is_a_certain_obstacle():
     verdict, text = answer(*(node(number, body=voter(number, leads=1, down=[3])) for number in (1, 2)), None)
-    assert (verdict, "would not recover" in text, "node-3" in text) == ("warn", True, True), text
+    assert (verdict, "would not recover" in text, "node-3" in text) == ("warning", True, True), text
 
 
 def test_a_learner_is_an_obstacle_until_it_votes():

@@ -7,12 +7,12 @@ import pytest
 
 from tests.support.statuses import outsider, replies, voter
 from ticketing.admin.client import AdminAccess, diagnose_replies
+from ticketing.admin.finding import failed
 from ticketing.admin.health import cluster_health
 from ticketing.admin.ports import wrong_port
 from ticketing.cli.commands.status_page import next_steps
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.operate.diagnostics import checks
-from ticketing.operate.diagnostics.checks import FAIL, OK, Check
 from ticketing.reports.models import Member
 
 HOSTS = {"node-1": "a.example", "node-2": "b.example", "node-3": "c.example"}
@@ -45,17 +45,17 @@ def test_a_partition_is_one_finding_that_names_the_network(role, code):
     first = cluster_health(answers).findings[0]
     assert (first.code, first.nodes) == (code, ("node-3",))
     found = [*checks.clocks(answers, answers[0].status.wall_ms), *checks.statuses(answers)]
-    (failure,) = (finding for finding in found if finding.verdict != OK)
-    assert failure.verdict == FAIL
-    assert str(failure.detail).startswith("node-3 is running, but is cut off from node-1 and node-2")
-    assert "one more node failure" in str(failure.detail)
-    assert "peer ports of node-1, node-2 and node-3" in str(failure.hint)
+    (failure,) = (finding for finding in found if finding.level != "ok")
+    assert failure.level == "fault"
+    assert str(failure.problem).startswith("node-3 is running, but is cut off from node-1 and node-2")
+    assert "one more node failure" in str(failure.problem)
+    assert "peer ports of node-1, node-2 and node-3" in str(failure.remedy)
 
 
 def test_a_wrong_clock_beside_a_partition_is_still_reported():
     answers = third_is_cut_off("candidate", clock="outside")
-    (failure,) = (each for each in checks.clocks(answers, answers[0].status.wall_ms) if each.verdict == FAIL)
-    assert "node-2" in failure.detail
+    (failure,) = (each for each in checks.clocks(answers, answers[0].status.wall_ms) if each.level == "fault")
+    assert "node-2" in failure.problem
 
 
 def test_a_restarted_node_is_not_cut_off():
@@ -73,7 +73,7 @@ def test_members_that_answer_have_not_exited_although_they_refuse_each_other():
     bodies = (voter(n, down={1, 2, 3} - {n}, membership=lost[n - 1]) for n in (1, 2, 3))
     answers = on_hosts(replies(*bodies))
     diagnosis = diagnose_replies(answers)
-    assert next(checks.statuses(answers)).detail == diagnosis.summary
+    assert next(checks.statuses(answers)).problem == diagnosis.summary
     assert diagnosis.state == "majority_unreachable"
     assert "which are running" in diagnosis.cause
     assert "firewalls" in str(diagnosis.advice)
@@ -121,12 +121,12 @@ def test_a_node_that_is_down_gets_the_command_for_its_host():
     answers = on_hosts(replies(voter(1, leads=1, down=[3]), voter(2, leads=1, down=[3]), None), ssh=True)
     command = "`ssh root@c.example systemctl start ticketing@node-3`"
     assert command in map(str, next_steps(cluster_health(answers), answers))
-    assert any(command in str(finding.hint) for finding in checks.statuses(answers))
+    assert any(command in str(finding.remedy) for finding in checks.statuses(answers))
     # A start reports success for a process that hangs, and for one that exits again.
     for words in ("systemctl restart", "journalctl -n 20 -u"):
         other = command.replace("systemctl start", words)
         assert other in map(str, next_steps(cluster_health(answers), answers))
-        assert any(other in str(finding.hint) for finding in checks.statuses(answers))
+        assert any(other in str(finding.remedy) for finding in checks.statuses(answers))
 
 
 @pytest.mark.parametrize(
@@ -173,10 +173,10 @@ def test_a_peer_or_admin_port_is_named():
         "admin",
     ]
     (found,) = checks.with_wrong_ports(
-        [Check("certificates", "a:6225", FAIL, "TLS failed", "check the CA")], answers
+        [failed("certificates", "a:6225", "TLS failed", "check the CA")], answers
     )
-    assert (found.check, found.detail) == ("ports", "is the peer port of node-1, not its client port")
-    assert "a:5225" in found.hint
+    assert (found.code, found.problem) == ("ports", "is the peer port of node-1, not its client port")
+    assert "a:5225" in found.remedy
 
 
 @pytest.mark.parametrize("ssh", [True, False])
@@ -188,8 +188,8 @@ def test_the_first_start_enables_the_unit(ssh):
 
 def test_an_unreachable_client_port_gets_a_hint_unless_all_nodes_are_down():
     def hint(address, answers):
-        found = [Check("ports", address, FAIL, "client port: timed out")]
-        return checks.with_port_hints(found, answers)[0].hint
+        found = [failed("ports", address, "client port: timed out")]
+        return checks.with_port_hints(found, answers)[0].remedy
 
     answers = replies(voter(1, leads=1, addresses={"client": "a:5225"}))
     assert hint("a:5225", answers).startswith("node-1 is running, so check that no firewall")

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Literal
 
 import msgspec
 
 from ticketing.advice import Prose, joined
+
+Level = Literal["fault", "warning", "notice", "skipped", "ok"]
 
 CLOCK_CODES = ("clock_wrong", "time_source_failing")
 # A failed history affects no lock, but rows are being lost, and it is the first sign of a full disk.
@@ -18,10 +21,14 @@ class Finding(msgspec.Struct, frozen=True):
 
     code: str
     problem: Prose
-    level: Literal["fault", "warning", "notice"] = "fault"
+    level: Level = "fault"
     nodes: tuple[str, ...] = ()
     """The nodes that it is about, if it is not about the whole cluster."""
     remedy: Prose = ""
+    subject: str = ""
+    """The file, address or node that was checked, if `problem` does not name it."""
+    predicate: bool = False
+    """Whether `problem` continues a sentence that begins with the subject, as `is down` does."""
 
     @property
     def message(self) -> Prose:
@@ -35,9 +42,20 @@ class Finding(msgspec.Struct, frozen=True):
     @property
     def needs_attention(self) -> bool:
         """Whether no view may call the cluster or the finding's nodes healthy. Some notices count too."""
-        return self.level != "notice" or self.code in _URGENT_NOTICES
+        return self.level in ("fault", "warning") or self.code in _URGENT_NOTICES
 
     @property
     def warning(self) -> bool:
         """Whether the cluster works normally for now."""
         return self.level != "fault"
+
+
+def _checked(
+    level: Level, code: str, subject: str, problem: Prose, remedy: Prose = "", *, predicate: bool = False
+) -> Finding:
+    return Finding(code, problem, level, (), remedy, subject, predicate)
+
+
+# The results of checking one subject. Their code is the topic, such as `ports`.
+failed, warned = partial(_checked, "fault"), partial(_checked, "warning")
+passed, skipped = partial(_checked, "ok"), partial(_checked, "skipped")

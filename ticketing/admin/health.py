@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any
@@ -17,6 +16,7 @@ from ticketing import features
 from ticketing.admin import old_nodes
 from ticketing.admin.client import Reply, diagnose_replies, platform_of, statuses_of
 from ticketing.admin.clocks import clock_findings
+from ticketing.admin.details import certificate_days, detail_findings, expiry
 from ticketing.admin.finding import Finding
 from ticketing.admin.notices import application_findings
 from ticketing.admin.power_cut import (
@@ -48,9 +48,6 @@ from ticketing.reports.remedies import (
 )
 
 AHEAD_NOTICE_S = 120
-RENEWAL_HINT = "run " + cmd.CERT_ROTATE + ", with `--ca` if " + cmd.CERT_SHOW + " says that the CA expires"
-CERTIFICATE_WARNING_DAYS = 30
-DAY_MS = 86_400_000
 
 _NO_CAUSE_YET = (
     "a node may have only just returned, so look again in a few seconds, and then run " + cmd.DOCTOR
@@ -103,6 +100,8 @@ class ClusterHealth(msgspec.Struct, frozen=True):
     faults: list[str]
     warnings: list[str]
     findings: list[Finding]
+    details: list[Finding]
+    """Only for `doctor` and `top`, and not part of the JSON."""
     diagnosis: Diagnosis
     majority_recovery: MajorityOutlook | msgspec.UnsetType = msgspec.UNSET
     """Present if a node runs with `recover_with = "majority"`."""
@@ -122,6 +121,10 @@ class ClusterHealth(msgspec.Struct, frozen=True):
         """Return the findings about a node that need attention."""
         return [finding for finding in self.findings if finding.needs_attention and name in finding.nodes]
 
+    def details_of(self, subject: str) -> list[Finding]:
+        """Return the details about a node, or about `nodes`."""
+        return [finding for finding in self.details if finding.subject == subject]
+
     def as_json(self) -> dict[str, Any]:
         """Return the keys of JSON output."""
         fields = {
@@ -131,7 +134,7 @@ class ClusterHealth(msgspec.Struct, frozen=True):
             "findings": [each.as_json() for each in self.findings],
             "diagnosis": self.diagnosis.as_json(),
         }
-        return {name: msgspec.to_builtins(value) for name, value in fields.items()}
+        return {name: msgspec.to_builtins(value) for name, value in fields.items() if name != "details"}
 
 
 def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = False) -> ClusterHealth:
@@ -185,6 +188,7 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
         faults=[str(finding.message) for finding in findings if finding.level == "fault"],
         warnings=[str(finding.message) for finding in findings if finding.level == "warning"],
         findings=findings,
+        details=list(detail_findings(leader, replies)),
         diagnosis=diagnosis,
         majority_recovery=majority_outlook(replies) or msgspec.UNSET,
         redundancy_limit=limit if (limit := leader.raft.redundancy_limit).causes else msgspec.UNSET,
@@ -194,12 +198,6 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
 def cluster_name(statuses: Sequence[NodeStatus]) -> str:
     """Return the name that the nodes report, or "". If they disagree, the operator must see every name."""
     return ", ".join(sorted({status.process.cluster_name for status in statuses} - {""}))
-
-
-def certificate_days(status: NodeStatus) -> float | None:
-    """Return the days until a node's certificate expires, or None without TLS."""
-    expires_ms = status.process.certificate_ends_ms
-    return None if expires_ms is None else (expires_ms - (status.wall_ms or time.time() * 1_000)) / DAY_MS
 
 
 def _node_health(reply: Reply, leader: NodeStatus) -> NodeHealth:
@@ -481,9 +479,9 @@ def _process_findings(status: NodeStatus) -> Iterator[Finding]:
     if process.certificate_fault:
         # Open links survive an invalid certificate but new ones fail, so this node must not be restarted.
         yield about("certificate_invalid", f"{name} has an invalid certificate: {process.certificate_fault}")
-    elif days is not None and days < CERTIFICATE_WARNING_DAYS:
+    elif days is not None and (soon := expiry(name, days)).needs_attention:
         message = f"the certificate of {name} expires in {int(days)} days"
-        yield about("certificate_expiring", message, "warning", remedy=RENEWAL_HINT)
+        yield about("certificate_expiring", message, "warning", remedy=soon.remedy)
     if status.disk_fault:
         message = (
             f"the disk of {name} is full or has failed ({status.disk_fault}); the node keeps running, but it could"

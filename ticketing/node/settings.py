@@ -13,6 +13,7 @@ from ticketing.locks.manager.admission.capacity import ManagerLimits
 from ticketing.node.state_files import LeaseBound, StoredCover
 from ticketing.protocol.rights import Rights
 from ticketing.raft.types import MIB, RaftSettings
+from ticketing.reports.models import SESSIONS_DEFAULT
 from ticketing.units import MS, SECOND
 
 NODES = "nodes.json"
@@ -107,7 +108,7 @@ class NodeLimits(msgspec.Struct, frozen=True, kw_only=True):
     waiters: int = _MANAGER.waiters
     keys: int = _MANAGER.keys
     refuse_in_rush: bool = _MANAGER.refuse_in_rush
-    sessions: int = 20_000
+    sessions: int = SESSIONS_DEFAULT
     held_back: int = 100_000
     """Requests that a new leader defers until its first entry is applied."""
 

@@ -17,6 +17,9 @@ Number = Count | Annotated[float, msgspec.Meta(ge=-1e18, le=1e18)]
 PAGE_MAX = 1_000
 """The largest `limit` that a list route accepts."""
 
+SESSIONS_DEFAULT = 20_000
+"""A node's default limit, for which it should have enough file descriptors."""
+
 CLIENTS_MAX = 50_000
 """The largest `limit` of `/v1/clients`, which has no pages."""
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from ticketing.admin.health import certificate_days
+from ticketing.admin.details import certificate_days
 from ticketing.reports.models import Lock
 from ticketing.tui.model import NodeView, Snapshot, age_ms, held_ms
 from ticketing.tui.rates import SERIES

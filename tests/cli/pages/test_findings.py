@@ -10,7 +10,8 @@ from tests.support.statuses import outsider, replies, voter
 from ticketing import features
 from ticketing.admin.client import statuses_of
 from ticketing.admin.clocks import clock_report
-from ticketing.admin.health import DAY_MS, cluster_health
+from ticketing.admin.details import DAY_MS
+from ticketing.admin.health import cluster_health
 from ticketing.cli.commands import clock, status
 from ticketing.cli.commands.status_page import name_and_role, status_page
 from ticketing.console.text import Tone
@@ -18,7 +19,7 @@ from ticketing.operate.diagnostics import checks
 from ticketing.operate.restart import harm
 from ticketing.tui.model import ClusterView, LockList, NodeView, Snapshot
 from ticketing.tui.query import Query
-from ticketing.tui.render import summary
+from ticketing.tui.render import nodes, summary
 from ticketing.tui.state import DashboardState
 
 SOURCE = Path(ticketing.__file__).parent
@@ -171,7 +172,7 @@ def test_each_view_shows_the_finding(code, monkeypatch):
     views = {
         "status": list(status_page(health, answers, wide=False)),
         "piped status": list(status._show(health, answers)),
-        "doctor": [row for row in rows if row.verdict != checks.OK],
+        "doctor": [row for row in rows if row.level != "ok"],
         "top": dashboard(answers),
         "clock": list(clock._page(clock_report(answers), statuses_of(answers), wide=False)),
     }
@@ -204,6 +205,23 @@ def test_each_fault_forbids_a_restart_unless_a_restart_may_help(code):
     (finding,) = health.having(code)
     allowed = finding.warning or code in ("credentials_differ", "domain_refused", "clients_shut_out")
     assert (finding not in harm.forbidding(health, curing=False)) == allowed
+
+
+@pytest.mark.parametrize(
+    ("bodies", "marked"),
+    [
+        (cluster(third_member(lag=1_000), process={"loop_busy": 0.7}), []),
+        (cluster(third_member(lag=1_001)), ["entries behind"]),
+        (cluster(process={"loop_busy": 0.71}), ["event loop CPU"]),
+    ],
+)
+def test_only_top_shows_lag_and_load_because_they_change_within_seconds(bodies, marked):
+    answers = replies(*bodies)
+    view = ClusterView([NodeView(each, each.status) for each in answers])
+    lines = nodes.node_lines(DashboardState(), view, view.nodes[2], 99)
+    assert [line[0].text.strip() for line in lines if line[-1].tone is Tone.WARN] == marked
+    assert (view.health.findings, {row.level for row in checks.statuses(answers)}) == ([], {"ok"})
+    assert "details" not in view.health.as_json()
 
 
 def test_a_pending_change_gets_one_remedy():

@@ -16,12 +16,12 @@ from tests.support.tls_files import HOST, INVALID, VALID, write_tls_files
 from ticketing.admin.client import Reply as NodeReply
 from ticketing.admin.client import diagnose_replies
 from ticketing.admin.errors import AdminError
+from ticketing.admin.finding import Finding, failed
 from ticketing.client.net.reasons import CHECK_PORT
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.load import load_node
 from ticketing.inputs.client_file import Access
 from ticketing.operate.diagnostics import checks
-from ticketing.operate.diagnostics.checks import Check
 from ticketing.operate.diagnostics.port_probe import Probe, probe
 
 NOW_MS = 1_796_051_000_000
@@ -33,8 +33,8 @@ def _fake_probe_and_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ticketing.cli.commands.doctor.time.time_ns", lambda: NOW_MS * 1_000_000)
 
 
-def bad(found: list[Check]) -> list[tuple[str, str, str]]:
-    return [(finding.check, finding.subject, finding.verdict) for finding in found if finding.verdict != "ok"]
+def bad(found: list[Finding]) -> list[tuple[str, str, str]]:
+    return [(finding.code, finding.subject, finding.level) for finding in found if finding.level != "ok"]
 
 
 def test_healthy_cluster_prints_only_the_answer_and_the_totals(
@@ -127,25 +127,25 @@ def test_probe_failures_become_findings(
 ) -> None:
     monkeypatch.setattr("ticketing.operate.diagnostics.checks.probe", lambda *_: answer)
     (found,) = checks.client_ports(ACCESS)
-    assert (found.check, found.verdict) == (check, "fail")
-    assert detail in found.detail
+    assert (found.code, found.level) == (check, "fault")
+    assert detail in found.problem
 
 
 @pytest.mark.parametrize("name", ["TICKETING_TOKEN", "/x/client.toml"])
 def test_refused_token_names_its_source(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     monkeypatch.setattr("ticketing.operate.diagnostics.checks.probe", lambda *_: Probe("auth_failed"))
     (found,) = checks.client_ports(ACCESS._replace(sources=(("token", name),)))
-    assert name in str(found.hint)
+    assert name in str(found.remedy)
 
 
-@pytest.mark.parametrize(("days", "verdict"), [(300, "ok"), (20, "warn"), (-3, "fail")])
+@pytest.mark.parametrize(("days", "verdict"), [(300, "ok"), (20, "warning"), (-3, "fault")])
 def test_certificate_expiry(monkeypatch: pytest.MonkeyPatch, days: int, verdict: str) -> None:
     expires_ms = NOW_MS + days * 86_400_000 + 1000
     monkeypatch.setattr(
         "ticketing.operate.diagnostics.checks.probe", lambda *_: Probe("accepted", expires_ms=expires_ms)
     )
     monkeypatch.setattr("ticketing.operate.diagnostics.checks.time.time_ns", lambda: NOW_MS * 1_000_000)
-    assert [finding.verdict for finding in checks.client_ports(ACCESS)] == ["ok", verdict]
+    assert [finding.level for finding in checks.client_ports(ACCESS)] == ["ok", verdict]
 
 
 def replies(*statuses: dict[str, Any] | None) -> list[NodeReply]:
@@ -163,11 +163,11 @@ def test_node_errors_become_findings() -> None:
     }
     second = node_status(2, process=process, links={"missing": ["node-3"]}, version="0.0.9")
     assert bad(checks.statuses(replies(node_status(1), second, node_status(3)))) == [
-        ("certificates", "node-2", "fail"),
-        ("config", "node-2", "fail"),
-        ("limits", "node-2", "warn"),
-        ("ports", "node-2", "fail"),
-        ("versions", "nodes", "warn"),
+        ("certificates", "node-2", "fault"),
+        ("config", "node-2", "fault"),
+        ("limits", "node-2", "warning"),
+        ("ports", "node-2", "fault"),
+        ("versions", "nodes", "warning"),
     ]
 
 
@@ -181,11 +181,11 @@ def test_clock_offsets() -> None:
     leader = node_status(1)
     leader["clock"]["peers"][0]["verdict"] = "outside"
     assert bad(checks.clocks(replies(leader, node_status(2), node_status(3)), NOW_MS)) == [
-        ("clocks", "leader", "fail")
+        ("clocks", "leader", "fault")
     ]
     found = list(checks.clocks(replies(node_status(1), node_status(2), node_status(3)), NOW_MS + 9000))
-    assert bad(found) == [("clocks", "this machine", "warn")]
-    assert "+9.0 s" in found[-1].detail
+    assert bad(found) == [("clocks", "this machine", "warning")]
+    assert "+9.0 s" in found[-1].problem
 
 
 def test_differing_secrets_are_reported_by_fingerprint(tmp_path: Path) -> None:
@@ -198,20 +198,20 @@ def test_differing_secrets_are_reported_by_fingerprint(tmp_path: Path) -> None:
     file.write_text(file.read_text().replace(cluster.client_token, "another-token-altogether"))
     nodes = [load_node(folder / f"node-{n}") for n in (1, 2, 3)]
     found = list(checks.secrets(nodes, access, None))
-    assert bad(found) == [("tokens", "client tokens", "fail"), ("tokens", "client.toml", "fail")]
+    assert bad(found) == [("tokens", "client tokens", "fault"), ("tokens", "client.toml", "fault")]
     assert cluster.client_token not in str(found)
-    assert "node-2" in found[-1].detail
+    assert "node-2" in found[-1].problem
     found = list(checks.secrets(nodes, access._replace(sources=(("token", "TICKETING_TOKEN"),)), None))
-    assert found[-1].detail == "TICKETING_TOKEN's token is not in the files of node-2"
+    assert found[-1].problem == "TICKETING_TOKEN's token is not in the files of node-2"
 
 
-@pytest.mark.parametrize(("slow_s", "verdict"), [(60, "ok"), (0, "warn")])
+@pytest.mark.parametrize(("slow_s", "verdict"), [(60, "ok"), (0, "warning")])
 def test_unresolvable_and_slow_names(monkeypatch: pytest.MonkeyPatch, slow_s: int, verdict: str) -> None:
     slow_name_server(monkeypatch, 0)
     monkeypatch.setattr(checks, "_SLOW_LOOKUP_S", slow_s)
     found = checks.names(["10.0.0.1:5225", "gone.example:5225", "here.example:5225", "here.example:7225"])
-    assert [(finding.subject, finding.verdict) for finding in found] == [
-        ("gone.example", "fail"),
+    assert [(finding.subject, finding.level) for finding in found] == [
+        ("gone.example", "fault"),
         ("here.example", verdict),
     ]
 
@@ -321,15 +321,15 @@ class TestReplicas:
 def test_legacy_clients_cause_warnings():
     leader = node_status(1, sessions={"legacy": 2}, counters={"legacy_refused": 1})
     assert bad(checks.statuses(replies(leader, node_status(2), node_status(3)))) == [
-        ("versions", "node-1", "warn"),
-        ("nodes", "cluster", "warn"),
+        ("versions", "node-1", "warning"),
+        ("nodes", "cluster", "warning"),
     ]
 
 
 def test_diagnosis_and_its_advice_are_shown():
     down = replies(None, None, None)
     diagnosis = diagnose_replies(down)
-    assert Check("nodes", "cluster", "fail", diagnosis.summary, diagnosis.advice) in checks.statuses(down)
+    assert failed("nodes", "cluster", diagnosis.summary, diagnosis.advice) in checks.statuses(down)
 
 
 @pytest.mark.parametrize("case", VALID + INVALID)
@@ -337,4 +337,4 @@ def test_doctor_applies_the_shared_certificate_check(tmp_path, case):
     write_cluster(plan_cluster(nodes=1, hosts=[HOST], now_ms=1), tmp_path)
     write_tls_files(tmp_path / "node-1/tls", case)
     (finding,) = checks.certificates([load_node(tmp_path / "node-1")])
-    assert (finding.verdict == "fail") == (case in INVALID)
+    assert (finding.level == "fault") == (case in INVALID)

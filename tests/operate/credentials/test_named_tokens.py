@@ -114,7 +114,7 @@ def test_rotation_exports_only_a_loaded_secret_and_can_be_cancelled(make_hosts):
     assert paused["state"] == "waiting"
     assert exported_secret(hosts.root, "billing") != old
     (finding,) = checks.unfinished_operations(hosts.root)
-    assert "token rotate --name billing" in str(finding.hint)
+    assert "token rotate --name billing" in str(finding.remedy)
     hosts.run(f"token remove {paused['fingerprint']} --yes")
     assert exported_secret(hosts.root, "billing") == old
     assert hosts.run("token rotate --name billing --finish")["state"] == "idle"

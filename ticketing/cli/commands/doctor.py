@@ -10,8 +10,10 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
+from msgspec.structs import replace
 
 from ticketing.admin.client import AdminAccess, fetch_statuses
+from ticketing.admin.finding import Finding, skipped, warned
 from ticketing.advice import HINT, Command, Prose, cmd
 from ticketing.cli.options import (
     AdminContext,
@@ -33,7 +35,6 @@ from ticketing.inputs.client_file import Access, AdminSettings, ConnectionFlags
 from ticketing.inputs.layout import CLIENT_FILE, NODE_FILE
 from ticketing.inputs.problems import ConfigError
 from ticketing.operate.diagnostics import checks
-from ticketing.operate.diagnostics.checks import FAIL, OK, SKIP, WARN, Check
 from ticketing.operate.diagnostics.replicas import replicas
 from ticketing.operate.lookup import admin_settings, client_settings, locate
 from ticketing.paths import exists, is_file
@@ -46,7 +47,8 @@ _NEED_CLIENT_FILE = (
     ("config", "node.toml files"),
 )
 
-_TONES = {FAIL: Tone.BAD, WARN: Tone.WARN, SKIP: Tone.DIM, OK: Tone.GOOD}
+_VERDICTS = {"fault": "fail", "warning": "warn", "skipped": "skip", "ok": "ok"}
+_TONES = {"fault": Tone.BAD, "warning": Tone.WARN, "skipped": Tone.DIM, "ok": Tone.GOOD}
 """In the order in which a terminal lists the findings."""
 
 app = new_app()
@@ -72,7 +74,7 @@ def doctor(
 
 def find_target(
     flags: ConnectionFlags,
-) -> tuple[Access | None, AdminSettings | None, list[Check], Path | None]:
+) -> tuple[Access | None, AdminSettings | None, list[Finding], Path | None]:
     """Return the arguments of `examine`, from `client.toml`, this host's `node.toml`, or else `admin.toml` alone."""
     try:
         access = client_settings(flags)
@@ -100,25 +102,30 @@ def _unread_file(flags: ConnectionFlags) -> Path | None:
     return None
 
 
-def report(found: list[Check], *, show_all: bool = False) -> Result:
+def report(found: list[Finding], *, show_all: bool = False) -> Result:
     """Return the command's output for these findings."""
-    ok = all(finding.verdict != FAIL for finding in found)
+    ok = all(finding.level != "fault" for finding in found)
     return Result(
-        {"ok": ok, "findings": [finding.as_json() for finding in found]},
+        {"ok": ok, "findings": list(map(_as_json, found))},
         _show(found, show_all=show_all),
         ExitCode.DONE if ok else ExitCode.UNHEALTHY,
         page=_page(found, show_all=show_all),
     )
 
 
+def _as_json(finding: Finding) -> dict[str, str]:
+    values = (finding.code, finding.subject, _VERDICTS[finding.level], finding.problem, finding.remedy)
+    return dict(zip(("check", "subject", "verdict", "detail", "hint"), map(str, values), strict=True))
+
+
 def examine(
     access: Access | None,
     admin: AdminSettings | None,
-    problems: list[Check],
+    problems: list[Finding],
     folder: Path | None,
     *,
     allow_future_domain: bool = False,
-) -> list[Check]:
+) -> list[Finding]:
     """Run all checks on the files in `folder` and on the running nodes."""
     found = list(problems)
     nodes: list[LoadedNode] = []
@@ -135,10 +142,10 @@ def examine(
     if access is None:
         detail = "skipped, because there is no client.toml"
         hint = "run " + cmd.DOCTOR + " in the cluster directory for the skipped checks"
-        found += [Check(check, subject, SKIP, detail, hint) for check, subject in _NEED_CLIENT_FILE]
+        found += [skipped(check, subject, detail, hint) for check, subject in _NEED_CLIENT_FILE]
     else:
         # Each further lookup of these would fail just as slowly.
-        unknown = {finding.subject for finding in names if finding.verdict == FAIL}
+        unknown = {finding.subject for finding in names if finding.level == "fault"}
         known = tuple(address for address in access.addrs if parse_address(address).host not in unknown)
         found += checks.client_ports(access._replace(addrs=known))
         found += checks.certificates(nodes)
@@ -155,14 +162,14 @@ def examine(
     return [*found, *replicas(api, replies), *checks.recovery(replies)]
 
 
-def _admin(flags: ConnectionFlags) -> tuple[AdminSettings | None, list[Check]]:
+def _admin(flags: ConnectionFlags) -> tuple[AdminSettings | None, list[Finding]]:
     try:
         return admin_settings(flags), []
     except ConfigError as error:
         if flags.admin_config is not None:
             raise
         return None, [
-            Check("config", "admin.toml", WARN, str(problem), "pass --admin-config to check the nodes too")
+            warned("config", "admin.toml", str(problem), "pass --admin-config to check the nodes too")
             for problem in error.problems
         ]
 
@@ -185,59 +192,59 @@ def _nodes(folder: Path) -> list[LoadedNode]:
     return found
 
 
-def _show(found: list[Check], *, show_all: bool) -> Lines:
-    shown = [finding for finding in found if show_all or finding.verdict != OK]
-    shown.sort(key=lambda finding: finding.verdict != FAIL)
+def _show(found: list[Finding], *, show_all: bool) -> Lines:
+    shown = [finding for finding in found if show_all or finding.level != "ok"]
+    shown.sort(key=lambda finding: finding.level != "fault")
     if shown:
         yield from table(
             ("", "CHECK", "SUBJECT", "FOUND"),
-            [(finding.verdict, finding.check, finding.subject, str(finding.detail)) for finding in shown],
+            [(_VERDICTS[each.level], each.code, each.subject, str(each.problem)) for each in shown],
         )
-    for hint in dict.fromkeys(finding.hint for finding in shown if finding.hint):
+    for hint in dict.fromkeys(finding.remedy for finding in shown if finding.remedy):
         yield Note(HINT + hint)
-    if answer := next((finding for finding in found if finding.check == "recovery"), None):
-        yield ("After a power cut now, " + answer.detail + ".")
-    counts = Counter(finding.verdict for finding in found)
-    skipped = f", {counts[SKIP]} skipped" if counts[SKIP] else ""
-    yield f"{counts[OK]} passed, {counts[WARN]} with warnings, {counts[FAIL]} failed{skipped}"
+    if answer := next((finding for finding in found if finding.code == "recovery"), None):
+        yield ("After a power cut now, " + answer.problem + ".")
+    counts = Counter(finding.level for finding in found)
+    omitted = f", {counts['skipped']} skipped" if counts["skipped"] else ""
+    yield f"{counts['ok']} passed, {counts['warning']} with warnings, {counts['fault']} failed{omitted}"
 
 
-def _page(found: list[Check], *, show_all: bool) -> Page:
-    counts = Counter(finding.verdict for finding in found)
-    others = [f"{counts[OK]} passed", *([f"{counts[SKIP]} skipped"] if counts[SKIP] else [])]
-    warnings = [counted(counts[WARN], "warning")] if counts[WARN] else []
-    if counts[FAIL]:
+def _page(found: list[Finding], *, show_all: bool) -> Page:
+    counts = Counter(finding.level for finding in found)
+    others = [f"{counts['ok']} passed", *([f"{counts['skipped']} skipped"] if counts["skipped"] else [])]
+    warnings = [counted(counts["warning"], "warning")] if counts["warning"] else []
+    if counts["fault"]:
         yield Verdict(
-            Tone.BAD, f"{counted(counts[FAIL], 'check')} failed ({', '.join([*warnings, *others])})."
+            Tone.BAD, f"{counted(counts['fault'], 'check')} failed ({', '.join([*warnings, *others])})."
         )
-    elif warnings or counts[SKIP]:
+    elif warnings or counts["skipped"]:
         tone = Tone.WARN if warnings else Tone.GOOD
         yield Verdict(tone, f"No check failed ({', '.join([*warnings, *others])}).")
     else:
-        yield Verdict(Tone.GOOD, f"All {counts[OK]} checks passed.")
-    answer = next((finding for finding in found if finding.check == "recovery"), None)
+        yield Verdict(Tone.GOOD, f"All {counts['ok']} checks passed.")
+    answer = next((finding for finding in found if finding.code == "recovery"), None)
     # Equal findings about several nodes share a line, and findings with one remedy share that.
-    subjects: dict[Check, list[str]] = {}
-    for finding in sorted(found, key=lambda finding: list(_TONES).index(finding.verdict)):
-        if finding.verdict != OK or (show_all and finding is not answer):
-            subjects.setdefault(finding._replace(subject=""), []).append(finding.subject)
-    for (verdict, hint), group in groupby(subjects, key=lambda finding: (finding.verdict, finding.hint)):
+    subjects: dict[Finding, list[str]] = {}
+    for finding in sorted(found, key=lambda finding: list(_TONES).index(finding.level)):
+        if finding.level != "ok" or (show_all and finding is not answer):
+            subjects.setdefault(replace(finding, subject=""), []).append(finding.subject)
+    for (level, hint), group in groupby(subjects, key=lambda finding: (finding.level, finding.remedy)):
         yield ""
         for finding in group:
             for line in _sentences(finding, subjects[finding], answer):
-                yield Verdict(_TONES[verdict], line)
+                yield Verdict(_TONES[level], line)
         if hint:
             yield detail(f"`{hint.line()}`" if isinstance(hint, Command) else sentence(hint))
-    if answer is not None and answer.verdict == OK:
-        yield from ("", "After a power cut now, " + answer.detail + ".")
+    if answer is not None and answer.level == "ok":
+        yield from ("", "After a power cut now, " + answer.problem + ".")
 
 
-def _sentences(finding: Check, subjects: list[str], answer: Check | None) -> list[Prose]:
-    if finding.check == "recovery":
-        first = answer is not None and finding.detail == answer.detail
-        return [sentence("after a power cut now, " * first + finding.detail)]
+def _sentences(finding: Finding, subjects: list[str], answer: Finding | None) -> list[Prose]:
+    if finding.code == "recovery":
+        first = answer is not None and finding.problem == answer.problem
+        return [sentence("after a power cut now, " * first + finding.problem)]
     names = list(dict.fromkeys(map(short_path, subjects)))
-    check = "" if finding.check == "nodes" else f" ({finding.check})"
+    check = "" if finding.code == "nodes" else f" ({finding.code})"
     if finding.predicate:
-        return [f"{name}{check} " + finding.detail + "." for name in names]
-    return [f"{', '.join(names)}{check}: " + finding.detail + "." * (not str(finding.detail).endswith("."))]
+        return [f"{name}{check} " + finding.problem + "." for name in names]
+    return [f"{', '.join(names)}{check}: " + finding.problem + "." * (not str(finding.problem).endswith("."))]

@@ -11,6 +11,7 @@ import msgspec
 import typer
 
 from ticketing.admin.client import Reply, fetch_statuses, require_any, site_of
+from ticketing.admin.down_nodes import hidden_nodes
 from ticketing.admin.errors import AdminError
 from ticketing.admin.health import ClusterHealth, cluster_health
 from ticketing.advice import HINT, NOTE, Prose, prose_of
@@ -30,7 +31,6 @@ from ticketing.console.errors import ExitCode
 from ticketing.console.output import is_terminal
 from ticketing.console.result import Lines, Note, Result, table, warning
 from ticketing.inputs.platforms import Platform, Site
-from ticketing.operate.diagnostics.down_nodes import hidden_nodes
 from ticketing.reports.diagnosis import majority_stopped
 from ticketing.reports.models import LockStats, parse
 from ticketing.reports.remedies import RestoreNode

@@ -6,8 +6,8 @@ import time
 from collections.abc import Sequence
 
 from ticketing.admin.client import AdminAccess, Reply, call_all, statuses_of
-from ticketing.advice import Prose, cmd, prose_of
-from ticketing.operate.diagnostics.checks import FAIL, OK, WARN, Check
+from ticketing.admin.finding import Finding, failed, passed, warned
+from ticketing.advice import cmd, prose_of
 from ticketing.reports.diagnosis import cut_off_nodes
 from ticketing.reports.models import Checksum, parse, to_int
 
@@ -19,7 +19,7 @@ TIMEOUT_S = 30.0
 """A node waits up to 3 s for the index, and needs a few seconds for a million locks."""
 
 
-def replicas(access: AdminAccess, statuses: Sequence[Reply]) -> list[Check]:
+def replicas(access: AdminAccess, statuses: Sequence[Reply]) -> list[Finding]:
     """Return one finding, or none if fewer than two members respond."""
     cut_off = cut_off_nodes(statuses_of(statuses))  # They would never reach the others' index.
     applied = {
@@ -38,38 +38,30 @@ def replicas(access: AdminAccess, statuses: Sequence[Reply]) -> list[Check]:
         sums = {reply.name: parse(Checksum, reply.body) for reply in replies}
         for reply in replies:
             if not sums[reply.name].checksum or to_int(sums[reply.name].index) is None:
-                return [
-                    _finding(
-                        WARN,
-                        f"cannot be compared: {reply.name} "
-                        + (prose_of(reply.error) if reply.error else "sent no checksum"),
-                    )
-                ]
+                why = prose_of(reply.error) if reply.error else "sent no checksum"
+                return [warned("state", "replicas", f"cannot be compared: {reply.name} " + why)]
         indexes = {to_int(item.index) or 0 for item in sums.values()}
         if len(indexes) == 1:
             return [_compare(sums)]
         newest = max(indexes)
         rate = (newest - first) / max(time.monotonic() - started_s, 0.1)
         ahead = max(AHEAD_MIN, 2 * ahead, round(rate * AHEAD_S))
-    return [
-        _finding(
-            WARN, "cannot be compared: they never reported the same index", "run " + cmd.DOCTOR + " again"
-        )
-    ]
+    hint = "run " + cmd.DOCTOR + " again"
+    return [warned("state", "replicas", "cannot be compared: they never reported the same index", hint)]
 
 
-def _compare(sums: dict[str, Checksum]) -> Check:
+def _compare(sums: dict[str, Checksum]) -> Finding:
     first = next(iter(sums.values()))
     if all(item.checksum == first.checksum for item in sums.values()):
-        return _finding(OK, f"{', '.join(sums)} are equal at index {first.index}, {first.held} locks held")
+        return passed(
+            "state",
+            "replicas",
+            f"{', '.join(sums)} are equal at index {first.index}, {first.held} locks held",
+        )
     listing = ", ".join(f"{name} {item.checksum}" for name, item in sums.items())
     hint = (
         "this is a bug: run "
         + cmd.NODE_RESTART(no_resume=True)
         + " on the minority, and report it with all logs"
     )
-    return _finding(FAIL, f"differ at index {first.index}: {listing}", hint)
-
-
-def _finding(verdict: str, detail: Prose, hint: Prose = "") -> Check:
-    return Check("state", "replicas", verdict, detail, hint)
+    return failed("state", "replicas", f"differ at index {first.index}: {listing}", hint)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ticketing.admin.health import certificate_days
+from ticketing.admin.details import certificate_days
 from ticketing.console.numbers import count, difference, duration, percent
 from ticketing.console.text import UNKNOWN, Cell, Line, Tone, wrap
 from ticketing.tui.model import ClusterView, NodeView
@@ -26,9 +26,6 @@ NODE_COLUMNS = {
 """The columns, by their label on the node's own screen."""
 _COLUMNS = tuple(NODE_COLUMNS.values())
 
-BUSY_WARNING = 0.7
-"""Above this load the event loop starts to send heartbeats late."""
-LAG_WARNING = 1_000
 _LABEL_WIDTH = 19
 _CLOCK_TONES = {"outside": Tone.BAD, "rate": Tone.BAD, "unclear": Tone.WARN}
 
@@ -76,24 +73,23 @@ def _cells(state: DashboardState, cluster: ClusterView, node: NodeView) -> list[
     lag = cluster.leader.raft.member(node.name).known_lag
     name = f"{glyphs.gone if node.error else glyphs.alive} {glyphs.safe(node.name)}"
     role = "stopping" if status.stopping else glyphs.safe(status.role)
-    troubles = {finding.code for finding in cluster.health.troubles_of(node.name)}
+    troubles = cluster.health.troubles_of(node.name)
+    doubts = {each.code for each in cluster.health.details_of(node.name) if each.needs_attention}
     days = certificate_days(status)
     expiry = (
-        Cell(UNKNOWN, Tone.DIM)
-        if days is None
-        else Cell(f"{days:.0f}d", _warn_if("certificate_expiring" in troubles))
+        Cell(UNKNOWN, Tone.DIM) if days is None else Cell(f"{days:.0f}d", _warn_if("certificates" in doubts))
     )
     return [
         Cell(name, Tone.BAD if node.error else Tone.WARN if troubles else Tone.NAME if leads else Tone.PLAIN),
         Cell(role, Tone.GOOD if leads and role == "leader" else _warn_if(role != "follower")),
         *(Cell(glyphs.safe(number)) for number in (raft.term, raft.commit_index, raft.applied_index)),
-        Cell(count(lag), _warn_if((lag or 0) > LAG_WARNING)),
+        Cell(count(lag), _warn_if("lag" in doubts)),
         Cell(
             difference(clock.difference_ms, clock.error_ms, glyphs),
             _CLOCK_TONES.get(clock.verdict or "", Tone.PLAIN),
         ),
         Cell(count(status.sessions.open)),
-        Cell(percent(process.loop_busy), _warn_if((process.loop_busy or 0) > BUSY_WARNING)),
+        Cell(percent(process.loop_busy), _warn_if("load" in doubts)),
         Cell(glyphs.safe(status.version)),
         Cell("BAD", Tone.BAD) if process.certificate_fault else expiry,
         Cell(

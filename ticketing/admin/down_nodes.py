@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ticketing.admin.client import Reply, statuses_of
-from ticketing.reports.diagnosis import misses
+from ticketing.reports.diagnosis import cut_off_nodes, misses
 from ticketing.reports.models import NodeStatus
 
 
@@ -18,6 +18,11 @@ def down_nodes(replies: Sequence[Reply]) -> set[str]:
         if reply.error is not None and reply.error.code == "unreachable"
         if witnesses and all(misses(witness, reply.name) for witness in witnesses)
     }
+
+
+def absent_nodes(replies: Sequence[Reply]) -> set[str]:
+    """Return the nodes that are down or cut off, which explains their missing links and clock measurements."""
+    return down_nodes(replies).union(cut_off_nodes(statuses_of(replies)))
 
 
 def hidden_nodes(replies: Sequence[Reply]) -> set[str]:
