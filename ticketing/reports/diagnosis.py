@@ -394,10 +394,13 @@ def _clocks_apart(status: NodeStatus) -> Diagnosis:
         if peer.verdict != "inside"
     ]
     details = ", ".join(filter(None, (*peers, status.clock.source)))
+    repair = " to find the wrong clock, and fix time synchronization on its host."
+    if status.clock.source and not peers:
+        repair = " to see each node's chrony check. Fix chrony, or correct the [clock] table of node.toml."
     return Diagnosis(
         ClusterState.CLOCKS_APART,
         f"the clock check fails on {status.place}" + (f" ({details})" if details else ""),
-        "Run " + cmd.CLOCK + " to find the wrong clock, and fix time synchronization on its host.",
+        "Run " + cmd.CLOCK + repair,
     )
 
 

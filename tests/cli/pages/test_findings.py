@@ -224,6 +224,11 @@ def test_only_top_shows_lag_and_load_because_they_change_within_seconds(bodies, 
     assert "details" not in view.health.as_json()
 
 
+def test_a_halt_among_agreeing_clocks_is_blamed_on_chrony_or_its_settings():
+    health = cluster_health(replies(*cluster(everyone={"clock": {"gate": "closed", "source": "chrony: no"}})))
+    assert "correct the [clock] table" in str(health.diagnosis.advice)
+
+
 def test_a_pending_change_gets_one_remedy():
     health = cluster_health(replies(*cluster(everyone={"process": {"restart_needed": ["limits.keys"]}})))
     assert [str(each.remedy) for each in health.findings] == ["run `ticketing node restart --rolling`"]
