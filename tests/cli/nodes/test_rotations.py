@@ -4,6 +4,7 @@ import contextlib
 import os
 import shutil
 import subprocess
+import sys
 
 import pytest
 
@@ -53,6 +54,26 @@ def test_detached_nodes_work_with_logrotate(cluster, operator, tmp_path):
     logs[0].write_text("{}\n")  # The content must not decide the format.
     cluster.ok("node", "restart", "1")
     assert {line[0].isdigit() for line in logs[0].read_text().splitlines()[1:]} == {True}
+
+
+ROTATES = """
+import pathlib, sys
+from ticketing.operate.local.log_file import LOG, adopt_log
+
+folder = pathlib.Path(sys.argv[1])
+adopt_log(folder, "text", "auto")
+print("before", file=sys.stderr)
+(folder / LOG).rename(folder / "rotated")
+print("error", file=sys.stderr)
+print("output")
+"""
+
+
+def test_both_streams_leave_a_rotated_log(tmp_path):
+    with (tmp_path / LOG).open("a") as log:
+        subprocess.run([sys.executable, "-c", ROTATES, tmp_path], stdout=log, stderr=log, check=True)
+    assert (tmp_path / "rotated").read_text() == "before\n"
+    assert (tmp_path / LOG).read_text() == "error\noutput\n"
 
 
 @pytest.mark.parametrize(
