@@ -17,7 +17,12 @@ import pytest
 from tests.support.own_network import leave_shared_network
 from tests.support.sampling import EXHAUSTIVE
 
-pytest_plugins = ["tests.support.command_fixtures", "tests.support.fixtures", "tests.support.releases"]
+pytest_plugins = [
+    "tests.support.command_fixtures",
+    "tests.support.fixtures",
+    "tests.support.releases",
+    "tests.support.steady_time",
+]
 
 hypothesis.settings.register_profile("seeded", derandomize=True, deadline=None)
 hypothesis.settings.load_profile("seeded")

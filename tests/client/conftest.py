@@ -60,7 +60,7 @@ async def clock(monkeypatch):
 
 
 @pytest.fixture
-async def new_server(no_leaks):
+async def new_server(no_leaks, steady_brokers):
     servers: list[Server] = []
 
     async def make(**options):
@@ -96,7 +96,7 @@ async def new_broker(new_server, clock):
 
 
 @pytest.fixture
-def threaded():
+def threaded(steady_brokers):
     threaded = ThreadedServer()
     yield threaded
     threaded.stop()

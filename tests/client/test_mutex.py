@@ -20,7 +20,7 @@ try:
 except ImportError:  # Debian and conda-forge leave out CPython's tests.
     lock_tests = None
 
-pytestmark = pytest.mark.smoke
+pytestmark = [pytest.mark.smoke, pytest.mark.usefixtures("long_grace")]
 
 NOT_FOR_A_MUTEX = {
     "test_at_fork_reinit": "private",

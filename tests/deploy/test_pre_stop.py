@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import json
+import signal
 import threading
 import time
 from types import SimpleNamespace
@@ -196,18 +197,25 @@ def test_expired_token_is_told_from_a_deleted_account(monkeypatch, tmp_path, sta
         api.get("/api")
 
 
+def block_until_the_deadline():
+    """Bring the alarm forward. One that was short from the start could ring before the request."""
+    assert 0 < signal.getitimer(signal.ITIMER_REAL)[0] <= 30
+    signal.setitimer(signal.ITIMER_REAL, 0.2)
+    threading.Event().wait(60)
+
+
 async def busy_callback():
-    asyncio.get_running_loop().call_soon(threading.Event().wait, 60)
+    asyncio.get_running_loop().call_soon(block_until_the_deadline)
     await asyncio.sleep(0.01)
 
 
-@pytest.mark.parametrize("hang", [lambda: threading.Event().wait(60), lambda: asyncio.run(busy_callback())])
+@pytest.mark.parametrize("hang", [block_until_the_deadline, lambda: asyncio.run(busy_callback())])
 def test_deadline_interrupts_a_request(world, hang):
     def node_set():
         hang()
         pytest.fail("the request outlasted the deadline")
 
-    workload = SimpleNamespace(pod=lambda *_: OWN._replace(spare_s=0.2), node_set=node_set)
+    workload = SimpleNamespace(pod=lambda *_: OWN._replace(spare_s=30), node_set=node_set)
     pre_stop.wait_for_turn(workload, 3, lambda: ACCESS)
 
 

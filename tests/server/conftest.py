@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 import pytest
@@ -14,9 +16,41 @@ from tests.support.certificates import Authority, make_authority
 Factory = Callable[[], asyncio.AbstractEventLoop]
 
 
+class SteadyUvloop(uvloop.Loop):
+    """Follows `time.monotonic` as asyncio's loop does, so that `support.steady_time` hides stalls from it too."""
+
+    def time(self):
+        return time.monotonic()
+
+    def call_later(self, delay, callback, *args, context=None):
+        return SteadyTimer(partial(super().call_later, context=context), delay, partial(callback, *args))
+
+
+class SteadyTimer:
+    """A timer of uvloop that starts again if a stall has used up its delay."""
+
+    EARLY_S = 0.002
+    """uvloop rounds to milliseconds, and the product must still meet the timers that fire early for that reason."""
+
+    def __init__(self, call_later, delay_s, callback):
+        self._call_later, self._due_s, self._callback = call_later, time.monotonic() + delay_s, callback
+        self._handle = call_later(delay_s, self._fire)
+
+    def _fire(self):
+        if (left_s := self._due_s - time.monotonic()) > self.EARLY_S:
+            self._handle = self._call_later(left_s, self._fire)
+        else:
+            callback, self._callback = self._callback, None
+            callback()
+
+    def cancel(self):
+        self._handle.cancel()
+        self._callback = None
+
+
 @pytest.fixture(params=["asyncio", "uvloop"])
 def loop_factory(request: pytest.FixtureRequest) -> Factory:
-    return asyncio.new_event_loop if request.param == "asyncio" else uvloop.new_event_loop
+    return asyncio.new_event_loop if request.param == "asyncio" else SteadyUvloop
 
 
 @pytest.fixture(scope="session")

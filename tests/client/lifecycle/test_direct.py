@@ -23,7 +23,7 @@ from ticketing.protocol import frames
 
 
 @pytest.fixture(autouse=True)
-def timing(monkeypatch):
+def timing(monkeypatch, steady_brokers):
     """Dial at once, and let nothing depend on the machine's speed."""
     monkeypatch.setattr(direct, "DIAL_AFTER_CALLS", 1)
     monkeypatch.setattr(direct, "SECOND", 0)

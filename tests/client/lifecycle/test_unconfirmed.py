@@ -25,7 +25,7 @@ LOCKS = {
 
 
 @pytest.fixture(autouse=True)
-def timing(monkeypatch):
+def timing(monkeypatch, steady_brokers):
     monkeypatch.setattr(direct, "DIAL_AFTER_CALLS", 1)
     monkeypatch.setattr(direct, "SECOND", 0)
     monkeypatch.setattr(direct, "PATIENCE_MS", 10_000)

@@ -19,7 +19,7 @@ class SaveFailedError(Exception):
 
 
 @pytest.fixture
-def node():
+def node(steady_brokers):
     node = ThreadedServer()
     yield node
     node.stop()
