@@ -1,12 +1,14 @@
 """`ticketing dev`."""
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from tests.support.cli_process import TIMEOUT_S, Ticketing, alive, dev
-from tests.support.fake_admin import node_status
+from tests.support.fake_admin import TOKEN, error, lock, node_status
 from tests.support.waiting import until_sync
+from ticketing.admin.client import AdminAccess
 from ticketing.operate.local.cluster import DevCluster, DevNode
 from ticketing.reports.models import NodeStatus, parse
 
@@ -47,3 +49,13 @@ def test_cluster_is_not_announced_before_every_node_has_an_id(monkeypatch):
         assert cluster.view() is None
         statuses["node-3"] = node_status(3)
         assert [node["node_id"] for node in cluster.view()["nodes"]] == ["1", "2", "3"]
+
+
+def test_expire_waits_for_a_node_that_has_just_stalled(fake_admin):
+    answers = [error(503, "no_leader", "this node is the leader but is not serving yet"), {"revoked": True}]
+    fake_admin.on("GET", "/v1/locks/seat", {"lock": lock("seat", 7)})
+    fake_admin.on("POST", "/v1/locks/seat/revoke", lambda _: answers.pop(0))
+    cluster, node = DevCluster(1), Mock()
+    node.spec.admin = fake_admin.address("node-1")
+    cluster.nodes, cluster.access = [node], lambda: AdminAccess((("node-1", node.spec.admin),), TOKEN)
+    assert (cluster.expire("seat"), answers) == (7, [])

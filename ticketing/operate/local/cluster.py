@@ -14,7 +14,7 @@ from urllib.parse import quote
 
 from ticketing.admin.client import AdminAccess, call, fetch_statuses
 from ticketing.admin.errors import AdminError
-from ticketing.admin.leader import new_id
+from ticketing.admin.leader import LeaderClient, new_id
 from ticketing.config.directory.create import Cluster, make_cluster, write_cluster
 from ticketing.config.edit import set_values
 from ticketing.console.errors import CommandFailed, ExitCode
@@ -148,7 +148,8 @@ class DevCluster:
         if holder is None or holder["token"] is None:
             raise LookupError(f"cannot expire {key!r}: nobody holds it")
         body = {"token": holder["token"], "reason": "expired by a test"}
-        call(access, node.spec.admin, "POST", f"{path}/revoke", body)
+        # After a stall, the node refuses commands until it has confirmed that it still leads.
+        LeaderClient(access).post(f"{path}/revoke", body)
         return int(holder["token"])
 
     def stop_nodes(self) -> None:
