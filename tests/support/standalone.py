@@ -10,6 +10,7 @@ import time
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 from tests.support.legacy_client import TOKEN as CLIENT_TOKEN
 from tests.support.legacy_client import Client
@@ -19,6 +20,7 @@ from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.server.log import Log
 from ticketing.server.service import Listeners, Service
 from ticketing.server.settings import ServerSettings
+from ticketing.units import SECOND
 
 
 class Standalone:
@@ -75,7 +77,9 @@ async def standalone(
         await client.led_by(service.spec.client.encode())
         while not service.node.status().serving:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
-        yield Standalone(service, client, output)
+        # A node that notices a stall stops serving for a moment, and would refuse the test's next admin request.
+        with mock.patch("ticketing.node.iteration.STALL_NS", 60 * SECOND):
+            yield Standalone(service, client, output)
         client.writer.close()
     finally:
         await service.close()
