@@ -15,6 +15,7 @@ from ticketing.node.state.initial import FIRST_TOKEN_MAX, TOKENS_PER_S
 from ticketing.protocol.fields import AHEAD_MAX_S
 
 _MUST_MATCH_SAVED_STATE = ("cluster.delta_ms", "cluster.first_token", "cluster.recover_with")
+_LONG_ELECTION_MS = 5_000
 
 
 def highest_accepted_token() -> int:
@@ -70,6 +71,11 @@ def _other_costs(key: str, old: LoadedNode, new: LoadedNode, platform: Platform)
             + " or "
             + cmd.DEPLOY_COMPOSE(force=True)
             + ", and install them"
+        )
+    if after.raft.election_timeout_max_ms > max(before.raft.election_timeout_max_ms, _LONG_ELECTION_MS):
+        yield (
+            f"an election can now take {after.raft.election_timeout_max_ms / 1000:g} s after a leader's crash or a"
+            " start of all nodes; no lock is granted meanwhile, and a holder whose lease is shorter loses its lock"
         )
     if before.history.enabled and not after.history.enabled:
         yield "each node deletes its history of grants for good when it starts"

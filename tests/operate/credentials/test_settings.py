@@ -161,6 +161,8 @@ def test_the_chart_keeps_its_settings(hosts, monkeypatch):
         ("node.resume_within_s 0", "discards all locks"),
         ("history.enabled false", "deletes its history"),
         ("history.max_mib 1", "deletes the history"),
+        ("raft.election_timeout_max_ms 8000", "can now take 8 s"),
+        ("raft.election_timeout_max_ms 2000", ""),
         ("cluster.first_token 5", ""),
         ("node.stop_wait_s 5", ""),
     ],

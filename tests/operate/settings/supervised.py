@@ -51,11 +51,11 @@ class SupervisedHost(Host):
 class SupervisedSite(Site):
     _numbers = itertools.count()
 
-    def start_all(self):
+    def start_all(self, election_s=0):
         for host in self.hosts.values():
             host.boot()
         # After a discarded state, the nodes wait for a leader and then for the old leases.
-        self.world.until(self.leader, 150 * SECOND)
+        self.world.until(self.leader, (150 + election_s) * SECOND)
         self.world.run(2 * SECOND)
 
     def stop_all(self):

@@ -7,6 +7,7 @@ The cases come from the schema. A setting that no release has gets every trial, 
 """
 
 import bisect
+import re
 import tomllib
 from pathlib import Path
 
@@ -48,6 +49,7 @@ SAMPLE = [
     ("limits.keys", "lowest", "running"),
 ]
 RELEASED = set((Path(__file__).parents[2] / "project/compatibility/released.txt").read_text().split())
+LEASE_S = 60
 ROLLING = ("node", "restart", "--rolling", "--supervised")
 
 
@@ -94,7 +96,7 @@ def apply(site, said):
 @pytest.fixture
 def site(tmp_path):
     with serving(tmp_path) as site:
-        assert site.acquire(b"held", 60) == "G"
+        assert site.acquire(b"held", LEASE_S) == "G"
         yield site
 
 
@@ -108,11 +110,13 @@ def test_a_change_keeps_the_locks_and_can_be_undone(site, key, choice, state):
     if code:
         assert (code, load_node(file).model) == (2, before.model)
         return
+    may_lose = "all locks" in said
     if state == "stopped":
-        site.start_all()
+        announced = re.search(r"an election can now take (\d+) s", said)
+        site.start_all(election_s := int(announced[1]) if announced else 0)
+        may_lose |= election_s > LEASE_S
     else:
         apply(site, said)
-    may_lose = "all locks" in said
     assert site.holds(b"held") or may_lose
     is_full = (key, value) == ("limits.keys", 1)
     # No command checks the nodes while a whole cluster starts, so a warning is all that the operator gets.
