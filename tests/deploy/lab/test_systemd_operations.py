@@ -12,8 +12,8 @@ from tests.deploy.lab.operator import (
     UNREACHABLE,
     VERSION_0_2,
     VERSION_1_0,
-    VERSION_1_4,
 )
+from tests.support.releases import LAST_RELEASE
 from tests.support.runbook import commands
 from ticketing import __version__
 
@@ -35,7 +35,7 @@ def assert_retired(host, name):
 
 
 @pytest.mark.parametrize(
-    ("release", "resumes"), [(VERSION_1_4, True), (VERSION_1_0, False), (VERSION_0_2, False)]
+    ("release", "resumes"), [(LAST_RELEASE, True), (VERSION_1_0, False), (VERSION_0_2, False)]
 )
 def test_upgrade_loses_no_lock(systemd_cluster, release, resumes):
     with systemd_cluster(release) as operator, operator.client():
