@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from tests.raft.driver import FIVE, THREE, A, B, C, D, Driver, commands, leader
-from ticketing.raft.election import FUTILE_CAMPAIGNS
+from ticketing.raft.election import CAMPAIGN_STAGGER_NS, FUTILE_CAMPAIGNS
 from ticketing.raft.membership import with_learner
 from ticketing.raft.messages import (
     LogTail,
@@ -53,6 +53,16 @@ def test_long_tail_arrives_in_bounded_messages():
     for length in (2, 3, 4):
         behind.receive(A, ask(ahead, behind))
         assert len(behind.log()) == length
+
+
+@pytest.mark.parametrize("refusers", [[A], [A, C, D]])
+def test_only_a_round_that_changed_the_log_is_repeated_at_once_even_if_it_is_lost(refusers):
+    behind = orphan(B, 1)
+    for is_new in (True, False):
+        for refuser in refusers:
+            behind.receive(refuser, PreVoteAnswer(2, 3, False, LogTail(2, 2, commands(2))))
+        assert (behind.raft._election.deadline_ns <= behind.now + CAMPAIGN_STAGGER_NS) == is_new
+        behind.time_out()
 
 
 def test_shared_entries_keep_their_age():

@@ -43,6 +43,7 @@ class Election:
     """
 
     __slots__ = (
+        "_asked_with",
         "_campaigns",
         "_needed",
         "_replica",
@@ -64,6 +65,8 @@ class Election:
         self.barriers_lost: list[int] = []
         self.heard_ns = self.heard_term = 0
         self._votes: dict[Member, bool] = {}
+        self._asked_with = (0, 0)
+        """The last index and term of our log when the latest campaign began."""
         self._campaigns = 0
         """The campaigns since this member last led or heard a leader."""
         self._needed = False
@@ -163,6 +166,7 @@ class Election:
         # `outcome` counts this vote only if we are a voter.
         self._votes = {replica.me: True}
         log = replica.log
+        self._asked_with = (log.last_index, log.last_term)
         request: PreVoteRequest | VoteRequest
         if role is Role.PRE_CANDIDATE:
             request = PreVoteRequest(replica.term, log.last_index, log.last_term)
@@ -203,13 +207,13 @@ class Election:
             self.enter_term(message.term, now_ns)
         elif self.role is Role.PRE_CANDIDATE and message.prospective == self._replica.term + 1:
             log = self._replica.log
-            asked_with = (log.last_index, log.last_term)
             if message.tail is not None:
                 self._replica.extend(message.tail, now_ns)
             self._votes[sender] = message.granted
             self._count(now_ns)
-            if asked_with != (log.last_index, log.last_term):
-                # Ask again soon. Otherwise each message of a long gap would cost an election timeout.
+            if self._asked_with != (log.last_index, log.last_term):
+                # Ask again soon, also if a later refusal has lost this round and restarted the timer. Otherwise each
+                # message of a long gap would cost an election timeout.
                 self._campaign_by(now_ns + CAMPAIGN_STAGGER_NS)
 
     def on_vote_answer(self, sender: Member, message: VoteAnswer, now_ns: int) -> None:

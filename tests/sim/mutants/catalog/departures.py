@@ -76,7 +76,7 @@ MUTANTS = (
     _mutant(
         "one-tail-per-timeout",
         "election",
-        "if asked_with != (log.last_index, log.last_term):",
+        "if self._asked_with != (log.last_index, log.last_term):",
         "if False:",
         "each message of a long gap costs an election timeout",
         "progress",
