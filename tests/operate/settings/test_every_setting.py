@@ -175,3 +175,9 @@ def test_a_restart_does_not_wait_for_clients_that_have_left(site):
     site.connect(leader := site.leader())
     assert restart() < without_clients_ns + 2 * SECOND
     assert (site.leader(), site.acquire()) == (leader, "G")
+
+
+def test_a_leader_that_restarts_alone_stays_a_follower_if_its_clients_have_left(site):
+    site.connect(leader := site.leader())
+    code, said = site.told("node", "restart", "--node", leader.spec.name, "--supervised")
+    assert (code, site.leader() is leader, "client port" in said) == (0, False, False)

@@ -22,16 +22,17 @@ def successor(health: ClusterHealth, reached: Sequence[str]) -> str | None:
     )
 
 
-def better_leader(access: AdminAccess, reached: Sequence[str]) -> tuple[str, str] | None:
+def better_leader(access: AdminAccess, reached: Sequence[str], alone: str | None) -> tuple[str, str] | None:
     """Return the leader and a better one, if clients are known to reach only other nodes.
 
     `reached` are the nodes that had clients before the restart. That is evidence enough: waiting for the clients to
-    come back would take seconds, and some never do.
+    come back would take seconds, and some never do. But a script expects a leader that it has restarted `alone` to
+    be a follower, so that node counts only if its clients are back.
     """
     if not reached:
         return None
     health = cluster_health(fetch_statuses(access, timeout_s=1.0))
-    proven = (*with_clients(health), *reached)
+    proven = (*with_clients(health), *(name for name in reached if name != alone))
     if health.leader is None or health.leader in proven:
         return None
     return next(((health.leader, name) for name in proven if not health.troubles_of(name)), None)

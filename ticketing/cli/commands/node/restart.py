@@ -127,7 +127,8 @@ def restart(
             _restart(access, name, successor, wait_s, reason, reached, discard=no_resume, force=force)
             for name, successor in successors.items()
         ]
-    if health.leader in names and not force and (better := leadership.better_leader(access, reached)):
+    alone = None if node is None else health.leader
+    if health.leader in names and not force and (better := leadership.better_leader(access, reached, alone)):
         _move_to_clients(access, *better, reason)
     restarted = [row["place"] for row in done]
     page = [Verdict(Tone.GOOD, f"Restarted {listed(restarted)}.")]
