@@ -43,7 +43,9 @@ def test_the_page_on_outages_has_every_state():
 
 def test_troubleshooting_has_every_finding():
     text = page("operations/troubleshooting.md")
-    codes = {call.args[0].value for call in calls(PROJECT.glob("ticketing/admin/*.py"), {"Finding"})}
+    # finding.py builds only the rows of `doctor`, which have a topic instead of a code.
+    sources = [path for path in PROJECT.glob("ticketing/admin/*.py") if path.name != "finding.py"]
+    codes = {call.args[0].value for call in calls(sources, {"Finding"})}
     assert "no_redundancy" in codes
     assert {code for code in codes if f"`{code}`" not in text} == set()
 
