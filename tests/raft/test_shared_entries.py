@@ -7,7 +7,7 @@ one, could ask. It commits only what a later configuration proves to be committe
 import msgspec
 import pytest
 
-from tests.raft.driver import FIVE, THREE, A, B, C, D, Driver, commands, leader
+from tests.raft.driver import FIVE, THREE, A, B, C, D, Driver, E, commands, leader
 from ticketing.raft.election import CAMPAIGN_STAGGER_NS, FUTILE_CAMPAIGNS
 from ticketing.raft.membership import with_learner
 from ticketing.raft.messages import (
@@ -55,14 +55,27 @@ def test_long_tail_arrives_in_bounded_messages():
         assert len(behind.log()) == length
 
 
-@pytest.mark.parametrize("refusers", [[A], [A, C, D]])
+@pytest.mark.parametrize("refusers", [[], [C, D, E]])
 def test_only_a_round_that_changed_the_log_is_repeated_at_once_even_if_it_is_lost(refusers):
     behind = orphan(B, 1)
     for is_new in (True, False):
+        behind.receive(A, PreVoteAnswer(2, 3, False, LogTail(2, 2, commands(2))))
         for refuser in refusers:
-            behind.receive(refuser, PreVoteAnswer(2, 3, False, LogTail(2, 2, commands(2))))
+            behind.receive(refuser, PreVoteAnswer(2, 3, False))
         assert (behind.raft._election.deadline_ns <= behind.now + CAMPAIGN_STAGGER_NS) == is_new
         behind.time_out()
+
+
+def test_late_refusals_from_distant_voters_do_not_end_the_next_round():
+    behind = orphan(B, 1)
+    first = PreVoteAnswer(2, 3, False, LogTail(2, 2, commands(2)))
+    behind.receive(A, first)
+    behind.time_out()
+    for distant in (C, D, E):
+        behind.receive(distant, first)
+    behind.receive(A, PreVoteAnswer(2, 3, False, LogTail(3, 2, commands(2))))
+    assert behind.raft.last_index == 4
+    assert behind.raft._election.deadline_ns <= behind.now + CAMPAIGN_STAGGER_NS
 
 
 def test_shared_entries_keep_their_age():

@@ -207,9 +207,11 @@ class Election:
             self.enter_term(message.term, now_ns)
         elif self.role is Role.PRE_CANDIDATE and message.prospective == self._replica.term + 1:
             log = self._replica.log
-            if message.tail is not None:
+            if message.tail is None:
+                self._votes[sender] = message.granted
+            else:
+                # Not counted, because it may belong to an earlier round, and a lost round takes no more entries.
                 self._replica.extend(message.tail, now_ns)
-            self._votes[sender] = message.granted
             self._count(now_ns)
             if self._asked_with != (log.last_index, log.last_term):
                 # Ask again soon, also if a later refusal has lost this round and restarted the timer. Otherwise each

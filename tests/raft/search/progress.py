@@ -14,7 +14,8 @@ COMMITS_WITHIN_NS = 10 * S
 def check_progress(network, seed, say):
     rng = random.Random(f"peace {seed}")
     network.heal()
-    network.delay_ns, network.snapshots_fail = (MS, 2 * MS), 0.0
+    # With the longer delay, responses to one PreVote round arrive during the next.
+    network.delay_ns, network.snapshots_fail = (MS, (20 if seed % 3 == 1 else 2) * MS), 0.0
     victims = rng.sample(network.running(), rng.choice((0, 1, *[len(network.nodes)] * 3)))
     for victim in [network.leader()] * (rng.random() < 0.8) + victims:
         if victim and _is_majority(network, [each for each in network.running() if each is not victim]):
