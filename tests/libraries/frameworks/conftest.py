@@ -6,6 +6,9 @@ import pytest
 
 from tests.libraries.frameworks.harness import Processes
 from ticketing import TicketBroker
+from ticketing.admin.listing import fetch_locks
+from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.operate.lookup.settings import admin_access
 
 
 @pytest.fixture(scope="package")
@@ -24,6 +27,16 @@ def cluster(tmp_path_factory):
 def apps(cluster, tmp_path):
     with Processes(tmp_path, TICKETING_CONFIG=cluster["config"], HOME=str(tmp_path)) as processes:
         yield processes
+    release_all(cluster)
+
+
+def release_all(cluster):
+    """A fenced block does not wait for its release, so a server that is killed after its response can leave a lock."""
+    access = admin_access(ConnectionFlags(config=cluster["admin_config"]))
+    for lock in fetch_locks(access, "key", prefix="", holder="", limit=0).locks:
+        with TicketBroker.from_config(cluster["config"]) as broker:
+            for holder in broker.inspect_sync(lock["key"]).holders:
+                broker.release_sync(lock["key"], holder.token)
 
 
 @pytest.fixture
