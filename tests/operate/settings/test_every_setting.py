@@ -7,7 +7,6 @@ The cases come from the schema. A setting that no release has gets every trial, 
 """
 
 import bisect
-import re
 import tomllib
 from pathlib import Path
 
@@ -112,9 +111,11 @@ def test_a_change_keeps_the_locks_and_can_be_undone(site, key, choice, state):
         return
     may_lose = "all locks" in said
     if state == "stopped":
-        announced = re.search(r"an election can now take (\d+) s", said)
-        site.start_all(election_s := int(announced[1]) if announced else 0)
-        may_lose |= election_s > LEASE_S
+        election_s = load_node(file).model.raft.election_timeout_max_ms // 1000
+        site.start_all(election_s)
+        if election_s > LEASE_S:
+            assert "loses its lock" in said
+            may_lose = True
     else:
         apply(site, said)
     assert site.holds(b"held") or may_lose
