@@ -48,6 +48,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         sys.stdout.reconfigure(errors="backslashreplace")
     if arguments is None:
         _handle_early_signals(words)
+        gc.disable()  # Until `_run` has imported the command: modules live as long as the process.
     try:
         return _run(words, own_process=arguments is None)
     except KeyboardInterrupt:
@@ -78,6 +79,9 @@ def _run(words: Sequence[str], *, own_process: bool) -> int:
 
     invocation = Invocation.split(words)
     command = _choose(invocation)
+    if own_process:
+        gc.freeze()
+        gc.enable()
     code = run_command(command, invocation)
     # A job's own exit code 130 is a plain integer, and is not an interruption.
     if code is ExitCode.INTERRUPTED or (code == INTERRUPTED and invocation.command is None):

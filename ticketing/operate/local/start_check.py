@@ -9,6 +9,7 @@ from __future__ import annotations
 import gc
 import importlib
 import json
+import os
 import sys
 from pathlib import Path
 
@@ -63,5 +64,6 @@ def _may_await_a_mount(file: Path) -> bool:
 if __name__ == "__main__":
     # A restart waits for this process, and collections during the imports and at the exit would take a fifth of it.
     gc.disable()
+    os.environ["SSL_CERT_FILE"] = os.devnull  # aiohttp would parse the system's CAs, which no node trusts.
     json.dump(check_start(Path(sys.argv[1])), sys.stdout)
     gc.freeze()

@@ -60,6 +60,7 @@ from ticketing.reports.remedies import RestoreNode
 
 MARKER = "restarting"
 _STEP = "Restarting {}"
+_POLL_S = 0.05
 
 CAN_STOP_S = 60.0
 """Long enough for a replacement or an election to finish."""
@@ -292,7 +293,7 @@ def _finish_step(name: str, old: NodeStatus, new: NodeStatus, started_s: float) 
 
 def _wait_until_stoppable(access: AdminAccess, name: str, *, force: bool) -> None:
     reason: Prose = ""
-    for _ in attempts(CAN_STOP_S, 0.05):
+    for _ in attempts(CAN_STOP_S, _POLL_S):
         answer = _ask_can_stop(access, name)
         if answer.can_stop or (force and answer.causes):
             return
@@ -306,7 +307,7 @@ def _wait_until_stoppable(access: AdminAccess, name: str, *, force: bool) -> Non
 def _wait_until_rejoined(access: AdminAccess, name: str, old: NodeStatus, wait_s: float) -> NodeStatus:
     """Wait until the node's new process votes, and all other voters run."""
     tolerated = len(access.nodes) - majority(len(access.nodes))
-    for _ in attempts(wait_s):
+    for _ in attempts(wait_s, _POLL_S):
         replies = fetch_statuses(access, timeout_s=1.0)
         node = next(reply.status for reply in replies if reply.name == name) or old
         votes = node.process_identity != old.process_identity and node.role in ("follower", "leader")
