@@ -282,7 +282,7 @@ site: $(SITE)/.installed ## Build the manual as a site
 
 $(SITE)/.installed: tools/site/requirements.txt tools/site/package.json Makefile
 	$(PYTHON) -m venv $(SITE)/venv
-	$(SITE)/venv/bin/python -m pip install --quiet --requirement $<
+	$(SITE)/venv/bin/python -m pip install --quiet $(INSTALL_OPTIONS) --requirement $<
 	cp tools/site/package.json $(SITE)
 	cd $(SITE) && npm install --silent --prefer-offline --no-audit --ignore-scripts
 	cd $(SITE) && npm pack --silent mermaid@$(MERMAID)
@@ -343,7 +343,7 @@ $(STAMP): pyproject.toml
 	$(PYTHON) -c 'import sys; sys.exit(0 if sys.version_info >= (3, 11) else "ticketing needs Python 3.11 or newer: make PYTHON=python3.11 ...")'
 	$(PYTHON) -m venv $(VENV)
 	$(BIN)/python -m pip install --quiet 'pip>=25.1'
-	$(BIN)/python -m pip install -qq --editable $(PACKAGES)
+	$(BIN)/python -m pip install -qq $(INSTALL_OPTIONS) --editable $(PACKAGES)
 	touch $(STAMP)
 
 clean: ## Delete everything that make has built
