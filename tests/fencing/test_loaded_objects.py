@@ -15,7 +15,7 @@ from sqlalchemy.orm import (
     with_expression,
     with_loader_criteria,
 )
-from sqlalchemy.orm.exc import StaleDataError
+from sqlalchemy.orm.exc import ObjectDeletedError, StaleDataError
 
 from tests.fencing.shops import new_engine
 from ticketing import FakeTicket
@@ -136,6 +136,37 @@ def test_a_deleted_row_is_not_found_and_a_write_to_it_fails(db):
         assert (seat.kind, seat.buyer) == ("seat", None)
     with pytest.raises(StaleDataError), block(db):
         seat.buyer_id = 1
+
+
+@pytest.mark.parametrize(
+    "expire",
+    [
+        lambda db, _: db.expire_all(),
+        lambda db, seat: db.expire(seat),
+        lambda db, seat: db.expire(seat, attribute_names=["buyer_id"]),
+    ],
+    ids=["session", "object", "attribute"],
+)
+def test_a_deleted_row_that_the_body_expires_has_no_old_value(db, expire):
+    seat, buyer = db.get(Seat, 1), db.get(Buyer, 1)
+    last_holder(db, "DELETE FROM seat WHERE id = 1")
+    with block(db):
+        db.expire(buyer)
+        assert db.get(Seat, 1) is None
+        expire(db, seat)
+        with pytest.raises(ObjectDeletedError):
+            _ = seat.buyer_id
+        assert db.get(Seat, 1) is None
+    assert db.expire.__func__ is Session.expire
+
+
+def test_a_deleted_row_that_the_body_expunges_stays_out_of_the_session(db):
+    seat = db.get(Seat, 1)
+    last_holder(db, "DELETE FROM seat WHERE id = 1")
+    with block(db):
+        db.expunge_all()
+    assert inspect(seat).detached
+    assert db.get(Seat, 1) is None
 
 
 def test_a_row_that_a_filter_hides_is_renewed(db):

@@ -8,15 +8,19 @@ class compares the loaded columns, and only those that differ are refreshed.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Any
 
-from ticketing.fencing.adapters.drivers import is_a
+from ticketing.fencing.adapters.drivers import Override, is_a
 from ticketing.fencing.adapters.failures import LOGGER, is_from_signal_handler
 from ticketing.fencing.marks import POSTGRESQL
 
 _BATCH = 500
 """Objects per query, which keeps its parameters below every database's limit."""
+
+_SEE_DELETED = ("expire", "expire_all", "expunge_all")
+"""The session's methods that must also reach the hidden objects of deleted rows, or those would keep old values."""
 
 _warned: set[str] = set()
 """The names that were logged. The application's models bound their number."""
@@ -28,6 +32,7 @@ class LoadedObjects:
     def __init__(self, session: Any) -> None:
         self._session = session
         self._deleted: list[Any] = []
+        self._override: Override | None = None
 
     def renew(self, connection: Any) -> None:
         """Reread what is loaded from the database of `connection`, and warn of what may still be out of date."""
@@ -111,14 +116,37 @@ class LoadedObjects:
                 set_committed_value(state.obj(), name, value)
             if not isinstance(error, InvalidRequestError):
                 raise
-            # `get` must not find a deleted row. Unlike `expunge`, this keeps the object usable.
-            self._deleted.append(state.obj())
-            self._session.identity_map.safe_discard(state)
+            self._hide(state)
+
+    def _hide(self, state: Any) -> None:
+        """Keep `get` from finding a deleted row. Unlike `expunge`, this keeps the object usable."""
+        session = self._session
+        if self._override is None:
+            methods = {name: partial(self._with_deleted, getattr(session, name)) for name in _SEE_DELETED}
+            self._override = Override(session, **methods)
+            self._override.install()
+        self._deleted.append(state.obj())
+        session.identity_map.safe_discard(state)
+
+    def _with_deleted(self, method: Callable[..., None], *arguments: object, **options: object) -> None:
+        from sqlalchemy import inspect
+
+        known = self._session.identity_map
+        hidden = [each for each in map(inspect, self._deleted) if each.persistent and each.key not in known]
+        try:
+            for state in hidden:
+                known.add(state)
+            method(*arguments, **options)
+        finally:
+            for state in hidden:
+                known.safe_discard(state)
 
     def restore_deleted(self) -> None:
         """Return the objects of deleted rows to the session, so that it reports a write to one as it always does."""
         from sqlalchemy import inspect
 
+        if self._override is not None:
+            self._override.remove()
         known = self._session.identity_map
         while self._deleted:
             state = inspect(self._deleted[-1])
