@@ -117,6 +117,11 @@ def test_a_missing_file_is_no_obstacle_where_a_supervisor_could_mount_it(file, t
     assert "missing.key" in start_check.check_start(file)["problem"]
 
 
+def test_a_moved_node_file_is_no_obstacle(file):
+    file.rename(file.with_name("next.toml"))
+    assert not start_check.check_start(file).get("problem")
+
+
 def test_the_check_finds_a_broken_installation(file, tmp_path):
     (tmp_path / "msgspec.py").write_text("import half_installed")
     command = [sys.executable, "-m", start_check.__name__, file]

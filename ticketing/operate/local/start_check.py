@@ -37,7 +37,7 @@ def _check_files(file: Path) -> dict[str, object]:
     from ticketing.server.run import start_problem
 
     try:
-        if _may_await_a_mount(file):
+        if _may_get_other_files(file):
             return {}
         node = load_node(file)
     except ConfigError as error:
@@ -46,16 +46,18 @@ def _check_files(file: Path) -> dict[str, object]:
     return {"problem": problem, "peer_secrets": loaded_secrets(node.settings)["peer_secrets"]}
 
 
-def _may_await_a_mount(file: Path) -> bool:
-    """A missing file outside the node's directory proves nothing: a supervisor can give it to the next process."""
+def _may_get_other_files(file: Path) -> bool:
+    """A supervisor can give the next process another `file`, or mount a missing one outside the node's directory."""
     from ticketing.config.load import referenced_files
     from ticketing.config.models import NodeFile
     from ticketing.inputs.reader import read_toml
     from ticketing.paths import exists
 
-    model = read_toml(file).read(NodeFile)
-    paths = [file.parent / name for name in referenced_files(model)] if model is not None else []
     try:
+        if not exists(file):
+            return True
+        model = read_toml(file).read(NodeFile)
+        paths = [file.parent / name for name in referenced_files(model)] if model is not None else []
         return any(not path.is_relative_to(file.parent) and not exists(path) for path in paths)
     except OSError:
         return False  # Loading the file reports this.

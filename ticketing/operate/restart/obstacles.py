@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from ticketing import __version__
-from ticketing.admin.client import AdminAccess, call, fetch_statuses
+from ticketing.admin.client import TIMEOUT_S, AdminAccess, call, fetch_statuses
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import LeaderClient
 from ticketing.operate.local.start_check import check_start
@@ -52,13 +52,14 @@ def known_obstacles(access: AdminAccess, leader: LeaderClient, names: Sequence[s
         return {}
     # A host that the leader does not hear is probably down, and a request to it would wait for its timeout.
     heard = tuple((name, address) for name, address in access.nodes if not raft.member(name).out_of_contact)
-    statuses = {name: NodeStatus() for name, _ in access.nodes} | _statuses(access._replace(nodes=heard))
+    statuses = {name: NodeStatus() for name, _ in access.nodes}
+    statuses |= _statuses(access._replace(nodes=heard), timeout_s=1.0)  # A firewall may hide a follower.
     suspects = [name for name, status in statuses.items() if name in names and status.process.reload_fault]
     return _obstacles(names, statuses, _ask(access, statuses, suspects))
 
 
-def _statuses(access: AdminAccess) -> dict[str, NodeStatus]:
-    return {reply.name: reply.status or NodeStatus() for reply in fetch_statuses(access)}
+def _statuses(access: AdminAccess, timeout_s: float = TIMEOUT_S) -> dict[str, NodeStatus]:
+    return {reply.name: reply.status or NodeStatus() for reply in fetch_statuses(access, timeout_s=timeout_s)}
 
 
 def _obstacles(
