@@ -16,6 +16,7 @@ from opcode import opname
 
 import anyio
 import psycopg
+import pymysql
 import pytest
 from django.db import transaction
 from sqlalchemy import Column, Integer, event
@@ -594,6 +595,47 @@ def test_a_signal_at_any_point_ends_the_transaction_and_then_releases(
     monkeypatch.setattr(Ticket, "_let_go", note_release)
     with node.broker(direct_connections=0) as broker:
         till.run(scenario)
+
+
+@on(*(("mysql", name) for name in ("pymysql", "django", "django-manual", "sqlalchemy", "session")))
+@pytest.mark.parametrize("kind", [KeyboardInterrupt, BusinessError])
+def test_a_signal_after_any_request_leaves_no_response_for_the_next_query(till, monkeypatch, kind):
+    def on_signal(_number, _frame):
+        raise kind
+
+    def send_and_interrupt(connection, *request):
+        send(connection, *request)
+        senders.append(connection)
+        if len(senders) == trip:
+            signal.raise_signal(signal.SIGUSR1)
+
+    async def scenario():
+        async with till.fenced(FakeTicket()):
+            pass  # A framework connects at its first use.
+        with monkeypatch.context() as patch, contextlib.suppress(kind):
+            patch.setattr(pymysql.Connection, "_execute_command", send_and_interrupt)
+            async with till.fenced(FakeTicket()):
+                await till.sell(trip)
+        if senders[0].open:
+            with senders[0].cursor() as cursor:
+                cursor.execute("SELECT 'own response'")
+                responses.append(cursor.fetchone())
+        finished.append(trip)
+
+    send, responses, finished = pymysql.Connection._execute_command, [], []
+    previous = signal.signal(signal.SIGUSR1, on_signal)
+    try:
+        for trip in itertools.count(1):
+            senders = []
+            # The till commits at its end, which fails on a closed connection.
+            with contextlib.suppress(pymysql.InterfaceError):
+                till.run(scenario)
+            if len(senders) < trip:
+                break
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+    assert len(finished) == trip > 5
+    assert set(responses) == {("own response",)}
 
 
 @on(("postgresql", "asyncpg"))

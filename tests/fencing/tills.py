@@ -187,7 +187,7 @@ class Till:
 
     def __init__(self, url, driver):
         self.database, self.driver = url.get_backend_name(), driver
-        self._manager = OPENERS[self.database][driver](url)
+        self._open = partial(OPENERS[self.database][driver], url)
         self.engine = new_engine(url)
         with self.engine.begin() as connection:
             create_marks(connection)
@@ -197,12 +197,12 @@ class Till:
         """Run a coroutine function while the connection is open."""
 
         async def run_async():
-            async with self._manager as (self.connection, self._execute):
+            async with self._open() as (self.connection, self._execute):
                 await scenario()
 
         if self.driver.startswith("async"):
             return asyncio.run(run_async())
-        with self._manager as (self.connection, self._execute):
+        with self._open() as (self.connection, self._execute):
             return run_blocking(scenario())
 
     @asynccontextmanager

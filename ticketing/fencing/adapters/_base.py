@@ -17,6 +17,7 @@ from ticketing.fencing.adapters.drivers import (
     LIBPQ_IN_TRANSACTION,
     is_a,
     libpq_status,
+    stop_query,
 )
 from ticketing.fencing.adapters.failures import (
     broken,
@@ -181,7 +182,12 @@ class Adapter(ABC):
 
     def _is_open(self) -> bool:
         if self.dialect == MYSQL:
-            return mysql.is_open(self.execute)
+            driver = self.driver
+            try:
+                return mysql.is_open(self.execute)
+            except BaseException:
+                stop_query(driver)  # No `abort` follows this query.
+                raise
         if self.dialect == POSTGRESQL:
             return not self.driver.closed and libpq_status(self.driver) != LIBPQ_IDLE
         if getattr(self.driver, "autocommit", None) is not False:

@@ -11,6 +11,7 @@ from ticketing.fencing.adapters._base import Adapter
 from ticketing.fencing.adapters.drivers import (
     Override,
     run,
+    stop_query,
 )
 from ticketing.fencing.adapters.failures import refuse_commit
 from ticketing.fencing.marks import (
@@ -50,6 +51,7 @@ class MySql(Adapter):
 
     def _roll_back(self) -> None:
         self._override.remove()
+        stop_query(self.connection)
         self.execute("ROLLBACK", {})
 
     def _close(self) -> None:

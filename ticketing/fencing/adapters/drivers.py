@@ -7,8 +7,10 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from traceback import walk_tb
 from typing import Any
 
+from ticketing.fencing.adapters.failures import is_from_signal_handler
 from ticketing.fencing.marks import (
     DIALECTS,
 )
@@ -19,6 +21,9 @@ LIBPQ_IN_TRANSACTION = 2
 
 _CANCEL_S = 5.0
 """How long an interrupted query has to end before its connection is closed."""
+
+_ROUND_TRIPS = ("query", "next_result", "begin", "commit", "rollback", "autocommit", "ping")
+"""The methods of a PyMySQL connection that wait for the server."""
 
 
 def is_a(value: object, module: str, *classes: str) -> bool:
@@ -68,12 +73,30 @@ def run(cursor: Any, statement: str, parameters: dict[str, object]) -> Sequence[
 
 
 def stop_query(connection: Any) -> None:
-    """Cancel the query that an exception has left running on a psycopg connection, which would refuse a rollback.
+    """End the query, if any, that the exception being handled has left unfinished. This may close the connection."""
+    if is_a(connection, "psycopg", "Connection") and connection.pgconn.transaction_status == LIBPQ_ACTIVE:
+        _cancel(connection)
+    elif is_a(connection, "pymysql", "Connection") and connection.open and _may_owe_a_response(connection):
+        # Each later query would get its predecessor's response. After `close`, the application's own would fail.
+        getattr(connection, "_force_close", connection.close)()
 
-    psycopg does this itself only for Ctrl-C. If the query does not end, this closes the connection.
-    """
-    if not is_a(connection, "psycopg", "Connection") or connection.pgconn.transaction_status != LIBPQ_ACTIVE:
-        return
+
+def _may_owe_a_response(connection: Any) -> bool:
+    """Whether a signal has interrupted a round trip. PyMySQL notices that only while it reads from its socket."""
+    error = sys.exception()
+    while error is not None:
+        inside = any(
+            frame.f_code.co_name in _ROUND_TRIPS and frame.f_locals.get("self") is connection
+            for frame, _ in walk_tb(error.__traceback__)
+        )
+        if inside and (not isinstance(error, Exception) or is_from_signal_handler(error)):
+            return True
+        error = error.__context__
+    return False
+
+
+def _cancel(connection: Any) -> None:
+    """Cancel a running query, during which psycopg would refuse a rollback. It does this itself only for Ctrl-C."""
     from psycopg import Error
 
     libpq, deadline = connection.pgconn, time.monotonic() + _CANCEL_S
