@@ -15,7 +15,7 @@ import asyncpg
 from benchmarks.figure import percentile
 from benchmarks.load import Grant, summarize
 from benchmarks.results import Results
-from benchmarks.sale.recipes import BLOCK, LOCAL_QUEUE, PERMITS, RECIPES, Recipe
+from benchmarks.sale.recipes import LOCAL_QUEUE, RECIPES, Recipe
 from benchmarks.sale.shop import Order, Worker, checked_orders, other_page_s, restock
 from benchmarks.systems.postgres import Postgres
 from benchmarks.systems.system import System
@@ -23,8 +23,8 @@ from benchmarks.systems.system import System
 PART = "sale"
 BUYERS, CONNECTIONS, WORKERS = 64, 10, 8
 FLEETS = (1, WORKERS, 100)
-IN_EVERY_FLEET = (LOCAL_QUEUE, PERMITS, BLOCK)
-"""The other recipes run only with `WORKERS` workers."""
+IN_EVERY_FLEET = tuple(one for one in RECIPES if one is LOCAL_QUEUE or one.system != Postgres.name)
+"""The other recipes use only the shared pool, so the number of workers cannot change them."""
 SECONDS, WARM_UP_S = 1.5, 0.4
 IDLE_S = 5
 PAGE_PAUSE_S = 0.02
