@@ -116,6 +116,14 @@ async def test_asyncio_code_reads_the_new_value_without_a_query(db):
             assert seat.buyer_id == 1
 
 
+def test_every_object_of_every_batch_is_renewed(db, monkeypatch):
+    monkeypatch.setattr(_loaded_objects, "_BATCH", 2)
+    db.add_all(stock := [Stock(hall=1, night=night, units=5) for night in range(5)])
+    last_holder(db, "UPDATE stock SET units = 4")
+    with block(db):
+        assert [each.units for each in stock] == [4] * 5
+
+
 def test_a_batch_costs_one_query_and_an_expired_object_none(db):
     db.add_all(stock := [Stock(hall=1, night=night, units=5) for night in range(501)])
     last_holder(db, "UPDATE stock SET units = 4 WHERE night = 500")

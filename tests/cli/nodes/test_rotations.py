@@ -76,6 +76,27 @@ def test_both_streams_leave_a_rotated_log(tmp_path):
     assert (tmp_path / LOG).read_text() == "error\noutput\n"
 
 
+LOSES_ITS_FOLDER = """
+import pathlib, shutil, sys, time
+from ticketing.operate.local.log_file import adopt_log
+
+folder = pathlib.Path(sys.argv[1])
+adopt_log(folder, "text", "auto")
+shutil.rmtree(folder)
+time.sleep = lambda _: print("wait")
+for number in range(3):
+    print(number, file=sys.stderr)
+"""
+
+
+def test_a_log_that_cannot_be_created_delays_only_one_line(tmp_path):
+    (folder := tmp_path / "node").mkdir()
+    with (folder / LOG).open("a+") as log:
+        subprocess.run([sys.executable, "-uc", LOSES_ITS_FOLDER, folder], stdout=log, stderr=log, check=True)
+        log.seek(0)
+        assert log.read().split() == ["wait", "0", "1", "2"]
+
+
 @pytest.mark.parametrize(
     ("record", "log", "configured", "expected"),
     [
@@ -127,6 +148,16 @@ def test_only_commands_whose_file_has_the_new_token_outlive_a_rotation(cluster, 
     assert "key-after" not in denied.read_text()
     assert "unreachable" not in events.read_text()
     assert len(lines := events.read_text().splitlines()) == len(set(lines))
+
+
+def test_the_new_token_is_read_after_one_node_has_moved(cluster):
+    file = cluster.path / "admin.toml"
+    first = read_admin_file(file)
+    before, _, last_node = file.read_text().rpartition("[[")
+    moved = before + "[[" + last_node.replace("127.0.0.1", "127.0.0.2")
+    file.write_text(moved.replace(first.token, "next"))
+    assert len(set(read_admin_file(file).nodes) - set(first.nodes)) == 1
+    assert current_token(first) == "next"
 
 
 def test_no_token_comes_from_a_broken_file_a_pipe_or_another_cluster(cluster):

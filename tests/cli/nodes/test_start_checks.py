@@ -48,6 +48,7 @@ def test_a_file_that_the_running_node_rejects(nodes, fake_admin, run_cli, answer
     [
         ("a a b", "a a b", 9),
         ("a a ba", "a a ba", 9),
+        ("ba ba a", "ba ba a", 9),  # The others accept its secret, but it rejects theirs.
         ("a a ab", "a a ab", 0),  # The steps of a rotation.
         ("ab ab ba", "ab ab ba", 0),
         ("ba ba b", "ba ba b", 0),

@@ -192,6 +192,12 @@ def test_each_view_shows_the_finding(code, monkeypatch):
         assert views["clock"][0].tone is not Tone.GOOD
 
 
+@pytest.mark.parametrize("joint", [False, True])
+def test_chrony_is_not_blamed_if_the_outgoing_voters_may_have_closed_the_gate(joint):
+    bodies = cluster(clock={"gate": "closed", "source": "chrony"}, raft={"joint": joint})
+    assert bool(cluster_health(replies(*bodies)).having("time_source_failing")) is not joint
+
+
 def test_each_finding_that_fails_the_check_has_an_alert():
     found = [each for bodies, _ in CASES.values() for each in cluster_health(replies(*bodies)).findings]
     assert {each.code for each in found if each.level != "notice"} == {*ALERTS, *NO_ALERT}
