@@ -168,10 +168,53 @@ def test_a_deleted_row_that_the_body_expires_has_no_old_value(db, expire):
     assert db.expire.__func__ is Session.expire
 
 
+@pytest.mark.parametrize(
+    "reload",
+    [
+        lambda db, seat: db.refresh(seat),
+        lambda db, _: db.get(Seat, 1),
+        lambda db, _: db.get(Seat, 1, populate_existing=True),
+    ],
+    ids=["refresh", "get", "populate_existing"],
+)
+def test_a_deleted_row_that_the_body_inserts_again_keeps_its_object(db, reload):
+    seat = db.get(Seat, 1)
+    last_holder(db, "CREATE TABLE sold AS SELECT * FROM seat WHERE id = 1")
+    last_holder(db, "UPDATE sold SET buyer_id = 1")
+    last_holder(db, "DELETE FROM seat WHERE id = 1")
+    with block(db):
+        db.execute(text("INSERT INTO seat SELECT * FROM sold"))
+        reload(db, seat)
+        assert seat.buyer_id == 1
+        seat.buyer_id = None
+        assert db.get(Seat, 1) is seat
+        assert db.scalars(select(Seat.buyer_id).filter_by(id=1)).all() == [None]
+
+
+def test_merging_the_object_of_a_deleted_row_does_not_insert_it(db):
+    seat = db.get(Seat, 1)
+    last_holder(db, "DELETE FROM seat WHERE id = 1")
+    with block(db):
+        assert db.merge(seat) is seat
+    assert db.scalar(select(Seat.id).filter_by(id=1)) is None
+
+
+@pytest.mark.filterwarnings("ignore::sqlalchemy.exc.LegacyAPIWarning")
+@pytest.mark.parametrize("legacy", [False, True])
+def test_a_new_object_can_replace_a_deleted_row_that_get_did_not_find(db, legacy):
+    db.add(old := Stock(hall=1, night=1, units=5))
+    last_holder(db, "DELETE FROM stock")
+    with block(db):
+        assert (db.query(Stock).get((1, 1)) if legacy else db.get(Stock, (1, 1))) is None
+        db.add(Stock(hall=1, night=1, units=old.units + 1))
+    assert db.scalar(select(Stock.units)) == 6
+
+
 def test_a_deleted_row_that_the_body_expunges_stays_out_of_the_session(db):
     seat = db.get(Seat, 1)
     last_holder(db, "DELETE FROM seat WHERE id = 1")
     with block(db):
+        assert db.get(Seat, 1) is None
         db.expunge_all()
     assert inspect(seat).detached
     assert db.get(Seat, 1) is None

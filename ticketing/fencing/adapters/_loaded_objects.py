@@ -31,7 +31,8 @@ class LoadedObjects:
 
     def __init__(self, session: Any) -> None:
         self._session = session
-        self._deleted: list[Any] = []
+        self._missing: set[Any] = set()  # The states of the objects whose rows were not found.
+        self._hidden: list[Any] = []
         self._override: Override | None = None
 
     def renew(self, connection: Any) -> None:
@@ -101,13 +102,16 @@ class LoadedObjects:
                         )
                     elif state.identity not in rows and _has_row_security(connection, mapper):
                         _warn(mapper.class_.__name__, "row-level security may hide its row")
-                    elif replaceable := _replaceable(state, changed):
-                        self._refresh(state, replaceable)
+                    elif not self._refresh(state, changed):
+                        self._note_missing(state)
 
-    def _refresh(self, state: Any, columns: Sequence[str]) -> None:
+    def _refresh(self, state: Any, names: Sequence[str]) -> bool:
+        """Reload these attributes where that is safe, and return False if the row is missing."""
         from sqlalchemy.exc import InvalidRequestError
         from sqlalchemy.orm.attributes import set_committed_value
 
+        if not (columns := _replaceable(state, names)):
+            return True
         before = {name: state.dict[name] for name in (*columns, *_references(state, columns))}
         try:
             self._session.refresh(state.obj(), list(before))
@@ -116,23 +120,43 @@ class LoadedObjects:
                 set_committed_value(state.obj(), name, value)
             if not isinstance(error, InvalidRequestError):
                 raise
-            self._hide(state)
+            return False
+        return True
 
-    def _hide(self, state: Any) -> None:
-        """Keep `get` from finding a deleted row. Unlike `expunge`, this keeps the object usable."""
+    def _note_missing(self, state: Any) -> None:
+        """Keep `get` from finding a deleted row. The object stays, because the body may insert the row again."""
         session = self._session
         if self._override is None:
-            methods = {name: partial(self._with_deleted, getattr(session, name)) for name in _SEE_DELETED}
+            methods: dict[str, Callable[..., Any]] = {
+                name: partial(self._with_deleted, getattr(session, name)) for name in _SEE_DELETED
+            }
+            get = "_get_impl" if hasattr(session, "_get_impl") else "get"  # `Query.get` bypasses `get`.
+            methods[get] = partial(self._get, getattr(session, get))
             self._override = Override(session, **methods)
             self._override.install()
-        self._deleted.append(state.obj())
-        session.identity_map.safe_discard(state)
+        self._missing.add(state)
+
+    def _get(self, get: Callable[..., Any], *arguments: object, **options: object) -> Any:
+        from sqlalchemy import inspect
+
+        found = get(*arguments, **options)
+        if found is None or (state := inspect(found)) not in self._missing:
+            return found
+        with self._session.no_autoflush:
+            exists = self._refresh(state, _loaded_columns(state))
+        self._missing.remove(state)
+        if exists:
+            return found
+        # The body may now add another object with this key. Unlike `expunge`, this keeps the old one usable.
+        self._hidden.append(found)
+        self._session.identity_map.safe_discard(state)
+        return None
 
     def _with_deleted(self, method: Callable[..., None], *arguments: object, **options: object) -> None:
         from sqlalchemy import inspect
 
         known = self._session.identity_map
-        hidden = [each for each in map(inspect, self._deleted) if each.persistent and each.key not in known]
+        hidden = [each for each in map(inspect, self._hidden) if each.persistent and each.key not in known]
         try:
             for state in hidden:
                 known.add(state)
@@ -148,11 +172,11 @@ class LoadedObjects:
         if self._override is not None:
             self._override.remove()
         known = self._session.identity_map
-        while self._deleted:
-            state = inspect(self._deleted[-1])
+        while self._hidden:
+            state = inspect(self._hidden[-1])
             if state.persistent and (state.modified or state.key not in known):
                 known.replace(state)
-            self._deleted.pop()
+            self._hidden.pop()
 
 
 def _loaded_columns(state: Any) -> tuple[str, ...]:
