@@ -17,5 +17,5 @@ def test_ctrl_c_in_a_query_closes_the_connection_but_a_database_error_does_not(k
     try:
         connection.query("SELECT 1")
     except kind:
-        stop_query(connection)
+        stop_query(connection, None)
     assert connection.open is stays_open

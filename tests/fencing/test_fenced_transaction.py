@@ -638,6 +638,27 @@ def test_a_signal_after_any_request_leaves_no_response_for_the_next_query(till, 
     assert set(responses) == {("own response",)}
 
 
+@on(("mysql", "pymysql"))
+def test_a_signal_from_before_the_block_does_not_close_its_connection(till, monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    async def scenario():
+        try:
+            with monkeypatch.context() as patch:
+                patch.setattr(pymysql.Connection, "_execute_command", interrupt)
+                till.connection.query("SELECT 1")
+        except KeyboardInterrupt:
+            with pytest.raises(BusinessError):
+                async with till.fenced(FakeTicket()):
+                    raise BusinessError from None
+            states.append(till.connection.open)
+
+    states = []
+    till.run(scenario)
+    assert states == [True]
+
+
 @on(("postgresql", "asyncpg"))
 @pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore:coroutine .* was never awaited")
 def test_a_signal_at_any_point_of_an_async_exit_ends_the_transaction_and_releases(till, broker, garbage):

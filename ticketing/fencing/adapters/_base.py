@@ -6,6 +6,7 @@ If any step from `start` on fails, it calls `abort`. An adapter serves one call 
 
 from __future__ import annotations
 
+import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -48,6 +49,7 @@ class Adapter(ABC):
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
+        self._handled = sys.exception()
 
     @property
     @abstractmethod
@@ -186,7 +188,7 @@ class Adapter(ABC):
             try:
                 return mysql.is_open(self.execute)
             except BaseException:
-                stop_query(driver)  # No `abort` follows this query.
+                stop_query(driver, self._handled)  # No `abort` follows this query.
                 raise
         if self.dialect == POSTGRESQL:
             return not self.driver.closed and libpq_status(self.driver) != LIBPQ_IDLE

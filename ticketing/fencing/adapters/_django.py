@@ -107,7 +107,7 @@ class Django(Adapter):
     def _roll_back(self) -> None:
         if self._override is not None:
             self._override.remove()
-        stop_query(self.connection.connection)
+        stop_query(self.connection.connection, self._handled)
         if len(self.connection.atomic_blocks) > self._depth:
             self._block.__exit__(UnwindError, UnwindError(), None)
         if not self._depth and self.connection.connection is not None:

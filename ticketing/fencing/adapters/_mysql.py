@@ -51,7 +51,7 @@ class MySql(Adapter):
 
     def _roll_back(self) -> None:
         self._override.remove()
-        stop_query(self.connection)
+        stop_query(self.connection, self._handled)
         self.execute("ROLLBACK", {})
 
     def _close(self) -> None:

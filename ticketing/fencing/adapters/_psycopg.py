@@ -92,7 +92,7 @@ class Psycopg(Postgres):
         self.committed = True
 
     def _roll_back(self) -> None:
-        stop_query(self.connection)
+        stop_query(self.connection, self._handled)
         if self._own:
             self._own.leave()
         elif self._block:

@@ -192,7 +192,7 @@ class SqlAlchemy(Adapter):
             return
         pooled = self._taken.connection
         try:
-            stop_query(pooled.dbapi_connection)
+            stop_query(pooled.dbapi_connection, self._handled)
             if self._ends_plainly:
                 pooled.rollback()
         except BaseException as error:
@@ -213,7 +213,7 @@ class SqlAlchemy(Adapter):
     def _roll_back_savepoints(self) -> None:
         """A session rolls back to each open savepoint, which would fail after the driver's rollback."""
         while self._is_connected and (savepoint := self.connection.get_nested_transaction()):
-            stop_query(self._taken.connection.dbapi_connection)
+            stop_query(self._taken.connection.dbapi_connection, self._handled)
             savepoint.rollback()
 
     def _close(self) -> None:

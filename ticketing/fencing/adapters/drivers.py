@@ -72,19 +72,26 @@ def run(cursor: Any, statement: str, parameters: dict[str, object]) -> Sequence[
         return cursor.fetchall() if returns_row(statement) else ()
 
 
-def stop_query(connection: Any) -> None:
-    """End the query, if any, that the exception being handled has left unfinished. This may close the connection."""
+def stop_query(connection: Any, handled: BaseException | None) -> None:
+    """End the query, if any, that the current exception has left unfinished. This may close the connection.
+
+    `handled` is the exception that the application was already handling when the block began.
+    """
     if is_a(connection, "psycopg", "Connection") and connection.pgconn.transaction_status == LIBPQ_ACTIVE:
         _cancel(connection)
-    elif is_a(connection, "pymysql", "Connection") and connection.open and _may_owe_a_response(connection):
+    elif (
+        is_a(connection, "pymysql", "Connection")
+        and connection.open
+        and _may_owe_a_response(connection, handled)
+    ):
         # Each later query would get its predecessor's response. After `close`, the application's own would fail.
         getattr(connection, "_force_close", connection.close)()
 
 
-def _may_owe_a_response(connection: Any) -> bool:
+def _may_owe_a_response(connection: Any, handled: BaseException | None) -> bool:
     """Whether a signal has interrupted a round trip. PyMySQL notices that only while it reads from its socket."""
     error = sys.exception()
-    while error is not None:
+    while error is not None and error is not handled:
         inside = any(
             frame.f_code.co_name in _ROUND_TRIPS and frame.f_locals.get("self") is connection
             for frame, _ in walk_tb(error.__traceback__)
