@@ -59,11 +59,11 @@ def overtaken(grants: Sequence[Grant], begin: float) -> int:
 async def open_fleet(
     pool: asyncpg.Pool, system: System, recipe: Recipe, size: int
 ) -> AsyncIterator[list[Worker]]:
-    """Yield workers that already have the connections and leases for more than their share of the buyers."""
-    items = await restock(pool, range(max(size, 2 * BUYERS)))
-    connecting = asyncio.Semaphore(
-        WORKERS
-    )  # Hundreds of TLS handshakes at once can time out on shared cores.
+    """Yield workers that already have the connections and leases for at least their share of the buyers."""
+    # No worker gets more than all buyers, because redis-py's pool refuses a 101st connection.
+    items = await restock(pool, range(min(max(size, 2 * BUYERS), size * len(HOT.wanted))))
+    # Hundreds of TLS handshakes at once can time out on shared cores.
+    connecting = asyncio.Semaphore(WORKERS)
 
     async def open_worker(own_items: Sequence[str]) -> Worker:
         async with connecting:
