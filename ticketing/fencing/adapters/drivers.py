@@ -23,7 +23,7 @@ _CANCEL_S = 5.0
 """How long an interrupted query has to end before its connection is closed."""
 
 _ROUND_TRIPS = ("query", "next_result", "begin", "commit", "rollback", "autocommit", "ping")
-"""The methods of a PyMySQL connection that wait for the server."""
+"""The usual methods in which a PyMySQL connection waits for the server."""
 
 
 def is_a(value: object, module: str, *classes: str) -> bool:
@@ -84,7 +84,8 @@ def stop_query(connection: Any, handled: BaseException | None) -> None:
         and connection.open
         and _may_owe_a_response(connection, handled)
     ):
-        # Each later query would get its predecessor's response. After `close`, the application's own would fail.
+        # Each later query would get its predecessor's response.
+        # PyMySQL's `close` raises at a second call, which the application may still make.
         getattr(connection, "_force_close", connection.close)()
 
 
@@ -103,7 +104,10 @@ def _may_owe_a_response(connection: Any, handled: BaseException | None) -> bool:
 
 
 def _cancel(connection: Any) -> None:
-    """Cancel a running query, during which psycopg would refuse a rollback. It does this itself only for Ctrl-C."""
+    """Cancel a running query, during which psycopg would refuse a rollback.
+
+    psycopg does this itself only for Ctrl-C. If the query does not end, this closes the connection.
+    """
     from psycopg import Error
 
     libpq, deadline = connection.pgconn, time.monotonic() + _CANCEL_S
