@@ -26,7 +26,7 @@ from ticketing.client.system.futures import running_loop
 from ticketing.client.system.with_statement import WithStatement, entering_statement, guarded_exit
 from ticketing.client.ticket import Ticket
 from ticketing.fencing.adapters import adapt, adapt_async
-from ticketing.fencing.adapters._base import Adapter, AsyncAdapter
+from ticketing.fencing.adapters._base import Adapter, AsyncAdapter, Options
 from ticketing.fencing.adapters.failures import (
     LOGGER,
     is_database_error,
@@ -47,7 +47,13 @@ _abandoned: set[asyncio.Future[None]] = set()
 
 @overload
 def fenced_transaction(
-    lock: Lock | FakeTicket, connection: object, *, table: str = TABLE, idle_timeout: float | None = None
+    lock: Lock | FakeTicket,
+    connection: object,
+    *,
+    table: str = TABLE,
+    idle_timeout: float | None = None,
+    reread: bool | None = None,
+    commit_guard: bool = True,
 ) -> AbstractContextManager[Ticket]: ...
 @overload
 def fenced_transaction(
@@ -56,6 +62,8 @@ def fenced_transaction(
     connect: Callable[[], AbstractContextManager[C]],
     table: str = TABLE,
     idle_timeout: float | None = None,
+    reread: bool | None = None,
+    commit_guard: bool = True,
 ) -> AbstractContextManager[tuple[C, Ticket]]: ...
 def fenced_transaction(
     lock: Lock | FakeTicket,
@@ -64,6 +72,8 @@ def fenced_transaction(
     connect: Callable[[], AbstractContextManager[Any]] | None = None,
     table: str = TABLE,
     idle_timeout: float | None = None,
+    reread: bool | None = None,
+    commit_guard: bool = True,
 ) -> AbstractContextManager[Any]:
     """Return a `with` block that runs one fenced transaction under a lock.
 
@@ -103,12 +113,19 @@ def fenced_transaction(
         TypeError: The lock, the driver or the database is not supported.
 
     """
-    return _Block(_steps(_unconfirmed(lock), _Call(connection, connect, table, idle_timeout).checked()))
+    call = _Call(connection, connect, table, idle_timeout, Options(reread, commit_guard))
+    return _Block(_steps(_unconfirmed(lock), call.checked()))
 
 
 @overload
 def fenced_transaction_async(
-    lock: Lock | FakeTicket, connection: object, *, table: str = TABLE, idle_timeout: float | None = None
+    lock: Lock | FakeTicket,
+    connection: object,
+    *,
+    table: str = TABLE,
+    idle_timeout: float | None = None,
+    reread: bool | None = None,
+    commit_guard: bool = True,
 ) -> AbstractAsyncContextManager[Ticket]: ...
 @overload
 def fenced_transaction_async(
@@ -117,6 +134,8 @@ def fenced_transaction_async(
     connect: Callable[[], AbstractAsyncContextManager[C]],
     table: str = TABLE,
     idle_timeout: float | None = None,
+    reread: bool | None = None,
+    commit_guard: bool = True,
 ) -> AbstractAsyncContextManager[tuple[C, Ticket]]: ...
 def fenced_transaction_async(
     lock: Lock | FakeTicket,
@@ -125,6 +144,8 @@ def fenced_transaction_async(
     connect: Callable[[], AbstractAsyncContextManager[Any]] | None = None,
     table: str = TABLE,
     idle_timeout: float | None = None,
+    reread: bool | None = None,
+    commit_guard: bool = True,
 ) -> AbstractAsyncContextManager[Any]:
     """Like `fenced_transaction`, for `async with` and any connection that `advance_mark_async` accepts.
 
@@ -135,9 +156,8 @@ def fenced_transaction_async(
     Put `asyncio.timeout` directly around the block, and use `connect`. If the timeout also encloses a session or
     connection of your own, it can expire in that exit, and raise `TimeoutError` for a transaction that is committed.
     """
-    return _AsyncBlock(
-        _async_steps(_unconfirmed(lock), _Call(connection, connect, table, idle_timeout).checked())
-    )
+    call = _Call(connection, connect, table, idle_timeout, Options(reread, commit_guard))
+    return _AsyncBlock(_async_steps(_unconfirmed(lock), call.checked()))
 
 
 class _Call(NamedTuple):
@@ -147,6 +167,7 @@ class _Call(NamedTuple):
     connect: Callable[[], Any] | None
     table: str
     idle_timeout: float | None
+    options: Options
 
     def checked(self) -> _Call:
         """Refuse bad arguments before anything is locked."""
@@ -159,6 +180,9 @@ class _Call(NamedTuple):
                 f"cannot call the {type(self.connect).__name__} that was passed as connect; pass a function without"
                 " calling it, such as connect=pool.acquire, pool.connection or engine.connect"
             )
+        for name, value in self.options._asdict().items():
+            if not (isinstance(value, bool) or (name == "reread" and value is None)):
+                raise ValueError(f"invalid {name} {value!r}; pass True or False")
         checked_table(self.table)
         idle_milliseconds(self.idle_timeout)
         return self
@@ -205,13 +229,13 @@ def _log(ticket: Ticket, what: str, error: BaseException) -> None:
 
 def _steps(lock: Lock | FakeTicket, call: _Call) -> Generator[Any]:
     borrower, handled = Borrower(), sys.exception()
-    adapter: Any = None if call.connect else _idle(call.connection, call.table)
+    adapter: Any = None if call.connect else _idle(call.connection, call)
     try:
         with lock as ticket:
             result: object = ticket
             if call.connect:
                 connection = borrower.take(call.connect)
-                adapter, result = _idle(connection, call.table), (connection, ticket)
+                adapter, result = _idle(connection, call), (connection, ticket)
                 _require_lease(ticket)
             elif not adapter.joins_late_transaction:
                 adapter.require_idle()  # Other code may have used the connection during the wait.
@@ -243,8 +267,9 @@ def _steps(lock: Lock | FakeTicket, call: _Call) -> Generator[Any]:
     borrower.give_back(None)
 
 
-def _idle(connection: object, table: str) -> Adapter:
-    adapter = adapt(connection, table)
+def _idle(connection: object, call: _Call) -> Adapter:
+    adapter = adapt(connection, call.table)
+    adapter.options = call.options
     adapter.require_idle()
     return adapter
 
@@ -305,13 +330,13 @@ def _refuse_reuse(block: _Block | _AsyncBlock) -> None:
 
 async def _async_steps(lock: Lock | FakeTicket, call: _Call) -> AsyncGenerator[Any]:
     borrower, shield = Borrower(), Shield()
-    adapter: Any = None if call.connect else await _idle_async(call.connection, call.table)
+    adapter: Any = None if call.connect else await _idle_async(call.connection, call)
     try:
         async with lock as ticket:
             result: object = ticket
             if call.connect:
                 connection = await borrower.take_async(call.connect)
-                adapter, result = await _idle_async(connection, call.table), (connection, ticket)
+                adapter, result = await _idle_async(connection, call), (connection, ticket)
                 _require_lease(ticket)
             else:
                 await adapter.require_idle()
@@ -342,8 +367,9 @@ async def _async_steps(lock: Lock | FakeTicket, call: _Call) -> AsyncGenerator[A
     shield.cancel_later()
 
 
-async def _idle_async(connection: object, table: str) -> AsyncAdapter:
-    adapter = adapt_async(connection, table)
+async def _idle_async(connection: object, call: _Call) -> AsyncAdapter:
+    adapter = adapt_async(connection, call.table)
+    adapter.options = call.options
     await adapter.require_idle()
     return adapter
 

@@ -10,7 +10,7 @@ import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from ticketing.fencing import mysql, postgresql
 from ticketing.fencing.adapters.drivers import (
@@ -38,9 +38,17 @@ from ticketing.fencing.marks import (
 from ticketing.fencing.shield import Shield
 
 
+class Options(NamedTuple):
+    """What the caller of a block has chosen."""
+
+    reread: bool | None = None
+    commit_guard: bool = True
+
+
 class Adapter(ABC):
     """A blocking connection or session."""
 
+    options = Options()
     committed = False
     """Whether the database has confirmed the commit."""
     joins_late_transaction = False
@@ -207,6 +215,7 @@ class Adapter(ABC):
 class AsyncAdapter(ABC):
     """The asyncio form of `Adapter`, which describes these members."""
 
+    options = Options()
     committed = False
 
     def __init__(self, connection: Any) -> None:

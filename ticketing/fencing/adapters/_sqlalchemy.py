@@ -100,7 +100,8 @@ class SqlAlchemy(Adapter):
             self._override.install()
         if self._is_session:
             event.listen(self.connection, "before_commit", self._refuse_session_commit, insert=True)
-            self._objects.renew(self._core)
+            if self.options.reread is not False:
+                self._objects.renew(self._core)
 
     def _has_joined(self) -> bool:
         """Whether the session has joined a transaction that it will not commit."""
@@ -232,6 +233,7 @@ class AsyncSqlAlchemy(AsyncAdapter):
     async def _run(self, step: Callable[..., None], *arguments: object) -> None:
         def call(connection: Any) -> None:
             self._blocking = self._blocking or SqlAlchemy(connection, self._table)
+            self._blocking.options = self.options
             try:
                 step(self._blocking, *arguments)
             finally:
