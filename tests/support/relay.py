@@ -9,10 +9,11 @@ import threading
 
 
 class Relay:
-    """Forwards a loopback port to the Unix socket `target`."""
+    """Forwards a loopback port to the Unix socket `target`. It calls `before_request` with what a client sends."""
 
-    def __init__(self, target):
+    def __init__(self, target, before_request=lambda _data: None):
         self.target = target
+        self._before_request = before_request
         self.trips = 0
         self.links = set()
         self.holding = threading.Event()
@@ -61,6 +62,8 @@ class Relay:
                         self._trap, resumed = None, self._resumed
                         self.holding.set()
                         resumed.wait()
+                    if side == "request":
+                        self._before_request(data)
                     sink.sendall(data)
             # The other direction may still hold the server's last message.
             _shut_down(sink)
