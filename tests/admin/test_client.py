@@ -10,9 +10,10 @@ import time
 
 import pytest
 
+from tests.support.certificates import make_authority
 from tests.support.client_steps import slow_name_server
 from tests.support.fake_admin import TOKEN, error, running
-from ticketing.admin.client import AdminAccess, call, fetch_statuses, operator, require_any
+from ticketing.admin.client import AdminAccess, AdminClient, call, fetch_statuses, operator, require_any
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import LeaderClient
 from ticketing.config.directory.create import plan_cluster, write_cluster
@@ -114,6 +115,29 @@ def test_tls_accepts_only_the_configured_ca(tmp_path):
     ):
         error = reply(server_tls, mode).error
         assert (error.code, "TLS failed" in str(error)) == ("tls", True)
+
+
+async def test_a_running_client_follows_its_ca_file(tmp_path):
+    old, new = (make_authority(tmp_path / name) for name in ("old", "new"))
+    ca = tmp_path / "ca.pem"
+    ca.write_text(old.ca.read_text())
+
+    async def accepts(issuer):
+        files, context = issuer.issue("node", "127.0.0.1"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(files.certificate, files.key)
+        with raw_server(
+            b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{}", context
+        ) as node:
+            return (await client.reply(*node.nodes[0], "/", timeout_s=10)).error is None
+
+    async with AdminClient(AdminAccess((), TOKEN, str(ca))) as client:
+        assert (await accepts(old), await accepts(new)) == (True, False)
+        ca.unlink()
+        assert (await accepts(old), await accepts(new)) == (True, False)
+        ca.write_text(new.ca.read_text()[:100])  # A copy is under way.
+        assert (await accepts(old), await accepts(new)) == (True, False)
+        ca.write_text(new.ca.read_text())
+        assert (await accepts(old), await accepts(new)) == (False, True)
 
 
 def test_proxy_variables_are_ignored(admin, monkeypatch):

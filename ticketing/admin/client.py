@@ -32,6 +32,7 @@ from ticketing.admin.errors import (
     tls_reason,
 )
 from ticketing.admin.transport import ConnectFailedError, NotHttpError, Pool, Response
+from ticketing.admin.trust import Trust
 from ticketing.advice import Prose, joined, prose_of
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import AdminSettings
@@ -128,7 +129,7 @@ class AdminClient:
             "Ticketing-Operator": operator(),
         }
         self._pool = Pool(
-            _tls_context(access.tls),
+            None if access.tls == "off" else Trust(access.tls).context,
             lambda: headers | ({"Authorization": f"Bearer {self.token}"} if self.token else {}),
         )
 
@@ -420,18 +421,3 @@ def _connect_reason(error: BaseException | None) -> str:
     return (
         os.strerror(error.errno).lower() if isinstance(error, OSError) and error.errno else "cannot connect"
     )
-
-
-def _tls_context(mode: str) -> ssl.SSLContext | None:
-    if mode == "off":
-        return None
-    ca_file = None if mode in ("system-roots", "insecure-skip-verify") else mode
-    try:
-        context = ssl.create_default_context(cafile=ca_file)
-    except OSError as error:
-        reason = tls_reason(error) if isinstance(error, ssl.SSLError) else str(error.strerror).lower()
-        raise AdminError("tls", f"cannot use the CA file {mode}: {reason}") from None
-    if mode == "insecure-skip-verify":
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-    return context

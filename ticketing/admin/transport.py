@@ -116,8 +116,10 @@ class Response:
 class Pool:
     """The connections of one `AdminClient`, for one event loop."""
 
-    def __init__(self, tls: ssl.SSLContext | None, headers: Callable[[], Mapping[str, str]]) -> None:
-        """`headers` is called for each request."""
+    def __init__(
+        self, tls: Callable[[], ssl.SSLContext] | None, headers: Callable[[], Mapping[str, str]]
+    ) -> None:
+        """`tls` is called for each new connection, and `headers` for each request."""
         self._tls = tls
         self._headers = headers
         self._slots: dict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(CONNECTIONS_MAX))
@@ -202,8 +204,9 @@ class Pool:
         return None
 
     async def _connect(self, address: str) -> Connection:
+        tls = self._tls() if self._tls else None
         try:
-            connection = Connection(*await names.open_connection(*parse_address(address), self._tls))
+            connection = Connection(*await names.open_connection(*parse_address(address), tls))
         except OSError as error:
             raise ConnectFailedError from error
         self._open.add(connection)

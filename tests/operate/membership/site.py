@@ -219,7 +219,7 @@ class Site:
                 lambda old, new: self._step(f"move {old.name.lstrip('.')[:6]}", rename(old, new)),
             )
             for name, fake in {
-                "admin.client._tls_context": lambda _: None,
+                "admin.client.Trust": lambda _: SimpleNamespace(context=None),
                 "admin.client.AdminClient.call_all": _call_all,
                 "admin.client.run_blocking": _run_blocking,
                 "admin.leader.run_blocking": _run_blocking,

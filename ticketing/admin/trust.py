@@ -1,0 +1,38 @@
+"""The certificates that an admin client trusts."""
+
+from __future__ import annotations
+
+import ssl
+from contextlib import suppress
+from pathlib import Path
+
+from ticketing.admin.errors import AdminError, tls_reason
+
+
+class Trust:
+    """A TLS context that follows its CA file, so that a long command such as `top` outlives a rotation."""
+
+    def __init__(self, mode: str) -> None:
+        """`mode` is a TLS mode other than `off`. Raise `AdminError` if it names an unusable CA file."""
+        self._file = None if mode in ("system-roots", "insecure-skip-verify") else mode
+        try:
+            self._loaded = self._read()
+            self._context = ssl.create_default_context(cafile=self._file)
+        except OSError as error:
+            reason = tls_reason(error) if isinstance(error, ssl.SSLError) else str(error.strerror).lower()
+            raise AdminError("tls", f"cannot use the CA file {mode}: {reason}") from None
+        if mode == "insecure-skip-verify":
+            self._context.check_hostname = False
+            self._context.verify_mode = ssl.CERT_NONE
+
+    def context(self) -> ssl.SSLContext:
+        """Return the context for a new connection."""
+        with suppress(OSError):  # The last good CA stays while the file is being replaced.
+            if (content := self._read()) != self._loaded:
+                self._context = ssl.create_default_context(cafile=self._file)
+                self._loaded = content
+        return self._context
+
+    def _read(self) -> bytes:
+        # A pipe can be read only once, so it is left to OpenSSL.
+        return Path(self._file).read_bytes() if self._file and Path(self._file).is_file() else b""
