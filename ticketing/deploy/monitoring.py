@@ -26,7 +26,7 @@ def monitoring_files(
         )
     files = {
         "ticketing.rules.yml": render("ticketing.rules.yml", job=job, runbooks=runbooks or RUNBOOKS),
-        "grafana-dashboard.json": render("grafana-dashboard.json", job=job),
+        "grafana-dashboard.json": _dashboard(job, len(cluster.specs)),
     }
     scrape = render("prometheus.yml", job=job, targets=json.dumps([spec.admin for spec in cluster.specs]))
     settings = [node.settings for node in cluster.nodes.values()]
@@ -37,3 +37,16 @@ def monitoring_files(
         files["read-only-token"] = token()
         scrape += "    authorization: {credentials_file: read-only-token}\n"
     return {"prometheus.yml": scrape} | files
+
+
+def _dashboard(job: str, nodes: int) -> str:
+    """Return the dashboard. A tile is green only at the best value that a cluster of this size can have."""
+    majority = nodes // 2 + 1
+    return render(
+        "grafana-dashboard.json",
+        job=job,
+        nodes=nodes,
+        majority=majority,
+        full_redundancy=nodes - majority,
+        some_redundancy=min(1, nodes - majority),
+    )
