@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import shutil
 import socket
+import subprocess
 from pathlib import Path
 
 import pytest
+
+from tests.support.own_network import shared_network
+
+_INSTALLER = Path(__file__).parents[2] / ".ci/install-runtime"
+_INSTALL_S = 600
+_SERVERS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "ticketing-tests")
+"""Outside the checkout, so that all clones share one installation."""
 
 _FAKETIME = (
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1",
@@ -22,6 +31,27 @@ def missing(what: str) -> None:
     if os.environ.get("TICKETING_TESTS_COMPLETE"):
         pytest.fail(what)
     pytest.skip(what)
+
+
+def conda_program(server: str, program: str) -> Path:
+    """Return a program of a server that `.ci/install-runtime` knows, such as "mysql-8.4". The first use installs it."""
+    prefix = _SERVERS / server
+    complete = prefix / ".installed"
+    _SERVERS.mkdir(parents=True, exist_ok=True)
+    with (_SERVERS / f"{server}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not complete.exists():
+            if shutil.which("micromamba") is None:  # Optional in CI too.
+                pytest.skip(f"{server} comes from conda-forge: put micromamba on PATH")
+            shutil.rmtree(prefix, ignore_errors=True)
+            with shared_network():
+                done = subprocess.run(
+                    [_INSTALLER, prefix], capture_output=True, text=True, timeout=_INSTALL_S, check=False
+                )
+            if done.returncode:
+                missing(done.stderr)
+            complete.touch()
+    return prefix / "bin" / program
 
 
 def need_namespaces() -> None:

@@ -35,6 +35,31 @@ default_pool_size = 2
 server_round_robin = 1
 ignore_startup_parameters = extra_float_digits
 """
+_PGPOOL = """
+backend_clustering_mode = 'streaming_replication'
+backend_hostname0 = '{primary}'
+backend_port0 = 5432
+backend_weight0 = 0
+backend_hostname1 = '{folder}'
+backend_port1 = 5432
+backend_weight1 = 1
+sr_check_user = '{user}'
+sr_check_period = 0
+failover_on_backend_error = off
+connection_cache = off
+num_init_children = 8
+pool_passwd = ''
+listen_addresses = ''
+pcp_listen_addresses = ''
+port = 9999
+# Version 4.4 renamed the first of these two.
+socket_dir = '{folder}'
+unix_socket_directories = '{folder}'
+pcp_socket_dir = '{folder}'
+wd_ipc_socket_dir = '{folder}'
+logdir = '{folder}'
+pid_file_name = '{folder}/pgpool.pid'
+"""
 
 
 def binaries() -> Path | None:
@@ -70,10 +95,17 @@ class Postgres:
     def start(self) -> None:
         data = self.folder / "data"
         self._run("initdb", "-D", data, "-U", USER, "-A", "trust", "-E", "UTF8", "--no-sync", "--no-locale")
-        options = ["-c", "listen_addresses=", "-c", "fsync=off", "-c", f"max_connections={self._connections}"]
-        with (self.folder / "log").open("wb") as log:
-            self._process = subprocess.Popen(
-                [self._bin / "postgres", "-D", data, "-k", self.folder, *options],
+        self._serve()
+
+    def _serve(self, *options: str) -> None:
+        options += ("--listen_addresses=", "--fsync=off", f"--max_connections={self._connections}")
+        self._process = self._spawn(self._bin / "postgres", "-D", "data", "-k", self.folder, *options)
+        self._wait_for(self._process, "PostgreSQL", 5432)
+
+    def _spawn(self, *command: str | Path) -> subprocess.Popen[bytes]:
+        with (self.folder / "log").open("ab") as log:
+            return subprocess.Popen(
+                command,
                 stdout=log,
                 stderr=log,
                 cwd=self.folder,
@@ -82,10 +114,12 @@ class Postgres:
                 group=self._user.pw_gid if self._user else None,
                 extra_groups=[] if self._user else None,
             )
+
+    def _wait_for(self, process: subprocess.Popen[bytes], name: str, port: int) -> None:
         deadline = time.monotonic() + START_S
-        while not self._answers():
-            if self._process.poll() is not None or time.monotonic() > deadline:
-                raise RuntimeError(f"PostgreSQL did not start:\n{(self.folder / 'log').read_text()}")
+        while not self._answers(port):
+            if process.poll() is not None or time.monotonic() > deadline:
+                raise RuntimeError(f"{name} did not start:\n{(self.folder / 'log').read_text()}")
             time.sleep(0.02)
 
     def stop(self) -> None:
@@ -127,7 +161,42 @@ class Postgres:
             finally:
                 process.kill()
 
-    def _answers(self, port: int = 5432) -> bool:
+    @contextmanager
+    def replica(self, lag_ms: int = 0) -> Iterator[Postgres]:
+        """Yield a streaming replica that starts with the current data, and shows each later commit after `lag_ms`."""
+        replica = Postgres(self._bin, self._connections)
+        try:
+            copy = ["--pgdata=data", "--write-recovery-conf", "--no-sync", "--checkpoint=fast"]
+            replica._run("pg_basebackup", "-h", self.folder, "-U", USER, *copy)
+            replica._serve(f"--recovery_min_apply_delay={lag_ms}")
+            yield replica
+        finally:
+            replica.stop()
+
+    def wait_for_replicas(self) -> None:
+        """Wait until the replicas show every commit so far."""
+        with psycopg.connect(f"host={self.folder} dbname={DATABASE} user={USER}", autocommit=True) as db:
+            position = db.execute("SELECT pg_current_wal_flush_lsn()").fetchone()
+            query = "SELECT bool_and(coalesce(replay_lsn >= %s, false)) FROM pg_stat_replication"
+            until_sync(lambda: db.execute(query, position).fetchone() == (True,), "the replicas catch up")
+
+    @contextmanager
+    def pgpool(self) -> Iterator[Path]:
+        """Yield the socket of a Pgpool-II that sends a new replica every read that its default rules allow."""
+        program = shutil.which("pgpool") or shutil.which("/usr/sbin/pgpool")
+        if program is None:
+            missing("Pgpool-II is not installed (Debian: apt-get install pgpool2)")
+        with self.replica() as replica:
+            settings = replica.folder / "pgpool.conf"
+            settings.write_text(_PGPOOL.format(primary=self.folder, folder=replica.folder, user=USER))
+            with replica._spawn(str(program), "-n", "-f", settings, "-F", os.devnull) as process:
+                try:
+                    replica._wait_for(process, "Pgpool-II", 9999)
+                    yield replica.folder / ".s.PGSQL.9999"
+                finally:
+                    process.send_signal(signal.SIGINT)  # SIGKILL would leave its children running.
+
+    def _answers(self, port: int) -> bool:
         command = [str(self._bin / "pg_isready"), "-q", "-h", str(self.folder), "-p", str(port)]
         command += ["-U", USER, "-d", DATABASE]
         return subprocess.run(command, check=False).returncode == 0
