@@ -21,6 +21,8 @@ from ticketing.client import (
     Lost,
     Mutex,
     NotConnected,
+    Once,
+    OnceResult,
     QueueFull,
     ServerBusy,
     Ticket,
@@ -29,6 +31,7 @@ from ticketing.client import (
     TicketErrorKind,
     Unavailable,
     Unsupported,
+    key_of,
 )
 
 __all__ = [
@@ -52,6 +55,8 @@ __all__ = [
     "Lost",
     "Mutex",
     "NotConnected",
+    "Once",
+    "OnceResult",
     "QueueFull",
     "ServerBusy",
     "Ticket",
@@ -60,4 +65,5 @@ __all__ = [
     "TicketErrorKind",
     "Unavailable",
     "Unsupported",
+    "key_of",
 ]

@@ -30,6 +30,8 @@ if TYPE_CHECKING:
         Lost,
         Mutex,
         NotConnected,
+        Once,
+        OnceResult,
         QueueFull,
         ServerBusy,
         Ticket,
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
         TicketErrorKind,
         Unavailable,
         Unsupported,
+        key_of,
     )
 
 __version__ = "1.6.0"
@@ -63,6 +66,8 @@ __all__ = [
     "Lost",
     "Mutex",
     "NotConnected",
+    "Once",
+    "OnceResult",
     "QueueFull",
     "ServerBusy",
     "Ticket",
@@ -72,6 +77,7 @@ __all__ = [
     "Unavailable",
     "Unsupported",
     "__version__",
+    "key_of",
 ]
 
 

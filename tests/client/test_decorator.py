@@ -6,8 +6,11 @@ import contextlib
 import functools
 import sys
 
+import dramatiq
 import pytest
 from celery import Celery
+from dramatiq.brokers.stub import StubBroker
+from huey import MemoryHuey
 
 from ticketing import InvalidInputError, TicketBroker
 
@@ -128,3 +131,20 @@ def test_lock_above_a_celery_task_is_refused(broker):
 
     with pytest.raises(InvalidInputError, match=r"below `@app\.task`"):
         broker.lock("key")(task)
+    with pytest.raises(InvalidInputError, match=r"put `@broker\.once.* below `@app\.task`"):
+        broker.once("key", hold=5)(task)
+
+
+@pytest.mark.parametrize("framework", ["huey", "dramatiq"])
+def test_lock_above_another_task_object_warns_and_still_locks_the_call(threaded, broker, caplog, framework):
+    def report():
+        pass
+
+    task = MemoryHuey().task() if framework == "huey" else dramatiq.actor(broker=StubBroker())
+    registered = task(broker.lock("below")(report))
+    assert not caplog.records
+    broker.lock("above")(registered)()
+    (message,) = caplog.messages
+    assert "report" in message
+    assert "put it below" in message
+    assert threaded.server.log[0].key == b"above"

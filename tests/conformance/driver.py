@@ -12,9 +12,18 @@ import threading
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
-from ticketing.client import BrokerClosed, InvalidInputError, KeyState, Ticket, TicketBroker, TicketError
+from ticketing.client import (
+    BrokerClosed,
+    InvalidInputError,
+    KeyState,
+    OnceResult,
+    Ticket,
+    TicketBroker,
+    TicketError,
+)
 
 LINE_BYTES = 1024 * 1024
 SERVING = "call"
@@ -28,7 +37,7 @@ class UnknownCallError(Exception):
 
 
 class WorkError(BrokerClosed):
-    """The work of an election was asked to fail. Its type is one that a shutdown causes too."""
+    """The work of an election or a job was asked to fail. Its type is one that a shutdown causes too."""
 
 
 class Term:
@@ -58,6 +67,15 @@ def event_hook(kind: str) -> Callable[[object], None]:
         time.sleep(pauses.pop() if pauses else 0)
 
     return hook
+
+
+async def in_own_thread(function: Callable[..., Any], *arguments: object) -> Any:
+    """Like `asyncio.to_thread`, whose few threads would delay a call behind work that has not ended."""
+    pool = ThreadPoolExecutor(1)
+    try:
+        return await asyncio.wrap_future(pool.submit(function, *arguments))
+    finally:
+        pool.shutdown(wait=False)
 
 
 def seconds(milliseconds: int) -> int | float:
@@ -133,6 +151,8 @@ class Driver:
         """The terms of each election that no `term` call has reported."""
         self._terms: dict[int, Term] = {}
         self._running_terms: set[Term] = set()
+        self._runs: dict[int, tuple[Future[bool], asyncio.Task[OnceResult[None]]]] = {}
+        """For each `once`: whether its work must fail, and the library's call."""
         self._dropped: set[int] = set()
         self._handlers: dict[str, Callable[[Call], Awaitable[dict[str, Any]]]] = {
             "connect": self._connect,
@@ -156,6 +176,8 @@ class Driver:
             "term": self._term,
             "wait_stop": self._wait_stop,
             "finish": self._finish,
+            "once": self._once,
+            "end_once": self._end_once,
             "leave": self._leave,
             "tasks": self._tasks,
         }
@@ -351,6 +373,45 @@ class Driver:
         self._terms[call["term"]].fails.set_result(call["fail"])
         return {}
 
+    async def _once(self, call: Call) -> dict[str, Any]:
+        lease = {"lease": seconds(call["lease_ms"])} if call.get("lease_ms") is not None else {}
+        job = self._broker(call).once(call["key"], hold=seconds(call["hold_ms"]), **lease)
+        token: Future[int] = Future()
+        fails: Future[bool] = Future()
+
+        def work_sync(ticket: Ticket) -> None:
+            token.set_result(ticket.token)
+            if fails.result():
+                raise WorkError("the work failed")
+
+        async def work(ticket: Ticket) -> None:
+            token.set_result(ticket.token)
+            if await asyncio.wrap_future(fails):
+                raise WorkError("the work failed")
+
+        blocking = call["broker"] in self._blocking
+        run = asyncio.create_task(
+            in_own_thread(job.run_sync, work_sync) if blocking else job.run(work), name=SERVING
+        )
+        self._runs[call["id"]] = fails, run
+        try:
+            await asyncio.wait([run, asyncio.wrap_future(token)], return_when=asyncio.FIRST_COMPLETED)
+        except asyncio.CancelledError:
+            run.cancel()
+            await asyncio.wait([run])
+            raise
+        if token.done():
+            return {"ran": True, "token": str(token.result())}
+        del self._runs[call["id"]]
+        return {"ran": run.result().ran}
+
+    async def _end_once(self, call: Call) -> dict[str, Any]:
+        fails, run = self._runs.pop(call["once"])
+        fails.set_result(call["fail"])
+        if not await run:
+            raise UnknownCallError("the library reported a skip after its work had run")
+        return {}
+
     async def _leave(self, call: Call) -> dict[str, Any]:
         self._broker(call)
         del self._brokers[call["broker"]]
@@ -368,6 +429,10 @@ class Driver:
         await asyncio.gather(*(broker.aclose() for broker in self._brokers.values()))
         for term in self._running_terms:
             term.fails.set_result(False)
+        for fails, _ in self._runs.values():
+            if not fails.done():
+                fails.set_result(False)
+        await asyncio.gather(*(run for _, run in self._runs.values()), return_exceptions=True)
         calls = list(self._calls.values())
         if calls:
             await asyncio.wait(calls, timeout=1)

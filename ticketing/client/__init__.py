@@ -24,6 +24,8 @@ from ticketing.client.fake_ticket import FakeTicket
 from ticketing.client.key_state import Holder, KeyState
 from ticketing.client.lock import Lock
 from ticketing.client.mutex import Mutex
+from ticketing.client.once import Once, OnceResult
+from ticketing.client.options.keys import key_of
 from ticketing.client.system.name_conflict import check_name_conflict
 from ticketing.client.telemetry import Counters, Event, EventKind
 from ticketing.client.ticket import Lost, Ticket
@@ -49,6 +51,8 @@ __all__ = [
     "Lost",
     "Mutex",
     "NotConnected",
+    "Once",
+    "OnceResult",
     "QueueFull",
     "ServerBusy",
     "Ticket",
@@ -57,6 +61,7 @@ __all__ = [
     "TicketErrorKind",
     "Unavailable",
     "Unsupported",
+    "key_of",
 ]
 
 check_name_conflict()

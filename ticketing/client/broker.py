@@ -33,6 +33,7 @@ from ticketing.client.net.domain import DomainTracker
 from ticketing.client.net.reasons import CloseReason, LookupPending
 from ticketing.client.net.requests import Acquire, Extension
 from ticketing.client.net.retries import RETRY_NS
+from ticketing.client.once import Once
 from ticketing.client.options import arguments
 from ticketing.client.options import tls as tls_modes
 from ticketing.client.options.access import ClusterAccess, ConfigFile, Configured
@@ -359,7 +360,7 @@ class TicketBroker:
             options = replace(options, on_retry=on_retry)
         if note != "":
             options = replace(options, note=arguments.note_text(note))
-        return Lock(self._get_runtime, keys, options)
+        return Lock(self._get_runtime, keys, options, self._settings.logger)
 
     def mutex(
         self,
@@ -380,6 +381,37 @@ class TicketBroker:
         options: dict[str, Any] = {"auto_extend": auto_extend, "note": note, "max_waiting": max_waiting}
         new_lock = partial(self.lock, key, lease=lease, reentrant=reentrant, **options)
         return Mutex(key, new_lock, self.inspect_sync, wait, reentrant)
+
+    def once(
+        self,
+        key: str | Callable[..., str],
+        *,
+        hold: Seconds,
+        lease: Seconds = 30,
+        auto_extend: bool | Seconds = True,
+    ) -> Once:
+        """Return a decorator for a job that every host schedules, and that only the first of them should run.
+
+        Of the calls that start within `hold` of the first, at most one runs, even if its work fails or its process
+        dies. A call also skips while the previous run continues. Neither the caller nor a drain waits for the hold.
+
+        An outage is never a skip. The call asks again for half of the hold, and then raises an error that is marked
+        `unavailable`. After an outage, only calls within half of the hold are certain to run at most once.
+
+        Args:
+            key: The job's key, as for `lock`. The call also takes `key_of("", key + "~once")` for the hold.
+            hold: Seconds, 1 to 250. Make it at least twice the time between the first and the last host's call,
+                and a few seconds less than the time until the next scheduled run.
+            lease: Seconds that the job's key stays locked if this process dies, 1 to 250, rounded up.
+            auto_extend: Extend that lease while the work runs. A duration stops extending after that time.
+
+        Raises:
+            InvalidInputError: An argument is out of range.
+
+        """
+        hold_ns = arguments.hold_ns(hold)
+        options = self.lock(key, wait=0, lease=lease, auto_extend=auto_extend, confirm_release=False)._options
+        return Once(self._get_runtime, key, hold_ns, options, self._settings.logger)
 
     async def lead(
         self, key: str, work: Callable[[Ticket], Awaitable[T]], *, lease: Seconds = 30, note: str = ""

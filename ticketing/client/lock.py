@@ -16,7 +16,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any, NoReturn, TypeVar, cast
 
-from ticketing.client.blocks.decorator import Keys, decorate, is_async
+from ticketing.client.blocks.decorator import Keys, KeysFor, decorate, finished, finished_sync, is_async
 from ticketing.client.blocks.loss_watcher import LossWatcher
 from ticketing.client.blocks.open_blocks import Block, OpenBlocks, calling_frame, report_loss
 from ticketing.client.calls.limited_call import LimitedCall
@@ -29,6 +29,7 @@ from ticketing.client.system.with_statement import (
     explicit_exit,
     guarded_exit,
 )
+from ticketing.client.telemetry import ClientLogger
 from ticketing.client.ticket import Ticket, note_origin
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -89,11 +90,16 @@ class Lock:
         If none of these applies, the call is refused, because it could release another caller's lock.
     """
 
-    def __init__(self, get_runtime: GetRuntime, keys: Keys, options: LockOptions) -> None:
+    def __init__(
+        self, get_runtime: GetRuntime, keys: Keys, options: LockOptions, logger: ClientLogger | None = None
+    ) -> None:
         self._get_runtime = get_runtime
         self._keys = keys
         self._options = options
-        self._new_call = LimitedCall if options.max_waiting else LockCall
+        self._logger = logger
+        self._new_call: Callable[..., LockCall | LimitedCall] = (
+            LimitedCall if options.max_waiting else LockCall
+        )
         self._blocks = OpenBlocks()
 
     def __repr__(self) -> str:
@@ -242,15 +248,33 @@ class Lock:
     def __call__(self, function: F) -> F:
         """Decorate a function or coroutine function so that each call holds the lock.
 
+        Put it below a task queue's or scheduler's decorator, because a worker calls what that decorator received.
+        Wrapping a Celery task is refused, and wrapping another queue's task object logs a warning.
+
+        If the arguments make a format string's key too long or put a space in it, `key_of` makes it valid. The prefix
+        is the text before the first field. Such a call is refused if a field can print differently in another
+        process, as an object's address, a set or a dictionary can.
+
         Raises:
             InvalidInputError: The function is a generator or a class. A call raises it too if it returns work that
                 would continue without the lock, such as a generator, a coroutine or an unfinished future.
 
         """
-        locked = decorate(function, self._keys, lambda keys: Lock(self._get_runtime, keys, self._options))
+        locked = decorate(function, self._keys, self._wrap, "@broker.lock(KEY)", self._logger)
         if self._options.cancel_on_loss and not is_async(function):
             _refuse_cancel_on_loss()
         return cast("F", locked)
+
+    def _wrap(self, function: Any, keys_for: KeysFor) -> Callable[..., Any]:
+        async def locked_async(*args: Any, **kwargs: Any) -> Any:
+            async with Lock(self._get_runtime, keys_for(args, kwargs), self._options):
+                return finished(function, await function(*args, **kwargs))
+
+        def locked(*args: Any, **kwargs: Any) -> Any:
+            with Lock(self._get_runtime, keys_for(args, kwargs), self._options):
+                return finished_sync(function, function(*args, **kwargs))
+
+        return locked_async if is_async(function) else locked
 
 
 def _refuse_cancel_on_loss() -> NoReturn:

@@ -1,4 +1,4 @@
-"""A `Lock` as a decorator. The function runs under its lock or is refused: no work may outlast the call."""
+"""A `Lock` or `Once` as a decorator. The function runs under its lock or is refused: no work may outlast the call."""
 
 from __future__ import annotations
 
@@ -7,55 +7,76 @@ import concurrent.futures
 import contextlib
 import functools
 import inspect
-import re
-import string
-import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterable
-from typing import Any
+from typing import Any, TypeVar
 
+from ticketing.client.blocks.key_template import key_template
 from ticketing.client.errors import InvalidInputError
 from ticketing.client.options import arguments
+from ticketing.client.telemetry import ClientLogger
 
+T = TypeVar("T")
 Key = str | Callable[..., str]
 Keys = tuple[Key, ...] | Callable[..., Iterable[str]]
+KeysFor = Callable[[tuple[Any, ...], dict[str, Any]], tuple[str, ...]]
+"""Returns the keys for the positional and keyword arguments of a call."""
 
 _FUTURES = (asyncio.Future, concurrent.futures.Future)
 _LAZY = (AsyncGenerator, map, filter, contextlib._GeneratorContextManagerBase)
 """Like coroutines and generators, these results run their code only when the caller uses them."""
+_TASK_METHODS = ("call_local", "send_with_options", "kiq", "defer_async")
+"""Public methods of the task objects of Huey, Dramatiq, Taskiq and Procrastinate."""
 
 
-def decorate(function: Any, keys: Keys, new_lock: Callable[[tuple[str, ...]], Any]) -> Any:
-    """Wrap `function` so that each call holds `new_lock` of the keys that its arguments give."""
+def decorate(
+    function: Any,
+    keys: Keys,
+    wrap: Callable[[Any, KeysFor], Callable[..., Any]],
+    usage: str,
+    logger: ClientLogger | None,
+) -> Any:
+    """Check `function`, and return the wrapper that `wrap` builds. Messages call the decorator `usage`."""
     if isinstance(function, staticmethod | classmethod):
-        return type(function)(decorate(function.__func__, keys, new_lock))
+        return type(function)(decorate(function.__func__, keys, wrap, usage, logger))
     if inspect.isclass(function) or not callable(function):
-        raise _refusal(
-            function, f"cannot decorate {function!r:.80}; put `@broker.lock(KEY)` directly above a `def`"
+        raise _refusal(function, f"cannot decorate {function!r:.80}; put `{usage}` directly above a `def`")
+    if not inspect.isroutine(function):
+        _check_task_object(function, usage, logger)
+    _refuse_generator(function)
+    parts = [] if callable(keys) else [key if callable(key) else key_template(key, function) for key in keys]
+
+    def keys_for(args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[str, ...]:
+        found = keys(*args, **kwargs) if callable(keys) else [part(*args, **kwargs) for part in parts]
+        return arguments.key_set(found)
+
+    return functools.wraps(function)(wrap(function, keys_for))
+
+
+def _check_task_object(task: object, usage: str, logger: ClientLogger | None) -> None:
+    """A worker calls the registered task, so it never reaches a wrapper around it."""
+    if callable(getattr(task, "apply_async", None)):
+        raise _refusal(task, f"a Celery task would run without the lock; put `{usage}` below `@app.task`")
+    # Only a warning, because a program may mean to lock the call that enqueues the task.
+    if logger is not None and any(hasattr(type(task), name) for name in _TASK_METHODS):
+        logger.logger.warning(  # directly, so that an import starts no thread before its worker forks
+            "`%s` wraps the task object %.160r, so a worker runs the task without the lock; "
+            "put it below the framework's decorator",
+            usage,
+            getattr(task, "func", task),
         )
-    # A worker calls the registered task, so it would never reach a wrapper around it.
-    if not inspect.isroutine(function) and callable(getattr(function, "apply_async", None)):
-        raise _refusal(
-            function, "a Celery task would run without the lock; put `@broker.lock(KEY)` below `@app.task`"
-        )
+
+
+def check_work(work: object) -> None:
+    """Refuse work that cannot run under a lock, before anything is sent."""
+    arguments.check_callback("work", work, required=True)
+    _refuse_generator(work)
+
+
+def _refuse_generator(function: object) -> None:
     if any(_has_body(function, test) for test in (inspect.isgeneratorfunction, inspect.isasyncgenfunction)):
         raise _refusal(
             function, "a generator would run after the lock is released; use a `with` block inside it"
         )
-    parts = [] if callable(keys) else [key if callable(key) else _key_template(key, function) for key in keys]
-
-    def lock_for(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        found = keys(*args, **kwargs) if callable(keys) else [part(*args, **kwargs) for part in parts]
-        return new_lock(arguments.key_set(found))
-
-    async def locked_async(*args: Any, **kwargs: Any) -> Any:
-        async with lock_for(args, kwargs):
-            return _finished(function, await function(*args, **kwargs), _LAZY)
-
-    def locked(*args: Any, **kwargs: Any) -> Any:
-        with lock_for(args, kwargs):
-            return _finished(function, function(*args, **kwargs), (*_LAZY, Awaitable))
-
-    return functools.wraps(function)(locked_async if is_async(function) else locked)
 
 
 def is_async(function: Any) -> bool:
@@ -68,7 +89,12 @@ def _has_body(function: Any, test: Callable[[object], bool]) -> bool:
     return any(map(test, (function, inspect.unwrap(function), type(function).__call__)))
 
 
-def _finished(function: object, result: object, lazy: tuple[type, ...]) -> object:
+def finished_sync(function: object, result: T) -> T:
+    """Like `finished`, for a blocking function, whose result nobody awaits under the lock."""
+    return finished(function, result, (*_LAZY, Awaitable))
+
+
+def finished(function: object, result: T, lazy: tuple[type, ...] = _LAZY) -> T:
     """Return the result, unless it stands for work that is still to come. Stop that work where possible."""
     if isinstance(result, _FUTURES):
         if result.done():
@@ -88,28 +114,3 @@ def _finished(function: object, result: object, lazy: tuple[type, ...]) -> objec
 
 def _refusal(function: object, problem: str) -> InvalidInputError:
     return arguments.invalid("function", function, "a function or coroutine function", problem)
-
-
-def _key_template(template: str, function: Callable[..., object]) -> Callable[..., str]:
-    """Return a function that formats the key from the arguments of a call. Unknown fields are refused now."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        # An annotation may name something that is not defined yet, such as the method's own class.
-        signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
-    else:
-        signature = inspect.signature(function)
-    allowed = f"a format string whose fields are among ({', '.join(signature.parameters)})"
-    try:
-        fields = [field for _, field, _, _ in string.Formatter().parse(template) if field is not None]
-    except (TypeError, ValueError) as error:
-        raise arguments.invalid("key", template, allowed, f"{error}: {template!r}") from None
-    if any(re.split(r"[.\[]", field)[0] not in signature.parameters for field in fields):
-        raise arguments.invalid("key", template, allowed, f"expected {allowed}, not {template!r}")
-
-    def key_for(*args: object, **kwargs: object) -> str:
-        bound = signature.bind(*args, **kwargs)
-        bound.apply_defaults()
-        return template.format_map(bound.arguments)
-
-    return key_for

@@ -47,12 +47,12 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple, NoReturn, TypeVar, cast
 
+from ticketing.client.calls.failures import TEMPORARY
 from ticketing.client.calls.interruptions import Interruptions, of_work
 from ticketing.client.errors import (
     BrokerClosed,
     IndeterminateCancelledError,
     TicketError,
-    TicketErrorKind,
     caused_by_closing,
 )
 from ticketing.client.net.connection import jitter
@@ -68,7 +68,6 @@ T = TypeVar("T")
 
 PAUSE_S = 0.5
 """The pause after a refusal, before jitter."""
-_TEMPORARY = (TicketErrorKind.BUSY, TicketErrorKind.INDETERMINATE, TicketErrorKind.INSUFFICIENT_LEASE)
 
 
 class _Outcome(NamedTuple):
@@ -149,7 +148,7 @@ def lead_sync(
 
 def _pause_after(error: TicketError, runtime: Runtime) -> float:
     """Return how long to wait before the next request, or raise an error that waiting does not cure."""
-    if error.kind not in _TEMPORARY:
+    if error.kind not in TEMPORARY:
         raise error
     if runtime.refusing or caused_by_closing(error):
         raise BrokerClosed("the election ended, because the broker is closed") from None

@@ -52,6 +52,8 @@ from ticketing.protocol.frames import (
 from ticketing.protocol.handshake import PROTOCOL
 from ticketing.units import SECOND
 
+TEMPORARY = (TicketErrorKind.BUSY, TicketErrorKind.INDETERMINATE, TicketErrorKind.INSUFFICIENT_LEASE)
+"""Besides an outage, the failures that asking again can cure."""
 _OUTAGE_ADVICE = "retry later, and check " + cmd.STATUS
 
 

@@ -286,13 +286,14 @@ class LockCall:
         assert self._options.on_retry is not None
         self._options.on_retry(error)
 
-    def _report_failure(self, error: BaseException) -> None:
+    def _report_failure(self, error: BaseException, claim: Claim | None = None) -> None:
         """Report the end of the call, once. The caller's thread and the loop may both notice it."""
         note_caller(error)
         self._runtime.settings.note_failure(error)
-        asked_ns, self._claim.asked_ns = self._claim.asked_ns, 0
+        claim = claim or self._claim
+        asked_ns, claim.asked_ns = claim.asked_ns, 0
         if asked_ns and (events := self._runtime.settings.events) is not None:
-            events.failed(self._claim.keys, error, self._runtime.settings.clock() - asked_ns)
+            events.failed(claim.keys, error, self._runtime.settings.clock() - asked_ns)
 
     def _next_request(self, now: int, shortest_ns: int = 0) -> Acquire | None:
         """Build a request for the rest of the wait, or for as much as the wire allows. None if it is over."""

@@ -214,6 +214,17 @@ def lease_seconds(value: Seconds, *, new_grant: bool = False) -> int:
     return seconds
 
 
+def hold_ns(value: Seconds) -> int:
+    """Validate the hold of `once`, which becomes a lease."""
+    amount = nanoseconds("hold", value)
+    if not LEASE_MIN * SECOND <= amount <= LEASE_MAX * SECOND:
+        advice = "it must cover only the time between the hosts' calls, not the job's run or its period"
+        raise invalid(
+            "hold", value, LEASE_RANGE, f"{value!r} is outside the range of {LEASE_RANGE}; {advice}"
+        )
+    return amount
+
+
 def budget_ns(value: Seconds, lease_s: int) -> int:
     """Validate a work budget, which must not exceed the rounded lease."""
     if type(value) is int and 0 <= value <= lease_s:

@@ -74,6 +74,7 @@ def _after_main_thread() -> None:
 
 async def _deliver_releases(runtime: Runtime) -> None:
     shared = runtime.shared
+    runtime.markers.withdraw_releases()
     if runtime.fast_path is not None and not runtime.fast_path.loop.is_running():
         runtime.fast_path.take_over_requests(final=True)
     deadline = shared.loop.time() + DRAIN_S

@@ -38,6 +38,7 @@ from typing import Any, NoReturn, TypeVar
 from ticketing.client.errors import BrokerClosed, TicketError, TicketErrorKind
 from ticketing.client.grants.auto_extend import AutoExtender
 from ticketing.client.grants.lease import LeaseState
+from ticketing.client.grants.markers import Markers
 from ticketing.client.grants.unconfirmed import UnconfirmedReleases
 from ticketing.client.net.direct import DirectPool
 from ticketing.client.net.dispatcher import Dispatcher
@@ -104,6 +105,7 @@ class Runtime:
         """The fast path's, if there is one, and the shared one. After a takeover, a lease is in both."""
         self.direct = DirectPool(self.shared)
         self.unconfirmed = UnconfirmedReleases(settings)
+        self.markers = Markers(self.shared)
         self._calls: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, int] = weakref.WeakKeyDictionary()
         domains.listeners.add(self._domain_replaced)
         running.add(self)

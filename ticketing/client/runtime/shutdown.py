@@ -192,6 +192,7 @@ async def _close(runtime: Runtime) -> None:
 async def _disconnect(runtime: Runtime, deadline: float) -> None:
     """Close the connections once the releases and cancels are answered. Fail those that are open at the deadline."""
     runtime.enter(Phase.DISCONNECTING)
+    runtime.markers.withdraw_releases()
     shared, fast = runtime.shared, runtime.last_fast_path()
     if fast is not None:
         await fast.shut_down()

@@ -1,0 +1,89 @@
+"""Keys from arbitrary text: `key_of`, and the decorators' templates."""
+
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from http import HTTPStatus
+from pathlib import PurePosixPath
+
+import pytest
+
+from tests.conformance.vectors import KEYS
+from ticketing import InvalidInputError, TicketBroker, key_of
+from ticketing.client.options.keys import marker_of
+
+
+def test_shared_vectors():
+    for case in KEYS["keys"]:
+        if case.get("error"):
+            with pytest.raises(InvalidInputError, match="prefix: expected at most 95 bytes"):
+                key_of(case["prefix"], case["name"])
+        else:
+            assert key_of(case["prefix"], case["name"]) == case["key"]
+    for case in KEYS["markers"]:
+        assert marker_of(case["key"]) == case["marker"]
+
+
+def test_lone_surrogates_stay_distinct():
+    assert key_of("a/", "\ud800").encode() != key_of("a/", "\ud801").encode()
+
+
+def test_name_must_be_text():
+    with pytest.raises(InvalidInputError, match="name: expected a str, not int"):
+        key_of("a/", 7)
+
+
+@pytest.fixture
+def locked_key(threaded):
+    def call(template, value):
+        broker.lock(template)(lambda value: None)(value)
+        return threaded.server.log[-1].key.decode()
+
+    with TicketBroker([threaded.address]) as broker:
+        yield call
+
+
+@dataclass
+class Customer:
+    id: object
+    name: str = "Acme Ltd"
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "Acme Ltd",
+        "Anna <anna@shop.example> {0x12345678}",
+        "https://shop.example/" + "a" * 120,
+        datetime(2026, 1, 1, 3, tzinfo=UTC),
+        [1, ("<", HTTPStatus.OK)],
+        PurePosixPath("my {files}"),
+        Customer(7),
+    ],
+    ids=lambda value: type(value).__name__,
+)
+def test_template_digests_the_text_after_its_prefix(locked_key, value):
+    assert locked_key("a{{/{value}/pdf", value) == key_of("a{/", f"{value}/pdf")
+
+
+@pytest.mark.parametrize("value", [7, "東京", {1}, "a" * 126], ids=range(4))
+def test_valid_key_does_not_change(locked_key, value):
+    assert locked_key("a/{value}", value) == f"a/{value}"
+
+
+@pytest.mark.parametrize("value", [object(), [object()], {"a", "b"}, {"id": 7}, Customer({"a", "b"})])
+def test_text_that_differs_between_workers_is_refused(locked_key, threaded, value):
+    with pytest.raises(InvalidInputError, match=r"key: \{value\} gives .* differ between workers"):
+        locked_key("a/{value}", value)
+    assert not threaded.server.log
+
+
+def test_only_the_named_part_of_an_argument_counts(locked_key):
+    expected = key_of("a/", "Acme Ltd")
+    assert locked_key("a/{value.name}", Customer(object())) == expected
+    assert locked_key("a/{value[id]}", {"id": "Acme Ltd"}) == expected
+
+
+@pytest.mark.parametrize("template", ["my job", "my job/{value}", "a" * 96 + "{value}", ""], ids=range(4))
+def test_unusable_prefix_is_refused_as_a_key(locked_key, template):
+    with pytest.raises(InvalidInputError, match=r"^key: "):
+        locked_key(template, "Acme Ltd")
