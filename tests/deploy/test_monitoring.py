@@ -60,6 +60,8 @@ CASES = [
     ({"stop_notice_seconds b": "_x17 600 540 stale"}, []),  # The rollout has gone on.
     ({"clock_gate_open a": "0x20"}, ["ClockCheckFailing"]),
     ({"clock_gate_open b": "0x20"}, []),  # A follower's clock does not stop grants.
+    ({"clock_source_lost b": "1x20", "clock_source_error_ratio b": "0.1x20"}, ["TimeSourceLost"]),
+    ({"clock_source_lost b": "0x16 1x3"}, []),  # chronyd has just started.
     ({"certificate_expiry_timestamp_seconds a": f"{13 * 86400}x20"}, ["CertificateExpiring"]),
     ({"certificate_fault a": "1x20"}, ["CertificateInvalid"]),
     ({"disk_fault a": "1x20"}, ["DiskFailed"]),
@@ -122,21 +124,29 @@ def test_each_alert_fires_for_its_condition_only(tmp_path):
 
 
 @pytest.mark.slow
-def test_the_alert_on_redundancy_names_its_cause(tmp_path):
+def test_alerts_quote_other_metrics(tmp_path):
     need_prometheus()
     out = deploy(init(tmp_path, ("a", "b", "c")), "monitoring", "--job", "locks")
     (group,) = yaml.safe_load((out / "ticketing.rules.yml").read_text())["groups"]
-    (rule,) = (rule for rule in group["rules"] if rule["alert"] == "TicketingNoRedundancy")
+    sentences = {
+        "NoRedundancy": "One more failure stops all grants. {} Run `ticketing status`.",
+        "TimeSourceLost": "Node a has no time source. {} Run `ticketing clock`.",
+    }
+    limited, ratio = 'redundancy_limited a cause="clock"', "clock_source_error_ratio a"
+    used = "It has used 12% of the allowed error, and a restart of chronyd would now keep it from leading."
     tests = []
-    for limited, reason in (
-        ("1x20", "Cause: clock."),
-        ("0x20", "A node is missing, and one more crash loses all locks."),
+    for kind, quoted, words in (
+        ("NoRedundancy", {limited: "1x20"}, "Cause: clock."),
+        ("NoRedundancy", {limited: "0x20"}, "A node is missing, and one more crash loses all locks."),
+        ("TimeSourceLost", {ratio: "0.12x20"}, used),
+        ("TimeSourceLost", {ratio: "1.2x20"}, "Its clock check fails."),
+        ("TimeSourceLost", {}, "Its clock check fails."),
     ):
-        values = HEALTHY | {"redundancy a": "0x20", 'redundancy_limited a cause="clock"': limited}
-        summary = f"One more failure stops all grants. {reason} Run `ticketing status`."
+        (rule,) = (rule for rule in group["rules"] if rule["alert"] == f"Ticketing{kind}")
+        values = HEALTHY | {"redundancy a": "0x20", "clock_source_lost a": "1x20"} | quoted
         alert = {
-            "exp_labels": {"severity": "critical", "job": "locks", "instance": "a"},
-            "exp_annotations": rule["annotations"] | {"summary": summary},
+            "exp_labels": rule["labels"] | {"job": "locks", "instance": "a"},
+            "exp_annotations": rule["annotations"] | {"summary": sentences[kind].format(words)},
         }
         tests.append(
             {

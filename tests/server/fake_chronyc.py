@@ -1,5 +1,12 @@
 """A scripted `chronyc`."""
 
+from ticketing.server.chrony import Checker
+
+
+def check(command, error_max_s, **options):
+    """Return the first verdict of a node that has just started."""
+    return Checker(command, error_max_s, **options).check()
+
 
 def script(directory, text):
     path = directory / "chronyc"

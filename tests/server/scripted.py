@@ -137,7 +137,9 @@ class ScriptedNode:
         self.saw("form", (first, first_token))
         return None if first_token < 2**61 else "too late"
 
-    def clock_source(self, *, synchronised: bool, detail: str) -> None:
+    def clock_source(
+        self, *, synchronised: bool, detail: str, lost: bool = False, error_ratio: float | None = None
+    ) -> None:
         self.saw("clock", (synchronised, detail))
 
     def reload(self, settings: NodeSettings) -> None:

@@ -2,15 +2,24 @@
 
 import pytest
 
-from tests.server.fake_chronyc import script
+from tests.server.fake_chronyc import check, script
 from tests.server.scripted import scripted_server
 from ticketing.server import chrony
 
 
 def tracking(
-    reference="C0000201", stratum=4, offset=-0.000002, delay=0.0004, dispersion=0.0002, leap="Normal"
+    reference="C0000201",
+    stratum=4,
+    offset=-0.000002,
+    delay=0.0004,
+    dispersion=0.0002,
+    leap="Normal",
+    address="192.0.2.1",
+    updated=1,
 ):
-    return f"{reference},192.0.2.1,{stratum},1700000000.1,{offset},0,0,-12.3,0,0,{delay},{dispersion},16.2,{leap}\n"
+    return (
+        f"{reference},{address},{stratum},{updated},{offset},0,0,-12.3,0,0,{delay},{dispersion},16.2,{leap}\n"
+    )
 
 
 def chronyc(directory, **reports):
@@ -19,8 +28,15 @@ def chronyc(directory, **reports):
     return script(directory, f'[ "$1" = -c ] && cat "{directory}/$2"')
 
 
+AUTHDATA = "nts,NTS\nkey,SK\nplain,-"
+
+
+def rows(sources, reach=377):
+    return "\n".join(f"{source},1,6,{reach}" for source in sources.split())
+
+
 def test_synchronised_clock_passes_and_reports_its_error_bound(tmp_path):
-    verdict = chrony.check(chronyc(tmp_path, tracking=tracking()), 0.25)
+    verdict = check(chronyc(tmp_path, tracking=tracking()), 0.25)
     assert verdict.synchronised
     assert "0.4 ms" in verdict.detail
 
@@ -45,7 +61,7 @@ def test_synchronised_clock_passes_and_reports_its_error_bound(tmp_path):
     ],
 )
 def test_any_other_report_fails(tmp_path, report):
-    assert not chrony.check(chronyc(tmp_path, tracking=report), 0.25).synchronised
+    assert not check(chronyc(tmp_path, tracking=report), 0.25).synchronised
 
 
 @pytest.mark.parametrize(
@@ -61,16 +77,49 @@ def test_any_other_report_fails(tmp_path, report):
     ],
 )
 def test_every_source_in_use_must_be_authenticated(tmp_path, sources, authenticated):
-    command = chronyc(tmp_path, tracking=tracking(), sources=sources, authdata="nts,NTS\nkey,SK\nplain,-")
-    assert chrony.check(command, 0.25, require_authenticated=True).synchronised is authenticated
-    assert chrony.check(command, 0.25).synchronised
+    command = chronyc(tmp_path, tracking=tracking(), sources=rows(sources), authdata=AUTHDATA)
+    assert check(command, 0.25, require_authenticated=True).synchronised is authenticated
+    assert check(command, 0.25).synchronised
+
+
+@pytest.mark.parametrize(
+    ("seen", "selected", "listed", "passes"),
+    [
+        pytest.param([(1, "^,*,nts ^,-,plain")], "nts", "nts plain", True, id="the other was not in use"),
+        pytest.param([(1, "^,*,nts")], "nts", "key", True, id="chrony tries another address"),
+        pytest.param([(1, "^,*,nts ^,+,plain"), (1, "^,*,nts")], "nts", "nts", False, id="lost in turn"),
+        pytest.param([(1, "^,*,nts ^,+,plain"), (2, "^,*,nts")], "nts", "nts", True, id="set again"),
+        pytest.param([(1, "^,*,nts")], "plain", "nts plain", False, id="selected between two checks"),
+        pytest.param([], "nts", "nts key", True, id="a new node"),
+        pytest.param([], "nts", "nts plain", False, id="a new node and mixed sources"),
+        pytest.param([], "plain", "nts", False, id="a new node and a deleted source"),
+    ],
+)
+def test_without_a_source_those_of_the_last_update_decide(tmp_path, seen, selected, listed, passes):
+    checker = chrony.Checker(chronyc(tmp_path, authdata=AUTHDATA), 0.25, require_authenticated=True)
+    for updated, sources in seen:
+        chronyc(tmp_path, tracking=tracking(address="nts", updated=updated), sources=rows(sources))
+        assert not checker.check().lost
+    chronyc(
+        tmp_path,
+        tracking=tracking(address=selected, dispersion=0.1, offset=0, delay=0),
+        sources=rows(" ".join(f"^,?,{name}" for name in listed.split()), reach=0),
+        authdata="\n".join(row for row in AUTHDATA.split() if row.split(",")[0] in listed),
+    )
+    verdict = checker.check()
+    assert (verdict.synchronised, verdict.lost, verdict.error_ratio) == (passes, True, 0.4)
+
+
+def test_a_selected_source_that_does_not_answer_is_lost_even_if_authdata_is_denied(tmp_path):
+    verdict = check(chronyc(tmp_path, tracking=tracking(), sources=rows("^,*,nts", reach=0)), 0.25)
+    assert (verdict.synchronised, verdict.lost) == (True, True)
 
 
 def test_missing_failing_or_hanging_chronyc_fails(tmp_path, monkeypatch):
-    assert not chrony.check(str(tmp_path / "missing"), 0.25).synchronised
+    assert not check(str(tmp_path / "missing"), 0.25).synchronised
     for ending in ("exit 1", "exec sleep 5"):
         monkeypatch.setattr(chrony, "TIMEOUT_S", 0.2)
-        assert not chrony.check(script(tmp_path, f'echo "{tracking()}"; {ending}'), 0.25).synchronised
+        assert not check(script(tmp_path, f'echo "{tracking()}"; {ending}'), 0.25).synchronised
 
 
 @pytest.mark.parametrize("required", [False, True])

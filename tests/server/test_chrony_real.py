@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.server.fake_chronyc import script
+from tests.server.fake_chronyc import check, script
 from tests.support.cluster import free_client_port
 from tests.support.needs import missing
 from tests.support.waiting import until
@@ -38,7 +38,7 @@ async def chronyd(*lines):
 @pytest.mark.parametrize("lines", [(), ("local stratum 10",)])
 async def test_chrony_without_an_external_source_fails(lines):
     async with chronyd(*lines) as command:
-        verdict = chrony.check(command, 0.25)
+        verdict = check(command, 0.25)
     assert not verdict.synchronised
     assert "not synchronised" in verdict.detail
 
@@ -64,15 +64,15 @@ async def test_authentication_of_a_real_source(tmp_path, authority, option, show
     # An unprivileged chronyc falls back to this UDP port, where chronyd refuses `authdata` by default.
     unprivileged = script(tmp_path, f'exec chronyc -h 127.0.0.1 -p {port + 2} "$@"')
     async with chronyd(*server), chronyd(*client) as command:
-        await until(lambda: chrony.check(command, 5).synchronised, "chronyd synchronises", 30)
-        verdict = chrony.check(command, 5, require_authenticated=True)
+        await until(lambda: check(command, 5).synchronised, "chronyd synchronises", 30)
+        verdict = check(command, 5, require_authenticated=True)
         assert verdict.synchronised is bool(option)
         assert shown in verdict.detail
-        assert chrony.check(unprivileged, 5).synchronised
-        refused = chrony.check(unprivileged, 5, require_authenticated=True)
+        assert check(unprivileged, 5).synchronised
+        refused = check(unprivileged, 5, require_authenticated=True)
         assert not refused.synchronised
         assert "501" in refused.detail
-    assert not chrony.check(unprivileged, 5).synchronised
+    assert not check(unprivileged, 5).synchronised
 
 
 async def test_chrony_itself_can_require_authentication(tmp_path):
@@ -92,7 +92,65 @@ async def test_chrony_itself_can_require_authentication(tmp_path):
     command = script(tmp_path, f'exec chronyc -h 127.0.0.1 -p {port + 1} "$@"')
     async with chronyd(*server):
         async with chronyd(*client, f"{source} key 1"):
-            await until(lambda: chrony.check(command, 5).synchronised, "chronyd synchronises", 30)
+            await until(lambda: check(command, 5).synchronised, "chronyd synchronises", 30)
         async with chronyd(*client, source):
             await until(lambda: ",377," in subprocess.getoutput(f"{command} -c sources"), "8 samples", 30)
-            assert not chrony.check(command, 5).synchronised
+            assert not check(command, 5).synchronised
+
+
+@pytest.fixture
+def lines(tmp_path):
+    """The configuration of a server at 127.0.0.N, and that of its client."""
+    port, keys = free_client_port(1), tmp_path / "keys"
+    keys.write_text(f"1 SHA256 HEX:{'5A' * 32}\n")
+
+    def of(number, options=""):
+        host, keyfile = f"127.0.0.{number}", f"keyfile {keys}"
+        server = ("local stratum 1", f"bindaddress {host}", "allow 127.0.0.0/8", f"port {port}", keyfile)
+        return server, (f"server {host} port {port} minpoll -4 maxpoll -4 {options}", keyfile)
+
+    return of
+
+
+async def reaches(checker, words, *, passes, lost):
+    def reached():
+        verdict = checker.check()
+        return (verdict.synchronised, verdict.lost) == (passes, lost) and words in verdict.detail
+
+    await until(reached, f"the check says {words!r}", 60)
+
+
+async def test_the_whole_life_of_an_authenticated_source(tmp_path, lines):
+    server, client = lines(1, "key 1")
+    checker = chrony.Checker(str(tmp_path / "chronyc"), 60, require_authenticated=True)
+    # The error bound grows by 1 ms a second, instead of 1 microsecond.
+    async with chronyd(*client, "maxclockerror 1000") as command:
+        script(tmp_path, f'exec {command} "$@"')
+        await reaches(checker, "not synchronised", passes=False, lost=True)
+        async with chronyd(*server):
+            await reaches(checker, "authenticated (key)", passes=True, lost=False)
+        await reaches(checker, "authenticated (key)", passes=True, lost=True)
+        restarted_node = check(command, 1, require_authenticated=True)
+        assert restarted_node.synchronised
+        limit_s = restarted_node.error_ratio + 0.001
+        await reaches(chrony.Checker(command, limit_s), "which is more than", passes=False, lost=True)
+        async with chronyd(*server):
+            await reaches(checker, "authenticated (key)", passes=True, lost=False)
+    async with chronyd(*client) as command:
+        script(tmp_path, f'exec {command} "$@"')
+        await reaches(checker, "not synchronised", passes=False, lost=True)
+        async with chronyd(*server):
+            await reaches(checker, "authenticated (key)", passes=True, lost=False)
+
+
+@pytest.mark.parametrize(("mode", "takes_over"), [("ignore", True), ("mix", False), ("require", False)])
+async def test_an_unauthenticated_source_fails_the_check_once_it_steers(lines, mode, takes_over):
+    (trusted, first), (plain, second) = lines(1, "key 1 prefer"), lines(2)
+    words = "not authenticated" if takes_over else "authenticated (key)"
+    async with chronyd(*first, *second, f"authselectmode {mode}") as command:
+        checker = chrony.Checker(command, 60, require_authenticated=True)
+        async with chronyd(*plain):
+            async with chronyd(*trusted):
+                await reaches(checker, "authenticated (key)", passes=True, lost=False)
+            await reaches(checker, words, passes=not takes_over, lost=not takes_over)
+        await reaches(checker, words, passes=not takes_over, lost=True)

@@ -51,6 +51,18 @@ def clock_findings(reference: NodeStatus, statuses: Sequence[NodeStatus]) -> Ite
         problem = f"{status.place} cannot lead, because its clock check fails ({status.clock.source})"
         advice = "fix chrony on its host, or correct the [clock] table of node.toml"
         yield Finding("time_source_failing", problem, "notice", (status.place,), advice)
+    for status in statuses:
+        if status.clock.source_ok and status.clock.source_lost:
+            yield _lost_source(status)
+
+
+def _lost_source(status: NodeStatus) -> Finding:
+    name, used = status.place, status.clock.source_error_ratio or 0
+    problem = f"{name} has lost its time source, and has used {used:.0%} of the allowed clock error"
+    if not status.standalone:
+        problem += "; at 100%, or if chronyd restarts now, it cannot grant locks"
+    remedy = "restore the source without restarting chronyd; see docs/operations/runbooks.md#ticketingtimesourcelost"
+    return Finding("time_source_lost", problem, "notice", (name,), remedy)
 
 
 def _fails_chrony_check(status: NodeStatus) -> bool:

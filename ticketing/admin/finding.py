@@ -11,7 +11,7 @@ from ticketing.advice import Prose, joined
 
 Level = Literal["fault", "warning", "notice", "skipped", "ok"]
 
-CLOCK_CODES = ("clock_wrong", "time_source_failing")
+CLOCK_CODES = ("clock_wrong", "time_source_failing", "time_source_lost")
 # A failed history affects no lock, but rows are being lost, and it is the first sign of a full disk.
 _URGENT_NOTICES = ("history_failed", "reduced_redundancy", "cut_off", "not_responding", *CLOCK_CODES)
 

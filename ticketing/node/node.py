@@ -556,10 +556,13 @@ class Node:
         self.bootstrap.execute()
         return refusal
 
-    def clock_source(self, *, synchronised: bool, detail: str) -> None:
+    def clock_source(
+        self, *, synchronised: bool, detail: str, lost: bool = False, error_ratio: float | None = None
+    ) -> None:
         """Take an external time source's verdict on the wall clock."""
         self.iteration.begin()
         self.clock.set_source_status(synchronised, detail)
+        self.clock.source_lost, self.clock.source_error_ratio = lost, error_ratio
 
     def status(self) -> NodeStatus:
         """Return the node's part of `GET /v1/status`."""

@@ -186,6 +186,10 @@ class GateStatus(Model, frozen=True):
     steps: Count | None = None
     last_step_ms: Number | None = None
     source: str | None = None
+    source_ok: bool | None = None
+    """Whether the chrony check passes. This and the next two are None without a check, and up to 1.6."""
+    source_lost: bool | None = None
+    source_error_ratio: Number | None = None
 
 
 class ClockStatus(GateStatus, frozen=True):
@@ -842,6 +846,7 @@ class StreamEvent(Model, frozen=True):
     role: str = ""
     serving: bool = False
     source: str | None = None
+    source_ok: bool | None = None
     outside: list[str] = msgspec.field(default_factory=list)
     clocks: tuple[PeerClock, ...] = ()
     """The peers of `outside`, as values."""

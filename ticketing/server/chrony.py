@@ -2,11 +2,15 @@
 
 The check fails closed: a missing or unreadable report counts as unsynchronised. chrony keeps calling itself
 synchronised after it loses its sources, so the check also limits its error bound, which grows in that case.
+
+Invariant: the clock counts as authenticated only if every source that steers it is. While chrony has no source, those
+of its last update decide, so losing a source changes neither a pass nor a failure.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import subprocess
 from collections.abc import Callable
@@ -32,6 +36,10 @@ class ClockCheck(NamedTuple):
 
     synchronised: bool
     detail: str
+    lost: bool = False
+    """chrony has no source that corrects the clock, or does not respond."""
+    error_ratio: float | None = None
+    """chrony's error bound as a share of the limit, while it is synchronised."""
 
 
 NO_RESPONSE_YET = ClockCheck(False, SOURCE_PENDING)
@@ -41,48 +49,92 @@ class _CheckError(Exception):
     """chrony cannot be queried, or its report fails the check."""
 
 
-def check(command: str, error_max_s: float, *, require_authenticated: bool = False) -> ClockCheck:
-    """Run `chronyc` and evaluate its reports. Blocks for at most three timeouts."""
-    try:
-        accuracy = _accuracy(_report(command, "tracking"), error_max_s)
-    except _CheckError as error:
-        return ClockCheck(False, f"chrony: {error}")
-    authenticated, detail = _authentication(command)
-    if require_authenticated and not authenticated:
-        return ClockCheck(False, f"chrony: {accuracy}, {detail}, but clock.require_authenticated is set")
-    return ClockCheck(True, f"chrony: {accuracy}, {detail}")
+class _Tracking(NamedTuple):
+    """chrony's last update of the clock, and its error bound now."""
+
+    address: str
+    updated: str
+    stratum: str
+    error_s: float
 
 
-def _accuracy(tracking: list[list[str]], error_max_s: float) -> str:
+class _Source(NamedTuple):
+    address: str
+    in_use: bool
+    reachable: bool
+
+
+class Checker:
+    """Checks one chronyd repeatedly. It remembers the sources in use, because chrony does not mark lost ones."""
+
+    def __init__(self, command: str, error_max_s: float, *, require_authenticated: bool = False) -> None:
+        self._command, self._error_max_s = command, error_max_s
+        self._require_authenticated = require_authenticated
+        self._updated = ""
+        self._used: dict[str, str] = {}
+        """The authentication of each source that was in use since the update at `_updated`, by address."""
+
+    def check(self) -> ClockCheck:
+        """Run `chronyc` and evaluate its reports. Blocks for at most three timeouts."""
+        try:
+            tracking = _tracking(_report(self._command, "tracking"))
+        except _CheckError as error:
+            return ClockCheck(False, f"chrony: {error}", lost=True)
+        lost = authenticated = False
+        try:
+            sources = [
+                _Source(address, state in _IN_USE, reach != "0")
+                for _, state, address, _, _, reach, *_ in _report(self._command, "sources")
+            ]
+            lost = not any(source.in_use and source.reachable for source in sources)
+            modes = self._steering_modes(tracking, sources)
+            authenticated = "" not in modes
+            words = f"authenticated ({', '.join(sorted(modes))})" if authenticated else "not authenticated"
+        except _CheckError as error:
+            words = f"authentication unknown ({error})"
+        except ValueError:
+            words = "authentication unknown (cannot parse the report)"
+        ratio, passes = tracking.error_s / self._error_max_s, False
+        if ratio > 1:
+            words = f"which is more than {self._error_max_s * 1000:.0f} ms"
+        elif self._require_authenticated and not authenticated:
+            words += ", but clock.require_authenticated is set"
+        else:
+            passes = True
+        state = "source lost" if lost else f"stratum {tracking.stratum}"
+        detail = f"chrony: {state}, within {tracking.error_s * 1000:.1f} ms, {words}"
+        return ClockCheck(passes, detail, lost, round(ratio, 4))
+
+    def _steering_modes(self, tracking: _Tracking, sources: list[_Source]) -> set[str]:
+        """Return how the sources that set the clock are authenticated. "" stands for one that is not."""
+        report = _report(self._command, "authdata")
+        modes = {address: _AUTHENTICATION.get(mode, "") for address, mode, *_ in report}
+        if in_use := {source.address: modes.get(source.address, "") for source in sources if source.in_use}:
+            self._used = self._used | in_use if tracking.updated == self._updated else in_use
+            self._updated = tracking.updated
+            return set(in_use.values())
+        # chrony may have replaced the lost source's address with another one of the same name.
+        selected = (modes | self._used).get(tracking.address, "")
+        if self._used or not selected:
+            return {selected, *self._used.values()}
+        # This process did not see the last update, in which any source may have been combined.
+        if not all(modes.get(source.address) for source in sources):
+            raise _CheckError("an unauthenticated source may have set the clock before this node started")
+        return {selected}
+
+
+def _tracking(report: list[list[str]]) -> _Tracking:
     try:
-        ((reference, _, stratum, _, offset, _, _, _, _, _, delay, dispersion, _, leap),) = tracking
+        ((reference, address, stratum, updated, offset, _, _, _, _, _, delay, dispersion, _, leap),) = report
         synchronised = leap in _SYNCHRONISED and 0 < int(stratum) <= STRATUM_MAX
         error_s = abs(float(offset)) + abs(float(dispersion)) + abs(float(delay)) / 2
     except ValueError:
         raise _CheckError("cannot parse the tracking report") from None
     if reference == LOCAL_REFERENCE:
         raise _CheckError("not synchronised: it uses only the local clock")
-    if not synchronised:
+    if not synchronised or not math.isfinite(error_s):
         raise _CheckError("not synchronised")
-    detail = f"stratum {stratum}, within {error_s * 1000:.1f} ms"
-    if not error_s <= error_max_s:  # Also rejects NaN.
-        raise _CheckError(f"{detail}, which is more than {error_max_s * 1000:.0f} ms")
-    return detail
-
-
-def _authentication(command: str) -> tuple[bool, str]:
-    """Return whether every source in use is authenticated. One combined source is enough to steer the clock."""
-    try:
-        modes = {address: _AUTHENTICATION.get(mode, "") for address, mode, *_ in _report(command, "authdata")}
-        sources = [address for _, state, address, *_ in _report(command, "sources") if state in _IN_USE]
-    except _CheckError as error:
-        return False, f"authentication unknown ({error})"
-    except ValueError:
-        return False, "authentication unknown (cannot parse the report)"
-    used = {modes.get(address, "") for address in sources}
-    if not used or "" in used:
-        return False, "not authenticated"
-    return True, f"authenticated ({', '.join(sorted(used))})"
+    return _Tracking(address, updated, stratum, error_s)
 
 
 def _report(command: str, name: str) -> list[list[str]]:

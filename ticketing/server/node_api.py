@@ -86,7 +86,9 @@ class NodeApi(Protocol):
     history: HistoryQueries
     operations: Commands
 
-    def clock_source(self, *, synchronised: bool, detail: str) -> None:
+    def clock_source(
+        self, *, synchronised: bool, detail: str, lost: bool = False, error_ratio: float | None = None
+    ) -> None:
         """Take an external time source's verdict on the wall clock."""
 
     def status(self) -> NodeStatus:

@@ -7,7 +7,6 @@ import os
 import socket
 import time
 from collections.abc import Callable, Coroutine
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -199,13 +198,12 @@ class Service:
         self._spawn(self._watch_files())
         self._spawn(self._watch_certificate())
         if self.settings.chronyc:
-            check = partial(
-                chrony.check,
+            checker = chrony.Checker(
                 self.settings.chronyc,
                 self.settings.node.delta_ns / 2 / SECOND,
                 require_authenticated=self.settings.clock_require_authenticated,
             )
-            self._spawn(chrony.poll(check, self._clock_source))
+            self._spawn(chrony.poll(checker.check, self._clock_source))
 
     def listening_info(self) -> dict[str, object]:
         """Return the bound addresses and the PID, for the parent process."""
@@ -243,7 +241,7 @@ class Service:
         self.node.events.add_audit(event, fields)
 
     def _clock_source(self, verdict: chrony.ClockCheck) -> None:
-        self.node.clock_source(synchronised=verdict.synchronised, detail=verdict.detail)
+        self.node.clock_source(**verdict._asdict())
 
     # --- reloading credentials
 

@@ -70,6 +70,10 @@ CASES = {
     "reduced_redundancy": (cluster({"raft": {"redundancy_limit": LIMIT}}), "cannot reach each other"),
     "clock_wrong": (cluster({"clock": {"peers": {1: {"verdict": "outside"}}}}), "node-3 is too far"),
     "time_source_failing": (cluster(clock={"gate": "closed", "source": "chrony: no"}), "cannot lead"),
+    "time_source_lost": (
+        cluster(clock={"source_ok": True, "source_lost": True, "source_error_ratio": 0.12}),
+        "used 12% of the allowed",
+    ),
     "clients_shut_out": (
         cluster({"clients": {"silent_ms": 20_000}}, clients={"present_ms": 20_000}),
         "none reaches",
@@ -111,7 +115,7 @@ NOT_IN_TOP = {
     *("auto_recover_blocked", "delta_not_applied", "upgrade_unfinished", "restart_needed", "legacy_sessions"),
 }
 # The others say nothing about a clock.
-IN_CLOCK = {"unreachable", "not_serving", "clock_wrong", "time_source_failing"}
+IN_CLOCK = {"unreachable", "not_serving", "clock_wrong", "time_source_failing", "time_source_lost"}
 
 ALERTS = {
     "unreachable": "NodeDown",

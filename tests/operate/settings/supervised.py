@@ -34,7 +34,7 @@ class SupervisedHost(Host):
         self.started_with = self.on_file = load_node(self.directory).settings
         node = super().start()
         if self.started_with.chronyc:
-            verdict = chrony.check(self.started_with.chronyc, 1)
+            verdict = chrony.Checker(self.started_with.chronyc, 1).check()
             self.call(lambda: node.clock_source(**verdict._asdict()))
         return node
 

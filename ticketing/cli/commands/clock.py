@@ -114,7 +114,7 @@ def _page(clocks: ClockReport, statuses: Sequence[NodeStatus], *, wide: bool) ->
     findings = list(clock_findings(base, statuses))
     suspects = sorted({name for finding in findings for name in finding.nodes})
     yield _verdict(clocks, base.clock.peers, suspects)
-    for fault in (*clocks.faults, *(each.problem for each in findings if each.code == "time_source_failing")):
+    for fault in (*clocks.faults, *(each.problem for each in findings if each.code != "clock_wrong")):
         yield detail(sentence(fault))
     yield ""
     rows = []

@@ -159,7 +159,13 @@ class EventSource:
             for peer in peers
         ]
         self._events.add(
-            "gate", what="gate", gate=gate, source=source or None, outside=outside, clocks=clocks
+            "gate",
+            what="gate",
+            gate=gate,
+            source=source or None,
+            source_ok=self._clock.source_synchronised,
+            outside=outside,
+            clocks=clocks,
         )
 
     def _poll_silent_clients(self) -> None:

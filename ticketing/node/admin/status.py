@@ -345,6 +345,9 @@ class StatusReporter:
             steps=self._clock.steps,
             last_step_ms=_scaled(self._clock.last_step_ns, MS),
             source=self._clock.source_detail or None,
+            source_ok=self._clock.source_synchronised,
+            source_lost=self._clock.source_lost,
+            source_error_ratio=self._clock.source_error_ratio,
             peers=tuple(_peer_clock(names.get(peer, "?"), view) for peer, view in views.items()),
         )
 
@@ -359,6 +362,9 @@ class StatusReporter:
             steps=own.steps,
             last_step_ms=own.last_step_ms,
             source=own.source,
+            source_ok=own.source_ok,
+            source_lost=own.source_lost,
+            source_error_ratio=own.source_error_ratio,
             place=name,
             wall_ms=self._shell.wall_ns() // MS,
             nodes=(

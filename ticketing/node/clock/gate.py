@@ -75,6 +75,8 @@ class ClockGate:
         "delta_ns",
         "last_step_ns",
         "source_detail",
+        "source_error_ratio",
+        "source_lost",
         "source_synchronised",
         "steps",
     )
@@ -87,6 +89,9 @@ class ClockGate:
         self.source_synchronised: bool | None = None
         """The status from chrony, or None if it is not configured or has not answered."""
         self.source_detail = ""
+        self.source_lost: bool | None = None
+        self.source_error_ratio: float | None = None
+        """This and `source_lost` are only for reports."""
         self.steps = 0
         """The number of observed steps of our wall clock."""
         self.last_step_ns = 0

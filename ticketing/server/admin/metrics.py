@@ -68,6 +68,12 @@ METRICS = {
     "clock_gate_open": MetricSpec("1 while this node's clock checks allow grants"),
     "clock_gate_closings": MetricSpec("Times that the clock checks stopped grants", "counter"),
     "clock_steps": MetricSpec("Jumps of this host's wall clock", "counter"),
+    "clock_source_lost": MetricSpec(
+        "1 while chrony has no time source or does not respond (with clock.chronyc)"
+    ),
+    "clock_source_error_ratio": MetricSpec(
+        "Share of the allowed error that chrony has used; above 1, this node cannot lead"
+    ),
     "clock_delta_seconds": MetricSpec(
         "cluster.delta_ms; a clock may differ from the leader's by half of this"
     ),
@@ -262,6 +268,8 @@ def _clock_values(clock: ClockStatus) -> Values:
     return {
         "clock_gate_open": None if clock.gate == "unknown" else clock.gate == "open",
         "clock_steps": clock.steps,
+        "clock_source_lost": clock.source_lost,
+        "clock_source_error_ratio": clock.source_error_ratio,
         "clock_delta_seconds": _seconds(clock.delta_ms),
         "clock_difference_seconds": _by_node((peer.place, _seconds(peer.difference_ms)) for peer in peers),
         "clock_error_seconds": _by_node((peer.place, _seconds(peer.error_ms)) for peer in peers),

@@ -58,6 +58,18 @@ groups:
         annotations:
           summary: Grants are paused because the clock check fails. Run `ticketing clock`.
           runbook_url: "<<runbooks>>#ticketingclockcheckfailing"
+      - alert: TicketingTimeSourceLost
+        # Without iburst, a chronyd that has just started needs over three minutes to select a source.
+        expr: ticketing_clock_source_lost{job="<<job>>"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Node {{ $labels.instance }} has no time source.
+            {{- range printf "ticketing_clock_source_error_ratio{job='%s',instance='%s'} <= 1" $labels.job $labels.instance | query }}
+            It has used {{ .Value | humanizePercentage }} of the allowed error, and a restart of chronyd would now keep it from leading.
+            {{- else }} Its clock check fails.{{ end }} Run `ticketing clock`.
+          runbook_url: "<<runbooks>>#ticketingtimesourcelost"
       - alert: TicketingCertificateExpiring
         expr: ticketing_certificate_expiry_timestamp_seconds{job="<<job>>"} - time() < 14 * 86400
         for: 1m
