@@ -4,15 +4,15 @@ import pytest
 from sqlalchemy import URL
 
 from tests.support import mysql
-from tests.support.mysql import mysql_socket
+from tests.support.mysql import mariadb_server, mysql_server
 from tests.support.postgres import USER, postgres
 from ticketing.testing import TemporaryNode
 
-__all__ = ["mysql_socket", "postgres"]
+__all__ = ["mariadb_server", "mysql_server", "postgres"]
 
 
 def pytest_itemcollected(item):
-    if {"postgres", "mysql_socket"} & set(item.fixturenames):
+    if set(__all__) & set(item.fixturenames):
         item.add_marker(pytest.mark.slow)
 
 
@@ -28,11 +28,20 @@ def postgresql_url(postgres):
     )
 
 
+def _url_of(server):
+    query = {"unix_socket": server.socket}
+    return URL.create("mysql+pymysql", mysql.USER, database=server.new_database(), query=query)
+
+
 @pytest.fixture
-def mysql_url(mysql_socket):
-    return URL.create(
-        "mysql+pymysql", database=mysql.new_database(mysql_socket), query={"unix_socket": mysql_socket}
-    )
+def mysql_url(mariadb_server):
+    """MariaDB serves most tests of the dialect, because it starts much sooner."""
+    return _url_of(mariadb_server)
+
+
+@pytest.fixture
+def real_mysql_url(mysql_server):
+    return _url_of(mysql_server)
 
 
 @pytest.fixture(scope="package")

@@ -76,7 +76,8 @@ def open_django(url, autocommit, proxy=True):
     if not settings.configured:
         settings.configure(LOGGING_CONFIG=None, TIME_ZONE=None)
         django.setup()
-    pymysql.install_as_MySQLdb()
+    if url.drivername != "mysql+mysqldb":
+        pymysql.install_as_MySQLdb()
     options = {
         "ENGINE": "django.db.backends." + url.get_backend_name().replace("sqlite", "sqlite3"),
         "NAME": url.database,
