@@ -8,7 +8,7 @@ import type { Stamp } from "./core/table.js";
 import { checkLeader } from "./leader-check.js";
 import { HANDOVER_MS } from "./net/pool.js";
 import { type AcquireCaller, CHECK_MS, type Session } from "./net/session.js";
-import { RETRY_MS, type Retry } from "./retrier.js";
+import { type Plan, RETRY_MS, type Retry } from "./retrier.js";
 import { Alarm, keepProcessAlive, letProcessExit, noticeFreeze } from "./runtime/alarms.js";
 import { now } from "./runtime/clock.js";
 import { setImmediate } from "./runtime/host.js";
@@ -22,6 +22,14 @@ export interface Demand extends Terms, Omit<AcquireFields, "keys"> {
   readonly maxWaiting: number | undefined;
   readonly minWorkBudgetMs: number;
   readonly signal: AbortSignal | undefined;
+  /** The call lists here what it takes back, for a caller that asks again. */
+  readonly undos?: Undo[];
+}
+
+/** The cancel or release of a grant that may exist, but that the caller does not get. */
+export interface Undo extends Pick<Plan, "request" | "domain"> {
+  /** The outcome of the call's own attempt, if the call follows it. */
+  readonly ended?: Promise<TicketError | undefined>;
 }
 
 const REPLY_MS = 5000;
@@ -389,6 +397,7 @@ class Acquisition implements AcquireCaller {
       return;
     }
     client.discard(token, key, domain, this.#reporter);
+    demand.undos?.push({ request: { op: "release", id: token, key }, domain });
     const left = `only ${Math.max(0, Math.floor(end - time))} ms of its lease were left`;
     const message = `the grant of ${quote(key)} was given back: ${left}; ask again, or use a longer lease`;
     this.#fail(new TicketError("insufficient_lease", message));
@@ -437,25 +446,24 @@ class Acquisition implements AcquireCaller {
     const reporter = this.#reporter;
     const [key] = this.demand.keys;
     session.abandon(owner);
-    let end = () => {};
+    let end = (_error: TicketError | undefined) => {};
+    const ended = new Promise<TicketError | undefined>((resolve) => {
+      end = resolve;
+    });
+    const undo: Undo = { request: { op: "cancel", id: owner, key }, domain: session.domain?.text };
     const retry = client.retrier.submit({
-      request: { op: "cancel", id: owner, key },
-      domain: session.domain?.text,
+      ...undo,
       until,
       via,
       settle(result) {
         const error = result instanceof TicketError ? result : undefined;
         if (error && error.kind !== "denied") reporter.warnBlocked(error);
-        end();
+        end(error);
         then(error);
       },
     });
-    if (holdsBackTries) {
-      const ended = new Promise<void>((resolve) => {
-        end = resolve;
-      });
-      client.addUnconfirmed(this.demand.keys, { retry, limit: undefined, ended });
-    }
+    if (holdsBackTries) client.addUnconfirmed(this.demand.keys, { retry, limit: undefined, ended });
+    this.demand.undos?.push({ ...undo, ended });
     return retry;
   }
 

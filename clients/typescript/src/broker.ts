@@ -16,7 +16,7 @@ import {
   invalid,
 } from "./core/checks.js";
 import { brokerClosed, LockTimeoutError, TicketError } from "./core/errors.js";
-import { AT_ONCE, encodeHello } from "./core/frames.js";
+import { AT_ONCE, encodeHello, LEASE_S_MAX } from "./core/frames.js";
 import type { KeyState } from "./core/state.js";
 import { DEFAULT_MS, HOLD_OPTIONS, heldTickets, lockDemand, semaphoreDemand, tryDemand } from "./demand.js";
 import { lead } from "./election.js";
@@ -25,6 +25,7 @@ import { adopt, inspect, watch } from "./inspection.js";
 import { Access } from "./net/access.js";
 import { findConfig } from "./net/config.js";
 import type { SettingsSource } from "./net/settings.js";
+import { claimRun } from "./once.js";
 import type {
   Abortable,
   BrokerOptions,
@@ -32,6 +33,7 @@ import type {
   HoldOptions,
   LeadOptions,
   LockOptions,
+  OnceOptions,
   ReadyOptions,
   SemaphoreOptions,
   WaitOptions,
@@ -46,6 +48,9 @@ import type { Ticket } from "./ticket.js";
 /** One key, or up to 16 keys that are granted together. */
 export type Keys = string | readonly string[];
 export type Work<T> = (ticket: Ticket) => T | PromiseLike<T>;
+/** Whether `once` ran the work, and what the work returned. */
+export type OnceResult<T> =
+  { readonly ran: true; readonly value: T } | { readonly ran: false; readonly value?: undefined };
 
 const BROKER_OPTIONS = ["addrs", "token", "tls", "name", "logger", "onEvent", "allowFutureDomain"];
 
@@ -159,6 +164,27 @@ export class TicketBroker {
     const [options, work] = typeof second === "function" ? [{}, second] : [second, third as Work<T>];
     checkFunction("work", work);
     return hold(await this.lock(keys, options), work);
+  }
+
+  /**
+   * Runs a scheduled job on one of the hosts that start it. Of the calls that start within `holdMs` of the first, at most
+   * one runs `work`, even if that work fails or its process ends. A call also skips while the previous run goes on.
+   *
+   * An outage is never a skip: the call asks again for half of the hold. After an outage, only the calls within half of
+   * the hold are sure to share one run. The call waits neither for the hold nor for the reply to its release.
+   *
+   * @throws TicketError With `unavailable` if the outage lasted. `work` has not run here.
+   * @throws LeaseLostError The lease was lost before `work` ended. An error from `work` precedes it.
+   */
+  async once<T>(key: string, options: OnceOptions, work: Work<T>): Promise<OnceResult<T>> {
+    checkOptions(options, ["holdMs", "leaseMs", "autoExtendMs", "note", "signal"]);
+    checkFunction("work", work);
+    const { holdMs, ...rest } = options;
+    const demand = tryDemand(checkKey(key), { ...rest, confirmRelease: false });
+    checkDuration("holdMs", holdMs, 1000, LEASE_S_MAX * 1000);
+    this.#client.telemetry.checkUnits(options);
+    const ticket = await claimRun(this.#client, demand, holdMs);
+    return ticket ? { ran: true, value: await hold(ticket, work, Symbol.dispose) } : { ran: false };
   }
 
   /** Like `lock`, for one of the `limit` permits of a semaphore. */
@@ -302,7 +328,12 @@ export class TicketBroker {
   }
 }
 
-async function hold<T>(ticket: Ticket, work: Work<T>): Promise<T> {
+/** @param end `Symbol.dispose` neither waits for the release nor reports its failure. */
+async function hold<T>(
+  ticket: Ticket,
+  work: Work<T>,
+  end: typeof Symbol.dispose | typeof Symbol.asyncDispose = Symbol.asyncDispose,
+): Promise<T> {
   let result: T;
   keepProcessAlive();
   try {
@@ -315,6 +346,6 @@ async function hold<T>(ticket: Ticket, work: Work<T>): Promise<T> {
   } finally {
     letProcessExit();
   }
-  await ticket[Symbol.asyncDispose]();
+  await ticket[end]();
   return result;
 }

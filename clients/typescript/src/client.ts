@@ -2,7 +2,7 @@ import { brokerClosed, TicketError } from "./core/errors.js";
 import { Cluster, type ClusterOptions } from "./net/cluster.js";
 import type { Session } from "./net/session.js";
 import { RETRY_MS, Retrier, type Retry } from "./retrier.js";
-import { keepProcessAlive, letProcessExit } from "./runtime/alarms.js";
+import { type Alarm, keepProcessAlive, letProcessExit } from "./runtime/alarms.js";
 import { Awaiters } from "./runtime/awaiters.js";
 import { now } from "./runtime/clock.js";
 import { Reporter, type Telemetry } from "./runtime/telemetry.js";
@@ -41,6 +41,8 @@ export class Client {
   readonly #excused = new Set<object>();
   /** The tickets that are not lost or detached, and whose release has not begun. */
   readonly tickets = new OpenSet<object>();
+  /** The alarms that release the markers of `once`. After the broker closes, those markers expire. */
+  readonly markers = new Set<Alarm>();
   readonly #unconfirmed = new Map<string, Set<UnconfirmedRelease>>();
   #shutdown: Promise<boolean> | undefined;
   #closed = false;
@@ -152,6 +154,7 @@ export class Client {
     this.#closed = true;
     const end = now() + RETRY_MS;
     await this.elections.emptied(RESIGN_MS);
+    for (const alarm of this.markers) alarm.clear();
     await this.retrier.stop(end - now());
     this.cluster.stop();
     await this.telemetry.flush();

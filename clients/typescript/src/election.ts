@@ -1,14 +1,6 @@
 import type { Client } from "./client.js";
 import { Backoff } from "./core/backoff.js";
-import {
-  brokerClosed,
-  CAUSES_MAX,
-  cutShort,
-  type ErrorKind,
-  messageOf,
-  quote,
-  TicketError,
-} from "./core/errors.js";
+import { brokerClosed, CAUSES_MAX, cutShort, messageOf, PASSING, quote, TicketError } from "./core/errors.js";
 import { Reporter } from "./runtime/telemetry.js";
 import { checkingController, onAbort, sleep } from "./runtime/waiting.js";
 import type { Ticket } from "./ticket.js";
@@ -26,9 +18,6 @@ interface Term {
  * ordinary work, but a last save could end like that too, so it is logged. Both are a clean stop.
  */
 type Meaning = "echo" | "effect" | "failure";
-
-/** Failures that pass without anyone changing the program or its settings. */
-const PASSING: readonly ErrorKind[] = ["busy", "indeterminate", "insufficient_lease"];
 
 /** Runs `work` whenever `campaign` has won the lock, until it ends with the lease intact, `stop` aborts or the broker closes. */
 export async function lead(

@@ -10,7 +10,7 @@
  * @module ticketing-client
  */
 
-export { type Keys, TicketBroker, type Work } from "./broker.js";
+export { type Keys, type OnceResult, TicketBroker, type Work } from "./broker.js";
 export {
   type ErrorKind,
   httpStatus,
@@ -19,6 +19,7 @@ export {
   LockTimeoutError,
   TicketError,
 } from "./core/errors.js";
+export { keyOf } from "./core/keys.js";
 export type { Holder, KeyState } from "./core/state.js";
 export {
   fencedTransaction,

@@ -82,6 +82,15 @@ export interface SemaphoreOptions extends WaitOptions {
   readonly allowOtherLimits?: boolean | undefined;
 }
 
+/** All options except `holdMs` apply to the lock on the job's key. */
+export interface OnceOptions extends Pick<WaitOptions, "leaseMs" | "autoExtendMs" | "note" | "signal"> {
+  /**
+   * For how long after this call's start the other calls skip: 1,000 to 250,000. Choose more than twice the difference
+   * between the hosts' start times, and a few seconds less than the job's period.
+   */
+  readonly holdMs: number;
+}
+
 export interface LeadOptions extends Pick<WaitOptions, "leaseMs" | "note"> {
   /** Ends the campaign, and tells running work to stop. */
   readonly signal?: AbortSignal | undefined;

@@ -35,7 +35,7 @@ export interface Plan {
   readonly attemptMs?: () => number;
   /** A session that gets the first copy, whether or not its node leads. */
   readonly via?: Session | undefined;
-  /** Whether the process may exit while the request is open. */
+  /** Whether the process may exit, and the broker may close, while the request is open. */
   readonly background?: boolean;
   /** Whether the request only adds detail to an error, so that a missing reply shows no outage. */
   readonly optional?: boolean;
@@ -231,14 +231,14 @@ export class Retrier {
   }
 
   get releasing(): boolean {
-    return [...this.#open].some((retry) => retry.plan.request.op === "release");
+    return [...this.#open].some(({ plan }) => plan.request.op === "release" && !plan.background);
   }
 
-  /** Fails the open inspections and extensions at once, and the releases and cancels that are still open after `ms`. */
+  /** Fails the open inspections, extensions and background requests at once, and all others after `ms`. */
   async stop(ms: number): Promise<void> {
     for (const retry of this.#open) {
       const { op } = retry.plan.request;
-      if (op === "inspect" || op === "extend") retry.finishLater(brokerClosed());
+      if (op === "inspect" || op === "extend" || retry.plan.background) retry.finishLater(brokerClosed());
     }
     await this.#open.emptied(ms);
     this.stopped = true;

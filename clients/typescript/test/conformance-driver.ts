@@ -1,5 +1,6 @@
 /** Exposes the library to the conformance scenarios. tests/conformance/README.md defines the protocol. */
 
+import assert from "node:assert/strict";
 import { createHook } from "node:async_hooks";
 import { EventEmitter, once } from "node:events";
 import { createInterface } from "node:readline";
@@ -36,6 +37,8 @@ interface Call {
   inside?: number;
   ca_pem?: string;
   hook?: "throw" | "block";
+  hold_ms: number;
+  once: number;
   lead: number;
   term: number;
   fail: boolean;
@@ -61,6 +64,7 @@ interface Term {
 const WORK_FAILED = new DOMException("the work failed", "TimeoutError");
 const DROPPED = new Error("the call was dropped");
 const FIELDS: Record<string, string> = {
+  holdMs: "hold",
   waitMs: "wait",
   leaseMs: "lease",
   minWorkBudgetMs: "min_work_budget",
@@ -72,6 +76,7 @@ const watches = new Registry<AsyncGenerator<KeyState, void>>();
 /** Each election emits `term`, and keeps the terms that no call has reported. */
 const elections = new Registry<{ started: EventEmitter; unreported: Term[] }>();
 const terms = new Registry<Term>();
+const runs = new Registry<Pick<Term, "finish"> & { ended: Promise<unknown> }>();
 const running = new Map<number, AbortController>();
 
 /** Node's own list of resources omits those that do not keep the process alive, as the library's do not. */
@@ -153,10 +158,24 @@ function lead(call: Call, stop: AbortSignal): Promise<void> {
     });
 }
 
+/** Answers as soon as the work has started. */
+function runOnce(call: Call, signal: AbortSignal): Promise<object> {
+  const options = { holdMs: call.hold_ms, leaseMs: call.lease_ms ?? undefined, signal };
+  return new Promise((answer, refuse) => {
+    const ended: Promise<object> = brokers.at(call.broker).once(call.key, options, ({ token }) => {
+      answer({ ran: true, token: String(token) });
+      return new Promise<void>((resolve, reject) => {
+        runs.set(call.id, { ended, finish: (fail) => (fail ? reject(WORK_FAILED) : resolve()) });
+      });
+    });
+    ended.then(answer, refuse);
+  });
+}
+
 async function closeAll(): Promise<void> {
   const closing = Array.from(brokers.values(), (broker) => broker.close());
   const unreported = [...elections.values()].flatMap((election) => election.unreported);
-  for (const term of [...terms.values(), ...unreported]) term.finish(false);
+  for (const term of [...terms.values(), ...unreported, ...runs.values()]) term.finish(false);
   await Promise.all(closing);
 }
 
@@ -213,6 +232,12 @@ const handlers: Record<string, (call: Call, signal: AbortSignal) => unknown> = {
       released.addEventListener("released", resolve);
     });
     return { lost: ticket.signal.aborted };
+  },
+  once: runOnce,
+  async end_once(call) {
+    const { finish, ended } = runs.at(call.once);
+    finish(call.fail);
+    assert.deepEqual(await ended, { ran: true, value: undefined });
   },
   lead,
   async term(call) {

@@ -58,6 +58,19 @@ test("every public error can be logged as JSON, and cloned", () => {
       .sort(),
   );
   for (const error of errors) assert.equal(structuredClone(error).message, error.message);
+  // BullMQ ignores the `toJSON` of the error itself.
+  for (const error of errors) {
+    const own = Object.getOwnPropertyNames(error).map((name) => [name, Reflect.get(error, name)]);
+    const copy = JSON.parse(JSON.stringify(Object.fromEntries(own)));
+    for (const name of ["name", "message", "kind", "unavailable"])
+      assert.equal(copy[name], Reflect.get(error, name));
+  }
+});
+
+test("an error's tokens are bigints, and decimal strings in its JSON", () => {
+  const [lost, stale] = [new library.LeaseLostError("key", 1n), new StaleTokenError("key", 2n, 3n)];
+  assert.deepEqual([lost.token, stale.token, stale.mark], [1n, 2n, 3n]);
+  assert.deepEqual([lost.toJSON().token, stale.toJSON().token, stale.toJSON().mark], ["1", "2", "3"]);
 });
 
 test("a long lease is refused with its remedy", async (context) => {

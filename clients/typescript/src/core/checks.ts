@@ -11,11 +11,13 @@ export function invalid(field: string, value: unknown, range: string): InvalidIn
   return new InvalidInputError(field, quote(value), range);
 }
 
-export function checkKey(key: unknown): string {
+export function isKey(text: string): boolean {
   // UTF-8 has no encoding for a lone surrogate, so two such keys could become one.
-  if (typeof key === "string" && /^[^ \r\n\p{Cs}]+$/u.test(key) && Buffer.byteLength(key) <= KEY_BYTES_MAX) {
-    return key;
-  }
+  return Buffer.byteLength(text) <= KEY_BYTES_MAX && /^[^ \r\n\p{Cs}]+$/u.test(text);
+}
+
+export function checkKey(key: unknown): string {
+  if (typeof key === "string" && isKey(key)) return key;
   throw invalid("key", key, `1 to ${KEY_BYTES_MAX} bytes of UTF-8 without spaces or line breaks`);
 }
 

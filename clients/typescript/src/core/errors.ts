@@ -1,4 +1,4 @@
-import { jsonFields } from "./json.js";
+import { inheritFields, jsonFields } from "./json.js";
 import type { KeyState } from "./state.js";
 
 /** Why a call failed. Every library of the service uses the same kinds. */
@@ -17,6 +17,9 @@ export type ErrorKind =
   | "protocol"
   | "timeout"
   | "unsupported";
+
+/** Failures that pass without anyone changing the program or its settings. */
+export const PASSING: readonly ErrorKind[] = ["busy", "indeterminate", "insufficient_lease"];
 
 /** The base class of the broker's errors. Programs branch on `kind`; the message is for people. */
 export class TicketError extends Error {
@@ -115,15 +118,19 @@ export class LockTimeoutError extends TicketError {
 /** The lease ended while the ticket was in use, so another caller may hold the key. */
 export class LeaseLostError extends TicketError {
   override readonly name = "LeaseLostError";
+  declare readonly token: bigint;
 
   constructor(
     readonly key: string,
-    readonly token: bigint,
+    token: bigint,
     cause = "it ran out",
   ) {
     super("lease_lost", `the lease on ${quote(key)} was lost: ${cause}; stop the work and lock again`);
+    this.token = token;
   }
 }
+
+inheritFields(LeaseLostError.prototype, "token");
 
 /** Formats a value for a message, with control characters escaped and a bounded length. */
 export function quote(value: unknown): string {

@@ -1,0 +1,118 @@
+/**
+ * Decides which host runs a scheduled job. A marker prevents repetition, and the job's own key prevents overlap.
+ *
+ * - A marker that arrived in time is never released before the end of the hold, and nothing waits for that release.
+ * - A try is sent only after the leader has taken back all earlier ones, so a call never skips because of its own grant.
+ */
+
+import { acquire, type Demand, type Undo } from "./acquire.js";
+import type { Client } from "./client.js";
+import { brokerClosed, LockTimeoutError, PASSING, quote, TicketError } from "./core/errors.js";
+import { EXCLUSIVE, LEASE_S_MAX } from "./core/frames.js";
+import { markerOf } from "./core/keys.js";
+import { Alarm, keepProcessAlive, letProcessExit } from "./runtime/alarms.js";
+import { now } from "./runtime/clock.js";
+import { abortable, onAbort, sleep, within } from "./runtime/waiting.js";
+import type { Ticket } from "./ticket.js";
+
+const PAUSE_MS = 100;
+/** Further markers expire instead of being released. */
+const MARKERS_MAX = 10_000;
+
+/** Resolves to the ticket of the job's key, or to undefined if this call must skip the run. */
+export async function claimRun(client: Client, job: Demand, holdMs: number): Promise<Ticket | undefined> {
+  const [key] = job.keys;
+  const end = now() + holdMs;
+  const deadline = end - holdMs / 2;
+  const stop = new AbortController();
+  const closing = () => stop.abort(brokerClosed());
+  const unsubscribe = onAbort(job.signal, () => stop.abort(job.signal?.reason));
+  client.closeObservers.add(closing);
+  keepProcessAlive();
+  try {
+    const marker = await tryUntil(client, deadline, stop.signal, () => ({
+      ...job,
+      keys: [markerOf(key)],
+      // The extra second lets the release precede the expiry.
+      leaseS: Math.min(LEASE_S_MAX, Math.max(0, Math.ceil((end - now()) / 1000)) + 1),
+      autoExtendMs: 0,
+    }));
+    if (!marker) return undefined;
+    if (now() > deadline) {
+      await marker.release().catch(() => {});
+      throw grantedLate(key);
+    }
+    keepUntil(client, marker, end);
+    return await tryUntil(client, deadline, stop.signal, () => job);
+  } finally {
+    unsubscribe();
+    client.closeObservers.delete(closing);
+    letProcessExit();
+  }
+}
+
+async function tryUntil(
+  client: Client,
+  deadline: number,
+  stop: AbortSignal,
+  demand: () => Demand,
+): Promise<Ticket | undefined> {
+  for (;;) {
+    const undos: Undo[] = [];
+    try {
+      return await acquire(client, { ...demand(), undos });
+    } catch (error) {
+      stop.throwIfAborted();
+      if (!mayPass(error)) throw error;
+      const pause = async () => {
+        await sleep(PAUSE_MS, stop);
+        if (now() >= deadline) throw error;
+      };
+      // A lock gives up on its cancel after five seconds, but the grant can outlast a longer outage.
+      for (const undo of undos) {
+        for (let ended = undo.ended ?? submit(client, undo).ended; ; ended = submit(client, undo).ended) {
+          const failure = await within(deadline - now(), abortable(ended, stop), () => error);
+          if (!failure) break;
+          if (!mayPass(failure)) throw failure;
+          await pause();
+        }
+      }
+      await pause();
+    }
+  }
+}
+
+function mayPass(error: unknown): error is TicketError {
+  return error instanceof TicketError && (error.unavailable || PASSING.includes(error.kind));
+}
+
+function keepUntil(client: Client, marker: Ticket, end: number): void {
+  const { key, token, domain } = marker;
+  marker.detach();
+  if (client.closing || client.markers.size >= MARKERS_MAX) return;
+  const alarm = new Alarm(() => {
+    client.markers.delete(alarm);
+    const release = submit(client, { request: { op: "release", id: token, key }, domain });
+    client.addUnconfirmed([key], { ...release, limit: EXCLUSIVE });
+  });
+  client.markers.add(alarm);
+  alarm.set(end);
+}
+
+/** Sends a cancel or release whose failure causes no warning, and for which no shutdown waits. */
+function submit(client: Client, { request, domain }: Undo) {
+  let settle = (_result: unknown) => {};
+  const ended = new Promise<TicketError | undefined>((resolve) => {
+    settle = (result) => resolve(result instanceof TicketError ? result : undefined);
+  });
+  return { retry: client.retrier.submit({ request, domain, background: true, settle }), ended };
+}
+
+function grantedLate(key: string): TicketError {
+  return new LockTimeoutError(
+    `cannot run ${quote(key)}: the grant arrived after half of the hold, so another host may have run the job already; ` +
+      "raise holdMs, and look for an outage or a blocked event loop",
+    undefined,
+    { unavailable: true },
+  );
+}
