@@ -546,6 +546,17 @@ final class Acquire extends Request {
     }
   }
 
+  /** Starts another cancel of a failed call's last request. Returns null if it sent none. */
+  @Nullable Control cancelAgain() {
+    if (owner == 0) {
+      return null;
+    }
+    Control control = engine.newCancel(owner, request.keys, ignored -> {});
+    control.optional = true;
+    engine.submit(control);
+    return control;
+  }
+
   /** Ends the call after its caller has cancelled it. */
   void abandon() {
     if (!done) {

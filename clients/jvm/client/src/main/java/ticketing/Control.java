@@ -22,6 +22,9 @@ final class Control extends Request {
   /** For a cancel, the session on which its request waits. */
   @Nullable Session origin;
 
+  /** Whether a close or an exit drops it instead of waiting. */
+  boolean optional;
+
   boolean sent;
   boolean held;
 

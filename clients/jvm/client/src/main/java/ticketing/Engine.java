@@ -50,6 +50,9 @@ final class Engine {
   /** Whether a cancel waits for the replies to earlier ones. */
   boolean cancelsDeferred;
 
+  /** The number of markers whose timer is set. */
+  int pendingMarkers;
+
   private final Set<Request> calls = new LinkedHashSet<>();
   private final String name;
   private final ByteBuffer entropy = ByteBuffer.allocate(4096).position(4096);
@@ -379,7 +382,7 @@ final class Engine {
       }
     }
     controls.stream()
-        .filter(control -> control.opcode == 'X')
+        .filter(control -> control.opcode == 'X' || control.optional)
         .toList()
         .forEach(control -> control.fail(TicketException.closed()));
   }

@@ -430,7 +430,7 @@ final class EventLoop implements Shell {
 
   /** Runs when the JVM exits. It leaves the broker open, because other hooks may still use it. */
   private void awaitReleases() {
-    when(engine.controls::isEmpty, Time.NEVER)
+    when(() -> engine.controls.stream().allMatch(control -> control.optional), Time.NEVER)
         .copy()
         .completeOnTimeout(false, DRAIN, TimeUnit.NANOSECONDS)
         .join();

@@ -101,7 +101,7 @@ final class Reports {
   }
 
   void event(Event.Type type, String subject, long nanos, Origin origin, String outcome) {
-    if (subscriptions.isEmpty()) {
+    if (subscriptions.isEmpty() || origin == Origin.SILENT) {
       return;
     }
     Event event = new Event(type, subject, Duration.ofNanos(nanos));

@@ -139,6 +139,63 @@ public final class TicketBroker implements AutoCloseable {
     return new TicketLock.Pair(asLock(LockRequest.reader(key)), asLock(key));
   }
 
+  /** Like {@link #once(LockRequest, Duration, Job)}, with the default lease of 30 s. */
+  public <E extends Exception> boolean once(String key, Duration hold, Job<E> job)
+      throws InterruptedException, E {
+    return once(LockRequest.of(key), hold, job);
+  }
+
+  /**
+   * Runs a scheduled job on this thread, unless another call has this run. Of the calls on any host
+   * that start within the hold of the first, at most one runs, even if its job fails or its process
+   * ends. A call also skips while the previous run holds the key. After an outage, the first rule
+   * covers only calls within half of the hold.
+   *
+   * <p>The call waits neither for the hold nor for the reply to its release.
+   *
+   * @param request an exclusive lock on one key, without a wait
+   * @param hold 1 to 250 s: more than twice the gap between the hosts' starts, and less than the
+   *     schedule's interval
+   * @return true if the job ran, and false if the call skipped it
+   * @throws TicketException that {@link TicketException#isUnavailable} if an outage lasts for half
+   *     of the hold, or of kind {@code LEASE_LOST} if the lease ended during the job
+   * @throws InvalidInputException if the request or the hold is unsuitable
+   * @throws E if the job throws it
+   */
+  public <E extends Exception> boolean once(LockRequest request, Duration hold, Job<E> job)
+      throws InterruptedException, E {
+    Objects.requireNonNull(job, "job");
+    Origin origin = new Origin(request.keys, loop.reports.contexts());
+    Once once = new Once(engine, request, hold, origin, Time.now());
+    if (Thread.interrupted()) {
+      throw new InterruptedException();
+    }
+    Optional<Lease> grant = call(once.result, () -> engine.submit(once), once::undo).await();
+    if (grant.isEmpty()) {
+      return false;
+    }
+    Ticket ticket = own(grant.get());
+    try {
+      job.run(ticket);
+    } catch (Throwable e) {
+      if (!ticket.releaseUnconfirmed()) {
+        e.addSuppressed(TicketException.lost(ticket.key()));
+      }
+      throw e;
+    }
+    if (!ticket.releaseUnconfirmed()) { // Unlike close(), this works on a closed broker.
+      throw TicketException.lost(ticket.key());
+    }
+    return true;
+  }
+
+  /** The work of a scheduled job. */
+  @FunctionalInterface
+  public interface Job<E extends Exception> {
+    /** Runs at most once for each call, while the ticket holds the job's key. */
+    void run(Ticket ticket) throws InterruptedException, E;
+  }
+
   /**
    * Takes part in a leader election until the task returns. The task runs on this thread while it
    * holds the lock. If the lease is lost, the thread is interrupted, and queues again when the task

@@ -74,6 +74,11 @@ public class TicketException extends RuntimeException {
     return kind;
   }
 
+  /** Returns {@link #kind()}, under the name that JSON mappers such as Jackson look for. */
+  public Kind getKind() {
+    return kind();
+  }
+
   /**
    * Returns whether the call failed because the cluster did not answer. The error then says nothing
    * about who holds the key.
@@ -102,8 +107,12 @@ public class TicketException extends RuntimeException {
   }
 
   /** Only a leader's verdict, or the caller's own limit, may become false or an empty result. */
+  boolean isTaken() {
+    return kind == Kind.TIMEOUT && !unavailable;
+  }
+
   void rethrowUnlessTaken() {
-    if (kind != Kind.TIMEOUT || unavailable) {
+    if (!isTaken()) {
       throw this;
     }
   }

@@ -4,20 +4,33 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.grack.nanojson.JsonObject;
+import com.grack.nanojson.JsonParser;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.util.List;
 import org.junit.jupiter.api.Test;
 
 class KeysTest {
-  @Test
-  void aValidKeyIsUnchanged() {
-    for (String name : List.of("", "seat/12", "50%", "a~b", "é".repeat(62))) {
-      assertEquals("app/" + name, Keys.of("app/", name));
-    }
-  }
+  private static final Path VECTORS = Path.of("../../../tests/conformance/vectors/keys.json");
 
   @Test
-  void theFormatIsTheSameInEveryRelease() {
-    assertEquals("app/order_17~684f24190a014a7f7c37c41993252f6e", Keys.of("app/", "order 17"));
+  void everyLibraryComputesTheSameKeysAndMarkers() throws Exception {
+    JsonObject vectors = JsonParser.object().from(Files.readString(VECTORS));
+    for (Object each : vectors.getArray("keys")) {
+      JsonObject vector = (JsonObject) each;
+      String prefix = vector.getString("prefix");
+      String name = vector.getString("name");
+      if (vector.getBoolean("error")) {
+        assertThrows(InvalidInputException.class, () -> Keys.of(prefix, name), vector::toString);
+      } else {
+        assertEquals(vector.getString("key"), Keys.of(prefix, name));
+      }
+    }
+    for (Object each : vectors.getArray("markers")) {
+      JsonObject vector = (JsonObject) each;
+      assertEquals(vector.getString("marker"), Marker.keyOf(vector.getString("key")));
+    }
   }
 
   @Test

@@ -49,6 +49,7 @@ public final class Driver {
   private final Map<Integer, CompletableFuture<?>> calls = new ConcurrentHashMap<>();
   private final Map<Integer, Candidate> candidates = new ConcurrentHashMap<>();
   private final Map<Integer, Candidate.Term> terms = new ConcurrentHashMap<>();
+  private final Map<Integer, ScheduledRun> runs = new HashMap<>();
   private final Set<Integer> blocking = new HashSet<>();
   private final ExecutorService threads =
       Executors.newCachedThreadPool(
@@ -90,6 +91,7 @@ public final class Driver {
           });
     }
     terms.values().forEach(term -> term.fails().complete(false));
+    runs.values().forEach(run -> run.end(false));
     brokers.values().forEach(TicketBroker::close);
   }
 
@@ -130,6 +132,16 @@ public final class Driver {
               return EMPTY;
             });
       }
+      case "once" -> {
+        LockRequest job = LockRequest.of(key);
+        LockRequest request =
+            call.get("lease_ms") == null ? job : job.withLease(millis(call, "lease_ms"));
+        ScheduledRun run = new ScheduledRun();
+        runs.put(id, run);
+        threads.execute(() -> run.call(broker, request, millis(call, "hold_ms")));
+        yield run.started;
+      }
+      case "end_once" -> runs.get(call.getInt("once")).end(call.getBoolean("fail"));
       case "term" ->
           onThread(
               () -> {
@@ -170,6 +182,8 @@ public final class Driver {
   private void drop(int id) {
     if (candidates.containsKey(id)) {
       candidates.get(id).stop();
+    } else if (runs.containsKey(id)) {
+      runs.get(id).interrupt();
     } else {
       calls.getOrDefault(id, new CompletableFuture<>()).cancel(true);
     }
