@@ -23,7 +23,7 @@ from ticketing.node.peers.handshake import FORMAT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
-RESUMING_VERSIONS = ["0817268", "f5aab883", "758f3c81", "d76df217", LAST_RELEASE]
+RESUMING_VERSIONS = ["0817268", "f5aab883", "758f3c81", "d76df217", "d9709964", LAST_RELEASE]
 """These save their state when they stop, so a restart needs no snapshot."""
 OLDER_VERSIONS = [
     ("4eab79b", 1),
