@@ -33,16 +33,21 @@ class Server:
 
     def new_database(self) -> str:
         """Create an empty database and return its name."""
-        return new_database(self.socket)
+        with pymysql.connect(unix_socket=self.socket, user=USER, ssl_disabled=True) as connection:
+            connection.query(f"DROP DATABASE IF EXISTS {DATABASE}")
+            connection.query(f"CREATE DATABASE {DATABASE}")
+        return DATABASE
+
+
+def mysqld() -> Path:
+    return conda_program(f"mysql-{os.environ.get('TICKETING_TESTS_MYSQL', '8.4')}", "mysqld")
 
 
 @contextmanager
-def run_mysql(*options: str) -> Iterator[Server]:
-    """Run conda-forge's MySQL with further options of `mysqld`."""
-    program = conda_program(f"mysql-{os.environ.get('TICKETING_TESTS_MYSQL', '8.4')}", "mysqld")
+def run_mysql() -> Iterator[Server]:
     unused = ["--mysqlx=0", "--skip-log-bin", "--tls-version=", "--auto-generate-certs=0"]
     unused += ["--performance-schema=0", "--innodb-doublewrite=0"]
-    with _run(str(program), *unused, *options, initialize=True) as server:
+    with _run(str(mysqld()), *unused, initialize=True) as server:
         yield server
 
 
@@ -81,14 +86,6 @@ def _run(program: str, *options: str, initialize: bool = False) -> Iterator[Serv
                 process.kill()
 
 
-def new_database(socket: str) -> str:
-    """Create an empty database and return its name."""
-    with pymysql.connect(unix_socket=socket, user=USER, ssl_disabled=True) as connection:
-        connection.query(f"DROP DATABASE IF EXISTS {DATABASE}")
-        connection.query(f"CREATE DATABASE {DATABASE}")
-    return DATABASE
-
-
 @pytest.fixture(scope="session")
 def mysql_server():
     with run_mysql() as server:
@@ -99,9 +96,3 @@ def mysql_server():
 def mariadb_server():
     with run_mariadb() as server:
         yield server
-
-
-@pytest.fixture(scope="session")
-def mysql_socket():
-    with run_mariadb() as server:
-        yield server.socket

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import importlib.metadata
 import os
 import shutil
 import socket
@@ -52,6 +53,14 @@ def conda_program(server: str, program: str) -> Path:
                 missing(done.stderr)
             complete.touch()
     return prefix / "bin" / program
+
+
+def need_mysqlclient() -> None:
+    """Require the distribution, because PyMySQL may have taken its module's name."""
+    if not any(importlib.metadata.distributions(name="mysqlclient")):
+        missing(
+            "mysqlclient is not installed (Debian: apt-get install libmariadb-dev pkgconf; make mysqlclient)"
+        )
 
 
 def need_namespaces() -> None:

@@ -40,7 +40,7 @@ class Database:
             cursor.execute("BEGIN")
             cursor.execute(sql)
             try:
-                yield
+                yield cursor
             finally:
                 cursor.execute(ending)
 
@@ -68,6 +68,7 @@ class PostgreSQL(Database):
         " current_setting('transaction_isolation'), current_setting('transaction_read_only'),"
         " current_setting('statement_timeout'), current_setting('lock_timeout'))"
     )
+    idle_limit_ms = "CAST(rtrim(current_setting('idle_in_transaction_session_timeout'), 'ms') AS int)"
     _OTHERS = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND application_name <> 'contract'"
 
     def __init__(self, request):
@@ -100,25 +101,38 @@ class PostgreSQL(Database):
 
 
 class MySQL(Database):
-    settings = "SELECT concat_ws(' ', @@autocommit, @@sql_mode, @@innodb_lock_wait_timeout, database())"
+    fixture = "mysql_server"
+    idle_limit_ms = "1000 * @@wait_timeout"
+    settings = (
+        "SELECT concat_ws(' ', @@autocommit, @@sql_mode, @@innodb_lock_wait_timeout, database(),"
+        " @@wait_timeout, @@transaction_isolation)"
+    )
 
     def __init__(self, request):
-        self.socket = request.getfixturevalue("mysql_socket")
-        name = mysql.new_database(self.socket)
-        self.address = {"unix_socket": self.socket, "database": name, "ssl_disabled": True}
+        server = request.getfixturevalue(self.fixture)
+        self.socket, name = server.socket, server.new_database()
+        self.address = {
+            "unix_socket": self.socket,
+            "user": mysql.USER,
+            "database": name,
+            "ssl_disabled": True,
+        }
         super().__init__()
 
     def connect(self):
         return pymysql.connect(**self.address, autocommit=True)
 
     def url(self, port):
-        return f"mysql://root@127.0.0.1:{port}/{self.address['database']}"
+        return f"mysql://{mysql.USER}@127.0.0.1:{port}/{self.address['database']}"
 
     def has_transaction(self):
         return ", ACTIVE" in self._transactions()
 
     def has_waiter(self):
-        return "LOCK WAIT" in self._transactions() or any("User lock" in row for row in self._others())
+        return self.waiters() > 0
+
+    def waiters(self):
+        return self._transactions().count("LOCK WAIT") + sum("User lock" in row for row in self._others())
 
     def has_writer(self):
         return "undo log entries" in self._transactions()
@@ -143,6 +157,14 @@ class MySQL(Database):
             for row in self.run("SHOW PROCESSLIST")
             if row[0] not in own and self.address["database"] in row
         ]
+
+
+class MariaDB(MySQL):
+    fixture = "mariadb_server"
+    idle_limit_ms = (
+        "1000 * LEAST(@@wait_timeout, IF(@@idle_transaction_timeout, @@idle_transaction_timeout, 1e9))"
+    )
+    settings = MySQL.settings.replace("@@transaction_isolation", "@@tx_isolation, @@idle_transaction_timeout")
 
 
 class SQLite(Database):
@@ -171,4 +193,4 @@ class SQLite(Database):
         return False
 
 
-DATABASES = {"postgresql": PostgreSQL, "mysql": MySQL, "sqlite": SQLite}
+DATABASES = {"postgresql": PostgreSQL, "mysql": MySQL, "mariadb": MariaDB, "sqlite": SQLite}

@@ -13,7 +13,8 @@ from functools import partial
 from django.db import transaction
 from sqlalchemy import event, exc, make_url, text
 
-from tests.fencing.tills import OPENERS, POOLS, done, enter, run_blocking
+from tests.fencing.contract.python_drivers import OPENERS, POOLS
+from tests.fencing.tills import done, enter, run_blocking
 from ticketing import TicketBroker
 from ticketing.fencing import fenced_transaction, fenced_transaction_async
 
@@ -47,7 +48,8 @@ class DbApi:
     async def sql(self, statement):
         cursor = self.db.cursor()
         await done(cursor.execute(statement))
-        row = await done(cursor.fetchone()) if statement.startswith(("SELECT", "PRAGMA")) else None
+        has_rows = statement.startswith(("SELECT", "PRAGMA")) and " INTO " not in statement
+        row = await done(cursor.fetchone()) if has_rows else None
         return row and next(iter(row.values() if isinstance(row, dict) else row))
 
     @asynccontextmanager
@@ -226,7 +228,7 @@ class Seller:
 
     # --- A sale
 
-    async def sell(self, keys, limit=None, shared=False, idle_ms=None, hook=None):
+    async def sell(self, keys, limit=None, shared=False, idle_ms=None, hook=None, **options):
         times = {"lease": 250, "wait": 60}
         if limit:
             lock = self.broker.semaphore(keys[0], limit, **times)
@@ -236,7 +238,7 @@ class Seller:
                 if keys[1:]
                 else self.broker.lock(*keys, shared=shared, **times)
             )
-        options = self.source | {"idle_timeout": idle_ms and idle_ms / 1000}
+        options |= self.source | {"idle_timeout": idle_ms and idle_ms / 1000}
         failure, self.selling = None, True
         try:
             if self.is_async:

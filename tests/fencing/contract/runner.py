@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.fencing.contract.databases import DATABASES
-from tests.fencing.contract.scenarios import SCENARIOS
+from tests.fencing.contract.scenarios import SCENARIOS, SHORT
 from tests.fencing.contract.seller import ProcessSeller
 from tests.fencing.contract.shop import Shop
 from tests.support.cluster import checkout
@@ -19,18 +19,20 @@ from ticketing.testing import TemporaryNode
 
 def cases(drivers):
     known = {name for scenario in SCENARIOS for name in (scenario.name, scenario.needs)}
+    assert known >= SHORT
     done = set()
     for driver in drivers:
+        options = "".join(f"-{name}={value}" for name, value in driver.options.items())
         for name, reason in driver.lacks.items():
             assert name in known, f"{driver.name} lacks {name!r}, which is no feature or scenario"
             assert reason, f"say why {driver.name} lacks {name!r}"
         for scenario in SCENARIOS:
-            if scenario.applies_to(driver) and not (
-                scenario.once and (driver.database, scenario.name) in done
-            ):
-                done.add((driver.database, scenario.name))
-                name = f"{driver.database}-{driver.name}-{scenario.name.replace(' ', '_')}"
-                yield pytest.param(driver, scenario, id=name)
+            kind = (driver.database, options, scenario.name)
+            if scenario.applies_to(driver) and not (scenario.once and kind in done):
+                done.add(kind)
+                name = f"{driver.database}-{driver.name}{options}-{scenario.name.replace(' ', '_')}"
+                in_ci = driver.in_ci == "all" or (driver.in_ci == "short" and scenario.name in SHORT)
+                yield pytest.param(driver, scenario, id=name, marks=() if in_ci else pytest.mark.exhaustive)
 
 
 class QuickContract:
@@ -52,6 +54,12 @@ class QuickContract:
     @classmethod
     def pgbouncer(cls, postgres):
         with postgres.pgbouncer() as socket:
+            yield socket
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def pgpool(cls, postgres):
+        with postgres.pgpool() as socket:
             yield socket
 
     @pytest.fixture(scope="class")

@@ -6,14 +6,15 @@ import re
 from contextlib import contextmanager
 
 from tests.fencing.contract.databases import DATABASES, PASS_GATE
-from tests.fencing.contract.shop import KEY, until
+from tests.fencing.contract.shop import KEY, RESTORED, until
 
-POSTGRESQL, SERVERS = ("postgresql",), ("postgresql", "mysql")
+POSTGRESQL, INNODB = ("postgresql",), ("mysql", "mariadb")
+SERVERS = POSTGRESQL + INNODB
 EARLIER, LATER = 1, 2**62 - 1
 """Fencing tokens below and above all that a node grants."""
 
 INTERRUPTS = ("cancel", "timeout", "signal")
-BROKEN = r"connect|closed|terminat|EOF|I/O|reset|broken pipe|gone away"
+BROKEN = r"connect|closed|terminat|EOF|I/O|reset|broken pipe|gone away|link failure"
 CAUSES = {
     "cancel": "cancel|abort|interrupt",
     "timeout": "timeout|timed out|deadline|not granted within",
@@ -84,18 +85,54 @@ def round_trips(shop):
         shop.commit()
 
     plain = fewest(lambda: shop.seller.ask("query", sql="SELECT 1"))
-    for options in ({}, {"keys": [KEY, "aisle", "row"]}, {"shared": True}):
+    # MySQL has no statement that locks several marks and returns them, and its readers take turns.
+    others = [{"keys": [KEY, "aisle", "row"]}, {"shared": True}] if shop.driver.database in POSTGRESQL else []
+    for options in ({}, *others):
         assert 0 < fewest(fenced, **options) <= plain + shop.driver.added_trips, options
 
 
 def idle_limit_is_set(shop):
     for shared in (False, True):
         shop.begin(idle_ms=61_001, shared=shared)
-        setting = "SELECT CAST(rtrim(current_setting('idle_in_transaction_session_timeout'), 'ms') AS int)"
-        assert shop.step("sql", sql=f"UPDATE sales SET token = ({setting})")
+        assert shop.step("sql", sql=f"UPDATE sales SET token = {shop.db.idle_limit_ms}")
         shop.commit()
-        assert shop.db.sales() == [61_001]
+        assert shop.db.sales() == [62_000 if shop.driver.database in INNODB else 61_001]
         shop.clear()
+    if RESTORED in shop.driver.lacks:
+        shop.connect()
+
+
+def own_idle_limit_returns(shop):
+    """The connection gets back the program's limit, which is not the server's default."""
+    shop.db.run("SET GLOBAL wait_timeout = 7777, GLOBAL interactive_timeout = 7777")
+    try:
+        shop.connect()
+    finally:
+        shop.db.run("SET GLOBAL wait_timeout = DEFAULT, GLOBAL interactive_timeout = DEFAULT")
+    assert "7777" in shop.settings["value"]
+    sale(shop, {}, [KEY])
+    sale(shop, {"idle_ms": None}, [KEY])
+    body_ends(shop, "fail")
+    stale_token(shop, {})
+    shop.connect()
+
+
+def snapshot(shop):
+    """The body sees the holder that it waited for, and all else that was committed before its own first read."""
+    mark = f"INSERT INTO ticketing_marks VALUES ('{KEY}', 2) ON DUPLICATE KEY UPDATE token = 2"
+    for options in ({}, {"shared": True}, {"keys": ["aisle", KEY]}):
+        for _ in kinds_of_mark(shop):
+            with shop.db.locking(mark, "COMMIT") as holder:
+                holder.execute("INSERT INTO sales VALUES (1)")
+                shop.start(**options)
+                until(shop.db.has_waiter, "the mark waits")
+            assert shop.proceeds(), shop.seller.peek("ended")
+            shop.db.run("INSERT INTO sales VALUES (2)")
+            # INSERT ... SELECT would be a locking read, which ignores the snapshot.
+            assert shop.step("sql", sql="SELECT SUM(token) INTO @seen FROM sales")
+            assert shop.step("sql", sql="INSERT INTO sales VALUES (@seen)")
+            shop.commit()
+            assert shop.db.sales() == [1, 2, 3], options
 
 
 def serializable(shop):
@@ -138,6 +175,21 @@ def behind_pgbouncer(shop, pgbouncer):
         assert [shop.read_settings(), shop.read_settings()] == [shop.settings] * 2
 
 
+def behind_pgpool(shop, pgpool):
+    """Pgpool sends a savepoint to the replica too, which fails unless Pgpool has seen the transaction begin."""
+    shop.db.server.wait_for_replicas()
+    shop.relay.target = pgpool
+    with shop.connected():
+        shop.begin()
+        for sql in ("SAVEPOINT optional", "INSERT INTO sales VALUES (0)", "ROLLBACK TO SAVEPOINT optional"):
+            assert shop.step("sql", sql=sql), shop.seller.peek("ended")
+        shop.seller.tell("return")
+        shop.check(sold=True)
+        sale(shop, {"shared": True}, [])
+        body_ends(shop, "fail")
+        stale_token(shop, {})
+
+
 # --- Errors
 
 
@@ -152,6 +204,21 @@ def statement_fails(shop, sql, cause, swallow=False):
     shop.seller.tell("sql", sql=sql, swallow=swallow)
     shop.carry_on()
     shop.check(sold=False, cause=cause, status=500)
+
+
+def deadlock(shop, swallow, writes=False):
+    """InnoDB rolls the whole transaction back, so whatever the body writes next has no mark."""
+    for shared in (False, True):
+        shop.begin(shared=shared)
+        with shop.db.locking(PASS_GATE) as rival:
+            # InnoDB's victim is the transaction that has changed fewer rows.
+            rival.execute("INSERT INTO gate VALUES " + ", ".join(["(0)"] * 100))
+            shop.seller.tell("sql", sql=PASS_GATE, swallow=swallow)
+            until(shop.db.has_waiter, "the query waits")
+            rival.execute("SELECT * FROM sales FOR UPDATE")
+        if shop.proceeds() and (not writes or shop.step("sql", sql=shop.insert)):
+            shop.seller.tell("return")
+        shop.check(sold=False, cause="deadlock|roll|ended" if swallow else "deadlock")
 
 
 def stale_token(shop, options):
@@ -325,7 +392,7 @@ def fault_in_each_trip(shop, fault, phase):
 
 
 def frozen_holder(shop):
-    with shop.connected():  # MariaDB keeps the limit for the session.
+    with shop.connected():
         shop.begin(idle_ms=1500)
         links = set(shop.relay.links)
         shop.node.expire(KEY)
@@ -352,9 +419,9 @@ def cluster_dies(shop, make_cluster):
 # --- A worker of the last release on the same table
 
 
-def old_fence(shop, worker, role, token, key=KEY):
+def old_fence(shop, worker, role, token, key=KEY, slot=None):
     database = {"database": shop.driver.database, "address": shop.db.address}
-    worker.tell("fence", keys=[key], token=token, shared=role == "reader", slot=None, **database)
+    worker.tell("fence", keys=[key], token=token, shared=role == "reader", slot=slot, **database)
 
 
 def kinds_of_mark(shop):
@@ -419,6 +486,39 @@ def old_reader_outlasts(shop, old_worker):
         shop.commit()
 
 
+def same_marks_as_old(shop, old_worker):
+    """Both releases store a key of a set, a reader's key and a permit in the same row."""
+    for options, keys, slot in (
+        ({"keys": ODD_KEYS}, ODD_KEYS, None),
+        ({"keys": ["é席🎟"], "shared": True}, ["é席🎟"], None),
+        ({"keys": ["hall"], "limit": 2}, ["hall"], 0),
+    ):
+        shop.sell(**options)
+        for key in keys:
+            old_fence(shop, old_worker, "reader" if slot is None else "writer", EARLIER, key, slot)
+            assert old_worker.hear("ok")["value"] == ("current" if "shared" in options else "stale"), key
+        old_fence(shop, old_worker, "writer", LATER, keys[-1], slot)
+        assert old_worker.hear("ok")["value"] == "current"
+        old_worker.ask("commit")
+        shop.start(**options)
+        assert not shop.proceeds()
+        assert "is stale" in shop.seller.hear("ended")["error"]
+        shop.clear()
+
+
+def readers_of_a_new_key(shop, old_worker):
+    """When a key's first insert is rolled back, the readers behind it deadlock unless they take turns."""
+    with blocker(shop, "mark"):
+        old_fence(shop, old_worker, "reader", EARLIER)
+        until(shop.db.has_waiter, "the old reader waits")
+        shop.start(shared=True)
+        until(lambda: shop.db.waiters() == 2, "both readers wait")
+    assert old_worker.hear("ok")["value"] == "current"
+    old_worker.ask("commit")
+    shop.write()
+    shop.commit()
+
+
 def overlapping_sets(shop, old_worker):
     """A set that waits for its first key must hold no lock of its second."""
     for _ in kinds_of_mark(shop):
@@ -462,11 +562,14 @@ SCENARIOS = [
     Scenario("a permit", sale, {"keys": ["hall"], "limit": 2}, ["hall 0"]),
     Scenario("a reader", sale, {"keys": ["".join(ODD_KEYS)], "shared": True}, []),
     Scenario("a savepoint", savepoint),
-    Scenario("round trips", round_trips, on=POSTGRESQL),
-    Scenario("the idle limit is set", idle_limit_is_set, on=POSTGRESQL),
+    Scenario("round trips", round_trips, on=SERVERS),
+    Scenario("the idle limit is set", idle_limit_is_set, on=SERVERS),
+    Scenario(RESTORED, own_idle_limit_returns, on=INNODB),
+    Scenario("the snapshot is new", snapshot, on=INNODB),
     Scenario("serializable", serializable, on=POSTGRESQL, once=True),
     Scenario("the mark is pruned", mark_is_pruned, on=POSTGRESQL, once=True),
     Scenario("behind PgBouncer", behind_pgbouncer, on=POSTGRESQL, needs="pgbouncer", fixtures=["pgbouncer"]),
+    Scenario("behind Pgpool", behind_pgpool, on=POSTGRESQL, fixtures=["pgpool"]),
     Scenario("a stale writer", stale_token, {}),
     Scenario("a stale reader", stale_token, {"shared": True}),
     Scenario("a stale key in a set", stale_token, {"keys": ["aisle", KEY, "window"]}),
@@ -480,6 +583,9 @@ SCENARIOS = [
     Scenario(
         "the commit fails", statement_fails, "INSERT INTO sales TABLE sales", "duplicate key", on=POSTGRESQL
     ),
+    Scenario("a deadlock", deadlock, False, on=INNODB),
+    Scenario("a caught deadlock", deadlock, True, on=INNODB),
+    Scenario("a write after a caught deadlock", deadlock, True, True, on=INNODB),
     Scenario("the body commits", body_ends_the_transaction, "commit", needs="commit"),
     Scenario("the body rolls back", body_ends_the_transaction, "rollback", needs="rollback"),
     Scenario("a hook fails before the commit", hook, "fail_before_commit", "hook failed", needs="hooks"),
@@ -520,6 +626,30 @@ SCENARIOS = [
     Scenario("a reader outlasts an old reader", outlasts_old_reader, on=POSTGRESQL, fixtures=["old_worker"]),
     Scenario("an old reader outlasts a reader", old_reader_outlasts, on=POSTGRESQL, **OLD),
     Scenario("a set overlaps an old set", overlapping_sets, on=SERVERS, **OLD),
+    Scenario("the marks match an old worker's", same_marks_as_old, on=SERVERS, **OLD),
+    Scenario("a reader takes turns with an old reader", readers_of_a_new_key, on=INNODB, **OLD),
     Scenario("a frozen holder", frozen_holder, on=SERVERS, once=True),
     Scenario("the cluster dies", cluster_dies, on=POSTGRESQL, once=True, fixtures=["make_cluster"]),
 ]
+SHORT = {
+    "a sale",
+    "a key set",
+    "a savepoint",
+    "round trips",
+    "the idle limit is set",
+    RESTORED,
+    "the snapshot is new",
+    "behind Pgpool",
+    "a stale key in a set",
+    "the body fails",
+    "a write after a caught deadlock",
+    "the body commits",
+    "the body rolls back",
+    "a transaction is open",
+    "cancel in the body",
+    "ended session in the body",
+    "a reader blocks an old writer",
+    "the marks match an old worker's",
+    "a frozen holder",
+}
+"""The short form of the contract, for the drivers that CI only samples."""

@@ -32,6 +32,7 @@ import queue
 import subprocess
 import threading
 from dataclasses import dataclass, field
+from typing import Literal
 
 PATIENCE_S = 30
 
@@ -42,14 +43,19 @@ class Driver:
 
     name: str
     database: str = "postgresql"
+    """One of "postgresql", "mysql", "mariadb" and "sqlite". MariaDB's URL also starts with `mysql:`."""
     pooled: bool = False
     """Whether the block takes its connection from a pool."""
     added_trips: int = 1
-    """The most round trips that the block may add to the driver's own transaction on PostgreSQL."""
+    """The most round trips that the block may add to the driver's own transaction, with an idle limit."""
     lacks: dict[str, str] = field(default_factory=dict)
     """The features and scenarios that the driver cannot run, each with the reason."""
     signals: tuple[str, ...] = ("signal",)
     """The interrupts that arrive as signals, and so cannot wait for a commit."""
+    options: dict[str, object] = field(default_factory=dict)
+    """Further fields of every `sell`, for the options that only this library's block has."""
+    in_ci: Literal["all", "short", "none"] = "all"
+    """The scenarios that CI runs. The others are marked `exhaustive`."""
 
 
 class Seller:

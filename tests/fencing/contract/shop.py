@@ -8,6 +8,7 @@ from tests.support.relay import Relay
 from tests.support.waiting import until_sync
 
 KEY = "seat"
+RESTORED = "the idle limit is restored"
 
 
 def until(condition, what):
@@ -59,9 +60,12 @@ class Shop:
 
     def start(self, **options):
         self.token = None
-        # The limit must not outlast the sale. MariaDB's does, and MySQL has none.
-        idle = {"idle_ms": 120_000} if self.driver.database == "postgresql" else {}
-        self.seller.tell("sell", **{"keys": [KEY]} | idle | options)
+        # The limit must not outlast the sale, however that ends.
+        idle = (
+            {} if self.driver.database == "sqlite" or RESTORED in self.driver.lacks else {"idle_ms": 120_000}
+        )
+        options = {"keys": [KEY]} | idle | self.driver.options | options
+        self.seller.tell("sell", **{name: value for name, value in options.items() if value is not None})
 
     def proceeds(self):
         """Wait for the body to begin or to finish its step. Return False if the call ends instead."""

@@ -5,9 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.fencing import tills
 from tests.fencing.contract import Contract, Driver, ProcessSeller
+from tests.fencing.contract.python_drivers import FURTHER, MYSQLCLIENT, POOLS
 from tests.fencing.contract.runner import QuickContract
-from tests.fencing.tills import POOLS, TILLS
+from tests.fencing.contract.shop import RESTORED
+from tests.support.needs import need_mysqlclient
 
 ORMS = ("django", "sqlalchemy", "session", "engine")
 FAULTS = ("cancel", "timeout", "signal", "stopped query", "ended session", "lost request", "lost answer")
@@ -23,15 +26,34 @@ WITH_FAULTS = {
         "session",
         "async-session",
         "async-session-pool",
+        *FURTHER["postgresql"],
     ),
-    "mysql": ("pymysql", "django", "async-session"),
+    "mariadb": ("pymysql", "django", "async-session"),
+    "mysql": ("pymysql", "async-session", "engine-mysqlclient-pool", *MYSQLCLIENT, *FURTHER["mysql"]),
     "sqlite": ("sqlite3", "django", "session", "async-session"),
 }
 """Faults take most of the time, so the other forms of the same adapters leave them out."""
 LATE = "a transaction begins during the wait"
 
 
-def driver(database, name):
+def added_trips(database, name, commit_guard):
+    """The counts that docs/reference/fenced-block.md explains."""
+    orm = any(word in name for word in ORMS)
+    if database == "postgresql":
+        return 1 if orm or (not commit_guard and ("asyncpg" in name or "autocommit" in name)) else 2
+    on_mysql = (
+        12
+        if "connector" in name
+        else 5
+        if "django" in name or name == "pymysql-autocommit"
+        else 6
+        if orm or "autocommit" in name
+        else 7
+    )
+    return on_mysql if database == "mysql" else on_mysql - 2
+
+
+def driver(database, name, in_ci="all", **options):
     def has(*words):
         return any(word in name for word in words)
 
@@ -47,7 +69,7 @@ def driver(database, name):
         ),
         ("pgbouncer", not has("pool", "django", "psycopg2"), "the pools run the same adapters there"),
         *(
-            (method, has("asyncpg", "psycopg2-autocommit", "=True"), "the method is missing or does nothing")
+            (method, has("asyncpg", "=True"), "the method is missing or does nothing")
             for method in ("commit", "rollback")
         ),
         ("round trips", has("pipeline"), "a pipeline needs a sync for each look at its transaction"),
@@ -56,21 +78,27 @@ def driver(database, name):
         ("a hook fails before the commit", has("django"), "Django has no such hook"),
         ("a hook spoils the commit", has("django"), "Django has no such hook"),
         ("a hook fails after the commit", has("sqlalchemy", "engine"), "only a session has such a hook"),
+        (
+            RESTORED,
+            database == "mariadb",
+            "released programs can rely on MariaDB's limit for the whole session",
+        ),
         (LATE, has("django"), "Django's connection belongs to the waiting thread"),
         (
             LATE,
-            name.startswith(("psycopg2", "pymysql", "autocommit=False")),
+            name.startswith(("psycopg2", "pymysql", "mysqlclient", "autocommit=False")),
             "released programs can rely on it",
         ),
     ]
-    trips = 2 if name == "psycopg2" else 1 if has(*ORMS) else 0
     return Driver(
         name,
         database,
         name in POOLS,
-        trips,
+        added_trips(database, name, options.get("commit_guard", True)),
         {gap: why for gap, applies, why in gaps if applies},
         ("signal", "timeout") if blocking else (),
+        options,
+        in_ci,
     )
 
 
@@ -81,12 +109,45 @@ def seller():
         yield seller
 
 
+ON_POSTGRESQL = (*tills.POOLS, *tills.OPENERS["postgresql"])
+
+
 class TestSQLite(QuickContract):
-    drivers = tuple(driver(*till) for till in TILLS if till[0] == "sqlite")
+    drivers = tuple(driver("sqlite", name) for name in tills.OPENERS["sqlite"])
 
 
 class TestServers(Contract):
     drivers = (
-        *(driver("postgresql", name) for name in POOLS),
-        *(driver(*till) for till in TILLS if till[0] != "sqlite"),
+        *(driver("postgresql", name) for name in ON_POSTGRESQL),
+        *(driver("mariadb", name) for name in tills.OPENERS["mysql"]),
+        *(driver("mysql", name, "none") for name in tills.OPENERS["mysql"]),
+        *(driver(database, name, "none") for database, names in FURTHER.items() for name in names),
     )
+
+
+class TestOptions(Contract):
+    drivers = (
+        *(
+            driver(
+                "postgresql",
+                name,
+                "short" if name in ("asyncpg-pool", "psycopg") else "none",
+                commit_guard=False,
+            )
+            for name in ON_POSTGRESQL
+        ),
+        driver("postgresql", "session", "short", reread=False),
+        driver("postgresql", "async-session", "short", reread=True),
+        *(driver("mysql", "session", "none", reread=reread) for reread in (False, True)),
+        driver("mysql", "pymysql-autocommit", "none", commit_guard=False),
+    )
+
+
+class TestMysqlclient(Contract):
+    """These need a seller of their own, because the others give Django PyMySQL under mysqlclient's name."""
+
+    drivers = tuple(driver("mysql", name, "short") for name in (*MYSQLCLIENT, "engine-mysqlclient-pool"))
+
+    @classmethod
+    def setup_class(cls):
+        need_mysqlclient()
