@@ -7,3 +7,5 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
 engine = create_async_engine(make_url(os.environ["DATABASE_URL"]).set(drivername="postgresql+asyncpg"))
 sessions = async_sessionmaker(engine, expire_on_commit=False)
+# A sale must read the primary. If you add a read replica, route only `sessions` to it.
+primary = async_sessionmaker(engine, expire_on_commit=False)

@@ -1,14 +1,16 @@
 """A shop that sells each seat once. See ../README.md."""
 
+import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Annotated
 
-from database import sessions
+from database import primary, sessions
 from fastapi import Depends, FastAPI, Header, HTTPException, Request
 from fastapi.responses import JSONResponse
 from models import Customer, Item, ItemOrder, Order, Seat
 from sqlalchemy import select, text
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncSession
 
 from ticketing import TicketBroker, TicketError
@@ -16,6 +18,7 @@ from ticketing.fencing import fenced_transaction_async
 
 app = FastAPI()
 broker = TicketBroker.from_config()
+logger = logging.getLogger(__name__)
 
 
 async def request_session() -> AsyncIterator[AsyncSession]:
@@ -32,6 +35,7 @@ async def login(db: Database, authorization: Annotated[str, Header()] = "") -> C
     token = authorization.removeprefix("Bearer ")
     if (customer := await db.scalar(select(Customer).filter_by(token=token))) is None:
         raise HTTPException(401, "unknown token; log in again")
+    await db.commit()  # Returns the connection to the pool.
     return customer
 
 
@@ -42,6 +46,13 @@ Buyer = Annotated[Customer, Depends(login)]
 async def not_sold(_request: Request, error: TicketError) -> JSONResponse:
     """Answer a failed lock. The block has stored nothing."""
     return JSONResponse({"detail": "nothing was sold; try again"}, error.http_status)
+
+
+@app.exception_handler(DBAPIError)
+async def database_failed(request: Request, error: DBAPIError) -> JSONResponse:
+    """Answer a failed statement, such as the first after the idle limit. A cut commit may have been stored."""
+    logger.error("%s failed in the database", request.url.path, exc_info=error)
+    return JSONResponse({"detail": "the database failed; check your orders, then try again"}, 503)
 
 
 @app.get("/me")
@@ -63,12 +74,12 @@ async def free_seat(db: AsyncSession, seat_id: int) -> Seat:
 async def buy(seat_id: int, customer: Buyer, db: Database) -> dict[str, int]:
     """Sell a seat."""
     seat = await free_seat(db, seat_id)  # Buyers of a sold seat need not queue.
-    await db.commit()  # Ends the login's transaction, and returns its connection to the pool.
+    await db.commit()  # A waiting buyer must hold no connection.
     lock = broker.lock(f"seat:{seat.id}", wait=30, lease=5)
-    async with fenced_transaction_async(lock, db, idle_timeout=5):
-        seat = await free_seat(db, seat_id)
+    async with fenced_transaction_async(lock, connect=primary, idle_timeout=5) as (sale, _):
+        seat = await free_seat(sale, seat_id)
         seat.owner_id = customer.id
-        db.add(Order(seat_id=seat_id, customer_id=customer.id))
+        sale.add(Order(seat_id=seat_id, customer_id=customer.id))
     return {"seat": seat_id}
 
 
@@ -89,10 +100,9 @@ async def permit(key: str) -> AsyncIterator[None]:
 
 
 @app.post("/items/{item_id}/buy", status_code=201)
-async def buy_item(item_id: int, customer: Buyer, db: Database) -> dict[str, int]:
+async def buy_item(item_id: int, customer: Buyer) -> dict[str, int]:
     """Sell one of many equal tickets. The row lock protects the stock, and the permit protects the pool."""
-    await db.close()  # Returns the login's connection, and forgets the rows that were read before the lock.
-    async with permit(f"item:{item_id}"), db.begin():
+    async with permit(f"item:{item_id}"), primary.begin() as db:
         await db.execute(text("SET LOCAL idle_in_transaction_session_timeout = '5s'"))
         if (item := await db.get(Item, item_id, with_for_update=True)) is None:
             raise HTTPException(404, "there is no such item")

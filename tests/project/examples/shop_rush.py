@@ -15,33 +15,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 import aiohttp
-import psycopg
 import pytest
 
+from tests.project.examples.shop_databases import BUYERS, GATED, SEATS, PostgreSQL
 from tests.support.cluster import Cluster, die_with_parent, environment, free_client_port
-from tests.support.needs import missing
-from tests.support.postgres import DATABASE, USER, Postgres, binaries
 from tests.support.waiting import until, until_async
 
-BUYERS = 200
-SEATS = 20
-GATED = 4
-"""Twenty buyers wait for these seats in each worker, which is more than any default pool has connections."""
 PATIENCE_S = 120
-
-SET_UP = f"""
-INSERT INTO customers (id, token) SELECT n, 'token-' || n FROM generate_series(1, {BUYERS}) AS n;
-INSERT INTO seats (id) SELECT generate_series(1, {SEATS});
-CREATE FUNCTION pay() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
-    IF NEW.id <= {GATED} THEN PERFORM pg_advisory_xact_lock_shared(0, 0); END IF;
-    PERFORM pg_sleep(0.1);
-    RETURN NEW;
-END $$;
-CREATE TRIGGER pay BEFORE UPDATE ON seats FOR EACH ROW EXECUTE FUNCTION pay();
-"""
-BLOCKED_SALES = r"""
-SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query ~* '^\s*update\s+\S*seats'
-"""
 
 
 class Shop(NamedTuple):
@@ -95,21 +75,16 @@ class Worker:
 
 
 @contextlib.asynccontextmanager
-async def open_shop(shop, folder):
-    """Yield a three-node cluster, a connection to a database with customers and seats, and two workers."""
-    if (programs := binaries()) is None:
-        missing("PostgreSQL is not installed (Debian: apt-get install postgresql)")
+async def open_shop(shop, folder, database=PostgreSQL):
+    """Yield a three-node cluster, a database with customers and seats, and two workers."""
     async with contextlib.AsyncExitStack() as stack:
-        cluster, postgres = Cluster(folder / "cluster"), Postgres(programs, connections=100)
+        db = database(stack)
+        cluster = Cluster(folder / "cluster")
         stack.callback(cluster.end)
-        stack.callback(postgres.stop)
         cluster.start()
-        postgres.start()
-        url = f"postgresql://{USER}@127.0.0.1:{postgres.port}/{DATABASE}"
-        variables = environment(DATABASE_URL=url, TICKETING_CONFIG=str(cluster.folder / "client.toml"))
+        variables = environment(**db.variables, TICKETING_CONFIG=str(cluster.folder / "client.toml"))
         shop.migrate(variables)
-        db = stack.enter_context(psycopg.connect(url, autocommit=True))
-        db.execute(SET_UP)
+        db.fill()
         http = await stack.enter_async_context(
             aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(limit=0, force_close=True),
@@ -137,7 +112,7 @@ async def rush(cluster, db, workers):
     purchases, pages = {}, []
 
     def count(query):
-        return db.execute(query).fetchone()[0]
+        return db.run(query)[0][0]
 
     def send(buyers):
         for buyer in buyers:
@@ -154,13 +129,13 @@ async def rush(cluster, db, workers):
 
     async def reach(condition, what):
         # A further blocked sale means two buyers of one seat at the gate. They would wait there for ever.
-        await until(lambda: condition() or count(BLOCKED_SALES) > GATED, what, PATIENCE_S)
+        await until(lambda: condition() or count(db.blocked_sales) > GATED, what, PATIENCE_S)
 
     leader = await cluster.leader()
-    db.execute("SELECT pg_advisory_lock(0, 0)")
+    db.run(db.close_gate)
     async with asyncio.TaskGroup() as group:
         send(range(1, GATED + 1))
-        await reach(lambda: count(BLOCKED_SALES) == GATED, "the first buyers are at the gate")
+        await reach(lambda: count(db.blocked_sales) == GATED, "the first buyers are at the gate")
         frozen.signal(signal.SIGSTOP)
         send(range(GATED + 1, BUYERS + 1))
         group.create_task(browse())
@@ -170,32 +145,33 @@ async def rush(cluster, db, workers):
         seen = len(pages)
         await reach(lambda: len(pages) > seen + 1, "the other page answers")
         overtaken = unanswered(gated=True)
-        db.execute("SELECT pg_advisory_unlock(0, 0)")
+        db.run(db.open_gate)
         await until(lambda: not unanswered(gated=True), "the frozen sales are taken over", PATIENCE_S)
         frozen.signal(signal.SIGCONT)
     return {buyer: purchase.result() for buyer, purchase in purchases.items()}, pages, overtaken
 
 
-def check_rush(shop, folder):
+def check_rush(shop, folder, database=PostgreSQL):
     async def run():
-        async with open_shop(shop, folder) as (cluster, db, workers):
+        async with open_shop(shop, folder, database) as (cluster, db, workers):
             answers, pages, overtaken = await rush(cluster, db, workers)
-            orders = db.execute("SELECT seat_id, customer_id FROM orders ORDER BY 1").fetchall()
-            owners = db.execute("SELECT id, owner_id FROM seats ORDER BY 1").fetchall()
+            orders = db.run("SELECT seat_id, customer_id FROM orders ORDER BY 1")
+            owners = db.run("SELECT id, owner_id FROM seats ORDER BY 1")
+            db.check_used()
         print(f"{len(orders)} orders, answers {Counter(answers.values())}, other page {Counter(pages)}")
         assert len(orders) == len(dict(orders)), f"a seat was sold twice: {orders}"
         assert orders == owners, f"the orders {orders} differ from the owners {owners}"
         told = sorted((seat_of(buyer), buyer) for buyer, status in answers.items() if status == 201)
         assert told == orders, f"the answers {told} differ from the orders {orders}"
-        assert set(answers.values()) <= {201, 409, 423, 500, 503}, answers
-        assert all(answers[buyer] >= 500 for buyer in range(1, GATED + 1)), "a frozen sale did not fail"
+        assert set(answers.values()) <= {201, 409, 423, 503}, answers
+        assert all(answers[buyer] == 503 for buyer in range(1, GATED + 1)), "a frozen sale did not fail"
         assert set(pages) == {200}, pages
         assert overtaken > GATED, "the other page answered only after the waiting buyers had given up"
 
     asyncio.run(run())
 
 
-def check_oversells(shop, folder):
-    """The same rush fails for a shop whose lock excludes nobody."""
+def check_oversells(shop, folder, database=PostgreSQL):
+    """The same rush fails for a shop whose lock excludes nobody, or whose sale reads a replica."""
     with pytest.raises(AssertionError, match="a seat was sold twice"):
-        check_rush(shop, folder)
+        check_rush(shop, folder, database)

@@ -55,7 +55,8 @@ async def sell_in_an_outage(cluster, db, first, second):
 
 @pytest.mark.process
 async def test_the_stock_stays_right_when_permits_expire_and_in_an_outage(tmp_path):
-    async with open_shop(FASTAPI, tmp_path) as (cluster, db, workers):
+    async with open_shop(FASTAPI, tmp_path) as (cluster, database, workers):
+        db = database.connection
         db.execute("INSERT INTO items VALUES (1, %s)", [STOCK])
         for worker in workers:
             assert await worker.request("POST", "/items/2/buy", 1) == 404

@@ -6,7 +6,7 @@ from django.db import models
 class Customer(models.Model):
     """A customer logs in with a token."""
 
-    token = models.TextField(unique=True)
+    token = models.CharField(max_length=100, unique=True)
 
     class Meta:
         """All four shops use the same table names."""

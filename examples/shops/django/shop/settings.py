@@ -1,15 +1,18 @@
 """Only the settings that have no usable default."""
 
 import os
+from urllib.parse import parse_qsl, unquote, urlsplit
 
-from psycopg.conninfo import conninfo_to_dict
-
-_database = conninfo_to_dict(os.environ["DATABASE_URL"])
+_url = urlsplit(os.environ["DATABASE_URL"])
 DATABASES = {
     "default": {
-        "ENGINE": "django.db.backends.postgresql",
-        "NAME": _database.pop("dbname"),
-        "OPTIONS": _database,
+        "ENGINE": "django.db.backends.mysql" if _url.scheme == "mysql" else "django.db.backends.postgresql",
+        "HOST": unquote(_url.hostname or ""),
+        "PORT": _url.port,
+        "USER": unquote(_url.username or ""),
+        "PASSWORD": unquote(_url.password or ""),
+        "NAME": unquote(_url.path.removeprefix("/")),
+        "OPTIONS": dict(parse_qsl(_url.query)),
     }
 }
 ALLOWED_HOSTS = ["127.0.0.1", "localhost"]

@@ -1,8 +1,9 @@
 """The login, the sale and one other page."""
 
+import logging
 from collections.abc import Callable
 
-from django.db import connection
+from django.db import Error, connection
 from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.shortcuts import get_object_or_404
 from django.urls import path
@@ -16,6 +17,7 @@ View = Callable[[HttpRequest], HttpResponse]
 SOLD = {"detail": "the seat is sold; choose another"}
 
 broker = TicketBroker.from_config()
+logger = logging.getLogger(__name__)
 
 
 def login(view: View) -> View:
@@ -44,7 +46,8 @@ def buy(request: HttpRequest, seat_id: int) -> HttpResponse:
         return JsonResponse(SOLD, status=409)
     try:
         with fenced_transaction(broker.lock(f"seat:{seat.id}", wait=30, lease=5), connection, idle_timeout=5):
-            seat.refresh_from_db()  # Another buyer may have bought it during the wait.
+            # Another buyer may have bought it during the wait. Without `using`, a router could read a replica.
+            seat.refresh_from_db(using=connection.alias)
             if seat.owner_id is not None:
                 return JsonResponse(SOLD, status=409)
             seat.owner = request.customer
@@ -52,6 +55,9 @@ def buy(request: HttpRequest, seat_id: int) -> HttpResponse:
             Order.objects.create(seat=seat, customer=request.customer)
     except TicketError as error:
         return JsonResponse({"detail": "nothing was sold; try again"}, status=error.http_status)
+    except Error:  # For example, the idle limit has closed the connection.
+        logger.exception("the sale of seat %d failed in the database", seat_id)
+        return JsonResponse({"detail": "the database failed; check your orders, then try again"}, status=503)
     return JsonResponse({"seat": seat_id}, status=201)
 
 

@@ -1,6 +1,6 @@
 """Create the shop's tables and the marks."""
 
-from django.db import migrations, models
+from django.db import connection, migrations, models
 
 from ticketing.fencing import marks_schema
 
@@ -16,7 +16,7 @@ class Migration(migrations.Migration):
 
     initial = True
     operations = (
-        create("Customer", "customers", token=models.TextField(unique=True)),
+        create("Customer", "customers", token=models.CharField(max_length=100, unique=True)),
         create("Seat", "seats", owner=models.ForeignKey("shop.Customer", models.PROTECT, null=True)),
         create(
             "Order",
@@ -24,5 +24,5 @@ class Migration(migrations.Migration):
             seat=models.ForeignKey("shop.Seat", models.PROTECT),
             customer=models.ForeignKey("shop.Customer", models.PROTECT),
         ),
-        migrations.RunSQL(marks_schema("postgresql")),
+        migrations.RunSQL(marks_schema(connection.vendor)),
     )
