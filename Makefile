@@ -4,7 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 
-.PHONY: demo help helm test test-slow test-exhaustive venv-on-image test-deploy test-deploy-short test-kubernetes test-machines test-bounds test-matrix test-slow-on-image test-windows test-macos test-macos-all test-pinned build-rust test-rust build-typescript test-typescript build-go test-go lint-go-benchmark build-jvm test-jvm lint-jvm-benchmark check format docs build-dist dist site screenshots sim bench bench-peers compiled test-compiled constraints mutants chaos clean
+.PHONY: demo help helm mysqlclient test test-slow test-exhaustive venv-on-image test-deploy test-deploy-short test-kubernetes test-machines test-bounds test-matrix test-slow-on-image test-windows test-macos test-macos-all test-pinned build-rust test-rust build-typescript test-typescript build-go test-go lint-go-benchmark build-jvm test-jvm lint-jvm-benchmark check format docs build-dist dist site screenshots sim bench bench-peers compiled test-compiled constraints mutants chaos clean
 
 demo: $(STAMP) ## Show locking, failover and fencing
 	$(BIN)/ticketing demo
@@ -28,13 +28,18 @@ export PATH := $(PATH):$(HELM)/bin
 helm:
 	command -v helm >/dev/null || ! command -v micromamba >/dev/null || micromamba create --quiet --yes --prefix $(HELM) --channel conda-forge kubernetes-helm=4
 
+# Django's driver for MySQL compiles against system headers, so it is not among the packages of `make test`.
+mysqlclient: $(STAMP)
+	! { pkg-config --exists libmariadb || pkg-config --exists mysqlclient; } 2>/dev/null || $(BIN)/python -m pip install -qq 'mysqlclient>=2.2'
+
 # Tests that need root or a missing program are skipped and say so; .ci/run installs the programs.
 # The slow tests wait more than the quick ones, so they get a fourth process.
-test-slow: $(STAMP) helm ## Run the tests with real clusters, databases and frameworks
+test-slow: $(STAMP) helm mysqlclient ## Run the tests with real clusters, databases and frameworks
 	$(PYTEST) --numprocesses 4 --durations 20 -m 'not ($(QUICK))' $(TESTS)
 
 # The shops' cases need the libraries that build-typescript and build-jvm compile.
-test-exhaustive: $(STAMP) ## Run the seeds, searches and mutants that CI only samples
+test-exhaustive: $(STAMP) mysqlclient ## Run the seeds, searches and mutants that CI only samples
+	$(BIN)/python -m pip install -qq asyncmy mysql-connector-python pg8000
 	TICKETING_TESTS_EXHAUSTIVE=1 $(PYTEST) --numprocesses 2 -m exhaustive $(TESTS)
 
 # Follows the operations manual under a booted systemd and Compose (tests/deploy/lab/README.md). Needs root.
