@@ -1,4 +1,4 @@
-"""Real clusters that scenarios share. Each starts on first use."""
+"""Real clusters that scenarios share, and faults for them. Each cluster starts on first use."""
 
 from __future__ import annotations
 
@@ -72,3 +72,32 @@ class Clusters:
     def end(self) -> None:
         for cluster in self._started.values():
             cluster.end()
+
+
+@contextlib.asynccontextmanager
+async def killed_leader(cluster: Cluster) -> AsyncIterator[None]:
+    leader = await cluster.leader()
+    leader.kill()
+    await cluster.leader(cluster.others(leader), STARTUP_S)
+    yield
+    leader.start()
+
+
+@contextlib.asynccontextmanager
+async def silent_leader(cluster: Cluster) -> AsyncIterator[None]:
+    leader = await cluster.leader()
+    await leader.pause()
+    await cluster.leader(cluster.others(leader), STARTUP_S)
+    yield
+    leader.resume()
+
+
+@contextlib.asynccontextmanager
+async def rolling_restart(cluster: Cluster) -> AsyncIterator[None]:
+    leader = await cluster.leader()
+    for node in (leader, *cluster.others(leader)):
+        node.terminate()
+        await node.ended(STARTUP_S)
+        node.start()
+        await cluster.wait_healthy(STARTUP_S)
+    yield

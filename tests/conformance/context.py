@@ -97,6 +97,23 @@ class Acquire:
         assert await self.kind() == "dropped"
 
 
+class Once:
+    """A call of `once`, whose work runs until `end`."""
+
+    def __init__(self, driver: Driver, call: Call) -> None:
+        self._driver = driver
+        self.call = call
+
+    async def ran(self) -> bool:
+        """Return True when the work has started, or False when the call has skipped it."""
+        ran: bool = (await self.call.answer())["ran"]
+        return ran
+
+    def end(self, *, fail: bool = False) -> Call:
+        """Make the work return or fail. The result is that of the library's call."""
+        return self._driver.begin("end_once", once=self.call.number, fail=fail)
+
+
 class Broker:
     """A broker in the driver process."""
 
@@ -131,6 +148,10 @@ class Broker:
         """Start `lock`, `lock_all` or, with a limit, `semaphore`. `options` are optional fields of the call."""
         times = {"wait_ms": milliseconds(wait), "lease_ms": milliseconds(lease), "budget_ms": 0}
         return Acquire(self.driver, self.begin("lock", keys=keys, limit=limit, **times, **options))
+
+    def once(self, key: str, hold: float, lease: float = 30) -> Once:
+        times = {"hold_ms": milliseconds(hold), "lease_ms": milliseconds(lease)}
+        return Once(self.driver, self.begin("once", key=key, **times))
 
     def adopt(self, key: str, token: int) -> Acquire:
         return Acquire(self.driver, self.begin("adopt", key=key, token=str(token)))

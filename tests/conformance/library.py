@@ -151,6 +151,13 @@ class Driver:
         finally:
             self._process.send_signal(signal.SIGCONT)
 
+    async def kill(self) -> None:
+        """Crash the process, and read what it had already answered."""
+        assert self._process is not None
+        self._process.kill()
+        await self.end()
+        self._process = None
+
     async def _read(self) -> None:
         assert self._process is not None
         assert self._process.stdout is not None

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.clusters import STARTUP_S, Clusters
+from tests.conformance.clusters import STARTUP_S, Clusters, killed_leader, rolling_restart, silent_leader
 from tests.conformance.context import Broker, Context, Ticket
 from tests.conformance.library import LIBRARIES, Driver, Library
 from tests.conformance.scenarios.clusters import connected, release_with_failover
@@ -108,35 +108,6 @@ async def queue(brokers: dict[str, Broker], ledger: Ledger, holder: str) -> Asyn
         assert await brokers[holder].ready(30)
         await until_waiting(len(arrivals))
     assert served == arrivals
-
-
-@contextlib.asynccontextmanager
-async def killed_leader(cluster: Cluster) -> AsyncIterator[None]:
-    leader = await cluster.leader()
-    leader.kill()
-    await cluster.leader(cluster.others(leader), STARTUP_S)
-    yield
-    leader.start()
-
-
-@contextlib.asynccontextmanager
-async def silent_leader(cluster: Cluster) -> AsyncIterator[None]:
-    leader = await cluster.leader()
-    await leader.pause()
-    await cluster.leader(cluster.others(leader), STARTUP_S)
-    yield
-    leader.resume()
-
-
-@contextlib.asynccontextmanager
-async def rolling_restart(cluster: Cluster) -> AsyncIterator[None]:
-    leader = await cluster.leader()
-    for node in (leader, *cluster.others(leader)):
-        node.terminate()
-        await node.ended(STARTUP_S)
-        node.start()
-        await cluster.wait_healthy(STARTUP_S)
-    yield
 
 
 @contextlib.asynccontextmanager
