@@ -63,6 +63,7 @@ type engine struct {
 
 	calls       int // open acquires
 	callsBegun  uint64
+	markers     int // that await their release
 	waiting     waitingCalls
 	unsent      list.List             // of *acquire
 	commands    list.List             // of *command
@@ -143,6 +144,7 @@ func (e *engine) beginDraining() {
 // beginClosing follows beginDraining, and fails all other open calls. Releases and cancels continue.
 func (e *engine) beginClosing() {
 	e.closing = true
+	e.dropMarkerReleases()
 	e.failInspections(closedError())
 	for t := range e.tickets {
 		e.stopExtending(t, closedError())

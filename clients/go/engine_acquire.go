@@ -59,7 +59,7 @@ func (e *engine) acquire(values context.Context, r request) *acquire {
 		a.deadline = e.now + r.wait
 	}
 	a.timer.run = func() { e.acquireDue(a) }
-	e.report.event(values, a.frame.Keys, Event{Kind: EventAsked})
+	e.reportCall(a, Event{Kind: EventAsked})
 	err := e.admit(e.calls)
 	if e.draining {
 		err = closedError()
@@ -180,8 +180,10 @@ func (e *engine) holdBack(a *acquire, s *session) bool {
 						e.markUnconfirmed(c, []string{own})
 					}
 				}
-				c.then(func(bool, *Error) {
-					a.blocker = nil
+				c.then(func(_ bool, err *Error) {
+					if a.blocker = nil; err != nil && a.insistUntil != 0 {
+						e.abandon(a, err)
+					}
 					e.dispatch(a)
 				})
 				return true
@@ -200,6 +202,9 @@ func (e *engine) sendAcquire(a *acquire, s *session) {
 	s.requests++
 	a.number = s.requests
 	f := &a.frame
+	if a.isMarker() {
+		f.Lease = e.markerLease(a)
+	}
 	if f.WaitMS = 0; !a.try() {
 		if a.byContext && a.last && s.ExactWaits {
 			// The head of an overloaded queue is always about to leave, and its grant would come too late.
@@ -254,8 +259,14 @@ func (e *engine) conclude(a *acquire, t *Ticket, err *Error) {
 	default:
 		event.Detail = "cancelled"
 	}
-	e.report.event(a.values, a.frame.Keys, event)
+	e.reportCall(a, event)
 	a.set(t, err)
+}
+
+func (e *engine) reportCall(a *acquire, event Event) {
+	if !a.isMarker() {
+		e.report.event(a.values, a.frame.Keys, event)
+	}
 }
 
 func (e *engine) acquireDue(a *acquire) {
@@ -344,17 +355,26 @@ func (e *engine) granted(a *acquire, r *wire.Reply) error {
 	var unusable *Error
 	if left := end - e.now; e.tooLate(a) {
 		unusable = a.timeout()
+	} else if a.isMarker() && e.now > a.insistUntil {
+		unusable = a.lateMarker()
 	} else if left <= 0 || left < a.budget {
 		unusable = newError(ErrInsufficientLease, "%s was granted with only %v of its lease left, and is being "+
 			"released; ask again, with a longer lease if this recurs", quoted(f.Keys), max(left, 0).Round(time.Millisecond))
 	}
 	if unusable != nil {
-		e.submit(&command{op: opRelease, id: r.Token, key: a.key(), values: a.values})
+		c := &command{op: opRelease, id: r.Token, key: a.key(), values: a.values, atLeast: a.insistUntil}
+		if e.submit(c); a.insistUntil != 0 {
+			e.markUnconfirmed(c, f.Keys)
+		}
 		e.conclude(a, nil, unusable)
 		return nil
 	}
 	t := &Ticket{keys: f.Keys, token: r.Token, limit: f.Limit, slot: int(r.Slot), lease: f.Lease}
-	e.hold(a.values, t, &a.request, end)
+	if a.isMarker() {
+		e.keepMarker(a.key(), t.token, a.markerEnd)
+	} else {
+		e.hold(a.values, t, &a.request, end)
+	}
 	e.conclude(a, t, nil)
 	return nil
 }
@@ -364,7 +384,7 @@ func (e *engine) granted(a *acquire, r *wire.Reply) error {
 func (e *engine) withdraw(a *acquire) *command {
 	s := a.session
 	e.unlist(a)
-	c := &command{op: opCancel, id: a.frame.Owner, key: a.key(), values: a.values}
+	c := &command{op: opCancel, id: a.frame.Owner, key: a.key(), values: a.values, atLeast: a.insistUntil}
 	if !s.ended {
 		s.abandoned.add(c.id, e.now)
 		c.origin = s

@@ -32,6 +32,8 @@ type command struct {
 	values   context.Context // for reports
 	origin   *session        // where the request to cancel is waiting
 	deadline instant         // if zero, submit sets it
+	atLeast  instant         // the command continues until then, whatever its deadline is
+	optional bool            // its failure is not reported
 
 	element   *list.Element
 	finished  bool
@@ -129,7 +131,9 @@ func (e *engine) lastResort() *session {
 }
 
 // giveUpAt returns a command's deadline. After a stall, a reply may be waiting in the socket.
-func (e *engine) giveUpAt(c *command) instant { return max(c.deadline, e.wokeAt+attemptTimeout) }
+func (e *engine) giveUpAt(c *command) instant {
+	return max(c.deadline, c.atLeast, e.wokeAt+attemptTimeout)
+}
 
 func (e *engine) wakeCommand(c *command, after time.Duration) {
 	e.timers.set(&c.timer, min(e.now+after, e.giveUpAt(c)))
@@ -218,7 +222,7 @@ func (e *engine) finish(c *command, held bool, err *Error) {
 	if c.element != nil {
 		e.commands.Remove(c.element)
 	}
-	if err != nil && c.op != opExtend {
+	if err != nil && c.op != opExtend && !c.optional {
 		e.report.log(c.values, slog.LevelWarn, "a key may stay held until its lease expires", "key", c.key, "reason", err.message)
 		// During a drain, a caller that waits for its release gets the error itself, and can try again.
 		if e.closing || !e.draining || c.ticket == nil || c.ticket.over {

@@ -66,3 +66,13 @@ func TestNodeALeaseWithoutAUnitWorksAndIsLoggedOnce(t *testing.T) {
 		}
 	}
 }
+
+// A task queue may store a task's error as JSON.
+func TestAnErrorKeepsItsKindAndItsMarkInJSON(t *testing.T) {
+	data, err := json.Marshal(&ticketing.Error{Kind: ticketing.ErrTimeout, Unavailable: true, State: new(ticketing.KeyState)})
+	var stored *ticketing.Error
+	must(t, errors.Join(err, json.Unmarshal(data, &stored)))
+	if !errors.Is(stored, ticketing.ErrTimeout) || !errors.Is(stored, ticketing.ErrUnavailable) {
+		t.Errorf("got %s", data)
+	}
+}

@@ -23,7 +23,8 @@ import (
 // either, or that of a lock call which the drain ended, but Lead logs those and quotes them in its error.
 //
 // A draining broker refuses new locks. If lead asks for one with another context than its own, and wraps the
-// refusal, the work has failed to save its state. Take such a lock from a second broker.
+// refusal, the work has failed to save its state. Fence the load and the save with the election's ticket instead. A new
+// lock has a higher token, with which a deposed program could overwrite its successor's state.
 //
 // Use [Note] to publish the leader's address, and [Broker.Watch] to follow it. [AutoExtendFor] limits each term.
 func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context, *Ticket) error, options ...Option) error {

@@ -94,6 +94,11 @@ type request struct {
 	broker    *Broker
 	frame     wire.Acquire
 	byContext bool // the wait ends at the deadline of the caller's context
+
+	// Once sets these. Its next try must not mistake this one's unseen grant for another holder, so the cancel or
+	// release of that grant continues for as long as tries do.
+	insistUntil instant
+	markerEnd   instant // the end of the hold, in the request for a marker
 }
 
 func isSemaphore(limit uint16) bool { return limit != 0 && limit != wire.SharedLimit }
@@ -164,7 +169,9 @@ func (b *Broker) stillHeld(tickets []*Ticket) []*Ticket {
 
 func checkKey(key string) *Error {
 	if !wire.ValidKey(key) {
-		return invalid("key", key, "1 to 128 bytes of UTF-8 without spaces or line breaks")
+		err := invalid("key", key, "1 to 128 bytes of UTF-8 without spaces or line breaks")
+		err.message += "; KeyOf makes a key from any name"
+		return err
 	}
 	return nil
 }

@@ -22,7 +22,7 @@ type call struct {
 	ID                          int
 	Do                          string
 	Broker, Ticket, Watch, Call int
-	Lead, Term                  int
+	Lead, Term, Once            int
 	Fail                        bool
 	Hook, Drains                string
 	CAPEM                       string `json:"ca_pem"`
@@ -40,6 +40,7 @@ type call struct {
 	Lease                       *milliseconds `json:"lease_ms"`
 	Budget                      milliseconds  `json:"budget_ms"`
 	Timeout                     milliseconds  `json:"timeout_ms"`
+	Hold                        milliseconds  `json:"hold_ms"`
 }
 
 type milliseconds int64
@@ -51,7 +52,7 @@ type object = map[string]any
 type nextState = func() (*ticketing.KeyState, error, bool)
 
 var (
-	objects sync.Map // brokers, tickets, watches, elections and terms, by the id of the call that created them
+	objects sync.Map // brokers, tickets, watches, elections, terms and jobs, by the id of the call that created them
 	cancels sync.Map // of running calls
 	output  sync.Mutex
 )
@@ -166,6 +167,8 @@ func run(ctx watchedContext, c *call) (object, error) {
 		return describeState(state, err)
 	case "term", "wait_stop", "finish":
 		return runOnElection(ctx, c)
+	case "end_once":
+		return nil, endOnce(c)
 	case "tasks":
 		return object{"tasks": libraryGoroutines()}, nil
 	case "return":
@@ -213,6 +216,8 @@ func runOnBroker(ctx watchedContext, c *call, broker *ticketing.Broker) (object,
 			return nil, err
 		}
 		return c.keep(broker.Adopt(ctx, c.Key, token))
+	case "once":
+		return once(ctx, c, broker)
 	case "lead":
 		return nil, lead(ctx, c, broker)
 	case "drain":

@@ -1,0 +1,100 @@
+package ticketing
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"ticketing/internal/wire"
+)
+
+const oncePause = 100 * time.Millisecond
+
+// Once runs a scheduled job on one of several hosts, and reports whether this call ran work. It returns false and nil
+// if another call has taken this run, or if the previous run still holds the key.
+//
+// Of the calls that start within hold of the first, at most one runs, even if work fails or its process exits. Choose a
+// hold from 1 to 250 s that is longer than the hosts' clocks differ, and shorter than the schedule's interval. Neither
+// this call nor [Broker.Drain] waits for the hold.
+//
+// An outage is never a skip. Once asks again for half of the hold, and then fails with [ErrUnavailable]. After an
+// outage, only calls that start within half of the hold exclude each other.
+//
+// The work's context ends when the lease is lost or when ctx ends. After a run, the error is that of work, joined with
+// [ErrLeaseLost] if the lease is known to be lost. A failed release is no error.
+//
+// [Lease], [AutoExtend], [AutoExtendFor] and [Note] apply to the job's key. An option that would wait or share the key
+// fails with [ErrInvalidInput], as a bad key or hold does.
+func (b *Broker) Once(
+	ctx context.Context, key string, hold time.Duration, work func(context.Context, *Ticket) error, options ...Option,
+) (ran bool, err error) {
+	marker, job, bad := b.onceRequests(ctx, key, hold, elapsed(), options)
+	if bad != nil {
+		return false, bad
+	}
+	var t *Ticket
+	for _, r := range []request{marker, job} {
+		if t, err = b.insist(ctx, r); t == nil {
+			return false, err
+		}
+	}
+	// The result of Do would include a closed broker's refusal to release.
+	_ = t.Do(ctx, func(ctx context.Context, t *Ticket) error {
+		err = work(ctx, t)
+		if lost := t.Err(); lost != nil && !errors.Is(err, lost) {
+			err = errors.Join(err, lost)
+		}
+		return nil
+	})
+	return true, err
+}
+
+func (b *Broker) onceRequests(
+	ctx context.Context, key string, hold time.Duration, start instant, given []Option,
+) (marker, job request, err *Error) {
+	job, err = b.newRequest(ctx, []string{key}, append([]Option{MaxWait(0), ConfirmRelease(false)}, given...))
+	switch {
+	case err != nil:
+	case hold < time.Second || hold > seconds(wire.MaxLeaseSeconds):
+		err = invalid("hold", hold, "from 1 to 250 s")
+	case job.wait != 0 || job.frame.Limit != 0 || job.maxWaiting != nil || job.budget != 0 || !job.unconfirmed:
+		err = invalid("option", "for Once", "Lease, AutoExtend, AutoExtendFor or Note, because Once neither waits nor shares")
+	default:
+		job.insistUntil = start + hold/2
+		marker = request{broker: b, insistUntil: job.insistUntil, markerEnd: start + hold}
+		marker.frame.Keys = []string{markerOf(key)}
+	}
+	return marker, job, err
+}
+
+// insist tries a key until a leader decides. It returns neither a ticket nor an error if the key is held.
+func (b *Broker) insist(ctx context.Context, r request) (*Ticket, error) {
+	var last *Error
+	for ctx.Err() == nil {
+		if last != nil && elapsed() >= r.insistUntil {
+			return nil, last
+		}
+		var a *acquire
+		b.do(func(e *engine) { a = e.acquire(valuesOf(ctx), r) })
+		select {
+		case <-a.done:
+		case <-ctx.Done():
+			b.do(func(e *engine) { e.abandon(a, nil) })
+		}
+		switch err := a.err; {
+		case a.value != nil:
+			return a.value, nil
+		case err == nil: // The context has ended.
+		case errors.Is(err, ErrClosed):
+			return nil, closedError()
+		case err.Unavailable, errors.Is(err, ErrBusy), err.Kind == ErrInsufficientLease:
+			last = err
+			sleep(ctx, min(oncePause, r.insistUntil-elapsed()))
+		case err.Kind == ErrTimeout:
+			return nil, nil
+		default:
+			return nil, err
+		}
+	}
+	return nil, errors.Join(interrupted(ctx, "trying "+quoted(r.frame.Keys)), last.orNil())
+}
