@@ -20,7 +20,7 @@ enum Failure {
     Library(TicketError),
     /// The call is invalid.
     Driver(String),
-    /// An election's work was told to fail.
+    /// An election's or a job's work was told to fail.
     Work,
 }
 
@@ -66,6 +66,12 @@ struct Run {
     fail: oneshot::Sender<bool>,
 }
 
+/// A call of `once` whose work has started.
+struct Job {
+    call: Work,
+    fail: oneshot::Sender<bool>,
+}
+
 #[derive(Default)]
 struct Driver {
     brokers: Mutex<HashMap<u64, TicketBroker>>,
@@ -74,6 +80,7 @@ struct Driver {
     /// The runs of each election that no `term` has reported.
     elections: Mutex<HashMap<u64, Arc<tokio::sync::Mutex<mpsc::UnboundedReceiver<Run>>>>>,
     runs: Mutex<HashMap<u64, Run>>,
+    jobs: Mutex<HashMap<u64, Job>>,
     calls: Mutex<HashMap<u64, Arc<Call>>>,
     /// The task of each `lock` call, for later calls `inside` its ticket.
     callers: Mutex<HashMap<u64, Caller>>,
@@ -235,6 +242,30 @@ impl Driver {
         Ok(ok)
     }
 
+    /// Returns when the work has started, or when the call has ended without it.
+    async fn once(&self, call: &Value) -> Result<Value, Failure> {
+        let once = self.broker(call)?.once(text(call, "key")?, time(call, "hold_ms")?);
+        let once = if call["lease_ms"].is_null() { once } else { once.lease(time(call, "lease_ms")?) };
+        let ((start, started), (fail, finished)) = (oneshot::channel(), oneshot::channel());
+        let mut running: Work = Box::pin(async move {
+            let failed = once.run(async |ticket| {
+                start.send(ticket.token()).ok();
+                finished.await == Ok(true)
+            });
+            match failed.await? {
+                None => Ok(json!({"ran": false})),
+                Some(false) => Ok(json!({})),
+                Some(true) => Err(Failure::Work),
+            }
+        });
+        let token = tokio::select! {
+            result = &mut running => return result,
+            Ok(token) = started => token,
+        };
+        locked(&self.jobs).insert(number(call, "id")?, Job { call: running, fail });
+        Ok(json!({"ran": true, "token": token.to_string()}))
+    }
+
     /// Drops a pending call's future and reports that call as `dropped`.
     fn drop_call(&self, call: &Value) -> Result<Value, Failure> {
         let id = number(call, "call")?;
@@ -292,6 +323,13 @@ impl Driver {
                 let token = text(&call, "token")?.parse().map_err(|_| Failure::Driver("bad token".to_owned()))?;
                 let ticket = self.broker(&call)?.adopt(text(&call, "key")?, token).await?;
                 self.keep(&call, ticket)
+            }
+            "once" => self.once(&call).await,
+            "end_once" => {
+                let job = locked(&self.jobs).remove(&number(&call, "once")?);
+                let job = job.ok_or_else(|| Failure::Driver("there is no such job".to_owned()))?;
+                job.fail.send(call["fail"] == true).ok();
+                job.call.await
             }
             "lead" => self.lead(&call).await,
             "term" => self.term(&call).await,

@@ -17,7 +17,7 @@ let ticket = broker.acquire(
     Duration::from_secs(2), // minimum time for the work, pauses and the database commit
 ).await?;
 let token = ticket.token();
-// Check and advance the high-water mark in the same transaction as your write.
+// In one transaction, check and advance the high-water mark first, and then read and write.
 println!("{token}");
 ticket.release().await?;
 Ok(())

@@ -162,19 +162,28 @@ pub(crate) fn finish(
     outcome: Result<Outcome, TicketError>,
     call: Option<Call>,
 ) -> Result<Ticket, TicketError> {
-    let result = outcome.and_then(|outcome| match outcome {
-        Outcome::Granted(grant) => into_ticket(handle, args, grant),
-        outcome => {
-            let (problems, open) = handle.with(|core| (core.pool.last_problems(), ensure_granting(core).is_ok()));
-            Err(handle.reported(failure(args, &outcome, problems, open)))
-        }
-    });
+    let result = into_grant(handle, args, outcome).and_then(|grant| into_ticket(handle, args, grant));
     match (&result, call) {
         (Ok(ticket), Some(call)) => ticket.report_to(call.acquired()),
         (Err(error), Some(call)) => call.failed(error),
         (_, None) => {}
     }
     result
+}
+
+/// Turns every outcome but a grant into its error.
+pub(crate) fn into_grant(
+    handle: &Handle,
+    args: &AcquireArgs,
+    outcome: Result<Outcome, TicketError>,
+) -> Result<Grant, TicketError> {
+    match outcome? {
+        Outcome::Granted(grant) => Ok(grant),
+        outcome => {
+            let (problems, open) = handle.with(|core| (core.pool.last_problems(), ensure_granting(core).is_ok()));
+            Err(handle.reported(failure(args, &outcome, problems, open)))
+        }
+    }
 }
 
 /// Returns a ticket if the remaining lease covers the budget. Otherwise releases the grant.

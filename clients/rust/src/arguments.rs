@@ -15,12 +15,12 @@ const SHOWN_BYTES_MAX: usize = 160;
 const LONG_LEASE_REMEDY: &str =
     "; for longer work, keep a short lease, which `lock` extends, and limit the total time with `auto_extend_for`";
 
-fn invalid(field: &'static str, value: impl Into<String>, range: impl Into<String>) -> TicketError {
+pub(crate) fn invalid(field: &'static str, value: impl Into<String>, range: impl Into<String>) -> TicketError {
     TicketError::InvalidInput { field, value: value.into(), range: range.into() }
 }
 
 /// Quotes the caller's text on one line and truncates it if it is long.
-fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     let bytes = text.as_bytes();
     if bytes.len() <= SHOWN_BYTES_MAX {
         return format!("'{}'", escaped(bytes));
@@ -120,6 +120,14 @@ pub(crate) fn lease(value: Duration) -> Result<u16, TicketError> {
         return Err(invalid("lease", seconds(value), format!("{LEASE_MIN} to {LEASE_MAX} s{remedy}")));
     }
     Ok(u16::try_from(rounded).unwrap_or(u16::MAX))
+}
+
+/// The hold of a scheduled job: 1 to 250 s.
+pub(crate) fn hold(value: Duration) -> Result<Nanos, TicketError> {
+    if value.as_secs() < LEASE_MIN || rounded_up(value) > LEASE_MAX {
+        return Err(invalid("hold", seconds(value), format!("{LEASE_MIN} to {LEASE_MAX} s")));
+    }
+    Ok(nanos(value))
 }
 
 /// The minimum work budget: 0 up to the rounded lease.

@@ -22,6 +22,7 @@ use crate::error::TicketError;
 use crate::events::{Event, Hooks};
 use crate::inspect::{self, KeyWatch};
 use crate::lock::Lock;
+use crate::once::Once;
 use crate::protocol::fields::hello_text;
 use crate::protocol::key_state::KeyState;
 use crate::shared::{Handle, Shared, TaskGuard, refused};
@@ -144,6 +145,16 @@ impl TicketBroker {
     #[track_caller]
     pub fn semaphore(&self, name: impl AsRef<str>, limit: u32) -> Lock {
         Lock::new(self.handle.clone(), arguments::semaphore(name.as_ref(), limit))
+    }
+
+    /// Describes a scheduled job that runs on only one of several hosts. See [`Once::run`] for results and errors.
+    ///
+    /// Of the calls that start within `hold` of the first, at most one runs, even if its work fails or its process
+    /// exits. After an outage, that covers only half of the hold. Choose a hold from 1 to 250 s that is longer than the
+    /// hosts' clocks differ, and shorter than the schedule's interval. Neither the call nor a drain waits for it.
+    #[track_caller]
+    pub fn once(&self, key: impl AsRef<str>, hold: Duration) -> Once {
+        Once::new(self.handle.clone(), key.as_ref().to_owned(), hold)
     }
 
     /// Returns who holds and awaits `key`. It takes no lock, and a deposed leader does not answer it.
@@ -331,6 +342,10 @@ impl TicketBroker {
     /// Wakes the timer task.
     pub(crate) fn check_deadlines(&self) {
         self.handle.with(|core| core.effects.timer.notify_one());
+    }
+
+    pub(crate) fn check_deadlines_now(&self) {
+        self.handle.with(|core| core.check_deadlines(self.handle.now()));
     }
 
     pub(crate) fn has_holdings(&self) -> bool {

@@ -26,7 +26,7 @@ use crate::shared::{Handle, ensure_granting, refused};
 use crate::ticket::Ticket;
 use crate::waiting::Waiting;
 
-const DEFAULT_TIME: Duration = Duration::from_secs(30);
+pub(crate) const DEFAULT_TIME: Duration = Duration::from_secs(30);
 const NESTED_HINT: &str = "release that ticket first, or pass a reference to it";
 
 /// A request built by [`lock`](crate::TicketBroker::lock), [`lock_all`](crate::TicketBroker::lock_all) or

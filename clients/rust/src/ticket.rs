@@ -118,8 +118,8 @@ impl Ticket {
 
     /// The fencing token. It is larger than every earlier token from this cluster, and below 2^62.
     ///
-    /// In the transaction that writes your data, check that the token is at least the key's high-water mark and
-    /// advance the mark. Release the lock after the commit or rollback.
+    /// Store the token before you read, and write only while it is still the highest. In SQL, begin each transaction by
+    /// locking, checking and advancing the key's high-water mark. Release the lock after the commit or rollback.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.state.token

@@ -7,6 +7,7 @@ use super::checks::{Finding, Reason};
 use super::effects::Deferred;
 use super::env::Env;
 use super::lease::LeaseState;
+use super::markers::Markers;
 use super::requests::{Operation, Outcome, RETRY_TIMEOUT, Retry, State, expires_by};
 use super::retries::Retries;
 use super::session::{Item, Lost, ReplyEvent, Session};
@@ -20,6 +21,7 @@ const BATCH: usize = 1024;
 pub(crate) struct Dispatcher {
     pub(super) acquires: Acquires,
     pub(crate) retries: Retries,
+    pub(super) markers: Markers,
     /// The session whose socket outlives the runtime; see `crate::exit_flush`.
     pub(super) exit_session: Option<SessionId>,
 }

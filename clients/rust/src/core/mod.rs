@@ -15,6 +15,7 @@ mod handover;
 pub(crate) mod inspections;
 mod leader;
 pub(crate) mod lease;
+mod markers;
 mod pending;
 mod pool;
 mod redial;
@@ -43,7 +44,7 @@ use self::inspections::Inspection;
 use self::lease::{Inner, LeaseState};
 use self::pool::{Pool, PoolEvent};
 pub(crate) use self::pool::{Settings, Target};
-use self::requests::{Acquire, Claim, Outcome, Retry, State};
+use self::requests::{Acquire, Claim, Grant, Outcome, Retry, State};
 pub(crate) use self::requests::{RETRY_TIMEOUT, expires_by};
 use self::session::{Event, Item, Session};
 use self::types::{CloseReason, ConnectionId, DomainName, Key, RequestId, RetryId, SessionId};
@@ -245,6 +246,11 @@ impl Core {
         });
     }
 
+    /// Releases a marker at `end`, unless the broker closes first.
+    pub(crate) fn keep_marker(&mut self, key: Key, grant: Grant, end: Nanos, now: Nanos) {
+        self.step(now, |dispatcher, env| dispatcher.markers.keep(env, key, grant, end));
+    }
+
     /// Records a new ticket. Returns false if the broker is shutting down, so that the caller must not get it.
     pub(crate) fn add_lease(&mut self, lease: &Arc<LeaseState>) -> bool {
         lease.inner().lost |= self.pool.domains.is_superseded(lease.domain.as_ref());
@@ -359,6 +365,7 @@ impl Core {
                 dispatcher.retries.expire(env);
             });
         }
+        self.step(now, |dispatcher, env| dispatcher.markers.release_due(env, &mut dispatcher.retries));
         if let Some(deadline) = self.pool.draining {
             // A drain waits for the open tickets, and then briefly for leaders that hold no lease.
             let mut busy_until = self.tickets().find_map(|one| one.is_open(now).then_some(one.expiry));
@@ -437,6 +444,7 @@ impl Core {
         if !std::mem::replace(&mut self.pool.closing, true) {
             (self.closing_since, self.pool.draining) = (now, None);
             self.drained = !self.leases.values().any(|lease| lease.inner().is_open(now));
+            self.step(now, |dispatcher, env| dispatcher.markers.abandon(env, &mut dispatcher.retries));
             self.stop_acquiring(now);
             self.effects.notify_all(self.effects.readiness.clone());
         }

@@ -47,6 +47,8 @@ pub(crate) struct Claim {
     pub(crate) deadline: Nanos,
     /// The caller repeats a lost request after confirming its cancel.
     pub(crate) resumable: bool,
+    /// The caller does so for a try-acquire too, which otherwise repeats only in a handover.
+    pub(crate) insists: bool,
 }
 
 impl Claim {
@@ -84,6 +86,7 @@ impl From<&str> for Claim {
             since: 0,
             deadline: NEVER,
             resumable: false,
+            insists: false,
         }
     }
 }
@@ -219,6 +222,8 @@ pub(crate) struct Retry {
     pub(crate) expires_by: Nanos,
     /// Close the session if the reply is late.
     pub(crate) fatal: bool,
+    /// Neither closing nor `settled` waits for this request.
+    pub(crate) optional: bool,
     /// The session that carries the current attempt.
     pub(crate) session: Option<SessionId>,
     /// Updated with the response before any caller wakes.
@@ -239,6 +244,7 @@ impl Retry {
             prolonged: false,
             expires_by: 0,
             fatal: false,
+            optional: false,
             session: None,
             ticket: None,
             reply: None,

@@ -223,7 +223,7 @@ impl Retries {
     /// Starts watching the requests that are open now.
     pub(crate) fn watch(&mut self, now: Nanos) -> u64 {
         self.next_id += 1;
-        let remaining = self.open.keys().copied().collect();
+        let remaining = self.open.iter().filter(|(_, retry)| !retry.optional).map(|(id, _)| *id).collect();
         self.watches.insert(self.next_id, Watch { remaining, failed: now < self.uncertain_until });
         self.next_id
     }

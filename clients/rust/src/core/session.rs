@@ -751,8 +751,7 @@ impl Session {
             request: Some(id),
             key: claim.key.clone(),
             limit: claim.permits(),
-            // A try-acquire repeats only in a handover.
-            resumable: claim.resumable && wait > 0,
+            resumable: claim.resumable && (wait > 0 || claim.insists),
             lease,
             sent: now,
             reply_by: wait_end + REPLY_GRACE,

@@ -4,6 +4,7 @@ mod contract;
 mod elections;
 mod events;
 mod misuse;
+mod once;
 mod server;
 mod shutdown;
 

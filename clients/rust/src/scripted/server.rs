@@ -30,6 +30,7 @@ struct State {
     longest_wait: u16,
     releases: usize,
     hello: String,
+    unanswered_key: Option<String>,
     links: Vec<AbortHandle>,
     accepting: Option<AbortHandle>,
 }
@@ -126,6 +127,11 @@ impl LockServer {
     /// Pauses or resumes the server. No request sent after a pause is handled before the server resumes.
     pub(super) fn read(&self, whether: bool) {
         self.reading.send_replace(whether);
+    }
+
+    /// Sends no reply for the next grant of `key`.
+    pub(super) fn lose_grant_of(&self, key: &str) {
+        locked(&self.state).unanswered_key = Some(key.to_owned());
     }
 
     pub(super) fn holder(&self, key: &str) -> Option<u64> {
@@ -295,7 +301,9 @@ impl State {
     fn grant(&mut self, owner: u64, key: &str, answers: &mpsc::UnboundedSender<Vec<u8>>) {
         self.token += 1;
         self.held.insert(key.to_owned(), (owner, self.token));
-        send(answers, frames::GRANTED_WAITED, &[self.token, owner], key);
+        if self.unanswered_key.take_if(|lost| lost == key).is_none() {
+            send(answers, frames::GRANTED_WAITED, &[self.token, owner], key);
+        }
     }
 
     fn free(&mut self, key: &str) {
