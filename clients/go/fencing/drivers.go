@@ -14,7 +14,7 @@ import (
 // This file recognises the transactions of pgx and GORM by their shape, so that the module depends on neither.
 // tests/libraries/go/test_fencing.py runs it against both.
 
-// A runner runs one statement. It scans the only row into results.
+// A runner runs one statement. It scans the only row into results, if any are wanted.
 type runner func(statement string, args []any, results ...any) error
 
 // Commit keeps out pools and bare connections.
@@ -39,7 +39,9 @@ func runnerFor(ctx context.Context, given any) (runner, error) {
 	if !isNil(tx) {
 		switch tx := tx.(type) {
 		case sqlTx:
-			return sqlRunner(ctx, tx), nil
+			return func(statement string, args []any, results ...any) error {
+				return withDatabases(sqlRunner(ctx, tx)(statement, args, results...))
+			}, nil
 		case pgxCommitter:
 			if run := pgxRunner(ctx, reflect.ValueOf(tx)); run != nil {
 				return run, nil
@@ -48,6 +50,33 @@ func runnerFor(ctx context.Context, given any) (runner, error) {
 	}
 	return nil, fmt.Errorf("fencing: this %T is not an open transaction; begin one, and pass its *sql.Tx, "+
 		"pgx.Tx or *gorm.DB", given)
+}
+
+// usesMySQL reports whether a database or a transaction names MySQL's driver. It sends no statement.
+func usesMySQL(db any) (uses bool) {
+	isMySQL := func(part any) bool {
+		return !isNil(part) && reflect.Indirect(reflect.ValueOf(part)).Type().PkgPath() == "github.com/go-sql-driver/mysql"
+	}
+	switch db := db.(type) {
+	case *sql.DB:
+		return db != nil && isMySQL(db.Driver())
+	case *sql.Conn:
+		return db != nil && db.Raw(func(conn any) error { uses = isMySQL(conn); return nil }) == nil && uses
+	case interface{ Name() string }: // GORM's dialect
+		return gormPool(db) != nil && db.Name() == "mysql"
+	}
+	return false
+}
+
+// unprepared returns the transaction behind a *gorm.DB. With PrepareStmt, GORM would keep every distinct statement.
+func unprepared(tx any) any {
+	pool := gormPool(tx)
+	if pool == nil {
+		return tx
+	} else if inner := field(reflect.ValueOf(pool), "Tx"); inner.IsValid() {
+		return inner.Interface()
+	}
+	return pool
 }
 
 // field returns an exported field of the struct that v points to, or the zero Value.
@@ -63,6 +92,9 @@ func sqlRunner(ctx context.Context, tx sqlTx) runner {
 		rows, err := tx.QueryContext(ctx, statement, args...)
 		if err != nil {
 			return err
+		}
+		if len(results) == 0 {
+			return rows.Close()
 		}
 		if !rows.Next() {
 			return cmp.Or(rows.Err(), sql.ErrNoRows)
@@ -105,10 +137,9 @@ type (
 	}
 )
 
-// beginnerFor returns the function that begins a transaction on db, which must not be in one.
-func beginnerFor[Tx any](ctx context.Context, db any) (beginner[Tx], error) {
-	var begin beginner[Tx]
-	connection := db
+// beginnerFor returns the function that begins a transaction on db, or nil, and the pool or connection that it uses.
+func beginnerFor[Tx any](db any) (begin beginner[Tx], connection any) {
+	connection = db
 	switch db := db.(type) {
 	case func(context.Context) (Tx, error):
 		begin = db
@@ -129,37 +160,18 @@ func beginnerFor[Tx any](ctx context.Context, db any) (beginner[Tx], error) {
 			}
 		}
 	}
-	if isNil(db) {
-		return nil, fmt.Errorf("fencing: this %T is nil; open the database first", db)
-	}
-	switch open, err := inTransaction(ctx, connection); {
-	case err != nil:
-		return nil, fmt.Errorf("fencing: cannot use this %T: %w", db, err)
-	case open:
-		return nil, fmt.Errorf("fencing: this %T is already in a transaction, whose commit would come after the "+
-			"release; pass the pool, or use Advance in your own transaction", db)
-	case begin == nil:
-		return nil, fmt.Errorf("fencing: cannot begin a %v on a %T; use a *sql.Tx with a *sql.DB, a pgx.Tx with a pgx "+
-			"pool or connection, or a *gorm.DB with a *gorm.DB", reflect.TypeFor[Tx](), db)
-	}
-	return func(ctx context.Context) (none Tx, err error) {
-		// PostgreSQL only warns about a second BEGIN, so the two would share one commit.
-		if open, err := inTransaction(ctx, connection); err != nil {
-			return none, err
-		} else if open {
-			return none, fmt.Errorf("this %T is already in a transaction, which began during the wait for the lock; "+
-				"pass the pool, or a connection that nothing else uses", db)
-		}
-		return begin(ctx)
-	}, nil
+	return begin, connection
 }
 
 // inTransaction costs nothing for a pool, so the callers that a rush refuses do not reach the database.
-func inTransaction(ctx context.Context, db any) (bool, error) {
+func inTransaction(ctx context.Context, db any, mysql bool) (bool, error) {
 	switch db := db.(type) {
 	case sqlTx, pgxCommitter:
 		return true, nil
 	case *sql.Conn:
+		if mysql {
+			return askMySQL(ctx, db)
+		}
 		var status byte
 		if err := db.Raw(func(conn any) error { status = pgxStatus(conn); return nil }); err != nil {
 			return false, err
@@ -182,7 +194,7 @@ func askServer(ctx context.Context, db *sql.Conn) (bool, error) {
 	for i := range began {
 		var first bool
 		if err := db.QueryRowContext(ctx, probe).Scan(&began[i], &first); err != nil || first {
-			return false, err
+			return false, withDatabases(err)
 		}
 	}
 	return began[0] == began[1], nil

@@ -1,4 +1,4 @@
-// Package fencing makes PostgreSQL reject the writes of a holder that has outlived its lease.
+// Package fencing makes PostgreSQL, MySQL or MariaDB reject the writes of a holder that has outlived its lease.
 //
 // The database keeps a mark for each key: the highest fencing token that has written under it. [Transaction] takes a
 // lock and commits one fenced transaction under it. If you manage the transaction yourself, call [Advance] first in it,
@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -47,12 +46,17 @@ type Option func(*options)
 type options struct {
 	table       string
 	idleTimeout *time.Duration
-	oneTicket   bool
+	mysql       bool
+	inBlock     bool
 }
 
-// oneTicket allows an advisory lock for every key. A caller's own transaction may fence thousands of keys, whose
-// advisory locks would fill PostgreSQL's lock table.
-func oneTicket(o *options) { o.oneTicket = true }
+// inBlock says that the transaction is new and has one ticket. On MySQL it then has no snapshot. On PostgreSQL it can
+// take an advisory lock for every key, whereas the thousands of keys of a caller's own could fill the lock table.
+func inBlock(o *options) { o.inBlock = true }
+
+// MySQL says that the database is MySQL or MariaDB, and not PostgreSQL. It is needed where the package cannot see the
+// driver: in [Schema], for a *sql.Tx in [Advance], and for a wrapper around go-sql-driver/mysql or its *sql.DB.
+func MySQL() Option { return func(o *options) { o.mysql = true } }
 
 // Table names another marks table: an unquoted name, optionally with a schema. Two clusters that share a
 // database need separate tables.
@@ -60,6 +64,8 @@ func Table(name string) Option { return func(o *options) { o.table = name } }
 
 // IdleTimeout makes the database close the connection if the transaction sends nothing for d, which may be up to
 // 24 h. Without it, a holder that freezes blocks later holders for as long as its connection lives.
+//
+// MySQL and MariaDB round d up to whole seconds, and accept it only in [Transaction].
 func IdleTimeout(d time.Duration) Option { return func(o *options) { o.idleTimeout = &d } }
 
 var tableName = regexp.MustCompile(`^[A-Za-z_]\w{0,62}(\.[A-Za-z_]\w{0,62})?$`)
@@ -84,6 +90,9 @@ func Schema(options ...Option) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if o.mysql {
+		return "CREATE TABLE IF NOT EXISTS " + o.table + mysqlColumns, nil
+	}
 	return "CREATE TABLE IF NOT EXISTS " + o.table + ` (key text COLLATE "C" PRIMARY KEY, token bigint NOT NULL)`, nil
 }
 
@@ -93,12 +102,21 @@ func Schema(options ...Option) (string, error) {
 //
 // The transaction is a *sql.Tx or a type that embeds one, a pgx.Tx, or the *gorm.DB of a GORM transaction. Advance
 // refuses anything else, such as a pool or a connection, because a mark protects only its own transaction.
+//
+// On [MySQL], it returns a [*StaleSnapshotError] if the transaction began reading before an earlier holder committed.
 func Advance[Tx any](ctx context.Context, tx Tx, grant Grant, options ...Option) error {
 	run, err := runnerFor(ctx, tx)
 	if err != nil {
 		return err
 	}
-	return advance(grant, options, run)
+	switch o, err := apply(options); {
+	case err != nil:
+		return err
+	case o.mysql || usesMySQL(tx):
+		return advanceMySQL(ctx, tx, grant, o)
+	default:
+		return advancePostgreSQL(run, grant, o)
+	}
 }
 
 // PgxTx is the part of pgx.Tx that fencing uses. The type parameters keep this package independent of pgx, and
@@ -114,104 +132,15 @@ func AdvancePgx[Tag any, Row interface{ Scan(...any) error }](ctx context.Contex
 	return Advance(ctx, tx, grant, options...)
 }
 
-// PostgreSQL cannot share the lock on a row that is missing or uncommitted. Until a key has been written, its
-// readers and writers therefore also take an advisory lock.
-const (
-	// Each key takes its advisory lock and then its row before the next key, as in every library and release. A
-	// serializable block must not look at the table, or it would conflict with the sales of other keys.
-	// The look-up locks the row, so that nobody prunes it meanwhile. The result is the first stale mark, if there is one.
-	raiseMarks = `WITH ticketing_raised AS (INSERT INTO {table} AS mark (key, token)` +
-		` SELECT wanted.key, {token}::bigint FROM (VALUES {keys}) AS wanted (key) WHERE CASE` +
-		` WHEN {oneTicket} AND current_setting('transaction_isolation') = 'serializable' THEN ` + awaitReaders +
-		` WHEN (SELECT true FROM {table} AS known WHERE known.key = wanted.key AND known.token > 0 FOR NO KEY UPDATE)` +
-		` THEN true ELSE ` + awaitReaders + ` END` +
-		` ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token) RETURNING token, key)` +
-		` SELECT {columns} FROM ticketing_raised{idle} ORDER BY token = {token}::bigint, key COLLATE "C" LIMIT 1`
-
-	awaitReaders = `pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL`
-
-	// Only one reader inserts, because the others would wait for it. At stricter isolation levels every reader
-	// inserts, which is how it detects an old snapshot. The result is -1 if the statement's snapshot has no row.
-	joinReaders = `WITH ticketing_added AS (INSERT INTO {table} (key, token) SELECT $1::text, 0 WHERE CASE` +
-		` WHEN current_setting('transaction_isolation') <> 'read committed' THEN true` +
-		` WHEN EXISTS ` + sharedMark + ` THEN false` +
-		` WHEN pg_advisory_xact_lock_shared(hashtextextended($1::text, 1)) IS NOT NULL` +
-		` THEN pg_try_advisory_xact_lock(hashtextextended($1::text, 2)) END ON CONFLICT (key) DO NOTHING RETURNING token)` +
-		` SELECT COALESCE(token, ` + sharedMark + `, -1) FROM (SELECT max(token) AS token FROM ticketing_added) AS added{idle}`
-
-	rereadMark = `SELECT COALESCE(` + sharedMark + `, 0)`
-
-	sharedMark = `(SELECT token FROM {table} WHERE key = $1::text FOR SHARE)`
-)
-
-// statement fills in the table and the idle timeout, which thus costs no round trip of its own.
-func (o options) statement(template string) string {
-	var idle string
-	if d := o.idleTimeout; d != nil {
-		milliseconds := (*d + time.Millisecond - 1).Milliseconds()
-		idle = fmt.Sprintf(", set_config('idle_in_transaction_session_timeout', '%d', true)", milliseconds)
-	}
-	return strings.NewReplacer("{table}", o.table, "{idle}", idle, "{oneTicket}", fmt.Sprint(o.oneTicket)).Replace(template)
+func cannotLock(key string, err error) error {
+	return fmt.Errorf("fencing: cannot lock the mark of %q: %w", key, err)
 }
 
-func advance(grant Grant, given []Option, run runner) error {
-	o, err := apply(given)
-	if err != nil {
-		return err
+func marksOf(grant Grant) (keys []string, token uint64, err error) {
+	if keys, token = markKeys(grant), grant.Token(); len(keys) == 0 || token == 0 || token >= 1<<62 {
+		err = fmt.Errorf("fencing: invalid grant with token %d for %q; pass a ticket", token, keys)
 	}
-	keys, token := markKeys(grant), grant.Token()
-	if len(keys) == 0 || token == 0 || token >= 1<<62 {
-		return fmt.Errorf("fencing: invalid grant with token %d for %q; pass a ticket", token, keys)
-	}
-	if !grant.Shared() {
-		return raise(run, o, keys, token)
-	}
-	for _, key := range keys {
-		if err := check(run, o, key, token); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func raise(run runner, o options, keys []string, token uint64) error {
-	var args []any
-	rows := make([]string, len(keys))
-	for i, key := range keys {
-		args = append(args, key)
-		rows[i] = fmt.Sprintf("($%d::text)", len(args))
-	}
-	var mark int64
-	key := strings.Join(keys, " ") // A statement that fails does not say at which key.
-	// Programs' SQL mocks expect a key and then the token, and answer with one column.
-	args = append(args, int64(token))
-	columns, results := "token", []any{&mark}
-	if len(keys) > 1 {
-		columns, results = "token, key", append(results, &key)
-	}
-	fill := strings.NewReplacer("{keys}", strings.Join(rows, ", "), "{token}", fmt.Sprint("$", len(args)), "{columns}", columns)
-	err := run(fill.Replace(o.statement(raiseMarks)), args, results...)
-	return verdict(key, token, mark, err)
-}
-
-func check(run runner, o options, key string, token uint64) error {
-	var mark int64
-	err := run(o.statement(joinReaders), []any{key}, &mark)
-	if err == nil && mark < 0 {
-		// The key's first writer may have committed while this reader waited. Only a new statement can see that.
-		err = run(o.statement(rereadMark), []any{key}, &mark)
-	}
-	return verdict(key, token, mark, err)
-}
-
-func verdict(key string, token uint64, mark int64, err error) error {
-	if err != nil {
-		return fmt.Errorf("fencing: cannot lock the mark of %q: %w", key, err)
-	}
-	if uint64(mark) > token {
-		return &StaleTokenError{key, token, uint64(mark)}
-	}
-	return nil
+	return keys, token, err
 }
 
 // markKeys returns a grant's marks in the order that every library uses, so that row locks cannot deadlock.

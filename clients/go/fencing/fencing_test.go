@@ -1,6 +1,7 @@
 package fencing
 
 import (
+	"context"
 	"database/sql"
 	"go/build"
 	"strings"
@@ -8,7 +9,7 @@ import (
 	"time"
 )
 
-// tests/libraries/go/test_fencing.py runs the SQL on PostgreSQL.
+// tests/libraries/go/test_fencing.py runs the SQL on real databases.
 
 type grant uint64
 
@@ -25,18 +26,27 @@ func TestOnlyATransactionIsAccepted(t *testing.T) {
 	}
 }
 
+// An unusedTx fails the test at its first statement.
+type unusedTx struct{ t *testing.T }
+
+func (unusedTx) Commit() error { return nil }
+
+func (tx unusedTx) QueryContext(_ context.Context, statement string, _ ...any) (*sql.Rows, error) {
+	tx.t.Errorf("ran %s", statement)
+	return nil, sql.ErrTxDone
+}
+
 func TestBadArgumentsRunNoStatement(t *testing.T) {
-	run := func(statement string, _ []any, _ ...any) error {
-		t.Errorf("ran %s", statement)
-		return nil
-	}
+	advance := func(g grant, options ...Option) error { return Advance(t.Context(), unusedTx{t}, g, options...) }
 	for name, err := range map[string]error{
-		"a table with SQL":  advance(grant(1), []Option{Table("marks; DROP TABLE seats")}, run),
-		"a table with a LF": advance(grant(1), []Option{Table("marks\n")}, run),
-		"no idle time":      advance(grant(1), []Option{IdleTimeout(0)}, run),
-		"a long idle time":  advance(grant(1), []Option{IdleTimeout(25 * time.Hour)}, run),
-		"token 0":           advance(grant(0), nil, run),
-		"a token too large": advance(grant(1<<62), nil, run),
+		"a table with SQL":      advance(grant(1), Table("marks; DROP TABLE seats")),
+		"a table with a LF":     advance(grant(1), Table("marks\n")),
+		"no idle time":          advance(grant(1), IdleTimeout(0)),
+		"a long idle time":      advance(grant(1), IdleTimeout(25*time.Hour)),
+		"token 0 on MySQL":      advance(grant(0), MySQL()),
+		"an idle time on MySQL": advance(grant(1), MySQL(), IdleTimeout(time.Second)),
+		"token 0":               advance(grant(0)),
+		"a token too large":     advance(grant(1 << 62)),
 	} {
 		if err == nil {
 			t.Errorf("%s was accepted", name)

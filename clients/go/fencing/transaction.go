@@ -6,6 +6,7 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
+	"reflect"
 )
 
 // A Ticket is the part of a *ticketing.Ticket that [Transaction] uses. The compiler infers the type parameters in this
@@ -50,14 +51,19 @@ func LockAll[T, LockOption any](broker Broker[T, LockOption], keys []string, opt
 //
 // Use the function to choose an isolation level, and pass its context to the driver. Transaction refuses a db that is
 // already in a transaction, because that commit would come after the release. Work must not commit or roll back.
+//
+// On [MySQL], db cannot be a function. The call also fails if work goes on after a deadlock, which rolls back.
 func Transaction[Tx any, T Ticket[T]](
 	ctx context.Context, lock Locker[T], db any, work func(context.Context, Tx, T) error, options ...Option,
 ) error {
-	if _, err := apply(options); err != nil {
+	o, err := apply(options)
+	if err != nil {
 		return err
 	}
-	begin, err := beginnerFor[Tx](ctx, db)
-	if err != nil {
+	if o.mysql = o.mysql || usesMySQL(db); o.mysql {
+		options, work = append([]Option{MySQL()}, options...), watchForRollback(work)
+	}
+	if err := checkDatabase[Tx](ctx, db, o); err != nil {
 		return err
 	}
 	ticket, err := lock(ctx)
@@ -67,16 +73,59 @@ func Transaction[Tx any, T Ticket[T]](
 	// The result of Do would include that of the release, whose failure the broker logs.
 	_ = ticket.Do(ctx, func(ctx context.Context, ticket T) error {
 		defer ticket.ReleaseNoWait()
-		err = transact(ctx, ticket, begin, work, options)
+		block := func(handle any) error { return transact(ctx, ticket, handle, work, options) }
+		if err = stillIdle[Tx](ctx, db, o); err != nil {
+			err = withLoss(cannotBegin(ctx, err), ticket)
+		} else if !o.mysql {
+			err = block(db)
+		} else if err = inMySQLSession(ctx, reserverFor[Tx](db), o, block); err != nil {
+			err = withLoss(err, ticket)
+		}
 		return nil
 	})
 	return err
 }
 
+// checkDatabase finds a mistake before the wait for the lock.
+func checkDatabase[Tx any](ctx context.Context, db any, o options) error {
+	if isNil(db) {
+		return fmt.Errorf("fencing: this %T is nil; open the database first", db)
+	}
+	begin, connection := beginnerFor[Tx](db)
+	switch open, err := inTransaction(ctx, connection, o.mysql); {
+	case err != nil:
+		return fmt.Errorf("fencing: cannot use this %T: %w", db, err)
+	case open:
+		return fmt.Errorf("fencing: this %T is already in a transaction, whose commit would come after the "+
+			"release; pass the pool, or use Advance in your own transaction", db)
+	case begin == nil:
+		return fmt.Errorf("fencing: cannot begin a %v on a %T; use a *sql.Tx with a *sql.DB, a pgx.Tx with a pgx "+
+			"pool or connection, or a *gorm.DB with a *gorm.DB", reflect.TypeFor[Tx](), db)
+	case o.mysql && reserverFor[Tx](db) == nil:
+		return fmt.Errorf("fencing: cannot use a %T on MySQL or MariaDB, because the block needs the connection to "+
+			"restore its settings; pass a *sql.DB, *sql.Conn or *gorm.DB, and set an isolation level in its DSN", db)
+	}
+	return nil
+}
+
+// stillIdle repeats a check after the wait. PostgreSQL would only warn about a second BEGIN, and MySQL would commit.
+func stillIdle[Tx any](ctx context.Context, db any, o options) error {
+	_, connection := beginnerFor[Tx](db)
+	if open, err := inTransaction(ctx, connection, o.mysql); err != nil || !open {
+		return err
+	}
+	return fmt.Errorf("this %T is already in a transaction, which began during the wait for the lock; "+
+		"pass the pool, or a connection that nothing else uses", db)
+}
+
+func cannotBegin(ctx context.Context, err error) error {
+	return fmt.Errorf("fencing: cannot begin a transaction: %w", cmp.Or(ctx.Err(), err))
+}
+
 func transact[Tx any, T Ticket[T]](
-	ctx context.Context, ticket T, begin beginner[Tx],
-	work func(context.Context, Tx, T) error, options []Option,
+	ctx context.Context, ticket T, db any, work func(context.Context, Tx, T) error, options []Option,
 ) error {
+	begin, _ := beginnerFor[Tx](db)
 	// ctx may end the wait for a connection, but nothing later. database/sql would roll back in a goroutine of its
 	// own, which the release could overtake, and an interrupted commit has no known outcome.
 	lasting, cancel := context.WithCancel(context.WithoutCancel(ctx))
@@ -84,7 +133,7 @@ func transact[Tx any, T Ticket[T]](
 	keep := context.AfterFunc(ctx, cancel)
 	tx, err := begin(lasting)
 	if keep(); err != nil {
-		return withLoss(fmt.Errorf("fencing: cannot begin a transaction: %w", cmp.Or(ctx.Err(), err)), ticket)
+		return withLoss(cannotBegin(ctx, err), ticket)
 	}
 	commit, rollback := endsOf(lasting, tx)
 	if commit == nil {
@@ -93,7 +142,7 @@ func transact[Tx any, T Ticket[T]](
 	defer rollback() // After a commit this does nothing. If it fails, the first error matters more.
 
 	tx = withContext(ctx, tx)
-	if err = Advance(ctx, tx, ticket, append([]Option{oneTicket}, options...)...); err != nil {
+	if err = Advance(ctx, tx, ticket, append([]Option{inBlock}, options...)...); err != nil {
 		return withLoss(withCancellation(ctx, err), ticket)
 	}
 	if err = work(ctx, tx, ticket); err != nil {

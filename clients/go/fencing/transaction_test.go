@@ -92,6 +92,14 @@ func TestACancelledStatementKeepsTheDriversError(t *testing.T) {
 	}
 }
 
+func TestMySQLRefusesAFunctionBeforeItLocks(t *testing.T) {
+	begin := func(context.Context) (*sql.Tx, error) { return nil, sql.ErrConnDone }
+	err := fencing.Transaction[*sql.Tx, *ticketing.Ticket](t.Context(), nil, begin, nil, fencing.MySQL())
+	if err == nil || !strings.Contains(err.Error(), "pass a *sql.DB") {
+		t.Errorf("got %v", err)
+	}
+}
+
 // A mockTx records what an SQL mock would check.
 type mockTx struct {
 	fakeTx

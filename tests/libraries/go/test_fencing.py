@@ -1,20 +1,25 @@
-"""Go's fencing package on PostgreSQL, with pgx, lib/pq and GORM."""
+"""Go's fencing package on PostgreSQL, MySQL and MariaDB, with each driver and GORM."""
 
 import json
 import os
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
 
 import psycopg
 import pytest
 
 from tests.conformance.vectors import MARKS
 from tests.fencing.contract import Contract, Driver, ProcessSeller
+from tests.fencing.contract.databases import DATABASES
 from tests.libraries.go.toolchain import PROJECT, run_with_go
 from tests.support.fenced_writes import marks
+from tests.support.mysql import mariadb_server, mysql_server  # noqa: F401 (fixtures)
 from tests.support.postgres import (
     USER,
     postgres,  # noqa: F401 (a fixture)
 )
+from tests.support.waiting import until_sync
 from ticketing.fencing import create_marks, marks_schema
 
 pytestmark = pytest.mark.slow
@@ -40,33 +45,45 @@ def db(url):
         yield connection
 
 
-@pytest.fixture(params=["sql", "pq", "pgx", "gorm-prepared"])
-def go(program, url, db, request):
-    """A function that gives the Go holder a command and returns its answer."""
+@contextmanager
+def holder(program, driver, url, **defaults):
+    """Yield a function that gives the Go holder a command and returns its answer."""
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-    with subprocess.Popen([program, request.param, url], **pipes) as process:
+    with subprocess.Popen([program, driver, url], **pipes) as process:
 
         def ask(do, **arguments):
-            print(json.dumps({"do": do, **arguments}), file=process.stdin, flush=True)
+            print(json.dumps({"do": do} | defaults | arguments), file=process.stdin, flush=True)
             return process.stdout.readline().strip()
 
         yield ask
         process.kill()
 
 
-@pytest.mark.parametrize("schema", MARKS["schemas"]["postgresql"], ids=["text", "varchar"])
-def test_the_marks_are_those_of_every_library(go, db, schema):
-    db.execute("DROP TABLE ticketing_marks")
-    db.execute(schema)
+@pytest.fixture(params=["sql", "pq", "pgx", "gorm-prepared"])
+def go(program, url, db, request):
+    with holder(program, request.param, url) as ask:
+        yield ask
+
+
+def check_vectors(go, execute, read_marks, schema):
+    execute("DROP TABLE ticketing_marks")
+    execute(schema)
     for case in MARKS["cases"]:
-        db.execute("DELETE FROM ticketing_marks")
+        execute("DELETE FROM ticketing_marks")
         for step in case["steps"]:
             go("describe", **step)
             if step["stale"]:
                 assert go("begin").startswith("stale"), case["name"]
             else:
                 assert [go("begin"), go("commit")] == ["ok", "ok"], case["name"]
-        assert {key: str(token) for key, token in marks(db).items() if token} == case["marks"], case["name"]
+        assert {key: str(token) for key, token in read_marks().items() if token} == case["marks"], case[
+            "name"
+        ]
+
+
+@pytest.mark.parametrize("schema", MARKS["schemas"]["postgresql"], ids=["text", "varchar"])
+def test_the_marks_are_those_of_every_library(go, db, schema):
+    check_vectors(go, db.execute, lambda: marks(db), schema)
 
 
 def test_only_a_transaction_is_fenced_and_a_database_error_is_returned(go, db):
@@ -97,6 +114,67 @@ def test_another_table_has_the_same_schema(go, db):
     assert (marks(db, "shop.marks"), marks(db)) == ({"seat": 7}, {})
 
 
+class TestAnOwnTransactionOnMySQL:
+    @pytest.fixture(params=["mysql", "mariadb"])
+    def database(self, request):
+        return request.param
+
+    @pytest.fixture
+    def db(self, database, request):
+        with closing(DATABASES[database](request)) as db:
+            yield db
+
+    @pytest.fixture
+    def url(self, database, db, request):
+        return db.url(request.getfixturevalue(f"{database}_server").port)
+
+    @pytest.fixture(params=["sql", "gorm-prepared"])
+    def go(self, program, url, request):
+        with holder(program, request.param, url + "?sql_mode=''", mysql=request.param == "sql") as ask:
+            yield ask
+
+    def test_the_table_and_marks_are_those_of_every_library(self, go, db):
+        assert go("schema", mysql=True) == marks_schema("mysql")
+        for schema in MARKS["schemas"]["mysql"]:
+            check_vectors(go, db.run, db.marks, schema)
+
+    @pytest.mark.parametrize("shared", [False, True])
+    def test_an_old_snapshot_is_refused_and_a_repeat_works(self, go, db, shared):
+        go("describe", keys=["seat"], token="7", shared=shared)
+        go("begin", sql="SELECT * FROM sales")
+        db.run("INSERT INTO ticketing_marks VALUES ('seat', 6)")
+        assert "outdated rows" in go("advance")
+        assert [go("begin"), go("advance"), go("commit")] == ["ok"] * 3
+
+    @pytest.mark.parametrize("shared", [False, True])
+    def test_it_sees_the_holder_that_it_waited_for(self, go, db, shared):
+        go("describe", keys=["seat"], token="7", shared=shared)
+        mark = "INSERT INTO ticketing_marks VALUES ('seat', 6)"
+        with ThreadPoolExecutor() as pool, db.locking(mark, "COMMIT") as earlier:
+            earlier.execute("INSERT INTO sales VALUES (6)")
+            begun = pool.submit(go, "begin")
+            until_sync(db.has_waiter, "the mark waits")
+        assert [begun.result(), go("read", sql="SELECT token FROM sales")] == ["ok", "6"]
+
+    @pytest.mark.parametrize("column", ["token TINYINT", "`key` VARBINARY(2)"])
+    def test_a_narrow_column_is_reported(self, go, db, column):
+        db.run(f"ALTER TABLE ticketing_marks MODIFY {column}")
+        go("describe", keys=["seat"], token="700")
+        assert "too narrow" in go("begin")
+
+    def test_the_advice_of_each_error_works(self, program, url, database):
+        isolation = "transaction_isolation" if database == "mysql" else "tx_isolation"
+        with holder(program, "sql", f"{url}?wait_timeout=500&{isolation}='READ-COMMITTED'") as go:
+            go("describe", keys=["seat"], token="7")
+            assert "pass the option fencing.MySQL()" in go("begin")
+            assert "set wait_timeout in the DSN" in go("begin", mysql=True, idle_ms=5000)
+            assert go("begin", mysql=True) == "ok"
+            assert (
+                go("read", sql=f"SELECT CONCAT_WS(' ', @@wait_timeout, @@{isolation})")
+                == "500 READ-COMMITTED"
+            )
+
+
 LACKS = {
     "signal": "a signal reaches Go code only as a cancelled context",
     "query_timeout": "the drivers have no time limit besides the context's",
@@ -113,6 +191,17 @@ class TestContract(Contract):
         # This one sets binary_parameters, which saves that trip. But lib/pq hides whether a connection is in a
         # transaction, so the block asks before and after the wait.
         Driver("pq-conn", added_trips=3, lacks=LACKS),
+        *(
+            Driver(name, database, pooled=name != "sql-conn", added_trips=trips, lacks=LACKS, in_ci=in_ci)
+            for name, database, trips, in_ci in (
+                ("sql", "mysql", 6, "short"),
+                ("sql-conn", "mysql", 10, "short"),
+                ("gorm-prepared", "mysql", 6, "none"),
+                ("gorm", "mariadb", 6, "short"),
+                ("sql", "mariadb", 6, "none"),
+                ("sql-conn", "mariadb", 8, "none"),
+            )
+        ),
     )
 
     @pytest.fixture(scope="class")

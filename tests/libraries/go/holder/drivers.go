@@ -4,12 +4,14 @@ import (
 	"context"
 	"database/sql"
 	sqldriver "database/sql/driver"
+	neturl "net/url"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	_ "github.com/jackc/pgx/v5/stdlib"
 	"github.com/lib/pq"
+	"gorm.io/driver/mysql"
 	"gorm.io/driver/postgres"
 	"gorm.io/gorm"
 	"gorm.io/gorm/logger"
@@ -85,7 +87,10 @@ func newDatabase[Tx any](
 
 func open(c command) *database {
 	driver, url := "pgx", c.URL
-	if strings.HasPrefix(c.Driver, "pq") {
+	if strings.HasPrefix(url, "mysql:") {
+		parts := must(neturl.Parse(url))
+		driver, url = "mysql", "root@tcp("+parts.Host+")"+parts.RequestURI()
+	} else if strings.HasPrefix(c.Driver, "pq") {
 		driver = "postgres"
 	} else if c.PgBouncer {
 		url += "?default_query_exec_mode=exec"
@@ -121,7 +126,11 @@ func open(c command) *database {
 	case "gorm", "gorm-prepared":
 		// With PrepareStmt, GORM has a transaction type of its own.
 		config := &gorm.Config{Logger: logger.Discard, PrepareStmt: c.Driver == "gorm-prepared"}
-		db := must(gorm.Open(postgres.New(postgres.Config{Conn: pool}), config))
+		dialect := postgres.New(postgres.Config{Conn: pool})
+		if driver == "mysql" {
+			dialect = mysql.New(mysql.Config{Conn: pool})
+		}
+		db := must(gorm.Open(dialect, config))
 		begin := func(context.Context) (*gorm.DB, error) { tx := db.Begin(); return tx, tx.Error }
 		return newDatabase(db, ofGORM, begin, closePool)
 	}

@@ -1,5 +1,5 @@
 // A holder that fences transactions of its own, for test_fencing.py. Its arguments are a driver of drivers.go and a
-// PostgreSQL URL. It answers each JSON command with one line. Without arguments, it is the program of seller.go.
+// database URL. It answers each JSON command with one line. Without arguments, it is the program of seller.go.
 package main
 
 import (
@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -22,10 +23,23 @@ type command struct {
 	Swallow, PgBouncer  bool
 	Keys                []string
 	Limit               int
-	Shared              bool
+	Shared, MySQL       bool
 	IdleMS              int    `json:"idle_ms"`
 	Token               uint64 `json:",string"`
 	Slot                *int
+}
+
+func (c command) options() (options []fencing.Option) {
+	if c.Table != "" {
+		options = append(options, fencing.Table(c.Table))
+	}
+	if c.IdleMS != 0 {
+		options = append(options, fencing.IdleTimeout(time.Duration(c.IdleMS)*time.Millisecond))
+	}
+	if c.MySQL {
+		options = append(options, fencing.MySQL())
+	}
+	return options
 }
 
 // A describedGrant is the one that a "describe" command gives.
@@ -63,9 +77,9 @@ func main() {
 	var own *transaction
 	db := open(command{Driver: os.Args[1], URL: os.Args[2]})
 	for input := json.NewDecoder(os.Stdin); input.More(); {
-		c := command{Table: fencing.DefaultTable}
+		var c command
 		err := input.Decode(&c)
-		options := []fencing.Option{fencing.Table(c.Table)}
+		options := c.options()
 		var answer any = "ok"
 		switch c.Do {
 		case "schema":
@@ -75,10 +89,19 @@ func main() {
 		case "without a transaction":
 			err = fencing.Advance(ctx, db.handle, ticket, options...)
 		case "begin":
-			own = must(db.begin())
+			if own = must(db.begin()); c.SQL != "" {
+				must(0, own.exec(ctx, c.SQL))
+				break
+			}
+			fallthrough
+		case "advance":
 			if err = fencing.Advance(ctx, own.tx, ticket, options...); err != nil {
 				own.rollback()
 			}
+		case "read":
+			var value string
+			err = own.scan(c.SQL, &value)
+			answer = value
 		case "commit":
 			err = own.commit()
 		}

@@ -116,20 +116,19 @@ func (s *sale) run(broker *ticketing.Broker, block block, handle any, c command)
 	} else if c.Limit > 0 {
 		terms = append(terms, ticketing.Semaphore(c.Limit))
 	}
-	idle := fencing.IdleTimeout(time.Duration(c.IdleMS) * time.Millisecond)
-	report("ended", event{}, block(s, fencing.LockAll(broker, c.Keys, terms...), handle, idle))
+	report("ended", event{}, block(s, fencing.LockAll(broker, c.Keys, terms...), handle, c.options()))
 }
 
 // A block calls fencing.Transaction with one driver's type of transaction.
-type block func(*sale, fencing.Locker[*ticketing.Ticket], any, fencing.Option) error
+type block func(*sale, fencing.Locker[*ticketing.Ticket], any, []fencing.Option) error
 
 func blockOf[Tx any](wrap func(Tx) *transaction) block {
-	return func(s *sale, lock fencing.Locker[*ticketing.Ticket], db any, idle fencing.Option) error {
+	return func(s *sale, lock fencing.Locker[*ticketing.Ticket], db any, options []fencing.Option) error {
 		return fencing.Transaction(s, lock, db, func(ctx context.Context, tx Tx, ticket *ticketing.Ticket) error {
 			s.ticket.Store(ticket)
 			report("working", event{"token": fmt.Sprint(ticket.Token())}, nil)
 			return s.work(ctx, wrap(tx))
-		}, idle)
+		}, options...)
 	}
 }
 
