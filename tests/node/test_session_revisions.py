@@ -43,6 +43,14 @@ def cluster():
     return start(FIRST, FIRST, FIRST)
 
 
+def test_node_refuses_an_admin_token_whose_removal_is_all_that_it_missed(cluster):
+    late = cluster.machines[0]
+    assert not late.up.admin_secret_removed("admin")
+    push(cluster.machines[1:], FIRST | {"token_revision": 1, "admin_secrets": ("admin 2",)})
+    cluster.world.run(SECOND)
+    assert late.up.admin_secret_removed("admin")
+
+
 def test_node_that_was_down_refuses_old_tokens_and_gives_up_leadership(cluster):
     late = cluster.followers[0]
     late.kill()

@@ -247,6 +247,14 @@ def test_nothing_is_written_before_all_have_promised() -> None:
     assert [process.machine.name for process in cluster.storing()] == ["node-1"]
 
 
+def test_an_obstacle_that_appears_after_the_proposal_stops_the_proposer() -> None:
+    cluster = started()
+    cluster.tick()
+    cluster.process(1).clock_approved = lambda: False
+    cluster.run(2)
+    assert [machine.record for machine in cluster.machines.values()] == [None] * 3
+
+
 def _up_to_own_record(cluster: BootstrapCluster) -> None:
     cluster.tick()
     for name in ("node-2", "node-3"):

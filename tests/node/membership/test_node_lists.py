@@ -215,6 +215,20 @@ def test_operator_retires_a_destroyed_host_without_a_leader():
     assert status_of_exit(cluster, old) == 12
 
 
+@pytest.mark.parametrize("flaw", ["two nodes", "a shared address", "not settled"])
+def test_a_reload_ignores_a_list_that_is_invalid_or_not_settled(flaw):
+    a, b, c = formed().machines
+    before = in_use(a)
+    nodes = {
+        "two nodes": (a.spec, b.spec),
+        "a shared address": (a.spec, b.spec, spec_at("c", "b", 1)),
+        "not settled": (spec_at("a", "a", 2), b.spec, c.spec),
+    }
+    configure(a, NodeList(1, nodes[flaw]))
+    a.up.reload(a.settings)
+    assert (in_use(a), a.up.local.retirement) == (before, "")
+
+
 def prepare(cluster, host, generation=1, command_id="command"):
     """Return a machine that is prepared to replace b."""
     a, _, c = cluster.machines[:3]

@@ -41,6 +41,16 @@ def test_requeued_waiter_is_first() -> None:
     assert waiters.deadlines.overdue(9 * S, 10) == [first, second]
 
 
+def test_requeued_waiter_stays_behind_an_older_call_that_was_sent_again() -> None:
+    waiters, state = WaitQueues(), ActiveKey(b"k", free=False)
+    granted, older = waiter(Client("a"), 1, 5, 2 * S), waiter(Client("b"), 2, 5, 3 * S)
+    waiters.add(state, granted)
+    waiters.remove(granted)
+    waiters.add(state, older, age_ns=2 * S)
+    waiters.put_back(state, granted)
+    assert (state.first, state.last) == (older, granted)
+
+
 def test_try_acquire_has_no_deadline() -> None:
     waiters, state = WaitQueues(), ActiveKey(b"k", free=True)
     once = waiter(Client("a"), 1, 0, 0)
