@@ -112,3 +112,42 @@ async def test_the_error_for_an_asyncpg_pool_names_connect():
     with pytest.raises(TypeError, match=r"connect=pool\.acquire"):
         async with fenced_transaction_async(FakeTicket(), asyncpg.create_pool()):
             pytest.fail("the body ran")
+
+
+def test_a_function_that_begins_a_transaction_gets_advice_that_works(till):
+    sessions = sessionmaker(till.engine)
+    for seat, (wrong, right, advice) in enumerate(
+        [
+            (till.engine.begin, till.engine.connect, "connect=engine.connect"),
+            (sessions.begin, sessions, "connect=Session"),
+        ]
+    ):
+        with pytest.raises(ValueError, match=advice), fenced_transaction(FakeTicket(), connect=wrong):
+            pytest.fail("the body ran")
+        with fenced_transaction(FakeTicket(), connect=right) as (db, _):
+            db.execute(text(f"INSERT INTO sold VALUES ({seat})"))
+    assert till.sold() == [0, 1]
+
+
+@pytest.mark.parametrize("option", [{"reread": "false"}, {"commit_guard": None}])
+def test_an_option_must_be_true_or_false(till, option):
+    with pytest.raises(ValueError, match=f"invalid {next(iter(option))}"):
+        fenced_transaction(FakeTicket(), connect=till.engine.connect, **option)
+
+
+@pytest.mark.parametrize("driver", ["django", "sqlalchemy"])
+def test_the_error_for_another_database_names_the_supported_ones(sqlite_url, driver):
+    async def scenario():
+        if driver == "django":
+            till.connection.vendor = "oracle"
+        else:
+            till.connection.dialect.name = "oracle"
+        with pytest.raises(
+            TypeError, match="not support oracle; it supports sqlite, postgresql, mysql, mariadb"
+        ):
+            async with till.fenced(ticket):
+                pytest.fail("the body ran")
+
+    till, ticket = Till(sqlite_url, driver), FakeTicket()
+    till.run(scenario)
+    assert ticket.released

@@ -15,9 +15,11 @@ from concurrent.futures import ThreadPoolExecutor
 from opcode import opname
 
 import anyio
+import asyncpg
 import psycopg
 import pymysql
 import pytest
+import wrapt
 from django.db import transaction
 from sqlalchemy import Column, Integer, event
 from sqlalchemy.exc import IntegrityError
@@ -149,11 +151,11 @@ def test_the_block_works_without_the_private_state_of_its_driver(till, broker, m
 
     async def scenario():
         with pytest.raises(BusinessError):
-            async with till.fenced(broker.lock("seat")):
+            async with till.fenced(broker.lock("seat"), commit_guard=False):
                 await till.sell(1)
                 raise BusinessError
         with pytest.raises(NoTransactionError):
-            async with till.fenced(broker.lock("seat")):
+            async with till.fenced(broker.lock("seat"), commit_guard=False):
                 await till.sell(2)
                 with pytest.raises(Exception, match="missing"):
                     await till.execute("SELECT * FROM missing")
@@ -162,6 +164,71 @@ def test_the_block_works_without_the_private_state_of_its_driver(till, broker, m
             async with till.fenced(FakeTicket("seat")):
                 pytest.fail("the body ran")
         assert till.sold() == [99]
+
+    till.run(scenario)
+
+
+@on(*GUARDED, ("postgresql", "psycopg-autocommit"))
+@pytest.mark.parametrize("shared", [False, True])
+def test_without_the_guard_there_is_no_cursor_and_a_commit_is_reported_afterwards(till, shared):
+    async def scenario():
+        async with till.fenced(FakeTicket(shared=shared), commit_guard=False):
+            await till.execute("INSERT INTO sold SELECT count(*) FROM pg_cursors WHERE is_holdable")
+        with pytest.raises(NoTransactionError, match="may be stored"):
+            async with till.fenced(FakeTicket(shared=shared), commit_guard=False):
+                await till.sell(1)
+                till.connection.commit() if "psycopg2" in till.driver else await till.execute("COMMIT")
+                await till.execute("SELECT 1")  # Some drivers begin another transaction here.
+        async with till.fenced(FakeTicket(shared=shared), commit_guard=False):
+            await till.sell(2)
+        assert till.sold() == [0, 1, 2]
+
+    till.run(scenario)
+
+
+@on(("postgresql", "psycopg2-autocommit"))
+@pytest.mark.parametrize("guard", [False, True])
+def test_psycopg2_with_autocommit_rolls_back_and_keeps_its_session(till, guard):
+    async def scenario():
+        db = till.connection
+        db.set_session(isolation_level="SERIALIZABLE")
+        for seat, callers_block in enumerate([db, contextlib.nullcontext()]):
+            with callers_block:
+                with pytest.raises(NoTransactionError):
+                    async with till.fenced(FakeTicket(), commit_guard=guard):
+                        await till.sell(8)
+                        db.rollback()
+                        await till.sell(9)
+                async with till.fenced(FakeTicket(), commit_guard=guard):
+                    await till.sell(seat)
+        await till.execute(
+            "INSERT INTO sold SELECT 2 WHERE current_setting('transaction_isolation') = 'serializable'"
+        )
+        assert till.sold() == [0, 1, 2]
+
+    till.run(scenario)
+
+
+@on(("postgresql", "asyncpg"))
+@pytest.mark.parametrize("guard", [False, True])
+async def test_a_traced_connection_is_accepted(till, postgresql_url, guard):
+    db = wrapt.ObjectProxy(await asyncpg.connect(str(postgresql_url)))
+    for seat in (1, 2):
+        async with fenced_transaction_async(FakeTicket(), db, commit_guard=guard):
+            await db.execute("INSERT INTO sold VALUES ($1)", seat)
+    await db.close()
+    assert till.sold() == [1, 2]
+
+
+@on(("postgresql", "asyncpg"), ("postgresql", "async-psycopg"))
+def test_a_second_block_on_the_same_connection_leaves_the_first_alone(till):
+    async def sell(seat):
+        async with till.fenced(FakeTicket(f"seat/{seat}")):
+            await till.sell(seat)
+
+    async def scenario():
+        first, second = await asyncio.gather(sell(1), sell(2), return_exceptions=True)
+        assert (first, type(second), till.sold()) == (None, ValueError, [1])
 
     till.run(scenario)
 

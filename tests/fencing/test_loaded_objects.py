@@ -1,7 +1,27 @@
 """The block renews what a SQLAlchemy session loaded before the lock, or warns that it cannot."""
 
+import enum
+import uuid
+from datetime import UTC, datetime
+from decimal import Decimal
+
 import pytest
-from sqlalchemy import JSON, Column, ForeignKey, Integer, Text, event, inspect, literal, select, text
+from sqlalchemy import (
+    JSON,
+    Column,
+    DateTime,
+    Enum,
+    ForeignKey,
+    Integer,
+    Numeric,
+    Text,
+    Uuid,
+    event,
+    inspect,
+    literal,
+    select,
+    text,
+)
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.ext.mutable import MutableDict
 from sqlalchemy.orm import (
@@ -19,7 +39,13 @@ from sqlalchemy.orm.exc import ObjectDeletedError, StaleDataError
 
 from tests.fencing.shops import new_engine
 from ticketing import FakeTicket
-from ticketing.fencing import create_marks, fenced_transaction, fenced_transaction_async
+from ticketing.fencing import (
+    StaleTokenError,
+    advance_mark,
+    create_marks,
+    fenced_transaction,
+    fenced_transaction_async,
+)
 from ticketing.fencing.adapters import _loaded_objects
 
 Base = declarative_base()
@@ -65,6 +91,20 @@ class Price(Base):
     __mapper_args__ = {"version_id_col": version}  # noqa: RUF012
 
 
+class Order(Base):
+    __tablename__ = "orders"
+    id = Column(Integer, primary_key=True)
+    expires = Column(DateTime)
+    price = Column(Numeric(8, 2))
+    status = Column(Enum(enum.Enum("Status", "pending paid")))
+    cart = Column(Text().with_variant(Uuid, "postgresql"))
+
+
+def only(name):
+    marks = () if name == "sqlite" else pytest.mark.slow
+    return pytest.mark.parametrize("db", [pytest.param(name, marks=marks)], indirect=True)
+
+
 @pytest.fixture(
     params=["sqlite", *(pytest.param(name, marks=pytest.mark.slow) for name in ("postgresql", "mysql"))]
 )
@@ -88,8 +128,8 @@ def last_holder(db, *statements):
             connection.exec_driver_sql(statement)
 
 
-def block(db):
-    return fenced_transaction(FakeTicket(), db)
+def block(db, reread=True):
+    return fenced_transaction(FakeTicket(), db, reread=reread)
 
 
 def test_loaded_columns_and_references_are_renewed_and_the_rest_is_kept(db, caplog):
@@ -260,3 +300,98 @@ def test_an_object_that_cannot_be_reread_does_not_fail_the_sale(db, caplog):
         db.add(Buyer(id=price.cents))
     assert db.scalar(text("SELECT max(id) FROM buyer")) == 10
     assert "Price was loaded before the lock" in caplog.text
+
+
+@only("sqlite")
+@pytest.mark.parametrize(("reread", "units", "warnings"), [(None, 4, 2), (True, 4, 0), (False, 5, 0)])
+def test_the_caller_chooses_the_reread_or_is_warned_once(db, caplog, reread, units, warnings):
+    db.add_all(stock := [Stock(hall=1, night=night, units=5) for night in range(200)])
+    last_holder(db, "UPDATE stock SET units = 4 WHERE night < 2")
+    sent = []
+    event.listen(db, "do_orm_execute", sent.append)
+    for _ in range(2):
+        with block(db, reread):
+            assert stock[0].units == units
+    assert (len(caplog.messages), bool(sent)) == (warnings, reread is not False)
+    for text_, subject in zip(caplog.messages, ["all 200 objects", "replaced Stock.units"], strict=False):
+        assert all(part in text_ for part in (subject, "reread=True", "reread=False"))
+
+
+def test_a_value_in_another_form_is_not_a_change(db, caplog):
+    values = {"expires": datetime.now(UTC), "price": 19.99, "status": "pending", "cart": str(uuid.uuid4())}
+    if db.bind.name == "postgresql":
+        db.execute(text("SET TIME ZONE 'UTC'"))
+    db.add(order := Order(**values))
+    db.commit()
+    with block(db, None):
+        assert {name: getattr(order, name) for name in values} == values
+    assert not caplog.text
+    cart = uuid.uuid4()
+    last_holder(
+        db,
+        f"UPDATE orders SET expires = '2001-01-01 00:00:00', price = 19.98, status = 'paid', cart = '{cart}'",
+    )
+    with block(db):
+        assert (order.expires.year, order.price, order.status.name) == (2001, Decimal("19.98"), "paid")
+        assert str(order.cart) == str(cart)
+
+
+@only("sqlite")
+@pytest.mark.parametrize(
+    "merge",
+    [
+        lambda db: db.merge(Seat(id=1, buyer_id=1)),
+        lambda db: db.merge(Buyer(id=1, seats=[Seat(id=1)])),
+        lambda db: db.merge_all(iter([Seat(id=1, buyer_id=1)])),
+    ],
+    ids=["object", "cascade", "all"],
+)
+def test_merging_a_new_object_replaces_a_deleted_row(db, merge):
+    old = db.get(Seat, 1)
+    last_holder(db, "DELETE FROM seat WHERE id = 1")
+    with block(db):
+        merge(db)
+    assert db.scalar(select(Seat.buyer_id).filter_by(id=old.id)) == 1
+
+
+@only("mysql")
+def test_the_reread_leaves_no_snapshot_for_the_body(db):
+    buyer = db.get(Buyer, 1)
+    db.commit()
+    with block(db):
+        with db.bind.begin() as other:
+            other.exec_driver_sql("UPDATE price SET cents = 20")
+        assert (buyer.id, db.scalar(select(Price.cents))) == (1, 20)
+
+
+@only("mysql")
+def test_a_later_holder_between_the_reread_and_the_sale_stops_the_body(db):
+    @event.listens_for(db.bind, "after_cursor_execute")
+    def overtake(_connection, _cursor, statement, *_):
+        if statement == "COMMIT AND CHAIN":
+            with db.bind.begin() as other:
+                advance_mark(other, "key", 99)
+
+    buyer = db.get(Buyer, 1)
+    db.commit()
+    with pytest.raises(StaleTokenError), block(db):
+        pytest.fail(f"the body ran for {buyer}")
+
+
+@only("mysql")
+@pytest.mark.parametrize("cause", ["a shared lock", "a hook"])
+def test_a_snapshot_that_must_stay_gets_a_warning_and_nothing_commits_early(db, caplog, cause):
+    buyer = db.get(Buyer, 1)
+    db.commit()
+    if cause == "a hook":
+        event.listen(
+            db, "after_begin", lambda *call: call[2].execute(text("UPDATE price SET cents = 0")), once=True
+        )
+    with (
+        pytest.raises(LookupError),
+        fenced_transaction(FakeTicket(shared=cause != "a hook"), db, reread=True),
+    ):
+        raise LookupError(buyer)
+    (warning,) = caplog.messages
+    assert cause in warning
+    assert db.scalar(select(Price.cents)) == 10

@@ -22,7 +22,6 @@ from ticketing.fencing import (
     create_marks,
     marks_schema,
 )
-from ticketing.fencing.mysql import is_open
 
 KEY = "stock/42"
 
@@ -166,23 +165,6 @@ def test_mysql_keys_ignore_the_connection_charset_and_are_never_truncated(mysql_
             advance_mark(utf8, "café", 9)
         with pytest.raises(ValueError, match="255"):
             advance_mark(utf8, "é" * 128, 11)
-
-
-def test_the_probe_for_mysql_finds_a_transaction_and_keeps_the_access_mode(mysql_url):
-    def as_mysql(statement, _parameters):
-        if "MariaDB" in db.get_server_info():
-            statement = statement.replace("/*M!", "/*").replace("@@transaction_", "@@tx_")
-        cursor.execute(statement)
-        return cursor.fetchone()
-
-    with pymysql.connect(database=mysql_url.database, **mysql_url.query) as db, db.cursor() as cursor:
-        create_marks(db)
-        cursor.execute("SET SESSION TRANSACTION READ ONLY")
-        assert not is_open(as_mysql)
-        db.begin()
-        assert is_open(as_mysql)
-        with pytest.raises(pymysql.OperationalError, match="READ ONLY"):
-            advance_mark(db, KEY, 10)
 
 
 def test_a_session_with_several_databases_must_identify_the_right_one():

@@ -86,10 +86,6 @@ def fenced_transaction(
     Django's `on_commit` callbacks and SQLAlchemy's `after_commit` hooks run before the release, so they must not wait
     for the same lock. The block logs their errors, because the commit stands.
 
-    After the marks, the block rereads the columns that a SQLAlchemy session has loaded. It leaves collections,
-    versioned objects and mutable values such as plain JSON as they are, and logs a warning once for each. In Django,
-    query again inside the block.
-
     Tests can run the block inside Django's `TestCase`, or on a SQLAlchemy session with
     `join_transaction_mode="create_savepoint"`.
 
@@ -100,8 +96,16 @@ def fenced_transaction(
         connect: Instead of `connection`, a function that returns a context manager for one, such as `pool.connection`,
             `pool.acquire`, `engine.connect` or a `sessionmaker`. The block calls it after the grant, so a waiter holds
             no connection. The key stays locked during a wait for the pool, so give the pool a timeout.
+            The function must not begin a transaction, as `engine.begin` does.
         table: The marks table.
-        idle_timeout: Seconds, as for `advance_mark`.
+        idle_timeout: Seconds, as for `advance_mark`. On MySQL, the block sets `wait_timeout` and restores it.
+        reread: With True, the block rereads the columns that a SQLAlchemy session has loaded, after the marks. It
+            leaves collections, versioned objects and mutable values such as plain JSON as they are, and logs a
+            warning once for each. With False, it neither reads nor changes an object, so refresh what you need.
+            The default is like True, but warns once for each attribute that it replaces, and once for 200 objects
+            or more. In Django, query again inside the block.
+        commit_guard: On asyncpg, psycopg and psycopg2, a cursor makes the server refuse a commit in the body.
+            With False there is no cursor, and the block reports such a commit afterwards. Other drivers ignore this.
 
     Raises:
         TicketError: The lock was not acquired. `LeaseLost` means that the lease ended before the commit. If the
@@ -113,7 +117,7 @@ def fenced_transaction(
         TypeError: The lock, the driver or the database is not supported.
 
     """
-    call = _Call(connection, connect, table, idle_timeout, Options(reread, commit_guard))
+    call = _Call(connection, connect, table, idle_timeout, Options(reread, commit_guard, connect is not None))
     return _Block(_steps(_unconfirmed(lock), call.checked()))
 
 
@@ -156,7 +160,7 @@ def fenced_transaction_async(
     Put `asyncio.timeout` directly around the block, and use `connect`. If the timeout also encloses a session or
     connection of your own, it can expire in that exit, and raise `TimeoutError` for a transaction that is committed.
     """
-    call = _Call(connection, connect, table, idle_timeout, Options(reread, commit_guard))
+    call = _Call(connection, connect, table, idle_timeout, Options(reread, commit_guard, connect is not None))
     return _AsyncBlock(_async_steps(_unconfirmed(lock), call.checked()))
 
 

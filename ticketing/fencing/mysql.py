@@ -27,30 +27,59 @@ _UNKNOWN_VARIABLE = 1193
 _NOT_SUPPORTED = 1235
 _NO_SUCH_SAVEPOINT = 1305
 _IN_TRANSACTION = 1568
+_OUT_OF_RANGE = 1690
+_LOCK_WAIT_TIMEOUT = 1205
+_LOCK_TABLE_FULL = 1206
+_DEADLOCK = 1213
+
+# MySQL has no RETURNING, and its row count is the same for a new key and a stale token. So the statement fails unless
+# the stored mark is the token. An overflow is an error in every SQL mode.
+_ADVANCE_OR_FAIL = (
+    "INSERT INTO {table} (`key`, token) VALUES {rows}"
+    " ON DUPLICATE KEY UPDATE token = GREATEST(token, :token), token = IF(token = :token, token, token + 1 + ~0)"
+)
+
+RESTORE_WAIT_TIMEOUT = (
+    "SET SESSION wait_timeout = CAST(COALESCE(@ticketing_wait_timeout, @@session.wait_timeout) AS UNSIGNED),"
+    " @ticketing_wait_timeout = NULL"
+)
+"""Undoes `shorten_wait_timeout`, and changes nothing if that has not run."""
 
 
-def is_open(execute: Execute) -> bool:
-    """Return whether a transaction has begun."""
+def is_open(execute: Execute, *, mariadb: bool) -> bool:
+    """Return whether a transaction has begun. A proxy can make `mariadb` wrong, which costs one more statement."""
     # Only MariaDB has this variable, and only MariaDB runs this kind of comment.
-    (begun,) = execute("SELECT COALESCE(/*M! @@in_transaction, */ NULL)", {})
-    if begun is not None:
+    if mariadb and (begun := execute("SELECT COALESCE(/*M! @@in_transaction, */ NULL)", {})[0]) is not None:
         return bool(int(begun))
-    # Inside a transaction, MySQL refuses to set the next one's access mode, even to the session's own.
-    (read_only,) = execute("SELECT @@transaction_read_only", {})
     try:
-        execute("SET TRANSACTION READ ONLY" if int(read_only) else "SET TRANSACTION READ WRITE", {})
+        # Inside a transaction, MySQL refuses to set the next one's access mode, even to the session's own.
+        execute("SET @@transaction_read_only = @@session.transaction_read_only", {})
     except Exception as error:
+        if _has_code(error, _UNKNOWN_VARIABLE) and not mariadb:
+            return is_open(execute, mariadb=True)
         if not _has_code(error, _IN_TRANSACTION):
             raise
         return True
     return False
 
 
-def limit_idle_time(execute: Execute, idle_timeout: float | None) -> None:
+def may_have_rolled_back(error: Exception) -> bool:
+    """Whether InnoDB may have answered this error by rolling back the whole transaction."""
+    return _has_code(error, _DEADLOCK, _LOCK_WAIT_TIMEOUT, _LOCK_TABLE_FULL, _RECORD_CHANGED)
+
+
+def shorten_wait_timeout(execute: Execute, seconds: float) -> None:
+    """Make the server close this session when it is idle, whether or not it is in a transaction."""
+    execute(
+        f"SET @ticketing_wait_timeout = @@session.wait_timeout, SESSION wait_timeout = {math.ceil(seconds)}",
+        {},
+    )
+
+
+def limit_idle_time(execute: Execute, seconds: float) -> None:
     """Make MariaDB end this session's idle transactions. Raise `ValueError` on MySQL, which has no such setting."""
     try:
-        if idle_timeout is not None:
-            execute(f"SET SESSION idle_transaction_timeout = {math.ceil(idle_timeout)}", {})
+        execute(f"SET SESSION idle_transaction_timeout = {math.ceil(seconds)}", {})
     except Exception as error:
         if not _has_code(error, _UNKNOWN_VARIABLE):
             raise
@@ -58,6 +87,43 @@ def limit_idle_time(execute: Execute, idle_timeout: float | None) -> None:
             "cannot apply idle_timeout: MySQL has no limit for idle transactions alone;"
             " omit it, and set wait_timeout on the connection instead"
         ) from error
+
+
+def fence_fresh(
+    execute: Execute, marks: Mapping[str, dict[str, object]], token: int, table: str, *, shared: bool
+) -> None:
+    """Like `fence`, in a transaction that has no snapshot yet. It opens none, and a writer needs one statement."""
+    statements = mark_statements(MYSQL, table, shared=shared)
+    try:
+        if not shared:
+            _advance(execute, marks, token, table)
+            return
+        for key, parameters in marks.items():
+            with _in_turn(execute, table, parameters):
+                rows = [execute(statement, parameters) for statement in statements]
+            require_current(key, token, rows[-1], raised=False)
+    except Exception as error:
+        if not _has_code(error, _RECORD_CHANGED):
+            raise
+        raise _changed_record(execute, statements[-1], marks, token) from error
+
+
+def _advance(execute: Execute, marks: Mapping[str, dict[str, object]], token: int, table: str) -> None:
+    lock, read = mark_statements(MYSQL, table, shared=False)
+    keys = {f"key{index}": parameters["key"] for index, parameters in enumerate(marks.values())}
+    rows = ", ".join(f"(UNHEX(:{name}), :token)" for name in keys)
+    try:
+        execute(_ADVANCE_OR_FAIL.format(table=table, rows=rows), {"token": token, **keys})
+    except Exception as error:
+        if not _has_code(error, _OUT_OF_RANGE):
+            raise
+    else:
+        return
+    # Find the stale key. There may be none, because MariaDB's SIMULTANEOUS_ASSIGNMENT mode compares the old mark.
+    for key, parameters in marks.items():
+        execute(lock, parameters)
+        execute(f"{MYSQL_RAISE.format(table)} AND token < :token", parameters)
+        require_current(key, token, execute(read, parameters), raised=True)
 
 
 def fence(
@@ -84,10 +150,7 @@ def fence(
         except Exception as error:
             if not _has_code(error, _RECORD_CHANGED):
                 raise
-            # With innodb_snapshot_isolation, MariaDB refuses to lock a row that is newer than the snapshot.
-            row = execute(f"SET STATEMENT innodb_snapshot_isolation = OFF FOR {statements[-1]}", parameters)
-            require_current(key, token, row, raised=False)
-            raise _stale_snapshot(key, int(row[0])) from error
+            raise _changed_record(execute, statements[-1], {key: parameters}, token) from error
         require_current(key, token, rows[-1], raised=False)
         current[key] = int(rows[-1][0])
     for key, mark in current.items():
@@ -114,7 +177,7 @@ def _in_turn(execute: Execute, table: str, parameters: dict[str, object]) -> Ite
             execute(f"SELECT {function}", parameters)
         except Exception as error:
             # MariaDB Galera and Percona XtraDB Cluster may refuse named locks, each with its own code.
-            if not (_has_code(error, _NOT_SUPPORTED) or _has_code(error, _UNKNOWN_ERROR)):
+            if not _has_code(error, _NOT_SUPPORTED, _UNKNOWN_ERROR):
                 raise
 
     try:
@@ -127,6 +190,19 @@ def _in_turn(execute: Execute, table: str, parameters: dict[str, object]) -> Ite
     call(f"RELEASE_LOCK({name})")
 
 
+def _changed_record(
+    execute: Execute, read: str, marks: Mapping[str, dict[str, object]], token: int
+) -> StaleSnapshotError:
+    """With innodb_snapshot_isolation, MariaDB refuses to lock a row that is newer than the snapshot.
+
+    Return the error for the newest mark, or raise `StaleTokenError` if that is a later holder's.
+    """
+    read = f"SET STATEMENT innodb_snapshot_isolation = OFF FOR {read}"
+    mark, key = max((int((execute(read, each) or [0])[0]), key) for key, each in marks.items())
+    require_current(key, token, [mark], raised=False)
+    return _stale_snapshot(key, mark)
+
+
 def _stale_snapshot(key: str, mark: int) -> StaleSnapshotError:
     return StaleSnapshotError(
         f"cannot fence {key!r}: this transaction began reading before the holder of token {mark} committed,"
@@ -134,9 +210,9 @@ def _stale_snapshot(key: str, mark: int) -> StaleSnapshotError:
     )
 
 
-def _has_code(error: Exception, code: int) -> bool:
-    """Whether this is the server's error `code`, from a driver or wrapped by SQLAlchemy."""
-    return getattr(error, "orig", error).args[:1] == (code,)
+def _has_code(error: Exception, *codes: int) -> bool:
+    """Whether the server's error has one of these codes, from a driver or wrapped by SQLAlchemy."""
+    return any(code in codes for code in getattr(error, "orig", error).args[:1])
 
 
 def _roll_back_probe(execute: Execute) -> bool:

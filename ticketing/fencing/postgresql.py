@@ -64,25 +64,35 @@ CHECK_WITHOUT_GUARD = (
 )
 """Follows if the cursor is missing. It returns a row if this is still the fenced transaction."""
 
+TRANSACTION_ID = "txid_current()"
 
-def fence(marks: Marks) -> Generator[tuple[str, dict[str, object]], Sequence[Any]]:
-    """Yield each statement with its parameters, receive its rows, and raise `StaleTokenError` for a stale token."""
+
+def fence(
+    marks: Marks, *, identify: bool = False
+) -> Generator[tuple[str, dict[str, object]], Sequence[Any], object]:
+    """Yield each statement with its parameters, receive its rows, and raise `StaleTokenError` for a stale token.
+
+    With `identify`, return the value of `TRANSACTION_ID`.
+    """
     keys, limit = list(marks.parameters(POSTGRESQL)), idle_milliseconds(marks.idle_timeout)
-    idle = "" if limit is None else f", set_config('{IDLE_LIMIT}', '{limit}', true)"
+    extra = "" if limit is None else f", set_config('{IDLE_LIMIT}', '{limit}', true)"
+    extra += f", {TRANSACTION_ID}" if identify else ""
+    rows: Sequence[Any] = ()
     # PostgreSQL infers one type for all uses of a parameter. The casts let the column be `varchar` too.
     if marks.shared:
         names = {"table": marks.table, "key": "CAST(:key AS text)"}
         for key in keys:
-            (row,) = yield f"{_ADD} SELECT {_READ}{idle}".format(**names), {"key": key}
+            (row,) = rows = yield f"{_ADD} SELECT {_READ}{extra}".format(**names), {"key": key}
             if row[0] is None:  # A row that was committed during the statement needs a new snapshot.
                 (row,) = yield _READ_AGAIN.format(**names), {"key": key}
             require_current(key, marks.token, row, raised=False)
     elif keys:
         named = {f"key{index}": key for index, key in enumerate(keys)}
         statement = _writer(marks, [f"CAST(:{name} AS text)" for name in named], ":token")
-        rows = yield statement + _RETURN_MARKS + idle, {"token": marks.token, **named}
+        rows = yield statement + _RETURN_MARKS + extra, {"token": marks.token, **named}
         for key, row in zip_longest(keys, rows):
             require_current(key, marks.token, row, raised=True)
+    return rows[0][-1] if identify else None
 
 
 def opening(marks: Marks) -> tuple[str, str]:

@@ -1,32 +1,29 @@
-"""asyncpg. The marks travel with BEGIN, and the check with COMMIT.
+"""asyncpg. It does not show that a transaction has failed, and its commit ignores that the answer is ROLLBACK.
 
-Only the private `_top_xact` makes a `transaction()` in the body a savepoint after a BEGIN of our own. Without that
-attribute, the adapter uses `transaction()` itself, which costs two more round trips.
+Closing the guard finds such a failure. Without the guard, `CheckedTransaction` does, through the private `_top_xact`.
+If that attribute is missing, one more statement checks the transaction.
 """
 
 from __future__ import annotations
 
-import asyncio
 import re
 import sys
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
+from contextlib import suppress
 from typing import Any
 
 from ticketing.fencing.adapters._postgres import AsyncPostgres
-from ticketing.fencing.adapters.failures import UnwindError, broken, require_idle
+from ticketing.fencing.adapters.failures import broken, require_idle
 from ticketing.fencing.marks import Marks, require_transaction
 from ticketing.fencing.shield import Shield
 
 
 def has_known_state(connection: Any) -> bool:
     """Whether `_top_xact` can be set. This asks the class, because a pool's proxy passes on only reads."""
-    return hasattr(type(connection), "_top_xact")
+    return hasattr(connection.__class__, "_top_xact")
 
 
 class Asyncpg(AsyncPostgres):
-    _block: AsyncExitStack | None = None
-
     def __init__(self, connection: Any) -> None:
         super().__init__(connection)
         self._driver = getattr(connection, "_con", connection)  # A pool's proxy does not pass assignments on.
@@ -42,46 +39,47 @@ class Asyncpg(AsyncPostgres):
         return await _execute(self.connection, script)
 
     async def require_idle(self) -> None:
-        require_idle(not self.connection.is_in_transaction())
+        require_idle(not self.connection.is_in_transaction(), self.options.advice)
 
     async def start(self, marks: Marks, shield: Shield) -> None:
-        if has_known_state(self._driver):
-            # Another task may be waiting for the answer to its BEGIN.
-            require_idle(self._driver._top_xact is None)
-            self._transaction = self._driver._top_xact = self.connection.transaction()
-            await self.open_guarded("BEGIN; ", marks)
-        else:
-            await shield.finish(self._begin)
-            shield.raise_cancellation()
-            await self.open_guarded("", marks)
+        await shield.finish(self._begin)
+        shield.raise_cancellation()
+        await self._open(marks, guard=self.options.commit_guard, identify=False)
 
     async def _begin(self) -> None:
+        # Another task may have begun since the last check, or be waiting for the answer to its BEGIN.
         await self.require_idle()
-        self._block = AsyncExitStack()  # Unlike the transaction itself, it can be exited twice.
+        require_idle(getattr(self._driver, "_top_xact", None) is None, self.options.advice)
+        transaction = self.connection.transaction()
         try:
-            await self._block.enter_async_context(self.connection.transaction())
-        except (asyncio.CancelledError, TimeoutError):
-            self._driver.terminate()  # The BEGIN may still arrive, and asyncpg would not roll it back.
+            await transaction.start()
+        except BaseException as error:
+            if isinstance(error, sys.modules["asyncpg"].InterfaceError) and has_known_state(self._driver):
+                self._driver._top_xact = None  # Nothing was sent, and another task's query may be running.
+            else:
+                self._driver.terminate()  # The BEGIN may still arrive, and asyncpg would not roll it back.
             raise
+        self._transaction = transaction
 
     async def prepare(self) -> None:
-        if self._block is not None:  # Otherwise the commit checks the transaction.
-            await self.close_guard(commit=False)
+        if self._guarded:
+            await self._allow_commit()
+        elif has_known_state(self._driver):
+            self._transaction = CheckedTransaction(self._driver, self._transaction)
+        else:
+            await self._check("SAVEPOINT ticketing_end")
 
     async def commit(self) -> None:
-        if self._block is not None:
-            await self._block.aclose()
-            self.committed = True
-        else:
-            await self.close_guard(commit=True)
-            self._driver._top_xact = None
+        await self._transaction.commit()
+        self.committed = True
 
     async def abort(self) -> None:
+        if self._transaction is None or self.committed:
+            return
         try:
-            if self._block is not None:
-                await self._block.__aexit__(UnwindError, UnwindError(), None)
-            elif self._transaction is not None and self._driver._top_xact is self._transaction:
-                self._driver._top_xact = None
+            with suppress(sys.modules["asyncpg"].InterfaceError):  # It refuses after an attempt to commit.
+                await self._transaction.rollback()
+            if self._driver.is_in_transaction():
                 await self._driver.execute("ROLLBACK")  # asyncpg first waits for a cancelled query to end.
         except BaseException:
             self._driver.terminate()
@@ -89,7 +87,7 @@ class Asyncpg(AsyncPostgres):
 
 
 class CheckedTransaction:
-    """Stands in for the transaction that SQLAlchemy commits. asyncpg's own ignores that the answer is ROLLBACK."""
+    """Stands in for asyncpg's transaction, and reads the answer to its COMMIT."""
 
     def __init__(self, connection: Any, transaction: Any) -> None:
         self._connection = connection

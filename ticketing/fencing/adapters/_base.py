@@ -9,20 +9,24 @@ from __future__ import annotations
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any, NamedTuple
 
 from ticketing.fencing import mysql, postgresql
 from ticketing.fencing.adapters.drivers import (
     LIBPQ_IDLE,
     LIBPQ_IN_TRANSACTION,
+    close_driver,
     is_a,
     libpq_status,
     stop_query,
 )
 from ticketing.fencing.adapters.failures import (
+    CONNECT_WITHOUT_BEGIN,
+    END_IT_FIRST,
     broken,
     is_database_error,
+    log_unless_signal,
     require_idle,
 )
 from ticketing.fencing.marks import (
@@ -43,6 +47,13 @@ class Options(NamedTuple):
 
     reread: bool | None = None
     commit_guard: bool = True
+    borrowed: bool = False
+    """Whether the connection comes from `connect`."""
+
+    @property
+    def advice(self) -> str:
+        """What the caller can do about a connection that is already in a transaction."""
+        return CONNECT_WITHOUT_BEGIN if self.borrowed else END_IT_FIRST
 
 
 class Adapter(ABC):
@@ -54,6 +65,9 @@ class Adapter(ABC):
     joins_late_transaction = False
     """Whether the block goes on if a transaction began during its wait. Released programs may rely on that."""
     _outer_limit: str | None = None
+    _limited: Any = None
+    """The driver's connection, while it may have the block's short `wait_timeout`."""
+    _abort_failed = False
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
@@ -69,6 +83,10 @@ class Adapter(ABC):
         """The underlying connection, which knows the real transaction state."""
         return self.connection
 
+    @property
+    def _is_mariadb(self) -> bool:
+        return False
+
     @abstractmethod
     def query(self, statement: str, parameters: dict[str, object]) -> Sequence[Any]:
         """Run SQL with `:name` placeholders, and return the rows as sequences, whatever the row factory is."""
@@ -81,20 +99,21 @@ class Adapter(ABC):
         """Create the marks table."""
         self.execute(marks_schema(self.dialect, table), {})
 
-    def fence(self, marks: Marks) -> None:
-        """Lock and check the marks in order, in the open transaction. A writer also raises them."""
+    def fence(self, marks: Marks, *, fresh: bool = False) -> None:
+        """Lock and check the marks in order, in the open transaction. A writer also raises them.
+
+        `fresh` means that the transaction is known to exist, and to have read nothing.
+        """
         each = marks.parameters(self.dialect)
         if self.dialect == MYSQL:
-            mysql.limit_idle_time(self.execute, marks.idle_timeout)
-            mysql.fence(self.execute, each, marks.token, marks.table, shared=marks.shared)
+            if marks.idle_timeout is not None:
+                self._limit_mysql(marks.idle_timeout, restorable=marks.in_block)
+            fence = mysql.fence_fresh if fresh else mysql.fence
+            fence(self.execute, each, marks.token, marks.table, shared=marks.shared)
             return
         require_transaction(self._in_transaction())
         if self.dialect == POSTGRESQL:
-            steps = postgresql.fence(marks)
-            with suppress(StopIteration):
-                step = next(steps)
-                while True:
-                    step = steps.send(self.query(*step))
+            self._fence_postgresql(marks)
             return
         statements = mark_statements(SQLITE, marks.table, shared=marks.shared)
         for key, parameters in each.items():
@@ -103,9 +122,50 @@ class Adapter(ABC):
         # Wrappers such as aiosqlite hide `autocommit=True`, which shows only after a write.
         require_transaction(self.driver.in_transaction)
 
+    def _fence_postgresql(self, marks: Marks, *, identify: bool = False) -> object:
+        steps = postgresql.fence(marks, identify=identify)
+        try:
+            step = next(steps)
+            while True:
+                step = steps.send(self.query(*step))
+        except StopIteration as end:
+            return end.value
+
+    def _limit_mysql(self, seconds: float, *, restorable: bool) -> None:
+        if restorable and not self._is_mariadb:
+            self._limited = self.driver
+            mysql.shorten_wait_timeout(self.execute, seconds)
+        else:
+            mysql.limit_idle_time(self.execute, seconds)
+
+    def _restore_wait_timeout(self) -> None:
+        """Undo the block's limit on MySQL, or close the connection. This can be repeated.
+
+        Call this after the transaction has ended, because a holder can freeze until then, and before a pool gets the
+        connection back. It bypasses the framework, which may be in the middle of its commit.
+        """
+        if self._limited is None:
+            return
+        try:
+            with closing(self._limited.cursor()) as cursor:
+                cursor.execute(mysql.RESTORE_WAIT_TIMEOUT)
+        except BaseException as error:
+            self._discard(self._limited)
+            self._limited = None
+            if not isinstance(error, Exception):
+                raise
+            log_unless_signal(
+                "the fenced transaction could not restore wait_timeout at its end, so its connection was closed",
+                error,
+            )
+        self._limited = None
+
+    def _discard(self, driver: Any, /) -> None:
+        close_driver(driver)
+
     def require_idle(self) -> None:
         """Raise `ValueError` if the connection is in a transaction. This takes no connection from a pool."""
-        require_idle(not self._is_open())
+        require_idle(not self._is_open(), self.options.advice)
 
     @abstractmethod
     def start(self, marks: Marks) -> None:
@@ -167,9 +227,11 @@ class Adapter(ABC):
         try:
             self._roll_back()
         except Exception as error:
-            if is_database_error(error):
+            # Any other error may be a signal handler's, so the block tries once more.
+            if is_database_error(error) or self._abort_failed:
                 with suppress(Exception):
                     self._close()
+            self._abort_failed = True
             raise
 
     @abstractmethod
@@ -194,7 +256,7 @@ class Adapter(ABC):
         if self.dialect == MYSQL:
             driver = self.driver
             try:
-                return mysql.is_open(self.execute)
+                return mysql.is_open(self.execute, mariadb=self._is_mariadb)
             except BaseException:
                 stop_query(driver, self._handled)  # No `abort` follows this query.
                 raise

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from ticketing.fencing.adapters._base import Adapter
@@ -19,7 +20,7 @@ from ticketing.fencing.adapters.failures import (
     log_unless_signal,
     require_idle,
 )
-from ticketing.fencing.marks import Marks
+from ticketing.fencing.marks import MYSQL, Marks
 
 
 class Django(Adapter):
@@ -34,6 +35,10 @@ class Django(Adapter):
     def driver(self) -> Any:
         self.connection.ensure_connection()
         return self.connection.connection
+
+    @property
+    def _is_mariadb(self) -> bool:
+        return "MariaDB" in self.driver.get_server_info()
 
     def query(self, statement: str, parameters: dict[str, object]) -> Sequence[Any]:
         # Django's cursor translates errors and refuses to run in a broken `atomic` block.
@@ -62,10 +67,11 @@ class Django(Adapter):
     def start(self, marks: Marks) -> None:
         self._manual = not self._depth and not self.connection.get_autocommit()
         self._restores_autocommit = not (self._depth or self._manual)
+        fresh = self._restores_autocommit or (self._manual and self.dialect == MYSQL and not self._is_open())
         self._block.__enter__()
         if self._depth:
             self._remember_idle_limit(marks)
-        self.fence(marks)
+        self.fence(marks, fresh=fresh)
         self._watch()
 
     def prepare(self) -> None:
@@ -75,7 +81,7 @@ class Django(Adapter):
         self._restore_idle_limit()
 
     def commit(self) -> None:
-        from django.db import connections
+        from django.db import Error, connections
 
         wrapper = connections[self.connection.alias]
 
@@ -83,6 +89,7 @@ class Django(Adapter):
             override.remove()
             wrapper.commit()
             self.committed = True  # `atomic` can still fail, when it restores autocommit or runs callbacks.
+            self._restore_wait_timeout()
 
         self._override = override = Override(wrapper, commit=commit)
         override.install()
@@ -98,11 +105,13 @@ class Django(Adapter):
                     "the fenced transaction is committed, but its connection broke before the on_commit callbacks",
                     error,
                 )
-                wrapper.close()
+                with suppress(Error):  # The driver may be closed already.
+                    wrapper.close()
         override.remove()
         if self._manual:
             self.connection.commit()
         self.committed = True
+        self._restore_wait_timeout()
 
     def _roll_back(self) -> None:
         if self._override is not None:
@@ -116,6 +125,8 @@ class Django(Adapter):
             self.connection.rollback()
             if self._restores_autocommit:
                 self.connection.set_autocommit(True)
+        if self._limited is self.connection.connection:  # Otherwise Django has closed that connection.
+            self._restore_wait_timeout()
 
     def _close(self) -> None:
         if not self._manual:

@@ -9,21 +9,33 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from enum import Enum
 from functools import partial
 from typing import Any
+from uuid import UUID
 
 from ticketing.fencing.adapters.drivers import Override, is_a
 from ticketing.fencing.adapters.failures import LOGGER, is_from_signal_handler
-from ticketing.fencing.marks import POSTGRESQL
+from ticketing.fencing.marks import DIALECTS, MYSQL, POSTGRESQL
 
 _BATCH = 500
 """Objects per query, which keeps its parameters below every database's limit."""
+
+_MANY = 200
+"""From this many objects on, a block without the `reread` option warns of the cost."""
+
+_CHOOSE = (
+    "Pass reread=True to keep this behavior, or reread=False to leave the session's objects as they are and refresh"
+    " what you need inside the block"
+)
 
 _SEE_DELETED = ("expire", "expire_all", "expunge_all")
 """The session's methods that must also reach the hidden objects of deleted rows, or those would keep old values."""
 
 _warned: set[str] = set()
-"""The names that were logged. The application's models bound their number."""
+"""The subjects of the warnings so far. The application's models bound their number."""
 
 
 class LoadedObjects:
@@ -34,11 +46,17 @@ class LoadedObjects:
         self._missing: set[Any] = set()  # The states of the objects whose rows were not found.
         self._hidden: list[Any] = []
         self._override: Override | None = None
+        self._announce = False
+        self._dialect = ""
 
-    def renew(self, connection: Any) -> None:
-        """Reread what is loaded from the database of `connection`, and warn of what may still be out of date."""
+    def renew(self, connection: Any, *, announce: bool) -> bool:
+        """Reread what is loaded from the database of `connection`, and return whether there was anything.
+
+        This warns of what may still be out of date, and with `announce` also of what it changes.
+        """
         from sqlalchemy import inspect
 
+        self._announce, self._dialect = announce, DIALECTS[connection.dialect.name]
         groups: dict[tuple[Any, tuple[str, ...]], list[Any]] = defaultdict(list)
         objects = list(self._session.identity_map.values())  # The session's own references are weak.
         for state in map(inspect, objects):
@@ -51,6 +69,11 @@ class LoadedObjects:
                 groups[state.mapper, names].append(state)
             else:
                 _warn(state.class_.__name__, "it has an identity token")
+        if announce and (count := sum(map(len, groups.values()))) >= _MANY:
+            _log_once(
+                "many objects",
+                f"The fenced transaction rereads all {count} objects of its session while it holds the lock. {_CHOOSE}",
+            )
         # On PostgreSQL a failed query spoils the transaction.
         saved = bool(groups) and connection.dialect.name == POSTGRESQL
         if saved:
@@ -67,6 +90,7 @@ class LoadedObjects:
                 _warn(mapper.class_.__name__, f"the query failed with {error!r}")
         if saved:
             connection.exec_driver_sql("RELEASE SAVEPOINT ticketing_reread")
+        return bool(groups)
 
     def _renew_class(self, connection: Any, mapper: Any, names: Sequence[str], states: Sequence[Any]) -> None:
         from sqlalchemy import select, tuple_
@@ -89,7 +113,11 @@ class LoadedObjects:
                 changes = {
                     state: changed
                     for identity, state in batch.items()
-                    if (changed := _changed(state, names, rows[identity]) if identity in rows else names)
+                    if (
+                        changed := _changed(state, names, rows[identity], self._dialect)
+                        if identity in rows
+                        else names
+                    )
                 }
                 if changes and _has_namesake(connection, mapper):
                     _warn(mapper.class_.__name__, "several schemas have its table, and the model names none")
@@ -121,6 +149,18 @@ class LoadedObjects:
             if not isinstance(error, InvalidRequestError):
                 raise
             return False
+        for name in columns:
+            old, new = before[name], state.dict.get(name)
+            if _same(old, new, self._dialect):
+                if (old == new) is not True:
+                    set_committed_value(state.obj(), name, old)
+            elif self._announce:
+                attribute = f"{state.class_.__name__}.{name}"
+                _log_once(
+                    f"replaced {attribute}",
+                    f"The fenced transaction replaced {attribute} with the database's current value, so a check"
+                    f" against the value from before the lock cannot see the change. {_CHOOSE}",
+                )
         return True
 
     def _note_missing(self, state: Any) -> None:
@@ -132,6 +172,9 @@ class LoadedObjects:
             }
             get = "_get_impl" if hasattr(session, "_get_impl") else "get"  # `Query.get` bypasses `get`.
             methods[get] = partial(self._get, getattr(session, get))
+            methods["merge"] = partial(self._merge, session.merge)
+            if hasattr(session, "merge_all"):
+                methods["merge_all"] = partial(self._merge_all, session.merge_all)
             self._override = Override(session, **methods)
             self._override.install()
         self._missing.add(state)
@@ -151,6 +194,31 @@ class LoadedObjects:
         self._hidden.append(found)
         self._session.identity_map.safe_discard(state)
         return None
+
+    def _merge(
+        self, merge: Callable[..., Any], instance: object, *arguments: object, **options: object
+    ) -> Any:
+        self._free_keys_of(instance)
+        return merge(instance, *arguments, **options)
+
+    def _merge_all(
+        self, merge_all: Callable[..., Any], instances: Iterable[object], **options: object
+    ) -> Any:
+        for instance in (listed := list(instances)):
+            self._free_keys_of(instance)
+        return merge_all(listed, **options)
+
+    def _free_keys_of(self, instance: object) -> None:
+        """A new object must be inserted. `merge` would copy it into the object of the deleted row that had its key."""
+        from sqlalchemy.orm import object_mapper
+        from sqlalchemy.orm.attributes import instance_state
+
+        mapper, root = object_mapper(instance), instance_state(instance)
+        for state in (root, *(child for _, _, child, _ in mapper.cascade_iterator("merge", root))):
+            if state.transient:
+                self._get(
+                    self._session.identity_map.get, state.mapper.identity_key_from_instance(state.obj())
+                )
 
     def _with_deleted(self, method: Callable[..., None], *arguments: object, **options: object) -> None:
         from sqlalchemy import inspect
@@ -190,11 +258,36 @@ def _loaded_columns(state: Any) -> tuple[str, ...]:
     )
 
 
-def _changed(state: Any, names: Sequence[str], values: Sequence[object]) -> list[str]:
-    # An array's comparison returns an array, which counts as a change.
+def _changed(state: Any, names: Sequence[str], values: Sequence[object], dialect: str) -> list[str]:
     return [
-        name for name, value in zip(names, values, strict=True) if (state.dict[name] == value) is not True
+        name for name, value in zip(names, values, strict=True) if not _same(state.dict[name], value, dialect)
     ]
+
+
+def _same(held: object, stored: object, dialect: str) -> bool:
+    """Whether `stored` is `held`, perhaps in the form that the database gives it, as a float becomes a `Decimal`."""
+    if (held == stored) is True:  # An array's comparison returns an array, which counts as a change.
+        return True
+    if isinstance(held, datetime) and isinstance(stored, datetime):
+        return _same_time(held, stored, dialect)
+    if isinstance(held, float | Decimal) and isinstance(stored, float | Decimal):
+        return Decimal(str(held)) == Decimal(str(stored))
+    if isinstance(held, str) and isinstance(stored, Enum):
+        return held == stored.name
+    return (
+        isinstance(held, str | UUID) and isinstance(stored, str | UUID | Decimal) and str(held) == str(stored)
+    )
+
+
+def _same_time(held: datetime, stored: datetime, dialect: str) -> bool:
+    if bool(held.tzinfo) == bool(stored.tzinfo):
+        return False
+    # PostgreSQL converts a time to the session's zone, which is usually UTC. The other drivers drop the offset.
+    if held.tzinfo and dialect == POSTGRESQL:
+        held = held.astimezone(UTC)
+    gap = abs(held.replace(tzinfo=None) - stored.replace(tzinfo=None))
+    whole_seconds = dialect == MYSQL and not stored.microsecond
+    return gap < timedelta(seconds=1) if whole_seconds else not gap
 
 
 def _replaceable(state: Any, names: Sequence[str]) -> list[str]:
@@ -247,13 +340,29 @@ def _references(state: Any, names: Sequence[str]) -> list[str]:
     ]
 
 
+def warn_of_snapshot(*, shared: bool) -> None:
+    """Report that the body has to run in the snapshot that the reread has opened."""
+    reason = (
+        "it holds a shared lock" if shared else "a hook or a two-phase commit already uses the transaction"
+    )
+    _log_once(
+        reason,
+        "The fenced transaction opened its REPEATABLE READ snapshot to reread the session's objects, and cannot open"
+        f" a new one because {reason}. A query after a wait for a row lock may miss newer rows."
+        " Pass reread=False, or use READ COMMITTED",
+    )
+
+
 def _warn(name: str, reason: str) -> None:
-    if name not in _warned:
-        _warned.add(name)
-        LOGGER.warning(
-            "%s was loaded before the lock and may be out of date. The fenced transaction cannot renew it, because %s."
-            " If the block relies on it, reload it there with session.refresh(object, [attribute]),"
-            " or let the block open a new session with connect=",
-            name,
-            reason,
-        )
+    _log_once(
+        name,
+        f"{name} was loaded before the lock and may be out of date. The fenced transaction cannot renew it, because"
+        f" {reason}. If the block relies on it, reload it there with session.refresh(object, [attribute]),"
+        " or let the block open a new session with connect=",
+    )
+
+
+def _log_once(subject: str, text: str) -> None:
+    if subject not in _warned:
+        _warned.add(subject)
+        LOGGER.warning("%s", text)

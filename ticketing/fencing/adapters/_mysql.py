@@ -3,26 +3,32 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+from ticketing.fencing import mysql
 from ticketing.fencing.adapters._base import Adapter
 from ticketing.fencing.adapters.drivers import (
     Override,
+    close_driver,
     run,
     stop_query,
 )
-from ticketing.fencing.adapters.failures import refuse_commit
+from ticketing.fencing.adapters.failures import log_unless_signal, refuse_commit
 from ticketing.fencing.marks import (
     MYSQL,
     Marks,
 )
 
+_IN_TRANSACTION = 1
+"""A flag of the server's status."""
+
 
 class MySql(Adapter):
     dialect = MYSQL
     joins_late_transaction = True
+    _restores_autocommit = False
 
     def __init__(self, connection: Any, package: str) -> None:
         super().__init__(connection)
@@ -33,14 +39,38 @@ class MySql(Adapter):
             commit=refuse_commit,
             begin=refuse_commit,
             rollback=partial(connection.query, "ROLLBACK AND CHAIN"),
+            **{
+                name: partial(self._watch_for_deadlock, getattr(connection, name))
+                for name in ("query", "next_result", "store_result")
+                if hasattr(connection, name)
+            },
         )
+
+    def _watch_for_deadlock(self, method: Callable[..., Any], *arguments: object, **options: object) -> Any:
+        """A deadlock also rolls back, so the writes of a body that catches it must not commit on their own."""
+        try:
+            return method(*arguments, **options)
+        except Exception as error:
+            if mysql.may_have_rolled_back(error) and self.connection.get_autocommit():
+                self._restores_autocommit = True
+                self.connection.autocommit(False)
+            raise
+
+    @property
+    def _is_mariadb(self) -> bool:
+        return "MariaDB" in self.connection.get_server_info()
+
+    def _is_open(self) -> bool:
+        # Only PyMySQL shows the status. It does not update it after a SELECT, which matters only without autocommit.
+        status = getattr(self.connection, "server_status", _IN_TRANSACTION)
+        return bool(status & _IN_TRANSACTION or not self.connection.get_autocommit()) and super()._is_open()
 
     def query(self, statement: str, parameters: dict[str, object]) -> Sequence[Any]:
         return run(self.connection.cursor(self._plain_cursor), statement, parameters)
 
     def start(self, marks: Marks) -> None:
         self.execute("BEGIN", {})
-        self.fence(marks)
+        self.fence(marks, fresh=True)
         self._watch()
         self._override.install()
 
@@ -48,11 +78,25 @@ class MySql(Adapter):
         self._override.remove()
         self.execute("COMMIT", {})
         self.committed = True
+        try:
+            self._restore_autocommit()
+        except Exception as error:
+            close_driver(self.connection)
+            log_unless_signal(
+                "the fenced transaction is committed, but its connection broke afterwards", error
+            )
+        self._restore_wait_timeout()
 
     def _roll_back(self) -> None:
         self._override.remove()
         stop_query(self.connection, self._handled)
         self.execute("ROLLBACK", {})
+        self._restore_autocommit()
+        self._restore_wait_timeout()
+
+    def _restore_autocommit(self) -> None:
+        if self._restores_autocommit:
+            self.connection.autocommit(True)
 
     def _close(self) -> None:
         if self.connection.open:  # PyMySQL would fail the application's own `close` after ours.

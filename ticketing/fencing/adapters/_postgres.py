@@ -1,10 +1,13 @@
-"""What PostgreSQL's drivers share: a transaction that one script opens, and that only the block can commit."""
+"""What PostgreSQL's drivers share: the marks and the commit guard, inside the driver's own transaction.
+
+BEGIN and COMMIT never travel in a script. Pgpool-II sends a script only to the primary, so its servers would disagree
+about the transaction.
+"""
 
 from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Any
 
 from ticketing.fencing import postgresql
@@ -16,34 +19,50 @@ _NO_TRANSACTION = "25P01"
 _FAILED_TRANSACTION = "25P02"
 _NO_SUCH_CURSOR = "34000"
 
+# The volatile function keeps Pgpool-II from asking a replica.
+_IDENTIFY = f"SELECT {postgresql.TRANSACTION_ID}, random()"
+
 
 class Postgres(Adapter):
     dialect = POSTGRESQL
+    _guarded = False
+    _id: object = None
 
     @abstractmethod
     def run_script(self, script: str) -> str:
         """Send several statements in one round trip, and return the last command tag."""
 
-    def open_guarded(self, begin: str, marks: Marks) -> None:
-        """Send `begin`, the guard and the marks."""
-        script, passed = postgresql.opening(marks)
-        if self.run_script(begin + script) != passed:
-            self.fence(marks)
+    def _open(self, marks: Marks, *, guard: bool, identify: bool) -> None:
+        """Send the marks and the guard.
 
-    def close_guard(self, *, commit: bool) -> None:
-        """Raise `NoTransactionError` unless the transaction can commit, and commit it in the same trip if asked."""
+        `identify` is for a driver that silently begins another transaction after a commit in the body. Without the
+        guard, only the transaction's id shows that.
+        """
+        self._guarded = guard
+        if guard:
+            script, passed = postgresql.opening(marks)
+            if self.run_script(script) == passed:
+                return
+        self._id = self._fence_postgresql(marks, identify=identify and not guard)
+
+    def _allow_commit(self) -> None:
+        """Close the guard. Raise `NoTransactionError` unless this is still the fenced transaction."""
+        if self._id is not None and self.query(_IDENTIFY, {})[0][0] != self._id:
+            raise broken()
         try:
-            self.run_script(postgresql.CLOSE_GUARD + ("; COMMIT" if commit else ""))
+            if self._guarded:
+                self.run_script(postgresql.CLOSE_GUARD)
         except Exception as error:
             _raise_unless_guard_is_missing(error)
             if self.run_script(postgresql.CHECK_WITHOUT_GUARD) != "SELECT 1":
                 raise broken() from None
-            if commit:
-                self.run_script("COMMIT")
 
 
 class AsyncPostgres(AsyncAdapter):
     """The asyncio form of `Postgres`."""
+
+    _guarded = False
+    _id: object = None
 
     @abstractmethod
     async def query(self, statement: str, parameters: dict[str, object]) -> Sequence[Any]:
@@ -56,27 +75,38 @@ class AsyncPostgres(AsyncAdapter):
         await self.connection.execute(marks_schema(POSTGRESQL, table))
 
     async def fence(self, marks: Marks) -> None:
-        steps = postgresql.fence(marks)
-        with suppress(StopIteration):
+        await self._fence(marks, identify=False)
+
+    async def _fence(self, marks: Marks, *, identify: bool) -> object:
+        steps = postgresql.fence(marks, identify=identify)
+        try:
             step = next(steps)
             while True:
                 step = steps.send(await self.query(*step))
+        except StopIteration as end:
+            return end.value
 
-    async def open_guarded(self, begin: str, marks: Marks) -> None:
-        script, passed = postgresql.opening(marks)
-        if await self.run_script(begin + script) != passed:
-            await self.fence(marks)
+    async def _open(self, marks: Marks, *, guard: bool, identify: bool) -> None:
+        self._guarded = guard
+        if guard:
+            script, passed = postgresql.opening(marks)
+            if await self.run_script(script) == passed:
+                return
+        self._id = await self._fence(marks, identify=identify and not guard)
 
-    async def close_guard(self, *, commit: bool) -> None:
+    async def _allow_commit(self) -> None:
+        if self._id is not None and (await self.query(_IDENTIFY, {}))[0][0] != self._id:
+            raise broken()
+        if self._guarded:
+            await self._check(postgresql.CLOSE_GUARD)
+
+    async def _check(self, script: str) -> None:
         try:
-            await self.run_script(postgresql.CLOSE_GUARD + ("; COMMIT" if commit else ""))
+            await self.run_script(script)
         except Exception as error:
             _raise_unless_guard_is_missing(error)
             if await self.run_script(postgresql.CHECK_WITHOUT_GUARD) != "SELECT 1":
                 raise broken() from None
-            if commit:
-                await self.run_script("COMMIT")
-        self.committed = commit
 
 
 def _raise_unless_guard_is_missing(error: Exception) -> None:

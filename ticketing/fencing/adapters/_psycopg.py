@@ -1,9 +1,4 @@
-"""psycopg 3. The marks travel with BEGIN, except in a pipeline, which accepts no script.
-
-psycopg has no public way to add to its BEGIN. `_OwnBlock` therefore sets the private state that `transaction()` sets,
-so that `commit()` in the body is refused and a nested block is a savepoint. Without that state, the adapters use
-`transaction()` itself, as they do in a pipeline.
-"""
+"""psycopg 3. Its `transaction()` refuses `commit()` in the body. A pipeline accepts no script, so it has no guard."""
 
 from __future__ import annotations
 
@@ -11,6 +6,7 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from typing import Any
 
+from ticketing.fencing.adapters._base import Options
 from ticketing.fencing.adapters._postgres import AsyncPostgres, Postgres
 from ticketing.fencing.adapters.drivers import (
     LIBPQ_IDLE,
@@ -25,11 +21,10 @@ from ticketing.fencing.marks import Marks, require_transaction
 from ticketing.fencing.shield import Shield
 
 
-def _takes_script(connection: Any) -> bool:
-    known = all(
-        hasattr(connection, name) for name in ("_autocommit", "_num_transactions", "_get_tx_start_command")
-    )
-    return known and not connection.closed and not connection.pgconn.pipeline_status
+def _checks(connection: Any, options: Options) -> dict[str, bool]:
+    """Return the arguments for `_open`."""
+    plain = not connection.pgconn.pipeline_status
+    return {"guard": plain and options.commit_guard, "identify": plain and not connection.autocommit}
 
 
 def _last_tag(cursor: Any) -> str:
@@ -38,26 +33,7 @@ def _last_tag(cursor: Any) -> str:
     return str(cursor.statusmessage)
 
 
-class _OwnBlock:
-    """The state of a connection inside a transaction block whose BEGIN the adapter sends."""
-
-    def __init__(self, connection: Any) -> None:
-        self._connection, self._autocommit = connection, connection.autocommit
-
-    def enter(self) -> str:
-        """Keep psycopg from sending BEGIN, and return that statement with the connection's options."""
-        self._connection._autocommit, self._connection._num_transactions = True, 1
-        return f"{self._connection._get_tx_start_command().decode()}; "
-
-    def begun(self) -> None:
-        self._connection._autocommit = self._autocommit
-
-    def leave(self) -> None:
-        self._connection._autocommit, self._connection._num_transactions = self._autocommit, 0
-
-
 class Psycopg(Postgres):
-    _own: _OwnBlock | None = None
     _block: Any = None
 
     def _cursor(self) -> Any:
@@ -74,35 +50,27 @@ class Psycopg(Postgres):
             return _last_tag(cursor.execute(script, prepare=False))
 
     def start(self, marks: Marks) -> None:
-        if _takes_script(self.connection):
-            self._own = _OwnBlock(self.connection)
-            self.open_guarded(self._own.enter(), marks)
-            self._own.begun()
-        else:
-            self._block = self.connection.transaction()
-            self._block.__enter__()
-            self.fence(marks)
+        self._block = self.connection.transaction()
+        self._block.__enter__()
+        self._open(marks, **_checks(self.connection, self.options))
+
+    def prepare(self) -> None:
+        super().prepare()
+        self._allow_commit()
 
     def commit(self) -> None:
-        if self._own:
-            self._own.leave()
-            self.close_guard(commit=True)
-        else:
-            self._block.__exit__(None, None, None)
+        self._block.__exit__(None, None, None)
         self.committed = True
 
     def _roll_back(self) -> None:
         stop_query(self.connection, self._handled)
-        if self._own:
-            self._own.leave()
-        elif self._block:
+        if self._block:
             self._block.__exit__(UnwindError, UnwindError(), None)
         if not self.connection.closed:
             self.connection.rollback()
 
 
 class AsyncPsycopg(AsyncPostgres):
-    _own: _OwnBlock | None = None
     _block: Any = None
 
     def _cursor(self) -> Any:
@@ -123,37 +91,35 @@ class AsyncPsycopg(AsyncPostgres):
             return _last_tag(await cursor.execute(script, prepare=False))
 
     async def require_idle(self) -> None:
-        require_idle(self.connection.closed or await libpq_status_async(self.connection) == LIBPQ_IDLE)
+        require_idle(
+            self.connection.closed or await libpq_status_async(self.connection) == LIBPQ_IDLE,
+            self.options.advice,
+        )
 
     async def start(self, marks: Marks, shield: Shield) -> None:
-        if _takes_script(self.connection):
-            self._own = _OwnBlock(self.connection)
-            await self.open_guarded(self._own.enter(), marks)
-            self._own.begun()
-        else:
-            self._block = AsyncExitStack()  # Unlike the block itself, it can be exited twice.
-            await shield.finish(lambda: self._block.enter_async_context(self.connection.transaction()))
-            shield.raise_cancellation()
-            await self.fence(marks)
+        await shield.finish(self._begin)
+        shield.raise_cancellation()
+        await self._open(marks, **_checks(self.connection, self.options))
+
+    async def _begin(self) -> None:
+        await self.require_idle()  # Another task may have run since the last check.
+        self._block = AsyncExitStack()  # Unlike the block itself, it can be exited twice.
+        await self._block.enter_async_context(self.connection.transaction())
 
     async def prepare(self) -> None:
         if await libpq_status_async(self.connection) != LIBPQ_IN_TRANSACTION:
             raise broken()
+        await self._allow_commit()
 
     async def commit(self) -> None:
-        if self._own:
-            self._own.leave()
-            await self.close_guard(commit=True)
-        else:
-            await self._block.__aexit__(None, None, None)
-            self.committed = True
+        await self._block.aclose()
+        self.committed = True
 
     async def abort(self) -> None:
+        if self._block is None:
+            return
         try:
-            if self._own:
-                self._own.leave()
-            elif self._block:
-                await self._block.__aexit__(UnwindError, UnwindError(), None)
+            await self._block.__aexit__(UnwindError, UnwindError(), None)
             if not self.connection.closed:
                 await self.connection.rollback()
         except BaseException:

@@ -1,6 +1,7 @@
 """psycopg2. Its `commit` method cannot be replaced, so the server refuses a commit in the body.
 
-Without autocommit, the driver sends BEGIN and COMMIT alone. Closing the guard then costs a round trip of its own.
+With autocommit, the driver begins a transaction only inside `with connection`. Turning autocommit off and on instead
+would reset the session's isolation level and access mode.
 """
 
 from __future__ import annotations
@@ -11,11 +12,12 @@ from typing import Any
 
 from ticketing.fencing.adapters._postgres import Postgres
 from ticketing.fencing.adapters.drivers import run
-from ticketing.fencing.marks import Marks
+from ticketing.fencing.marks import Marks, require_transaction
 
 
 class Psycopg2(Postgres):
     joins_late_transaction = True
+    _entered = False
 
     def _cursor(self) -> Any:
         return self.connection.cursor(cursor_factory=sys.modules["psycopg2.extensions"].cursor)
@@ -29,23 +31,31 @@ class Psycopg2(Postgres):
             return str(cursor.statusmessage)
 
     def start(self, marks: Marks) -> None:
-        self.open_guarded("BEGIN; " if self.connection.autocommit else "", marks)
+        if self.connection.autocommit:
+            self._entered = True
+            try:
+                self.connection.__enter__()
+            except self.connection.ProgrammingError:
+                self._entered = False  # The caller's own `with` has the same effect.
+        self._open(marks, guard=self.options.commit_guard, identify=True)
+        require_transaction(self._in_transaction())  # Before psycopg2 2.9, `with` begins none.
 
     def prepare(self) -> None:
-        if not self.connection.autocommit:
-            self._probe(lambda: self.close_guard(commit=False))
-        else:
+        if self.connection.autocommit:
             super().prepare()
+            self._allow_commit()
+        else:
+            self._probe(self._allow_commit)
 
     def commit(self) -> None:
-        if self.connection.autocommit:
-            self.close_guard(commit=True)
-        else:
-            self.connection.commit()
+        self.connection.commit()
         self.committed = True
+        self._leave()
 
     def _roll_back(self) -> None:
-        if self.connection.autocommit:
-            self.run_script("ROLLBACK")
-        else:
-            self.connection.rollback()
+        self.connection.rollback()
+        self._leave()
+
+    def _leave(self) -> None:
+        if self._entered:
+            self.connection.__exit__(None, None, None)  # The transaction has ended, so this sends nothing.

@@ -12,7 +12,7 @@ from typing import Any
 
 from ticketing.fencing.adapters._asyncpg import CheckedTransaction, has_known_state
 from ticketing.fencing.adapters._base import Adapter, AsyncAdapter
-from ticketing.fencing.adapters._loaded_objects import LoadedObjects
+from ticketing.fencing.adapters._loaded_objects import LoadedObjects, warn_of_snapshot
 from ticketing.fencing.adapters.drivers import (
     Override,
     dialect_named,
@@ -21,12 +21,14 @@ from ticketing.fencing.adapters.drivers import (
 )
 from ticketing.fencing.adapters.failures import (
     broken,
+    is_database_error,
     is_from_signal_handler,
     log_failed_callback,
     refuse_commit,
     require_idle,
 )
 from ticketing.fencing.marks import (
+    MYSQL,
     SQLITE,
     Marks,
     NoTransactionError,
@@ -69,16 +71,20 @@ class SqlAlchemy(Adapter):
         # SQLAlchemy's asyncio adapter hides aiosqlite's transaction state, but it implements autocommit for asyncpg.
         return pooled.driver_connection if self.dialect == SQLITE else pooled.dbapi_connection
 
+    @property
+    def _is_mariadb(self) -> bool:
+        return bool(self._core.dialect.is_mariadb)
+
     def query(self, statement: str, parameters: dict[str, object]) -> Sequence[Any]:
         result = self._core.execute(_text(statement), parameters)
         return result.all() if result.returns_rows else ()
 
     def require_idle(self) -> None:
-        require_idle(not self.connection.in_transaction())
+        require_idle(not self.connection.in_transaction(), self.options.advice)
         bind: Any = getattr(self.connection, "bind", None)
         if is_a(bind, "sqlalchemy", "Connection") and bind.in_transaction():
             # SQLAlchemy's recipe for test suites asks for this mode.
-            require_idle(self.connection.join_transaction_mode == "create_savepoint")
+            require_idle(self.connection.join_transaction_mode == "create_savepoint", self.options.advice)
 
     def begin(self) -> None:
         """Begin. A session takes its connection from the pool at the first statement."""
@@ -92,16 +98,57 @@ class SqlAlchemy(Adapter):
         self._nested = self._core.in_nested_transaction() or self._has_joined()
         if self._nested:
             self._remember_idle_limit(marks)
-        self.fence(marks)
+        unused = self.dialect == MYSQL and self._is_unused()
+        self.fence(marks, fresh=unused and not self._autocommits())
         self._watch()
         if self._ends_plainly:
             pooled = self._core.connection
-            self._override = Override(pooled, commit=partial(self._commit_driver, pooled.commit))
+            methods = {"commit": partial(self._commit_driver, pooled.commit)}
+            if self._limited is not None:
+                methods["rollback"] = partial(self._roll_back_and_restore, pooled.rollback)
+            self._override = Override(pooled, **methods)
             self._override.install()
         if self._is_session:
             event.listen(self.connection, "before_commit", self._refuse_session_commit, insert=True)
             if self.options.reread is not False:
-                self._objects.renew(self._core)
+                read = self._objects.renew(self._core, announce=self.options.reread is None)
+                if read and self.dialect == MYSQL and not self._nested:
+                    self._drop_snapshot(marks, unused=unused)
+
+    def _is_unused(self) -> bool:
+        """Ask MySQL whether the transaction is empty. SQLAlchemy sends no BEGIN, and a hook may have used a table."""
+        try:
+            return self._ends_plainly and not self._is_open()
+        except Exception as error:
+            if not (is_database_error(error) and self._is_connected):
+                raise
+            return False  # A proxy may refuse the question.
+
+    def _autocommits(self) -> bool:
+        native = self._core.connection.driver_connection
+        if hasattr(native, "get_autocommit"):
+            return bool(native.get_autocommit())
+        return bool(int(self.execute("SELECT @@autocommit", {})[0]))
+
+    def _limit_mysql(self, seconds: float, *, restorable: bool) -> None:
+        # A two-phase session returns its connection to the pool without a call that the adapter sees.
+        super()._limit_mysql(seconds, restorable=restorable and (self._ends_plainly or self._nested))
+
+    def _drop_snapshot(self, marks: Marks, *, unused: bool) -> None:
+        """Give the body a new transaction. The reread's snapshot would hide the writes behind a row lock's wait.
+
+        The objects stay current across the gap: earlier holders fail at the committed marks, and a later holder's
+        write makes the second fence fail. A reader has no such mark, and a hook's writes must not commit early.
+        """
+        if self._core.get_isolation_level() != "REPEATABLE READ":
+            return
+        if marks.shared or not unused:
+            warn_of_snapshot(shared=marks.shared)
+            return
+        super().prepare()
+        self.execute("COMMIT AND CHAIN", {})
+        self.fence(marks._replace(idle_timeout=None), fresh=True)
+        self._watch()
 
     def _has_joined(self) -> bool:
         """Whether the session has joined a transaction that it will not commit."""
@@ -132,6 +179,12 @@ class SqlAlchemy(Adapter):
         commit()
         self._driver_committed = True
         self._remove_hooks()  # An `after_commit` hook may use the connection.
+        self._restore_wait_timeout()
+
+    def _roll_back_and_restore(self, rollback: Callable[[], None]) -> None:
+        """If the body rolls its session back or closes it, the pool gets the connection before the block ends."""
+        rollback()
+        self._restore_wait_timeout()
 
     def prepare(self) -> None:
         if self.connection.get_transaction() is not self._root or not self._root.is_active:
@@ -148,6 +201,8 @@ class SqlAlchemy(Adapter):
             super().prepare()
             self._watch()
         self._restore_idle_limit()
+        if self._nested:
+            self._restore_wait_timeout()
 
     def commit(self) -> None:
         self._committing = True
@@ -196,6 +251,7 @@ class SqlAlchemy(Adapter):
             stop_query(pooled.dbapi_connection, self._handled)
             if self._ends_plainly:
                 pooled.rollback()
+            self._restore_wait_timeout()
         except BaseException as error:
             self._close()
             if not isinstance(error, Exception) or is_from_signal_handler(error):
@@ -216,6 +272,9 @@ class SqlAlchemy(Adapter):
         while self._is_connected and (savepoint := self.connection.get_nested_transaction()):
             stop_query(self._taken.connection.dbapi_connection, self._handled)
             savepoint.rollback()
+
+    def _discard(self, _driver: Any, /) -> None:
+        self._close()
 
     def _close(self) -> None:
         if self._is_connected:

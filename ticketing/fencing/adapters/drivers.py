@@ -22,13 +22,23 @@ LIBPQ_IN_TRANSACTION = 2
 _CANCEL_S = 5.0
 """How long an interrupted query has to end before its connection is closed."""
 
-_ROUND_TRIPS = ("query", "next_result", "begin", "commit", "rollback", "autocommit", "ping")
-"""The usual methods in which a PyMySQL connection waits for the server."""
+_STAY_IN_STEP = (
+    ("psycopg", "Connection"),
+    ("psycopg2.extensions", "connection"),
+    ("MySQLdb._mysql", "connection"),
+    ("sqlite3", "Connection"),
+)
+"""The drivers that are known to keep track of a response which an interrupted call has not read."""
+
+_WITHOUT_IO = ("cursor", "escape", "escape_string", "literal", "get_autocommit", "get_server_info")
+"""The usual methods in which a connection does not talk to the server."""
 
 
 def is_a(value: object, module: str, *classes: str) -> bool:
     """Like `isinstance`, but without importing the module."""
-    return isinstance(value, tuple(getattr(sys.modules.get(module), name, ()) for name in classes))
+    kinds = tuple(getattr(sys.modules.get(module), name, ()) for name in classes)
+    # A tracer's proxy reports the wrapped `__class__`, which asyncpg's own instance check ignores.
+    return isinstance(value, kinds) or issubclass(value.__class__, kinds)
 
 
 def libpq_status(connection: Any) -> int:
@@ -80,21 +90,26 @@ def stop_query(connection: Any, handled: BaseException | None) -> None:
     if is_a(connection, "psycopg", "Connection") and connection.pgconn.transaction_status == LIBPQ_ACTIVE:
         _cancel(connection)
     elif (
-        is_a(connection, "pymysql", "Connection")
-        and connection.open
-        and _may_owe_a_response(connection, handled)
+        connection is not None
+        and not [known for known in _STAY_IN_STEP if is_a(connection, *known)]
+        and _may_owe_a_response(getattr(connection, "__wrapped__", connection), handled)
     ):
-        # Each later query would get its predecessor's response.
+        close_driver(connection)  # Each later query could get its predecessor's response.
+
+
+def close_driver(connection: Any) -> None:
+    """Close a connection that may be broken or closed already."""
+    with suppress(Exception):
         # PyMySQL's `close` raises at a second call, which the application may still make.
         getattr(connection, "_force_close", connection.close)()
 
 
 def _may_owe_a_response(connection: Any, handled: BaseException | None) -> bool:
-    """Whether a signal has interrupted a round trip. PyMySQL notices that only while it reads from its socket."""
+    """Whether a signal has interrupted one of the connection's methods, perhaps between a request and its response."""
     error = sys.exception()
     while error is not None and error is not handled:
         inside = any(
-            frame.f_code.co_name in _ROUND_TRIPS and frame.f_locals.get("self") is connection
+            frame.f_code.co_name not in _WITHOUT_IO and frame.f_locals.get("self") is connection
             for frame, _ in walk_tb(error.__traceback__)
         )
         if inside and (not isinstance(error, Exception) or is_from_signal_handler(error)):
@@ -130,7 +145,7 @@ def _cancel(connection: Any) -> None:
 class Override:
     """Replaces methods of one object during a block."""
 
-    def __init__(self, connection: Any, **methods: Callable[[], object]) -> None:
+    def __init__(self, connection: Any, **methods: Callable[..., object]) -> None:
         self._attributes, self._methods = vars(connection), methods
         self._own = {name: self._attributes[name] for name in methods if name in self._attributes}
 

@@ -15,10 +15,14 @@ from ticketing.fencing.marks import (
 
 LOGGER = logging.getLogger("ticketing.client")
 
+END_IT_FIRST = "commit or roll back first; even a query can begin a transaction"
+CONNECT_WITHOUT_BEGIN = (
+    "pass a function that neither begins a transaction nor runs a query, such as connect=engine.connect instead of"
+    " engine.begin, or connect=Session instead of Session.begin"
+)
 
-def require_idle(
-    idle: bool, advice: str = "commit or roll back first; even a query can begin a transaction"
-) -> None:
+
+def require_idle(idle: bool, advice: str) -> None:
     """Raise `ValueError` unless the connection is outside a transaction."""
     if not idle:
         raise ValueError(

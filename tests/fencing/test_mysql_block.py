@@ -1,0 +1,205 @@
+"""The block's short path on MySQL and MariaDB keeps every check, and no connection keeps its short `wait_timeout`."""
+
+# ruff: noqa: PT012 - the block under test has several statements
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext, suppress
+
+import pymysql
+import pytest
+from django.db import transaction
+from sqlalchemy import event, text
+from sqlalchemy.orm import Session
+
+from tests.fencing.shops import BusinessError, new_engine, open_pymysql
+from tests.fencing.tills import Till, pooled_engine
+from ticketing import FakeTicket
+from ticketing.fencing import (
+    NoTransactionError,
+    StaleSnapshotError,
+    StaleTokenError,
+    advance_mark,
+    fenced_transaction,
+    mysql,
+)
+
+pytestmark = pytest.mark.slow
+
+LIMIT = text("SELECT @@wait_timeout")
+RECORD_LIMIT = "INSERT INTO sold VALUES (@@wait_timeout)"
+
+
+@pytest.fixture(params=["real_mysql_url", "mysql_url"], ids=["mysql", "mariadb"])
+def url(request):
+    return request.getfixturevalue(request.param)
+
+
+@pytest.fixture
+def engine(real_mysql_url):
+    Till(real_mysql_url, "session")
+    options = {"init_command": "SET wait_timeout = 777", "ssl_disabled": True}
+    with pooled_engine(real_mysql_url, connect_args=options) as engine:
+        yield engine
+
+
+@pytest.mark.parametrize(
+    ("driver", "own", "added"),
+    [("pymysql-autocommit", 2, 3), ("django", 3, 3), ("sqlalchemy", 1, 4), ("pymysql", 1, 5)],
+)
+def test_round_trips(url, request, monkeypatch, driver, own, added):
+    def count(connection, *command):
+        sent.append(command)
+        send(connection, *command)
+
+    async def scenario():
+        await till.execute("DO 1")
+        till.connection.commit()
+        monkeypatch.setattr(pymysql.Connection, "_execute_command", count)
+        for token, idle_timeout in (1, None), (1, None), (2, None), (3, 60):
+            sent.clear()
+            async with till.fenced(FakeTicket(token=token), idle_timeout=idle_timeout):
+                pass
+            assert len(sent) == own + added + (for_the_limit if idle_timeout else 0), sent
+
+    for_the_limit = 2 if "mysql_server" in request.fixturenames else 1
+    till, send, sent = Till(url, driver), pymysql.Connection._execute_command, []
+    till.run(scenario)
+
+
+@pytest.mark.parametrize("guess", [False, True])
+def test_an_open_transaction_is_found_whatever_the_server_calls_itself(url, guess):
+    def execute(statement, _parameters):
+        cursor.execute(statement)
+        return cursor.fetchone()
+
+    Till(url, "pymysql")
+    with open_pymysql(url, autocommit=False) as (db, _), db.cursor() as cursor:
+        cursor.execute("SET SESSION TRANSACTION READ ONLY")
+        assert not mysql.is_open(execute, mariadb=guess)
+        cursor.execute("SELECT * FROM sold")
+        assert mysql.is_open(execute, mariadb=guess)
+        with pytest.raises(pymysql.OperationalError, match="READ ONLY"):
+            advance_mark(db, "key", 10)
+
+
+@pytest.mark.parametrize("mode", ["''", "'' /*M! 'SIMULTANEOUS_ASSIGNMENT' */"])
+def test_a_stale_token_is_refused_in_any_sql_mode(url, mode):
+    till = Till(url, "pymysql")
+    with open_pymysql(url, autocommit=True) as (db, execute):
+        execute("ALTER TABLE ticketing_marks MODIFY token INT NOT NULL")
+        execute(f"SET sql_mode = {mode}")
+        for token in (5, 7, 6, 2**40):  # The last one does not fit into the column.
+            with suppress(StaleTokenError), fenced_transaction(FakeTicket(token=token), db):
+                execute(f"INSERT INTO sold VALUES ({token})")
+    assert (till.sold(), till.outside("SELECT token FROM ticketing_marks")) == ([5, 7], [7])
+
+
+def test_a_snapshot_that_a_begin_hook_opened_is_still_checked(url):
+    till = Till(url, "session")
+
+    def read_before_the_last_commit(_session, _transaction, connection):
+        connection.execute(text("SELECT * FROM sold"))
+        till.outside("INSERT INTO ticketing_marks VALUES ('key', 1)")
+
+    with Session(till.engine) as db:
+        event.listen(db, "after_begin", read_before_the_last_commit)
+        with pytest.raises(StaleSnapshotError), fenced_transaction(FakeTicket(token=2), db):
+            pytest.fail("the body ran")
+
+
+def test_sqlalchemy_with_autocommit_is_refused_before_the_body(url):
+    Till(url, "sqlalchemy")
+    engine = new_engine(url, autocommit=True)
+    with pytest.raises(NoTransactionError), fenced_transaction(FakeTicket(), connect=engine.connect):
+        pytest.fail("the body ran")
+
+
+def test_a_write_after_a_caught_deadlock_is_not_stored(url):
+    till = Till(url, "pymysql")
+    with open_pymysql(url, True) as (db, execute), open_pymysql(url, False) as (rival, compete):
+        compete("INSERT INTO sold VALUES " + ", ".join(f"({seat})" for seat in range(10, 40)))
+        with (
+            ThreadPoolExecutor(1) as thread,
+            pytest.raises(NoTransactionError),
+            fenced_transaction(FakeTicket(), db),
+        ):
+            execute("INSERT INTO sold VALUES (1)")
+            thread.submit(compete, "INSERT INTO sold VALUES (1)")
+            with pytest.raises(pymysql.OperationalError, match="Deadlock"):  # The smaller transaction loses.
+                execute("INSERT INTO sold VALUES (10)")
+            execute("INSERT INTO sold VALUES (99)")
+        rival.rollback()
+        assert db.get_autocommit()
+    assert till.sold() == []
+
+
+@pytest.mark.parametrize("ending", ["flush", "commit", "rollback", "close"])
+def test_the_pool_never_gets_the_short_limit(engine, ending):
+    @event.listens_for(engine, "checkin")
+    def note(driver, _record):
+        with driver.cursor() as cursor:
+            cursor.execute(LIMIT.text)
+            limits.extend(cursor.fetchone())
+
+    limits = []
+    with (
+        Session(engine) as db,
+        nullcontext() if ending == "flush" else pytest.raises(NoTransactionError),
+        fenced_transaction(FakeTicket(), db, idle_timeout=59.5),
+    ):
+        assert db.scalar(LIMIT) == 60
+        getattr(db, ending)()
+    assert limits == [777]
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_the_limit_ends_with_a_block_in_a_sessions_test_transaction(engine, fails):
+    with engine.begin() as outer:
+        db = Session(outer, join_transaction_mode="create_savepoint")
+        with suppress(BusinessError), fenced_transaction(FakeTicket(), db, idle_timeout=60):
+            assert db.scalar(LIMIT) == 60
+            if fails:
+                raise BusinessError
+        assert outer.scalar(LIMIT) == 777
+
+
+@pytest.mark.parametrize("in_test_case", [False, True])
+def test_djangos_commit_callbacks_run_without_the_limit(real_mysql_url, in_test_case):
+    async def scenario():
+        await till.execute("SET wait_timeout = 777")
+        test_case = transaction.atomic()
+        test_case._from_testcase = True
+        with test_case if in_test_case else nullcontext():
+            async with till.fenced(FakeTicket(), idle_timeout=60):
+                await till.execute(RECORD_LIMIT)
+                transaction.on_commit(lambda: till.connection.cursor().execute(RECORD_LIMIT))
+
+    till = Till(real_mysql_url, "django")
+    till.run(scenario)
+    assert till.sold() == [60, 777]
+
+
+@pytest.mark.parametrize("driver", ["django", "sqlalchemy", "session", "async-session"])
+def test_a_connection_that_keeps_the_limit_is_replaced_and_the_sale_stands(
+    real_mysql_url, monkeypatch, driver
+):
+    async def scenario():
+        for idle_timeout in (60, None):
+            async with till.fenced(FakeTicket(), idle_timeout=idle_timeout):
+                await till.execute(RECORD_LIMIT)
+
+    monkeypatch.setattr(mysql, "RESTORE_WAIT_TIMEOUT", "SET missing = 1")
+    till = Till(real_mysql_url, driver)
+    till.run(scenario)
+    assert till.sold() == [60, 28_800]
+
+
+def test_the_limit_is_refused_where_nothing_can_restore_it(engine):
+    with engine.begin() as db, pytest.raises(ValueError, match="cannot apply idle_timeout"):
+        advance_mark(db, "key", 1, idle_timeout=60)
+    with (
+        Session(engine, twophase=True) as db,
+        pytest.raises(ValueError, match="cannot apply idle_timeout"),
+        fenced_transaction(FakeTicket(), db, idle_timeout=60),
+    ):
+        pytest.fail("the body ran")
