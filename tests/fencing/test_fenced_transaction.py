@@ -40,11 +40,10 @@ from ticketing.fencing import (
 )
 from ticketing.fencing.adapters import _asyncpg, _sqlalchemy
 
-pytestmark = pytest.mark.process
-
 
 def on(*tills):
-    return pytest.mark.parametrize("till", tills, indirect=True, ids="-".join)
+    cases = [pytest.param(till, marks=() if till[0] == "sqlite" else pytest.mark.slow) for till in tills]
+    return pytest.mark.parametrize("till", cases, indirect=True, ids="-".join)
 
 
 POSTGRESQL = [each for each in TILLS if each[0] == "postgresql"]
@@ -618,6 +617,7 @@ def garbage():
 @on(("sqlite", "sqlite3"), ("sqlite", "django"))
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
 @pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.slow
 def test_a_signal_at_any_point_ends_the_transaction_and_then_releases(
     till, node, garbage, monkeypatch, fails
 ):

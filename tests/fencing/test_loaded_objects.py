@@ -395,3 +395,38 @@ def test_a_snapshot_that_must_stay_gets_a_warning_and_nothing_commits_early(db, 
     (warning,) = caplog.messages
     assert cause in warning
     assert db.scalar(select(Price.cents)) == 10
+
+
+@only("sqlite")
+def test_a_write_to_a_deleted_rows_object_is_not_dropped_once_its_key_is_taken(db):
+    db.add(old := Stock(hall=1, night=1, units=5))
+    last_holder(db, "DELETE FROM stock")
+    with block(db):
+        assert db.get(Stock, (1, 1)) is None
+        db.add(new := Stock(hall=1, night=1, units=6))
+        db.flush()
+        old.units = new.units + 1
+    assert db.scalar(select(Stock.units)) == 7
+
+
+@only("sqlite")
+def test_an_object_of_another_engine_gets_a_warning(db, caplog):
+    db.bind_mapper(Seat, new_engine(db.bind.url))
+    seat = db.get(Seat, 1)
+    last_holder(db, "UPDATE seat SET buyer_id = 1")
+    with block(db):
+        assert seat.buyer_id is None
+    assert "it belongs to another engine" in caplog.text
+
+
+@only("sqlite")
+def test_ctrl_c_during_a_refresh_stops_the_block(db):
+    @event.listens_for(db, "do_orm_execute")
+    def interrupt(call):
+        if call.is_column_load:
+            raise KeyboardInterrupt
+
+    seat = db.get(Seat, 1)
+    last_holder(db, "UPDATE seat SET buyer_id = 1")
+    with pytest.raises(KeyboardInterrupt), block(db):
+        pytest.fail(f"the body ran for {seat}")
