@@ -88,6 +88,8 @@ export class Ticket {
   #extensions: Submitted[] = [];
   #extendNotBefore = 0;
   #lookedAt = this.#grantedAt;
+  /** For how long the event loop has stalled since the last confirmed extension. */
+  #stalledMs = 0;
   #release: Promise<boolean> | undefined;
   /** An earlier release got no reply, so it may have worked. */
   #releaseFailed = false;
@@ -309,6 +311,7 @@ export class Ticket {
         if (result instanceof TicketError) return settle(result);
         // Once the release is out, it may be the reason why the grant is gone.
         if (result.answer.type !== "extended" && !this.#release) this.#lose(NOT_HELD, true);
+        this.#stalledMs = 0;
         if (!this.lost) this.#end = Math.max(this.#end, result.leaseEnd);
         this.#schedule();
         settle(result.answer.type === "extended" && !this.lost);
@@ -353,6 +356,7 @@ export class Ticket {
   #ring(): void {
     const time = now();
     const stalled = time - this.#lookedAt >= stallMs(this.#terms.leaseS * 1000);
+    if (stalled) this.#stalledMs += time - this.#lookedAt;
     this.#lookedAt = time;
     if (!this.lost && time >= this.#nextExtensionAt(stalled)) this.#extendAutomatically();
     this.#schedule();
@@ -360,9 +364,14 @@ export class Ticket {
 
   #checkExpiry(): void {
     if (this.#loss || this.#released || now() < this.#end) return;
+    const stalledMs = this.#stalledMs + now() - this.#lookedAt;
     let cause = "it ran out";
     if (this.#extending && this.#end >= this.#extendUntil && this.#extensions.length === 0) {
       cause = "it ran out after the limit of autoExtendMs";
+    } else if (this.#extending && stalledMs > (this.#terms.leaseS * 1000) / 2) {
+      cause =
+        `the event loop was blocked, or the process was paused, for about ${Math.round(stalledMs / 1000)} s ` +
+        "(move synchronous work to a worker thread, or raise leaseMs)";
     } else if (this.#extending) {
       cause =
         this.#extensions.length > 0

@@ -26,6 +26,15 @@ describe("a blocked event loop", { concurrency: true }, () => {
     });
   }
 
+  test("a loss names the event loop, even if an extension was on its way", async () => {
+    const output = await runProgram(`const ticket = await broker.lock("blamed", { leaseMs: 6000 });
+      block(2100);
+      await new Promise((resolve) => setTimeout(resolve));
+      block(6100);
+      console.log(ticket.signal.reason.message);`);
+    assert.match(output, /event loop was blocked.* for about \d+ s .*worker thread/);
+  });
+
   test("every kind of call ends while the slices go on", async () => {
     const output = await runProgram(`
       const [released, extended] = await Promise.all([broker.lock("calls/0"), broker.lock("calls/1")]);
