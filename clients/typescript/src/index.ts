@@ -21,6 +21,7 @@ export {
 } from "./core/errors.js";
 export { keyOf } from "./core/keys.js";
 export type { Holder, KeyState } from "./core/state.js";
+export { advanceMarks } from "./fencing/advance.js";
 export {
   fencedTransaction,
   type TransactionHook,
@@ -29,7 +30,6 @@ export {
   type TransactionSource,
 } from "./fencing/block.js";
 export {
-  advanceMarks,
   type Database,
   type Fenced,
   type FenceOptions,
@@ -37,8 +37,10 @@ export {
   marksSchema,
   NoTransactionError,
   type QueryFunction,
+  type SchemaOptions,
   StaleTokenError,
 } from "./fencing/marks.js";
+export { StaleSnapshotError } from "./fencing/mysql-marks.js";
 export type { TlsMode } from "./net/settings.js";
 export type * from "./options.js";
 export type { BrokerEvent, DetailedEvent, Logger } from "./runtime/telemetry.js";

@@ -39,7 +39,7 @@ export async function claimRun(client: Client, job: Demand, holdMs: number): Pro
     }));
     if (!marker) return undefined;
     if (now() > deadline) {
-      await marker.release().catch(() => {});
+      await marker.release({ confirm: false }).catch(() => {});
       throw grantedLate(key);
     }
     keepUntil(client, marker, end);

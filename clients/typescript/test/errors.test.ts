@@ -48,6 +48,7 @@ test("every public error can be logged as JSON, and cloned", () => {
     new library.LeaseLostError("key", 1n),
     new LockTimeoutError("held"),
     new library.NoTransactionError(),
+    new library.StaleSnapshotError("key"),
     new StaleTokenError("key", 1n, 2n),
     new TicketError("closed", "closed", { cause: new StaleTokenError("key", 1n, 2n) }),
   ];

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { endingOf } from "../src/core/sql.js";
+import { endingOf, mysqlEndingOf } from "../src/core/sql.js";
 
 const FUNCTION = "CREATE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT 1; END";
 const CASES = {
@@ -50,4 +50,16 @@ test("quoted text neither ends a transaction nor hides the end", () => {
     }
   });
   fc.assert(property, { seed: 1, numRuns: 500 });
+});
+
+test("the statements that end a MySQL transaction are found", () => {
+  const cases = {
+    commit: ["COMMIT;", "# why\n /* a */ commit work", "/*!50000 COMMIT */"],
+    rollback: ["-- why\nROLLBACK", "rollback and chain"],
+    implicit: ["BEGIN;", "START\nTRANSACTION", "TRUNCATE a", "DROP TABLE a", "SET @@session.autocommit = 1"],
+    none: ["", "ROLLBACK TO a", "SELECT '; COMMIT'", "/* COMMIT */ DO 0", "CREATE TEMPORARY TABLE a (b int)"],
+  };
+  for (const [ending, texts] of Object.entries(cases)) {
+    for (const sql of texts) assert.equal(mysqlEndingOf(sql) ?? "none", ending, sql);
+  }
 });

@@ -1,4 +1,4 @@
-/** Finds the statements that end a PostgreSQL transaction. */
+/** Finds the statements that end a transaction. */
 
 export type Ending = "commit" | "rollback";
 
@@ -8,7 +8,7 @@ const TOKEN = /--|\/\*|e?'|"|\$(?:[a-z_\u0080-\uffff][\w\u0080-\uffff]*)?\$|[\w$
 const COMMIT = /^(?:commit|end|prepare transaction)(?: |$)/;
 const ROLLBACK = /^(?:rollback|abort)(?!(?: work| transaction)? to\b)(?: |$)/;
 
-/** Returns how a text of one or more statements would end the transaction. A rollback to a savepoint does not. */
+/** Returns how one or more statements would end a PostgreSQL transaction. A rollback to a savepoint does not. */
 export function endingOf(sql: string): Ending | undefined {
   if (!MAY_END.test(sql)) return undefined;
   let ending: Ending | undefined;
@@ -54,4 +54,17 @@ function skip(sql: string, opening: string, from: number): number {
     }
   }
   return at;
+}
+
+/** MySQL runs the text of a comment that begins with `!`. */
+const MYSQL_LEADING = /^(?:\s+|(?:#|--).*|\/\*M?!\d*|\/\*[\s\S]*?\*\/)*/;
+const MYSQL_IMPLICIT =
+  /^(?:begin(?! not atomic)|start transaction|(?:create|drop)(?!(?: or replace)? temporary| prepare)|alter|rename|truncate|lock|grant|revoke|flush|(?:analyze|check|optimize|repair) table|set (?:session )?autocommit)\b/;
+
+/** Returns how the first statement of a text would end a MySQL transaction. DDL and a second BEGIN commit implicitly. */
+export function mysqlEndingOf(sql: string): Ending | "implicit" | undefined {
+  const words = (sql.replace(MYSQL_LEADING, "").slice(0, 200).toLowerCase().match(/\w+/g) ?? []).join(" ");
+  if (/^commit\b/.test(words)) return "commit";
+  if (ROLLBACK.test(words)) return "rollback";
+  return MYSQL_IMPLICIT.test(words) ? "implicit" : undefined;
 }

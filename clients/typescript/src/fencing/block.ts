@@ -6,26 +6,22 @@ import { LOCK_OPTIONS, SEMAPHORE_OPTIONS } from "../demand.js";
 import type { LockOptions, SemaphoreOptions } from "../options.js";
 import { keepProcessAlive, letProcessExit } from "../runtime/alarms.js";
 import type { Ticket } from "../ticket.js";
-import {
-  type Body,
-  claim,
-  type Driver,
-  requireIdle,
-  type Transact,
-  transactor,
-  unknownDatabase,
-} from "./drivers.js";
+import { type Body, claim, type Driver, requireIdle, type Transact, transactor } from "./drivers.js";
 import { endedByWork, type Holder } from "./guard.js";
 import {
+  type CheckedOptions,
   checkFenceOptions,
   type FenceOptions,
   prepareFence,
   type QueryFunction,
   type Read,
   transactionId,
+  unsupportedDatabase,
 } from "./marks.js";
+import { MySqlGuard } from "./mysql-guard.js";
+import type { PgGuard } from "./pg-guard.js";
 
-/** Lets `fencedTransaction` use any other ORM, such as Prisma, Sequelize or Kysely. */
+/** Lets `fencedTransaction` use any other ORM on PostgreSQL, such as Prisma, Sequelize or Kysely. */
 export interface TransactionHook<Transaction> {
   /**
    * Begins a transaction and calls `run` once. It commits if `run` resolves, and rolls back if `run` rejects.
@@ -38,19 +34,21 @@ export interface TransactionHook<Transaction> {
   ): PromiseLike<unknown>;
 }
 
-/** A `pg` pool or client, a Knex instance, a Drizzle database, a TypeORM data source, or a `TransactionHook`. */
+/** A pool or connection of `pg` or `mysql2/promise`, a Knex instance, a Drizzle database, a TypeORM data source, or a `TransactionHook`. */
 export type TransactionSource =
   | { connect(): unknown; query(sql: string): PromiseLike<unknown> }
   | { transaction(...parameters: never): unknown };
 
-/** What the work of `fencedTransaction` writes with: a `pg` client, or the ORM's own transaction object. */
+/** What the work of `fencedTransaction` writes with: a connection, or the ORM's own transaction object. */
 export type TransactionOf<Source> = Source extends { manager: infer Manager }
   ? Manager
   : Source extends { transaction(run: (transaction: infer Transaction) => never): unknown }
     ? Transaction
     : Source extends { totalCount: number; connect: { (): Promise<infer Client>; (callback: never): void } }
       ? Client
-      : Source;
+      : Source extends { escapeId: unknown; getConnection(): Promise<infer Connection> }
+        ? Connection
+        : Source;
 
 /** The options of `lock`, or with `limit` those of `semaphore`. The `signal` also prevents the commit. */
 export type TransactionOptions = (LockOptions | SemaphoreOptions) & FenceOptions;
@@ -64,11 +62,11 @@ const OPTIONS = [...new Set([...LOCK_OPTIONS, ...SEMAPHORE_OPTIONS]), "table", "
  *
  * It resolves to the result of `work` if the database committed, and otherwise rejects. Only a connection that breaks
  * during the commit leaves the outcome unknown; the error is then the driver's. It never repeats `work`, and does not
- * wait for the reply to the release. `work` must not commit or roll back itself. With the `pg` driver, the call refuses
+ * wait for the reply to the release. `work` must not commit or roll back itself. With `pg` and `mysql2`, the call refuses
  * such a commit, and every statement after such a rollback. Behind a `TransactionHook`, it can only report them.
  *
- * If `options.signal` aborts before the commit, the transaction rolls back when `work` ends. A single `pg` client serves
- * one call at a time. It needs PostgreSQL 11 or later.
+ * If `options.signal` aborts before the commit, the transaction rolls back when `work` ends. A single connection serves
+ * one call at a time. It needs PostgreSQL 11 or later, MySQL or MariaDB.
  *
  * @throws LeaseLostError The lease was lost before the commit.
  * @throws StaleTokenError A later holder has written, so `work` did not run.
@@ -117,18 +115,17 @@ export async function fencedTransaction<Source extends TransactionSource, T>(
     };
     // PostgreSQL only warns about a second BEGIN, so a transaction that began during the wait would share the commit.
     await requireIdle(driver);
-    const fence = prepareFence(held, marks, { onlyTicket: true });
     return await commit(
       transact,
       { check, warn: (message) => held.warn(message) },
       async ({ transaction, read, guard }) => {
         check();
-        // A hook or a stub may pass on only the column `value`.
-        const id = (await fence(read)) ?? (await transactionId(read));
+        const requireIntact = await (guard instanceof MySqlGuard
+          ? guard.fence(held, marks)
+          : fencePostgreSql(read, guard, held, marks));
         check();
         const result = await work(transaction as TransactionOf<Source>, held);
-        guard?.requireConnected();
-        if (!guard?.intact) await requireIntact(read, id);
+        await requireIntact();
         check();
         return result;
       },
@@ -141,11 +138,25 @@ export async function fencedTransaction<Source extends TransactionSource, T>(
   }
 }
 
-/** Fails if the work has ended the transaction, or caught an SQL error, after which a commit silently rolls back. */
-async function requireIntact(read: Read, id: string): Promise<void> {
-  if ((await transactionId(read)) === id) return;
-  const [{ value }] = await read(`SELECT COALESCE(txid_status(${BigInt(id)}), '') AS value`);
-  throw endedByWork(value === "committed");
+/**
+ * Advances the marks. The returned function fails if the work has ended the transaction, or caught an SQL error, after
+ * which a commit silently rolls back.
+ */
+async function fencePostgreSql(
+  read: Read,
+  guard: PgGuard | undefined,
+  ticket: Ticket,
+  marks: CheckedOptions,
+): Promise<() => Promise<void>> {
+  const fence = prepareFence(ticket, marks, { onlyTicket: true });
+  // A hook or a stub may pass on only the column `value`.
+  const id = (await fence(read)) ?? (await transactionId(read));
+  return async () => {
+    guard?.requireConnected();
+    if (guard?.intact || (await transactionId(read)) === id) return;
+    const [{ value }] = await read(`SELECT COALESCE(txid_status(${BigInt(id)}), '') AS value`);
+    throw endedByWork(value === "committed");
+  };
 }
 
 /** Runs `body` in a transaction. Its error precedes the driver's, because an ORM may replace or swallow it. */
@@ -159,6 +170,6 @@ async function commit<T>(transact: Transact, holder: Holder, body: Body<T>): Pro
   } finally {
     await running;
   }
-  if (!running) throw unknownDatabase();
+  if (!running) throw unsupportedDatabase();
   return running;
 }

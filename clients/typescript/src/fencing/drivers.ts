@@ -1,16 +1,19 @@
 /** How each driver runs a transaction. They are recognised by their shape, so the package depends on none. */
 
-import { invalid } from "../core/checks.js";
 import { InvalidInputError, messageOf } from "../core/errors.js";
-import { Guard, type Holder } from "./guard.js";
-import { type Database, type Read, reader, requireTransaction } from "./marks.js";
-import { ConnectionErrors, isIdle, type PgClient } from "./pg.js";
+import { isMySql, mysqlConnectionOf } from "./dialect.js";
+import { ConnectionErrors, type Guard, type Holder } from "./guard.js";
+import { type Database, type Read, reader, requireTransaction, unsupportedDatabase } from "./marks.js";
+import { MySqlGuard } from "./mysql-guard.js";
+import { isMySql2, mysqlConnection, sender, showsIdle } from "./mysql2.js";
+import { isIdle, type PgClient } from "./pg.js";
+import { PgGuard } from "./pg-guard.js";
 
 interface OpenTransaction {
   /** What the work writes with. */
   readonly transaction: unknown;
   readonly read: Read;
-  readonly guard: Guard | undefined;
+  readonly guard: PgGuard | MySqlGuard | undefined;
 }
 
 export type Body<T = unknown> = (open: OpenTransaction) => Promise<T>;
@@ -20,6 +23,10 @@ export type Transact = (body: Body, holder: Holder) => Promise<void>;
 export interface Driver {
   transaction?(run: (transaction: Driver) => Promise<unknown>): PromiseLike<unknown>;
   connect?(): Promise<PgClient>;
+  /** A `mysql2` pool. */
+  getConnection?(): Promise<MySqlClient>;
+  /** A `mysql2` pool or connection with callbacks. */
+  readonly promise?: unknown;
   /** A `pg` pool. */
   readonly totalCount?: number;
   /** A Knex transaction. */
@@ -36,15 +43,31 @@ export interface Driver {
   readonly queryRunner?: QueryRunner;
 }
 
+interface MySqlClient {
+  query(sql: string): Promise<never>;
+  beginTransaction(): Promise<void>;
+  commit(): Promise<void>;
+  release(): void;
+  destroy(): void;
+}
+
 interface KnexTransaction {
   readonly client: { acquireConnection(): Promise<PgClient> };
   readonly parentTransaction?: unknown;
+  readonly executionPromise: Promise<unknown>;
   isCompleted(): boolean;
   commit(value: unknown): unknown;
   rollback(error: unknown): unknown;
 }
 
+interface DataSource {
+  readonly subscribers: readonly { afterTransactionStart?: unknown }[];
+}
+
 interface QueryRunner {
+  readonly dataSource?: DataSource;
+  /** The data source, before TypeORM 1. */
+  readonly connection?: DataSource;
   readonly isTransactionActive: boolean;
   readonly transactionDepth: number;
   readonly databaseConnection?: PgClient;
@@ -61,52 +84,92 @@ const inUse = new WeakSet<object>();
 const verified = new WeakSet<object>();
 
 export function transactor(driver: Driver): Transact {
+  const mysql = isMySql(driver);
   if (typeof driver.transaction === "function")
-    return (body, holder) => inOrmTransaction(driver as Required<Driver>, body, holder);
+    return (body, holder) => inOrmTransaction(driver as Required<Driver>, mysql, body, holder);
+  if (mysql && driver.promise) {
+    throw new InvalidInputError(
+      "database",
+      "(mysql2 with callbacks)",
+      "mysql2/promise",
+      "pass database.promise()",
+    );
+  }
+  if (mysql && !isMySql2(driver)) throw unsupportedDatabase();
+  if (mysql) return (body, holder) => inMySqlTransaction(driver, body, holder);
   if (typeof driver.connect === "function")
     return (body, holder) => inPgTransaction(driver as Required<Driver>, body, holder);
-  throw unknownDatabase();
+  throw unsupportedDatabase();
 }
 
 async function inPgTransaction(driver: Required<Driver>, body: Body, holder: Holder): Promise<void> {
   const pooled = isPool(driver);
   const client = pooled ? await driver.connect() : (driver as unknown as PgClient);
   const errors = new ConnectionErrors(client);
-  const guard = Guard.attach(client, holder);
-  let begun = false;
-  const read = reader(async (sql) => {
-    if (!begun) {
-      begun = true;
-      const results = await client.query(guard ? `BEGIN; ${sql}` : "BEGIN");
-      // A test tool that replaces BEGIN with a savepoint drops the rest.
-      if (guard && Array.isArray(results)) return results[1];
-    }
-    return client.query(sql, []);
-  });
+  const guard = PgGuard.attach(client, holder);
+  const read = reader(client);
   try {
+    // Pgpool-II does not see a BEGIN inside a script, so the marks cannot share this round trip.
+    await client.query("BEGIN");
     await body({ transaction: client, read, guard }).finally(() => guard?.endWork());
     await client.query("COMMIT");
   } catch (error) {
-    if (begun) await client.query("ROLLBACK").catch(errors.note);
+    await client.query("ROLLBACK").catch(errors.note);
     throw error;
   } finally {
     await guard?.finish();
     if (pooled) client.release(errors.first !== undefined);
+    else if (errors.first && !guard) client.end?.()?.catch(errors.note);
     errors.stop();
   }
 }
 
-async function inOrmTransaction(orm: Required<Driver>, body: Body, holder: Holder): Promise<void> {
-  let guard: Guard | undefined;
+async function inMySqlTransaction(driver: Driver, body: Body, holder: Holder): Promise<void> {
+  const client = (await driver.getConnection?.()) ?? (driver as MySqlClient);
+  let guard: MySqlGuard | undefined;
+  try {
+    await client.beginTransaction();
+    guard = await guardMySql(client as Driver, holder);
+    await body({ transaction: client, read: reader(client), guard });
+    await guard.endWork();
+    await client.commit();
+  } finally {
+    if (guard) await guard.finish();
+    else client.destroy();
+    if (driver.getConnection) client.release();
+  }
+}
+
+async function guardMySql(transaction: Driver, holder: Holder): Promise<MySqlGuard> {
+  // After a failed BEGIN, Knex still calls the function, and this promise has the error.
+  const knex = transaction as Partial<KnexTransaction>;
+  if (knex.isCompleted?.()) await knex.executionPromise;
+  const connection = await mysqlConnectionOf(transaction);
+  if (!connection) throw unsupportedDatabase();
+  const source = transaction.queryRunner?.dataSource ?? transaction.queryRunner?.connection;
+  return new MySqlGuard(
+    connection,
+    holder,
+    source?.subscribers.some((one) => one.afterTransactionStart),
+  );
+}
+
+async function inOrmTransaction(
+  orm: Required<Driver>,
+  mysql: boolean,
+  body: Body,
+  holder: Holder,
+): Promise<void> {
+  let guard: OpenTransaction["guard"];
   let errors: ConnectionErrors | undefined;
   let restore: (() => void) | undefined;
   try {
     await ormTransaction(orm, async (transaction) => {
-      const read = reader(transaction as Database, unknownDatabase);
-      const client = await connectionOf(transaction);
+      const read = reader(transaction as Database, unsupportedDatabase);
+      const client = mysql ? undefined : await connectionOf(transaction);
       // Knex and TypeORM listen on their connections themselves, but Drizzle does not.
       if (typeof client?.on === "function") errors = new ConnectionErrors(client);
-      guard = Guard.attach(client, holder);
+      guard = mysql ? await guardMySql(transaction, holder) : PgGuard.attach(client, holder);
       if (guard && transaction.isTransaction) guardKnex(transaction as KnexTransaction, guard);
       if (transaction.queryRunner) restore = guardTypeOrm(transaction.queryRunner, guard, holder);
       if (!guard && !verified.has(orm)) {
@@ -227,10 +290,19 @@ export async function claim(driver: Driver): Promise<() => void> {
 
 /** A pool costs no statement, so the callers that a rush refuses do not reach the database. */
 export async function requireIdle(driver: Driver): Promise<void> {
-  if (driver.isTransaction || driver.rollback || driver.queryRunner?.isTransactionActive)
+  if (
+    driver.isTransaction ||
+    (driver.rollback && !isMySql2(driver)) ||
+    driver.queryRunner?.isTransactionActive
+  )
     throw inTransaction();
   const single = singleConnection(driver);
   if (!single || isIdle(single)) return;
+  const mysql = mysqlConnection(single);
+  if (mysql) {
+    if (!showsIdle(await sender(mysql)("DO 0"))) throw inTransaction();
+    return;
+  }
   const read = reader(single as Database);
   const [began] = await read(TRANSACTION_START);
   if (began.value === (await read(TRANSACTION_START))[0].value) throw inTransaction();
@@ -238,6 +310,7 @@ export async function requireIdle(driver: Driver): Promise<void> {
 
 function singleConnection(driver: Driver): Driver | undefined {
   const source = driver.transaction ? driver.$client : driver;
+  if (isMySql2(source)) return mysqlConnection(source) as Driver | undefined;
   return typeof source?.connect === "function" && !isPool(source) ? source : undefined;
 }
 
@@ -247,13 +320,5 @@ function inTransaction(): Error {
     "(already in a transaction, whose commit would come after the release)",
     "a pool or an idle connection",
     "in a transaction of your own, use advanceMarks",
-  );
-}
-
-export function unknownDatabase(): Error {
-  return invalid(
-    "database",
-    {},
-    "a pg pool or client, a Knex instance, a Drizzle database, a TypeORM data source, or a TransactionHook for another ORM",
   );
 }

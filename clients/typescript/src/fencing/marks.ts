@@ -1,11 +1,19 @@
-/** Fencing on PostgreSQL, with the same `ticketing_marks` table and row locks as the other libraries. */
+/** The `ticketing_marks` table, and its statements on PostgreSQL, which take the same locks as the other libraries. */
 
 import { checkDuration, checkKeys, checkOptions, checkToken, invalid } from "../core/checks.js";
-import { quote } from "../core/errors.js";
+import { InvalidInputError, quote } from "../core/errors.js";
 import { inheritFields, jsonFields } from "../core/json.js";
 
 const IDLE_TIMEOUT_MS_MAX = 86_400_000;
 const TRANSACTION_ID = "txid_current()::text";
+const MYSQL_COLUMNS = "(`key` VARBINARY(255) PRIMARY KEY, token BIGINT NOT NULL) ENGINE=InnoDB";
+const COLUMNS = {
+  postgresql: '(key text COLLATE "C" PRIMARY KEY, token bigint NOT NULL)',
+  mysql: MYSQL_COLUMNS,
+  mariadb: MYSQL_COLUMNS,
+};
+/** How the drivers of MySQL and SQLite reject PostgreSQL's syntax. */
+const FOREIGN_CODES = ["ER_PARSE_ERROR", "1064", "SQLITE_ERROR", "ERR_SQLITE_ERROR"];
 
 /** Numbers travel as text, because drivers convert a bigint differently. */
 interface Row {
@@ -24,7 +32,7 @@ type Rows = readonly unknown[] | { readonly rows: readonly unknown[] };
  */
 export type QueryFunction = (sql: string, values: string[]) => PromiseLike<Rows>;
 
-/** A `pg` client or a TypeORM entity manager, a Knex transaction, a Drizzle transaction, or a function. */
+/** A `pg` or `mysql2` connection, a TypeORM entity manager, a Knex transaction, a Drizzle transaction, or a function. */
 export type Database =
   | QueryFunction
   | { query(sql: string, values: string[]): PromiseLike<Rows> }
@@ -44,15 +52,21 @@ export interface MarksOptions {
   readonly table?: string | undefined;
 }
 
+export interface SchemaOptions extends MarksOptions {
+  /** Default: `postgresql`. */
+  readonly dialect?: "postgresql" | "mysql" | "mariadb" | undefined;
+}
+
 export interface FenceOptions extends MarksOptions {
   /**
-   * Makes PostgreSQL close the connection if this transaction sends nothing for so long: 1 to 86,400,000.
+   * Makes the database close the connection if this transaction sends nothing for so long: 1 to 86,400,000.
    * Without it, a holder that freezes in its transaction blocks later holders for as long as its connection lives.
+   * MySQL and MariaDB round it up to whole seconds, and only `fencedTransaction` accepts it there.
    */
   readonly idleTimeoutMs?: number | undefined;
 }
 
-interface CheckedOptions extends FenceOptions {
+export interface CheckedOptions extends FenceOptions {
   readonly table: string;
 }
 
@@ -101,29 +115,11 @@ export class NoTransactionError extends Error {
 }
 
 /** Returns the `CREATE TABLE IF NOT EXISTS` statement for the marks table. Run it once, in a migration. */
-export function marksSchema(options: MarksOptions = {}): string {
-  checkOptions(options, ["table"]);
-  return `CREATE TABLE IF NOT EXISTS ${tableName(options)} (key text COLLATE "C" PRIMARY KEY, token bigint NOT NULL)`;
-}
-
-/**
- * Checks a ticket's fencing token against the mark of each of its keys, and raises the marks to it.
- * Call this first in the transaction that it protects. Other writers then wait until that transaction ends.
- * A reader's ticket leaves the marks as they are, so that it does not reject other readers.
- * For a permit, it checks the mark of the slot. It needs PostgreSQL 11 or later, and driver errors pass through.
- *
- * @throws StaleTokenError A later holder has written. Roll back.
- * @throws NoTransactionError `database` is a pool, or has no open transaction. Roll back.
- */
-export async function advanceMarks(
-  database: Database,
-  ticket: Fenced,
-  options: FenceOptions = {},
-): Promise<void> {
-  const fence = prepareFence(ticket, checkFenceOptions(options));
-  const read = reader(database);
-  await requireTransaction(read);
-  await fence(read);
+export function marksSchema(options: SchemaOptions = {}): string {
+  checkOptions(options, ["table", "dialect"]);
+  const { dialect = "postgresql" } = options;
+  if (!Object.hasOwn(COLUMNS, dialect)) throw invalid("dialect", dialect, "postgresql, mysql or mariadb");
+  return `CREATE TABLE IF NOT EXISTS ${tableName(options)} ${COLUMNS[dialect]}`;
 }
 
 export function checkFenceOptions(options: FenceOptions): CheckedOptions {
@@ -135,12 +131,19 @@ export function checkFenceOptions(options: FenceOptions): CheckedOptions {
 }
 
 export async function transactionId(read: Read): Promise<string> {
-  return (await read(`SELECT ${TRANSACTION_ID} AS value`))[0].value;
+  // Pgpool-II would send a first SELECT to a standby, which has no transaction ids.
+  return (await read(`/*NO LOAD BALANCE*/ SELECT ${TRANSACTION_ID} AS value`))[0].value;
 }
 
 /** A query function hides its connection, so only the server can say whether two statements share a transaction. */
 export async function requireTransaction(read: Read): Promise<void> {
-  const first = await transactionId(read);
+  const first = await transactionId(read).catch((error) => {
+    // Drizzle, Sequelize and Prisma each wrap the driver's error.
+    const { code, cause, original, meta } = Object(error);
+    const codes = [code, cause?.code, original?.code, meta?.driverAdapterError?.cause?.originalCode];
+    if (!codes.some((one) => FOREIGN_CODES.includes(one))) throw error;
+    throw Object.assign(unsupportedDatabase(), { cause: error });
+  });
   if (first !== (await transactionId(read))) throw new NoTransactionError();
 }
 
@@ -234,7 +237,7 @@ async function lockMark(read: Read, table: string, key: string, columns: string)
 }
 
 /** All libraries lock the rows in UTF-8 byte order, so that overlapping key sets cannot deadlock. */
-function markKeys({ keys, slot }: Fenced): string[] {
+export function markKeys({ keys, slot }: Fenced): string[] {
   return checkKeys(keys)
     .map((key) => (slot === undefined || slot === null ? key : `${key} ${slot}`))
     .sort((one, other) => Buffer.compare(Buffer.from(one), Buffer.from(other)));
@@ -262,11 +265,20 @@ export function reader(database: Database, refusal = unreadable): Read {
   };
 }
 
+export function unsupportedDatabase(): Error {
+  return new InvalidInputError(
+    "database",
+    "(its kind or its driver is not supported)",
+    "PostgreSQL through pg, Knex, Drizzle, TypeORM or a TransactionHook, " +
+      "or MySQL or MariaDB through mysql2/promise, or through Knex, Drizzle or TypeORM with mysql2",
+  );
+}
+
 function unreadable(): Error {
   return invalid(
     "database",
     {},
-    "a pg client, a transaction of Knex, Drizzle or TypeORM, or a function (sql, values) that resolves to the rows as objects",
+    "a pg or mysql2 connection, a transaction of Knex, Drizzle or TypeORM, or a function (sql, values) that resolves to the rows as objects",
   );
 }
 

@@ -14,6 +14,7 @@ export interface PgResult {
 export interface PgClient extends Pick<EventEmitter, "on" | "off"> {
   query(...parameters: unknown[]): Promise<PgResult>;
   release(destroy: boolean): void;
+  end?(): Promise<void> | undefined;
 }
 
 /** The JavaScript client. Unlike the native one or a wrapper, it shows the server's messages. */
@@ -57,22 +58,4 @@ export async function cancelStatement(client: WireClient): Promise<boolean> {
   socket.on("error", () => {}).resume();
   socket.write(request);
   return within(CANCEL_MS, handled, () => false).finally(() => socket.destroy());
-}
-
-/** Without a listener, pg ends the process when the idle timeout closes a connection. The next statement fails anyway. */
-export class ConnectionErrors {
-  /** Why the connection broke. Later errors only say that it has. */
-  first: Error | undefined;
-  readonly note = (error: Error): void => {
-    this.first ??= error;
-  };
-
-  constructor(private readonly client: PgClient) {
-    client.on("error", this.note);
-  }
-
-  /** A broken connection keeps its listener, because it can report further errors while it closes. */
-  stop(): void {
-    if (!this.first) this.client.off("error", this.note);
-  }
 }

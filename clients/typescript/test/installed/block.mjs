@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { after, test } from "node:test";
 import pg from "pg";
-import { fencedTransaction, marksSchema } from "ticketing-client";
+import { advanceMarks, fencedTransaction, marksSchema } from "ticketing-client";
 import { fakeTicket } from "ticketing-client/testing";
 import { open } from "./databases.mjs";
 
@@ -149,6 +149,21 @@ check("a wrapper around a pool works", ["pool"], 1, async (sell, { source }) => 
   await sell(undefined, { totalCount: 1, connect });
   const spoil = (client) => client.query("SELECT 1 / 0").catch(() => {});
   await assert.rejects(sell(spoil, { totalCount: 1, connect }), /aborted/);
+});
+
+test("a wrapped client that cannot roll back is closed", async (context) => {
+  const client = new pg.Client();
+  await client.connect();
+  context.after(() => client.end());
+  const query = (sql) => (sql === "ROLLBACK" ? Promise.reject(new Error("timeout")) : client.query(sql));
+  const wrapper = { query, end: () => client.end(), connect() {}, on() {}, off() {} };
+  await assert.rejects(fencedTransaction(broker, "seat", wrapper, soldOut), /sold out/);
+  await assert.rejects(client.query("SELECT 1"), /closed/);
+});
+
+test("a mock that has every method stands for PostgreSQL", async () => {
+  const mock = new Proxy({}, { get: () => async () => [{ value: "2" }] });
+  await assert.rejects(advanceMarks(mock, { keys: ["seat"], token: 1n }), { name: "StaleTokenError" });
 });
 
 check("a test tool may turn the transaction into a savepoint", ["pool"], 1, async (sell, { source }) => {

@@ -2,9 +2,11 @@
 
 import { PrismaPg } from "@prisma/adapter-pg";
 import { PrismaClient } from "@prisma/client";
+import { drizzle as drizzleMySql } from "drizzle-orm/mysql2";
 import { drizzle } from "drizzle-orm/node-postgres";
 import knex from "knex";
 import { Kysely, PostgresDialect } from "kysely";
+import mysql from "mysql2/promise";
 import pg from "pg";
 import { Sequelize } from "sequelize";
 import { DataSource } from "typeorm";
@@ -16,7 +18,10 @@ const newPool = (settings) => new pg.Pool({ ...settings, max: 1 }).on("error", i
 async function inOwnTransaction(client, run) {
   client.on("error", ignore);
   await client.query("BEGIN");
-  const result = await run(client);
+  const result = await run(client).catch(async (error) => {
+    await client.query("ROLLBACK").catch(ignore);
+    throw error;
+  });
   await client.query("COMMIT");
   client.off("error", ignore);
   return result;
@@ -45,8 +50,8 @@ const DRIVERS = {
     const execute = (tx, sql) => tx.execute(sql);
     return { source, execute, end: execute, close: () => source.$client.end() };
   },
-  async typeorm({ connectionString: url, ...extra }) {
-    const source = await new DataSource({ type: "postgres", url, poolSize: 1, extra }).initialize();
+  async typeorm({ connectionString: url, type = "postgres", ...extra }) {
+    const source = await new DataSource({ type, url, poolSize: 1, extra }).initialize();
     return { source, end: ({ queryRunner }, how) => queryRunner[`${how}Transaction`]() };
   },
   prisma(settings) {
@@ -72,9 +77,44 @@ const DRIVERS = {
   },
 };
 
+const endByMethod = (transaction, how) => transaction[how]();
+const rowsOf = (method) => async (transaction, sql) => (await transaction[method](sql))[0];
+const MYSQL2 = { execute: rowsOf("query"), end: endByMethod };
+
+const MYSQL_DRIVERS = {
+  pool({ connectionString: uri, query_timeout: _, ...settings }) {
+    const source = mysql.createPool({ uri, connectionLimit: 1, ...settings });
+    const transaction = async (run) => {
+      const connection = await source.getConnection();
+      return inOwnTransaction(connection, run).finally(() => connection.release());
+    };
+    return { ...MYSQL2, source, transaction, close: () => source.end() };
+  },
+  async client({ connectionString }) {
+    const source = (await mysql.createConnection(connectionString)).on("error", ignore);
+    return {
+      ...MYSQL2,
+      source,
+      transaction: (run) => inOwnTransaction(source, run),
+      close: () => source.end(),
+    };
+  },
+  knex({ connectionString: connection }) {
+    const source = knex({ client: "mysql2", connection, pool: { min: 0, max: 1 }, log: { warn: ignore } });
+    return { source, execute: rowsOf("raw"), end: endByMethod };
+  },
+  drizzle({ connectionString: uri }) {
+    const source = drizzleMySql({ connection: { uri, connectionLimit: 1 } });
+    const execute = rowsOf("execute");
+    return { source, execute, end: execute, close: () => source.$client.promise().end() };
+  },
+  typeorm: ({ connectionString }) => DRIVERS.typeorm({ connectionString, type: "mysql" }),
+};
+
 /** `source` is what the block takes, `transaction` is the driver's own, and `end` commits or rolls back from inside. */
 export async function open(driver, settings) {
-  const { source, ...own } = await DRIVERS[driver](settings);
+  const drivers = settings.connectionString.startsWith("mysql:") ? MYSQL_DRIVERS : DRIVERS;
+  const { source, ...own } = await drivers[driver](settings);
   const execute = (transaction, sql) => transaction.query(sql);
   const transaction = (run) => source.transaction(run);
   return { source, execute, end: execute, transaction, close: () => source.destroy(), ...own };

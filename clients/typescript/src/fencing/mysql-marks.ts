@@ -1,0 +1,149 @@
+/**
+ * The marks on MySQL and MariaDB. Under REPEATABLE READ, a transaction's first plain SELECT opens the snapshot that all
+ * later ones read. Nothing here may leave such a snapshot before it has waited for the last holder's commit.
+ */
+
+import { checkToken } from "../core/checks.js";
+import { InvalidInputError, quote } from "../core/errors.js";
+import { type Fenced, markKeys, NoTransactionError, StaleTokenError } from "./marks.js";
+import { type Send, tolerating } from "./mysql2.js";
+
+const RECORD_CHANGED = 1020;
+const NO_SUCH_SAVEPOINT = 1305;
+const OUT_OF_RANGE = 1690;
+/** Percona XtraDB Cluster and MariaDB Galera may refuse named locks. */
+const NO_NAMED_LOCKS = [1105, 1235];
+
+/** A MySQL transaction began reading before another holder committed. Roll back, and repeat the transaction. */
+export class StaleSnapshotError extends Error {
+  override readonly name = "StaleSnapshotError";
+  readonly httpStatus: number = 503;
+
+  constructor(readonly key: string) {
+    super(
+      `cannot fence ${quote(key)}: this transaction began reading before another holder committed, so it would read ` +
+        "outdated rows; roll back, and advance the marks before the first read",
+    );
+  }
+}
+
+/** One ticket's marks in one transaction. */
+export class MySqlMarks {
+  readonly #keys: string[];
+  readonly #token: bigint;
+  readonly #shared: boolean;
+
+  constructor(
+    private readonly send: Send,
+    private readonly table: string,
+    ticket: Fenced,
+  ) {
+    this.#token = checkToken(ticket?.token);
+    this.#keys = markKeys(ticket);
+    this.#shared = Boolean(ticket.shared);
+  }
+
+  /** Advances the marks in a transaction that has read nothing. A writer needs one statement. */
+  async advance(): Promise<void> {
+    if (!this.#shared) return this.#raise();
+    for (const key of this.#keys) this.#requireCurrent(key, await this.#inTurn(key));
+  }
+
+  /** Also checks that a transaction is open, and that its snapshot, if it has one, shows the current marks. */
+  async probeAndAdvance(): Promise<void> {
+    const seen = new Map<string, bigint | undefined>();
+    // InnoDB discards the snapshot at the rollback, if the transaction had touched no table before.
+    await this.send("SAVEPOINT ticketing_probe");
+    for (const key of this.#keys) seen.set(key, await this.#read(key));
+    if (!(await this.#onSavepoint("ROLLBACK TO SAVEPOINT ticketing_probe"))) throw new NoTransactionError();
+    const changed = new Map<string, bigint>();
+    for (const [key, before] of seen) {
+      // A reader that sees its own insert must not queue behind those that wait for that row.
+      const locking = this.#shared && before === undefined ? this.#inTurn(key) : this.#lock(key);
+      // With innodb_snapshot_isolation, MariaDB refuses to lock a row that is newer than the snapshot.
+      const mark = await tolerating([RECORD_CHANGED], locking);
+      if (mark === undefined) throw new StaleSnapshotError(key);
+      this.#requireCurrent(key, mark);
+      if (mark !== (before ?? 0n)) changed.set(key, mark);
+    }
+    // A holder may have committed since the probe. Only a second read shows whether the snapshot is old.
+    for (const [key, mark] of changed) {
+      if (mark !== ((await this.#read(key)) ?? 0n)) throw new StaleSnapshotError(key);
+    }
+    if (!this.#shared) await this.#raise();
+  }
+
+  /** Returns a function that says whether the transaction was rolled back since. A writer's raised mark shows that. */
+  async watchForRollback(): Promise<() => Promise<boolean>> {
+    if (!this.#shared) return async () => (await this.#read(this.#keys[0] as string)) !== this.#token;
+    await this.send("SAVEPOINT ticketing_block");
+    return async () => !(await this.#onSavepoint("RELEASE SAVEPOINT ticketing_block"));
+  }
+
+  /** MySQL's INSERT returns no rows, so a later mark makes it overflow, which is an error in every SQL mode. */
+  async #raise(): Promise<void> {
+    const token = this.#token;
+    const rows = this.#keys.map((key) => `(${literal(key)}, ${token})`);
+    const sql = `INSERT INTO ${this.table} (\`key\`, token) VALUES ${rows}
+      ON DUPLICATE KEY UPDATE token = IF(token > ${token}, ~0 + token, ${token})`;
+    if (Object(await tolerating([OUT_OF_RANGE], this.send(sql))).warningStatus === 0) return;
+    let stored = true;
+    for (const key of this.#keys) {
+      const mark = (await this.#read(key, "FOR UPDATE")) ?? 0n;
+      this.#requireCurrent(key, mark);
+      stored &&= mark === token;
+    }
+    // Without strict mode, a narrow column cuts the value off with only a warning.
+    const expected =
+      'a table that stores whole keys and tokens, as that of marksSchema({ dialect: "mysql" }) does';
+    if (!stored) throw new InvalidInputError("table", quote(this.table), expected);
+  }
+
+  /** Returns the mark unchanged. It inserts a missing row, because only a row can be locked. */
+  async #lock(key: string): Promise<bigint> {
+    const row = `INTO ${this.table} (\`key\`, token) VALUES (${literal(key)}, 0)`;
+    await this.send(
+      this.#shared ? `INSERT IGNORE ${row}` : `INSERT ${row} ON DUPLICATE KEY UPDATE token = token`,
+    );
+    return (await this.#read(key, this.#shared ? "LOCK IN SHARE MODE" : "FOR UPDATE")) ?? 0n;
+  }
+
+  /**
+   * If a row's first insert is rolled back, the readers that wait for it deadlock, so all libraries let one wait at a
+   * time. The row lock alone keeps the mark safe, so a reader that does not get its turn goes on.
+   */
+  async #inTurn(key: string): Promise<bigint> {
+    const name = `SHA2(CONCAT_WS(' ', DATABASE(), '${this.table}', '${hex(key)}'), 256)`;
+    const call = (expression: string) => tolerating(NO_NAMED_LOCKS, this.send(`SELECT ${expression}`));
+    await call(`GET_LOCK(${name}, @@innodb_lock_wait_timeout)`);
+    const locking = this.#lock(key);
+    await locking.catch(() => {});
+    // The error of the row lock comes first.
+    await call(`RELEASE_LOCK(${name})`).finally(() => locking);
+    return locking;
+  }
+
+  async #read(key: string, lock = ""): Promise<bigint | undefined> {
+    const sql = `SELECT token FROM ${this.table} WHERE \`key\` = ${literal(key)} ${lock}`;
+    const [row] = (await this.send(sql)) as [string][];
+    return row && BigInt(row[0]);
+  }
+
+  /** Returns whether the savepoint existed. It ends with its transaction. */
+  async #onSavepoint(sql: string): Promise<boolean> {
+    return (await tolerating([NO_SUCH_SAVEPOINT], this.send(sql))) !== undefined;
+  }
+
+  #requireCurrent(key: string, mark: bigint): void {
+    if (mark > this.#token) throw new StaleTokenError(key, this.#token, mark);
+  }
+}
+
+function hex(key: string): string {
+  return Buffer.from(key).toString("hex");
+}
+
+/** The stored bytes do not depend on the connection's character set. */
+function literal(key: string): string {
+  return `UNHEX('${hex(key)}')`;
+}
