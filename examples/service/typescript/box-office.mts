@@ -43,7 +43,8 @@ async function keepReport(broker: TicketBroker) {
       console.log(`leading with token ${ticket.token}`);
       if (!signal.aborted) await once(signal, "abort"); // Do the leader's work until here.
       // A drain keeps the key held until this function ends. The save must not use the aborted signal.
-      await saveReport(ticket.token);
+      if (!ticket.lost) await saveReport(ticket.token);
+      console.log("stopped leading");
     });
   } catch (error) {
     const cleanStop = error instanceof TicketError && error.kind === "closed" && !error.cause;
@@ -51,11 +52,13 @@ async function keepReport(broker: TicketBroker) {
   }
 }
 
-/** Stands for an upload. It also runs after a lost lease, so a real store must check the fencing token. */
+/**
+ * Stands for an upload. A real store records the election's fencing token before the leader reads, and accepts a write
+ * only while that token is still the highest.
+ */
 async function saveReport(token: bigint) {
   await setTimeout(1000);
   await appendFile(reportFile, `report by token ${token}\n`);
-  console.log("stopped leading");
 }
 
 function fail(error: unknown) {

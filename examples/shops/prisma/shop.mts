@@ -3,7 +3,7 @@
 import { createServer, type IncomingMessage } from "node:http";
 import { PrismaPg } from "@prisma/adapter-pg";
 import { type Customer, type Prisma, PrismaClient } from "@prisma/client";
-import { fencedTransaction, httpStatus, TicketBroker, type TransactionHook } from "ticketing-client";
+import { fencedTransaction, TicketBroker, TicketError, type TransactionHook } from "ticketing-client";
 
 const broker = await TicketBroker.fromConfig();
 const prisma = new PrismaClient({ adapter: new PrismaPg({ connectionString: process.env.DATABASE_URL }) });
@@ -44,7 +44,9 @@ async function answer(request: IncomingMessage): Promise<[number, object]> {
     return seat ? await buy(customer, Number(seat)) : [404, { error: "no such page" }];
   } catch (error) {
     console.error(String(error));
-    return [httpStatus(error), { error: "the request failed; try again" }];
+    // A holder that wakes after `idleTimeoutMs` gets an error of Prisma or pg, and those share no class.
+    const status = error instanceof TicketError ? error.httpStatus : 503;
+    return [status, { error: "the request failed; check your orders, and try again" }];
   }
 }
 

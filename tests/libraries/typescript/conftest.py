@@ -7,6 +7,7 @@ import shutil
 import pytest
 
 from tests.libraries.typescript.guide import GUIDE, LIBRARY, SHOP
+from tests.support.mysql import mariadb_server, mysql_server  # noqa: F401 (fixtures)
 from tests.support.needs import missing
 from tests.support.own_network import shared_network
 from tests.support.packages import dist, run
@@ -21,12 +22,17 @@ COMPANIONS = (
     "@opentelemetry/api@1.9.0",
     "@opentelemetry/sdk-metrics@2.12.2",
     "@opentelemetry/sdk-trace-node@2.12.2",
+    "@prisma/extension-read-replicas@0.5.0",
+    "bullmq@6.9.0",
     "drizzle-kit@0.31.11",
     "drizzle-orm@0.45.4",
     "esbuild@0.28.2",
+    "ioredis@6.2.0",
     "jest@30.5.2",
     "knex@3.3.0",
     "kysely@0.28.21",
+    "mysql2@3.27.0",
+    "node-cron@4.6.2",
     "prisma6@npm:prisma@6.19.3",
     "sequelize@6.37.8",
     "typeorm@1.1.4",

@@ -9,23 +9,30 @@ import json
 import os
 import re
 import shutil
+import signal
 import subprocess
+import tempfile
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from types import SimpleNamespace
 
 import psycopg
+import pymysql
 import pytest
 
 from tests.fencing.contract import Contract, Driver, ProcessSeller
+from tests.fencing.samples.check import DECLINED, FAILED, WROTE, check, freeze_before
 from tests.libraries.typescript.guide import GUIDE, LIBRARY, SHOP
 from tests.project.examples.service import SERVICES, ServiceChecks, assert_quoted
+from tests.project.examples.shop_databases import WithReplica
 from tests.project.examples.shop_rush import Shop, check_oversells, check_rush
 from tests.support import runbook
 from tests.support.fenced_writes import until_one_transaction_waits
 from tests.support.needs import missing
-from tests.support.new_user import PROJECT
+from tests.support.new_user import PROJECT, code_blocks
 from tests.support.packages import run, run_on_a_cluster
+from tests.support.waiting import until_sync
 from ticketing.fencing import StaleTokenError, advance_marks, create_marks
 from ticketing.testing import TemporaryNode
 
@@ -37,6 +44,7 @@ EXAMPLES = {
     if language in ("js", "ts") and not source.startswith("// From ")
 }
 """The source and the printed output of each example, by file name."""
+SALES = [name for name in EXAMPLES if name.startswith("sell")]
 
 TSC = (
     LIBRARY / "node_modules/.bin/tsc",
@@ -100,19 +108,119 @@ def examples(project):
     shutil.copy(SHOP / "prisma.config.ts", project)
     prisma(project, "generate")
     typed = {name for name in EXAMPLES if name.endswith(".mts")}
-    with_orms = {name for name in typed if re.search("drizzle|kysely|typeorm", EXAMPLES[name][0])}
+    with_orms = {name for name in typed if re.search("drizzle|knex|kysely|mysql|typeorm", EXAMPLES[name][0])}
     # The ORMs' own declarations do not all compile.
     run(*TSC, "--skipLibCheck", *with_orms, shutil.copy(SHOP / "shop.mts", project), cwd=project)
     run(*TSC, *typed - with_orms, cwd=project)
     return project
 
 
-@pytest.mark.parametrize("name", [name for name, (_, output) in EXAMPLES.items() if output])
-def test_an_example_prints_what_the_guide_says(examples, node, name, request):
-    source, output = EXAMPLES[name]
-    if "marksSchema" in source:
-        request.getfixturevalue("database")
-    assert run("node", name.replace(".mts", ".mjs"), cwd=examples) == output
+@pytest.mark.parametrize(
+    "name", [name for name, (_, output) in EXAMPLES.items() if output and name not in SALES]
+)
+def test_an_example_prints_what_the_guide_says(examples, node, name):
+    assert run("node", name.replace(".mts", ".mjs"), cwd=examples) == EXAMPLES[name][1]
+
+
+@pytest.fixture
+def seats(examples, name, request, monkeypatch):
+    """Create the tables for the sale `name`. Yield a cursor and the database's socket."""
+    if "mysql" not in name:
+        connection = request.getfixturevalue("python")
+        run("node", "migrate.mjs", cwd=examples)
+        yield connection.cursor(), request.getfixturevalue("postgres").folder / ".s.PGSQL.5432"
+        return
+    server = request.getfixturevalue("mysql_server")
+    monkeypatch.setenv("DATABASE_URL", mysql_url(server.port))
+    address = {"unix_socket": server.socket, "user": "root", "database": server.new_database()}
+    with pymysql.connect(**address, ssl_disabled=True, autocommit=True) as connection:
+        create_marks(connection)
+        for sql in re.search('"(CREATE TABLE seats.*)"', EXAMPLES["migrate.mjs"][0])[1].split(";"):
+            connection.cursor().execute(sql)
+        yield connection.cursor(), server.socket
+
+
+def mysql_url(port):
+    return f"mysql://root@127.0.0.1:{port}/shop"
+
+
+@pytest.mark.parametrize("name", SALES)
+def test_a_sale_prints_what_the_guide_says(examples, node, seats, name):
+    lines = [run("node", name.replace(".mts", ".mjs"), buyer, cwd=examples) for buyer in ("anna", "ben")]
+    assert "".join(lines) == EXAMPLES["sell.mts"][1]
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=() if name in ("sell.mts", "sell-mysql.mts") else pytest.mark.exhaustive)
+        for name in SALES
+    ],
+)
+def test_a_sale_survives_a_frozen_holder(examples, node, seats, name):
+    def sell(buyer, port):
+        env = os.environ | {"PGHOST": "127.0.0.1", "PGPORT": str(port), "DATABASE_URL": mysql_url(port)}
+        command = ["node", name.replace(".mts", ".mjs"), buyer]
+        ended = subprocess.run(
+            command, cwd=examples, env=env, capture_output=True, text=True, timeout=120, check=False
+        )
+        print(ended.stderr)
+        assert "Unhandled 'error' event" not in ended.stderr
+        return {f"sold to {buyer}\n": WROTE, "the seat is taken\n": DECLINED, "": FAILED}[ended.stdout]
+
+    cursor, socket = seats
+    # Only the write contains the buyer's name.
+    anna, ben = freeze_before(b"anna", sell, socket=socket, expire=lambda: node.expire("seat/17"))
+    cursor.execute("SELECT owner FROM seats")
+    check(anna, ben, [owner for (owner,) in cursor.fetchall()], places=1)
+
+
+@pytest.mark.parametrize("wakes", ["before ben saves", "after ben saves"])
+def test_a_deposed_program_saves_nothing(examples, node, python, wakes):
+    def stop(program):
+        program.terminate()
+        program.send_signal(signal.SIGCONT)
+        return WROTE if "saved" in program.communicate(timeout=60)[0] else FAILED
+
+    run("node", "migrate.mjs", cwd=examples)
+    with started("elected.mjs", cwd=examples) as anna:
+        assert anna.stdout.readline() == "leading\n"
+        anna.send_signal(signal.SIGSTOP)
+        node.expire("books")
+        with started("elected.mjs", cwd=examples) as ben:
+            assert ben.stdout.readline() == "leading\n"
+            told = {each: stop(each) for each in ((anna, ben) if "before" in wakes else (ben, anna))}
+    check(told[anna], told[ben], python.execute("SELECT terms FROM books").fetchone()[0])
+    assert ben.returncode == 0
+
+
+def job_sample(name):
+    (source,) = (text for _, text in code_blocks("docs/guides/jobs.md") if text.startswith(f"// {name}\n"))
+    return source
+
+
+def test_node_cron_runs_the_job_on_one_replica(examples, node):
+    """Each replica fires once, after the previous one has exited. A long hold allows for a slow start."""
+    source = job_sample("scheduler.mjs").replace("0 3 * * *", "* * * * * *").replace("30_000", "250_000")
+    (examples / "scheduler.mjs").write_text(
+        source.replace("timezone:", "maxExecutions: 1, noOverlap: true, timezone:")
+    )
+    printed = "".join(run("node", "scheduler.mjs", cwd=examples) for _ in range(3))
+    assert re.findall("(?m)^[a-z ]+$", printed) == ["copying", "backed up", "skipped", "skipped"]
+
+
+def test_bullmq_loses_no_job_and_no_error(examples, node):
+    if not shutil.which("redis-server"):
+        missing("Redis is not installed (Debian: apt-get install redis-server)")
+    (examples / "worker.mjs").write_text(job_sample("worker.mjs"))
+    command = ["redis-server", "--port", "0", "--unixsocket", "socket", "--save", ""]
+    with tempfile.TemporaryDirectory() as folder, subprocess.Popen(command, cwd=folder) as redis:
+        try:
+            until_sync(Path(folder, "socket").exists, "Redis listens")
+            env = os.environ | {"REDIS_URL": f"{folder}/socket"}
+            assert run("node", "bullmq.mjs", cwd=examples, env=env).endswith("checked\n")
+        finally:
+            redis.kill()
 
 
 @pytest.mark.package
@@ -395,18 +503,31 @@ BEHIND_A_HOOK = ONE_INTERRUPT | dict.fromkeys(
     ("hooks", "commit", "rollback", "outer", "query_timeout"),
     "a TransactionHook hides the connection, as the guide says",
 )
+ON_MYSQL = {"query_timeout": "mysql2 has a limit only for single statements, which mysql.mjs tests"}
 
 
 class TestContract(Contract):
     drivers = (
-        Driver("pool", pooled=True, added_trips=0, lacks=NO_HOOKS),
-        Driver("client", added_trips=0, lacks=NO_HOOKS),
+        Driver("pool", pooled=True, lacks=NO_HOOKS),
+        Driver("client", lacks=NO_HOOKS),
         Driver("knex", pooled=True, lacks=NO_HOOKS),
         Driver("drizzle", pooled=True, lacks=NO_HOOKS),
         Driver("typeorm", pooled=True, lacks=ONE_INTERRUPT),
         Driver("prisma", pooled=True, added_trips=2, lacks=BEHIND_A_HOOK),
         Driver("sequelize", pooled=True, added_trips=2, lacks=BEHIND_A_HOOK),
         Driver("kysely", pooled=True, added_trips=2, lacks=BEHIND_A_HOOK),
+        *(
+            Driver(
+                name,
+                database,
+                pooled=name != "client",
+                added_trips=5 if name == "client" else 3,
+                lacks=ON_MYSQL | (ONE_INTERRUPT if name == "typeorm" else NO_HOOKS),
+                in_ci="short" if database == "mysql" or name == "pool" else "none",
+            )
+            for database in ("mysql", "mariadb")
+            for name in ("pool", "client", "knex", "drizzle", "typeorm")
+        ),
     )
 
     @pytest.fixture(scope="class")
@@ -418,6 +539,14 @@ class TestContract(Contract):
 
 def test_the_block_copes_with_the_habits_of_each_driver(examples, database):
     assert "# fail 0" in run("node", "--test-reporter=tap", "block.mjs", cwd=examples)
+
+
+@pytest.mark.parametrize("kind", ["mysql", pytest.param("mariadb", marks=pytest.mark.exhaustive)])
+def test_fencing_copes_with_the_habits_of_mysql(examples, kind, request, monkeypatch):
+    server = request.getfixturevalue(f"{kind}_server")
+    server.new_database()
+    monkeypatch.setenv("DATABASE_URL", mysql_url(server.port))
+    assert "# fail 0" in run("node", "--test-reporter=tap", "mysql.mjs", json.dumps(MARKS), cwd=examples)
 
 
 @pytest.mark.parametrize("tool", ["prisma", "drizzle"])
@@ -459,6 +588,16 @@ def prisma_shop(project, program):
 
 def test_the_prisma_shop_sells_each_seat_once(examples, tmp_path):
     check_rush(prisma_shop(examples, "shop.mjs"), tmp_path)
+
+
+@pytest.mark.exhaustive
+def test_the_prisma_shop_passes_the_rush_with_a_lagging_replica(examples, tmp_path):
+    source = (examples / "shop.mjs").read_text()
+    primary = re.search(r"new PrismaClient\(.*\)", source)[0]
+    routed = f"{primary}.$extends(readReplicas({{ replicas: [{primary.replace('DATABASE', 'REPLICA')}] }}))"
+    extension = 'import { readReplicas } from "@prisma/extension-read-replicas";\n'
+    (examples / "routed.mjs").write_text(extension + source.replace(primary, routed))
+    check_rush(prisma_shop(examples, "routed.mjs"), tmp_path, WithReplica)
 
 
 @pytest.mark.exhaustive
