@@ -108,7 +108,13 @@ def test_flapping_node_folds_and_its_last_state_comes_last():
 
 def test_wrong_clock_is_measured_against_a_peer():
     closed = report(0, "b", "gate", "gate", gate="closed", outside=["a: outside, -4000.2 ms"])
-    assert told(closed)[0].endswith("its clock is 4 s ahead of that of a.")
+    assert told(closed)[0].endswith("the clock of a is too far from its own (-4000.2 ms).")
+
+
+@pytest.mark.parametrize(("source_ok", "blamed"), [(False, True), (None, True), (True, False)])
+def test_only_a_failing_chrony_check_is_blamed(source_ok, blamed):
+    (line,) = told(report(0, "b", "gate", "gate", gate="closed", source="chrony: x", source_ok=source_ok))
+    assert ("chrony" in line, "cannot confirm" in line) == (blamed, not blamed)
 
 
 def test_a_start_is_no_stall():
@@ -166,7 +172,7 @@ def test_commands_and_unknown_audit_reports():
         (
             "own clock outside: giving the lead away",
             {},
-            "a hands over the leadership, because its clock disagrees with the others.",
+            "a hands over the leadership, because it fails the clock check.",
         ),
         (
             "transferring leadership",

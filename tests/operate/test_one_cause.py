@@ -54,7 +54,7 @@ def test_a_partition_is_one_finding_that_names_the_network(role, code):
 
 def test_a_wrong_clock_beside_a_partition_is_still_reported():
     answers = third_is_cut_off("candidate", clock="outside")
-    (failure,) = (each for each in checks.clocks(answers, answers[0].status.wall_ms) if each.level == "fault")
+    (failure,) = (each for each in checks.statuses(answers) if each.code == "clocks")
     assert "node-2" in failure.problem
 
 

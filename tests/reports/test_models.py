@@ -3,13 +3,12 @@
 import itertools
 import unicodedata
 
-import msgspec
 from hypothesis import given, settings
 
 from tests.support.statuses import corrupted, outsider, replies, voter
-from ticketing.admin.clocks import clock_report
 from ticketing.admin.health import cluster_health
 from ticketing.admin.keys import display_key, with_token_name
+from ticketing.cli.commands import clock
 from ticketing.reports.models import LockDetail, NodeStatus, parse
 
 
@@ -35,7 +34,7 @@ def test_the_voter_represents_a_node_that_is_being_replaced():
 @given(corrupted(voter(1, leads=1)), corrupted(outsider(2, permit=True)))
 def test_any_status_gives_a_report(first, second):
     answers = replies(first, second, None)
-    for report in (cluster_health(answers).as_json(), msgspec.to_builtins(clock_report(answers))):
+    for report in (cluster_health(answers).as_json(), clock.report(answers).json):
         assert len(report["nodes"]) == 3
 
 

@@ -1,4 +1,4 @@
-"""The findings behind single rows of `doctor` and cells of `top`. They change no verdict and forbid no restart."""
+"""The findings behind single rows of `doctor` and `clock`, and cells of `top`. `status` and restarts ignore them."""
 
 from __future__ import annotations
 
@@ -39,6 +39,9 @@ def detail_findings(leader: NodeStatus, replies: Sequence[Reply]) -> Iterator[Fi
                 yield failed(
                     "ports", reply.name, f"has no link to {', '.join(missing)}", hint, predicate=True
                 )
+    for peer in leader.clock.peers:
+        if not peer.wrong and (problem := peer.problem("the leader's")):
+            yield failed("clocks", peer.place, problem, "check the link to that host, and its time service")
     versions = sorted({str(status.version) for status in statuses})
     if len(versions) > 1:
         yield warned("versions", "nodes", f"differ: {', '.join(versions)}", "finish the upgrade")
@@ -62,11 +65,9 @@ def expiry(subject: str, days: float) -> Finding:
 
 def _process(name: str, status: NodeStatus, absent: set[str]) -> Iterator[Finding]:
     process = status.process
-    for code, error in (("certificates", process.certificate_fault), ("config", process.reload_fault)):
-        if error:
-            yield failed(code, name, error, "see the node's log")
-    if (days := certificate_days(status)) is not None and not process.certificate_fault:
-        yield expiry(name, days)
+    days = certificate_days(status)
+    if days is not None and days >= CERTIFICATE_WARNING_DAYS and not process.certificate_fault:
+        yield expiry(name, days)  # Any other result is among the cluster's findings.
     limit = process.client_connections_max
     # Beside a node that is down, advice on a limit that is far away would read like the remedy.
     if limit is not None and (not absent or (process.client_connections or 0) >= limit // 2):

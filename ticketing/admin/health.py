@@ -1,6 +1,6 @@
 """Judge a cluster's health from the statuses of all nodes. Nothing here prints or picks an exit code.
 
-`status`, `top`, `doctor` and `node restart` show the findings of `cluster_health`, or act on them.
+`status`, `top`, `doctor`, `clock` and the commands that change a cluster show the findings of `cluster_health`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from ticketing.admin import old_nodes
 from ticketing.admin.client import Reply, diagnose_replies, platform_of, statuses_of
 from ticketing.admin.clocks import clock_findings
 from ticketing.admin.details import certificate_days, detail_findings, expiry
-from ticketing.admin.finding import Finding
+from ticketing.admin.finding import CLOCK_CODES, Finding
 from ticketing.admin.notices import application_findings
 from ticketing.admin.power_cut import (
     DOMAIN_SETTINGS,
@@ -101,7 +101,7 @@ class ClusterHealth(msgspec.Struct, frozen=True):
     warnings: list[str]
     findings: list[Finding]
     details: list[Finding]
-    """Only for `doctor` and `top`, and not part of the JSON."""
+    """Only for `doctor`, `clock` and `top`, and not part of the JSON."""
     diagnosis: Diagnosis
     majority_recovery: MajorityOutlook | msgspec.UnsetType = msgspec.UNSET
     """Present if a node runs with `recover_with = "majority"`."""
@@ -116,6 +116,13 @@ class ClusterHealth(msgspec.Struct, frozen=True):
     def having(self, *codes: str) -> list[Finding]:
         """Return the findings with one of these codes."""
         return [finding for finding in self.findings if finding.code in codes]
+
+    @property
+    def clock_troubles(self) -> list[Finding]:
+        """The findings about clocks, including a redundancy that they lower."""
+        causes = () if self.redundancy_limit is msgspec.UNSET else self.redundancy_limit.causes
+        limited = any(cause.code in ("clock", "time_source") for cause in causes)
+        return self.having(*CLOCK_CODES, *("no_redundancy", "reduced_redundancy") * limited)
 
     def troubles_of(self, name: str) -> list[Finding]:
         """Return the findings about a node that need attention."""

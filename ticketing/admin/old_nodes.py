@@ -195,6 +195,8 @@ def with_values(event: StreamEvent) -> StreamEvent:
     """Return an event with its `action` and its `clocks`. Old nodes send only texts, from which this recovers them."""
     if event.kind == "audit" and not event.action.code:
         return replace(event, action=_audit_action(event.event, event.facts))
+    if event.gate == "closed" and event.source and event.source_ok is None and not event.outside:
+        return replace(event, source_ok=False)  # Up to 1.6. No peer disagrees, so chrony is the cause.
     if event.outside and not event.clocks:
         found = filter(None, map(_CLOCK.fullmatch, event.outside))
         return replace(event, clocks=tuple(PeerClock(each[1], each[2], float(each[3])) for each in found))

@@ -60,7 +60,7 @@ _SENTENCES: dict[str, str] = {
     Code.RESIZED: "The cluster now consists of {nodes}.",
 }
 _UNFIT = {
-    "clock": "its clock disagrees with the others",
+    "clock": "it fails the clock check",
     "tokens": "it has missed a change of tokens",
     "disk": "it cannot write its state directory",
 }

@@ -385,23 +385,29 @@ def _recovery(site: Site, missing: set[str]) -> Phrase:
     return start + ". If the nodes then report a lost majority, " + _FORM_ADVICE + "."
 
 
+def fails_chrony_check(status: NodeStatus) -> bool:
+    """Return whether chrony closes a node's gate. Nodes up to 1.6 do not say so, but their peers' clocks show it."""
+    clock, voters = status.clock, {voter.place for voter in status.raft.voters}
+    agreeing = {status.place, *(peer.place for peer in clock.peers if peer.verdict == "inside")}
+    no_other_cause = not voters or (_is_majority(agreeing & voters, voters) and not status.raft.joint)
+    fails = no_other_cause if clock.source_ok is None else not clock.source_ok
+    return fails and bool(clock.source) and clock.gate == "closed"
+
+
 def _clocks_apart(status: NodeStatus) -> Diagnosis:
-    peers = [
+    details = ", ".join(
         f"{peer.place} {peer.difference_ms:+.0f} ms"
         if peer.difference_ms is not None and peer.verdict != "rate"
         else f"{peer.place} {'runs at another rate' if peer.verdict == 'rate' else 'not measured'}"
         for peer in status.clock.peers
         if peer.verdict != "inside"
-    ]
-    details = ", ".join(filter(None, (*peers, status.clock.source)))
-    repair = " to find the wrong clock, and fix time synchronization on its host."
-    if status.clock.source and not peers:
-        repair = " to see each node's chrony check. Fix chrony, or correct the [clock] table of node.toml."
-    return Diagnosis(
-        ClusterState.CLOCKS_APART,
-        f"the clock check fails on {status.place}" + (f" ({details})" if details else ""),
-        "Run " + cmd.CLOCK + repair,
     )
+    repair = " to find the wrong clock, and fix time synchronization on its host."
+    if fails_chrony_check(status):
+        details = str(status.clock.source)
+        repair = " to see each node's chrony check. Fix chrony, or correct the [clock] table of node.toml."
+    cause = f"the clock check fails on {status.place}" + (details and f" ({details})")
+    return Diagnosis(ClusterState.CLOCKS_APART, cause, "Run " + cmd.CLOCK + repair)
 
 
 def _wait(state: ClusterState, cause: str) -> Diagnosis:

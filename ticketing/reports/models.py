@@ -177,6 +177,28 @@ class PeerClock(Model, frozen=True):
     steps: Count | None = None
     thrown_away: Count | None = None
 
+    @property
+    def wrong(self) -> bool:
+        """Whether the measurement proves that one of the two clocks is wrong."""
+        return self.verdict in ("outside", "rate")
+
+    @property
+    def doubtful(self) -> bool:
+        """Whether there is a measurement, and the clock does not count for the gate."""
+        return self.wrong or self.verdict == "unclear"
+
+    def problem(self, reference: str) -> str:
+        """Say why the clock does not count, or return "". `reference` names the other, as in "the leader's"."""
+        if self.verdict in (None, "inside"):
+            return ""
+        words = {
+            "outside": f"is too far from {reference}",
+            "unclear": f"may be too far from {reference}",
+            "rate": f"runs at a different rate from {reference}",
+        }.get(self.verdict or "", "has no recent measurement")
+        by = "" if self.difference_ms is None else f" ({self.difference_ms:+.1f} ms)"
+        return f"the clock of {self.place} {words}{by}"
+
 
 class GateStatus(Model, frozen=True):
     """A node's clock gate, and the steps of its wall clock."""

@@ -18,7 +18,7 @@ scenario = Scenarios(
         "events": {"time_ms", "node", "kind", "message"},
         "top": {"format"},
         "node list": {"changes", "domain", "highest_node_id", "leader", "nodes", "redundancy", "served"},
-        "clock": {"delta_ms", "faults", "gate", "leader", "nodes"},
+        "clock": {"delta_ms", "faults", "gate", "leader", "nodes", "notices"},
     }
 )
 scenario.needs_admin_api("form", "--yes")

@@ -8,8 +8,6 @@ import pytest
 import ticketing
 from tests.support.statuses import outsider, replies, voter
 from ticketing import features
-from ticketing.admin.client import statuses_of
-from ticketing.admin.clocks import clock_report
 from ticketing.admin.details import DAY_MS
 from ticketing.admin.health import cluster_health
 from ticketing.cli.commands import clock, status
@@ -65,7 +63,7 @@ CASES = {
     "other_domain": (cluster(domain="9.aa"), "another domain"),
     "cut_off": (cluster(third_member(heard_ms=8_000)), "is cut off"),
     "not_responding": (cluster(third_member(alive=False)), "has not responded"),
-    "not_serving": (cluster({"clock": {"gate": "closed"}}), "clocks apart|too few clocks"),
+    "not_serving": (cluster({"clock": {"gate": "closed"}}), "clocks apart|clock check fails"),
     "no_redundancy": (cluster({"raft": {"redundancy": 0}}), "only just returned"),
     "reduced_redundancy": (cluster({"raft": {"redundancy_limit": LIMIT}}), "cannot reach each other"),
     "clock_wrong": (cluster({"clock": {"peers": {1: {"verdict": "outside"}}}}), "node-3 is too far"),
@@ -178,7 +176,7 @@ def test_each_view_shows_the_finding(code, monkeypatch):
         "piped status": list(status._show(health, answers)),
         "doctor": [row for row in rows if row.level != "ok"],
         "top": dashboard(answers),
-        "clock": list(clock._page(clock_report(answers), statuses_of(answers), wide=False)),
+        "clock": list(clock.report(answers).page),
     }
     omitting = [
         name for name, view in views.items() if not re.search(CASES[code][1], words(view), re.IGNORECASE)
@@ -191,6 +189,7 @@ def test_each_view_shows_the_finding(code, monkeypatch):
             name_and_role(health, name, "follower", reachable=True)[0].tone is Tone.WARN
             for name in finding.nodes
         )
+    assert clock.report(answers, check=True).code == 9 * bool(health.having(*IN_CLOCK - {"time_source_lost"}))
     if code in IN_CLOCK - {"unreachable"}:
         assert "clocks OK" not in words(views["top"])
         assert views["clock"][0].tone is not Tone.GOOD

@@ -177,10 +177,11 @@ def test_moved_node_is_not_missing() -> None:
     assert bad(checks.statuses(replies(node_status(1), moved, node_status(3)))) == []
 
 
-def test_clock_offsets() -> None:
+@pytest.mark.parametrize("verdict", ["outside", "rate", "unclear", "unknown"])
+def test_clock_offsets(verdict) -> None:
     leader = node_status(1)
-    leader["clock"]["peers"][0]["verdict"] = "outside"
-    assert bad(checks.clocks(replies(leader, node_status(2), node_status(3)), NOW_MS)) == [
+    leader["clock"]["peers"][0]["verdict"] = verdict
+    assert bad(checks.statuses(replies(leader, node_status(2), node_status(3)))) == [
         ("clocks", "leader", "fault")
     ]
     found = list(checks.clocks(replies(node_status(1), node_status(2), node_status(3)), NOW_MS + 9000))
@@ -321,8 +322,8 @@ class TestReplicas:
 def test_legacy_clients_cause_warnings():
     leader = node_status(1, sessions={"legacy": 2}, counters={"legacy_refused": 1})
     assert bad(checks.statuses(replies(leader, node_status(2), node_status(3)))) == [
-        ("versions", "node-1", "warning"),
         ("nodes", "cluster", "warning"),
+        ("versions", "node-1", "warning"),
     ]
 
 

@@ -59,6 +59,13 @@ def test_move_updates_every_file_and_host(make_hosts, options):
     assert [row["changed"] for row in hosts.run("config push")["nodes"]] == [[]] * 3
 
 
+def test_a_resumed_move_warns_of_the_new_node_but_not_of_old_problems(hosts, monkeypatch):
+    hosts.run(f"{REPLACE} --no-wait")
+    monkeypatch.setattr("ticketing.admin.clocks.fails_chrony_check", lambda _: True)
+    assert hosts.run(REPLACE)["state"] == "done"
+    assert [f"{name} cannot lead" in hosts.output for name in NODES] == [False, True, False]
+
+
 def test_new_host_is_checked_first(make_hosts):
     hosts = make_hosts("ssh")
     hosts.ssh_down.add("d.example")

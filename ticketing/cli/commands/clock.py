@@ -8,8 +8,9 @@ from typing import Annotated
 import msgspec
 import typer
 
-from ticketing.admin.client import fetch_statuses, require_any, statuses_of
-from ticketing.admin.clocks import ClockReport, clock_findings, clock_report
+from ticketing.admin.client import Reply, fetch_statuses, require_any
+from ticketing.admin.finding import CLOCK_CODES, Finding
+from ticketing.admin.health import ClusterHealth, cluster_health
 from ticketing.advice import cmd
 from ticketing.cli.options import (
     AdminContext,
@@ -26,8 +27,8 @@ from ticketing.console.numbers import difference, duration
 from ticketing.console.page.blocks import Column, Page, State, Table, Verdict, detail
 from ticketing.console.result import Lines, Result, table, warning
 from ticketing.console.text import UNICODE, Cell, Tone
-from ticketing.console.words import listed, sentence
-from ticketing.reports.models import NodeStatus, PeerClock
+from ticketing.console.words import sentence
+from ticketing.reports.models import ClockStatus, NodeStatus
 
 _VERDICTS = {
     "inside": Cell("within limit"),
@@ -40,10 +41,19 @@ _NOT_MEASURED = Cell("not measured", Tone.WARN)
 app = new_app()
 
 
+class NodeClock(ClockStatus, frozen=True):
+    """One node in `clock -o json`."""
+
+    place: str = ""
+    reachable: bool = False
+    error: str | None = None
+    wall_ms: float | None = None
+
+
 @app.command(epilog=example("ticketing clock --watch"))
 def clock(
     check: Annotated[
-        bool, typer.Option("--check", help="Exit with 9 unless every clock is within the limit.")
+        bool, typer.Option("--check", help="Exit with 9 if a clock or a chrony check has a fault.")
     ] = False,
     watch: Watch = False,
     every: Interval = "2",
@@ -59,26 +69,43 @@ def clock(
     access, interval_s = context.access, interval(every)
 
     def fetch() -> Result:
-        replies = require_any(fetch_statuses(access))
-        clocks = clock_report(replies)
-        code = ExitCode.UNHEALTHY if check and clocks.faults else ExitCode.DONE
-        return Result(
-            msgspec.to_builtins(clocks),
-            _show(clocks),
-            ExitCode.UNREACHABLE if clocks.leader is None else code,
-            page=_page(clocks, statuses_of(replies), wide=wide),
-            wide=wide,
-        )
+        return report(require_any(fetch_statuses(access)), check=check, wide=wide)
 
     return repeat(context, fetch, interval_s) if watch else fetch()
 
 
-def _show(clocks: ClockReport) -> Lines:
-    state = {"open": "OK (gate open)", "closed": "APART (gate closed)"}.get(clocks.gate or "", "unknown")
-    limit = cell(clocks.delta_ms and clocks.delta_ms / 2, "{:g} ms")
-    yield (f"clocks {state}  limit {limit}  leader {cell(clocks.leader)}")
+def report(replies: Sequence[Reply], *, check: bool = False, wide: bool = False) -> Result:
+    """Show the measurements, and those of the cluster's findings that concern or hide a clock."""
+    health, nodes = cluster_health(replies), list(map(_node, replies))
+    found = health.having("not_serving") * health.served + health.clock_troubles
+    found += [each for each in health.details if each.code == "clocks"] + health.having("unreachable")
+    notices = health.having("time_source_lost")
+    faults = [str(each.problem) for each in found if each not in notices]
+    gate = (health.clock or {}).get("gate")
+    delta_ms = next((node.delta_ms for node in nodes if node.delta_ms), None)
+    limit = cell(delta_ms and delta_ms / 2, "{:g} ms")
+    state = {"open": "OK (gate open)", "closed": "APART (gate closed)"}.get(gate or "", "unknown")
+    fields = {"leader": health.leader, "gate": gate, "delta_ms": delta_ms, "nodes": nodes, "faults": faults}
+    code = ExitCode.UNHEALTHY if check and faults else ExitCode.DONE
+    return Result(
+        msgspec.to_builtins(fields | {"notices": [str(each.problem) for each in notices]}),
+        _show(f"clocks {state}  limit {limit}  leader {cell(health.leader)}", nodes, found),
+        code if health.served else ExitCode.UNREACHABLE,
+        page=_page(health, nodes, found, limit, wide=wide),
+        wide=wide,
+    )
+
+
+def _node(reply: Reply) -> NodeClock:
+    status, error = reply.status or NodeStatus(), None if reply.status else str(reply.error)
+    own = msgspec.structs.asdict(status.clock)
+    return NodeClock(place=reply.name, reachable=error is None, error=error, wall_ms=status.wall_ms, **own)
+
+
+def _show(headline: str, nodes: list[NodeClock], found: list[Finding]) -> Lines:
+    yield headline
     rows = []
-    for node in clocks.nodes:
+    for node in nodes:
         if not node.reachable:
             rows.append([node.place, *["-"] * 5, "unreachable", "-"])
         rows += [
@@ -98,29 +125,28 @@ def _show(clocks: ClockReport) -> Lines:
         yield from table(
             ("NODE", "PEER", "DIFFERENCE", "MEASURED", "ROUND TRIP", "DRIFT", "VERDICT", "STEPS"), rows
         )
-    for node in clocks.nodes:
+    for node in nodes:
         if node.reachable:
             yield (f"{node.place} time source: {text(node.source or 'not checked')}")
         if node.steps:
             last = measurement(node.last_step_ms, None)
             yield (f"{node.place} wall-clock steps: {node.steps}, the last by {last}")
-    for fault in clocks.faults:
-        yield warning(fault)
+    yield from (warning(each.problem) for each in found)
 
 
-def _page(clocks: ClockReport, statuses: Sequence[NodeStatus], *, wide: bool) -> Page:
+def _page(
+    health: ClusterHealth, nodes: list[NodeClock], found: list[Finding], limit: str, *, wide: bool
+) -> Page:
     # Without a leader, any node's measurements can still show the wrong clock.
-    base = next((status for status in statuses if status.place == clocks.leader), statuses[0])
-    findings = list(clock_findings(base, statuses))
-    suspects = sorted({name for finding in findings for name in finding.nodes})
-    yield _verdict(clocks, base.clock.peers, suspects)
-    for fault in (*clocks.faults, *(each.problem for each in findings if each.code != "clock_wrong")):
-        yield detail(sentence(fault))
+    base = max(nodes, key=lambda node: (node.place == health.leader, node.reachable))
+    suspects = {name for finding in health.clock_troubles for name in finding.nodes}
+    yield _verdict(health, base, found, limit)
+    yield from (detail(sentence(each.problem)) for each in found if each.code != "not_serving")
     yield ""
     rows = []
-    for node in clocks.nodes:
+    for node in nodes:
         dot = Tone.BAD if not node.reachable else Tone.WARN if node.place in suspects else Tone.GOOD
-        peer = base.clock.peer(node.place)
+        peer = base.peer(node.place)
         state = _VERDICTS.get(peer.verdict or "", _NOT_MEASURED)
         if node.place == base.place:
             state = Cell("reference")
@@ -147,32 +173,30 @@ def _page(clocks: ClockReport, statuses: Sequence[NodeStatus], *, wide: bool) ->
     )
     yield ""
     if wide:
-        yield from (_pairs(clocks), "")
-    if suspects:
-        page = "docs/operations/troubleshooting.md#clocks"
-        yield f"Fix time synchronization on the host of {listed(suspects)}. See {page}."
-    elif clocks.leader is None or len(statuses) < len(clocks.nodes):
+        yield from (_pairs(nodes), "")
+    if remedies := [each.remedy for each in health.having(*CLOCK_CODES) or health.clock_troubles]:
+        yield from map(sentence, dict.fromkeys(remedies))
+    elif found or not health.served:
         yield "For the cause and the next step, run:"
         yield cmd.STATUS
 
 
-def _verdict(clocks: ClockReport, peers: tuple[PeerClock, ...], suspects: Sequence[str]) -> Verdict:
-    if clocks.leader is None:
+def _verdict(health: ClusterHealth, base: NodeClock, found: list[Finding], limit: str) -> Verdict:
+    if not health.served:
         return Verdict(Tone.BAD, "No leader is serving, so no node decides whether the clocks agree.")
-    limit = cell(clocks.delta_ms and clocks.delta_ms / 2, "{:g} ms")
-    if clocks.gate != "open":
-        return Verdict(Tone.BAD, f"Too few clocks agree to within {limit}.")
-    if clocks.faults or suspects:
-        return Verdict(Tone.WARN, f"A majority of the clocks agrees to within {limit}, which is enough.")
-    if not peers:
+    if not health.grants:
+        return Verdict(Tone.BAD, "The cluster grants no locks, because " + health.diagnosis.cause + ".")
+    if found:
+        return Verdict(Tone.WARN, f"A majority of the clocks agrees to within {limit}, so grants go on.")
+    if not base.peers:
         return Verdict(Tone.GOOD, "A single node has no other clock to disagree with.")
-    largest = max(abs(peer.difference_ms or 0) for peer in peers)
+    largest = max(abs(peer.difference_ms or 0) for peer in base.peers)
     return Verdict(
         Tone.GOOD, f"The clocks agree. The largest difference is {largest:.1f} ms, and the limit is {limit}."
     )
 
 
-def _pairs(clocks: ClockReport) -> Table:
+def _pairs(nodes: list[NodeClock]) -> Table:
     numbers = ("DIFF ms", "AGE", "RTT ms", "DRIFT ppm", "STEPS")
     return Table(
         (
@@ -192,7 +216,7 @@ def _pairs(clocks: ClockReport) -> Table:
                 cell(peer.steps),
                 _VERDICTS.get(peer.verdict or "", _NOT_MEASURED),
             )
-            for node in clocks.nodes
+            for node in nodes
             for peer in node.peers
         ],
     )

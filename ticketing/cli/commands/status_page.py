@@ -172,7 +172,7 @@ def name_and_role(
 def _row(
     node: NodeHealth, health: ClusterHealth, leader: NodeStatus, *, wide: bool
 ) -> Sequence[str | Cell | State]:
-    off = leader.clock.peer(node.place).verdict in ("outside", "rate", "unclear")
+    off = leader.clock.peer(node.place).doubtful
     clock = measurement(node.clock_difference_ms, node.clock_error_ms if wide or off else None)
     return (
         *name_and_role(

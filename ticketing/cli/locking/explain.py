@@ -41,7 +41,7 @@ def describe_state(state: KeyState, subject: str = "") -> str:
         return f"{held}; {reason}" if (reason := describe_queue(state)) else held
     if state.blocked_by:
         return f"{key} is reserved by a request that waits for {printable(state.blocked_by)}"
-    return f"{key} is reserved by an earlier request" if state.waiting else ""
+    return f"{key} has no holder, but the leader has not granted it yet" if state.waiting else ""
 
 
 async def show_wait(broker: TicketBroker, keys: Sequence[str]) -> None:

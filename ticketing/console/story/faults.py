@@ -58,13 +58,12 @@ class Faults:
             return line_about(report, node, Tone.GOOD, "passed the clock check again.", "gate")
         if not self._index.lasts(report, until=lambda later: later.gate == "open"):
             return None
-        measured = wording.clock_fault(event)
+        apart = ", ".join(peer.problem("its own") for peer in event.clocks if peer.doubtful)
+        measured = event.source if event.source_ok is False else apart
         # A node cannot compare its clock with peers that it has lost.
         if (not measured and self._lacks_majority(report)) or not self._changes(node, "clock", faulty=True):
             return None
         cause = measured or "it cannot confirm that its clock agrees with the others"
-        if event.source and not measured:
-            cause += f" (chrony: {event.source})"
         words = f"{node} fails the clock check, and could not grant locks as the leader: {cause}."
         hint = cmd.CLOCK + " compares the clocks."
         return line_for(report, Tone.BAD, "gate", words, series=f"{node} clock", tentative=True, hint=hint)

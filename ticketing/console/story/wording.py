@@ -11,7 +11,7 @@ from ticketing.admin.keys import with_token_name
 from ticketing.advice import Prose, cmd
 from ticketing.console.story.line import Line, named
 from ticketing.console.text import Tone
-from ticketing.console.words import counted, length_of_time, listed, sentence
+from ticketing.console.words import counted, listed, sentence
 from ticketing.reports import audit
 from ticketing.reports.models import StreamEvent
 
@@ -141,19 +141,3 @@ def audit_sentence(report: Report) -> str:
 def short_paths(text: str) -> str:
     """Name the history's files from the state directory on, because a whole path may not fit a line."""
     return re.sub(r"/\S*/(?=history/)", "", text)
-
-
-def clock_fault(event: StreamEvent) -> str:
-    """Return what a node has measured when its clock check failed, or "" if it has no measurement."""
-    found = [
-        peer
-        for peer in event.clocks
-        if peer.verdict in ("outside", "unclear", "rate") and peer.difference_ms is not None
-    ]
-    if apart := next((peer for peer in found if peer.verdict == "outside"), None):
-        offset_ms = -(apart.difference_ms or 0)
-        side = "ahead of" if offset_ms > 0 else "behind"
-        return f"its clock is {length_of_time(abs(offset_ms))} {side} that of {apart.place}"
-    if any(peer.verdict == "rate" for peer in found):
-        return "its clock runs at another speed than the others"
-    return "the network is too slow to compare the clocks" if found else ""

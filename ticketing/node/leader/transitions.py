@@ -38,7 +38,7 @@ STEP_DOWN_SLICE = 2_000
 """Keys and waiters handled in the iteration that ends a leader's term. The rest follow in slices."""
 
 _UNFIT = {
-    "clock": ("own clock outside: giving the lead away", "has a clock that disagrees with the majority"),
+    "clock": ("own clock outside: giving the lead away", "fails the clock check"),
     "tokens": ("transferring leadership", "has missed a change of tokens"),
     "disk": ("transferring leadership", "cannot write its state directory"),
 }

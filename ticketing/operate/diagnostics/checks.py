@@ -12,10 +12,9 @@ from msgspec.structs import replace
 
 from ticketing.admin import power_cut
 from ticketing.admin.client import Reply, site_of, statuses_of
-from ticketing.admin.clocks import clock_report
 from ticketing.admin.details import DAY_MS, expiry
-from ticketing.admin.down_nodes import absent_nodes, down_addresses, down_nodes, hidden_nodes, hidden_remedy
-from ticketing.admin.errors import DNS_HINT, AdminError
+from ticketing.admin.down_nodes import down_addresses, down_nodes, hidden_nodes, hidden_remedy
+from ticketing.admin.errors import DNS_HINT
 from ticketing.admin.finding import Finding, failed, passed, warned
 from ticketing.admin.health import cluster_health
 from ticketing.admin.names import connect, resolve, run_blocking
@@ -37,20 +36,18 @@ from ticketing.inputs.problems import ConfigError
 from ticketing.inputs.values import parse_token, token_spellings
 from ticketing.operate.diagnostics.port_probe import connection_error, probe
 from ticketing.paths import exists, is_file
-from ticketing.reports.diagnosis import ClusterState, cut_off_nodes
+from ticketing.reports.diagnosis import ClusterState, cut_off_nodes, serving_leader
 from ticketing.reports.remedies import RestoreNode
 from ticketing.server.fingerprints import loaded_secrets
 from ticketing.units import MS
 
-_REPORTED_ELSEWHERE = (
-    "unreachable",
-    "clock_wrong",
-    "certificate_invalid",
-    "certificate_expiring",
-    "reload_failed",
-    "auto_recover_differs",
-    "auto_recover_blocked",
-)
+_NODE_CHECKS = {
+    "certificate_invalid": ("certificates", failed),
+    "certificate_expiring": ("certificates", warned),
+    "reload_failed": ("config", failed),
+}
+"""The check and the verdict under which these findings appear. Scripts rely on both."""
+_IN_RECOVERY = ("auto_recover_differs", "auto_recover_blocked")
 _MOMENTARY = ("lag", "load")
 _PORT_S = 2.0
 _SLOW_LOOKUP_S = 2.0
@@ -236,28 +233,31 @@ def statuses(replies: Sequence[Reply], *, allow_future_domain: bool = False) -> 
     for cause in causes:
         detail = joined("; ", [cause.problem, *(finding.message for finding in consequences)])
         yield failed("nodes", "cluster", detail, cause.remedy)
-    for reply in replies:
-        if reply.status is not None:
-            yield from (each for each in health.details_of(reply.name) if each.code not in _MOMENTARY)
-        elif reply.name in down:
-            detail = joined(
-                "; ", [f"is down ({reply.error})", *(finding.message for finding in consequences)]
-            )
-            # Without a leader, a start may not be enough, and the diagnosis gives the advice.
-            hint: Prose = RestoreNode(site_of(replies), reply.name) if health.served else ""
-            yield failed("nodes", reply.name, detail, hint, predicate=True)
-        elif reply.error is not None:
-            yield _no_response(reply.name, reply.error, replies)
     if health.served:
         yield passed("nodes", "cluster", f"{health.leader} leads domain {health.domain}")
     for finding in health.findings:
-        if finding.code not in _REPORTED_ELSEWHERE and finding not in (*causes, *consequences):
+        if finding.code == "unreachable":
+            yield _no_response(finding.nodes[0], replies, consequences, served=health.served)
+        elif finding.code == "clock_wrong":
+            yield failed("clocks", "leader", finding.problem, finding.remedy)
+        elif finding.code in _NODE_CHECKS:
+            check, verdict = _NODE_CHECKS[finding.code]
+            yield verdict(check, finding.nodes[0], finding.problem, finding.remedy or "see the node's log")
+        elif finding.code not in _IN_RECOVERY and finding not in (*causes, *consequences):
             hint = health.diagnosis.advice if finding.code == "not_serving" else ""
             yield (warned if finding.warning else failed)("nodes", "cluster", finding.message, hint)
-    yield from health.details_of("nodes")
+    for each in health.details:
+        if each.code not in _MOMENTARY and not (each.code == "clocks" and each.subject in down | cut_off):
+            yield replace(each, subject="leader") if each.code == "clocks" else each
 
 
-def _no_response(name: str, error: AdminError, replies: Sequence[Reply]) -> Finding:
+def _no_response(name: str, replies: Sequence[Reply], effects: list[Finding], *, served: bool) -> Finding:
+    error = next(reply.error for reply in replies if reply.name == name and reply.error)
+    if name in down_nodes(replies):
+        detail = joined("; ", [f"is down ({error})", *(finding.message for finding in effects)])
+        # Without a leader, a start may not be enough, and the diagnosis gives the advice.
+        start = RestoreNode(site_of(replies), name) if served else ""
+        return failed("nodes", name, detail, start, predicate=True)
     hint = error.hint
     if not hint and not error.refused and name in hidden_nodes(replies):
         hint = hidden_remedy(name)
@@ -349,13 +349,11 @@ def recovery(replies: Sequence[Reply]) -> Iterator[Finding]:
 
 
 def clocks(replies: Sequence[Reply], now_ms: int) -> Iterator[Finding]:
-    """Check the leader's clock measurements and this machine's clock."""
-    report = clock_report([reply for reply in replies if reply.status], without=absent_nodes(replies))
-    for message in report.faults:
-        yield failed("clocks", "leader", message, "run " + cmd.CLOCK + " and check NTP on that host")
-    if report.gate == "open" and report.delta_ms:
-        yield passed("clocks", "leader", f"a majority agrees to within {report.delta_ms / 2:g} ms")
-    if readings := sorted(node.wall_ms for node in report.nodes if node.wall_ms is not None):
+    """Confirm an open clock gate, and check this machine's clock."""
+    running = statuses_of(replies)
+    if (leader := serving_leader(running)) and leader.clock.gate == "open" and leader.clock.delta_ms:
+        yield passed("clocks", "leader", f"a majority agrees to within {leader.clock.delta_ms / 2:g} ms")
+    if readings := sorted(status.wall_ms for status in running if status.wall_ms is not None):
         offset_s = (now_ms - readings[len(readings) // 2]) / 1000
         hint = "run NTP here too: this clock dates certificates and permits" if abs(offset_s) > 5 else ""
         text = f"is {offset_s:+.1f} s from the nodes"

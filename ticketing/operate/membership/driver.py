@@ -10,6 +10,7 @@ from pathlib import Path
 from ticketing.admin import old_nodes
 from ticketing.admin.client import AdminAccess
 from ticketing.admin.errors import AdminError
+from ticketing.admin.health import cluster_health
 from ticketing.admin.leader import LeaderClient, new_id
 from ticketing.advice import Prose, cmd
 from ticketing.config import replacement
@@ -107,11 +108,12 @@ class Driver:
 
     def run(self) -> Done:
         """Take steps until the goal is reached. Raise `CommandFailed` with a hint if it cannot be."""
-        facts = None
+        facts = first = None
         while True:
             with self._locked(patient=facts is not None):
                 files = read_files(self._cluster)
                 facts = self._observe(files) if facts is None else Facts(files, facts.sighting)
+                first = first or facts
                 while isinstance(step := next_step(self._goal, facts, self._run), Action):
                     self._act(step, facts)
                     files = read_files(self._cluster)
@@ -132,7 +134,17 @@ class Driver:
                 steps.finish()
                 for note in step.notes:
                     say(note)
+                if step.state == "done":
+                    self._warn_of_new_findings(first, facts)
                 return step
+
+    def _warn_of_new_findings(self, first: Facts, last: Facts) -> None:
+        """A finding about a new node always counts, because a resumed command may have seen it from the start."""
+        known = {(each.code, each.nodes) for each in cluster_health(first.sighting.replies).findings}
+        added = {spec.name for change in self._run.closed for spec in change.add}
+        for each in cluster_health(last.sighting.replies).findings:
+            if each.needs_attention and ((each.code, each.nodes) not in known or added & {*each.nodes}):
+                warn(each.problem + "; " + (each.remedy or "check it with " + cmd.STATUS))
 
     @contextlib.contextmanager
     def _locked(self, *, patient: bool) -> Iterator[None]:

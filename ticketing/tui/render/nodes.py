@@ -27,7 +27,6 @@ NODE_COLUMNS = {
 _COLUMNS = tuple(NODE_COLUMNS.values())
 
 _LABEL_WIDTH = 19
-_CLOCK_TONES = {"outside": Tone.BAD, "rate": Tone.BAD, "unclear": Tone.WARN}
 
 
 def node_header(state: DashboardState, width: int) -> Line:
@@ -74,11 +73,12 @@ def _cells(state: DashboardState, cluster: ClusterView, node: NodeView) -> list[
     name = f"{glyphs.gone if node.error else glyphs.alive} {glyphs.safe(node.name)}"
     role = "stopping" if status.stopping else glyphs.safe(status.role)
     troubles = cluster.health.troubles_of(node.name)
-    doubts = {each.code for each in cluster.health.details_of(node.name) if each.needs_attention}
+    doubts = {
+        each.code for each in (*troubles, *cluster.health.details_of(node.name)) if each.needs_attention
+    }
     days = certificate_days(status)
-    expiry = (
-        Cell(UNKNOWN, Tone.DIM) if days is None else Cell(f"{days:.0f}d", _warn_if("certificates" in doubts))
-    )
+    expiring = _warn_if("certificate_expiring" in doubts)
+    expiry = Cell(UNKNOWN, Tone.DIM) if days is None else Cell(f"{days:.0f}d", expiring)
     return [
         Cell(name, Tone.BAD if node.error else Tone.WARN if troubles else Tone.NAME if leads else Tone.PLAIN),
         Cell(role, Tone.GOOD if leads and role == "leader" else _warn_if(role != "follower")),
@@ -86,7 +86,7 @@ def _cells(state: DashboardState, cluster: ClusterView, node: NodeView) -> list[
         Cell(count(lag), _warn_if("lag" in doubts)),
         Cell(
             difference(clock.difference_ms, clock.error_ms, glyphs),
-            _CLOCK_TONES.get(clock.verdict or "", Tone.PLAIN),
+            Tone.BAD if clock.wrong else _warn_if(clock.doubtful),
         ),
         Cell(count(status.sessions.open)),
         Cell(percent(process.loop_busy), _warn_if("load" in doubts)),

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ticketing.admin.client import any_expired
-from ticketing.admin.finding import CLOCK_CODES
 from ticketing.advice import Prose, render
 from ticketing.console.numbers import count, duration, rate, sparkline, utc
 from ticketing.console.text import Cell, Glyphs, Line, Tone, wrap
@@ -62,8 +61,7 @@ def health_line(state: DashboardState) -> Line:
 
 
 def _clocks(cluster: ClusterView) -> Cell:
-    causes = {cause.code for cause in cluster.leader.raft.redundancy_limit.causes}
-    if cluster.health.having(*CLOCK_CODES) or causes & {"clock", "time_source"}:
+    if cluster.health.clock_troubles:
         return Cell("clock fault", Tone.WARN)
     return (
         Cell("clocks OK", Tone.GOOD)
