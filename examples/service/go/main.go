@@ -114,7 +114,9 @@ func sell(request context.Context, broker *ticketing.Broker, seat string) (token
 	select {
 	case <-ticket.Context().Done(): // The broker could not extend the lease.
 		return 0, ticket.Err()
-	case <-time.After(payment): // Take the payment with ticket.Context(), and store the sale with the fencing token.
+	case <-time.After(payment):
+		// This stands for the sale. A real one stores its fencing token before it reads the seat, and writes only while
+		// that token is still the highest, as fencing.Transaction does. A payment needs an idempotency key instead.
 	}
 	fmt.Println("sold seat", seat)
 	return ticket.Token(), nil
@@ -123,7 +125,11 @@ func sell(request context.Context, broker *ticketing.Broker, seat string) (token
 func keepReport(broker *ticketing.Broker) error {
 	err := broker.Lead(context.Background(), "report", func(ctx context.Context, ticket *ticketing.Ticket) error {
 		fmt.Println("leading with token", ticket.Token())
+		defer fmt.Println("stopped leading")
 		<-ctx.Done() // Do the leader's work until here.
+		if err := ticket.Err(); err != nil {
+			return err // The lease is lost, so a successor may have a newer report.
+		}
 		// A drain keeps the key held until this function returns. The save must not use ctx, which has ended.
 		return saveReport(ticket.Token())
 	}, lease)
@@ -133,7 +139,8 @@ func keepReport(broker *ticketing.Broker) error {
 	return err
 }
 
-// saveReport stands for an upload. It also runs after a lost lease, so a real store must check the fencing token.
+// saveReport stands for an upload. A real store records the election's fencing token before the leader reads, and
+// accepts a write only while that token is still the highest.
 func saveReport(token uint64) error {
 	time.Sleep(time.Second)
 	file, err := os.OpenFile(reportFile, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
@@ -141,8 +148,5 @@ func saveReport(token uint64) error {
 		return err
 	}
 	_, err = fmt.Fprintln(file, "report by token", token)
-	if err = errors.Join(err, file.Close()); err == nil {
-		fmt.Println("stopped leading")
-	}
-	return err
+	return errors.Join(err, file.Close())
 }

@@ -7,10 +7,10 @@ import shutil
 import psycopg
 import pytest
 
+from tests.fencing.samples.check import DECLINED, FAILED, WROTE, check, freeze_before
 from tests.libraries.go.toolchain import PROJECT, run_with_go
 from tests.project.examples.service import SERVICES, ServiceChecks, assert_quoted
 from tests.support import runbook
-from tests.support.fenced_writes import marks
 from tests.support.new_user import code_blocks
 from tests.support.packages import dist, run, run_on_a_cluster
 from tests.support.postgres import (
@@ -18,6 +18,7 @@ from tests.support.postgres import (
     postgres,  # noqa: F401 (a fixture)
 )
 from ticketing.fencing import create_marks
+from ticketing.testing import TemporaryNode
 
 pytestmark = pytest.mark.slow
 
@@ -35,6 +36,8 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"log"
+	"net/http"
 	"os"
 	"time"
 
@@ -59,27 +62,51 @@ func must[T any](value T, err error) T {
 
 func main() {
 	ctx, broker := context.Background(), must(connectWithTelemetry())
+	defer broker.Close()
 	must(0, broker.WaitReady(ctx))
+	switch os.Args[1] {
+	case "book":
+		fmt.Println(book(ctx, broker, must(sql.Open("pgx", os.Args[2])), os.Args[3]))
+	case "lead":
+		leadOneTerm(ctx, broker, must(gorm.Open(postgres.Open(os.Args[2]))), os.Args[3])
+	default:
+		others(ctx, broker)
+	}
+}
+
+// The long lease keeps a frozen program from noticing its loss, so only the database can stop its save.
+func leadOneTerm(ctx context.Context, broker *ticketing.Broker, db *gorm.DB, name string) {
+	broker.Lead(ctx, "books", func(term context.Context, ticket *ticketing.Ticket) error {
+		err := keepLedger(term, ticket, db, func(term context.Context, state string) string {
+			var mark uint64
+			if db.Raw("SELECT token AS working FROM ticketing_marks").Scan(&mark); mark < ticket.Token() {
+				panic("the load did not shut out the predecessor")
+			}
+			go broker.Drain(ctx)
+			<-term.Done()
+			return state + " " + name
+		})
+		fmt.Println(err == nil)
+		return err
+	}, ticketing.Lease(250*time.Second))
+}
+
+func others(ctx context.Context, broker *ticketing.Broker) {
 	must(0, export(ctx, broker, context.Context.Err))
 	fmt.Println(report(ctx, broker))
 	held := must(broker.Lock(ctx, "report"))
 	fmt.Println(report(ctx, broker))
-	must(0, bookWithGORM(ctx, held, must(gorm.Open(postgres.Open(os.Args[1])))))
 	must(0, held.Release(ctx))
 	fmt.Println(report(ctx, must(ticketing.New(ticketing.Config{Addrs: []string{"127.0.0.1:1"}}))))
 	leader := must(broker.Lock(ctx, "scheduler", ticketing.Note("10.0.3.7:8080")))
 	fmt.Println(must(findLeader(ctx, broker)))
-	must(0, book(ctx, broker, must(sql.Open("pgx", os.Args[1]))))
+	must(0, errors.Join(backUp(ctx, broker, "Acme Ltd"), backUp(ctx, broker, "Acme Ltd")))
 	scheduler, ran := must(newScheduler(must(connectWithTelemetry()))), make(chan string)
 	task := gocron.NewTask(func() { ran <- "the job ran" })
 	must(scheduler.NewJob(gocron.OneTimeJob(gocron.OneTimeJobStartImmediately()), task))
 	scheduler.Start()
 	fmt.Println(<-ran)
 	must(0, leader.Release(ctx))
-	leaving := must(ticketing.FromConfig(""))
-	work := func(term context.Context, _ *ticketing.Ticket) error { return errors.Join(leaving.Drain(ctx), term.Err()) }
-	save := func(context.Context, *ticketing.Ticket) error { _, err := fmt.Println("saved"); return err }
-	must(0, errors.Unwrap(leadAndSave(leaving, broker, work, save)))
 }
 
 var _ = connect // Its addresses are only examples, so it is compiled but not run.
@@ -93,11 +120,15 @@ def module(tmp_path_factory):
     return folder
 
 
-def build_and_run(module, source, *arguments):
+def build(module, source, name):
     (module / "main.go").write_text(source)
     # With -race, the build reuses the packages that `make test-go` has compiled.
-    run_with_go(["sh", "-ec", "go mod tidy; go build -race"], module)
-    return run_on_a_cluster(module / "shop", *arguments, cwd=module)
+    run_with_go(["sh", "-ec", f"go mod tidy; go build -race -o {name}"], module)
+    return module / name
+
+
+def build_and_run(module, source):
+    return run_on_a_cluster(build(module, source, "shop"), cwd=module)
 
 
 @pytest.mark.package
@@ -131,28 +162,60 @@ def test_the_guide_quotes_the_service():
     assert_quoted("clients/go/README.md", SERVICES / "go/main.go")
 
 
-def test_the_other_examples_work(module, postgres):  # noqa: F811
+@pytest.fixture(scope="module")
+def examples(module):
     pinned = re.findall(
         r"(\S+/pgx/v5|gorm\.io/\S+) (\S+)", (PROJECT / "tests/libraries/go/holder/go.mod").read_text()
     )
     install = "".join(blocks("sh")[1:]) + "go get " + " ".join(map("@".join, pinned))
     run_with_go(["sh", "-ec", install], module)
-    url = f"host={postgres.folder} dbname={postgres.new_database()} user={USER}"
-    with psycopg.connect(url, autocommit=True) as db:
+    return build(module, "\n".join([HEADER, *blocks("go")[1:-1]]), "examples")
+
+
+def test_the_other_examples_work(examples, module):
+    output = run_on_a_cluster(examples, "others", cwd=module)
+    assert output == f"writing the report\n200\n423\n503\n10.0.3.7:8080\n{blocks('text')[1]}the job ran\n"
+
+
+@pytest.fixture
+def db(postgres):  # noqa: F811
+    with psycopg.connect(
+        host=str(postgres.folder), dbname=postgres.new_database(), user=USER, autocommit=True
+    ) as db:
         create_marks(db)
-        db.execute("CREATE TABLE seats AS SELECT generate_series(17, 18) AS id, '' AS owner")
-        output = build_and_run(module, "\n".join([HEADER, *blocks("go")[1:-1]]), url)
-        assert output.splitlines() == [
-            "writing the report",
-            "200",
-            "423",
-            "503",
-            "10.0.3.7:8080",
-            "the job ran",
-            "saved",
-        ]
-        assert db.execute("SELECT owner FROM seats ORDER BY id").fetchall() == [("alice",), ("bob",)]
-        assert marks(db).keys() == {"seat/17", "report"}
+        db.execute("CREATE TABLE seats AS SELECT 17 AS id, NULL AS owner")
+        db.execute("CREATE TABLE ledger AS SELECT '' AS state")
+        yield db
+
+
+@pytest.fixture
+def freeze(examples, db, postgres):  # noqa: F811
+    """A function that runs a sample for two holders, and freezes the first before a statement."""
+    answers = {"201": WROTE, "409": DECLINED, "503": FAILED, "true": WROTE, "false": FAILED}
+
+    def freeze(sample, key, statement):
+        def holder(name, port):
+            url = f"postgresql://{USER}@127.0.0.1:{port}/{db.info.dbname}?sslmode=disable"
+            env = {"TICKETING_CONFIG": str(node.config), "GORACE": "atexit_sleep_ms=0"}
+            return answers[run(examples, sample, url, name, env=env).split()[-1]]
+
+        return freeze_before(
+            statement, holder, socket=postgres.folder / ".s.PGSQL.5432", expire=lambda: node.expire(key)
+        )
+
+    with TemporaryNode() as node:
+        yield freeze
+
+
+def test_a_frozen_buyer_sells_no_seat_twice(freeze, db):
+    anna, ben = freeze("book", "seat/17", b"UPDATE seats")
+    check(anna, ben, db.execute("SELECT owner FROM seats").fetchone(), places=1)
+
+
+@pytest.mark.parametrize("statement", [b"AS working", b"UPDATE ledger"])
+def test_a_deposed_program_saves_nothing(freeze, db, statement):
+    anna, ben = freeze("lead", "books", statement)
+    check(anna, ben, db.execute("SELECT state FROM ledger").fetchone()[0].split())
 
 
 def test_the_sample_for_redsync_prints_what_the_page_says(module):

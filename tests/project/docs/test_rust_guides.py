@@ -67,13 +67,24 @@ def run_example(shop):
 def test_the_crate_takes_a_lock_without_its_optional_dependencies(shop):
     (program,) = runbook.examples(GUIDE, "Take your first lock", "rust,no_run")
     (errors,) = runbook.examples(GUIDE, "Handle errors", "rust,no_run")
-    reserve = "assert_eq!(errors::reserve_seat(&broker).await, 200); broker.close()"
-    (shop / "src/main.rs").write_text(program.replace("broker.close()", reserve) + "mod errors;")
-    (shop / "src/errors.rs").write_text(errors.replace("async fn", "pub async fn"))
+    (job,), (printed,) = (
+        runbook.examples(GUIDE, "Run a scheduled job once", kind) for kind in ("rust,no_run", "text")
+    )
+    calls = (
+        "assert_eq!(errors::reserve_seat(&broker).await, 200);"
+        + 'job::back_up(&broker, "Acme Ltd").await?;' * 2
+    )
+    (shop / "src/main.rs").write_text(
+        program.replace("broker.close()", calls + "broker.close()") + "mod errors; mod job;"
+    )
+    for name, source in (("errors", errors), ("job", job)):
+        (shop / f"src/{name}.rs").write_text(source.replace("async fn", "pub async fn"))
     with registries():
         run("cargo", "build", "--target-dir", TARGET, cwd=shop)
         assert not re.search("opentelemetry|serde_json", run("cargo", "tree", "--edges", "normal", cwd=shop))
-    assert re.fullmatch(r"fencing token \d+\n", run_on_a_cluster(TARGET / "debug/shop", cwd=shop))
+    assert re.fullmatch(
+        r"fencing token \d+\n" + re.escape(printed), run_on_a_cluster(TARGET / "debug/shop", cwd=shop)
+    )
 
 
 def test_the_helper_starts_its_own_nodes_and_leaves_nothing(run_example, tmp_path):

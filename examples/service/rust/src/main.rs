@@ -44,7 +44,9 @@ impl BoxOffice {
     async fn pay(self, seat: String, ticket: Ticket) -> Result<String, StatusCode> {
         println!("selling seat {seat} with token {}", ticket.token());
         tokio::select! {
-            () = sleep(self.payment) => {} // Stands for the payment, and for a write that checks the token.
+            // This stands for the sale. A real one stores its fencing token before it reads the seat, and writes only
+            // while that token is still the highest. A payment needs an idempotency key instead.
+            () = sleep(self.payment) => {}
             _ = ticket.wait_lost() => return Err(StatusCode::SERVICE_UNAVAILABLE),
         }
         println!("sold seat {seat}");
@@ -64,13 +66,17 @@ impl BoxOffice {
         println!("leading with token {}", term.token());
         term.stopped().await;
         // A drain keeps the key until this function returns, so the next leader finds the report.
-        save_report(&self.report_file, term.token()).await?;
+        // After a lost lease, that leader may already have a newer one.
+        if !term.lost() {
+            save_report(&self.report_file, term.token()).await?;
+        }
         println!("stopped leading");
         Ok(())
     }
 }
 
-/// Stands for an upload. A real store would check the token, because the lease may have been lost.
+/// Stands for an upload. A real store records the election's fencing token before the leader reads, and accepts a write
+/// only while that token is still the highest.
 async fn save_report(path: &str, token: u64) -> Result<(), String> {
     sleep(Duration::from_secs(1)).await;
     let file = OpenOptions::new().create(true).append(true).open(path);
