@@ -5,6 +5,7 @@ import json
 import pickle
 
 import pytest
+from celery import Celery
 
 import ticketing
 import ticketing.fencing
@@ -72,7 +73,7 @@ def error_classes():
     return sorted({each for each in found if each.__name__ != "_FixedKindError"}, key=str)
 
 
-def example_of(kind):
+def example_of(kind, unavailable=True):
     advice = "run " + cmd.STATUS
     if issubclass(kind, ticketing.fencing.StaleTokenError):
         return kind("key", 1, 2)
@@ -80,7 +81,7 @@ def example_of(kind):
         return kind("too long", "lease", 600, "1 to 250")
     if not issubclass(kind, TicketError):
         return kind("failed")
-    error = kind("io", advice, unavailable=True)
+    error = kind("io", advice, unavailable=unavailable)
     assert prose_of(error) is advice
     if isinstance(error, ticketing.LockTimeout):
         error.state = ticketing.KeyState("key", (), 0, 1, "other", 7)
@@ -96,3 +97,36 @@ def test_error_survives_json_pickle_and_copy(kind):
     error.add_note("while selling")
     for twin in (pickle.loads(pickle.dumps(error)), copy.copy(error), copy.deepcopy(error)):
         assert described(twin) == described(error)
+
+
+def through_celery(error, serializer):
+    """Return the error that a caller reads from the result backend, after a task has raised `error`."""
+    app = Celery(set_as_current=False, backend="cache+memory://")
+    app.conf.update(task_store_eager_result=True, result_serializer=serializer, accept_content=[serializer])
+
+    @app.task(shared=False)
+    def fail():
+        raise error
+
+    return app.AsyncResult(fail.apply().id).result
+
+
+@pytest.mark.parametrize("unavailable", [False, True])
+@pytest.mark.parametrize("kind", error_classes())
+def test_error_keeps_its_kind_and_mark_in_a_celery_result(kind, unavailable):
+    def described(error):
+        return (
+            type(error),
+            str(error),
+            [getattr(error, name, None) for name in ("kind", "unavailable", "args")],
+        )
+
+    error = example_of(kind, unavailable)
+    for serializer in ("json", "pickle"):
+        assert described(through_celery(error, serializer)) == described(error)
+
+
+@pytest.mark.parametrize("serializer", ["json", "pickle"])
+def test_refused_value_that_cannot_be_stored_is_described(serializer):
+    twin = through_celery(InvalidInputError("refused", "key", lambda: 1, "text"), serializer)
+    assert (type(twin), twin.field, "lambda" in twin.value) == (InvalidInputError, "key", True)

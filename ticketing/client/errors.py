@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import pickle
 from enum import StrEnum
+from typing import Any
 
 from ticketing.advice import Phrase, Prose, attach, cmd
 from ticketing.client.key_state import KeyState
@@ -58,11 +60,21 @@ _HTTP_STATUS = {
 """Every other kind, and every outage, is 503. All libraries test against tests/conformance/vectors/http_status.json."""
 
 
+_TAGS = {True: " [unavailable=True]", False: " [unavailable=False]"}
+"""Celery stores only an error's class and `args`, so a mark that differs from the class's follows the message there.
+
+A third argument or a subclass would break programs that unpack `args`, and older clients that read the result.
+"""
+
+
 class TicketError(Exception):
     """Base class of all client errors. Programs should check the class or `kind`, not the message.
 
     To raise one in a test, pass a message, as in `LockTimeout("held")` or
     `TicketError("io", "no response", unavailable=True)`.
+
+    Pickle keeps all of an error. Celery's JSON results, and `type(error)(*error.args)`, keep its class, message, `kind`
+    and `unavailable`.
 
     Attributes:
         kind (TicketErrorKind): The category. `protocol` and `io` have no class of their own.
@@ -80,8 +92,13 @@ class TicketError(Exception):
         """`unavailable` defaults to the value of the class."""
         if isinstance(message, Phrase):
             message = attach(self, message)  # The lock commands point its advice at their cluster.
-        # Pickle rebuilds an exception from `args`.
-        super().__init__(kind, message)
+        stored, usual = message, bool(type(self).unavailable)
+        if type(message) is str:  # Programs may pass any object.
+            if unavailable is None and message.endswith(_TAGS[not usual]):
+                message, unavailable = message.removesuffix(_TAGS[not usual]), not usual
+            elif unavailable is not None and bool(unavailable) != usual:
+                stored = message + _TAGS[not usual]
+        super().__init__(kind, stored)
         self.kind = kind if type(kind) is TicketErrorKind else TicketErrorKind(kind)
         self.message = message
         if unavailable is not None:
@@ -234,6 +251,15 @@ class InvalidInputError(TicketError, ValueError):
         self.range = allowed
         """A description of the allowed values."""
         self.args = (message, field, value, allowed)  # for pickle
+
+    def __reduce__(self) -> str | tuple[Any, ...]:
+        """Describe a value that cannot be pickled, such as a lambda. Celery would otherwise replace the error."""
+        try:
+            pickle.dumps(self.value)
+        except Exception:
+            shown = repr(self.value)
+            return type(self), (self.message, self.field, shown, self.range), vars(self) | {"value": shown}
+        return super().__reduce__()
 
 
 class IndeterminateCancelledError(TicketError, asyncio.CancelledError):
