@@ -72,8 +72,9 @@ class Lock:
         `InvalidInputError`. If the client finds no task to cancel when the lease is lost, it logs an error.
 
     Signals:
-        A signal handler may raise at any point, as Ctrl-C and Celery's soft time limit do. The exception reaches the
-        application, and a `with` statement or a decorated call releases the key. Python sets two limits:
+        A signal handler may raise at any point, as Ctrl-C and Celery's soft time limit do. So may another thread, as
+        Dramatiq's time limit does. The exception ends a wait within 0.5 s and reaches the application, and a `with`
+        statement or a decorated call releases the key. Python sets two limits:
 
         - `ExitStack` and hand-written calls of `__exit__` can be interrupted before they reach the lock, which then
           stays held. Use a `with` statement in code that runs under a time limit.

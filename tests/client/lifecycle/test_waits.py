@@ -6,13 +6,17 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from unittest import mock
 
 import pytest
+from dramatiq.middleware import TimeLimitExceeded
+from dramatiq.threading import raise_thread_exception
 
+from ticketing import TicketBroker
 from ticketing.client.system import threads
-from ticketing.client.system.threads import new_event, new_signal
+from ticketing.client.system.threads import new_event
 
 
 class HeldLock:
@@ -83,19 +87,24 @@ def test_an_event_with_other_internals_is_left_alone():
         assert type(new_event()) is object
 
 
-def test_other_threads_sleep_without_waking(monkeypatch):
+def test_other_threads_wait_for_the_stop_event_without_waking(monkeypatch):
     monkeypatch.setattr(threads, "_acquire_in_slices", sliced := mock.Mock())
-    results = []
-
-    def wait_twice():
-        wait, notify = new_signal()
-        notify()
-        results.extend([wait(), new_event().wait(0.6)])
-
-    (thread := threading.Thread(target=wait_twice)).start()
-    thread.join()
-    assert results == [True, False]
+    with ThreadPoolExecutor() as pool:
+        assert not pool.submit(new_event().wait, 0.6).result()
     sliced.assert_not_called()
+
+
+def test_time_limit_ends_a_wait_on_a_worker_thread(threaded, new_lock):
+    def wait():
+        with new_lock(broker, "key", wait=None):
+            pytest.fail("it got the key")
+
+    with ThreadPoolExecutor(1) as pool, TicketBroker([threaded.address]) as broker, broker.lock("key"):
+        worker, waiting = pool.submit(threading.get_ident).result(), pool.submit(wait)
+        threaded.wait_until(lambda: threaded.locks.waiting(b"key"))
+        raise_thread_exception(worker, TimeLimitExceeded)
+        assert isinstance(waiting.exception(20), TimeLimitExceeded)
+        threaded.wait_until(lambda: not threaded.locks.waiting(b"key"))
 
 
 PATCHES = {

@@ -24,9 +24,10 @@ from typing import Any
 _RELAYED_MAX = 100_000
 """Log records and events beyond this backlog are dropped. Wake-ups never are."""
 _SLICE_S = 0.5
-"""The main thread waits no longer than this at a time, so that Python can run signal handlers.
+"""A thread waits no longer than this at a time, so that Python can deliver a time limit.
 
-A signal that arrives just as a wait begins, or that another thread receives, does not interrupt that wait.
+A signal that arrives just as a wait begins, or that another thread receives, does not interrupt that wait. Neither
+does an exception that one thread raises in another, as Dramatiq does.
 """
 
 
@@ -170,7 +171,7 @@ def new_signal() -> tuple[Callable[[], object], Callable[[], object]]:
         return queue.get, partial(_relay.call, partial(queue.put, None))
     lock = native_lock()
     lock.acquire()
-    return partial(_acquire_in_slices, lock) if _runs_signal_handlers() else lock.acquire, lock.release
+    return partial(_acquire_in_slices, lock), lock.release
 
 
 def _runs_signal_handlers() -> bool:
