@@ -419,7 +419,10 @@ class Ticket:
         statement.watch = None
         if self._lease.lost_while_held:
             self._runtime.settings.logger.warning(
-                "the lease of '%s' (token %d) was lost inside its block", escaped(self._lease.key), self.token
+                "the lease of '%s' (token %d) was lost inside its block%s",
+                escaped(self._lease.key),
+                self.token,
+                self._runtime.extender.explain_loss(self._lease),
             )
 
     # Python discards an exception that a signal handler raises inside a finalizer. So a released ticket, which is

@@ -14,15 +14,22 @@ import sys
 import threading
 import warnings
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from unittest import mock
 
 import pytest
 
 from tests.client.lifecycle.direct_steps import lent
+from tests.support.client_steps import dispatcher_of
+from tests.support.fake_server import run_pending
 from tests.support.interrupts import Interrupted, Interrupter, arrives
+from tests.support.lock_table import FakeLockTable
 from ticketing import AccessDenied, Counters, TicketBroker
 from ticketing.client.net import direct
 from ticketing.client.net.socket_transport import _close_with
 from ticketing.client.system.futures import post
+from ticketing.protocol import frames
 
 
 @pytest.fixture(autouse=True)
@@ -238,3 +245,43 @@ def test_limited_call_leaves_no_count(threaded, new_lock):
                 break
         with ThreadPoolExecutor(1) as pool:
             pool.submit(block, lock, []).result(30)  # would hang if this thread had kept the counts' lock
+
+
+@pytest.mark.parametrize("count", [1, 2], ids=["written at once", "batch"])
+async def test_interrupted_write_still_sends_every_release(new_server, new_broker, clock, count):
+    server = await new_server()
+    locks, broker = FakeLockTable(server), new_broker(server)
+    for point in itertools.count():
+        tickets = [await broker.lock(f"{point}/{each}").acquire() for each in range(count)]
+        session, interrupter = (
+            dispatcher_of(broker).pool.leader_session,
+            Interrupter(point, KeyboardInterrupt()),
+        )
+        session._alone = count == 1
+        with (
+            mock.patch.object(session, "_write", partial(interrupter.run, session._write)),
+            suppress(KeyboardInterrupt),
+        ):
+            for ticket in tickets:
+                ticket.close()
+            session.flush()
+        await run_pending()
+        session._check_deadlines(clock.now_ns())
+        assert await broker.settled(1), interrupter.raised_in
+        assert not any(locks.holder(ticket.key.encode()) for ticket in tickets)
+        if interrupter.raised_in is None:
+            break
+    assert point > 5
+
+
+async def test_ctrl_c_in_a_sent_acquire_does_not_become_a_cancellation(new_server, new_broker):
+    server = await new_server()
+    broker = new_broker(server)
+    assert await broker.wait_ready(5)
+    call = broker.acquire("key", 5, 30, 0)
+    call.send(None)
+    await server.next(frames.Q)
+    with pytest.raises((KeyboardInterrupt, asyncio.CancelledError)) as caught:
+        call.throw(KeyboardInterrupt)
+    assert caught.type is KeyboardInterrupt
+    (await server.next(frames.CANCEL)).released()

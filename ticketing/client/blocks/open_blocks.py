@@ -69,7 +69,7 @@ def report_loss(ticket: Ticket, error: BaseException | None) -> None:
     text = (
         f"the lease of {ticket.key!r} (token {ticket.token}) was lost inside the block, so another "
         "client may have held the lock; check any writes that were not fenced"
-    )
+    ) + ticket._runtime.extender.explain_loss(ticket._lease)
     if error is None:
         raise LeaseLost(text)
     error.add_note(text)

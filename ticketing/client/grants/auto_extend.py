@@ -15,12 +15,17 @@ from ticketing.client.net.requests import UNANSWERED, UNCONFIRMED, Extension
 from ticketing.client.net.retries import RETRY_NS
 from ticketing.client.net.timer import DeadlineTimer
 from ticketing.client.system.futures import post
+from ticketing.protocol.fields import escaped
 from ticketing.protocol.frames import DENIED
 from ticketing.units import MS, NEVER_NS, RATE_PER_MILLE, SECOND
 
 PAUSE_MIN_NS = 100 * MS
 _SCAN_NS = 20_000
 """Minimum pause between scans, per lease."""
+_FOCUS_LEASES_MAX = 256
+"""With more leases, extending them early could itself stall the loop."""
+_STALLS_AHEAD = 8
+"""After a stall, an extension starts early enough for this many more."""
 
 
 def extend_at_ns(end_ns: int, lease_s: int) -> int:
@@ -34,13 +39,13 @@ def pause_ns(lease_s: int) -> int:
 
 
 class AutoExtender:
-    """Extends a set of leases through one dispatcher. Any thread may call `add` and `discard`."""
+    """Extends a set of leases through one dispatcher. Any thread may call `add`, `discard` and `explain_loss`."""
 
     def __init__(self, dispatcher: Dispatcher) -> None:
         self.leases: dict[LeaseState, None] = {}
         self._dispatcher = dispatcher
         self._in_flight: dict[LeaseState, Extension] = {}
-        self._timer = DeadlineTimer(dispatcher.loop, dispatcher.clock, self._scan)
+        self._timer = DeadlineTimer(dispatcher.loop, dispatcher.clock, self._scan_when_due)
 
     def add(self, lease: LeaseState, now: int) -> None:
         """Start extending a lease."""
@@ -49,6 +54,7 @@ class AutoExtender:
         twelfth_ns = lease.lease_s * (SECOND // 12)
         pause_ends_ns, due_ns = now + twelfth_ns, lease.end_ns - 8 * twelfth_ns
         if pause_ends_ns < self._timer.at_ns or due_ns < self._timer.at_ns:
+            self._dispatcher.stalls.expect_wake_up()
             post(self._dispatcher.loop, self._timer.wake_by, min(pause_ends_ns, due_ns))
 
     def discard(self, lease: LeaseState) -> None:
@@ -57,28 +63,86 @@ class AutoExtender:
         if self._in_flight and (request := self._in_flight.get(lease)):
             post(self._dispatcher.loop, self._dispatcher.retries.finish, request, UNANSWERED)
 
-    def _scan(self, now: int) -> None:
+    def explain_loss(self, lease: LeaseState) -> str:
+        """If stalls of this loop made a lease expire, return the cause and the cure as a suffix for a message."""
+        ended_s = (lease.end_ns - self._dispatcher.clock()) / SECOND
+        if not lease.stalled_s and ended_s <= 0 and lease.extend_until_ns >= lease.end_ns:
+            stalled_s = self._dispatcher.stalls.within(ended_s - lease.lease_s, ended_s)
+            lease.stalled_s = stalled_s if stalled_s >= lease.lease_s / 2 else 0
+        if not lease.stalled_s:
+            return ""
+        return (
+            f"; the thread that extends it could not run for {lease.stalled_s:.1f} s of its {lease.lease_s} s, because "
+            "C calls kept the GIL or the process was paused; move such calls to a subprocess, or use a longer `lease`"
+        )
+
+    def urgent_socket(self) -> int | None:
+        """Return the leader's descriptor if leases depend on it, and no request depends on another session."""
+        dispatcher = self._dispatcher
+        leader = dispatcher.pool.leader_session
+        if leader is None or not 0 < len(self.leases) <= _FOCUS_LEASES_MAX:
+            return None
+        others = [
+            each for each in (*dispatcher.pool.sessions, *dispatcher.other_sessions) if each is not leader
+        ]
+        return (
+            leader.descriptor()
+            if all(each.is_idle and not each.inspections.open for each in others)
+            else None
+        )
+
+    def hurry(self) -> None:
+        """Extend early in this iteration of the loop, because more stalls may follow."""
+        self._dispatcher.loop.call_soon(self._extend_early)
+
+    def _extend_early(self) -> None:
+        dispatcher = self._dispatcher
+        now, leader = dispatcher.clock(), dispatcher.pool.leader_session
+        self._scan(now, round(_STALLS_AHEAD * dispatcher.stalls.latest_s * SECOND))
+        if leader is not None:
+            leader.flush()
+            # The write may have stalled before its bytes left, and the node's time to answer starts only then.
+            written_ns = dispatcher.clock()
+            for request in self._in_flight.values():
+                if request.attempts and request.sent_ns >= now:
+                    request.response_due_ns += written_ns - request.sent_ns
+
+    def _scan_when_due(self, now: int) -> None:
+        if self._dispatcher.stalls.is_focused():
+            self._timer.wake_by(now + PAUSE_MIN_NS)  # `hurry` scans meanwhile
+        else:
+            self._scan(now)
+
+    def _scan(self, now: int, early_ns: int = 0) -> None:
         if self._dispatcher.retries.stopped:
             return
         earliest = NEVER_NS
         for lease in list(self.leases):
             if lease.release_started or lease.detached or lease.is_lost(now) or now >= lease.extend_until_ns:
                 self.leases.pop(lease, None)
+                self._warn_of_stalls(lease)
                 continue
-            check_ns = _next_check_ns(lease, now)
+            check_ns = _next_check_ns(lease, now, early_ns)
             if check_ns <= now:
                 self._extend(lease, now)
                 check_ns = now + pause_ns(lease.lease_s)
             earliest = min(earliest, check_ns)
         self._timer.wake_by(max(earliest, now + min(_SCAN_NS * len(self.leases), PAUSE_MIN_NS)))
 
+    def _warn_of_stalls(self, lease: LeaseState) -> None:
+        if not (lease.stalled_s or lease.release_started or lease.detached) and (
+            cause := self.explain_loss(lease)
+        ):
+            self._dispatcher.settings.logger.warning(
+                "the lease of '%s' has expired%s", escaped(lease.key), cause
+            )
+
     def _extend(self, lease: LeaseState, now: int) -> None:
         if lease in self._in_flight:
             return
         # A response after the lease's end would be useless, so retries stop there.
-        request = self._in_flight[lease] = lease.new_extension(
-            lease.lease_s, min(now + RETRY_NS, lease.end_ns)
-        )
+        until_ns = lease.end_ns if self._dispatcher.stalls.is_recent() else min(now + RETRY_NS, lease.end_ns)
+        request = self._in_flight[lease] = lease.new_extension(lease.lease_s, until_ns)
         request.wait(self._dispatcher.loop).add_done_callback(partial(self._finished, lease))
         if not self._dispatcher.retries.add(request):
             request.resolve(UNANSWERED)
@@ -96,10 +160,16 @@ class AutoExtender:
         denied = request.outcome == DENIED
         lease.next_extension_ns = NEVER_NS if denied else dispatcher.clock() + pause_ns(lease.lease_s)
         dispatcher.settings.logger.warning(
-            "%s (%.1f s are left)", str(dispatcher.retries.failure(request)), lease.remaining_s()
+            "%s (%.1f s are left)%s",
+            str(dispatcher.retries.failure(request)),
+            lease.remaining_s(),
+            dispatcher.stalls.describe(),
         )
 
 
-def _next_check_ns(lease: LeaseState, now: int) -> int:
-    due_ns = max(extend_at_ns(lease.end_ns, lease.lease_s), lease.next_extension_ns)
+def _next_check_ns(lease: LeaseState, now: int, early_ns: int) -> int:
+    early_ns = min(
+        early_ns, lease.lease_s * SECOND // 4
+    )  # A twelfth of the lease still separates two extensions.
+    due_ns = max(extend_at_ns(lease.end_ns, lease.lease_s) - early_ns, lease.next_extension_ns)
     return min(due_ns, now + pause_ns(lease.lease_s))

@@ -71,6 +71,7 @@ class LeaseState:
         "released",
         "shared",
         "slot",
+        "stalled_s",
         "ticket",
         "token",
     )
@@ -125,6 +126,8 @@ class LeaseState:
         """The server's response to the release: whether the token still held the key."""
         self.lost_while_held = False
         """Set on release: the application may have worked without the lock."""
+        self.stalled_s = 0.0
+        """If stalls of the background thread explain the expiry: how much of the last lease they took."""
         self._settings = settings
         self._domains = domains
         self.granted_ns = granted_ns

@@ -19,8 +19,9 @@ from ticketing.client.net.reasons import (
     LookupPending,
 )
 from ticketing.client.net.resolver import ResolveError, Resolver, SocketAddress
-from ticketing.client.net.session import STEP_NS, Session
+from ticketing.client.net.session import POSTPONED_NS, STEP_NS, Session
 from ticketing.client.options.settings import Settings
+from ticketing.client.system.stalls import stalls_of
 from ticketing.client.system.threads import disconnect_descriptor
 from ticketing.protocol.fields import split_address
 from ticketing.protocol.frames import AUTH_FAILED
@@ -86,6 +87,7 @@ class Connection:
         self.resolver = Resolver(*split_address(address), settings.clock)
         self._loop = loop
         self._settings = settings
+        self._stalls = stalls_of(loop)
         self._new_session = new_session
         self._on_down = on_down
         self._error: CloseReason | None = None
@@ -146,6 +148,12 @@ class Connection:
         name = f"ticketing {self.address}"
         self._pending = Context().run(self._loop.create_task, self._open_session(), name=name)
         self._pending.add_done_callback(self._dialled, context=Context())
+
+    def _dial_unless_focused(self) -> None:
+        if self._stalls.is_focused():
+            self._pending = self._loop.call_later(POSTPONED_NS / SECOND, self._dial_unless_focused)
+        else:
+            self.dial()
 
     def replace_if_in_doubt(self) -> None:
         """Dial a replacement. The old session stays open, because it may work and the dial may fail."""
@@ -225,8 +233,9 @@ class Connection:
         self.failed = self.failures > 0
         pause = self._backoff.pause_s()
         level = level or (logging.WARNING if self.failures <= 1 else logging.INFO)
-        self._settings.logger.log(level, "%s: %s; retrying in %.1f s", self.address, reason.detail, pause)
-        self._pending = self._loop.call_later(pause, self.dial)
+        detail = reason.detail + self._stalls.describe()
+        self._settings.logger.log(level, "%s: %s; retrying in %.1f s", self.address, detail, pause)
+        self._pending = self._loop.call_later(pause, self._dial_unless_focused)
         self._on_down(self)
 
     async def _open_session(self) -> Session:

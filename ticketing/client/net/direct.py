@@ -298,6 +298,8 @@ class DirectConnection:
 
     def _tick(self) -> None:
         self._timer = self._dispatcher.loop.call_later(TICK_S, self._tick)
+        if self._dispatcher.stalls.is_focused() and not self._in_flight:
+            return
         uses = self._uses
         self._recall_if_quiet(uses)
         self._retire_if_unwanted(uses)

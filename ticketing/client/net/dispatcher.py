@@ -31,6 +31,7 @@ from ticketing.client.net.session import FLUSH_S, RESPONSE_NS, Session, SessionL
 from ticketing.client.net.timer import SCAN_NS, DeadlineTimer
 from ticketing.client.options.settings import Settings
 from ticketing.client.system.futures import running_loop
+from ticketing.client.system.stalls import stalls_of
 from ticketing.protocol.frames import AUTH_FAILED, CANCEL, NOT_HELD, RELEASE, RELEASED, UNSUPPORTED
 from ticketing.units import NEVER_NS, SECOND
 
@@ -46,6 +47,7 @@ class Dispatcher:
         self.settings = settings
         self.domains = domains
         self.clock = settings.clock
+        self.stalls = stalls_of(loop)
         self.pool = ConnectionPool(loop, settings, domains, self.new_session, self._pool_changed)
         self.retries = RetryQueue(loop, settings, domains, self.pool)
         self.waiting: OrderedDict[Acquire, None] = OrderedDict()

@@ -47,6 +47,11 @@ class Health:
         if convincing:
             self._needs_reply_until_ns = 0
 
+    def heard_in_focus(self, now: int, data: bytes) -> None:
+        """Like `heard`, but leave a new doubt for the next `check` to find, because a doubt starts a dial."""
+        self.heard(now, data)
+        self.trusted_until_ns = self.trusted_until_ns or now
+
     def check(self, now: int) -> None:
         """Doubt the connection if a keep-alive is missing."""
         if now >= self.trusted_until_ns:

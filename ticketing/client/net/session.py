@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 from collections.abc import Iterator
 from struct import Struct
 from typing import Protocol, cast
@@ -34,6 +35,7 @@ from ticketing.client.net.resolver import SocketAddress
 from ticketing.client.net.timer import SCAN_NS, DeadlineTimer
 from ticketing.client.net.window import PROBE_EVERY, Window
 from ticketing.client.options.settings import Settings
+from ticketing.client.system.stalls import stalls_of
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
 from ticketing.protocol.fields import LEASE_MAX, OWNER_BYTES, OWNER_TOP_BIT, SHARED, WAIT_MAX, escaped
@@ -79,6 +81,8 @@ ATTEMPT_MIN_NS = 250 * MS
 """An attempt to extend gets a third of the remaining lease, but at least this."""
 RECHECK_NS = 500 * MS
 """How often a session that is in doubt or was replaced is looked at again."""
+POSTPONED_NS = 100 * MS
+"""How soon work that a focused loop has put off is tried again."""
 CANCEL_NS = 3 * SECOND
 """Close the session if it does not answer the cancel of its own acquire in this time."""
 QUEUE_SCAN_NS = 50 * MS
@@ -188,6 +192,7 @@ class Session(asyncio.BufferedProtocol):
         self._retries = retries
         self._loop = loop
         self._clock = settings.clock
+        self._stalls = stalls_of(loop)
         self._hello = settings.hello()
         self._handshake = ClientHandshake(token)
         self._decoder = ReplyDecoder()
@@ -266,6 +271,10 @@ class Session(asyncio.BufferedProtocol):
         elif now < health.trusted_until_ns:
             health.confirm(now)
             self._handle(data, now)
+        elif not health.in_doubt and self._stalls.is_focused():
+            health.heard_in_focus(now, data)
+            self._handle(data, now)
+            self._served_ns = -NEVER_NS
         else:
             health.heard(now, data)
             self._handle(data, now)
@@ -275,7 +284,10 @@ class Session(asyncio.BufferedProtocol):
 
     def _handle(self, data: bytes, now: int) -> None:
         decoder = self._decoder
-        if data[:1] == frames.KEEPALIVE or data[-2:] == b"\n\n":  # After a pause, it does not arrive alone.
+        keep_alive = (
+            data[:1] == frames.KEEPALIVE or data[-2:] == b"\n\n"
+        )  # After a pause, it does not arrive alone.
+        if keep_alive and (self._acquires or not self._stalls.is_focused()):
             self._send_clock_sample()
         replies = decoder.feed(data)
         self._alone = len(replies) == 1
@@ -370,7 +382,11 @@ class Session(asyncio.BufferedProtocol):
         item.session = self
         if self._alone and not self._flush_due and not self._acquires and not self.paused:
             self._alone = False
-            self._write([item], now or self._clock())
+            try:
+                self._write([item], now or self._clock())
+            except BaseException:
+                self._recover([item])
+                raise
         else:
             self._queue.append(item)
             if self.paused and isinstance(item, Acquire):
@@ -402,8 +418,34 @@ class Session(asyncio.BufferedProtocol):
                 batch, self._queue = batch[:BATCH], batch[BATCH:]
             else:
                 self._queue = []
-            # Leases count from this reading, so it must precede the write.
-            self._write(batch, self._clock())
+            try:
+                # Leases count from this reading, so it must precede the write.
+                self._write(batch, self._clock())
+            except BaseException:
+                self._recover(batch)
+                raise
+
+    def _recover(self, batch: list[Acquire | Retryable]) -> None:
+        """After Ctrl-C in a write: queue what is safe to repeat, and give the other requests their deadlines."""
+        again: list[Acquire | Retryable] = []
+        for item in batch:
+            if isinstance(item, Acquire):
+                if item.state == SENT:
+                    self._acquires[item.owner] = item
+                elif item.state == QUEUED:
+                    again.append(item)
+            elif item.session is self:
+                item.response_due_ns = self._clock() + ATTEMPT_NS
+                self._in_flight.forget(item)
+                item.session = self
+                again.append(item)
+        self._queue[:0] = again
+        if not self._loop.is_closed():
+            self._timer.wake_by(self._clock())
+            if not isinstance(
+                sys.exception(), Exception
+            ):  # An error of the transport could repeat without end.
+                self._schedule_flush()
 
     def _write(self, batch: list[Acquire | Retryable], now: int) -> None:
         assert self._transport is not None
@@ -545,6 +587,11 @@ class Session(asyncio.BufferedProtocol):
         assert self._transport is not None
         sock = self._transport.get_extra_info("socket")
         return sock.family, sock.getpeername()
+
+    def descriptor(self) -> int | None:
+        """Return the number of the socket, without a system call."""
+        sock = self._transport.get_extra_info("socket") if self._transport else None
+        return None if sock is None else int(sock.fileno())
 
     def suspend(self) -> None:
         """Stop checking the deadlines of an idle session to the leader."""
@@ -702,29 +749,33 @@ class Session(asyncio.BufferedProtocol):
     def _check_deadlines(self, now: int) -> None:
         if self.closed.done():
             return
+        next_ns = now + POSTPONED_NS if self._stalls.is_focused() else self._check_connection(now)
+        if self.open:
+            next_ns = min(next_ns, self._check_acquires(self._timer.read_ns))
+        if self.paused:
+            next_ns = min(next_ns, self._check_queue(now))
+        if self.open:
+            next_ns = min(next_ns, self._check_retryable(self._timer.read_ns))
+        if not self.closed.done():
+            self._timer.wake_by(next_ns)
+
+    def _check_connection(self, now: int) -> int:
+        """Return the time of the next check. Silence counts only up to the last read, which a stall may follow."""
+        health, read_ns = self.health, self._timer.read_ns
         if not self.open:
-            if now >= self._step_by_ns:
+            if read_ns >= self._step_by_ns:
                 self.close("timeout", self.describe_handshake(f"within {STEP_NS // SECOND} s"))
-            else:
-                self._timer.wake_by(self._step_by_ns)
-            return
-        health = self.health
-        if now >= health.heard_ns + SILENCE_NS:
+            return self._step_by_ns
+        if read_ns >= health.heard_ns + SILENCE_NS:
             self.close("io", f"the server was silent for {SILENCE_NS // SECOND} s")
-            return
+            return NEVER_NS
         health.looked(now)
         if health.in_doubt:
             self._report_health(now)
         if self.retired_ns and self._is_finished(now):
             self.close("closed", "the session was replaced")
         next_ns = now + RECHECK_NS if health.in_doubt or self.retired_ns else health.trusted_until_ns
-        next_ns = min(next_ns, health.heard_ns + SILENCE_NS, self._check_acquires(self._timer.read_ns))
-        if self.paused:
-            next_ns = min(next_ns, self._check_queue(now))
-        if self.open:
-            next_ns = min(next_ns, self._check_retryable(self._timer.read_ns))
-        if self.open:
-            self._timer.wake_by(next_ns)
+        return min(next_ns, health.heard_ns + SILENCE_NS)
 
     def _check_queue(self, now: int) -> int:
         """Fail queued acquires whose wait has expired, and return the time of the next check."""

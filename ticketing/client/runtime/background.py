@@ -16,6 +16,7 @@ from typing import Any, Generic, TypeVar
 
 from ticketing.client.errors import BrokerClosed, IndeterminateCancelledError, TicketError, TicketErrorKind
 from ticketing.client.system.futures import Inbox, post, raise_if_from_signal_handler
+from ticketing.client.system.stalls import WatchedLoop
 from ticketing.client.system.threads import green_library, native_lock, new_signal, start_thread
 
 T = TypeVar("T")
@@ -79,7 +80,7 @@ class _Call(Generic[T]):
             self.error = None  # its traceback refers to this call, which would make a cycle
 
 
-class _Loop(asyncio.SelectorEventLoop):
+class _Loop(WatchedLoop):
     """asyncio ignores every `OSError` while it wakes a loop, including a `TimeoutError` from a signal handler."""
 
     time = staticmethod(time.monotonic)

@@ -101,6 +101,7 @@ class Runtime:
         self.shared = Dispatcher(self.background.loop, settings, domains)
         """The background thread's dispatcher. It connects when it first has a request."""
         self.extender = AutoExtender(self.shared)
+        self.shared.stalls.keeper = self.extender
         self.extenders: tuple[AutoExtender, ...] = (self.extender,)
         """The fast path's, if there is one, and the shared one. After a takeover, a lease is in both."""
         self.direct = DirectPool(self.shared)
