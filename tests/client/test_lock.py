@@ -437,3 +437,10 @@ def test_error_classes_keep_their_kind_through_pickle(name, kind):
     error = pickle.loads(pickle.dumps(getattr(ticketing, name)("text")))
     assert isinstance(error, ticketing.TicketError)
     assert (type(error).__name__, error.kind, str(error), error.args) == (name, kind, "text", (kind, "text"))
+
+
+def test_blocking_call_reports_a_lost_request_to_on_retry(threaded):
+    server, answer, retried = threaded.server, threaded.server.answer, []
+    server.answer = lambda request: request.session.end() if len(server.log) == 1 else answer(request)
+    with TicketBroker([threaded.address]) as broker, broker.lock("key", on_retry=retried.append):
+        assert [type(error) for error in retried] == [Indeterminate]

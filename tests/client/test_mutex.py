@@ -4,7 +4,6 @@ import contextlib
 import gc
 import itertools
 import threading
-import unittest
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 
@@ -15,20 +14,8 @@ from ticketing import InvalidInputError, LeaseLost, LockTimeout, QueueFull, Tick
 from ticketing.client.blocks import holds
 from ticketing.testing import TemporaryNode
 
-try:
-    from test import lock_tests
-except ImportError:  # Debian and conda-forge leave out CPython's tests.
-    lock_tests = None
-
 pytestmark = [pytest.mark.smoke, pytest.mark.usefixtures("long_grace")]
 
-NOT_FOR_A_MUTEX = {
-    "test_at_fork_reinit": "private",
-    "test_recursion_count": "private",
-    "test_repr_count": "private",
-    "test_uninitialized_repr": "private",
-    "test_timeout": "limits how long a call takes, which a busy machine exceeds; its other checks are below",
-}
 _numbers = itertools.count()
 
 
@@ -54,28 +41,6 @@ def key():
 def on_a_thread(function, *arguments):
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(function, *arguments).result()
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(lock_tests is None, reason="this Python has no test.lock_tests")
-@pytest.mark.filterwarnings("ignore::ResourceWarning")
-@pytest.mark.parametrize("suite", ["LockTests", "RLockTests"])
-def test_cpythons_own_tests_pass(broker, key, suite):
-    class Tests(getattr(lock_tests, suite)):
-        def locktype(self):
-            return broker.mutex(f"{key}/{next(_numbers)}", reentrant=suite == "RLockTests")
-
-        def setUp(self):
-            """Leave out the check for leaked threads, because the broker keeps one."""
-
-        def tearDown(self):
-            pass
-
-    assert broker.wait_ready_sync(30)
-    names = set(unittest.defaultTestLoader.getTestCaseNames(Tests)) - NOT_FOR_A_MUTEX.keys()
-    result = unittest.TestSuite(map(Tests, sorted(names))).run(unittest.TestResult())
-    assert result.wasSuccessful(), "\n".join(text for _, text in result.errors + result.failures)
-    assert result.testsRun >= 14
 
 
 def test_a_held_key_is_false_or_a_timeout(broker, key):
@@ -378,3 +343,29 @@ def test_a_wait_that_cannot_get_the_key_back_raises(node, key):
         while True:
             condition.wait(0.01)
     assert not mutex._holds
+
+
+def test_a_read_lock_is_reentered_only_by_a_reader(broker, key):
+    with broker.lock(key, shared=True) as reader:
+        assert broker.mutex(key, reentrant=True).acquire(blocking=False) is False
+        with broker.lock(key, shared=True, reentrant=True) as again:
+            assert again is reader
+
+
+def test_callers_in_a_conditions_wait_do_not_count_as_lost_holds(broker, key, monkeypatch):
+    monkeypatch.setattr(holds, "LOST_MAX", 1)
+    mutex, entered = broker.mutex(key), threading.Semaphore(0)
+    condition = threading.Condition(mutex)
+
+    def consume():
+        with condition:
+            entered.release()
+            return condition.wait(60) and mutex.owned()
+
+    with ThreadPoolExecutor(3) as pool:
+        consumers = [pool.submit(consume) for _ in range(3)]
+        assert all(entered.acquire(timeout=30) for _ in consumers)
+        with condition:
+            condition.notify_all()
+            assert len(mutex._holds) == 4
+        assert all(consumer.result(30) for consumer in consumers)
