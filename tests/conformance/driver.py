@@ -471,7 +471,7 @@ def unhandled(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
 
 def main() -> None:
     """Run the driver."""
-    logging.basicConfig(level=logging.INFO, format="%(relativeCreated)d %(message)s", stream=sys.stderr)
+    logging.basicConfig(level=logging.WARNING, format="%(relativeCreated)d %(message)s", stream=sys.stderr)
     asyncio.run(drive())
 
 

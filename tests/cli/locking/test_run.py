@@ -6,15 +6,18 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from tests.support.cli_process import TIMEOUT_S, Ticketing, on_terminal
 from tests.support.waiting import until_sync
+from ticketing.testing import TemporaryNode
 
 pytestmark = pytest.mark.process
 ROOT = Path(__file__).parents[3]
@@ -45,22 +48,22 @@ def test_guide_example(ticketing, block):
     assert shell(script, ticketing.environment | {"PATH": f"{BIN}:{os.defpath}"}) == (0, expected, "")
 
 
-def cron_tick(name, standalone, folder):
+def cron_tick(name, home, folder, wait="20s"):
     """Return a function that runs the guide's crontab for a job, which appends a line to `runs`."""
     job = folder / name
     job.write_text(f"#!/bin/sh\necho ran >> {folder}/runs\n")
     job.chmod(0o700)
     (crontab,) = (each for each in re.findall(r"(?s)```crontab\n(.*?)```", GUIDE) if f"run {name}" in each)
-    for path, ours in {"/usr/local/bin": BIN, "/etc/ticketing": standalone.home, "/opt/jobs": folder}.items():
+    for path, ours in {"/usr/local/bin": BIN, "/etc/ticketing": home, "/opt/jobs": folder}.items():
         crontab = crontab.replace(path, str(ours))
-    *variables, entry = crontab.splitlines()
+    *variables, entry = crontab.replace("--wait 20s", f"--wait {wait}").splitlines()
     # Like cron: /bin/sh, and no inherited environment.
     environment = dict(line.split("=") for line in variables)
     return lambda: shell(entry.split(maxsplit=5)[5], environment)
 
 
 def test_guide_crontab_skips_a_job_only_while_it_runs(ticketing, standalone, tmp_path):
-    tick = cron_tick("import", standalone, tmp_path)
+    tick = cron_tick("import", standalone.home, tmp_path)
     token = ticketing.ok("acquire", "import", "--lease", "4m").strip()
     assert tick() == (3, "", "")
     ticketing.ok("release", "import", token)
@@ -69,12 +72,27 @@ def test_guide_crontab_skips_a_job_only_while_it_runs(ticketing, standalone, tmp
 
 
 def test_guide_crontab_runs_a_short_job_once(standalone, tmp_path):
-    tick = cron_tick("backup", standalone, tmp_path)
+    tick = cron_tick("backup", standalone.home, tmp_path, wait="2s")
     assert [tick(), tick()] == [(0, "", ""), (3, "", "")]
     assert (tmp_path / "runs").read_text() == "ran\n"
     held = json.loads(Ticketing(standalone.config).ok("locks", "show", "backup", "--json"))["lock"]
     assert held["name"].startswith("backup ")
     assert 30 < held["lease_s"] <= 120
+
+
+def test_guide_crontab_and_timer_survive_an_outage(tmp_path):
+    assert len(set(re.findall(r"ticketing run backup .*", GUIDE))) == 1
+    with TemporaryNode() as node, ThreadPoolExecutor() as pool:
+        node.stop()
+        host, port = node.address.split(":")
+        with socket.create_server((host, int(port))) as broken:
+            broken.settimeout(TIMEOUT_S)
+            tick = pool.submit(cron_tick("backup", node.config.parent, tmp_path))
+            for _ in range(8):  # more attempts than `--wait 0` makes
+                broken.accept()[0].close()
+        node.start()
+        assert tick.result()[0] == 0
+    assert (tmp_path / "runs").read_text() == "ran\n"
 
 
 def test_run_extends_and_acquire_does_not(ticketing):
