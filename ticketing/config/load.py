@@ -362,14 +362,19 @@ def _check_timing(file: TomlFile, model: NodeFile) -> None:
 
 def referenced_files(model: NodeFile) -> list[str]:
     """Return the secret and TLS files that `node.toml` names, as they are written there."""
-    names = [
-        model.secrets.client_tokens_file,
-        model.secrets.peer_secrets_file,
-        model.secrets.admin_token_file,
-    ]
+    return list(files_by_key(model).values())
+
+
+def files_by_key(model: NodeFile) -> dict[str, str]:
+    """Like `referenced_files`, by the key that names each file."""
+    names = {
+        "secrets.client_tokens_file": model.secrets.client_tokens_file,
+        "secrets.peer_secrets_file": model.secrets.peer_secrets_file,
+        "secrets.admin_token_file": model.secrets.admin_token_file,
+    }
     if model.tls is not None:
-        names += [model.tls.ca, model.tls.certificate, model.tls.key]
-    return [name for name in names if name]
+        names |= {"tls.ca": model.tls.ca, "tls.certificate": model.tls.certificate, "tls.key": model.tls.key}
+    return {key: name for key, name in names.items() if name}
 
 
 def _raft(model: NodeFile) -> RaftSettings:

@@ -804,6 +804,8 @@ class StartCheck(Model, frozen=True):
     """Why a start would fail."""
     peer_secrets: tuple[str, ...] = ()
     """The fingerprints of the peer secrets in the files."""
+    warning: str = ""
+    """The files that this process cannot read. A start fails unless a supervisor provides them."""
 
 
 class Checksum(Model, frozen=True):

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 
@@ -9,6 +10,7 @@ import pytest
 
 from tests.cli.nodes.restarting import RestartingNodes
 from tests.support.fake_admin import error, member, node_status
+from tests.support.needs import missing
 from ticketing import __version__
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.edit import set_values
@@ -111,11 +113,57 @@ def test_the_check_reads_what_a_start_reads(file, pattern):
     assert damaged.name in start_check.check_start(file)["problem"]
 
 
-def test_a_missing_file_is_no_obstacle_where_a_supervisor_could_mount_it(file, tmp_path):
-    set_values(file, {"tls.key": str(tmp_path / "run/secrets/node.key")})
-    assert not start_check.check_start(file).get("problem")
-    set_values(file, {"tls.key": "missing.key"})
-    assert "missing.key" in start_check.check_start(file)["problem"]
+@pytest.mark.parametrize(
+    "edits",
+    [
+        {"tls.key": "/no/such/next.secret"},
+        {"tls.key": "next.secret"},
+        {
+            "secrets.client_tokens": None,
+            "secrets.client_tokens_file": "next.secret",
+            "listen.client": "0.0.0.0:1",
+        },
+    ],
+)
+def test_a_file_that_a_supervisor_could_provide_is_a_warning(file, edits):
+    set_values(file, edits)
+    found = start_check.check_start(file)
+    assert (found["problem"], "next.secret" in found["warning"]) == ("", True)
+
+
+@pytest.mark.parametrize("name", ["node.toml", "node.tokens.toml", "tls/node.key", "tls"])
+def test_a_file_that_needs_another_group_is_a_warning(file, name):
+    (path := file.parent / name).touch()
+    path.chmod(0)
+    # Without its capabilities, root obeys file modes too.
+    ordinary = ["setpriv", "--bounding-set", "-all", "--inh-caps", "-all"] * (os.geteuid() == 0)
+    if ordinary and not shutil.which("setpriv"):
+        missing("as root, this test needs setpriv (Debian: apt-get install util-linux)")
+    found = json.loads(subprocess.check_output([*ordinary, sys.executable, "-m", start_check.__name__, file]))
+    path.chmod(0o700)
+    assert (found["problem"], name in found["warning"]) == ("", True)
+
+
+@pytest.mark.parametrize(
+    ("edits", "words"),
+    [
+        ({"node.stop_wiat_s": 5}, "unknown key"),
+        ({"secrets.client_tokens_file": "next.secret"}, "cannot be combined"),
+        ({}, "record.json"),
+    ],
+)
+def test_a_missing_file_hides_no_certain_failure(file, edits, words):
+    set_values(file, {"tls.key": "next.key"} | edits)
+    (file.parent / "state/record.json").write_text("nonsense")
+    assert words in start_check.check_start(file)["problem"]
+
+
+def test_a_warning_is_printed_and_refuses_nothing(nodes, fake_admin, run_cli):
+    fake_admin.on("GET", "/v1/status", node_status(3, process={"reload_fault": "no file"}), "node-3")
+    fake_admin.on("POST", "/v1/start-check", {"version": __version__, "warning": "next.key"}, "node-3")
+    for command in (("node", "can-stop"), RESTART):
+        code, _, err = run_cli(*command, "3")
+        assert (code, "next.key" in err) == (0, True)
 
 
 def test_a_moved_node_file_is_no_obstacle(file):

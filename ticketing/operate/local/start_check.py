@@ -11,9 +11,14 @@ import importlib
 import json
 import os
 import sys
+from collections.abc import Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from ticketing import __version__
+
+if TYPE_CHECKING:
+    from ticketing.inputs.problems import Problem
 
 _NEEDED_MODULES = ("ticketing.cli.quick", "ticketing.operate.local.in_process", "ticketing.server.admin")
 
@@ -37,30 +42,42 @@ def _check_files(file: Path) -> dict[str, object]:
     from ticketing.server.run import start_problem
 
     try:
-        if _may_get_other_files(file):
-            return {}
         node = load_node(file)
     except ConfigError as error:
-        return {"problem": str(error)}
+        return _judge(file, error.problems)
     problem = start_problem(node.settings) or (check_certificate(node).error if node.settings.tls else "")
     return {"problem": problem, "peer_secrets": loaded_secrets(node.settings)["peer_secrets"]}
 
 
-def _may_get_other_files(file: Path) -> bool:
-    """A supervisor can give the next process another `file`, or mount a missing one outside the node's directory."""
-    from ticketing.config.load import referenced_files
+def _judge(file: Path, problems: Sequence[Problem]) -> dict[str, object]:
+    """Only warn of a missing or forbidden file. A supervisor can give the next process other files and groups."""
+    from ticketing.config.load import files_by_key
     from ticketing.config.models import NodeFile
+    from ticketing.inputs.problems import ConfigError
     from ticketing.inputs.reader import read_toml
-    from ticketing.paths import exists
+    from ticketing.server.state_dir import StateError, read_state
 
     try:
-        if not exists(file):
-            return True
-        model = read_toml(file).read(NodeFile)
-        paths = [file.parent / name for name in referenced_files(model)] if model is not None else []
-        return any(not path.is_relative_to(file.parent) and not exists(path) for path in paths)
-    except OSError:
-        return False  # Loading the file reports this.
+        model = (toml := read_toml(file)).read(NodeFile)
+    except ConfigError:
+        model = None
+    named = files_by_key(model) if model else {}
+    keys = [key for key, name in named.items() if _is_withheld(toml.beside(name))]
+    # A key's last problem is the failed read. An earlier one is a mistake in node.toml.
+    doubts = list({each.key: each for each in problems if each.key in keys}.values())
+    doubts += [each for each in problems if each.file and _is_withheld(each.file)]
+    # Without their file, the client tokens also look empty.
+    certain = [str(each) for each in problems if each not in doubts and f"{each.key}_file" not in keys]
+    if model and not certain:
+        try:
+            read_state(toml.beside(model.node.state))
+        except StateError as error:
+            certain.append(str(error))
+    return {"problem": "\n".join(certain), "warning": "; ".join(map(str, doubts))}
+
+
+def _is_withheld(path: Path) -> bool:
+    return not os.access(path, os.R_OK)
 
 
 if __name__ == "__main__":

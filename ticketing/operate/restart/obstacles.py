@@ -1,7 +1,7 @@
 """Find out before a stop whether a node could start again and rejoin.
 
 Invariant: only evidence is an obstacle. A node that is too old to check itself, or whose check gives no result, has
-none.
+none. A file that only the next process may get is a warning.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from ticketing import __version__
 from ticketing.admin.client import TIMEOUT_S, AdminAccess, call, fetch_statuses
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import LeaderClient
+from ticketing.console.errors import warn
 from ticketing.operate.local.start_check import check_start
 from ticketing.reports.models import NodeStatus, StartCheck, parse
 
@@ -65,6 +66,9 @@ def _statuses(access: AdminAccess, timeout_s: float = TIMEOUT_S) -> dict[str, No
 def _obstacles(
     names: Iterable[str], statuses: Mapping[str, NodeStatus], checks: Mapping[str, StartCheck]
 ) -> dict[str, str]:
+    for name, own in checks.items():
+        if own.warning:
+            warn(f"{name} will not start again unless its supervisor provides this file: {own.warning}")
     unlinked = {name: _NO_LINK for name in names if name in _without_link(statuses, checks)}
     return unlinked | {
         name: f"it could not start again: {own.problem}" for name, own in checks.items() if own.problem
