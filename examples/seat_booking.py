@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from aiohttp import web
 
-from ticketing import LeaseLost, Lock, Ticket, TicketBroker, TicketError
-from ticketing.fencing import StaleTokenError, advance_marks, create_marks, fenced_transaction
+from ticketing import Lock, TicketBroker, TicketError
+from ticketing.fencing import create_marks, fenced_transaction
 
 HOLD_S = 600
 """How long a customer has to pay. A hold is a row and not a lock, so it outlasts this process and the cluster."""
@@ -37,7 +37,7 @@ class Sales:
 
     def __init__(self, path: str, hold_s: float = HOLD_S) -> None:
         self._path, self._hold_s = path, hold_s
-        with self._transaction() as db:
+        with self._connect() as db, db:
             create_marks(db)
             db.execute("CREATE TABLE IF NOT EXISTS sales (seat INTEGER, customer TEXT)")
             db.execute("CREATE TABLE IF NOT EXISTS holds (seat INTEGER, order_id TEXT)")
@@ -46,25 +46,22 @@ class Sales:
                 " (id TEXT PRIMARY KEY, customer TEXT, seats TEXT, state TEXT, expires_at REAL)"
             )
 
-    def owners(self, ticket: Ticket, seats: list[int]) -> dict[int, str | None]:
-        """Return the owner of each seat that is sold, and None for each seat that is on hold."""
-        # Fence the read too. Otherwise an earlier holder could still sell a seat after this check.
-        with self._transaction(ticket) as db:
-            return _taken(db, seats)
-
-    def sell(self, ticket: Ticket, seats: list[int], customer: str) -> None:
-        """Record a sale, or raise `StaleTokenError` if a later holder has checked one of the seats."""
-        with self._transaction(ticket) as db:
+    def sell(self, lock: Lock, seats: list[int], customer: str) -> dict[int, str | None]:
+        """Sell all the seats unless one is taken. Return their owners, with None for a seat that is on hold."""
+        with self._fenced(lock) as db:
+            if owners := _taken(db, seats):
+                return owners
             _record_sale(db, seats, customer)
+            return dict.fromkeys(seats, customer)
 
     def order(self, order_id: str) -> Order | None:
         """Read an order without a lock. Only its state can change afterwards."""
-        with self._transaction() as db:
+        with self._connect() as db:
             return _read_order(db, order_id)
 
     def hold(self, lock: Lock, order_id: str, seats: list[int], customer: str) -> Order | None:
         """Return the order with this id. If there is none, create it, or return None if a seat is taken."""
-        with self._connect() as db, fenced_transaction(lock, db):
+        with self._fenced(lock) as db:
             if not _taken(db, seats) and _read_order(db, order_id) is None:
                 row = (order_id, customer, json.dumps(seats), time.time() + self._hold_s)
                 db.execute("INSERT INTO orders VALUES (?, ?, ?, 'held', ?)", row)
@@ -73,7 +70,7 @@ class Sales:
 
     def finish(self, lock: Lock, order: Order, state: str) -> Order:
         """End a hold as `paid` or `cancelled`, unless it has expired or ended. Return the order as it is then."""
-        with self._connect() as db, fenced_transaction(lock, db):
+        with self._fenced(lock) as db:
             state = "expired" if time.time() >= order.expires_at else state
             if _end_hold(db, order.id, state) and state == "paid":
                 _record_sale(db, order.seats, order.customer)
@@ -83,10 +80,9 @@ class Sales:
         return closing(sqlite3.connect(self._path, timeout=30))
 
     @contextmanager
-    def _transaction(self, ticket: Ticket | None = None) -> Iterator[sqlite3.Connection]:
-        with self._connect() as db, db:
-            if ticket is not None:
-                advance_marks(db, ticket)
+    def _fenced(self, lock: Lock) -> Iterator[sqlite3.Connection]:
+        # SQLite ignores the idle limit. A database server uses it to end a frozen copy's transaction.
+        with fenced_transaction(lock, connect=self._connect, idle_timeout=LEASE_S) as (db, _):
             yield db
 
 
@@ -122,29 +118,13 @@ def _record_sale(db: sqlite3.Connection, seats: list[int], customer: str) -> Non
     db.executemany("INSERT INTO sales VALUES (?, ?)", [(seat, customer) for seat in seats])
 
 
-async def authorize_payment() -> None:
-    """Stand in for slow external work that must not run inside a database transaction."""
-    await asyncio.sleep(0.05)
-
-
 async def call_provider(action: str, order_id: str) -> None:  # noqa: ARG001
-    """Stand in for a payment provider's `authorize`, `capture` and `void`, which each act once for an order."""
+    """Stand in for a payment provider's `authorize`, `capture` and `void`.
+
+    Send the action and the order id as the idempotency key, so that each acts once. A void must be final, because a
+    frozen copy can send its `authorize` afterwards.
+    """
     await asyncio.sleep(0.05)
-
-
-async def pay_while_held(ticket: Ticket) -> None:
-    """Authorize the payment. If the lease is lost first, cancel the payment and raise `LeaseLost`."""
-    # `cancel_on_loss` could also strike while a thread records the sale, which would hide the outcome.
-    if not ticket.lost:
-        payment, loss = asyncio.create_task(authorize_payment()), asyncio.ensure_future(ticket.lost)
-        try:
-            await asyncio.wait([payment, loss], return_when=asyncio.FIRST_COMPLETED)
-            if payment.done():
-                return payment.result()
-        finally:
-            payment.cancel()
-            loss.cancel()
-    raise LeaseLost("nothing was booked, because the lock on the seats was lost; repeat the request")
 
 
 def lock_seats(broker: TicketBroker, seats: list[int], wait: float, max_waiting: int | None = 5) -> Lock:
@@ -156,13 +136,8 @@ def lock_seats(broker: TicketBroker, seats: list[int], wait: float, max_waiting:
 async def book(broker: TicketBroker, sales: Sales, seats: list[int], customer: str) -> dict[int, str | None]:
     """Sell all the seats unless one is taken, and return their owners. Repeating a call is safe."""
     # Seats want wait=0. A waiting set reserves its free seats too, and so does each set that waits behind it, so one
-    # slow payment could block a whole row. `close` releases in the background, so it cannot fail a recorded sale.
-    with closing(await lock_seats(broker, seats, wait=0).acquire()) as ticket:
-        if owners := await asyncio.to_thread(sales.owners, ticket, seats):
-            return owners
-        await pay_while_held(ticket)
-        await asyncio.to_thread(sales.sell, ticket, seats, customer)
-        return dict.fromkeys(seats, customer)
+    # slow sale could block a whole row.
+    return await asyncio.to_thread(sales.sell, lock_seats(broker, seats, wait=0), seats, customer)
 
 
 async def hold(
@@ -205,7 +180,7 @@ class Routes:
         self._broker, self._sales = broker, sales
 
     async def book(self, request: web.Request) -> web.Response:
-        """Sell seats in one step."""
+        """Book seats in one step, without a payment."""
         seats, customer = _seats_of(request), request.match_info["customer"]
         owners = await book(self._broker, self._sales, seats, customer)
         return web.json_response(
@@ -258,12 +233,14 @@ def _error(status: int, text: str) -> web.Response:
 async def answer_lock_errors(
     request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
-    """Answer a request that changed no seat."""
+    """Answer a request whose lock or database failed."""
     try:
         return await handler(request)
-    except (TicketError, StaleTokenError) as error:
+    except TicketError as error:
         status = error.http_status
         return _error(status, "one of these seats is being booked" if status == 423 else str(error))
+    except sqlite3.OperationalError as error:
+        return _error(503, f"the database failed: {error}; repeat the request")
 
 
 async def serve(sales: Sales, port: int) -> None:

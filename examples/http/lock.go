@@ -66,7 +66,8 @@ func main() {
 		// Nothing was granted. A random pause keeps the refused callers from returning together.
 		time.Sleep(time.Duration(1000+rand.Intn(1000)) * time.Millisecond)
 	}
-	// Pass grant.Token to the database with every write, and finish before the deadline.
+	// Store grant.Token in the database before you read, and write only while it is still the highest there
+	// (docs/reference/fencing-sql.md). Finish before the deadline.
 	deadline := sent.Add(time.Duration(grant.ValidMs) * time.Millisecond)
 	fmt.Printf("token %s, %d s left\n", grant.Token, time.Until(deadline)/time.Second)
 	if err := call("release", grant, &struct{}{}); err != nil {

@@ -22,7 +22,8 @@ async function call(operation, body, retries = 3) {
 const sent = performance.now();
 const grant = await call("acquire", { key: "stock/42", wait: 10, lease: 30 });
 try {
-  // Pass grant.token to the database with every write, and finish before the deadline.
+  // Store grant.token in the database before you read, and write only while it is still the highest there
+  // (docs/reference/fencing-sql.md). Finish before the deadline.
   const deadline = sent + grant.valid_ms;
   console.log(`token ${grant.token}, ${Math.floor((deadline - performance.now()) / 1000)} s left`);
 } finally {

@@ -1,24 +1,19 @@
-"""The SQL in docs/guides/fencing.md and the fencing examples in the Python README work."""
+"""The manual's fencing samples and advice work. tests/fencing/samples runs them with a frozen holder."""
 
-import ast
-import asyncio
 import itertools
 import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor, wait
-from pathlib import Path
 
-import asyncpg
 import psycopg
-import pymysql
 import pytest
 from psycopg_pool import ConnectionPool
 from sqlalchemy import text
 from sqlalchemy.exc import OperationalError
 
-from tests.fencing.shops import new_engine, open_django
-from tests.support.runbook import examples
+from tests.fencing.shops import new_engine
+from tests.support.runbook import examples, section
 from ticketing.fencing import (
     StaleTokenError,
     advance_mark,
@@ -30,11 +25,9 @@ from ticketing.fencing import (
 )
 from ticketing.testing import TemporaryNode
 
-PAGE = (Path(__file__).parents[2] / "docs/guides/fencing.md").read_text(encoding="utf-8")
 SECTION = ("clients/python/README.md", "Fence database writes")
 PROGRAM, *SNIPPETS = examples(*SECTION)
-SCHEMA, CUTOFF, PRUNE, *SCRIPTS, CONDITIONAL = examples("fencing.md", language="sql")
-ROUTER, TENANT, CALLBACK = examples("fencing.md", "Which writes the block covers")
+*SCRIPTS, CUTOFF, PRUNE = examples("docs/reference/fencing-sql.md", language="sql")
 SQL = dict(
     zip(itertools.product(["writer", "reader"], ["postgresql", "mysql", "sqlite"]), SCRIPTS, strict=True)
 )
@@ -49,7 +42,8 @@ def test_the_first_example_rejects_the_stale_holder(tmp_path, monkeypatch):
 
 
 def test_the_table_is_the_one_that_the_library_creates():
-    assert marks_schema("postgresql") + ";\n" == SCHEMA
+    tables = [marks_schema(dialect) + ";\n" for dialect in ("postgresql", "mysql", "sqlite")]
+    assert examples("fencing.md", "Create the table", "sql") == tables
 
 
 def create_seats(connection):
@@ -64,43 +58,15 @@ def broker(node):
         yield broker
 
 
-async def run_example(source, url, broker):
-    names = {"broker": broker, "engine": new_engine(url)}
-    code = compile(source, "<example>", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
-    if "pool" in source:
-        async with asyncpg.create_pool(str(url), min_size=1, max_size=1) as pool:
-            await eval(code, names | {"pool": pool})
-        return
-
-    def run():
-        with open_django(url, autocommit=True):
-            exec(code, names)
-
-    await asyncio.to_thread(run)
-
-
 @pytest.mark.process
-@pytest.mark.parametrize(
-    ("driver", "database"),
-    [
-        *itertools.product(["django", "sqlalchemy"], ["sqlite", "postgresql", "mysql"]),
-        ("asyncpg", "postgresql"),
-        ("time limit", "postgresql"),
-    ],
-)
-def test_the_driver_examples_lose_no_sale_under_default_isolation(driver, database, broker, request):
+@pytest.mark.parametrize("database", ["sqlite", "postgresql", "mysql"])
+def test_the_sqlalchemy_example_loses_no_sale_under_default_isolation(database, broker, request):
     url = request.getfixturevalue(f"{database}_url")
-    source = SNIPPETS[["django", "sqlalchemy", "asyncpg", "time limit"].index(driver)]
     with new_engine(url).begin() as connection:
         create_marks(connection)
         connection.execute(text("CREATE TABLE stock AS SELECT 10 AS units"))
-    with open_django(url, autocommit=True):  # Django's setup is not thread-safe.
-        pass
-
-    async def sell_six():
-        await asyncio.gather(*(run_example(source, url, broker) for _ in range(6)))
-
-    asyncio.run(sell_six())
+    with ThreadPoolExecutor(6) as pool:
+        list(pool.map(lambda _: exec(SNIPPETS[0], {"broker": broker, "engine": new_engine(url)}), range(6)))
     with new_engine(url).connect() as connection:
         assert connection.scalar(text("SELECT units FROM stock")) == 4
         assert connection.scalar(text("SELECT token FROM ticketing_marks")) > 0
@@ -115,7 +81,7 @@ def seats_url(postgresql_url):
 
 def test_the_opening_sale_prints_what_its_comments_show(seats_url, node, monkeypatch, capsys):
     monkeypatch.setenv("TICKETING_CONFIG", str(node.config))
-    source = examples("fencing.md")[0]
+    source = examples("fencing.md", "Sell a seat")[0]
     with ConnectionPool(seats_url, min_size=1) as pool:
         exec(source, names := {"pool": pool})
     names["broker"].close()
@@ -123,9 +89,9 @@ def test_the_opening_sale_prints_what_its_comments_show(seats_url, node, monkeyp
 
 
 ROUTED_PROJECT = """
-import django
+import contextlib, django
 from django.conf import settings
-from django.db import connections, models
+from django.db import connections, models, router
 from ticketing import TicketBroker
 from ticketing.fencing import create_marks, fenced_transaction
 
@@ -147,18 +113,20 @@ with connections["sales"].schema_editor() as editor:
 create_marks(connections["sales"])
 broker = TicketBroker.from_config()
 
-def send_ticket(sale):
-    with broker.lock(f"seat/{sale.seat}", wait=20):
-        print(*Sale.objects.values_list("seat", flat=True))
+for seat in (17, 18):
+    with contextlib.suppress(AssertionError):
+        with fenced_transaction(broker.lock("seats"), connections[router.db_for_write(Sale)]):
+            Sale.objects.create(seat=seat)
+            assert seat == 18
+with broker.lock("seats", wait=20):
+    print(*Sale.objects.values_list("seat", flat=True))
 """
 
 
 @pytest.mark.process
 def test_a_routed_sale_rolls_back_and_later_work_gets_the_key(node, monkeypatch):
     monkeypatch.setenv("TICKETING_CONFIG", str(node.config))
-    failing = f"try: exec({ROUTER + '    1 / 0'!r})\nexcept ZeroDivisionError: pass\n"
-    program = ROUTED_PROJECT + failing + ROUTER + CALLBACK
-    assert subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60) == "17 18\n"
+    assert subprocess.check_output([sys.executable, "-c", ROUTED_PROJECT], text=True, timeout=60) == "18\n"
 
 
 def test_tenants_that_name_the_schema_share_their_marks(seats_url, broker):
@@ -167,7 +135,8 @@ def test_tenants_that_name_the_schema_share_their_marks(seats_url, broker):
     with psycopg.connect(seats_url, options="-c search_path=shop,public", autocommit=True) as tenant:
         tenant.execute("CREATE SCHEMA shop")
         create_marks(tenant)
-        exec(TENANT, {"fenced_transaction": fenced_transaction, "broker": broker, "db": tenant})
+        with fenced_transaction(broker.lock("seat/17"), tenant, table="public.ticketing_marks"):
+            tenant.execute("UPDATE public.seats SET owner = 'anna' WHERE id = 17")
     with psycopg.connect(seats_url) as other, pytest.raises(StaleTokenError):
         advance_marks(other, stale, table="public.ticketing_marks")
 
@@ -232,17 +201,15 @@ def test_the_plain_sql_of_a_writer_waits_for_a_reader_without_a_row(postgresql_u
             run_sql(writer, SQL["writer", "postgresql"], {"key": "new", "token": 7})
 
 
-def test_the_advice_for_mysql_ends_a_frozen_transaction(mysql_url):
-    engine = new_engine(mysql_url)
-    with engine.connect() as frozen, engine.connect() as following:
-        create_marks(frozen)
-        frozen.exec_driver_sql(re.search(r"`(SET SESSION wait_timeout = )30`", PAGE)[1] + "1")
-        advance_mark(frozen, "key", 5)
-        frozen_connection = frozen.connection.driver_connection
-        advance_mark(following, "key", 6)
-        with pytest.raises(pymysql.OperationalError):
-            frozen_connection.commit()
-        frozen.invalidate()
+def test_the_advice_for_mysql_restores_the_idle_limit(mysql_url):
+    (restore,) = re.findall(r"`(SET SESSION .*?)`", section("docs/reference/fencing-sql.md"))
+    with new_engine(mysql_url).connect() as db:
+        create_marks(db)
+        db.exec_driver_sql("SET SESSION wait_timeout = 777")
+        run_sql(db, SQL["writer", "mysql"], {"key": "key", "token": 5})
+        db.commit()
+        db.exec_driver_sql(restore)
+        assert db.scalar(text("SELECT @@wait_timeout")) == 777
 
 
 @pytest.mark.slow
@@ -251,10 +218,9 @@ def test_the_plain_sql_shares_its_marks_with_the_library(database, request):
     with new_engine(request.getfixturevalue(f"{database}_url")).begin() as connection:
         create_seats(connection)
         for token, mark in ((7, 7), (7, 7), (8, 8), (7, 8)):
-            values = {"key": "좌석", "token": token, "owner": str(token)}
+            values = {"key": "좌석", "token": token}
             assert run_sql(connection, SQL["writer", database], values) == mark
             assert run_sql(connection, SQL["reader", database], values) == mark
-            assert connection.execute(text(CONDITIONAL), values).rowcount == (token == mark)
         with pytest.raises(StaleTokenError):
             advance_mark(connection, "좌석", 7)
 

@@ -50,6 +50,9 @@ class Relay:
 
     def _serve(self, client):
         last_side = "answer"
+        awake = (
+            threading.Lock()
+        )  # While `before_request` blocks, the client hears nothing, as if it were frozen.
 
         def forward(source, sink, side):
             nonlocal last_side
@@ -62,11 +65,13 @@ class Relay:
                         self._trap, resumed = None, self._resumed
                         self.holding.set()
                         resumed.wait()
-                    if side == "request":
-                        self._before_request(data)
+                    with awake:
+                        if side == "request":
+                            self._before_request(data)
                     sink.sendall(data)
             # The other direction may still hold the server's last message.
-            _shut_down(sink)
+            with awake:
+                _shut_down(sink)
 
         with client, socket.socket(socket.AF_UNIX) as server, contextlib.suppress(OSError):
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -41,7 +41,11 @@ async def sell(broker: TicketBroker, request: web.Request) -> web.Response:
 
 
 def save_report(token: int) -> None:
-    """Store the report. A real store would refuse a fencing token below the highest that it has seen."""
+    """Store the report.
+
+    A real store records the election's fencing token before the leader reads, and accepts a write only while that
+    token is still the highest.
+    """
     time.sleep(1)  # stands for an upload
     with REPORT_FILE.open("a") as report:
         report.write(f"report by token {token}\n")
@@ -67,7 +71,8 @@ async def keep_report(ticket: Ticket) -> None:
     try:
         await asyncio.Event().wait()  # stands for the leader's duties
     finally:
-        await finish_in_thread(partial(save_report, ticket.token))
+        if not ticket.lost:  # Otherwise a successor may have saved a newer report.
+            await finish_in_thread(partial(save_report, ticket.token))
         print("stopped leading", flush=True)
 
 

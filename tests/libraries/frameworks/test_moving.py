@@ -27,11 +27,9 @@ def test_the_sample_for_advisory_locks_makes_a_fenced_write(apps, postgres):  # 
     url = f"host={postgres.folder} dbname={postgres.new_database()} user={USER}"
     (source,) = examples("moving.md", "From advisory locks")
     with psycopg.connect(url, autocommit=True) as db:
-        db.execute("CREATE TABLE invoices AS SELECT false AS sent")
-        apps.python("-c", source.replace("connect(", f"connect({url!r}, "))
-        assert db.execute("SELECT sent, key FROM invoices, ticketing_marks").fetchall() == [
-            (True, "invoices")
-        ]
+        db.execute("CREATE TABLE invoices (number int)")
+        assert apps.python("-c", source.replace("connect(", f"connect({url!r}, ")) == "invoice 1\n"
+        assert db.execute("SELECT number, key FROM invoices, ticketing_marks").fetchall() == [(1, "invoices")]
 
 
 def test_the_version_with_both_locks_excludes_both_neighbours(apps, rival):
@@ -49,34 +47,3 @@ def test_the_version_with_both_locks_excludes_both_neighbours(apps, rival):
             names["book"](1, held.append)
         assert held == [True, True]
         assert not old.lock("seat:1").locked()
-
-
-def test_the_django_view_commits_before_it_releases(apps):
-    (view,) = examples("moving.md", "Commit before you release")
-    program = f"""if True:
-        import django
-        from django.conf import settings
-        from django.core.handlers.base import BaseHandler
-        from django.db import connection, models, transaction
-        from ticketing import TicketBroker
-
-        database = dict(ENGINE="django.db.backends.sqlite3", NAME=":memory:", ATOMIC_REQUESTS=True)
-        settings.configure(DATABASES=dict(default=database))
-        django.setup()
-        broker = TicketBroker.from_config()
-
-        class Item(models.Model):
-            stock = models.IntegerField()
-            class Meta:
-                app_label = "shop"
-            def save(self):
-                super().save()
-                transaction.on_commit(lambda: print(self.stock, broker.mutex("item:1").locked()))
-
-        with connection.schema_editor() as editor:
-            editor.create_model(Item)
-        Item.objects.bulk_create([Item(1, 1)])
-        exec({view!r})
-        print(*(BaseHandler().make_view_atomic(buy)(None, 1).status_code for _ in range(2)))
-    """
-    assert apps.python("-c", program) == "0 True\n200 409\n"

@@ -1,4 +1,4 @@
-"""The guide's FastAPI and Django applications under uvicorn and gunicorn."""
+"""The guide's FastAPI, Django and Flask applications under uvicorn and gunicorn."""
 
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor, as_completed
@@ -55,14 +55,16 @@ DJANGO_PROJECT = """
 import asyncio, pathlib
 from django.conf import settings
 from django.core.wsgi import get_wsgi_application
+from django.db import transaction
 from django.http import HttpResponse
 from django.urls import path
 
-database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db"}
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db", "ATOMIC_REQUESTS": True}
 settings.configure(ROOT_URLCONF="booking", ALLOWED_HOSTS=["*"], DATABASES={"default": database})
 application = get_wsgi_application()
 from booking import broker, urlpatterns
 
+@transaction.non_atomic_requests
 async def hold_until_file_is_deleted(request, key):
     async with broker.lock(key, lease=2):
         pathlib.Path(key).touch()
@@ -97,7 +99,7 @@ def create_tables(apps):
 def serve_fastapi(apps, source=None):
     create_tables(apps)
     environment = "import os; os.environ['DATABASE_URL'] = 'sqlite+aiosqlite:///shop.db'\n"
-    apps.write(api=environment + (source or examples("clients/python/README.md", "FastAPI")[0]))
+    apps.write(api=environment + (source or examples("python-web.md", "FastAPI")[0]))
     return apps.serve("uvicorn api:app --fd {fd}")
 
 
@@ -105,9 +107,7 @@ def serve_django(apps, options, startup="", source=None):
     create_tables(apps)
     (apps.folder / "shop").mkdir()
     (apps.folder / "shop/models.py").write_text(MODELS)
-    apps.write(
-        booking=source or examples("clients/python/README.md", "Django")[0], project=DJANGO_PROJECT + startup
-    )
+    apps.write(booking=source or examples("python-web.md", "Django")[0], project=DJANGO_PROJECT + startup)
     return apps.serve(f"gunicorn project --bind fd://{{fd}} {options}")
 
 
@@ -129,6 +129,13 @@ def test_fastapi(apps, rival):
     check_booking(apps, serve_fastapi(apps), rival)
 
 
+def test_flask(apps, rival):
+    create_tables(apps)
+    apps.write(app=examples("python-web.md", "Flask")[0])
+    command = "gunicorn app:app --threads 16 --bind fd://{fd} --env DATABASE_URL=sqlite:///shop.db"
+    check_booking(apps, apps.serve(command), rival)
+
+
 @pytest.mark.parametrize("framework", ["FastAPI", "Django"])
 def test_an_outage_is_503(tmp_path, framework):
     with Processes(tmp_path, TICKETING_ADDRS="127.0.0.1:1", HOME=str(tmp_path)) as apps:
@@ -137,14 +144,14 @@ def test_an_outage_is_503(tmp_path, framework):
 
 @pytest.mark.parametrize("framework", ["FastAPI", "Django"])
 def test_busy_is_429_and_a_stale_token_503(apps, framework):
-    port = serve(apps, framework, examples("clients/python/README.md", framework)[0] + FAULTS)
+    port = serve(apps, framework, examples("python-web.md", framework)[0] + FAULTS)
     with database(apps) as db, db:
         advance_mark(db, "seat/2", 2**53 - 1)
     assert [post(port, f"/seats/{seat}/anna")[0] for seat in (1, 2, 3)] == [429, 503, 200]
 
 
 def test_fastapi_serves_more_waiters_than_it_has_threads(apps, rival):
-    source = examples("clients/python/README.md", "FastAPI")[0].replace("max_waiting=5", "max_waiting=50")
+    source = examples("python-web.md", "FastAPI")[0].replace("max_waiting=5", "max_waiting=50")
     port = serve_fastapi(apps, source.replace("wait=2", "wait=30") + COUNT_WAITERS)
     with ThreadPoolExecutor(50) as pool:
         with rival.lock("seat/12"):
@@ -155,7 +162,7 @@ def test_fastapi_serves_more_waiters_than_it_has_threads(apps, rival):
 
 @pytest.mark.parametrize("server", ["uvicorn", "--threads 8", "-k gevent"])
 def test_buyers_beyond_the_limit_get_423_while_the_others_wait(apps, rival, server):
-    source = examples("clients/python/README.md", "FastAPI" if server == "uvicorn" else "Django")[0]
+    source = examples("python-web.md", "FastAPI" if server == "uvicorn" else "Django")[0]
     source = source.replace("wait=2", "wait=60")
     port = serve_fastapi(apps, source) if server == "uvicorn" else serve_django(apps, server, source=source)
     with ThreadPoolExecutor(7) as pool:

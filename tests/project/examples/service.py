@@ -110,8 +110,11 @@ class Service:
     def assert_exits(self, status):
         assert self.process.wait(PROMPT_S) in (status, self._sigterm_status)
 
-    def assert_stops(self, *, may_warn=False):
-        """The service exits promptly and quietly, and has finished each term before the next began."""
+    def assert_stops(self, *, may_warn=False, lost=(), maybe_lost=()):
+        """The service exits promptly and quietly, and has finished each term before the next began.
+
+        It has saved a report for each term, except those that it knew to be `lost`.
+        """
         self.assert_exits(0)
         assert not (_STACK_TRACE.search(self.errors) if may_warn else self.errors)
         assert self.output.endswith("\nstopped\n")
@@ -119,7 +122,8 @@ class Service:
         assert steps == ["leading", "stopped leading"] * len(self.terms)
         report = self._folder / "report.txt"
         saved = report.read_text().splitlines() if report.exists() else []
-        assert saved == [f"report by token {token}" for token in self.terms]
+        lines = {token: f"report by token {token}" for token in self.terms if token not in lost}
+        assert saved == [line for token, line in lines.items() if token not in maybe_lost or line in saved]
 
 
 class Rival:
@@ -224,7 +228,7 @@ class ServiceChecks:
         service.wait_until_leading()
         shared_node.expire("report")
         service.process.terminate()
-        service.assert_stops(may_warn=True)
+        service.assert_stops(may_warn=True, maybe_lost=service.terms)
         assert len(service.terms) == 1
         other.assert_free("report")
 
@@ -233,12 +237,12 @@ class ServiceChecks:
         service.wait_until_leading()
         shared_node.expire("report")
         until_sync(lambda: len(service.terms) >= 2, "the service leads again")
-        # The first extension reveals the loss, and the save then takes a second. The signal aims at that
-        # second, but the assertions hold wherever it lands.
+        # The first extension reveals the loss. The signal aims at that moment, and may land on either side.
+        second = service.terms[-1]
         shared_node.expire("report")
-        time.sleep(SHORT_LEASE_S / 3 + 0.4)
+        time.sleep(SHORT_LEASE_S / 3)
         service.process.terminate()
-        service.assert_stops(may_warn=True)
+        service.assert_stops(may_warn=True, lost=service.terms[:1], maybe_lost=[second])
         other.assert_free("report")
 
     def test_a_payment_stops_with_its_lease_and_with_the_drain(self, start, other, shared_node):

@@ -1,4 +1,4 @@
-"""The example service sells no seat twice, through a rush, a leader crash and an expired lease."""
+"""The example service sells no seat twice, through a rush and a leader crash."""
 
 import asyncio
 import random
@@ -8,10 +8,7 @@ import time
 import aiohttp
 import pytest
 
-from examples import seat_booking
 from tests.project.examples.booking import recorded_sales, service
-from ticketing import LeaseLost
-from ticketing.fencing import StaleTokenError
 from ticketing.operate.local.bench_rush import arrive
 from ticketing.operate.local.cluster import DevCluster
 from ticketing.testing import TemporaryNode
@@ -112,60 +109,3 @@ async def test_an_outage_is_503(tmp_path, monkeypatch):
             for seats in ("1", "1,2"):
                 async with http.put(f"{url}/seats/{seats}/customer") as response:
                     assert response.status == 503
-
-
-async def test_a_holder_that_outlives_its_lease_cannot_sell(tmp_path, monkeypatch):
-    """The stale sale arrives between the next holder's check and its sale."""
-    payments = asyncio.Queue()
-
-    async def controlled_payment():
-        done = asyncio.Event()
-        payments.put_nowait(done)
-        await done.wait()
-
-    monkeypatch.setattr(seat_booking, "authorize_payment", controlled_payment)
-    monkeypatch.setattr(seat_booking, "LEASE_S", 250)  # No extension tells the holder of its loss.
-    sales = seat_booking.Sales(tmp_path / "seats.db")
-    with TemporaryNode() as node:
-        async with asyncio.timeout(60), node.broker() as broker:
-            stale = asyncio.create_task(seat_booking.book(broker, sales, [17], "stale"))
-            stale_payment = await payments.get()
-            node.expire("seat/17")
-            current = asyncio.create_task(seat_booking.book(broker, sales, [17], "current"))
-            current_payment = await payments.get()
-            stale_payment.set()
-            with pytest.raises(StaleTokenError):
-                await stale
-            current_payment.set()
-            assert await current == {17: "current"}
-    assert recorded_sales(tmp_path / "seats.db") == [(17, "current")]
-
-
-async def test_a_lost_lease_cancels_the_payment(tmp_path, monkeypatch):
-    cancelled = asyncio.Event()
-
-    async def endless_payment():
-        node.expire("seat/17")
-        try:
-            await asyncio.Event().wait()
-        finally:
-            cancelled.set()
-
-    monkeypatch.setattr(seat_booking, "authorize_payment", endless_payment)
-    with TemporaryNode() as node:
-        async with asyncio.timeout(60), node.broker() as broker:
-            with pytest.raises(LeaseLost):
-                await seat_booking.book(broker, seat_booking.Sales(tmp_path / "seats.db"), [17], "anna")
-            await cancelled.wait()
-    assert recorded_sales(tmp_path / "seats.db") == []
-
-
-async def test_a_recorded_sale_stands_if_the_release_fails(tmp_path):
-    class RevokedAfterTheSale(seat_booking.Sales):
-        def sell(self, *arguments):
-            super().sell(*arguments)
-            node.expire("seat/17")
-
-    with TemporaryNode() as node:
-        sales = RevokedAfterTheSale(tmp_path / "seats.db")
-        assert await seat_booking.book(node.broker(), sales, [17], "anna") == {17: "anna"}
