@@ -28,7 +28,7 @@ final class FencedTransaction {
     try {
       Connection connection = transaction.begin();
       open = true;
-      fencing.advance(connection, ticket, true);
+      fencing.prepare(connection, ticket, transaction);
       T result;
       try {
         result = work.call(connection, ticket);
@@ -38,7 +38,7 @@ final class FencedTransaction {
       if (endedEarly && !WARNED.getAndSet(true)) {
         Reports.LOG.log(Level.WARNING, ENDED_EARLY);
       }
-      Fencing.requireIntact(connection);
+      Fencing.requireIntact(connection, transaction instanceof JdbcTransaction);
       ticket.stopInterrupting();
       if (!ticket.isHeld()) {
         throw TicketException.rolledBack(ticket.key(), null);

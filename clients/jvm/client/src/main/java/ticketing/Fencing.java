@@ -15,8 +15,8 @@ import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Makes PostgreSQL reject the transactions of a stale holder. Every ticketing library uses the same
- * table and locks.
+ * Makes PostgreSQL, MySQL or MariaDB reject the transactions of a stale holder. Every ticketing
+ * library uses the same table and locks.
  */
 public final class Fencing {
   /** Uses the table {@code ticketing_marks}, without an idle timeout. */
@@ -42,7 +42,7 @@ public final class Fencing {
 
   /**
    * Makes the database end a transaction that stays idle for this long, so that a frozen holder
-   * cannot block its successors.
+   * cannot block its successors. MySQL and MariaDB round it up to whole seconds.
    */
   public Fencing withIdleTimeout(Duration timeout) {
     long nanos = Time.nanos(timeout);
@@ -62,11 +62,18 @@ public final class Fencing {
     return new Fencing(table, idleMs, true);
   }
 
-  /** Returns the statement that creates the table, for a migration. */
+  /** Returns the statement that creates the table in PostgreSQL, for a migration. */
   public String schema() {
     return "CREATE TABLE IF NOT EXISTS "
         + table
         + " (key text COLLATE \"C\" PRIMARY KEY, token bigint NOT NULL)";
+  }
+
+  /** Like {@link #schema}, for MySQL and MariaDB. */
+  public String mysqlSchema() {
+    return "CREATE TABLE IF NOT EXISTS "
+        + table
+        + " (`key` VARBINARY(255) PRIMARY KEY, token BIGINT NOT NULL) ENGINE=InnoDB";
   }
 
   /** The work of a fenced transaction. It must neither commit nor roll back. */
@@ -93,6 +100,26 @@ public final class Fencing {
 
     /** Rolls back. This also follows a commit that has failed. */
     void rollback() throws SQLException;
+
+    /**
+     * Arranges to run an action after the commit or rollback, before anyone else gets the
+     * connection. An idle timeout on MySQL and MariaDB needs this, because it is a session setting.
+     *
+     * @return false, which is the default, if the framework cannot do that
+     */
+    default boolean resetConnectionWith(Runnable reset) {
+      return false;
+    }
+
+    /**
+     * Updates the objects that the framework loaded before the lock. It runs between the marks and
+     * the work, and must not write.
+     *
+     * @return whether it has read from the database. The default does nothing.
+     */
+    default boolean rereadLoadedObjects() throws SQLException {
+      return false;
+    }
   }
 
   /**
@@ -107,9 +134,10 @@ public final class Fencing {
    * @throws TicketException as {@link TicketBroker#lock(LockRequest)} does, or of kind {@code
    *     LEASE_LOST} if the lease ended before the commit
    * @throws StaleTokenException if a later holder has written. The work has not run.
-   * @throws InvalidInputException if the connection is in a transaction or is not to PostgreSQL
+   * @throws InvalidInputException if the connection is in a transaction or to an unsupported
+   *     database
    * @throws InterruptedException if the thread is interrupted before the commit
-   * @throws SQLException also if the work has caught an SQL error, which aborts the transaction
+   * @throws SQLException also if the work has caught an SQL error that aborted the transaction
    */
   public <T extends @Nullable Object, E extends Exception> T callInTransaction(
       TicketBroker broker, LockRequest request, DataSource pool, Work<T, E> work)
@@ -169,21 +197,74 @@ public final class Fencing {
    * transaction, and release the ticket only after the commit or rollback.
    *
    * @throws StaleTokenException if a later holder has written
-   * @throws InvalidInputException if the connection is in autocommit mode or is not to PostgreSQL
+   * @throws InvalidInputException if the connection is in autocommit mode or to an unsupported
+   *     database, or for an idle timeout on MySQL or MariaDB, which this call could not undo
+   * @throws SQLException with the state 40001 if the transaction's snapshot misses a holder's
+   *     commit
    */
   public void advance(Connection connection, Ticket ticket) throws SQLException {
-    advance(connection, ticket, false);
+    if (dialectInTransaction(connection) == Dialect.POSTGRESQL) {
+      advanceOnPostgres(connection, ticket, false);
+    } else if (idleMs == 0) {
+      MySqlSession session = new MySqlSession(connection);
+      mySqlMarks(session, ticket).advance(session.inTransaction());
+    } else {
+      throw cannotLimitIdleTime(
+          "advance cannot restore the connection's wait_timeout; use runInTransaction");
+    }
   }
 
-  void advance(Connection connection, Ticket ticket, boolean oneTicket) throws SQLException {
+  /** Does all that lies between the begin and the work. */
+  void prepare(Connection connection, Ticket ticket, Transaction transaction) throws SQLException {
+    if (dialectInTransaction(connection) == Dialect.POSTGRESQL) {
+      advanceOnPostgres(connection, ticket, true);
+      transaction.rereadLoadedObjects();
+      return;
+    }
+    MySqlSession session = new MySqlSession(connection);
+    if (idleMs != 0) {
+      if (!transaction.resetConnectionWith(session::restoreIdleTime)) {
+        throw cannotLimitIdleTime(
+            "this transaction may give its connection away before wait_timeout is restored; use Spring's default for JDBC or Hibernate, implement resetConnectionWith");
+      }
+      session.limitIdleTime(idleMs);
+    }
+    // In a pool without autocommit, a framework's new transaction can continue earlier reads.
+    boolean begun = !(transaction instanceof JdbcTransaction) && session.inTransaction();
+    MySqlMarks marks = mySqlMarks(session, ticket);
+    marks.advance(begun);
+    if (transaction.rereadLoadedObjects()) {
+      marks.dropSnapshot(begun);
+    }
+  }
+
+  private InvalidInputException cannotLimitIdleTime(String reason) {
+    return new InvalidInputException(
+        "idle_timeout",
+        Duration.ofMillis(idleMs),
+        "absent here on MySQL and MariaDB, because "
+            + reason
+            + ", or set wait_timeout on the connection yourself");
+  }
+
+  private static Dialect dialectInTransaction(Connection connection) throws SQLException {
     if (connection.getAutoCommit()) {
       throw new InvalidInputException(
           "connection",
           "in autocommit mode",
           "in a transaction, or the mark would not protect your write");
     }
-    requirePostgres(connection);
-    Marks marks = new Marks(table, idleMs, oneTicket);
+    return Dialect.of(connection);
+  }
+
+  private MySqlMarks mySqlMarks(MySqlSession session, Ticket ticket) {
+    List<String> keys = markKeys(ticket.keys(), ticket.slot());
+    return new MySqlMarks(session, table, keys, ticket.token(), ticket.isShared());
+  }
+
+  private void advanceOnPostgres(Connection connection, Ticket ticket, boolean oneTicket)
+      throws SQLException {
+    PostgresMarks marks = new PostgresMarks(table, idleMs, oneTicket);
     List<String> keys = markKeys(ticket.keys(), ticket.slot());
     if (ticket.isShared()) {
       marks.check(connection, keys, ticket.token());
@@ -193,24 +274,32 @@ public final class Fencing {
   }
 
   /**
-   * Checks that the transaction can still commit. After an SQL error, PostgreSQL silently rolls
-   * back at the commit. A {@link Transaction} whose commit runs callbacks calls this after the last
-   * one. With the PostgreSQL JDBC driver, a check that passes takes no round trip.
+   * Checks that a fenced transaction can still commit. After an SQL error, PostgreSQL silently
+   * rolls back at the commit. After a deadlock, MySQL silently begins another transaction. A {@link
+   * Transaction} whose commit runs callbacks calls this after the last one. With the PostgreSQL
+   * JDBC driver, a check that passes takes no round trip. On MySQL and MariaDB it takes two, and
+   * releases the savepoints that were set after the marks.
    *
    * @throws SQLException if an earlier error has aborted the transaction
    */
   public static void requireIntact(Connection connection) throws SQLException {
-    if (TransactionState.of(connection) != TransactionState.OPEN) {
+    requireIntact(connection, false);
+  }
+
+  static void requireIntact(Connection connection, boolean lastCheck) throws SQLException {
+    if (TransactionState.of(connection) == TransactionState.OPEN) {
+      return;
+    }
+    if (Dialect.isMySql(connection)) {
+      MySqlSession session = new MySqlSession(connection);
+      session.releaseSavepoint();
+      if (!lastCheck) {
+        session.setSavepoint();
+      }
+    } else {
       try (Statement statement = connection.createStatement()) {
         statement.execute("SELECT 1");
       }
-    }
-  }
-
-  static void requirePostgres(Connection connection) throws SQLException {
-    String product = connection.getMetaData().getDatabaseProductName();
-    if (!"PostgreSQL".equals(product)) {
-      throw new InvalidInputException("connection", product, "to PostgreSQL");
     }
   }
 

@@ -23,6 +23,7 @@ final class JdbcTransaction implements Fencing.Transaction {
   private final @Nullable DataSource pool;
   private @Nullable Connection connection;
   private boolean restoreAutoCommit;
+  private Runnable reset = () -> {};
 
   JdbcTransaction(DataSource pool) {
     this.pool = pool;
@@ -35,7 +36,21 @@ final class JdbcTransaction implements Fencing.Transaction {
   }
 
   private void check() throws SQLException {
-    Fencing.requirePostgres(connection);
+    if (Dialect.of(connection) == Dialect.POSTGRESQL) {
+      checkPostgres();
+    } else if (new MySqlSession(connection).inTransaction()) {
+      throw inTransaction();
+    }
+  }
+
+  private static InvalidInputException inTransaction() {
+    return new InvalidInputException(
+        "connection",
+        "in a transaction",
+        "outside one, because that transaction would commit after the release; commit or roll back first");
+  }
+
+  private void checkPostgres() throws SQLException {
     try {
       // JDBC cannot be asked for an open transaction, but it forbids this call during one.
       connection.setReadOnly(connection.isReadOnly());
@@ -47,11 +62,7 @@ final class JdbcTransaction implements Fencing.Transaction {
         connection.commit(); // A rollback, also that of a failed sale, would undo the set-up.
         return;
       }
-      InvalidInputException refusal =
-          new InvalidInputException(
-              "connection",
-              "in a transaction",
-              "outside one, because that transaction would commit after the release; commit or roll back first");
+      InvalidInputException refusal = inTransaction();
       refusal.addSuppressed(e);
       throw refusal;
     }
@@ -102,6 +113,12 @@ final class JdbcTransaction implements Fencing.Transaction {
   }
 
   @Override
+  public boolean resetConnectionWith(Runnable action) {
+    reset = action;
+    return true;
+  }
+
+  @Override
   public void commit() throws SQLException {
     connection.commit();
     giveBack();
@@ -115,14 +132,42 @@ final class JdbcTransaction implements Fencing.Transaction {
     try {
       connection.rollback();
       restoreAutoCommit = restore;
+    } catch (SQLException | RuntimeException e) {
+      if (mayBeOpen()) {
+        discard(connection, e);
+      }
+      throw e;
     } finally {
       giveBack();
+    }
+  }
+
+  /** A driver also refuses the rollback if the work has switched autocommit on. */
+  private boolean mayBeOpen() {
+    try {
+      return !connection.getAutoCommit();
+    } catch (SQLException e) {
+      return true;
+    }
+  }
+
+  /** Ends the session of a connection that may not be clean. A pool's close would keep it. */
+  static void discard(Connection connection, Exception cause) {
+    try {
+      if (!connection.isClosed()) {
+        Reports.LOG.log(
+            Level.WARNING, "closing a connection that a fenced transaction cannot reset", cause);
+        connection.abort(Runnable::run);
+      }
+    } catch (SQLException | RuntimeException e) {
+      Reports.LOG.log(Level.WARNING, "cannot close the connection of a fenced transaction", e);
     }
   }
 
   /** The outcome is decided by now, and no failure here may change it. */
   private void giveBack() {
     try (Connection borrowed = pool == null ? null : connection) {
+      reset.run();
       if (restoreAutoCommit) {
         (borrowed == null ? connection : borrowed).setAutoCommit(true);
       }

@@ -50,7 +50,10 @@ final class EntityReloader {
 
   private static final String CONFLICT = "both this session and another writer have changed it";
 
+  private static final int MANY = 200;
+
   private final SessionImplementor session;
+  private final boolean chosen;
   private final List<Replaced> replaced = new ArrayList<>();
 
   private record Loaded(Object entity, Object id, EntityPersister mapping, Object[] state) {
@@ -66,18 +69,30 @@ final class EntityReloader {
   /** A mutable value that the reload has replaced, and that the application may still hold. */
   private record Replaced(Slot slot, Object value, Object copy, @Nullable Object successor) {}
 
-  EntityReloader(SessionImplementor session) {
+  EntityReloader(SessionImplementor session, boolean chosen) {
     this.session = session;
+    this.chosen = chosen;
   }
 
-  void run() throws SQLException {
+  /** Returns whether there was anything to read. */
+  boolean run() throws SQLException {
+    int count = 0;
     try {
       for (var group : loadedEntities().entrySet()) {
+        count += group.getValue().size();
         tryReload(group.getKey(), group.getValue());
       }
     } catch (LinkageError e) {
       warn("an entity", "this version of Hibernate is not supported", e);
     }
+    if (count >= MANY) {
+      askForAChoice(
+          "many entities",
+          "reread "
+              + count
+              + " entities while it held the lock, because the session had loaded them earlier");
+    }
+    return count > 0;
   }
 
   /** Puts back each replaced value that the work has changed, so that Hibernate saves it. */
@@ -182,6 +197,11 @@ final class EntityReloader {
       return;
     }
     store(slot, stored);
+    askForAChoice(
+        slot.name,
+        "replaced the value of "
+            + slot.name
+            + " with the stored one, so a check of the old value would miss the change");
     loaded.state[index] = type.deepCopy(stored, session.getFactory());
   }
 
@@ -253,6 +273,16 @@ final class EntityReloader {
     return id == null
         ? null
         : session.internalLoad(target.getAssociatedEntityName(), id, true, true);
+  }
+
+  private void askForAChoice(String subject, String action) {
+    if (!chosen && WARNED.add(List.of(subject))) {
+      LOG.log(
+          Level.WARNING,
+          "a fenced transaction "
+              + action
+              + "; call withReread() on FencedTransactions to accept that, or withoutReread() to leave entities as they are");
+    }
   }
 
   private static void warn(String name, String reason, @Nullable Throwable cause) {

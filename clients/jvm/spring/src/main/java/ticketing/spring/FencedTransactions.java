@@ -21,7 +21,8 @@ import ticketing.TicketBroker;
 /**
  * Runs {@linkplain Fencing#callInTransaction fenced transactions} through Spring's transaction
  * manager, so that {@code JdbcTemplate}, repositories and {@code @Transactional} methods in the
- * work take part in them. It needs spring-jdbc and PostgreSQL. Threads can share one.
+ * work take part in them. It needs spring-jdbc, and PostgreSQL, MySQL or MariaDB. Threads can share
+ * one.
  */
 @NullMarked
 public final class FencedTransactions {
@@ -34,6 +35,7 @@ public final class FencedTransactions {
   private final DataSource database;
   private final Fencing fencing;
   private final boolean releaseConnection;
+  private final Reread reread;
 
   /**
    * Creates the bean.
@@ -46,7 +48,7 @@ public final class FencedTransactions {
       PlatformTransactionManager manager,
       DataSource database,
       Fencing fencing) {
-    this(broker, manager, database, fencing, false);
+    this(broker, manager, database, fencing, false, Reread.UNCHOSEN);
   }
 
   private FencedTransactions(
@@ -54,12 +56,14 @@ public final class FencedTransactions {
       PlatformTransactionManager manager,
       DataSource database,
       Fencing fencing,
-      boolean releaseConnection) {
+      boolean releaseConnection,
+      Reread reread) {
     this.broker = broker;
     this.manager = manager;
     this.database = database;
     this.fencing = fencing;
     this.releaseConnection = releaseConnection;
+    this.reread = reread;
   }
 
   /**
@@ -69,7 +73,27 @@ public final class FencedTransactions {
    * another connection, without the first one's settings and temporary tables.
    */
   public FencedTransactions withConnectionRelease() {
-    return new FencedTransactions(broker, manager, database, fencing, true);
+    return new FencedTransactions(broker, manager, database, fencing, true, reread);
+  }
+
+  /**
+   * Returns a copy that rereads the Hibernate entities that the session loaded before the lock, so
+   * that the work sees the last holder's writes in them. It keeps the fields that you have changed,
+   * skips versioned entities, and warns once of other state that it cannot reread, such as a
+   * collection.
+   */
+  public FencedTransactions withReread() {
+    return new FencedTransactions(broker, manager, database, fencing, releaseConnection, Reread.ON);
+  }
+
+  /**
+   * Returns a copy that neither reads nor changes an entity that was loaded before the lock. Use it
+   * for work that compares an old value with the stored one, and for a batch with a large session.
+   * The work must refresh each such entity that it depends on, because a query returns the old one.
+   */
+  public FencedTransactions withoutReread() {
+    return new FencedTransactions(
+        broker, manager, database, fencing, releaseConnection, Reread.OFF);
   }
 
   /** Like {@link #call}, for work without a result. */
@@ -87,9 +111,9 @@ public final class FencedTransactions {
    * as {@link Fencing#callInTransaction} does, with Spring's exceptions for the database's errors.
    * It only logs the exception of an {@code afterCommit} callback, because the commit stands.
    *
-   * <p>Before the work runs, the call reloads the unchanged fields of the Hibernate entities that
-   * the session already has. It skips versioned entities, and warns once of other state that it
-   * cannot reload, such as a collection.
+   * <p>With JPA, choose {@link #withReread} or {@link #withoutReread}. Without a choice the call
+   * rereads. It then warns once for each attribute whose value it replaces, and once if it rereads
+   * hundreds of entities.
    *
    * @return the work's result, if the commit succeeded
    * @throws InvalidInputException if the thread is already in a transaction
@@ -105,15 +129,17 @@ public final class FencedTransactions {
     if (releaseConnection && HIBERNATE) {
       OpenSessions.releaseConnections();
     }
+    ManagedTransaction transaction = new ManagedTransaction(manager, database, reread);
     try {
       return fencing.callInTransaction(
           broker,
           request,
-          new ManagedTransaction(manager, database),
-          (connection, ticket) ->
-              HIBERNATE
-                  ? OpenSessions.withReloadedEntities(() -> work.apply(ticket))
-                  : work.apply(ticket));
+          transaction,
+          (connection, ticket) -> {
+            T result = work.apply(ticket);
+            transaction.keepChanges();
+            return result;
+          });
     } catch (SQLException e) {
       String task = "a fenced transaction";
       RuntimeException translated = new SQLExceptionSubclassTranslator().translate(task, null, e);

@@ -3,8 +3,10 @@ package ticketing.spring;
 import java.lang.System.Logger.Level;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.util.List;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
+import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionDefinition;
@@ -18,17 +20,22 @@ import ticketing.InvalidInputException;
 /** One transaction of a Spring transaction manager. Its result is the database's. */
 final class ManagedTransaction implements Fencing.Transaction {
   private static final System.Logger LOG = System.getLogger("ticketing");
+  private static final String FAILED_ON_POSTGRES = "25P02";
 
   private final PlatformTransactionManager manager;
   private final DataSource database;
+  private final Reread reread;
+  private List<EntityReloader> reloaders = List.of();
+  private Runnable reset = () -> {};
   private @Nullable TransactionStatus status;
   private @Nullable Connection connection;
   private @Nullable SQLException aborted;
   private boolean committed;
 
-  ManagedTransaction(PlatformTransactionManager manager, DataSource database) {
+  ManagedTransaction(PlatformTransactionManager manager, DataSource database, Reread reread) {
     this.manager = manager;
     this.database = database;
+    this.reread = reread;
   }
 
   @Override
@@ -54,6 +61,41 @@ final class ManagedTransaction implements Fencing.Transaction {
           "the data source of the transaction manager; declare a FencedTransactions bean with a matching pair");
     }
     return DataSourceUtils.getConnection(database);
+  }
+
+  @Override
+  public boolean resetConnectionWith(Runnable action) {
+    boolean possible =
+        TransactionSynchronizationManager.isSynchronizationActive()
+            && (manager instanceof DataSourceTransactionManager
+                || FencedTransactions.HIBERNATE && OpenSessions.holdConnections());
+    if (possible) {
+      reset = action;
+    }
+    return possible;
+  }
+
+  private void resetConnection() {
+    reset.run();
+    reset = () -> {};
+  }
+
+  @Override
+  public boolean rereadLoadedObjects() throws SQLException {
+    if (FencedTransactions.HIBERNATE && reread != Reread.OFF) {
+      reloaders = OpenSessions.reloaders(reread == Reread.ON);
+    }
+    boolean read = false;
+    for (EntityReloader reloader : reloaders) {
+      read |= reloader.run();
+    }
+    return read;
+  }
+
+  void keepChanges() {
+    for (EntityReloader reloader : reloaders) { // A method reference would need Hibernate.
+      reloader.keepChanges();
+    }
   }
 
   @Override
@@ -88,6 +130,32 @@ final class ManagedTransaction implements Fencing.Transaction {
     }
   }
 
+  /** Spring switches autocommit back on, which would commit whatever is still open. */
+  private void rollBackOrClose() {
+    try {
+      if (connection != null && !connection.isClosed() && !connection.getAutoCommit()) {
+        connection.rollback();
+      }
+    } catch (SQLException e) {
+      close(e);
+    }
+  }
+
+  private void close(SQLException cause) {
+    LOG.log(Level.WARNING, "closing the connection to roll back a fenced transaction", cause);
+    try {
+      connection.abort(Runnable::run);
+    } catch (SQLException e) {
+      LOG.log(Level.WARNING, "cannot close the connection of a fenced transaction", e);
+    }
+  }
+
+  /** A check costs round trips on MySQL, and only a callback can have run since the last one. */
+  private static boolean hasOtherCallbacks() {
+    return TransactionSynchronizationManager.getSynchronizations().stream()
+        .anyMatch(each -> !(each instanceof FirstCallback || each instanceof LastCallback));
+  }
+
   private void noteAbort() {
     try {
       Fencing.requireIntact(connection);
@@ -120,6 +188,7 @@ final class ManagedTransaction implements Fencing.Transaction {
     public void afterCommit() {
       failIfAborted();
       committed = true;
+      resetConnection(); // A slow callback would run into the idle timeout.
     }
 
     @Override
@@ -133,15 +202,11 @@ final class ManagedTransaction implements Fencing.Transaction {
      */
     @Override
     public void afterCompletion(int outcome) {
-      if (completing) {
-        return;
+      if (!completing || outcome == STATUS_UNKNOWN) {
+        rollBackOrClose();
       }
-      try {
-        connection.rollback();
-      } catch (SQLException e) {
-        LOG.log(Level.WARNING, "cannot roll back the fenced transaction", e);
-      }
-      if (FencedTransactions.HIBERNATE) {
+      resetConnection();
+      if (!completing && FencedTransactions.HIBERNATE) {
         OpenSessions.rollBack();
       }
     }
@@ -153,7 +218,9 @@ final class ManagedTransaction implements Fencing.Transaction {
 
     @Override
     public void beforeCommit(boolean readOnly) {
-      requireIntact();
+      if (hasOtherCallbacks()) {
+        requireIntact();
+      }
       if (status.isRollbackOnly()) { // Spring would commit, and then report a rollback.
         throw new UnexpectedRollbackException(
             "the fenced transaction was rolled back, because a callback marked it as rollback-only; run work that may fail after the commit");
@@ -166,8 +233,11 @@ final class ManagedTransaction implements Fencing.Transaction {
 
     @Override
     public void beforeCompletion() {
-      if (committing) {
+      if (committing && hasOtherCallbacks()) {
         noteAbort(); // Spring only logs an exception from here.
+        if (aborted != null && !FAILED_ON_POSTGRES.equals(aborted.getSQLState())) {
+          close(aborted); // MySQL would commit the statements that followed a deadlock.
+        }
       }
     }
   }

@@ -2,10 +2,9 @@ package ticketing.spring;
 
 import jakarta.persistence.EntityManager;
 import jakarta.transaction.Synchronization;
-import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.List;
-import java.util.function.Supplier;
+import org.hibernate.ConnectionReleaseMode;
 import org.hibernate.engine.spi.SessionImplementor;
 import org.jspecify.annotations.Nullable;
 import org.springframework.orm.jpa.EntityManagerHolder;
@@ -25,14 +24,20 @@ final class OpenSessions {
     }
   }
 
-  static <T extends @Nullable Object> T withReloadedEntities(Supplier<T> work) throws SQLException {
-    List<EntityReloader> reloaders = find(true).stream().map(EntityReloader::new).toList();
-    for (EntityReloader reloader : reloaders) {
-      reloader.run();
-    }
-    T result = work.get();
-    reloaders.forEach(EntityReloader::keepChanges);
-    return result;
+  /** Returns whether the transaction's connection is still the session's after the commit. */
+  static boolean holdConnections() {
+    List<SessionImplementor> sessions = find(true);
+    return !sessions.isEmpty()
+        && sessions.stream()
+            .map(session -> session.getJdbcCoordinator().getLogicalConnection())
+            .allMatch(
+                each ->
+                    each.getConnectionHandlingMode().getReleaseMode()
+                        == ConnectionReleaseMode.ON_CLOSE);
+  }
+
+  static List<EntityReloader> reloaders(boolean chosen) {
+    return find(true).stream().map(session -> new EntityReloader(session, chosen)).toList();
   }
 
   /** Hibernate flushes, and so calls entity listeners, after Spring's last callback. */

@@ -18,7 +18,7 @@ import java.util.OptionalLong;
  * @param oneTicket whether the transaction has no other tickets. One with thousands would fill the
  *     server's lock table if every key took an advisory lock.
  */
-record Marks(String table, long idleMs, boolean oneTicket) {
+record PostgresMarks(String table, long idleMs, boolean oneTicket) {
   // Each key takes its advisory lock and its row before the next key does, as in every library.
   // At SERIALIZABLE, reading the table would make the sales of different keys conflict.
   // The look-up locks the row, so that nobody prunes it before the update.

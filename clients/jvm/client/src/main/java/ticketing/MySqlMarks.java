@@ -1,0 +1,163 @@
+package ticketing;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.lang.System.Logger.Level;
+import java.sql.ResultSet;
+import java.sql.SQLException;
+import java.sql.SQLTransactionRollbackException;
+import java.sql.Statement;
+import java.util.Arrays;
+import java.util.HexFormat;
+import java.util.List;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.UnaryOperator;
+import java.util.stream.Collectors;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The statements on one ticket's marks in MySQL or MariaDB.
+ *
+ * <p>At REPEATABLE READ, the first plain SELECT opens the snapshot that all later ones read. A new
+ * transaction therefore gets only locking reads, and the work opens the snapshot itself.
+ */
+record MySqlMarks(
+    MySqlSession session, String table, List<String> keys, long token, boolean shared) {
+  private static final int RECORD_CHANGED = 1020;
+  private static final AtomicBoolean WARNED = new AtomicBoolean();
+
+  /** Percona XtraDB Cluster and MariaDB Galera may refuse named locks with these codes. */
+  private static final List<Integer> NO_NAMED_LOCKS = List.of(1105, 1235);
+
+  /**
+   * Locks and checks the marks, and raises a writer's.
+   *
+   * @param begun whether the transaction has used a table, and so may have a snapshot
+   */
+  void advance(boolean begun) throws SQLException {
+    if (begun) {
+      checkSnapshot();
+    }
+    if (!shared) {
+      insert(token);
+      lock(token); // Without strict mode, a narrow column silently stores a smaller token.
+    } else if (!begun) {
+      insertInTurn();
+      lock(0);
+    }
+    session.setSavepoint();
+  }
+
+  /**
+   * Ends the snapshot of a reread, which would hide what others commit while the work waits for a
+   * row lock. What was read stays valid: the committed marks reject every earlier holder, and the
+   * second fence detects a later one. A reader's marks reject nobody, and a transaction that had
+   * begun may have writes, so those keep the snapshot.
+   */
+  void dropSnapshot(boolean begun) throws SQLException {
+    if (!begun && !shared) {
+      session.connection().commit();
+      advance(false);
+    } else if (!WARNED.getAndSet(true)) {
+      Reports.LOG.log(
+          Level.WARNING,
+          "rereading the session's entities has opened the snapshot of a fenced transaction, so at REPEATABLE READ its work misses what others commit while it waits for a row lock;"
+              + " if the work takes row locks, load entities only inside it, or use withoutReread()");
+    }
+  }
+
+  /** A snapshot that shows other marks than the locked rows misses some holder's commit. */
+  private void checkSnapshot() throws SQLException {
+    try {
+      insert(0);
+      if (!Arrays.equals(lock(0), read(""))) {
+        throw oldSnapshot(null);
+      }
+    } catch (SQLException e) { // MariaDB may refuse to lock a row that is newer than the snapshot.
+      throw e.getErrorCode() == RECORD_CHANGED ? oldSnapshot(e) : e;
+    }
+  }
+
+  private SQLException oldSnapshot(@Nullable SQLException cause) {
+    return new SQLTransactionRollbackException(
+        "cannot fence "
+            + keys
+            + ": this transaction began reading before another holder committed, so it would read outdated rows;"
+            + " roll back, and begin it after taking the lock (with JPA, use withConnectionRelease())",
+        "40001",
+        cause);
+  }
+
+  private void insert(long mark) throws SQLException {
+    String rows =
+        " INTO "
+            + table
+            + " (`key`, token) VALUES "
+            + eachKey(hex -> "(x'" + hex + "', " + mark + ")");
+    session.execute(
+        shared
+            ? "INSERT IGNORE" + rows
+            : "INSERT" + rows + " ON DUPLICATE KEY UPDATE token = GREATEST(token, " + mark + ")");
+  }
+
+  /**
+   * Readers that wait together for a new row deadlock if its insert is rolled back. Every library
+   * queues them on the same named lock. A reader has one key.
+   */
+  private void insertInTurn() throws SQLException {
+    String name =
+        eachKey(hex -> "SHA2(CONCAT_WS(' ', DATABASE(), '" + table + "', '" + hex + "'), 256)");
+    try {
+      session.execute("SELECT GET_LOCK(" + name + ", @@innodb_lock_wait_timeout)");
+    } catch (SQLException e) {
+      if (!NO_NAMED_LOCKS.contains(e.getErrorCode())) {
+        throw e;
+      }
+      insert(0);
+      return;
+    }
+    try {
+      insert(0);
+    } finally {
+      try {
+        session.execute("SELECT RELEASE_LOCK(" + name + ")");
+      } catch (SQLException e) { // A named lock outlasts a rollback.
+        JdbcTransaction.discard(session.connection(), e);
+      }
+    }
+  }
+
+  private long[] lock(long lowest) throws SQLException {
+    long[] marks = read(shared ? " LOCK IN SHARE MODE" : " FOR UPDATE");
+    for (int index = 0; index < marks.length; index++) {
+      if (marks[index] > token || marks[index] < lowest) {
+        throw new StaleTokenException(keys.get(index), token, marks[index]);
+      }
+    }
+    return marks;
+  }
+
+  /** With IN, the server could scan a small table and lock the rows of other keys. */
+  private long[] read(String locking) throws SQLException {
+    String columns =
+        eachKey(
+            hex -> "(SELECT token FROM " + table + " WHERE `key` = x'" + hex + "'" + locking + ")");
+    long[] marks = new long[keys.size()];
+    try (Statement statement = session.connection().createStatement();
+        ResultSet row = statement.executeQuery("SELECT " + columns)) {
+      if (row.next()) {
+        for (int index = 0; index < marks.length; index++) {
+          marks[index] = row.getLong(index + 1);
+        }
+      }
+    }
+    return marks;
+  }
+
+  /** Hex makes the stored bytes independent of the connection's character set. */
+  private String eachKey(UnaryOperator<String> sql) {
+    return keys.stream()
+        .map(key -> sql.apply(HexFormat.of().formatHex(key.getBytes(UTF_8))))
+        .collect(Collectors.joining(", "));
+  }
+}
