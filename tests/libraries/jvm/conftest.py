@@ -18,6 +18,7 @@ from tests.libraries.jvm.maven import (
     with_dependencies,
 )
 from tests.project.examples.service import SERVICES
+from tests.support.mysql import mariadb_server, mysql_server  # noqa: F401 (fixtures)
 from tests.support.postgres import (
     USER,
     postgres,  # noqa: F401 (a fixture)
@@ -29,6 +30,7 @@ TEST_TOOLS = (
     "org.junit.jupiter:junit-jupiter::test",
     "org.junit.platform:junit-platform-console::test",
     "org.mockito:mockito-core::test",
+    "org.mariadb.jdbc:mariadb-java-client::test",
     "com.grack:nanojson:1.9:test",
 )
 KOTLIN = "<groupId>org.jetbrains.kotlin</groupId><version>2.1.21</version>"
@@ -45,8 +47,6 @@ ticketing.shedlock.* ticketing.spring.*
 net.javacrumbs.shedlock.core.* net.javacrumbs.shedlock.spring.annotation.*
 org.springframework.beans.factory.annotation.* org.springframework.context.annotation.*
 org.springframework.jdbc.core.* org.springframework.scheduling.annotation.* org.springframework.stereotype.*
-org.springframework.http.*
-org.springframework.web.bind.annotation.*
 """
 TEST_IMPORTS = """
 ticketing.* ticketing.junit.* ticketing.spring.* org.junit.jupiter.api.* org.springframework.beans.factory.annotation.*
@@ -89,6 +89,10 @@ def spring_project(project, tmp_path_factory):
     def build(boot):
         folder = tmp_path_factory.mktemp("spring")
         shutil.copytree(PROJECT / "tests/libraries/jvm/shop/src/main", folder / "src/main")
+        shutil.copy(
+            PROJECT / "examples/shops/spring/src/main/java/shop/LockErrors.java",
+            folder / "src/main/java/shop",
+        )
         *beans, test = blocks("java", "spring/README.md")
         write_source(folder / "src/main/java/shop/Guide.java", IMPORTS, "".join(blocks("java")[1:-1] + beans))
         assertions = "import static org.junit.jupiter.api.Assertions.*;\n"

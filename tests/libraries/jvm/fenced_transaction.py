@@ -1,18 +1,23 @@
 """The fenced transaction through JDBC, Spring and JPA, and the example shop that uses it."""
 
 import shutil
+from contextlib import closing
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import psycopg
+import pymysql
 import pytest
 
 from tests.conformance.library import JAVA_OPTIONS, PROJECT
 from tests.fencing.contract import Contract, Driver, ProcessSeller
 from tests.libraries.jvm.maven import BOOT_3, BOOT_4, java_options, jdbc_url_of
 from tests.project.examples.service import assert_quoted
+from tests.project.examples.shop_databases import MySQL, WithReplica
 from tests.project.examples.shop_rush import Shop, check_oversells, check_rush
 from tests.support.cluster import environment
 from tests.support.packages import run
+from tests.support.relay import Relay
 from ticketing.fencing import marks_schema
 
 SHOP = PROJECT / "examples/shops/spring"
@@ -22,6 +27,7 @@ INTERRUPT = dict.fromkeys(
 )
 SPRING = INTERRUPT | dict.fromkeys(["commit", "rollback"], "the work gets no connection")
 JDBC = INTERRUPT | {"hooks": "JDBC has none"}
+POOL = JDBC | {"outer": "a pool hands out no open transaction"}
 UNGUARDED = dict.fromkeys(["commit", "rollback"], "only the pool's seller uses withCommitGuard")
 
 
@@ -33,9 +39,20 @@ def java_for_tests(folder):
 class JvmContract(Contract):
     drivers = (
         Driver("connection", lacks=JDBC | UNGUARDED),
-        Driver("pool", pooled=True, lacks=JDBC | {"outer": "a pool hands out no open transaction"}),
+        Driver("pool", pooled=True, lacks=POOL),
         Driver("spring", pooled=True, lacks=SPRING),
         Driver("jpa", pooled=True, lacks=SPRING),
+        *(
+            Driver("jpa", pooled=True, lacks=SPRING, options={"reread": on}, in_ci="none")
+            for on in (True, False)
+        ),
+        Driver("pool", "mysql", pooled=True, added_trips=8, lacks=POOL, in_ci="short"),
+        Driver("jpa", "mysql", pooled=True, added_trips=11, lacks=SPRING, in_ci="short"),
+        Driver("connection", "mysql", added_trips=10, lacks=JDBC | UNGUARDED, in_ci="none"),
+        Driver("spring", "mysql", pooled=True, added_trips=9, lacks=SPRING, in_ci="none"),
+        # The suffix selects MariaDB's own JDBC driver.
+        Driver("pool_mariadb", "mariadb", pooled=True, added_trips=8, lacks=POOL, in_ci="none"),
+        Driver("jpa_mariadb", "mariadb", pooled=True, added_trips=11, lacks=SPRING, in_ci="none"),
     )
 
     @pytest.fixture(scope="class")
@@ -47,6 +64,14 @@ class JvmContract(Contract):
 
 def shop_in(folder):
     def migrate(variables):
+        url = urlsplit(variables["DATABASE_URL"])
+        if url.scheme == "mysql":
+            address = {"host": url.hostname, "port": url.port, "user": url.username, "database": url.path[1:]}
+            with pymysql.connect(**address, ssl_disabled=True) as db, db.cursor() as cursor:
+                for statement in (SHOP / "schema-mysql.sql").read_text().split(";")[:-1]:
+                    cursor.execute(statement)
+            variables["SPRING_DATASOURCE_URL"] = f"jdbc:{url.geturl()}"
+            return
         with psycopg.connect(variables["DATABASE_URL"]) as db:
             db.execute((SHOP / "schema.sql").read_text())
             variables["SPRING_DATASOURCE_URL"] = jdbc_url_of(db)
@@ -54,30 +79,74 @@ def shop_in(folder):
     return Shop(start=lambda _: ["java", *java_options(folder), "shop.Shop"], migrate=migrate, cwd=folder)
 
 
+def compile_in(folder, *sources):
+    options = [*(f"-J{each}" for each in JAVA_OPTIONS), "-parameters", "-cp", java_options(folder)[-1]]
+    run("javac", *options, "-d", folder / "target/classes", *sources)
+
+
+def run_junit(folder, node, url, selection):
+    junit = ("org.junit.platform.console.ConsoleLauncher", "execute", "--fail-if-no-tests")
+    variables = environment(TICKETING_CONFIG=str(node.config), JDBC_URL=url)
+    run(*java_for_tests(folder), *junit, "--select-package=fencing", selection, env=variables)
+
+
 class FrameworkChecks:
     @pytest.mark.parametrize(("boot", "hibernate"), [(BOOT_3, 6), (BOOT_4, 7)])
     def test_the_junit_tests_of_jdbc_and_jpa_pass(self, jpa_project, node, jdbc_url, boot, hibernate):
         folder = jpa_project(boot)
         assert list(folder.glob(f"target/dependency/hibernate-core-{hibernate}.*"))
-        junit = ("org.junit.platform.console.ConsoleLauncher", "execute", "--fail-if-no-tests")
-        variables = environment(TICKETING_CONFIG=str(node.config), JDBC_URL=jdbc_url)
-        run(*java_for_tests(folder), *junit, "--select-package=fencing", env=variables)
+        run_junit(folder, node, jdbc_url, "--exclude-tag=mysql")
+
+    @pytest.mark.parametrize(
+        ("database", "boot"),
+        [("mysql", BOOT_4), pytest.param("mariadb", BOOT_3, marks=pytest.mark.exhaustive)],
+    )
+    def test_the_junit_tests_of_mysql_pass(self, jpa_project, node, request, database, boot):
+        server = request.getfixturevalue(f"{database}_server")
+        url = f"jdbc:{database}://127.0.0.1:{server.port}/{server.new_database()}?user=root"
+        run_junit(jpa_project(boot), node, url, "--include-tag=mysql")
+
+    @pytest.mark.exhaustive
+    def test_a_pool_without_autocommit_sells_behind_pgpool(self, jpa_project, node, postgres, db):
+        with postgres.pgpool() as socket, closing(Relay(socket)) as relay:
+            url = jdbc_url_of(db).replace(f":{postgres.port}/", f":{relay.port}/")
+            run_junit(jpa_project(BOOT_4), node, url, "--include-tag=pgpool")
 
     def test_the_guide_quotes_the_shop(self):
-        for source in (CONTROLLER, "src/main/java/shop/Shop.java", "pom.xml", "schema.sql"):
+        for source in (
+            CONTROLLER,
+            CONTROLLER.with_name("LockErrors.java"),
+            "pom.xml",
+            "schema.sql",
+            "schema-mysql.sql",
+        ):
             assert_quoted("clients/jvm/spring/README.md", SHOP / source)
 
     def test_the_shop_creates_the_librarys_marks_table(self):
         assert marks_schema("postgresql") in (SHOP / "schema.sql").read_text()
+        assert marks_schema("mysql") in (SHOP / "schema-mysql.sql").read_text()
 
     def test_the_shop_sells_each_seat_once_in_a_rush(self, jpa_project, tmp_path):
         check_rush(shop_in(jpa_project(BOOT_4)), tmp_path)
+
+    @pytest.mark.exhaustive
+    def test_the_shop_passes_the_rush_on_mysql(self, jpa_project, tmp_path):
+        check_rush(shop_in(jpa_project(BOOT_4)), tmp_path, MySQL)
+
+    @pytest.mark.exhaustive
+    def test_the_shop_passes_the_rush_with_a_lagging_replica(self, jpa_project, tmp_path):
+        folder = shutil.copytree(jpa_project(BOOT_4), tmp_path / "shop")
+        # A request keeps its first connection, so the login must be read-only for the look-up to reach the replica.
+        login = folder / CONTROLLER.with_name("Customers.java")
+        read_only = "@org.springframework.transaction.annotation.Transactional(readOnly = true)"
+        login.write_text(login.read_text().replace("interface ", f"{read_only} interface "))
+        compile_in(folder, login, Path(__file__).with_name("ReadReplica.java"))
+        check_rush(shop_in(folder), tmp_path, WithReplica)
 
     @pytest.mark.exhaustive
     def test_the_shop_oversells_without_its_lock(self, jpa_project, tmp_path):
         folder = shutil.copytree(jpa_project(BOOT_4), tmp_path / "shop")
         source = folder / CONTROLLER
         source.write_text(source.read_text().replace('"seat:" + id', '"seat:" + java.util.UUID.randomUUID()'))
-        options = [*(f"-J{each}" for each in JAVA_OPTIONS), "-parameters", "-cp", java_options(folder)[-1]]
-        run("javac", *options, "-d", folder / "target/classes", source)
+        compile_in(folder, source)
         check_oversells(shop_in(folder), tmp_path)

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.conformance.clusters import STARTUP_S
+from tests.fencing.samples.check import check, freeze_before
 from tests.libraries.jvm.fenced_transaction import FrameworkChecks, JvmContract
 from tests.libraries.jvm.guide import blocks
 from tests.libraries.jvm.maven import (
@@ -96,12 +97,39 @@ def test_the_guide_quotes_the_service():
     assert_quoted("clients/jvm/README.md", SERVICES / "java/src/main/java/BoxOffice.java")
 
 
-def test_the_other_examples_work(java, node, db, jdbc_url):
-    db.execute("CREATE TABLE seats AS SELECT 17 AS id, '' AS owner")
-    command = [*java, "shop.Examples", jdbc_url]
-    output = subprocess.check_output(command, env=configured(node), text=True, timeout=120)
-    assert output == blocks("text")[1] + "saved ledger\n"
-    assert db.execute("SELECT owner, key FROM seats, ticketing_marks").fetchall() == [("alice", "seat/17")]
+def test_the_other_examples_work(java, node):
+    output = subprocess.check_output([*java, "shop.Examples"], env=configured(node), text=True, timeout=120)
+    assert output == "".join(blocks("text")[1:])
+
+
+@pytest.mark.parametrize(
+    ("sample", "statement"),
+    [
+        ("Seats", b"UPDATE seats"),
+        ("BoxOffice", b"INSERT INTO sales"),
+        ("Visitors", b"saving"),
+        pytest.param("Visitors", b"UPDATE visitors", marks=pytest.mark.exhaustive),
+    ],
+)
+def test_a_sample_survives_a_freeze_before_its_write(java, node, postgres, db, sample, statement):
+    db.execute(
+        "CREATE TABLE seats AS SELECT 17 AS id, NULL AS owner; CREATE TABLE sales (seat int, buyer text);"
+        " CREATE TABLE visitors AS SELECT 0 AS total"
+    )
+    key, stored, places = {
+        "Seats": ("seat/17", "SELECT array_agg(owner) FROM seats", 1),
+        "BoxOffice": ("seat/17", "SELECT array_agg(buyer) FROM sales", 1),
+        "Visitors": ("visitors", "SELECT total FROM visitors", 2),
+    }[sample]
+
+    def run(name, port):
+        url = f"jdbc:postgresql://127.0.0.1:{port}/{db.info.dbname}?user={db.info.user}&sslmode=disable"
+        command = [*java, "shop.Writer", sample, name, url]
+        return subprocess.check_output(command, env=configured(node), text=True, timeout=300).split()[-1]
+
+    socket = postgres.folder / ".s.PGSQL.5432"
+    anna, ben = freeze_before(statement, run, socket=socket, expire=lambda: node.expire(key))
+    check(anna, ben, db.execute(stored).fetchone()[0], places=places)
 
 
 def test_kotlin_takes_a_lock_sees_non_null_types_and_cancels_coroutines(kotlin, node):

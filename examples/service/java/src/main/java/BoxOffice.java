@@ -90,12 +90,17 @@ public final class BoxOffice {
       Thread.sleep(Long.MAX_VALUE); // A shutdown or a lost lease interrupts this.
     } finally {
       // The key is released only after the task, so at a shutdown the successor waits for this.
-      saveReport(ticket.token());
+      if (ticket.isHeld()) {
+        saveReport(ticket.token());
+      }
       System.out.println("stopped leading");
     }
   }
 
-  /** This also runs after a lost lease, so a real store would check the fencing token. */
+  /**
+   * A real store records the election's fencing token before the leader reads, and accepts a write
+   * only while that token is still the highest.
+   */
   private static void saveReport(long token) throws InterruptedException {
     Thread.sleep(1000); // This stands for an upload.
     try {

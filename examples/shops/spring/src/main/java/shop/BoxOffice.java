@@ -4,8 +4,6 @@ import java.time.Duration;
 import java.util.Map;
 import java.util.Optional;
 import org.springframework.http.HttpStatus;
-import org.springframework.http.ProblemDetail;
-import org.springframework.web.bind.annotation.ExceptionHandler;
 import org.springframework.web.bind.annotation.GetMapping;
 import org.springframework.web.bind.annotation.PathVariable;
 import org.springframework.web.bind.annotation.PostMapping;
@@ -14,8 +12,6 @@ import org.springframework.web.bind.annotation.ResponseStatus;
 import org.springframework.web.bind.annotation.RestController;
 import org.springframework.web.server.ResponseStatusException;
 import ticketing.LockRequest;
-import ticketing.StaleTokenException;
-import ticketing.TicketException;
 import ticketing.spring.FencedTransactions;
 
 @RestController
@@ -48,18 +44,9 @@ class BoxOffice {
     Customer customer = logIn(authorization);
     freeSeat(id); // Buyers of a sold seat need not queue.
     LockRequest lock = LockRequest.of("seat:" + id).withLease(LEASE).withWait(WAIT);
-    Order order = fenced.withConnectionRelease().call(lock, ticket -> sell(freeSeat(id), customer));
+    FencedTransactions block = fenced.withConnectionRelease().withReread();
+    Order order = block.call(lock, ticket -> sell(freeSeat(id), customer));
     return Map.of("order", order.id);
-  }
-
-  @ExceptionHandler
-  ProblemDetail answer(TicketException error) {
-    return ProblemDetail.forStatus(error.httpStatus());
-  }
-
-  @ExceptionHandler
-  ProblemDetail answer(StaleTokenException error) {
-    return ProblemDetail.forStatus(error.httpStatus());
   }
 
   private Customer logIn(Optional<String> authorization) {

@@ -88,6 +88,7 @@ final class Database implements AutoCloseable {
   void sell(
       TicketBroker broker,
       Fencing fencing,
+      Boolean reread,
       LockRequest request,
       Fencing.VoidWork<RuntimeException> work)
       throws InterruptedException, SQLException {
@@ -96,16 +97,19 @@ final class Database implements AutoCloseable {
     } else if (manager == null) {
       fencing.withCommitGuard().runInTransaction(broker, request, pool, work);
     } else {
-      new FencedTransactions(broker, manager, pool, fencing)
-          .run(
-              request,
-              ticket -> {
-                try {
-                  work.run(DataSourceUtils.getConnection(pool), ticket);
-                } catch (InterruptedException | SQLException e) {
-                  throw new IllegalStateException(e);
-                }
-              });
+      FencedTransactions fenced = new FencedTransactions(broker, manager, pool, fencing);
+      if (reread != null) {
+        fenced = reread ? fenced.withReread() : fenced.withoutReread();
+      }
+      fenced.run(
+          request,
+          ticket -> {
+            try {
+              work.run(DataSourceUtils.getConnection(pool), ticket);
+            } catch (InterruptedException | SQLException e) {
+              throw new IllegalStateException(e);
+            }
+          });
     }
   }
 

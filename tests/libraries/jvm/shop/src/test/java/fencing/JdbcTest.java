@@ -11,9 +11,11 @@ import java.sql.DriverManager;
 import java.sql.SQLException;
 import java.sql.Statement;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.mockito.AdditionalAnswers;
 import org.mockito.Mockito;
 import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
@@ -74,6 +76,7 @@ class JdbcTest extends OnADatabase {
 
   @ParameterizedTest
   @ValueSource(booleans = {false, true})
+  @Tag("pgpool")
   void aPoolWithoutAutocommitKeepsItsSetUpAfterAFailedSale(boolean schema) throws Exception {
     Fencing fencing = Fencing.DEFAULT.withTable("public.ticketing_marks");
     try (HikariDataSource manual = newPool()) {
@@ -259,5 +262,44 @@ class JdbcTest extends OnADatabase {
     assertTrue(error.getMessage().matches("(?s).*(canceling|timed out).*"), error.getMessage());
     assertEquals(0, count("sales"));
     assertEquals(0, count("pg_stat_activity WHERE state LIKE 'idle in%'"));
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void aConnectionThatCannotRollBackIsClosed(boolean spring) throws Exception {
+    try (Connection real = DriverManager.getConnection(pool.getJdbcUrl())) {
+      Connection faulty = Mockito.mock(Connection.class, AdditionalAnswers.delegatesTo(real));
+      Mockito.doThrow(new SQLException("no rollback")).when(faulty).rollback();
+      var source = new SingleConnectionDataSource(faulty, true);
+      Runnable work =
+          () -> {
+            new JdbcTemplate(source).execute(SELL);
+            throw new ArithmeticException();
+          };
+      var fenced =
+          new FencedTransactions(
+              broker, new JdbcTransactionManager(source), source, Fencing.DEFAULT);
+      assertThrows(
+          ArithmeticException.class,
+          spring
+              ? () -> fenced.run(SEAT, ticket -> work.run())
+              : () ->
+                  Fencing.DEFAULT.runInTransaction(
+                      broker, SEAT, faulty, (db, ticket) -> work.run()));
+      assertTrue(real.isClosed());
+    }
+    assertEquals(0, count("sales"));
+  }
+
+  @Test
+  void anotherDatabaseGetsTheNamesOfTheSupportedOnes() throws Exception {
+    Connection db = Mockito.mock(Connection.class, Mockito.RETURNS_DEEP_STUBS);
+    Mockito.when(db.getMetaData().getDatabaseProductName()).thenReturn("H2");
+    Exception error =
+        assertThrows(
+            InvalidInputException.class,
+            () -> Fencing.DEFAULT.runInTransaction(broker, SEAT, db, (same, ticket) -> {}));
+    assertEquals(
+        "invalid connection 'H2': it must be to PostgreSQL, MySQL or MariaDB", error.getMessage());
   }
 }

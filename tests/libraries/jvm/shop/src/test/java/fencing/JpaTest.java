@@ -48,8 +48,9 @@ class JpaTest extends OnADatabase {
 
   private final List<String> logged = new ArrayList<>();
   private final EntityManagerFactory factory = Model.open(pool, "create-only");
-  private final FencedTransactions fenced =
+  private final FencedTransactions unchosen =
       new FencedTransactions(broker, new JpaTransactionManager(factory), pool, Fencing.DEFAULT);
+  private final FencedTransactions fenced = unchosen.withReread();
   private EntityManager entities;
   private Seat seat;
 
@@ -57,7 +58,9 @@ class JpaTest extends OnADatabase {
   void beginRequest() {
     logged.clear();
     LOG.setFilter(
-        entry -> !entry.getMessage().contains("before the lock") || logged.add(entry.getMessage()));
+        entry ->
+            !entry.getMessage().matches(".*(before the lock|Reread).*")
+                || logged.add(entry.getMessage()));
     other.execute(
         """
         TRUNCATE seat, box, offer, stay, voucher CASCADE;
@@ -85,6 +88,66 @@ class JpaTest extends OnADatabase {
     assertEquals(1, logged.size(), logged.toString());
     String warning = logged.remove(0);
     assertTrue(warning.contains(name + " was loaded") && warning.contains(reason), warning);
+  }
+
+  private void assertAskedToChoose(String... subjects) {
+    assertEquals(subjects.length, logged.size(), logged.toString());
+    for (String subject : subjects) {
+      String warning = logged.remove(0);
+      assertTrue(warning.matches(".*" + subject + ".*withReread.*withoutReread.*"), warning);
+    }
+  }
+
+  @Test
+  void anUnchosenRereadWarnsOnceOfEachReplacedAttribute() throws Exception {
+    unchosen.run(SEAT, ticket -> {});
+    assertAskedToChoose();
+    for (String note : List.of("first", "second")) {
+      other.update("UPDATE seat SET note = ?, state = 'SOLD'", note);
+      unchosen.run(SEAT, ticket -> assertEquals(note, seat.note));
+    }
+    assertAskedToChoose("Seat.note", "Seat.state");
+  }
+
+  @Test
+  void anUnchosenRereadWarnsOnceOfALargeSession() throws Exception {
+    other.execute("INSERT INTO seat (dtype, id) SELECT 'Seat', generate_series(3, 200)");
+    entities.createQuery("FROM Seat", Seat.class).getResultList();
+    unchosen.run(SEAT, ticket -> {});
+    unchosen.run(SEAT, ticket -> {});
+    assertAskedToChoose("200 entities");
+  }
+
+  @Test
+  void withoutARereadTheWorkComparesOldAndStoredValues() throws Exception {
+    other.execute("UPDATE seat SET cents = 20");
+    var statistics = factory.unwrap(SessionFactory.class).getStatistics();
+    statistics.clear();
+    fenced
+        .withoutReread()
+        .withConnectionRelease()
+        .run(
+            SEAT,
+            ticket -> {
+              assertEquals(10, seat.price.cents);
+              assertEquals(0, statistics.getPrepareStatementCount());
+              entities.refresh(seat);
+              assertEquals(20, seat.price.cents);
+            });
+  }
+
+  @Test
+  void aMergeAfterADeletedRowIsSavedAndRevivesNothing() throws Exception {
+    Stay deleted = entities.find(Stay.class, new Night(1, 2));
+    other.execute("DELETE FROM stay");
+    fenced.run(
+        SEAT,
+        ticket -> {
+          entities.merge(deleted);
+          entities.merge(seat).note = "mine";
+        });
+    assertEquals(List.of(0, 1), List.of(count("stay"), count("seat WHERE note = 'mine'")));
+    assertWarnedOnce("Stay", "deleted");
   }
 
   @Test

@@ -184,12 +184,17 @@ final class Model {
   }
 
   static EntityManagerFactory open(DataSource pool, String schemaAction) {
+    return open(pool, schemaAction, Map.of());
+  }
+
+  static EntityManagerFactory open(DataSource pool, String schemaAction, Map<String, String> more) {
     var factory = new LocalContainerEntityManagerFactoryBean();
     factory.setDataSource(pool);
     factory.setPackagesToScan("fencing");
     factory.setJpaVendorAdapter(new HibernateJpaVendorAdapter());
     factory.setJpaPropertyMap(
         Map.of("hibernate.hbm2ddl.auto", schemaAction, "hibernate.generate_statistics", true));
+    factory.setJpaPropertyMap(more);
     factory.afterPropertiesSet();
     return factory.getObject();
   }

@@ -8,7 +8,7 @@ import org.springframework.jdbc.core.JdbcTemplate;
 import ticketing.LockRequest;
 import ticketing.TicketBroker;
 
-/** The base of the tests that need a node, and PostgreSQL with a table of marks at JDBC_URL. */
+/** The base of the tests that need a node, and a database with a table of marks at JDBC_URL. */
 @Timeout(120)
 @TestInstance(TestInstance.Lifecycle.PER_CLASS)
 abstract class OnADatabase {
@@ -29,7 +29,7 @@ abstract class OnADatabase {
   }
 
   int count(String rows) {
-    return other.queryForObject("SELECT count(*) FROM " + rows, Integer.class);
+    return other.queryForObject("/*NO LOAD BALANCE*/ SELECT count(*) FROM " + rows, Integer.class);
   }
 
   @AfterAll

@@ -120,18 +120,24 @@ public final class Seller {
       config = command.getString("config");
       broker = TicketBroker.fromConfig(Path.of(config));
     }
-    URI url = URI.create(command.getString("url"));
-    String jdbc =
-        "jdbc:postgresql://%s:%d%s?user=%s&sslmode=disable&socketTimeout=%d&prepareThreshold=%d"
-            .formatted(
-                url.getHost(),
-                url.getPort(),
-                url.getPath(),
-                url.getUserInfo(),
-                (command.getInt("query_timeout_ms") + 999) / 1000,
-                command.getBoolean("pgbouncer") ? 0 : 5);
-    database = new Database(command.getString("driver"), jdbc);
+    database = new Database(command.getString("driver").replace("_mariadb", ""), jdbcUrl(command));
     say(OK);
+  }
+
+  private static String jdbcUrl(JsonObject command) {
+    URI url = URI.create(command.getString("url"));
+    int timeoutMs = command.getInt("query_timeout_ms");
+    String scheme = command.getString("driver").endsWith("_mariadb") ? "mariadb" : url.getScheme();
+    String options =
+        switch (scheme) {
+          case "mysql" -> "sslMode=DISABLED&socketTimeout=" + timeoutMs;
+          case "mariadb" -> "socketTimeout=" + timeoutMs;
+          default ->
+              "sslmode=disable&socketTimeout=%d&prepareThreshold=%d"
+                  .formatted((timeoutMs + 999) / 1000, command.getBoolean("pgbouncer") ? 0 : 5);
+        };
+    return "jdbc:%s://%s:%d%s?user=%s&%s"
+        .formatted(scheme, url.getHost(), url.getPort(), url.getPath(), url.getUserInfo(), options);
   }
 
   private static void execute(Connection db, String sql, boolean swallow) {
@@ -158,8 +164,15 @@ public final class Seller {
     public void run() {
       try {
         Fencing fencing =
-            Fencing.DEFAULT.withIdleTimeout(Duration.ofMillis(options.getInt("idle_ms")));
-        database.sell(broker, fencing, request().withLease(Duration.ofSeconds(250)), this::work);
+            options.get("idle_ms") == null
+                ? Fencing.DEFAULT
+                : Fencing.DEFAULT.withIdleTimeout(Duration.ofMillis(options.getInt("idle_ms")));
+        database.sell(
+            broker,
+            fencing,
+            (Boolean) options.get("reread"),
+            request().withLease(Duration.ofSeconds(250)),
+            this::work);
         say(Map.of("event", "ended"));
       } catch (TicketException e) {
         fail(e, e.httpStatus());
