@@ -39,7 +39,7 @@ test-slow: $(STAMP) helm mysqlclient ## Run the tests with real clusters, databa
 
 # The shops' cases need the libraries that build-typescript and build-jvm compile.
 test-exhaustive: $(STAMP) mysqlclient ## Run the seeds, searches and mutants that CI only samples
-	$(BIN)/python -m pip install -qq asyncmy mysql-connector-python pg8000
+	$(BIN)/python -m pip install -qq asyncmy mysql-connector-python
 	TICKETING_TESTS_EXHAUSTIVE=1 $(PYTEST) --numprocesses 2 -m exhaustive $(TESTS)
 
 # Follows the operations manual under a booted systemd and Compose (tests/deploy/lab/README.md). Needs root.
