@@ -186,19 +186,30 @@ def test_without_the_guard_there_is_no_cursor_and_a_commit_is_reported_afterward
 
 
 @on(("postgresql", "psycopg2-autocommit"))
-@pytest.mark.parametrize("guard", [False, True])
-def test_psycopg2_with_autocommit_rolls_back_and_keeps_its_session(till, guard):
+def test_psycopg2_with_autocommit_ignores_commit_by_default(till):
+    async def scenario():
+        async with till.fenced(FakeTicket()):
+            await till.sell(1)
+            till.connection.commit()
+            assert till.sold() == []
+        assert till.sold() == [1]
+
+    till.run(scenario)
+
+
+@on(("postgresql", "psycopg2-autocommit"))
+def test_psycopg2_with_autocommit_rolls_back_without_the_guard_and_keeps_its_session(till):
     async def scenario():
         db = till.connection
         db.set_session(isolation_level="SERIALIZABLE")
         for seat, callers_block in enumerate([db, contextlib.nullcontext()]):
             with callers_block:
                 with pytest.raises(NoTransactionError):
-                    async with till.fenced(FakeTicket(), commit_guard=guard):
+                    async with till.fenced(FakeTicket(), commit_guard=False):
                         await till.sell(8)
                         db.rollback()
                         await till.sell(9)
-                async with till.fenced(FakeTicket(), commit_guard=guard):
+                async with till.fenced(FakeTicket(), commit_guard=False):
                     await till.sell(seat)
         await till.execute(
             "INSERT INTO sold SELECT 2 WHERE current_setting('transaction_isolation') = 'serializable'"

@@ -106,6 +106,7 @@ def fenced_transaction(
             or more. In Django, query again inside the block.
         commit_guard: On asyncpg, psycopg and psycopg2, a cursor makes the server refuse a commit in the body.
             With False there is no cursor, and the block reports such a commit afterwards. Other drivers ignore this.
+            psycopg2 with autocommit ignores `commit()` and `rollback()` in the body unless this is False.
 
     Raises:
         TicketError: The lock was not acquired. `LeaseLost` means that the lease ended before the commit. If the

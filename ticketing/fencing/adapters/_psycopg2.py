@@ -1,7 +1,8 @@
 """psycopg2. Its `commit` method cannot be replaced, so the server refuses a commit in the body.
 
-With autocommit, the driver begins a transaction only inside `with connection`. Turning autocommit off and on instead
-would reset the session's isolation level and access mode.
+With autocommit, `commit()` and `rollback()` do nothing unless the driver has begun the transaction. Released programs
+call `commit()` in the body, so by default the block begins and ends in SQL. Without the guard, it lets the driver
+begin, through `with connection`. Turning autocommit off and on instead would reset the isolation level.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from ticketing.fencing.marks import Marks, require_transaction
 class Psycopg2(Postgres):
     joins_late_transaction = True
     _entered = False
+    _in_sql = False
 
     def _cursor(self) -> Any:
         return self.connection.cursor(cursor_factory=sys.modules["psycopg2.extensions"].cursor)
@@ -31,7 +33,10 @@ class Psycopg2(Postgres):
             return str(cursor.statusmessage)
 
     def start(self, marks: Marks) -> None:
-        if self.connection.autocommit:
+        self._in_sql = self.connection.autocommit and self.options.commit_guard
+        if self._in_sql:
+            self.run_script("BEGIN")
+        elif self.connection.autocommit:
             self._entered = True
             try:
                 self.connection.__enter__()
@@ -48,12 +53,18 @@ class Psycopg2(Postgres):
             self._probe(self._allow_commit)
 
     def commit(self) -> None:
-        self.connection.commit()
+        if self._in_sql:
+            self.run_script("COMMIT")
+        else:
+            self.connection.commit()
         self.committed = True
         self._leave()
 
     def _roll_back(self) -> None:
-        self.connection.rollback()
+        if self._in_sql:
+            self.run_script("ROLLBACK")
+        else:
+            self.connection.rollback()
         self._leave()
 
     def _leave(self) -> None:
