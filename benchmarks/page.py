@@ -24,6 +24,7 @@ from benchmarks.native.plan import SPEED
 from benchmarks.results import FILE, Results
 from benchmarks.rush import chart
 from benchmarks.rush import tables as rush
+from benchmarks.sale import block
 from benchmarks.sale import tables as sale
 from benchmarks.systems.processes import PROJECT
 
@@ -155,7 +156,8 @@ def run_facts(results: Results) -> str:
 
 
 def versions(results: Results, *, native: bool) -> str:
-    found = (text for name, text in results.versions.items() if native != (name in plan.SYSTEMS))
+    servers = {*plan.SYSTEMS, *block.RECIPES}
+    found = (text for name, text in results.versions.items() if native != (name in servers))
     return fill(f"Versions: {text}.") if (text := ", ".join(dict.fromkeys(found))) else NOT_MEASURED
 
 
@@ -173,7 +175,7 @@ def conditions(results: Results) -> str:
 def durations(results: Results) -> str:
     rows = [
         [f"`{part}`", str(len({run["round"] for run in runs})), f"{seconds:g}"]
-        for kind in ("sales", "rushes", "runs")
+        for kind in ("sales", "blocks", "rushes", "runs")
         for (part, seconds), runs in results.grouped(kind, "part", "seconds").items()
     ]
     return markdown(["Part", "Rounds", "Measured seconds per round"], rows)
@@ -189,6 +191,7 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     "failover-sentence": failover_sentence,
     "headline-sale": sale.headline,
     **sale.SALE_BLOCKS,
+    **block.TABLES,
     "frozen": sale.frozen,
     "network": partial(throughput, part=plan.NETWORK),
     "failover": failovers,

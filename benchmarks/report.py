@@ -23,13 +23,23 @@ from benchmarks.native.plan import LANGUAGES, REFERENCE, SPEED
 from benchmarks.results import FILE, Results
 from benchmarks.rush import parts as rush
 from benchmarks.rush import plan as rush_plan
+from benchmarks.sale import block
 from benchmarks.sale import measure as sale
 from benchmarks.support import peers
 from benchmarks.systems.processes import PROJECT
 
 MODULES = ("sizing", "queue_failover", "resume", "gateway")
 """Each has a function `figures(quick)`."""
-PARTS = (*compare.SALE_PARTS, *rush_plan.PARTS, plan.NETWORK, failover.PART, capacity.PART, SPEED, *MODULES)
+PARTS = (
+    *compare.SALE_PARTS,
+    block.PART,
+    *rush_plan.PARTS,
+    plan.NETWORK,
+    failover.PART,
+    capacity.PART,
+    SPEED,
+    *MODULES,
+)
 ROUNDS = dict.fromkeys(PARTS, 5) | {rush_plan.CLIENTS: 3, capacity.PART: capacity.ROUNDS}
 """The README's figures need five. A round of all clients takes three minutes, and `MODULES` set their own trials."""
 SECONDS, QUICK_S = 3.0, 0.5
@@ -44,6 +54,8 @@ def run_part(part: str, path: Path, quick: bool) -> None:
         rush.run_part(rush.Run(results, part, rounds, seconds if quick else rush_plan.SECONDS))
     elif part in compare.SALE_PARTS:
         compare.run_sale(results, part, rounds, seconds if quick else sale.SECONDS)
+    elif part == block.PART:
+        block.run(results, rounds, seconds if quick else sale.SECONDS)
     elif part == plan.NETWORK:
         compare.run(results, part, rounds, seconds)
     elif part == failover.PART:
@@ -101,7 +113,7 @@ def main() -> None:
     parts = [part for name in options.parts or PARTS for part in groups.get(name, [name])]
     if capacity.PART in parts:
         capacity.require_compiled_build()
-    if parts != [capacity.PART]:
+    if set(parts) - {capacity.PART, block.PART}:
         peers.install()
     if {SPEED, rush_plan.CLIENTS} & set(parts):
         for client in rush_plan.ALL_CLIENTS:  # Now, so that a failed build does not end a long run.

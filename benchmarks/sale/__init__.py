@@ -1,1 +1,1 @@
-"""A whole sale in PostgreSQL, under each kind of lock. benchmarks/tables/sale.md gives the method."""
+"""A whole sale in a database, under each kind of lock. benchmarks/tables/sale.md gives the method."""

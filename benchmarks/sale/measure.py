@@ -101,7 +101,7 @@ async def measure(fleet: Sequence[Worker], recipe: Recipe, shape: Shape, seconds
             await asyncio.sleep(PAGE_PAUSE_S)
     if (orders := await checked_orders(pool)) != len(grants):
         raise RuntimeError(
-            f"{recipe.name} served {len(grants)} buyers, but stored {orders} orders; check its commit"
+            f"{recipe.title} served {len(grants)} buyers, but stored {orders} orders; check its commit"
         )
     stats = {
         "first_item_rate": sum(key == items[0] and begin <= at < end for key, _, at in grants) / seconds,

@@ -48,9 +48,10 @@ async def permits(worker: Worker, order: Order) -> None:
         await row_lock(worker, order)
 
 
-async def fenced_block(worker: Worker, order: Order) -> None:
+async def fenced_block(worker: Worker, order: Order, **options: bool) -> None:
     lock, connect = worker.lock(order.item), worker.pool.acquire
-    async with fenced_transaction_async(lock, connect=connect, idle_timeout=worker.idle_s) as (db, _):
+    block = fenced_transaction_async(lock, connect=connect, idle_timeout=worker.idle_s, **options)
+    async with block as (db, _):
         await sell(db, order)
 
 

@@ -16,7 +16,7 @@ from ticketing.fencing import marks_schema
 STOCK = 10**9
 SCHEMA = """
     DROP TABLE IF EXISTS stock, orders, catalogue, ticketing_marks;
-    CREATE TABLE stock (item text PRIMARY KEY, remaining integer);
+    CREATE TABLE stock (item varchar(64) PRIMARY KEY, remaining integer);
     CREATE TABLE orders (item text);
     CREATE TABLE catalogue AS SELECT 'Concert' AS title;
 """
@@ -43,8 +43,9 @@ class Worker:
 async def restock(pool: asyncpg.Pool, names: Iterable[object]) -> list[str]:
     """Create the tables again, and return the items. They are new, because etcd scans a key's deleted entries."""
     items = [f"item-{time.monotonic_ns()}-{name}" for name in names]
-    await pool.execute(SCHEMA + marks_schema("postgresql"))
-    await pool.execute("INSERT INTO stock SELECT unnest($1::text[]), $2", items, STOCK)
+    await pool.execute(SCHEMA + marks_schema("postgresql" if isinstance(pool, asyncpg.Pool) else "mysql"))
+    if items:
+        await pool.execute("INSERT INTO stock VALUES " + ", ".join(f"('{item}', {STOCK})" for item in items))
     return items
 
 
@@ -59,14 +60,14 @@ async def sell(db: asyncpg.Connection, order: Order, locking: str = "") -> None:
 async def other_page_s(pool: asyncpg.Pool) -> float:
     """Return the time of a page that needs a connection, but no lock."""
     began = time.monotonic()
-    await pool.fetchval("SELECT title FROM catalogue")
+    await pool.fetch("SELECT title FROM catalogue")
     return time.monotonic() - began
 
 
 async def checked_orders(pool: asyncpg.Pool) -> int:
     """Return the number of orders, or raise RuntimeError if any item's stock disagrees with them."""
     rows = await pool.fetch(
-        "SELECT item, $1 - remaining, (SELECT count(*) FROM orders WHERE item = stock.item) FROM stock", STOCK
+        f"SELECT item, {STOCK} - remaining, (SELECT count(*) FROM orders WHERE item = stock.item) FROM stock"
     )
     for item, lowered, orders in rows:
         if lowered != orders:

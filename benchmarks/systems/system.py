@@ -63,6 +63,10 @@ class System:
             process.kill(self.stop_signal)
         shutil.rmtree(self.folder)
 
+    def __getstate__(self) -> dict[str, Any]:
+        """Give another process what it needs to connect. The servers stay with this one."""
+        return vars(self) | dict.fromkeys(("processes", "_prefix", "tls_context"))
+
     def run(self, *command: str, sources: Path = PROJECT) -> None:
         """Start a server on the next host."""
         number = len(self.processes)

@@ -5,11 +5,12 @@ import asyncio
 import pytest
 
 from benchmarks.results import Results
-from benchmarks.sale import frozen, tables
+from benchmarks.sale import block, frozen, tables
 from benchmarks.sale.measure import EQUAL, HOT, IDLE_S, PART, WORKERS, Shape, measure, open_fleet
 from benchmarks.sale.recipes import BLOCK, RECIPES, ROW_LOCK, Recipe
 from benchmarks.sale.shop import sell
 from benchmarks.systems.ours import Standalone
+from tests.support.needs import need_mysqlclient, need_namespaces
 
 
 @pytest.fixture(scope="module")
@@ -62,6 +63,30 @@ def test_a_wrong_recipe_gets_no_figure(database, node, buy, message):
 def test_the_worker_freezes_inside_its_transaction(database, node):
     (pause_s,) = frozen.pauses_s(database, node, BLOCK, 1)
     assert pause_s > frozen.LIMIT_S / 2
+
+
+@pytest.mark.slow
+@pytest.mark.exhaustive
+def test_both_releases_sell_on_both_databases():
+    need_namespaces()
+    need_mysqlclient()
+    block.run(results := Results(), 1, 2)
+    assert [run["rate"] > 0 for run in results.content["blocks"]] == [True] * 11
+
+
+def test_the_block_is_compared_within_its_database_and_round():
+    results = Results()
+    for recipe, rates in {
+        block.ROW_LOCK: (500, 400),
+        block.RELEASED: (100, 40),
+        block.CURRENT: (200, 120),
+    }.items():
+        for number, rate in enumerate(rates):
+            run = {"shape": EQUAL.name, "recipe": recipe, "round": number}
+            results.add("blocks", block.PART, run | {"database": "mysql", "rate": rate})
+            results.add("blocks", block.PART, run | {"database": "postgres", "rate": 1})
+    row = "| Block | 160 (120 to 200) | 0.35 (0.30 to 0.40) | 2.50 (2.00 to 3.00) |"
+    assert row in block.table(results, "mysql")
 
 
 def test_the_tables_keep_shapes_fleets_and_the_hot_item_apart():
