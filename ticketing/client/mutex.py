@@ -40,14 +40,32 @@ from ticketing.client.ticket import Ticket, note_origin
 class Mutex:
     """A key with the blocking methods of `threading.Lock`. Threads can share it. Only a broker creates one.
 
-    `with mutex` acquires and releases the key, and yields the mutex. It raises `LockTimeout` after the mutex's `wait`.
-    The block ends its own grant, on whichever thread it finishes. Its body may release the key and acquire it again.
+    `with mutex` acquires and releases the key, and yields the mutex. It raises `LockTimeout` after the mutex's `wait`,
+    and `LeaseLost` at its end if the lease was lost. Keep the mutex in a variable until you release it, because garbage
+    collection releases its key. A mutex works in one process, so it cannot be pickled.
 
-    Unless the mutex is re-entrant, a thread without a grant can release another thread's. It then ends the oldest one,
-    so that a late release of a lost grant does not free its successor.
+    Releasing from another thread:
+        Unless the mutex is re-entrant, a thread without a grant can release another thread's, as with
+        `threading.Lock`, where redis-py raises `LockError`. So release only after a successful `acquire`. Replace
+        `if lock.locked(): lock.release()` with `if lock.owned():`, and move a `release()` out of any `finally` that
+        also runs after a failed `acquire`.
 
-    `threading.Condition(mutex)` works, but a notification reaches only this process. Its `wait` gets the key back with
-    a new fencing token, and ignores the mutex's `wait` and `max_waiting`. If it raises, the caller holds nothing.
+        Such a release ends the oldest grant, so that a late release of a lost grant does not free its successor.
+
+    After a lost lease:
+        Once `owned()` has returned False for a lost lease, that grant needs no release, and the mutex is ready for
+        the next `acquire`. If another thread still releases on its behalf, that call raises `LeaseLost` and frees
+        nothing. This lasts until the first thread has the key again. From then on, the call ends the new grant.
+
+    Releasing inside a block:
+        A block ends its own grant, on whichever thread it finishes. Its body may release the key and acquire it again.
+        If the body lets another thread acquire for it, use `acquire` and `release` instead of the block. After an
+        exception or a lost lease, the block cannot tell that grant from another caller's, and leaves it held.
+
+    Conditions:
+        `threading.Condition(mutex)` works, but a notification reaches only threads of this process. To notice a change
+        that another process makes, pass a timeout to `wait` and check again. `wait` gets the key back with a new
+        fencing token, and ignores the mutex's `wait` and `max_waiting`. If it raises, the caller holds nothing.
     """
 
     def __init__(
