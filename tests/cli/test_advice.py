@@ -21,7 +21,7 @@ from ticketing.cli.arguments import Invocation
 from ticketing.cli.option_table import move_shared_options
 from ticketing.client.errors import OUT_OF_SCOPE, AccessDenied
 from ticketing.inputs.platforms import Platform, Site
-from ticketing.reports.remedies import Remedy
+from ticketing.reports.remedies import Remedy, RestartInTurn
 
 pytestmark = pytest.mark.usefixtures("isolated")
 
@@ -105,6 +105,32 @@ def test_no_remedy_on_kubernetes_names_a_step_for_hosts(step):
         return str(joined(" ", remedies(platform)))
 
     assert (step in advice(Platform.HOSTS), step in advice(Platform.KUBERNETES)) == (True, False)
+
+
+@pytest.mark.parametrize("nodes", ["node", "shop-ticketing-node"])
+@pytest.mark.parametrize(
+    ("variable", "program"),
+    [("", "kubectl"), ("kubectl --context prod",) * 2, ("kubectl --token secret", "$TICKETING_KUBECTL")],
+)
+def test_kubectl_gets_the_context_the_namespace_and_the_name(monkeypatch, nodes, variable, program):
+    monkeypatch.setenv("TICKETING_KUBECTL", variable)
+    site = Site.of({"node-1": f"{nodes}-1.ticketing.locks.svc:7225"})
+    assert (
+        RestartInTurn(site).command.line()
+        == f"{program} --namespace locks rollout restart statefulset/{nodes}"
+    )
+
+
+def test_no_message_spells_out_a_command_that_depends_on_the_site():
+    pattern = re.compile(r"`(kubectl|helm|ssh) ")
+    for file in PACKAGE.rglob("*.py"):
+        if pattern.search(source := file.read_text()):
+            nodes = list(ast.walk(ast.parse(source)))
+            docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+            texts = [
+                str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings
+            ]
+            assert not list(filter(pattern.search, texts)), file
 
 
 def test_each_command_is_defined_with_the_options_that_it_takes():

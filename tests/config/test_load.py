@@ -194,7 +194,9 @@ def test_loose_permissions_cause_a_warning(tmp_path: Path) -> None:
     path = write(tmp_path, GOOD)
     path.chmod(0o644)
     messages = [str(warning) for warning in load_node(path).warnings]
-    assert messages == [f"{path}: holds secrets but other users can access it (mode 0644); run `chmod 600`"]
+    assert messages == [
+        f"{path}: holds secrets but other users can access it (mode 0644); run `chmod 600 {path}`"
+    ]
 
 
 def test_permission_warning_names_each_file_once(tmp_path: Path) -> None:
@@ -203,7 +205,9 @@ def test_permission_warning_names_each_file_once(tmp_path: Path) -> None:
     secret.chmod(0o660)
     text = GOOD.replace('client_tokens = ["a-client-token"]', 'client_tokens_file = "tokens"')
     (warning,) = load(tmp_path, text).warnings
-    assert (str(warning).count(str(secret)), str(warning).count("node.toml")) == (1, 1)
+    problem, _, command = str(warning).partition("; run ")
+    assert (problem.count(str(secret)), problem.count("node.toml")) == (1, 1)
+    assert command == f"`chmod 600 {secret}`"
 
 
 def test_errors_never_contain_secrets(tmp_path: Path) -> None:

@@ -83,8 +83,12 @@ def test_publishing_overwrites_only_what_this_directory_has_written(kubectl, cal
     assert before != file.read_text() == (tmp_path / "applied").read_text()
 
     # The Secret now differs from both the directory and its file, as if another copy had changed it.
-    with pytest.raises(AdminError, match="was not updated"):
+    with pytest.raises(AdminError, match="was not updated") as refusal:
         publish()
+    assert (
+        "`ticketing deploy kubernetes --image ticketing:test --force`"
+        f" and `sh {tmp_path}/kubectl --context test apply -f {file.parent}`"
+    ) in str(refusal.value.hint)
     verbs = [line.split()[4] for line in calls.read_text().splitlines()]
     assert verbs == ["get", "get", "create", "apply", "annotate", "get", "create"]
     kubectl("echo refused >&2; exit 1")

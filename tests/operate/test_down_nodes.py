@@ -25,7 +25,7 @@ def third_is_down(**more):
     [
         ("127.0.0.1", "ticketing node start --node node-3"),
         ("host.example", "ticketing node replace --node node-3 --host HOST`"),
-        ("pod.ticketing.default.svc", "kubectl get pods"),
+        ("pod.ticketing.default.svc", "kubectl --namespace default get pods"),
     ],
 )
 def test_one_finding_gives_the_cause_the_risk_and_the_remedy(host, command):

@@ -34,6 +34,7 @@ from ticketing.admin.errors import (
 from ticketing.admin.transport import ConnectFailedError, NotHttpError, Pool, Response
 from ticketing.admin.trust import Trust
 from ticketing.advice import Prose, joined, prose_of
+from ticketing.advice.programs import KUBECTL
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import AdminSettings
 from ticketing.inputs.platforms import Platform, Site, in_pod
@@ -381,7 +382,7 @@ async def _prepare_name(address: str) -> None:
 
 def _dns_hint(address: str) -> str:
     if Platform.of([address]) is Platform.KUBERNETES and not in_pod():
-        return f"outside Kubernetes, set {port_forward.KUBECTL}=kubectl to reach the pods through kubectl"
+        return f"outside Kubernetes, set {KUBECTL}=kubectl to reach the pods through kubectl"
     return DNS_HINT
 
 

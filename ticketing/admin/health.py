@@ -14,7 +14,7 @@ import msgspec
 
 from ticketing import features
 from ticketing.admin import old_nodes
-from ticketing.admin.client import Reply, diagnose_replies, platform_of, statuses_of
+from ticketing.admin.client import Reply, diagnose_replies, site_of, statuses_of
 from ticketing.admin.clocks import clock_findings
 from ticketing.admin.details import certificate_days, detail_findings, expiry
 from ticketing.admin.finding import CLOCK_CODES, Finding
@@ -27,7 +27,7 @@ from ticketing.admin.power_cut import (
     will_auto_recover,
 )
 from ticketing.advice import Prose, cmd
-from ticketing.inputs.platforms import Platform
+from ticketing.inputs.platforms import Platform, Site
 from ticketing.protocol.fields import AHEAD_MAX_S
 from ticketing.reports.diagnosis import ClusterState, Diagnosis, check_links, cut_off_nodes, serving_leader
 from ticketing.reports.models import (
@@ -148,7 +148,8 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
     """Summarize the result of `fetch_statuses`, keeping the nodes in configured order."""
     statuses = statuses_of(replies)
     leader = serving_leader(statuses) or NodeStatus()
-    diagnosis, platform = diagnose_replies(replies), platform_of(replies)
+    diagnosis, site = diagnose_replies(replies), site_of(replies)
+    platform = site.platform
     cut_off = dict(_cut_off_findings(statuses, platform))
     absences = [
         *cut_off.values(),
@@ -170,11 +171,11 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
         *_moved_findings(replies, platform),
         *_recovery_findings(statuses),
         *_delta_findings(leader, statuses, platform),
-        *_upgrade_findings(statuses, platform),
+        *_upgrade_findings(statuses, site),
         *_credential_findings(statuses, platform),
         *_named_token_findings(statuses, platform),
         *(finding for status in statuses for finding in _process_findings(status)),
-        *_restart_findings(statuses, platform),
+        *_restart_findings(statuses, site),
     ]
     # Passed through unparsed, so that the output keeps the keys of newer nodes.
     locks = next(
@@ -399,7 +400,7 @@ def _delta_findings(
         yield Finding("delta_not_applied", message, "notice", tuple(names), remedy)
 
 
-def _upgrade_findings(statuses: Sequence[NodeStatus], platform: Platform) -> Iterator[Finding]:
+def _upgrade_findings(statuses: Sequence[NodeStatus], site: Site) -> Iterator[Finding]:
     """A member that has resumed an older version's state keeps that version's features until it restarts again."""
     installed = min([features.CURRENT, *(status.feature_level for status in statuses)])
     names = [
@@ -412,7 +413,7 @@ def _upgrade_findings(statuses: Sequence[NodeStatus], platform: Platform) -> Ite
             f"the upgrade needs one more restart of {', '.join(names)}, because a node that resumes keeps the previous"
             " version's features"
         )
-        yield Finding("upgrade_unfinished", message, "notice", tuple(names), RestartInTurn(platform))
+        yield Finding("upgrade_unfinished", message, "notice", tuple(names), RestartInTurn(site))
 
 
 def _moved_findings(replies: Sequence[Reply], platform: Platform) -> Iterator[Finding]:
@@ -463,21 +464,21 @@ def _named_token_findings(statuses: Sequence[NodeStatus], platform: Platform) ->
         yield Finding("credentials_differ", message, remedy=UpdateFiles(platform))
 
 
-def _restart_findings(statuses: Sequence[NodeStatus], platform: Platform) -> Iterator[Finding]:
+def _restart_findings(statuses: Sequence[NodeStatus], site: Site) -> Iterator[Finding]:
     pending = {each.place: each.process.restart_needed for each in statuses if each.process.restart_needed}
     for keys in dict.fromkeys(pending.values()):
         names = tuple(name for name in pending if pending[name] == keys)
         message = (
             f"{', '.join(names)} {'need' if len(names) > 1 else 'needs'} a restart to apply {', '.join(keys)}"
         )
-        yield Finding("restart_needed", message, "notice", names, restart_remedy(keys, platform))
+        yield Finding("restart_needed", message, "notice", names, restart_remedy(keys, site))
 
 
-def restart_remedy(keys: Sequence[str], platform: Platform) -> Prose:
+def restart_remedy(keys: Sequence[str], site: Site) -> Prose:
     """Return how to apply changed settings that a reload does not apply."""
     if DOMAIN_SETTINGS.isdisjoint(keys):
-        return RestartInTurn(platform)
-    return "that takes a new domain, so " + StartNewDomain(platform)
+        return RestartInTurn(site)
+    return "that takes a new domain, so " + StartNewDomain(site.platform)
 
 
 def _process_findings(status: NodeStatus) -> Iterator[Finding]:

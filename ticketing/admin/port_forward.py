@@ -11,10 +11,8 @@ import tempfile
 import threading
 import time
 
+from ticketing.advice.programs import KUBECTL
 from ticketing.inputs.platforms import Pod, pod_at
-
-KUBECTL = "TICKETING_KUBECTL"
-"""The variable that holds the kubectl command, such as `kubectl --context prod`."""
 
 START_S = 20.0
 """The time that `kubectl port-forward` gets to open its port."""

@@ -81,11 +81,11 @@ class AdminSettings(NamedTuple):
 
 def root_login(destination: str, push: PushTable) -> str:
     """Return what runs a command as root over SSH, or "". The owner of the files can push them, but is not root."""
-    import shlex
+    from ticketing.advice.programs import Login
 
     if not push.sudo and destination.removeprefix("ssh://").startswith(f"{push.owner}@"):
         return ""
-    return shlex.join(["ssh", *push.ssh_options, destination, *["sudo"] * push.sudo])
+    return Login(destination, push.ssh_options, push.sudo).as_root().line()
 
 
 def find_access(flags: ConnectionFlags, environment: Mapping[str, str], here: Path) -> Access:

@@ -74,6 +74,11 @@ class Site(NamedTuple):
     logins: Mapping[str, str] = {}
     """For each node that has one, what runs a command as root on its host, such as `ssh root@a.example`."""
 
+    @property
+    def pod(self) -> Pod:
+        """A node's pod on Kubernetes. Its namespace is empty if no host is known."""
+        return next(filter(None, map(pod_at, self.hosts.values())), Pod("node-1", "", ""))
+
     @classmethod
     def of(cls, addresses: Mapping[str, str], logins: Mapping[str, str] | None = None) -> Site:
         """Return the site of the nodes that have these names and `host:port` addresses."""

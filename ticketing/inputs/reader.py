@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, TypeVar, cast, get_args, get_origin, get_type_hints
 
+from ticketing.advice import cmd
 from ticketing.inputs.files import parse_toml, read_secret_file, read_text
 from ticketing.inputs.lines import find_lines, line_of
 from ticketing.inputs.problems import ConfigError, Problem, config_error
@@ -87,8 +88,9 @@ class TomlFile:
         # Root may grant a service group read access, as Kubernetes does for a mounted Secret.
         if mode & (0o037 if status.st_uid == 0 else 0o077) and os.name == "posix":
             which = "" if path == self.path else f"{path} "  # The warning already names this file.
+            chmod = cmd.shell("chmod 600")(path)
             self.warning(
-                key, f"{which}holds secrets but other users can access it (mode {mode:04o}); run `chmod 600`"
+                key, f"{which}holds secrets but other users can access it (mode {mode:04o}); run {chmod!s}"
             )
 
     def _table(self, model: type[Model], data: Mapping[str, Any], path: str) -> Model | None:

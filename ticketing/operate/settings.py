@@ -79,7 +79,7 @@ def _next_steps(delivery: Delivery, key: str, undelivered: list[str], *, restart
         first = in_pods + ". Then " if in_pods else ""
         yield "Only a new domain can use this value. To apply it, " + first + StartNewDomain(platform) + "."
     elif restart:
-        yield "To apply it, " + (in_pods or RestartInTurn(platform)) + "."
+        yield "To apply it, " + (in_pods or RestartInTurn(delivery.site)) + "."
 
 
 def _all_nodes(cluster: ClusterDirectory) -> list[LoadedNode]:

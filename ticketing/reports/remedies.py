@@ -9,11 +9,14 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from ticketing.advice import Command, Label, Phrase, Prose, cmd, joined
+from ticketing.advice.programs import kubectl
 from ticketing.inputs.addresses import is_loopback
 from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform, Site, in_tools_container
 
-GET_PODS = cmd.shell("kubectl get pods")
-_ROLLOUT = cmd.shell("kubectl rollout restart") + " on the nodes' StatefulSet"
+
+def get_pods(site: Site) -> Command:
+    """Return the command that lists the pods in the nodes' namespace."""
+    return kubectl(site.pod.namespace, "get", "pods")
 
 
 def start_over_ssh(site: Site, name: str, *, enable: bool = False) -> Command | None:
@@ -75,7 +78,7 @@ class StartNodes(Remedy):
     def words(self) -> Prose:
         site, names = self.site, sorted(self.names)
         if site.platform is Platform.KUBERNETES:
-            return "run " + GET_PODS + " and fix what keeps a node's pod from running"
+            return "run " + get_pods(self.site) + " and fix what keeps a node's pod from running"
         if site.platform is Platform.LOCAL:
             return "run " + cmd.NODE_START(all=True)
         commands = [command for name in names if (command := start_over_ssh(site, name, enable=self.first))]
@@ -101,7 +104,10 @@ class RestoreNode(Remedy):
         platform, name = self.site.platform, self.name
         if platform is Platform.KUBERNETES:
             return (
-                "find out with " + GET_PODS + f" why {name} does not start; " + ReplaceIfGone(platform, name)
+                "find out with "
+                + get_pods(self.site)
+                + f" why {name} does not start; "
+                + ReplaceIfGone(platform, name)
             )
         if platform is Platform.LOCAL:
             start = cmd.NODE_START(node=name, detach=True)
@@ -152,12 +158,14 @@ class ReplaceIfGone(Remedy):
 class RestartInTurn(Remedy):
     """Restart every node, one at a time."""
 
-    platform: Platform
+    site: Site
 
     def words(self) -> Prose:
-        if self.platform is Platform.KUBERNETES:
-            return "run " + _ROLLOUT + f" (see {KUBERNETES_PAGE})"
-        if self.platform is Platform.LOCAL:
+        if self.site.platform is Platform.KUBERNETES:
+            pod = self.site.pod
+            nodes = f"statefulset/{pod.name.rpartition('-')[0]}"
+            return "run " + kubectl(pod.namespace, "rollout", "restart", nodes) + f" (see {KUBERNETES_PAGE})"
+        if self.site.platform is Platform.LOCAL:
             return "run " + cmd.NODE_RESTART(rolling=True)
         restart = cmd.NODE_RESTART(rolling=True, supervised=True)
         return "run " + restart + " (without a supervisor, see docs/operations/restart-and-upgrade.md)"

@@ -1,11 +1,13 @@
 """`config set` and `config unset` change every node's file or none."""
 
+import msgspec
 import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.load import load_node
 from ticketing.deploy.kubernetes import CHART_VALUES
+from ticketing.deploy.kubernetes.release import Release, Settings
 from ticketing.operate.settings import change_setting
 
 
@@ -148,8 +150,12 @@ def test_a_local_node_that_runs_from_a_copy_is_named(make_hosts, monkeypatch, ru
 
 
 def test_the_chart_keeps_its_settings(hosts, monkeypatch):
-    monkeypatch.setenv(CHART_VALUES, "values")
+    release = Release(
+        "a-ticketing", "locks", "", 3, Settings(), False, False, False, [], False, helm_name="a"
+    )
+    monkeypatch.setenv(CHART_VALUES, msgspec.json.encode(release).decode())
     hosts.refuses("config set limits.keys 500", 2)
+    assert "`helm --namespace locks upgrade a CHART " in hosts.output
     assert "--set settings.limits.keys=500" in hosts.output
 
 

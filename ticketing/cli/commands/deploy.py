@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from ticketing.advice import Command, cmd
+from ticketing.advice.programs import Login, kubectl, rollout_script
 from ticketing.cli.context import Context
 from ticketing.cli.options import AdminContext, example, new_app
 from ticketing.config.directory.find import node_files
@@ -79,23 +80,28 @@ def systemd(
     """
     from ticketing.deploy.systemd import systemd_files
     from ticketing.inputs.addresses import is_loopback, parse_address
+    from ticketing.inputs.client_file import root_login
     from ticketing.operate.remote.push import ssh_targets
 
     cluster, out = _read(context, directory, out, "systemd")
+    files = systemd_files(cluster, program)
     targets, steps, starts = ssh_targets(cluster.path), [], []
     for spec in cluster.specs:
         host, source = parse_address(spec.admin).host, cluster.nodes[spec.name].file.parent.absolute()
         home = shlex.quote(f"root@[{host}]:" if ":" in host else f"root@{host}:")
-        if spec.name in targets:
-            steps.append(f"scp {_quote(out)}/* {home} && ssh root@{host} sh install.sh")
-            starts.append(f"ssh root@{host} systemctl enable --now ticketing@{spec.name}")
+        if target := targets.get(spec.name):
+            is_root = root_login(target.destination, target.settings)
+            login = target.login if is_root else Login(f"root@{host}", target.login.options)
+            copy, install = login.copy(_near(out), list(files)), login.as_root("sh", "install.sh")
+            steps.append(f"{copy.line()} && {install.line()}")
+            starts.append(login.as_root("systemctl", "enable", "--now", f"ticketing@{spec.name}"))
         elif is_loopback(host):
             steps.append(f"sudo sh {_quote(out / 'install.sh')} {_quote(source)}")
         else:
             steps.append(f"scp -r {_quote(source)} {_quote(out)}/* {home}")
             steps.append(f"ssh root@{host} 'sh install.sh {source.name} && rm -r {source.name}'")
     push = [cmd.CONFIG_PUSH(dir=directory and _near(cluster.path))] if starts else []
-    return _write(systemd_files(cluster, program), out, [*steps, *push, *starts], force)
+    return _write(files, out, [*steps, *push, *starts], force)
 
 
 @app.command(epilog=example("ticketing deploy compose --image ticketing:local"))
@@ -161,12 +167,12 @@ def kubernetes(
     _check_image(cluster, image)
     is_first = not exists(out / "ticketing.yaml")
     result = _write(
-        files, out, [f"kubectl apply -f {_quote(out)}", f"sh {_quote(out / 'rollout.sh')}"], force
+        files, out, [kubectl("", "apply", "-f", _near(out)), rollout_script(_near(out / "rollout.sh"))], force
     )
     # Not among the next steps, which a script may run blindly.
     skip = Note(
         "A new cluster waits 250 s for old leases. If it has never run before, end the wait once its pods run:\n"
-        f"  kubectl --namespace {first_pod(cluster).namespace} exec node-1 -- ticketing form --first --yes"
+        f"  {kubectl(first_pod(cluster).namespace).line()} exec node-1 -- ticketing form --first --yes"
     )
     return result._replace(notes=[skip]) if is_first else result
 

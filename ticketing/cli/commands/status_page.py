@@ -19,7 +19,7 @@ from ticketing.inputs.platforms import Platform, Site
 from ticketing.reports.diagnosis import ClusterState, serving_leader
 from ticketing.reports.models import LockStats, NodeStatus, parse
 from ticketing.reports.redundancy import consequence, problems, repairs
-from ticketing.reports.remedies import GET_PODS, ReplaceIfGone, RestoreNode, after_start, start_over_ssh
+from ticketing.reports.remedies import ReplaceIfGone, RestoreNode, after_start, get_pods, start_over_ssh
 
 _IN_THE_VERDICT = ("not_serving", "no_redundancy", "reduced_redundancy", "unreachable")
 _COLUMNS = (
@@ -142,7 +142,7 @@ def _restore(name: str, site: Site) -> Page:
     platform = site.platform
     if platform is Platform.KUBERNETES:
         yield f"Find out why {name} does not start; " + ReplaceIfGone(platform, name) + ":"
-        yield GET_PODS
+        yield get_pods(site)
     elif platform is Platform.LOCAL:
         yield f"Start {name}. If its process hangs, end that first:"
         yield cmd.NODE_START(node=name, detach=True)

@@ -9,12 +9,11 @@ from pathlib import Path
 
 from ticketing.admin.errors import AdminError
 from ticketing.admin.port_forward import kubectl
-from ticketing.advice import cmd
 from ticketing.deploy.cluster import read_cluster
 from ticketing.deploy.files import write_files
 from ticketing.deploy.kubernetes import SECRETS_FILE
 from ticketing.deploy.kubernetes.api import KUBELET_DELAY_S, REFRESH_ANNOTATION
-from ticketing.deploy.kubernetes.manifests import first_pod, secrets_manifest
+from ticketing.deploy.kubernetes.manifests import first_pod, redeploy_steps, secrets_manifest
 from ticketing.deploy.kubernetes.secrets import encoded, mounted_secrets
 
 _TIMEOUT_S = 60
@@ -35,9 +34,9 @@ def publish(root: Path, refresh: bool) -> bool:
         raise AdminError(
             "kubernetes",
             f"the Secret {name} was not updated, because it has content that did not come from {file}",
-            "check kubectl's context, and use the newest copy of the cluster directory; if this is it, run "
-            + cmd.DEPLOY_KUBERNETES
-            + " and `kubectl apply`, and then this command again",
+            "check kubectl's context, and use the newest copy of the cluster directory; if this is it, "
+            + redeploy_steps(root)
+            + ", and then this command again",
         )
     manifest = secrets_manifest(cluster)
     _run(pod.namespace, "apply", "--filename", "-", text=manifest)

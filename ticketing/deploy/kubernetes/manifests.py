@@ -7,8 +7,11 @@ import json
 import re
 from pathlib import Path
 
+from ticketing.advice import Prose, cmd
+from ticketing.advice.programs import kubectl
 from ticketing.deploy.cluster import STOP_MARGIN_S, DeployedCluster
 from ticketing.deploy.files import Files, render
+from ticketing.deploy.kubernetes import SECRETS_FILE
 from ticketing.deploy.kubernetes.secrets import encoded, mounted_secrets, pods_of, ports_of, stop_wait_s
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.platforms import Pod
@@ -25,10 +28,21 @@ def volume_size(given: str | None, out: Path) -> str:
     """Return the given size, or else that of the manifest in `out`, because Kubernetes refuses to change it."""
     if given is not None and not re.fullmatch(_QUANTITY, given):
         raise config_error(f"{given!r} is not a size such as 1Gi or 500Mi", key="--storage")
+    return given or _last_value(out, rf"\bstorage: ({_QUANTITY})") or STORAGE
+
+
+def redeploy_steps(root: Path) -> Prose:
+    """Return how to write a cluster directory's manifests again, with the same image, and apply them."""
+    out = (root / SECRETS_FILE).parent
+    image = _last_value(out, r'&image "?([^"\s]+)') or "IMAGE"
+    apply = kubectl("", "apply", "-f", out)  # The manifests name their namespace.
+    return "run " + cmd.DEPLOY_KUBERNETES(image=image, force=True) + " and " + apply
+
+
+def _last_value(out: Path, pattern: str) -> str:
     manifest = out / "ticketing.yaml"
-    text = read_bytes(manifest).decode(errors="replace") if is_file(manifest) else ""
-    earlier = re.search(rf"\bstorage: ({_QUANTITY})", text)
-    return given or (earlier[1] if earlier else STORAGE)
+    found = re.search(pattern, read_bytes(manifest).decode(errors="replace") if is_file(manifest) else "")
+    return found[1] if found else ""
 
 
 def kubernetes_files(cluster: DeployedCluster, image: str, storage: str = STORAGE) -> Files:

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from ticketing.advice import Command, programs
 from ticketing.deploy.kubernetes import CHART_VALUES
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.problems import config_error
@@ -43,6 +44,8 @@ class Release(msgspec.Struct, rename="camel"):
     gateway_hosts: list[str]
     """The names in the gateway's certificate. Empty if the user brings one."""
     monitoring: bool
+    helm_name: str = "RELEASE"
+    """The name by which Helm knows the release. Charts up to 1.6 do not pass it."""
 
     @classmethod
     def from_environment(cls) -> Release:
@@ -54,6 +57,14 @@ class Release(msgspec.Struct, rename="camel"):
                 "this command runs only in the Helm chart's admin pod; use the chart of the image's version"
             )
             raise config_error(f"is missing or invalid: {error}", key=CHART_VALUES, hint=hint) from None
+
+    def kubectl(self, *words: str) -> Command:
+        """Return a kubectl command for the release's namespace."""
+        return programs.kubectl(self.namespace, *words)
+
+    def helm(self, action: str) -> Command:
+        """Return a Helm command for this release."""
+        return programs.helm(self.namespace, action, self.helm_name)
 
     def host(self, number: int) -> str:
         """Return the DNS name of a node's pod."""

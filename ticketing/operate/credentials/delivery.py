@@ -7,13 +7,12 @@ that fails before that sends nothing.
 from __future__ import annotations
 
 import os
-import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
 from ticketing.admin.health import restart_remedy
-from ticketing.admin.port_forward import KUBECTL
 from ticketing.advice import Prose, cmd
+from ticketing.advice.programs import KUBECTL, kubectl
 from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.find import is_running
@@ -39,13 +38,6 @@ from ticketing.reports.remedies import (
     systemctl_start,
 )
 
-_APPLY_STEPS = {
-    "compose": "run "
-    + cmd.DEPLOY_COMPOSE(force=True)
-    + ", then deploy/compose/rollout.sh in the cluster directory",
-    "kubernetes": "run " + cmd.DEPLOY_KUBERNETES(image="IMAGE", force=True) + " and `kubectl apply`",
-}
-
 
 class Delivery:
     """Delivers one directory's files. Callers hold its lock. A method that a platform does not need does nothing."""
@@ -63,9 +55,7 @@ class Delivery:
         if not nodes and self.platform is Platform.LOCAL:
             return []
         if not nodes and self.platform is Platform.KUBERNETES:
-            hint = (
-                "change the chart's values, or repeat " + cmd.DEPLOY_KUBERNETES + f"; see {KUBERNETES_PAGE}"
-            )
+            hint = "change the chart's values, or " + self._redeploy_steps() + f"; see {KUBERNETES_PAGE}"
             raise usage_error("pods get their files from a Secret, not over SSH", hint=hint)
         if skipped := [node.name for node in selected if node.name not in targets]:
             message = f"admin.toml has no SSH target for {', '.join(skipped)}"
@@ -100,9 +90,14 @@ class Delivery:
         return False
 
     @property
-    def platform(self) -> Platform:
+    def site(self) -> Site:
         """Where the nodes run, according to their files."""
-        return Platform.of(node.spec.client for node in self._cluster.nodes())
+        return Site.of({node.name: node.spec.client for node in self._cluster.nodes()})
+
+    @property
+    def platform(self) -> Platform:
+        """The kind of `site`."""
+        return self.site.platform
 
     def advice(self, on_hosts: Prose) -> UpdateFiles:
         """Return what to do about a node that lacks the current files. Outside Kubernetes, that is `on_hosts`."""
@@ -110,7 +105,7 @@ class Delivery:
 
     def restart_advice(self, keys: Sequence[str]) -> Prose:
         """Return what to do about a node that has not applied these changed settings."""
-        return f"needs a restart to apply {', '.join(keys)} (" + restart_remedy(keys, self.platform) + ")"
+        return f"needs a restart to apply {', '.join(keys)} (" + restart_remedy(keys, self.site) + ")"
 
     def prepare_start(self, spec: NodeSpec, directory: Path, target: Target | None) -> Prose:
         """Return how the operator starts a new node. `target` is where SSH has put its files, if it has."""
@@ -126,15 +121,26 @@ class Delivery:
         if pod is None or name not in local_list(self._cluster).names:
             return f"to start {name}, " + self.apply_steps if self.apply_steps else None
         # A replacement reuses the old node's pod, which must find the new files when it restarts.
-        first = "" if self.publish() else "apply the output of " + cmd.DEPLOY_KUBERNETES + ", and then "
-        delete = f"kubectl --namespace {pod.namespace} delete pod {pod.name}"
-        return f"unless the new {name} has started, " + first + f"run `{delete}`"
+        first = "" if self.publish() else self._redeploy_steps() + ", and then "
+        delete = kubectl(pod.namespace, "delete", "pod", pod.name)
+        return f"unless the new {name} has started, " + first + "run " + delete
 
     @property
     def apply_steps(self) -> Prose | None:
         """How to start the cluster's containers with the current files, or None if it has no container files."""
         folder = self._cluster.root / "deploy"
-        return next((text for name, text in _APPLY_STEPS.items() if os.access(folder / name, os.F_OK)), None)
+        if os.access(folder / "compose", os.F_OK):
+            return (
+                "run "
+                + cmd.DEPLOY_COMPOSE(force=True)
+                + ", then deploy/compose/rollout.sh in the cluster directory"
+            )
+        return self._redeploy_steps() if os.access(folder / "kubernetes", os.F_OK) else None
+
+    def _redeploy_steps(self) -> Prose:
+        from ticketing.deploy.kubernetes.manifests import redeploy_steps
+
+        return redeploy_steps(self._cluster.root)
 
 
 def _start_by_hand(name: str, host: str, directory: Path) -> Prose:
@@ -190,9 +196,9 @@ class KubectlDelivery(Delivery):
 
     def publish(self, *, refresh: bool = False) -> bool:
         """Rewrite `secrets.yaml`, and apply it with the operator's kubectl."""
-        from ticketing.deploy.kubernetes import kubectl
+        from ticketing.deploy.kubernetes.kubectl import publish
 
-        return kubectl.publish(self._cluster.root, refresh)
+        return publish(self._cluster.root, refresh)
 
 
 class ChartDelivery(Delivery):
@@ -206,10 +212,15 @@ class ChartDelivery(Delivery):
 
     def require_own_settings(self, key: str, value: str | None) -> None:
         """The chart would overwrite the setting, and only a change of its values restarts the pods."""
-        option = shlex.quote(f"settings.{key}={'null' if value is None else value}")
+        from ticketing.deploy.kubernetes.release import Release
+
+        option = f"settings.{key}={'null' if value is None else value}"
+        upgrade = Release.from_environment().helm("upgrade")(
+            "CHART", reset_then_reuse_values=True, set=option
+        )
         raise usage_error(
             "the chart's values decide the settings of these nodes",
-            hint=f"run `helm upgrade` with --reset-then-reuse-values --set {option}; see {KUBERNETES_PAGE}",
+            hint="run " + upgrade + f", where CHART is the chart that you installed; see {KUBERNETES_PAGE}",
         )
 
     @property

@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from ticketing.admin.client import Reply, diagnose_replies, statuses_of
 from ticketing.advice import Prose, cmd
+from ticketing.advice.programs import kubectl
 from ticketing.deploy.kubernetes.pods import NodePod, NodeSet
 from ticketing.deploy.kubernetes.release import Release, ReleaseState
 from ticketing.node.state.initial import QUARANTINE_S
@@ -169,22 +170,27 @@ def _notes(release: Release, seen: Observation, deleted: list[NodePod]) -> dict[
     if claims := seen.unbound_claims:
         classes = " or ".join(sorted({name or "(none)" for name in claims.values()}))
         notes["claims"] = (
-            f"The storage class {classes} has not provided a volume. If this lasts, check `kubectl get storageclass`."
-            " A claim keeps its class through an upgrade and a reinstall. To use another, uninstall the release, run"
-            f" `kubectl delete pvc {' '.join(claims)}`, and install it with the right storage.className."
+            f"The storage class {classes} has not provided a volume. If this lasts, check "
+            + kubectl("", "get", "storageclass")
+            + ". A claim keeps its class through an upgrade and a reinstall. To use another,"
+            " uninstall the release, run "
+            + release.kubectl("delete", "pvc", *claims)
+            + ", and install it with the right storage.className."
         )
     if kept := names([pod for pod in _stuck_pods(seen) if pod not in deleted]):
         notes["kept"] = (
             f"Keeping the previous values in {kept}, because no node runs with the new ones yet."
-            f" If only the new values let it start, run `kubectl delete pod {kept}`."
+            " If only the new values let it start, run "
+            + release.kubectl("delete", "pod", *kept.split())
+            + "."
         )
     responding = {status.place for status in statuses_of(seen.replies)}
     if held := names([pod for pod in seen.pods if pod.terminating and pod.node in responding]):
         notes["rollout"] = (
             f"Waiting for {held} to stop. A rollout stops a node when "
             + cmd.NODE_CAN_STOP
-            + f" allows it, or else after rolloutWaitSeconds, which pauses the cluster. To accept that pause"
-            f" now, run `kubectl delete pod {held} --grace-period 40`."
+            + " allows it, or else after rolloutWaitSeconds, which pauses the cluster. To accept that pause"
+            " now, run " + release.kubectl("delete", "pod", *held.split())(grace_period=40) + "."
         )
     diagnosis = diagnose_replies(seen.replies)
     if diagnosis.state is ClusterState.NO_RESPONSE and waiting:  # Advice about the network would mislead.

@@ -64,7 +64,9 @@ class Stage(Enum):
 
 def run_admin_pod(emit: Callable[[Result], None]) -> NoReturn:
     """Run the loop, and mark the pod as ready once the values are applied."""
-    pod = AdminPod(Release.from_environment(), Path(CLUSTER_FOLDER).absolute(), emit)
+    release = Release.from_environment()
+    example = release.kubectl("exec", f"deploy/{release.name}-admin", "--", "ticketing", "status")
+    pod = AdminPod(release, Path(CLUSTER_FOLDER).absolute(), emit)
     os.umask(0o077)
     READY_FILE.unlink(missing_ok=True)
     while True:
@@ -72,7 +74,7 @@ def run_admin_pod(emit: Callable[[Result], None]) -> NoReturn:
             READY_FILE.unlink(missing_ok=True)
         elif not exists(READY_FILE):
             READY_FILE.touch()
-            say("The chart's values are applied. Run `ticketing` commands in this pod with `kubectl exec`.")
+            say("The chart's values are applied. Run commands in this pod, as in " + example + ".")
         time.sleep(RETRY_S if pod.problems else IDLE_S)
 
 
@@ -276,7 +278,7 @@ class AdminPod:
         if names := [f"{release.name}-{pod.node}" for pod in pods if pod.ready or pod.number > release.nodes]:
             raise CommandFailed(
                 f"cannot recreate the cluster with nodes={release.nodes} while {', '.join(names)} may still serve",
-                hint="the admin pod keeps trying; if this lasts, check `kubectl get pods`",
+                hint="the admin pod keeps trying; if this lasts, check " + release.kubectl("get", "pods"),
             )
         chart_directory.recreate(release, self._root, [pod.uid for pod in pods])
 
@@ -285,7 +287,8 @@ def _wrong_size(release: Release, size: int) -> CommandFailed:
     if 1 in (size, release.nodes):
         rest: Prose = (
             "a resize is possible only between 3 and 5; to start again without the locks and credentials, uninstall"
-            f" the release and run `kubectl delete pvc,secret --selector {store.OWNER_LABEL}={release.name}`"
+            " the release and run "
+            + release.kubectl("delete", "pvc,secret")(selector=f"{store.OWNER_LABEL}={release.name}")
         )
     else:
         rest = "then run " + cmd.RESIZE(nodes=3, remove=[4, 5]) + " in this pod before you set nodes=3"

@@ -83,7 +83,9 @@ def open_directory(release: Release, root: Path) -> bool:
         raise config_error(f"the stored cluster has the host {host}, not {release.host(1)}", hint=hint)
     if (first.tls.key.parent == TLS_MOUNT) != release.own_certificate:
         message = "cannot be added or removed after the install, because the nodes would not trust each other"
-        raise config_error(message, key="tls.existingSecret", hint="undo the change with `helm rollback`")
+        raise config_error(
+            message, key="tls.existingSecret", hint="undo the change with " + release.helm("rollback")
+        )
     return False
 
 
@@ -151,7 +153,7 @@ def require_certificate(hosts: list[str]) -> None:
 def apply_values(release: Release, root: Path) -> None:
     """Write the chart's settings to every node's file, remove those that the chart no longer has, and publish."""
     try:
-        _check_settings(ClusterDirectory(root).nodes()[0].file, _edits(release, root))
+        _check_settings(release, ClusterDirectory(root).nodes()[0].file, _edits(release, root))
     except ConfigError:
         _keep_previous_settings(release, root)
         raise
@@ -191,12 +193,12 @@ def _by_key(settings: Settings) -> dict[str, object]:
     return {f"{name}.{key}": value for name, table in settings.tables.items() for key, value in table.items()}
 
 
-def _check_settings(file: Path, edits: dict[str, object]) -> None:
+def _check_settings(release: Release, file: Path, edits: dict[str, object]) -> None:
     try:
         checked_edits([file], edits)
     except ConfigError as error:
         message = "; ".join(f"settings.{problem.key}: {problem.message}" for problem in error.problems)
-        raise config_error(message, hint="correct the value, or run `helm rollback`") from None
+        raise config_error(message, hint="correct the value, or run " + release.helm("rollback")) from None
 
 
 def lacks_scrape_token(release: Release, cluster: ClusterDirectory) -> bool:

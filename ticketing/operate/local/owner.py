@@ -14,6 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ticketing.advice import Prose, cmd
 from ticketing.config.load import load_node
 from ticketing.console import errors
 from ticketing.console.errors import usage_error
@@ -44,7 +45,7 @@ class Owner(NamedTuple):
         os.setuid(self.uid)
 
 
-def node_owner(file: Path, warn: Callable[[str], None] = errors.warn) -> Owner | None:
+def node_owner(file: Path, warn: Callable[[Prose], None] = errors.warn) -> Owner | None:
     """Return the user to switch to, or None to stay the current one. Fail if that user cannot start the node."""
     if os.geteuid() != 0:
         return None
@@ -58,7 +59,8 @@ def node_owner(file: Path, warn: Callable[[str], None] = errors.warn) -> Owner |
         owner = Owner(entry.pw_name, owner.uid, entry.pw_gid, os.getgrouplist(entry.pw_name, entry.pw_gid))
     if any(is_file(path) and path.stat().st_uid == 0 for path in state.glob("*")):
         warn(
-            f"the node runs as root because {state} holds root's files; fix: `chown -R {owner.name} {state}`"
+            f"the node runs as root because {state} holds root's files; fix: "
+            + cmd.shell("chown -R")(owner.name, state)
         )
         return None
     if problem := _start_problem(owner, file):

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 from shlex import quote
 from typing import NamedTuple
 
+from ticketing.advice.programs import Login
 from ticketing.console.errors import CommandFailed
 from ticketing.console.output import printable
 from ticketing.inputs.client_models import PushTable
@@ -88,6 +89,11 @@ class Target(NamedTuple):
     directory: str
     settings: PushTable
 
+    @property
+    def login(self) -> Login:
+        """Builds the commands that the operator can run against this host."""
+        return Login(self.destination, self.settings.ssh_options, self.settings.sudo)
+
     def __str__(self) -> str:
         return f"{self.destination}:{self.directory}"
 
@@ -142,7 +148,7 @@ def _run(target: Target, lines: list[str], *, create: bool) -> list[str]:
     # ssh uses the first value that it sees for an option, so the operator's options take precedence.
     command = ["ssh", *target.settings.ssh_options, "-T", "-o", "BatchMode=yes", "-o", "ConnectTimeout=10"]
     command += ["--", target.destination, "sudo -n sh -eus" if target.settings.sudo else "sh -eus"]
-    hint = f"check that `ssh {target.destination} true` works without a prompt, then run this command again"
+    hint = f"check that {target.login.run('true')!s} works without a prompt, then run this command again"
     try:
         result = subprocess.run(  # noqa: S603 - the arguments come from the operator's admin.toml
             command, input=script, capture_output=True, errors="replace", timeout=TIMEOUT_S, check=False

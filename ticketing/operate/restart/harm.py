@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
-from ticketing.admin.client import AdminAccess, fetch_statuses, platform_of
+from ticketing.admin.client import AdminAccess, fetch_statuses, site_of
 from ticketing.admin.finding import Finding
 from ticketing.admin.health import ClusterHealth, cluster_health
 from ticketing.advice import Prose, cmd, joined
 from ticketing.config.node_settings import restoring
 from ticketing.console.errors import CommandFailed, ExitCode
-from ticketing.inputs.platforms import Platform
+from ticketing.inputs.platforms import Site
 from ticketing.operate.polling import attempts
 from ticketing.reports.diagnosis import ClusterState
 from ticketing.reports.models import NodeStatus
@@ -62,18 +62,18 @@ def require_unharmed(access: AdminAccess, name: str, old: NodeStatus, before: Cl
         undecided = new is None or (should_lead and new.clock.source and new.clock.gate != "open")
         if not harms and not undecided and (before.grants or health.grants):
             return
-        failure = _failure(name, harms, undoing(old, new), platform_of(replies)) if harms else None
+        failure = _failure(name, harms, undoing(old, new), site_of(replies)) if harms else None
     if failure is not None:
         raise failure
 
 
-def _failure(name: str, harms: list[Finding], undo: Prose, platform: Platform) -> CommandFailed:
+def _failure(name: str, harms: list[Finding], undo: Prose, site: Site) -> CommandFailed:
     problems = joined("; ", (each.problem for each in harms))
     repairs = joined("; ", (each.remedy or "run " + cmd.DOCTOR for each in harms))
     return CommandFailed(
         f"{name} has a new fault since its restart, so no further node was restarted: " + problems,
         ExitCode.UNHEALTHY,
-        hint="to go back, " + undo + ", and then " + RestartInTurn(platform) if undo else repairs,
+        hint="to go back, " + undo + ", and then " + RestartInTurn(site) if undo else repairs,
     )
 
 

@@ -205,7 +205,8 @@ def test_applications_follow_a_new_ca_in_the_users_secret(operator):
 
 def test_wrong_storage_class_is_named_with_a_remedy_that_works(operator):
     operator.shell(f"{INSTALL} --set storage.className=gp3")
-    remedy = "kubectl delete pvc node-ticketing-node-1 node-ticketing-node-2 node-ticketing-node-3"
+    claims = "node-ticketing-node-1 node-ticketing-node-2 node-ticketing-node-3"
+    remedy = f"kubectl --namespace {operator.namespace} delete pvc {claims}"
     operator.wait_for_log("The storage class gp3 has not provided a volume")
     operator.wait_for_log(remedy)
     operator.shell(f"helm uninstall ticketing --wait && {remedy} && {INSTALL}")

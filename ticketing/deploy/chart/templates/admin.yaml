@@ -24,6 +24,7 @@
 {{- /* `Release` in ticketing/deploy/kubernetes/release.py reads this. */}}
 {{- $values := dict
   "name" $name
+  "helmName" .Release.Name
   "namespace" .Release.Namespace
   "clusterDomain" .Values.clusterDomain
   "nodes" (int .Values.nodes)
