@@ -43,27 +43,70 @@ def engine(real_mysql_url):
 
 
 @pytest.mark.parametrize(
-    ("driver", "own", "added"),
-    [("pymysql-autocommit", 2, 3), ("django", 3, 3), ("sqlalchemy", 1, 4), ("pymysql", 1, 5)],
+    ("driver", "borrowed", "own", "added", "added_on_mysql_with_the_limit"),
+    [
+        ("pymysql-autocommit", False, 2, 3, 5),
+        ("pymysql-autocommit", True, 2, 3, 5),
+        ("django", False, 3, 3, 5),
+        ("sqlalchemy", False, 1, 4, 5),
+        ("pymysql", True, 1, 4, 5),
+        ("django-manual", False, 3, 5, 6),
+        ("pymysql", False, 1, 5, 7),
+    ],
 )
-def test_round_trips(url, request, monkeypatch, driver, own, added):
+def test_round_trips(url, request, monkeypatch, driver, borrowed, own, added, added_on_mysql_with_the_limit):
     def count(connection, *command):
         sent.append(command)
         send(connection, *command)
 
     async def scenario():
         await till.execute("DO 1")
-        till.connection.commit()
+        (db := till.connection).commit()
+        source = {"connect": lambda: nullcontext(db)} if borrowed else {"connection": db}
         monkeypatch.setattr(pymysql.Connection, "_execute_command", count)
         for token, idle_timeout in (1, None), (1, None), (2, None), (3, 60):
             sent.clear()
-            async with till.fenced(FakeTicket(token=token), idle_timeout=idle_timeout):
+            with fenced_transaction(FakeTicket(token=token), idle_timeout=idle_timeout, **source):
                 pass
-            assert len(sent) == own + added + (for_the_limit if idle_timeout else 0), sent
+            assert len(sent) == own + (with_the_limit if idle_timeout else added), sent
 
-    for_the_limit = 2 if "mysql_server" in request.fixturenames else 1
+    with_the_limit = added_on_mysql_with_the_limit if "mysql_server" in request.fixturenames else added + 1
     till, send, sent = Till(url, driver), pymysql.Connection._execute_command, []
     till.run(scenario)
+
+
+@pytest.mark.parametrize("autocommit", [False, True])
+@pytest.mark.parametrize("idle_timeout", [None, 60])
+def test_a_borrowed_connections_open_transaction_is_refused_and_left_alone(url, autocommit, idle_timeout):
+    def block():
+        return fenced_transaction(FakeTicket(), connect=lambda: nullcontext(db), idle_timeout=idle_timeout)
+
+    till = Till(url, "pymysql")
+    with open_pymysql(url, autocommit) as (db, execute):
+        execute("SET wait_timeout = 777")
+        db.begin()
+        execute("INSERT INTO sold VALUES (1)")
+        with pytest.raises(ValueError, match="neither begins a transaction"), block():
+            pytest.fail("the body ran")
+        assert till.sold() == []
+        db.commit()
+        with pytest.raises(BusinessError), block():
+            execute("INSERT INTO sold VALUES (2)")
+            raise BusinessError
+        with block():
+            execute(RECORD_LIMIT.replace("@@wait_timeout", "@@wait_timeout + 1"))
+        execute(RECORD_LIMIT)
+        db.commit()
+        shortened = idle_timeout and "MariaDB" not in db.get_server_info()
+    assert till.sold() == ([1, 61, 777] if shortened else [1, 777, 778])
+
+
+def test_a_session_whose_begin_hook_used_a_table_still_gets_the_limit(engine):
+    with Session(engine) as db:
+        event.listen(db, "after_begin", lambda *call: call[2].execute(text("SELECT * FROM sold")))
+        with fenced_transaction(FakeTicket(), db, idle_timeout=60):
+            assert db.scalar(LIMIT) == 60
+        assert db.scalar(LIMIT) == 777
 
 
 @pytest.mark.parametrize("guess", [False, True])

@@ -39,6 +39,10 @@ _ADVANCE_OR_FAIL = (
     " ON DUPLICATE KEY UPDATE token = GREATEST(token, :token), token = IF(token = :token, token, token + 1 + ~0)"
 )
 
+# Inside a transaction, MySQL refuses to set the next one's access mode, even to the session's own.
+_FAIL_IF_OPEN = "@@transaction_read_only = @@session.transaction_read_only"
+_SHORTEN = "@ticketing_wait_timeout = @@session.wait_timeout, SESSION wait_timeout = {}"
+
 RESTORE_WAIT_TIMEOUT = (
     "SET SESSION wait_timeout = CAST(COALESCE(@ticketing_wait_timeout, @@session.wait_timeout) AS UNSIGNED),"
     " @ticketing_wait_timeout = NULL"
@@ -52,8 +56,7 @@ def is_open(execute: Execute, *, mariadb: bool) -> bool:
     if mariadb and (begun := execute("SELECT COALESCE(/*M! @@in_transaction, */ NULL)", {})[0]) is not None:
         return bool(int(begun))
     try:
-        # Inside a transaction, MySQL refuses to set the next one's access mode, even to the session's own.
-        execute("SET @@transaction_read_only = @@session.transaction_read_only", {})
+        execute(f"SET {_FAIL_IF_OPEN}", {})
     except Exception as error:
         if _has_code(error, _UNKNOWN_VARIABLE) and not mariadb:
             return is_open(execute, mariadb=True)
@@ -70,10 +73,21 @@ def may_have_rolled_back(error: Exception) -> bool:
 
 def shorten_wait_timeout(execute: Execute, seconds: float) -> None:
     """Make the server close this session when it is idle, whether or not it is in a transaction."""
-    execute(
-        f"SET @ticketing_wait_timeout = @@session.wait_timeout, SESSION wait_timeout = {math.ceil(seconds)}",
-        {},
-    )
+    execute(f"SET {_SHORTEN.format(math.ceil(seconds))}", {})
+
+
+def shorten_unless_open(execute: Execute, seconds: float) -> bool:
+    """Like `shorten_wait_timeout`, but only before a transaction has begun. Return whether the limit is set.
+
+    One statement does both, because a SET that fails changes none of its variables.
+    """
+    try:
+        execute(f"SET {_FAIL_IF_OPEN}, {_SHORTEN.format(math.ceil(seconds))}", {})
+    except Exception as error:
+        if not _has_code(error, _IN_TRANSACTION, _UNKNOWN_VARIABLE):
+            raise
+        return False
+    return True
 
 
 def limit_idle_time(execute: Execute, seconds: float) -> None:

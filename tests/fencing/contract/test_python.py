@@ -7,7 +7,7 @@ import pytest
 
 from tests.fencing import tills
 from tests.fencing.contract import Contract, Driver, ProcessSeller
-from tests.fencing.contract.python_drivers import FURTHER, MYSQLCLIENT, POOLS
+from tests.fencing.contract.python_drivers import FURTHER, MYSQLCLIENT, MYSQLCLIENT_POOLS, POOLS
 from tests.fencing.contract.runner import QuickContract
 from tests.fencing.contract.shop import RESTORED
 from tests.support.needs import need_mysqlclient
@@ -29,28 +29,31 @@ WITH_FAULTS = {
         *FURTHER["postgresql"],
     ),
     "mariadb": ("pymysql", "django", "async-session"),
-    "mysql": ("pymysql", "async-session", "engine-mysqlclient-pool", *MYSQLCLIENT, *FURTHER["mysql"]),
+    "mysql": ("pymysql", "async-session", *MYSQLCLIENT_POOLS, *MYSQLCLIENT, *FURTHER["mysql"]),
     "sqlite": ("sqlite3", "django", "session", "async-session"),
 }
 """Faults take most of the time, so the other forms of the same adapters leave them out."""
+TRIPS_ON_MYSQL = {
+    "django-manual": 6,
+    "pymysql": 7,
+    "mysqlclient": 7,
+    "mysqlclient-autocommit": 6,
+    "sqlalchemy-connector": 12,  # It pings the server for each new cursor.
+}
+"""With an idle limit, where the count is not 5. The sales on MariaDB have no limit."""
 LATE = "a transaction begins during the wait"
 
 
 def added_trips(database, name, commit_guard):
     """The counts that docs/reference/fenced-block.md explains."""
     orm = any(word in name for word in ORMS)
+    if "pg8000" in name:
+        return 3  # It parses, describes and runs a statement in separate trips.
     if database == "postgresql":
         return 1 if orm or (not commit_guard and ("asyncpg" in name or "autocommit" in name)) else 2
-    on_mysql = (
-        12
-        if "connector" in name
-        else 5
-        if "django" in name or name == "pymysql-autocommit"
-        else 6
-        if orm or "autocommit" in name
-        else 7
-    )
-    return on_mysql if database == "mysql" else on_mysql - 2
+    if database == "mysql":
+        return TRIPS_ON_MYSQL.get(name, 5)
+    return 3 if name in ("django", "pymysql-autocommit") else 5 if name in TRIPS_ON_MYSQL else 4
 
 
 def driver(database, name, in_ci="all", **options):
@@ -58,6 +61,7 @@ def driver(database, name, in_ci="all", **options):
         return any(word in name for word in words)
 
     blocking = not name.startswith("async")
+    guarded = options.get("commit_guard", True)
     gaps = [
         *((fault, name not in WITH_FAULTS[database], "another form covers it") for fault in FAULTS),
         ("cancel", blocking, "blocking code cannot be cancelled"),
@@ -69,7 +73,11 @@ def driver(database, name, in_ci="all", **options):
         ),
         ("pgbouncer", not has("pool", "django", "psycopg2"), "the pools run the same adapters there"),
         *(
-            (method, has("asyncpg", "=True"), "the method is missing or does nothing")
+            (
+                method,
+                has("asyncpg", "=True") or (name == "psycopg2-autocommit" and guarded),
+                "the method is missing or does nothing",
+            )
             for method in ("commit", "rollback")
         ),
         ("round trips", has("pipeline"), "a pipeline needs a sync for each look at its transaction"),
@@ -94,7 +102,7 @@ def driver(database, name, in_ci="all", **options):
         name,
         database,
         name in POOLS,
-        added_trips(database, name, options.get("commit_guard", True)),
+        added_trips(database, name, guarded),
         {gap: why for gap, applies, why in gaps if applies},
         ("signal", "timeout") if blocking else (),
         options,
@@ -146,7 +154,7 @@ class TestOptions(Contract):
 class TestMysqlclient(Contract):
     """These need a seller of their own, because the others give Django PyMySQL under mysqlclient's name."""
 
-    drivers = tuple(driver("mysql", name, "short") for name in (*MYSQLCLIENT, "engine-mysqlclient-pool"))
+    drivers = tuple(driver("mysql", name, "short") for name in (*MYSQLCLIENT, *MYSQLCLIENT_POOLS))
 
     @classmethod
     def setup_class(cls):

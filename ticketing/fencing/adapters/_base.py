@@ -67,6 +67,7 @@ class Adapter(ABC):
     _outer_limit: str | None = None
     _limited: Any = None
     """The driver's connection, while it may have the block's short `wait_timeout`."""
+    _limit_is_set = False
     _abort_failed = False
 
     def __init__(self, connection: Any) -> None:
@@ -106,7 +107,7 @@ class Adapter(ABC):
         """
         each = marks.parameters(self.dialect)
         if self.dialect == MYSQL:
-            if marks.idle_timeout is not None:
+            if marks.idle_timeout is not None and not self._limit_is_set:
                 self._limit_mysql(marks.idle_timeout, restorable=marks.in_block)
             fence = mysql.fence_fresh if fresh else mysql.fence
             fence(self.execute, each, marks.token, marks.table, shared=marks.shared)
@@ -137,6 +138,16 @@ class Adapter(ABC):
             mysql.shorten_wait_timeout(self.execute, seconds)
         else:
             mysql.limit_idle_time(self.execute, seconds)
+
+    def _is_unused(self, marks: Marks) -> bool:
+        """Ask MySQL whether no transaction has begun. Call this from `start`: the same trip may set the idle limit."""
+        if marks.idle_timeout is not None and not self._is_mariadb:
+            self._limited = self.driver
+            if mysql.shorten_unless_open(self.execute, marks.idle_timeout):
+                self._limit_is_set = True
+                return True
+            self._limited = None
+        return not self._is_open()
 
     def _restore_wait_timeout(self) -> None:
         """Undo the block's limit on MySQL, or close the connection. This can be repeated.

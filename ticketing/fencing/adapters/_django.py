@@ -67,7 +67,9 @@ class Django(Adapter):
     def start(self, marks: Marks) -> None:
         self._manual = not self._depth and not self.connection.get_autocommit()
         self._restores_autocommit = not (self._depth or self._manual)
-        fresh = self._restores_autocommit or (self._manual and self.dialect == MYSQL and not self._is_open())
+        fresh = self._restores_autocommit or (
+            self._manual and self.dialect == MYSQL and self._is_unused(marks)
+        )
         self._block.__enter__()
         if self._depth:
             self._remember_idle_limit(marks)

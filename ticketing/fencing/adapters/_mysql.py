@@ -15,7 +15,7 @@ from ticketing.fencing.adapters.drivers import (
     run,
     stop_query,
 )
-from ticketing.fencing.adapters.failures import log_unless_signal, refuse_commit
+from ticketing.fencing.adapters.failures import log_unless_signal, refuse_commit, require_idle
 from ticketing.fencing.marks import (
     MYSQL,
     Marks,
@@ -29,6 +29,7 @@ class MySql(Adapter):
     dialect = MYSQL
     joins_late_transaction = True
     _restores_autocommit = False
+    _owns_transaction = False
 
     def __init__(self, connection: Any, package: str) -> None:
         super().__init__(connection)
@@ -68,8 +69,17 @@ class MySql(Adapter):
     def query(self, statement: str, parameters: dict[str, object]) -> Sequence[Any]:
         return run(self.connection.cursor(self._plain_cursor), statement, parameters)
 
+    def require_idle(self) -> None:
+        if not self.options.borrowed:  # Otherwise `start` follows at once, and can ask in fewer round trips.
+            super().require_idle()
+
     def start(self, marks: Marks) -> None:
-        self.execute("BEGIN", {})
+        if self.options.borrowed:
+            require_idle(self._is_unused(marks), self.options.advice)
+        self._owns_transaction = True
+        # The caller's own connection may have begun a transaction during the wait. BEGIN ends it and its snapshot.
+        if self.connection.get_autocommit() or not self.options.borrowed:
+            self.execute("BEGIN", {})
         self.fence(marks, fresh=True)
         self._watch()
         self._override.install()
@@ -90,7 +100,8 @@ class MySql(Adapter):
     def _roll_back(self) -> None:
         self._override.remove()
         stop_query(self.connection, self._handled)
-        self.execute("ROLLBACK", {})
+        if self._owns_transaction:
+            self.execute("ROLLBACK", {})
         self._restore_autocommit()
         self._restore_wait_timeout()
 

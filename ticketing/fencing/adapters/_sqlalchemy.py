@@ -98,7 +98,7 @@ class SqlAlchemy(Adapter):
         self._nested = self._core.in_nested_transaction() or self._has_joined()
         if self._nested:
             self._remember_idle_limit(marks)
-        unused = self.dialect == MYSQL and self._is_unused()
+        unused = self.dialect == MYSQL and self._is_unused(marks)
         self.fence(marks, fresh=unused and not self._autocommits())
         self._watch()
         if self._ends_plainly:
@@ -115,10 +115,10 @@ class SqlAlchemy(Adapter):
                 if read and self.dialect == MYSQL and not self._nested:
                     self._drop_snapshot(marks, unused=unused)
 
-    def _is_unused(self) -> bool:
-        """Ask MySQL whether the transaction is empty. SQLAlchemy sends no BEGIN, and a hook may have used a table."""
+    def _is_unused(self, marks: Marks) -> bool:
+        """SQLAlchemy sends no BEGIN, and a hook may have used a table."""
         try:
-            return self._ends_plainly and not self._is_open()
+            return self._ends_plainly and super()._is_unused(marks)
         except Exception as error:
             if not (is_database_error(error) and self._is_connected):
                 raise
