@@ -110,6 +110,26 @@ def test_without_a_source_those_of_the_last_update_decide(tmp_path, seen, select
     assert (verdict.synchronised, verdict.lost, verdict.error_ratio) == (passes, True, 0.4)
 
 
+@pytest.mark.parametrize("broken", ["tracking", "sources", "authdata"])
+@pytest.mark.parametrize(("updated", "passes"), [(1, True), (2, False)])
+def test_an_update_during_a_failed_check_may_have_used_any_source(tmp_path, broken, updated, passes):
+    reports = {
+        "tracking": tracking(address="nts"),
+        "sources": rows("^,*,nts ^,-,plain"),
+        "authdata": AUTHDATA,
+    }
+    checker = chrony.Checker(chronyc(tmp_path, **reports), 0.25, require_authenticated=True)
+    assert checker.check().synchronised
+    (tmp_path / broken).unlink()
+    assert not checker.check().synchronised
+    lost = {
+        "tracking": tracking(address="nts", updated=updated),
+        "sources": rows("^,?,nts ^,?,plain", reach=0),
+    }
+    chronyc(tmp_path, **reports | lost)
+    assert [checker.check().synchronised for _ in range(2)] == [passes] * 2
+
+
 def test_a_selected_source_that_does_not_answer_is_lost_even_if_authdata_is_denied(tmp_path):
     verdict = check(chronyc(tmp_path, tracking=tracking(), sources=rows("^,*,nts", reach=0)), 0.25)
     assert (verdict.synchronised, verdict.lost) == (True, True)

@@ -123,16 +123,16 @@ async def reaches(checker, words, *, passes, lost):
 async def test_the_whole_life_of_an_authenticated_source(tmp_path, lines):
     server, client = lines(1, "key 1")
     checker = chrony.Checker(str(tmp_path / "chronyc"), 60, require_authenticated=True)
-    # The error bound grows by 1 ms a second, instead of 1 microsecond.
+    # The error bound grows by at least 1 ms a second, and by 1 s until chrony knows the clock's rate.
     async with chronyd(*client, "maxclockerror 1000") as command:
         script(tmp_path, f'exec {command} "$@"')
         await reaches(checker, "not synchronised", passes=False, lost=True)
         async with chronyd(*server):
             await reaches(checker, "authenticated (key)", passes=True, lost=False)
         await reaches(checker, "authenticated (key)", passes=True, lost=True)
-        restarted_node = check(command, 1, require_authenticated=True)
+        restarted_node = check(command, 60, require_authenticated=True)
         assert restarted_node.synchronised
-        limit_s = restarted_node.error_ratio + 0.001
+        limit_s = restarted_node.error_ratio * 60 + 0.001
         await reaches(chrony.Checker(command, limit_s), "which is more than", passes=False, lost=True)
         async with chronyd(*server):
             await reaches(checker, "authenticated (key)", passes=True, lost=False)
@@ -140,6 +140,18 @@ async def test_the_whole_life_of_an_authenticated_source(tmp_path, lines):
         script(tmp_path, f'exec {command} "$@"')
         await reaches(checker, "not synchronised", passes=False, lost=True)
         async with chronyd(*server):
+            await reaches(checker, "authenticated (key)", passes=True, lost=False)
+
+
+async def test_the_runbooks_command_adds_a_source_without_a_restart(lines):
+    (first, client), (second, (other, _)) = lines(1, "key 1"), lines(2, "key 1")
+    async with chronyd(*client) as command:
+        checker = chrony.Checker(command, 60, require_authenticated=True)
+        async with chronyd(*first):
+            await reaches(checker, "authenticated (key)", passes=True, lost=False)
+        await reaches(checker, "authenticated (key)", passes=True, lost=True)
+        async with chronyd(*second):
+            assert subprocess.getoutput(f"{command} add {other}") == "200 OK"  # noqa: ASYNC221
             await reaches(checker, "authenticated (key)", passes=True, lost=False)
 
 

@@ -73,13 +73,18 @@ class Checker:
         self._updated = ""
         self._used: dict[str, str] = {}
         """The authentication of each source that was in use since the update at `_updated`, by address."""
+        self._watching = False
+        """Whether the last check saw the sources. If not, others may have set the clock meanwhile."""
 
     def check(self) -> ClockCheck:
         """Run `chronyc` and evaluate its reports. Blocks for at most three timeouts."""
+        watched, self._watching = self._watching, False
         try:
             tracking = _tracking(_report(self._command, "tracking"))
         except _CheckError as error:
             return ClockCheck(False, f"chrony: {error}", lost=True)
+        if not watched and tracking.updated != self._updated:
+            self._used = {}
         lost = authenticated = False
         try:
             sources = [
@@ -109,9 +114,9 @@ class Checker:
         """Return how the sources that set the clock are authenticated. "" stands for one that is not."""
         report = _report(self._command, "authdata")
         modes = {address: _AUTHENTICATION.get(mode, "") for address, mode, *_ in report}
+        same_update, self._updated, self._watching = tracking.updated == self._updated, tracking.updated, True
         if in_use := {source.address: modes.get(source.address, "") for source in sources if source.in_use}:
-            self._used = self._used | in_use if tracking.updated == self._updated else in_use
-            self._updated = tracking.updated
+            self._used = self._used | in_use if same_update else in_use
             return set(in_use.values())
         # chrony may have replaced the lost source's address with another one of the same name.
         selected = (modes | self._used).get(tracking.address, "")
@@ -119,7 +124,7 @@ class Checker:
             return {selected, *self._used.values()}
         # This process did not see the last update, in which any source may have been combined.
         if not all(modes.get(source.address) for source in sources):
-            raise _CheckError("an unauthenticated source may have set the clock before this node started")
+            raise _CheckError("an unauthenticated source may have set the clock unobserved")
         return {selected}
 
 
