@@ -4,8 +4,13 @@ import json
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.support.fake_admin import lock, node_status
+from ticketing.cli.locking.connection import LockRequest, _not_acquired
 from ticketing.cli.locking.explain import describe_holder
+from ticketing.client import KeyState
+from ticketing.console.errors import ExitCode
 from ticketing.inputs.client_file import ConnectionFlags, find_access
 
 
@@ -43,3 +48,14 @@ def test_acquire_shows_the_diagnosis(fake_admin, run_cli):
     assert (code, diagnosis["state"]) == (7, "majority_lost")
     assert json.loads(out)["error"]["hint"] == diagnosis["advice"]
     assert diagnosis["cause"] in err
+
+
+@pytest.mark.parametrize(("waiting", "blocked_by"), [(0, None), (2, None), (2, "other")])
+def test_a_timeout_on_a_free_key_names_the_closed_clock_gate(fake_admin, waiting, blocked_by):
+    fake_admin.statuses(node_status(1, clock={"gate": "closed"}), node_status(2), node_status(3))
+    state = KeyState("k", (), 0, waiting, blocked_by, 1)
+    failure = _not_acquired(access(), LockRequest(("k",), 4, 30, 10), state)
+    assert (failure.code, "the clock check fails on node-1" in str(failure)) == (
+        ExitCode.NOT_ACQUIRED,
+        not blocked_by,
+    )

@@ -14,7 +14,7 @@ from ticketing.cli.commands import clock, status
 from ticketing.cli.commands.status_page import name_and_role, status_page
 from ticketing.console.text import Tone
 from ticketing.operate.diagnostics import checks
-from ticketing.operate.restart import harm
+from ticketing.operate.restart import harm, leadership
 from ticketing.tui.model import ClusterView, LockList, NodeView, Snapshot
 from ticketing.tui.query import Query
 from ticketing.tui.render import nodes, summary
@@ -199,6 +199,17 @@ def test_each_view_shows_the_finding(code, monkeypatch):
 def test_chrony_is_not_blamed_if_the_outgoing_voters_may_have_closed_the_gate(joint):
     bodies = cluster(clock={"gate": "closed", "source": "chrony"}, raft={"joint": joint})
     assert bool(cluster_health(replies(*bodies)).having("time_source_failing")) is not joint
+
+
+@pytest.mark.parametrize(("code", "chosen"), [("time_source_lost", "node-3"), ("time_source_failing", None)])
+def test_a_restart_hands_over_to_the_clients_node_unless_that_cannot_lead(code, chosen):
+    bodies = [body | {"sessions": {"open": 0}} for body in CASES[code][0]]
+    assert leadership.successor(cluster_health(replies(*bodies)), ["node-3"]) == chosen
+
+
+def test_doctor_fails_its_clocks_check_while_the_gate_is_closed():
+    rows = checks.statuses(replies(*CASES["not_serving"][0]))
+    assert [(row.subject, row.level) for row in rows if row.code == "clocks"] == [("leader", "fault")]
 
 
 def test_each_finding_that_fails_the_check_has_an_alert():

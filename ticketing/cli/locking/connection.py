@@ -252,7 +252,9 @@ def _not_acquired(access: Access, request: LockRequest, state: KeyState | None) 
             # A timeout alone does not prove that somebody holds the key.
             message = f"{key} was not granted{within}" + (cause and f": {cause}")
     failure = CommandFailed(message, ExitCode.NOT_ACQUIRED)
-    return failure if cause else with_diagnosis(failure, access)
+    # Waiters without a holder are no cause. They queue up while the cluster grants no locks.
+    only_queued = state is not None and state.waiting and not (state.holders or state.blocked_by)
+    return failure if cause and not only_queued else with_diagnosis(failure, access)
 
 
 def _dated_ahead(broker: TicketBroker) -> CommandFailed | None:

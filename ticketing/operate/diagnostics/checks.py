@@ -235,6 +235,8 @@ def statuses(replies: Sequence[Reply], *, allow_future_domain: bool = False) -> 
         yield failed("nodes", "cluster", detail, cause.remedy)
     if health.served:
         yield passed("nodes", "cluster", f"{health.leader} leads domain {health.domain}")
+    if health.diagnosis.state is ClusterState.CLOCKS_APART:
+        yield failed("clocks", "leader", health.diagnosis.cause, health.diagnosis.advice)
     for finding in health.findings:
         if finding.code == "unreachable":
             yield _no_response(finding.nodes[0], replies, consequences, served=health.served)

@@ -17,9 +17,12 @@ def successor(health: ClusterHealth, reached: Sequence[str]) -> str | None:
     """Return a fit follower that clients reach, or None if they reach all or none, so that the leader chooses."""
     followers = [node.place for node in health.nodes if node.place != health.leader]
     proven = [name for name in followers if name in (*reached, *with_clients(health))]
-    return (
-        None if proven == followers else next((name for name in proven if not health.troubles_of(name)), None)
-    )
+    return None if proven == followers else next((name for name in proven if _is_fit(health, name)), None)
+
+
+def _is_fit(health: ClusterHealth, name: str) -> bool:
+    """A node without a time source can still lead, and usually all nodes lose theirs together."""
+    return all(each.code == "time_source_lost" for each in health.troubles_of(name))
 
 
 def better_leader(access: AdminAccess, reached: Sequence[str], alone: str | None) -> tuple[str, str] | None:
@@ -35,4 +38,4 @@ def better_leader(access: AdminAccess, reached: Sequence[str], alone: str | None
     proven = (*with_clients(health), *(name for name in reached if name != alone))
     if health.leader is None or health.leader in proven:
         return None
-    return next(((health.leader, name) for name in proven if not health.troubles_of(name)), None)
+    return next(((health.leader, name) for name in proven if _is_fit(health, name)), None)
