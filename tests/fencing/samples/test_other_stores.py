@@ -1,0 +1,88 @@
+"""The recipes of docs/guides/other-stores.md hold, and the mistakes that the page warns of do not."""
+
+import json
+from functools import cache
+
+import httpx
+import pytest
+
+from tests.fencing.samples.check import DECLINED, FAILED, WROTE, check
+from tests.fencing.samples.other_stores import S3, MongoDB, Redis
+from tests.fencing.samples.published import changed, sample
+from ticketing import LeaseLost
+
+pytestmark = pytest.mark.process
+
+PAGE = "docs/guides/other-stores.md"
+START, REDIS, PAYMENT = (sample(PAGE, text) for text in ("def lock_seat", "HSET", "Idempotency-Key"))
+
+
+@pytest.fixture(scope="module")
+def started(request, tmp_path_factory):
+    @cache
+    def start(kind):
+        store = kind(tmp_path_factory.mktemp(kind.__name__))
+        request.addfinalizer(store.close)
+        store.start()
+        return store
+
+    return start
+
+
+def answer(holder, sell, buyer):
+    holder.begin()
+    try:
+        return WROTE if sell(17, buyer) else DECLINED
+    except LeaseLost:
+        return FAILED
+
+
+def sell_the_seat(search, store, source):
+    def run(holder):
+        return answer(holder, holder.execute(START + source, **store.names(holder))["sell"], holder.name)
+
+    search(store, run, lambda *answers: check(*answers, store.owners(), places=1))
+
+
+@pytest.mark.parametrize(
+    ("kind", "text"), [(MongoDB, "db.seats"), (MongoDB, "db.marks"), (Redis, "HSET"), (S3, "put_object")]
+)
+def test_a_recipe(search, started, kind, text):
+    sell_the_seat(search, started(kind), sample(PAGE, text))
+
+
+def test_mongodb_needs_the_inc_in_a_tickets_second_transaction(search, started):
+    earlier = 'db.marks.update_one({"_id": ticket.key}, {"$max": {"token": ticket.token}}, upsert=True)'
+    source = changed(sample(PAGE, "db.marks"), "return session.", f"{earlier}; return session.")
+    with pytest.raises(AssertionError, match="sold twice"):
+        sell_the_seat(search, started(MongoDB), changed(source, ', "$inc": {"transactions": 1}', ""))
+
+
+def test_redis_rounds_a_token_as_the_page_says(started):
+    script = "local token = tonumber(ARGV[1]) return {cjson.encode(token), tostring(token)}"
+    assert started(Redis).client.eval(script, 0, 1885916274886705) == ["1.8859162748867e+15"] * 2
+
+
+@pytest.mark.parametrize("repeated", [False, True], ids=["two orders", "one order twice"])
+def test_an_api_with_idempotency_keys(search, started, repeated):
+    store, charges = started(Redis), {}
+
+    def run(holder):
+        def provider(request):
+            holder.before("charge")
+            charges.setdefault(request.headers["Idempotency-Key"], json.loads(request.content)["order"])
+            return httpx.Response(200)
+
+        with httpx.Client(transport=httpx.MockTransport(provider), base_url="http://127.0.0.1") as payments:
+            buy = holder.execute(START + REDIS + PAYMENT, payments=payments, **store.names(holder))["buy"]
+            return answer(holder, buy, "anna" if repeated else holder.name)
+
+    def judge(anna, ben):
+        assert list(charges.values()) == store.owners()
+        charges.clear()
+        if repeated:
+            assert (anna, ben) in ((WROTE, WROTE), (FAILED, WROTE))
+        else:
+            check(anna, ben, store.owners(), places=1)
+
+    search(store, run, judge)

@@ -1,0 +1,155 @@
+"""The Python samples that need no web framework."""
+
+import asyncio
+from functools import partial
+from types import SimpleNamespace
+
+import psycopg
+import pytest
+from psycopg_pool import AsyncConnectionPool, ConnectionPool
+from sqlalchemy import create_engine
+from sqlalchemy.exc import DBAPIError
+
+from tests.fencing.samples.check import DECLINED, FAILED, WROTE, check
+from tests.fencing.samples.holder import LONG_S
+from tests.fencing.samples.published import FENCING, MOVING, PYTHON, changed, old_sample, sample
+from ticketing import BrokerClosed, TicketError
+from ticketing.fencing import StaleTokenError, advance_marks
+
+pytestmark = pytest.mark.process
+
+
+def open_pool(store, holder):
+    return holder.cleanup.enter_context(ConnectionPool(str(store.url(holder)), min_size=1, num_workers=1))
+
+
+def check_the_stock(store, anna, ben):
+    check(anna, ben, 10 - store.column("SELECT units FROM stock")[0])
+
+
+def test_the_readme(search, sqlite):
+    def run(holder):
+        holder.begin()
+        source = changed(sample("README.md", "fenced_transaction("), "Anna", holder.name)
+        try:
+            holder.execute(source, sqlite.module(holder))
+        except TicketError:
+            return FAILED
+        return DECLINED if holder.printed == ["already sold"] else WROTE
+
+    search(sqlite, run, lambda *answers: check(*answers, sqlite.column("SELECT buyer FROM sales"), places=1))
+
+
+def test_the_first_sale(search, postgresql):
+    source = sample(FENCING, "def sell(").partition("\nprint(")[0]
+
+    def run(holder):
+        sell = holder.execute(source, pool=open_pool(postgresql, holder))["sell"]
+        holder.begin()
+        try:
+            return WROTE if sell(17, holder.name) else DECLINED
+        except (TicketError, psycopg.Error):
+            return FAILED
+
+    search(
+        postgresql,
+        run,
+        lambda *answers: check(*answers, postgresql.column("SELECT owner FROM seats"), places=1),
+    )
+
+
+def test_sqlalchemy(search, postgresql):
+    source = sample(PYTHON, "sessionmaker(engine)")
+
+    def run(holder):
+        engine = create_engine(postgresql.url(holder, "postgresql+psycopg2"), use_native_hstore=False)
+        holder.cleanup.callback(engine.dispose)
+        engine.connect().close()
+        holder.begin()
+        try:
+            holder.execute(source, engine=engine, broker=holder.broker())
+        except (TicketError, DBAPIError):
+            return FAILED
+        return WROTE
+
+    search(postgresql, run, partial(check_the_stock, postgresql))
+
+
+def test_asyncio(search, postgresql):
+    source = sample(PYTHON, "asyncio.timeout(")
+
+    async def run(holder):
+        async with AsyncConnectionPool(str(postgresql.url(holder)), min_size=1, open=False) as pool:
+            holder.begin()
+            try:
+                await holder.execute(source, pool=pool, broker=holder.broker())
+            except (TicketError, psycopg.Error):
+                return FAILED
+            return WROTE
+
+    search(postgresql, lambda holder: asyncio.run(run(holder)), partial(check_the_stock, postgresql))
+
+
+def test_the_move_from_advisory_locks(search, postgresql):
+    source = sample(MOVING, "pg_advisory_lock")
+
+    def run(holder):
+        holder.begin()
+        try:
+            holder.execute(
+                source, {"psycopg": {"connect": partial(psycopg.connect, str(postgresql.url(holder)))}}
+            )
+        except (TicketError, psycopg.Error):
+            return FAILED
+        return WROTE
+
+    def judge(anna, ben):
+        check(anna, ben, len(numbers := postgresql.column("SELECT number FROM invoices")))
+        assert len(set(numbers)) == len(numbers)
+
+    search(postgresql, run, judge)
+
+
+def keep_the_ledger(search, store, source):
+    """Each elected program adds its name to the state, and a deploy stops it."""
+
+    def run(holder):
+        def work(state, stop):
+            broker.drain_sync(LONG_S)
+            assert stop.wait(LONG_S)
+            return f"{state} {holder.name}"
+
+        def fenced(ticket, statement, *values):
+            with pool.connection() as db:
+                advance_marks(db, ticket, idle_timeout=holder.idle_s)
+                return db.execute(statement, values).fetchone()[0]
+
+        broker, pool = holder.broker(), open_pool(store, holder)
+        old = {
+            "fenced": fenced,
+            "name": holder.name,
+            "TicketBroker": SimpleNamespace(from_config=holder.broker),
+        }
+        holder.begin()
+        try:
+            holder.execute(source, broker=broker, pool=pool, work=work, BrokerClosed=BrokerClosed, **old)
+        except BrokerClosed as closed:
+            if not isinstance(closed.__cause__, StaleTokenError | psycopg.Error | None):
+                raise
+        return WROTE if holder.printed == ["saved"] else FAILED
+
+    search(store, run, lambda *answers: check(*answers, store.column("SELECT state FROM ledger")[0].split()))
+
+
+def test_an_elected_program(search, postgresql):
+    keep_the_ledger(search, postgresql, sample(FENCING, "def lead_and_save"))
+
+
+def test_the_second_broker_of_1_6_loses_an_update(search, postgresql):
+    """That sample only prints, so it gets a load and a save. Each is fenced with the lock that it runs under."""
+    load = "state = fenced(ticket, 'SELECT state FROM ledger')"
+    save = "fenced(new, 'UPDATE ledger SET state = %s RETURNING 1', f'{state} {name}')"
+    source = changed(old_sample(PYTHON, "def lead_and_save"), "stop):", f"stop):\n    {load}")
+    source = changed(source, "wait=5):", f"wait=5) as new:\n        {save}")
+    with pytest.raises(AssertionError, match="disagree with the store: anna wrote, ben wrote"):
+        keep_the_ledger(search, postgresql, source)

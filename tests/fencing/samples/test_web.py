@@ -1,0 +1,222 @@
+"""The web recipes and the Python shops. A failure must be a 503, and Django has a read replica that lags."""
+
+import asyncio
+import re
+import runpy
+from functools import cache, partial
+from types import SimpleNamespace
+
+import httpx
+import pytest
+from django import db
+from django.test import RequestFactory
+
+from tests.fencing.samples.check import DECLINED, FAILED, WROTE, check
+from tests.fencing.samples.published import MOVING, PYTHON, WEB, changed, old_sample, sample
+from tests.fencing.shops import open_django
+from tests.support.postgres import DATABASE, USER
+from tests.support.runbook import section
+from tests.support.source_tree import PROJECT
+from ticketing import LeaseLost
+
+pytestmark = pytest.mark.process
+
+ANSWERS = {200: WROTE, 201: WROTE, 409: DECLINED, 503: FAILED}
+SALES = "SELECT buyer FROM sales"
+ORDERS = "SELECT name FROM orders JOIN customers ON customers.id = customer_id"
+DJANGO_SHOP = "examples/shops/django/shop/views.py"
+MORE_MODELS = """
+class Sale(models.Model):
+    seat, buyer = models.IntegerField(), models.TextField()
+    class Meta:
+        db_table = "sales"
+
+class Item(models.Model):
+    stock = models.IntegerField()
+    class Meta:
+        db_table = "items"
+"""
+
+
+def one_seat(store, buyers):
+    return lambda anna, ben: check(anna, ben, store.column(buyers), places=1)
+
+
+def check_the_stock(store, anna, ben):
+    check(anna, ben, 10 - store.column("SELECT stock FROM items")[0])
+
+
+def environment(url):
+    return {"os": {"environ": {"DATABASE_URL": str(url)}}}
+
+
+def warm_up(holder, engine):
+    """SQLAlchemy inspects the server on its first connection, which is no part of a sale."""
+    holder.cleanup.callback(engine.dispose)
+    engine.connect().close()
+    return engine
+
+
+def post(holder, app, path, engine=None):
+    async def send():
+        if engine:
+            await (await engine.connect()).close()
+        holder.begin()
+        try:
+            async with httpx.AsyncClient(
+                transport=httpx.ASGITransport(app), base_url="http://127.0.0.1"
+            ) as client:
+                return await client.post(path, headers={"Authorization": f"Bearer {holder.name}"})
+        finally:
+            if engine:
+                await engine.dispose()
+
+    return ANSWERS[asyncio.run(send()).status_code]
+
+
+def run_fastapi(store, driver, holder):
+    names = holder.execute(sample(WEB, "app = FastAPI()"), environment(store.url(holder, driver)))
+    return post(holder, names["app"], f"/seats/17/{holder.name}", names["Session"].kw["bind"])
+
+
+def test_fastapi(search, postgresql):
+    (driver,) = re.findall(r"`(\S+):///shop`", section(WEB, "FastAPI"))
+    search(postgresql, partial(run_fastapi, postgresql, driver), one_seat(postgresql, SALES))
+
+
+def test_asyncpg_has_the_gap_that_the_guide_warns_of(search, postgresql):
+    run = partial(run_fastapi, postgresql, "postgresql+asyncpg")
+    with pytest.raises(AssertionError, match="no idle limit"):
+        search(postgresql, run, one_seat(postgresql, SALES), patience_s=1)
+
+
+def test_fastapi_with_a_blocking_session(search, postgresql):
+    source = sample(WEB, "app = FastAPI()") + sample(WEB, "Depends(login)")
+
+    def run(holder):
+        names = holder.execute(source, environment(postgresql.url(holder, "postgresql+psycopg")))
+        warm_up(holder, names["Session"].kw["bind"])
+        return post(holder, names["app"], "/seats/17")
+
+    search(postgresql, run, one_seat(postgresql, SALES))
+
+
+async def test_a_blocking_login_serves_more_buyers_than_threads_and_connections(
+    node, postgresql, postgres, monkeypatch
+):
+    url = f"postgresql+psycopg://{USER}@/{DATABASE}?host={postgres.folder}"
+    monkeypatch.setenv("DATABASE_URL", url)
+    monkeypatch.setenv("TICKETING_CONFIG", str(node.config))
+    source = sample(WEB, "app = FastAPI()") + sample(WEB, "Depends(login)")
+    exec(changed(source, "wait=2, lease=5", "wait=60, lease=60"), names := {})
+    options = {"base_url": "http://127.0.0.1", "headers": {"Authorization": "Bearer anna"}}
+    async with (
+        names["broker"],
+        httpx.AsyncClient(transport=httpx.ASGITransport(names["app"]), **options) as client,
+    ):
+        responses = await asyncio.gather(*(client.post(f"/seats/{seat}") for seat in range(150)))
+    names["Session"].kw["bind"].dispose()
+    assert [response.status_code for response in responses] == [200] * 150
+    assert len(postgresql.column(SALES)) == 150
+
+
+@pytest.mark.parametrize("goods", ["seats", "items"])
+def test_the_fastapi_shop(search, postgresql, goods):
+    folder = PROJECT / "examples/shops/fastapi"
+    models = runpy.run_path(folder / "models.py")
+
+    def run(holder):
+        database = holder.execute(
+            sample(folder / "database.py"), environment(postgresql.url(holder, "postgresql+psycopg"))
+        )
+        shop = holder.execute(sample(folder / "shop.py"), {"database": database, "models": models})
+        return post(holder, shop["app"], f"/{goods}/17/buy", database["engine"])
+
+    search(
+        postgresql,
+        run,
+        one_seat(postgresql, ORDERS) if goods == "seats" else partial(check_the_stock, postgresql),
+    )
+
+
+def test_flask(search, postgresql):
+    source = sample(WEB, "app = Flask(")
+
+    def run(holder):
+        names = holder.execute(source, environment(postgresql.url(holder, "postgresql+psycopg")))
+        warm_up(holder, names["engine"])
+        holder.begin()
+        return ANSWERS[names["app"].test_client().post(f"/seats/17/{holder.name}").status_code]
+
+    search(postgresql, run, one_seat(postgresql, SALES))
+
+
+@cache
+def django_models():
+    source = sample("examples/shops/django/shop/models.py") + MORE_MODELS
+    exec(changed(source, "db_table =", "app_label = 'samples'; db_table ="), names := {"__name__": __name__})
+    return names
+
+
+@pytest.fixture
+def django_view(postgresql, sqlite_url):
+    """Return a function that makes a `run` of a view's text."""
+    with open_django(sqlite_url, autocommit=True):  # Django's setup is not thread-safe.
+        models = django_models()
+
+    def run(source, holder):
+        holder.cleanup.enter_context(open_django(postgresql.url(holder), autocommit=True))
+        replica = db.connections["replica"] = db.connection.copy("replica")
+        replica.settings_dict["OPTIONS"]["options"] = "-c search_path=shop"
+        holder.cleanup.callback(replica.close)
+        names = holder.execute(source, {"shop.models": models}, broker=holder.broker(), Item=models["Item"])
+        request = RequestFactory().post("/")
+        request.customer = models["Customer"].objects.get(token=holder.name)
+        db.connection.ensure_connection()
+        holder.begin()
+        response = names["book"](request, 17, holder.name) if "book" in names else names["buy"](request, 17)
+        return ANSWERS[response.status_code]
+
+    return lambda source: partial(run, source)
+
+
+@pytest.fixture
+def replica(django_view, monkeypatch):
+    router = SimpleNamespace(
+        db_for_read=lambda *_, **__: "replica",
+        db_for_write=lambda *_, **__: "default",
+        allow_relation=lambda *_, **__: True,
+    )
+    monkeypatch.setattr(db.router, "routers", [router])
+
+
+def test_django(search, postgresql, django_view, replica):
+    search(postgresql, django_view(sample(WEB, "get_or_create(")), one_seat(postgresql, SALES))
+
+
+def test_the_django_shop(search, postgresql, django_view, replica):
+    search(postgresql, django_view(sample(DJANGO_SHOP)), one_seat(postgresql, ORDERS))
+
+
+def test_the_django_shop_of_1_6_sells_twice(search, postgresql, django_view, replica):
+    with pytest.raises(AssertionError, match="sold twice"):
+        search(postgresql, django_view(old_sample(DJANGO_SHOP)), one_seat(postgresql, ORDERS))
+
+
+def test_the_django_recipe_of_1_6_hangs(search, postgresql, django_view):
+    run = django_view(old_sample(PYTHON, "get_or_create("))
+    with pytest.raises(AssertionError, match="no idle limit"):
+        search(postgresql, run, one_seat(postgresql, SALES), patience_s=1)
+
+
+def test_the_mutex_view_of_1_6_loses_an_update(search, postgresql, django_view):
+    view = django_view(old_sample(MOVING, "atomic(durable=True)"))
+
+    def run(holder):
+        try:
+            return view(holder)
+        except LeaseLost:
+            return WROTE  # The mutex raises after the commit.
+
+    with pytest.raises(AssertionError, match="anna wrote, ben wrote, stored 1"):
+        search(postgresql, run, partial(check_the_stock, postgresql))
