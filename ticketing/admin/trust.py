@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from ticketing.admin.errors import AdminError, tls_reason
+from ticketing.paths import is_file
 
 
 class Trust:
@@ -35,4 +36,4 @@ class Trust:
 
     def _read(self) -> bytes:
         # A pipe can be read only once, so it is left to OpenSSL.
-        return Path(self._file).read_bytes() if self._file and Path(self._file).is_file() else b""
+        return Path(self._file).read_bytes() if self._file and is_file(Path(self._file)) else b""
