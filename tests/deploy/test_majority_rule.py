@@ -7,11 +7,11 @@ import pytest
 
 from ticketing.admin.client import Reply
 from ticketing.deploy.kubernetes.pods import NodePod, NodeSet
-from ticketing.deploy.kubernetes.release import ReleaseState, Settings
+from ticketing.deploy.kubernetes.release import Release, ReleaseState, Settings
 from ticketing.operate.kubernetes import pre_stop
 from ticketing.operate.kubernetes.admin_plan import Memory, Observation, SizeStep, decide, decide_size
 
-RELEASE = SimpleNamespace(name="locks", settings=Settings())
+RELEASE = Release("locks", "shop", "cluster.local", 3, Settings(), False, False, False, [], False)
 MEMBER = {"domain": "1.a", "role": "leader", "serving": True}
 DOWN = {"running": False, "ready": False}
 
@@ -85,6 +85,9 @@ def test_corrected_values_replace_only_values_that_never_worked(revision):
     node_set = NodeSet(3, "new", rolls_all=True, last_complete="old")
     plan = decide(RELEASE, Observation(0, ReleaseState(), "", node_set, pods, {}, []), Memory())
     assert plan.delete == (pods if revision == "typo" else [])
+    assert ("`kubectl --namespace shop delete pod locks-node-1`" in str(plan.notes["kept"])) == (
+        revision == "old"
+    )
 
 
 @pytest.mark.parametrize(
