@@ -59,3 +59,4 @@ markdown_extensions:
   - pymdownx.superfences:
       custom_fences:
         - { name: mermaid, class: mermaid, format: !!python/name:pymdownx.superfences.fence_code_format "" }
+        - { name: console, class: highlight, format: !!python/name:tools.site.console.format_block "" }

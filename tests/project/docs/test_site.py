@@ -2,9 +2,11 @@
 
 import re
 
+import pytest
+
 from tests.project.docs.pages import MANUAL, PAGES
 from tests.support.new_user import PROJECT, code_blocks
-from tools.site import api, pages
+from tools.site import api, console, pages
 
 DOCS = PROJECT / "docs"
 POINTERS = {DOCS / path for path in pages.POINTER_PAGES}
@@ -25,6 +27,13 @@ def test_links_and_nested_lists_change_only_outside_code():
 
 def test_the_attributes_of_a_rust_block_are_removed():
     assert pages.convert("```rust,no_run\nlock()\n```\n", str) == "```rust\nlock()\n```\n"
+
+
+@pytest.mark.parametrize("prompt", ["$", "ops$", "a.example#"])
+def test_a_command_is_not_shown_as_output(prompt):
+    html = console.format_block(f"{prompt} ticketing run key -- \\\n  date\ncosts 5$ each\n", "console")
+    assert re.findall(r'class="gp">(.*?)<', html) == [f"{prompt} "]
+    assert re.findall(r'class="go">(.*?)<', html) == ["costs 5$ each"]
 
 
 def test_go_declarations_become_headings():
