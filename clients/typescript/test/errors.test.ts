@@ -1,8 +1,11 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
+import { inspect } from "node:util";
+import { Worker } from "node:worker_threads";
 import * as library from "../src/index.js";
 import { httpStatus, LockTimeoutError, StaleTokenError, TicketError } from "../src/index.js";
 import { fakeTicket } from "../src/testing/index.js";
@@ -59,7 +62,7 @@ test("every public error can be logged as JSON, and cloned", () => {
       .sort(),
   );
   for (const error of errors) assert.equal(structuredClone(error).message, error.message);
-  // BullMQ ignores the `toJSON` of the error itself.
+  // BullMQ serializes a copy of the error's own properties.
   for (const error of errors) {
     const own = Object.getOwnPropertyNames(error).map((name) => [name, Reflect.get(error, name)]);
     const copy = JSON.parse(JSON.stringify(Object.fromEntries(own)));
@@ -72,6 +75,23 @@ test("an error's tokens are bigints, and decimal strings in its JSON", () => {
   const [lost, stale] = [new library.LeaseLostError("key", 1n), new StaleTokenError("key", 2n, 3n)];
   assert.deepEqual([lost.token, stale.token, stale.mark], [1n, 2n, 3n]);
   assert.deepEqual([lost.toJSON().token, stale.toJSON().token, stale.toJSON().mark], ["1", "2", "3"]);
+});
+
+test("a spread and a log line keep an error's tokens, and gain no method", () => {
+  const [lost, stale] = [new library.LeaseLostError("key", 1n), new StaleTokenError("key", 2n, 3n)];
+  const fields = { name: "LeaseLostError", kind: "lease_lost", unavailable: false, key: "key", token: 1n };
+  assert.deepEqual({ ...lost }, fields);
+  assert.deepEqual({ ...stale }, { name: "StaleTokenError", key: "key", token: 2n, mark: 3n });
+  assert.match(inspect(stale), /^ {2}mark: 3n/m);
+});
+
+test("a worker thread can post a copy of an error's own properties", async () => {
+  const source = `
+    const error = new (require(${JSON.stringify(require.resolve("../src/index.js"))}).LeaseLostError)("key", 1n);
+    const own = Object.getOwnPropertyNames(error).map((name) => [name, error[name]]);
+    require("node:worker_threads").parentPort.postMessage(Object.fromEntries(own));`;
+  const [copy] = await once(new Worker(source, { eval: true }), "message");
+  assert.equal(copy.token, 1n);
 });
 
 test("a long lease is refused with its remedy", async (context) => {

@@ -1,4 +1,4 @@
-import { inheritFields, jsonFields } from "./json.js";
+import { jsonFields, ownJson } from "./json.js";
 import type { KeyState } from "./state.js";
 
 /** Why a call failed. Every library of the service uses the same kinds. */
@@ -118,19 +118,16 @@ export class LockTimeoutError extends TicketError {
 /** The lease ended while the ticket was in use, so another caller may hold the key. */
 export class LeaseLostError extends TicketError {
   override readonly name = "LeaseLostError";
-  declare readonly token: bigint;
 
   constructor(
     readonly key: string,
-    token: bigint,
+    readonly token: bigint,
     cause = "it ran out",
   ) {
     super("lease_lost", `the lease on ${quote(key)} was lost: ${cause}; stop the work and lock again`);
-    this.token = token;
+    ownJson(this);
   }
 }
-
-inheritFields(LeaseLostError.prototype, "token");
 
 /** Formats a value for a message, with control characters escaped and a bounded length. */
 export function quote(value: unknown): string {

@@ -2,7 +2,7 @@
 
 import { checkDuration, checkKeys, checkOptions, checkToken, invalid } from "../core/checks.js";
 import { InvalidInputError, quote } from "../core/errors.js";
-import { inheritFields, jsonFields } from "../core/json.js";
+import { jsonFields, ownJson } from "../core/json.js";
 
 const IDLE_TIMEOUT_MS_MAX = 86_400_000;
 const TRANSACTION_ID = "txid_current()::text";
@@ -75,22 +75,19 @@ export class StaleTokenError extends Error {
   override readonly name = "StaleTokenError";
   /** 503, as for a lost lease. */
   declare httpStatus: number;
-  declare readonly token: bigint;
-  /** The highest token that has written. */
-  declare readonly mark: bigint;
 
   constructor(
     readonly key: string,
-    token: bigint,
-    mark: bigint,
+    readonly token: bigint,
+    /** The highest token that has written. */
+    readonly mark: bigint,
   ) {
     super(
       `token ${token} for ${quote(key)} is stale: token ${mark} has already written; roll back. ` +
         "If new holders are refused too, the mark may come from another cluster, as in a copied database; " +
         "give each cluster its own marks table",
     );
-    this.token = token;
-    this.mark = mark;
+    ownJson(this);
   }
 
   /** The fields and the message. The tokens become decimal strings. */
@@ -101,7 +98,6 @@ export class StaleTokenError extends Error {
 
 // On the prototype, so that the error's JSON has only its own fields.
 StaleTokenError.prototype.httpStatus = 503;
-inheritFields(StaleTokenError.prototype, "token", "mark");
 
 /** The statements did not run in one transaction, so the mark would not protect the write that follows. */
 export class NoTransactionError extends Error {

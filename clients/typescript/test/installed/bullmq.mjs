@@ -28,14 +28,19 @@ syncs.during = () => {};
 await Promise.all([once(events, "delayed").then(() => node.start()), sync("during")]);
 assert.deepEqual(syncs.log, runsOf("before", "during"));
 
-const sandbox = new Worker("sandbox", new URL("./tasks.mjs", import.meta.url), options);
-for (const [name, expected] of Object.entries({
-  lost: { name: "LeaseLostError", kind: "lease_lost", unavailable: false },
-  stale: { name: "StaleTokenError", message: /is stale/ },
-})) {
-  const failed = once(sandbox, "failed").then(([, error]) => Promise.reject(error));
-  await Promise.all([assert.rejects(failed, expected), new Queue("sandbox", options).add(name, {})]);
+for (const useWorkerThreads of [false, true]) {
+  const processor = new URL("./tasks.mjs", import.meta.url);
+  const sandbox = new Worker("sandbox", processor, { ...options, useWorkerThreads });
+  for (const [name, expected] of Object.entries({
+    lost: { name: "LeaseLostError", kind: "lease_lost", unavailable: false, token: "7" },
+    stale: { name: "StaleTokenError", message: /is stale/, mark: "2" },
+  })) {
+    const failed = once(sandbox, "failed").then(([, error]) => Promise.reject(error));
+    const added = new Queue("sandbox", options).add(name, { useWorkerThreads });
+    await Promise.all([assert.rejects(failed, expected), added]);
+  }
+  await sandbox.close();
 }
-await Promise.all([sandbox.close(), node.close()]);
+await node.close();
 console.log("checked");
 process.exit();

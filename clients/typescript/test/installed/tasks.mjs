@@ -17,8 +17,9 @@ export async function syncAccount(account, ticket) {
 }
 
 /** A sandboxed processor. */
-export default async function fail({ name }) {
-  const ticket = fakeTicket("report");
+export default async function fail({ name, data }) {
+  const ticket = fakeTicket("report", { token: 7n });
   ticket.lose();
-  throw name === "lost" ? ticket.signal.reason : new StaleTokenError("report", 1n, 2n);
+  const error = name === "lost" ? ticket.signal.reason : new StaleTokenError("report", 1n, 2n);
+  throw data.useWorkerThreads ? error.toJSON() : error; // The guide gives this advice.
 }
