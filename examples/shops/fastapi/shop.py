@@ -10,7 +10,7 @@ from fastapi import Depends, FastAPI, Header, HTTPException, Request
 from fastapi.responses import JSONResponse
 from models import Customer, Item, ItemOrder, Order, Seat
 from sqlalchemy import select, text
-from sqlalchemy.exc import DBAPIError
+from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncSession
 
 from ticketing import TicketBroker, TicketError
@@ -48,9 +48,9 @@ async def not_sold(_request: Request, error: TicketError) -> JSONResponse:
     return JSONResponse({"detail": "nothing was sold; try again"}, error.http_status)
 
 
-@app.exception_handler(DBAPIError)
-async def database_failed(request: Request, error: DBAPIError) -> JSONResponse:
-    """Answer a failed statement, such as the first after the idle limit. A cut commit may have been stored."""
+@app.exception_handler(SQLAlchemyError)
+async def database_failed(request: Request, error: SQLAlchemyError) -> JSONResponse:
+    """Answer an empty pool or a failed statement, as after the idle limit. A cut commit may have been stored."""
     logger.error("%s failed in the database", request.url.path, exc_info=error)
     return JSONResponse({"detail": "the database failed; check your orders, then try again"}, 503)
 

@@ -4,6 +4,7 @@ import sqlite3
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import closing
 
+import httpx
 import pytest
 
 from tests.libraries.frameworks.harness import Processes, post
@@ -51,6 +52,20 @@ def faulty_lock(key, **options):
 
 broker.lock = faulty_lock
 """
+SMALL_POOL = "pool_size=1, max_overflow=0, pool_timeout=0.1"
+TAKE_THE_CONNECTION = {
+    "FastAPI": """
+@app.post("/take")
+async def take():
+    app.state.taken = await Session.kw["bind"].connect()
+""",
+    "Flask": """
+@app.post("/take")
+def take():
+    app.taken = engine.connect()
+    return {}
+""",
+}
 DJANGO_PROJECT = """
 import asyncio, pathlib
 from django.conf import settings
@@ -111,8 +126,16 @@ def serve_django(apps, options, startup="", source=None):
     return apps.serve(f"gunicorn project --bind fd://{{fd}} {options}")
 
 
+def serve_flask(apps, source=None):
+    create_tables(apps)
+    apps.write(app=source or examples("python-web.md", "Flask")[0])
+    return apps.serve("gunicorn app:app --threads 16 --bind fd://{fd} --env DATABASE_URL=sqlite:///shop.db")
+
+
 def serve(apps, framework, source=None):
-    return serve_fastapi(apps, source) if framework == "FastAPI" else serve_django(apps, "", source=source)
+    if framework == "Django":
+        return serve_django(apps, "", source=source)
+    return (serve_fastapi if framework == "FastAPI" else serve_flask)(apps, source)
 
 
 def check_booking(apps, port, rival):
@@ -130,10 +153,7 @@ def test_fastapi(apps, rival):
 
 
 def test_flask(apps, rival):
-    create_tables(apps)
-    apps.write(app=examples("python-web.md", "Flask")[0])
-    command = "gunicorn app:app --threads 16 --bind fd://{fd} --env DATABASE_URL=sqlite:///shop.db"
-    check_booking(apps, apps.serve(command), rival)
+    check_booking(apps, serve_flask(apps), rival)
 
 
 @pytest.mark.parametrize("framework", ["FastAPI", "Django"])
@@ -148,6 +168,18 @@ def test_busy_is_429_and_a_stale_token_503(apps, framework):
     with database(apps) as db, db:
         advance_mark(db, "seat/2", 2**53 - 1)
     assert [post(port, f"/seats/{seat}/anna")[0] for seat in (1, 2, 3)] == [429, 503, 200]
+
+
+@pytest.mark.parametrize("framework", ["FastAPI", "Flask"])
+def test_an_empty_pool_is_503(apps, framework):
+    source = examples("python-web.md", framework)[0].replace('_URL"]', '_URL"], ' + SMALL_POOL)
+    port = serve(apps, framework, source + TAKE_THE_CONNECTION[framework])
+    assert [post(port, path)[0] for path in ("/seats/1/anna", "/take", "/seats/2/anna")] == [200, 200, 503]
+
+
+def test_a_django_link_buys_nothing(apps):
+    url = f"http://127.0.0.1:{serve(apps, 'Django')}/seats/12/anna"
+    assert httpx.get(url, timeout=60, trust_env=False).status_code == 405
 
 
 def test_fastapi_serves_more_waiters_than_it_has_threads(apps, rival):
