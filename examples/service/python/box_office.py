@@ -28,7 +28,9 @@ async def sell(broker: TicketBroker, request: web.Request) -> web.Response:
         lock = broker.lock(f"seat/{seat}", wait=10, lease=LEASE_SECONDS, cancel_on_loss=True, max_waiting=10)
         async with lock as ticket:
             print(f"selling seat {seat} with token {ticket.token}", flush=True)
-            await asyncio.sleep(PAYMENT_MS / 1000)  # stands for the payment
+            # This pause stands for the sale. A real one stores the token before it reads, and writes only while that
+            # token is still the highest, as fenced_transaction does. A payment needs an idempotency key instead.
+            await asyncio.sleep(PAYMENT_MS / 1000)
             receipt = ticket.token
             print(f"sold seat {seat}", flush=True)
     except TicketError as error:
