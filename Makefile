@@ -20,7 +20,7 @@ QUICK := smoke or not (slow or process)
 # Needs no root, system packages or git history.
 # Tests often wait for leases and elections, so it takes three processes to keep two cores busy.
 test: $(STAMP) ## Run the quick tests
-	$(PYTEST) --numprocesses 3 -m '$(QUICK)' $(TESTS)
+	$(PYTEST) --numprocesses 3 --left-out -m '$(QUICK)' $(TESTS)
 
 # Without Helm, micromamba fetches it.
 HELM := $(CURDIR)/build/helm

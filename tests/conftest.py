@@ -20,6 +20,7 @@ from tests.support.sampling import EXHAUSTIVE
 pytest_plugins = [
     "tests.support.command_fixtures",
     "tests.support.fixtures",
+    "tests.support.left_out",
     "tests.support.releases",
     "tests.support.steady_time",
 ]
@@ -47,7 +48,6 @@ _WITHOUT_LOOPBACK = (
 """Tests that cannot clash over a port: they use no sockets, only port 0, or their own namespaces."""
 
 _SLOW = (
-    "processes/access/test_wire.py",
     "processes/chaos/",
     "cli/inspect/test_exit_codes.py",
     "cli/locking/test_connection.py",

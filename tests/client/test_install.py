@@ -85,6 +85,7 @@ def test_the_client_is_the_standard_library_alone() -> None:
         assert imported(path) <= DRIVERS, path
 
 
+@pytest.mark.slow
 def test_every_import_is_a_declared_dependency() -> None:
     needed: set[str] = set()
     for path in (PROJECT / "ticketing").rglob("*.py"):

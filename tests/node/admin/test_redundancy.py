@@ -230,6 +230,7 @@ def test_five_nodes_with_a_cut_link_survive_two_leaders_although_the_middle_node
     assert (cluster.leader, middle.up.state.table.held.get(b"lost")) == (middle, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("caught_up", [False, True])
 def test_middle_node_that_needs_a_snapshot_is_not_counted_on(caught_up):
     cluster = settled(5, raft=SMALL_LOG)
@@ -261,6 +262,7 @@ def never_limited(cluster, for_ns):
         assert [each.up.status().raft.redundancy_limit.causes for each in awake] == [()] * len(awake)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("resume_ns", [0, 900 * SECOND])
 def test_start_and_rolling_restart_name_no_fault(size, resume_ns):
@@ -276,6 +278,7 @@ def test_start_and_rolling_restart_name_no_fault(size, resume_ns):
         assert reported(cluster) == size // 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["pause", "resume", "rejoin"])
 @pytest.mark.parametrize("absent_ms", [2_000, 5_300, 20_700])
 def test_return_after_a_long_absence_names_no_fault(how, absent_ms):

@@ -203,6 +203,7 @@ def test_immediate_disconnect_is_not_an_error(on_loop: Run, tmp_path: Path, requ
     on_loop(scenario())
 
 
+@pytest.mark.slow  # It scans every object of the process.
 @pytest.mark.parametrize(
     "sent",
     [
