@@ -29,6 +29,7 @@ from tests.fencing.shops import BusinessError
 from tests.fencing.tills import TILLS, Till, done, enter
 from tests.support.fenced_writes import until_one_transaction_waits
 from tests.support.interrupts import Interrupted, Interrupter, arrives
+from tests.support.needs import quick_if_installed
 from tests.support.waiting import until, until_async, until_sync
 from ticketing import FakeTicket, LeaseLost, LockTimeout, Ticket
 from ticketing.fencing import (
@@ -88,6 +89,28 @@ async def assert_usable(till, broker):
     assert till.sold() == [*before, 99]
 
 
+@quick_if_installed
+@on(*POSTGRESQL)
+def test_each_driver_sells_and_stores_nothing_of_a_stale_or_spoiled_sale(till):
+    async def scenario():
+        for token, guard in (5, True), (7, False):
+            async with till.fenced(FakeTicket(token=token), commit_guard=guard):
+                await till.sell(token)
+            assert till.sold()[-1:] == till.outside("SELECT token FROM ticketing_marks") == [token]
+            with pytest.raises(StaleTokenError):
+                async with till.fenced(FakeTicket(token=token - 1), commit_guard=guard):
+                    pytest.fail("the body ran")
+            if "pipeline" not in till.driver:  # A pipeline reports the error only at the block's end.
+                with pytest.raises(NoTransactionError):
+                    async with till.fenced(FakeTicket(token=9), commit_guard=guard):
+                        await till.sell(9)
+                        with pytest.raises(Exception, match="duplicate key"):
+                            await till.sell(token)
+        assert till.sold() == [5, 7]
+
+    till.run(scenario)
+
+
 @on(("sqlite", "sqlite3"))
 def test_a_stale_token_is_a_lost_lease_also_after_pickling(till):
     till.outside("INSERT INTO ticketing_marks VALUES ('key', 9)")
@@ -120,6 +143,7 @@ def test_a_commit_in_the_body_is_refused_before_it_happens(till, broker):
     till.run(scenario)
 
 
+@quick_if_installed
 @on(*GUARDED)
 def test_the_body_may_close_all_cursors_and_nest_a_block_but_not_replace_the_transaction(till, broker):
     async def scenario():
@@ -167,6 +191,7 @@ def test_the_block_works_without_the_private_state_of_its_driver(till, broker, m
     till.run(scenario)
 
 
+@quick_if_installed
 @on(*GUARDED, ("postgresql", "psycopg-autocommit"))
 @pytest.mark.parametrize("shared", [False, True])
 def test_without_the_guard_there_is_no_cursor_and_a_commit_is_reported_afterwards(till, shared):

@@ -26,6 +26,12 @@ _FAKETIME = (
     "/usr/lib64/faketime/libfaketime.so.1",
 )
 
+quick_if_installed = pytest.mark.slow if os.environ.get("TICKETING_TESTS_COMPLETE") else pytest.mark.smoke
+"""Puts a test that needs a system package into `make test`.
+
+CI installs the packages only after `make test`, so there the test runs with the slow ones.
+"""
+
 
 def missing(what: str) -> None:
     """Skip the test, or fail it if `TICKETING_TESTS_COMPLETE` is set."""
