@@ -1,52 +1,39 @@
-"""CPython's own lock tests. They are slow tests, because CI runs the quick ones on a Python that lacks them."""
+"""CPython's own lock tests. Debian and conda-forge leave them out, so any Python on PATH that has them runs them."""
 
-import gc
-import itertools
-import unittest
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 
+from tests.support.needs import missing
 from ticketing.testing import TemporaryNode
 
-try:
-    from test import lock_tests
-except ImportError:  # Debian and conda-forge leave out CPython's tests.
-    lock_tests = None
+pytestmark = pytest.mark.slow
 
-NOT_FOR_A_MUTEX = {
-    "test_at_fork_reinit": "private",
-    "test_recursion_count": "private",
-    "test_repr_count": "private",
-    "test_uninitialized_repr": "private",
-    "test_timeout": "limits how long a call takes, which a busy machine exceeds; its other checks are below",
-}
-_numbers = itertools.count()
+ROOT = Path(__file__).parents[2]
+HAS_THE_TESTS = "import sys, test.lock_tests; sys.exit(sys.version_info < (3, 11))"
 
 
 @pytest.fixture(scope="module")
-def broker():
+def python():
+    on_path = (shutil.which("python3", path=folder) for folder in os.get_exec_path())
+    for each in filter(None, (sys.executable, *on_path)):
+        if subprocess.run([each, "-c", HAS_THE_TESTS], capture_output=True, check=False).returncode == 0:
+            return each
+    return missing("no python3 on PATH has CPython's tests (Debian: apt-get install libpython3.11-testsuite)")
+
+
+@pytest.fixture(scope="module")
+def node():
     with TemporaryNode() as node:
-        yield node.broker()
+        yield node
 
 
-@pytest.mark.slow
-@pytest.mark.skipif(lock_tests is None, reason="this Python has no test.lock_tests")
-@pytest.mark.filterwarnings("ignore::ResourceWarning")
 @pytest.mark.parametrize("suite", ["LockTests", "RLockTests"])
-def test_cpythons_own_tests_pass(broker, long_grace, suite):
-    class Tests(getattr(lock_tests, suite)):
-        def locktype(self):
-            return broker.mutex(f"key/{next(_numbers)}", reentrant=suite == "RLockTests")
-
-        def setUp(self):
-            """Leave out the check for leaked threads, because the broker keeps one."""
-
-        def tearDown(self):
-            pass
-
-    assert broker.wait_ready_sync(30)
-    names = set(unittest.defaultTestLoader.getTestCaseNames(Tests)) - NOT_FOR_A_MUTEX.keys()
-    result = unittest.TestSuite(map(Tests, sorted(names))).run(unittest.TestResult())
-    gc.collect()  # The warnings about dropped mutexes must not fail a later test.
-    assert result.wasSuccessful(), "\n".join(text for _, text in result.errors + result.failures)
-    assert result.testsRun >= 14
+def test_cpythons_own_tests_pass(python, node, suite):
+    command = [python, "-m", "tests.client.cpython_lock_tests", node.config, suite]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stderr
