@@ -85,9 +85,8 @@ class OnceCall(LockCall):
     def _rest_of_hold_s(self) -> int:
         """The hold counts from the start of the call, so that a late marker does not swallow the next run."""
         left_ns = self._started_ns + self._hold_ns - self._runtime.settings.clock()
-        return min(
-            LEASE_MAX, arguments.wire_seconds(max(0, left_ns)) + 1
-        )  # The release comes before the expiry.
+        # With the extra second, the release comes before the expiry.
+        return min(LEASE_MAX, arguments.wire_seconds(max(0, left_ns)) + 1)
 
     def _keep_marker(self, marker: LeaseState) -> bool:
         """Return whether the marker came in time. A late one is released at once."""

@@ -168,8 +168,7 @@ class AutoExtender:
 
 
 def _next_check_ns(lease: LeaseState, now: int, early_ns: int) -> int:
-    early_ns = min(
-        early_ns, lease.lease_s * SECOND // 4
-    )  # A twelfth of the lease still separates two extensions.
+    # A twelfth of the lease still separates two extensions.
+    early_ns = min(early_ns, lease.lease_s * SECOND // 4)
     due_ns = max(extend_at_ns(lease.end_ns, lease.lease_s) - early_ns, lease.next_extension_ns)
     return min(due_ns, now + pause_ns(lease.lease_s))
