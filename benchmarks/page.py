@@ -85,20 +85,6 @@ def ratios(results: Results) -> str:
     return markdown(["Comparison", "Ratio"], rows)
 
 
-def headline(results: Results) -> str:
-    """The README's table of locks without a database, with a column for each system."""
-    if not (groups := runs_of(results, plan.NETWORK)):
-        return NOT_MEASURED
-    workloads = {"Locks/s, 1 process": plan.ONE_PROCESS, "Locks/s, 64 asyncio tasks": plan.TASKS}
-    rows = [
-        [title, *(number(median(groups[work.name, *subject], "rate")) for subject in plan.HEADLINE)]
-        for title, work in workloads.items()
-    ]
-    systems = [subject.system for subject in plan.HEADLINE]
-    names = [re.split("[ ,]", plan.SYSTEMS[system].title)[0] for system in systems]
-    return markdown(["Measurement", *names], [*rows, rush.headline_row(results, systems)])
-
-
 def failovers(results: Results) -> str:
     rows = [
         [
@@ -113,7 +99,7 @@ def failovers(results: Results) -> str:
 
 
 def failover_sentence(results: Results) -> str:
-    """The README's sentence. Each range covers every trial of both loads."""
+    """The sentence of the planning page. Each range covers every trial of both loads."""
     if not (groups := results.grouped("failovers", "kind")):
         return NOT_MEASURED
 
@@ -122,7 +108,7 @@ def failover_sentence(results: Results) -> str:
         return f"{min(gaps_ms):,.0f} to {max(gaps_ms):,.0f} ms"
 
     return fill(
-        f"Over all trials, from the best to the worst, ticketing's grants paused for {span(failover.SIGKILL)} when its"
+        f"Over all trials, from the best to the worst, grants paused for {span(failover.SIGKILL)} when the"
         f" leader crashed, for {span(failover.CUT)} when the leader's host fell silent,"
         f" and for {span(failover.SIGTERM)} in a planned stop."
     )
@@ -187,7 +173,6 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     "native-versions": partial(versions, native=True),
     "conditions": conditions,
     "durations": durations,
-    "headline": headline,
     "failover-sentence": failover_sentence,
     "headline-sale": sale.headline,
     **sale.SALE_BLOCKS,

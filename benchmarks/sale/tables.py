@@ -7,7 +7,11 @@ from functools import partial
 from benchmarks.figure import NOT_MEASURED, Runs, fill, markdown, median, number, ratio, values, with_range
 from benchmarks.results import Results
 from benchmarks.sale.measure import EQUAL, FLEETS, HOT, IN_EVERY_FLEET, SHAPES, WORKERS, Shape
-from benchmarks.sale.recipes import BLOCK, RECIPES, ROW_LOCK, Recipe
+from benchmarks.sale.recipes import BLOCK, PERMITS, RECIPES, ROW_LOCK, Recipe
+from benchmarks.systems.redis import Redis
+
+HEADLINE = (BLOCK, PERMITS, ROW_LOCK, *(recipe for recipe in RECIPES if recipe.system == Redis.name))
+"""The columns of the README's table."""
 
 
 def _runs(results: Results, shape: Shape, workers: int = WORKERS) -> dict[Recipe, Runs]:
@@ -73,26 +77,21 @@ def frozen(results: Results) -> str:
 
 
 def headline(results: Results) -> str:
-    equal, pauses = _runs(results, EQUAL), results.grouped("pauses", "recipe")
+    """The README's table. It uses only the `sale` part, so that all of its figures come from one run."""
+    groups = _runs(results, HOT)
+    if not (shown := [recipe for recipe in HEADLINE if recipe in groups]):
+        return NOT_MEASURED
+    statistics = {
+        "Sales of that item a second": ("first_item_rate", 1),
+        "Longest wait, ms": ("max_us", 1000),
+        "Buyers overtaken, %": ("overtaken_percent", 1),
+        "Another page's query, ms": ("page_us", 1000),
+    }
     rows = [
-        [
-            recipe.title,
-            f"{median(equal[recipe], 'rate'):,.0f}",
-            f"{median(runs, 'rate'):,.0f} ({median(runs, 'first_item_rate'):,.0f})",
-            f"{median(runs, 'max_us', 1000):,.0f}",
-            f"{median(runs, 'overtaken_percent'):.1f}",
-            f"{median(runs, 'page_us', 1000):,.0f}",
-            f"{median(trials, 'pause_s'):.1f}" if (trials := pauses.get((recipe.name,))) else "",
-        ]
-        for recipe, runs in _runs(results, HOT).items()
+        [title, *(f"{median(groups[recipe], *statistic):,.0f}" for recipe in shown)]
+        for title, statistic in statistics.items()
     ]
-    hot = (
-        "Hot: sales/s (of the hot item)",
-        "Hot: longest wait, ms",
-        "Hot: buyers overtaken, %",
-        "Hot: other page, ms",
-    )
-    return markdown(["Recipe", "Equal: sales/s", *hot, "Pause after a freeze, s"], rows)
+    return markdown(["One hot item", *(recipe.title for recipe in shown)], rows)
 
 
 def key_capacity(results: Results) -> str:

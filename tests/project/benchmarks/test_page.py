@@ -81,7 +81,7 @@ def test_the_failover_sentence_includes_the_worst_trial_of_either_load():
             results.add("failovers", failover.PART, {"kind": kind, "load": load, "gap_s": gap_s * factor})
     sentence = page.failover_sentence(results).replace("\n", " ")
     for words in (
-        "20 to 800 ms when its leader crashed",
+        "20 to 800 ms when the leader crashed",
         "30 to 1,200 ms when the",
         "10 to 400 ms in a planned",
     ):

@@ -109,7 +109,15 @@ def test_the_tables_keep_shapes_fleets_and_the_hot_item_apart():
             run |= {"first_item_rate": rate / 5, "max_us": 9000, "overtaken_percent": 7, "page_us": 2000}
             results.add("sales", PART, run)
     results.add("pauses", frozen.PART, {"recipe": BLOCK.name, "pause_s": 2.61})
-    assert f"| {BLOCK.title} | 360 | 400 (80) | 9 | 7.0 | 2 | 2.6 |" in tables.headline(results)
+    assert f"| {BLOCK.title} | 1 | 2.6 |" in tables.frozen(results)
+    assert tables.headline(results).splitlines() == [
+        f"| One hot item | {BLOCK.title} | {ROW_LOCK.title} |",
+        "| --- | --- | --- |",
+        "| Sales of that item a second | 80 | 40 |",
+        "| Longest wait, ms | 9 | 9 |",
+        "| Buyers overtaken, % | 7 | 7 |",
+        "| Another page's query, ms | 2 | 2 |",
+    ]
     assert "| 360 (280 to 400) | 0.50 (0.40 to 0.60) | 9 |" in tables.of_shape(results, EQUAL)
     assert f"| {HOT.name} | {BLOCK.title} | 100 | 0.50 (0.40 to 1.00) |" in tables.fleets(results)
     assert "changed hands 80 times" in tables.key_capacity(results).replace("\n", " ")

@@ -4,6 +4,7 @@
 """
 
 import os
+import re
 import shutil
 import signal
 import sys
@@ -20,7 +21,7 @@ from ticketing.server.state_dir import running_pid
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 
-_, INSTALL = code_blocks("README.md")[0]
+(INSTALL,) = (text for _, text in code_blocks("README.md") if "pip install" in text)
 DEFAULT_PORTS = [first + node for first in (5225, 6225, 7225) for node in range(3)]
 
 
@@ -59,6 +60,18 @@ def test_getting_started(user):
     blocks = code_blocks("docs/getting-started.md")
     output = user.type("".join(text for kind, text in blocks if kind == "sh"))
     assert [text for kind, text in blocks if kind == "text" and text not in output] == []
+    shown = "".join(text for kind, text in blocks if kind == "console")
+    for line in (
+        "The cluster is healthy. It can lose 1 of its 3 nodes.",
+        "The clocks agree",
+        "The cluster is serving, but one more failure would stop it.",
+        "ticketing node start --node node-2 --detach",
+        "node-2 is replaced",
+        "\nreleased\n",
+    ):
+        assert line in shown
+        assert line in output
+    assert re.search(r"granted\S* +nightly-report", output)
 
 
 def test_help_and_usage_errors(user):
