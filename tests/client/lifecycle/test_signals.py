@@ -22,7 +22,6 @@ import pytest
 
 from tests.client.lifecycle.direct_steps import lent
 from tests.support.client_steps import dispatcher_of
-from tests.support.fake_server import run_pending
 from tests.support.interrupts import Interrupted, Interrupter, arrives
 from tests.support.lock_table import FakeLockTable
 from ticketing import AccessDenied, Counters, TicketBroker
@@ -247,25 +246,21 @@ def test_limited_call_leaves_no_count(threaded, new_lock):
             pool.submit(block, lock, []).result(30)  # would hang if this thread had kept the counts' lock
 
 
+@pytest.mark.parametrize("error", [KeyboardInterrupt, TimeoutError])
 @pytest.mark.parametrize("count", [1, 2], ids=["written at once", "batch"])
-async def test_interrupted_write_still_sends_every_release(new_server, new_broker, clock, count):
+async def test_interrupted_write_still_sends_every_release(new_server, new_broker, clock, count, error):
     server = await new_server()
     locks, broker = FakeLockTable(server), new_broker(server)
     for point in itertools.count():
         tickets = [await broker.lock(f"{point}/{each}").acquire() for each in range(count)]
-        session, interrupter = (
-            dispatcher_of(broker).pool.leader_session,
-            Interrupter(point, KeyboardInterrupt()),
-        )
-        session._alone = count == 1
-        with (
-            mock.patch.object(session, "_write", partial(interrupter.run, session._write)),
-            suppress(KeyboardInterrupt),
-        ):
+        session, interrupter = dispatcher_of(broker).pool.leader_session, Interrupter(point, error())
+        # The test runs the batch's flush itself, because a second one from the loop would hide a loss.
+        session._alone, session._flush_due = count == 1, count > 1
+        with mock.patch.object(session, "_write", partial(interrupter.run, session._write)), suppress(error):
             for ticket in tickets:
                 ticket.close()
             session.flush()
-        await run_pending()
+        await clock.advance(0.2, server)
         session._check_deadlines(clock.now_ns())
         assert await broker.settled(1), interrupter.raised_in
         assert not any(locks.holder(ticket.key.encode()) for ticket in tickets)

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-import sys
 from collections.abc import Iterator
+from contextvars import Context
 from struct import Struct
 from typing import Protocol, cast
 
@@ -82,7 +82,7 @@ ATTEMPT_MIN_NS = 250 * MS
 RECHECK_NS = 500 * MS
 """How often a session that is in doubt or was replaced is looked at again."""
 POSTPONED_NS = 100 * MS
-"""How soon work that a focused loop has put off is tried again."""
+"""How soon an interrupted write, or work that a focused loop has put off, is tried again."""
 CANCEL_NS = 3 * SECOND
 """Close the session if it does not answer the cancel of its own acquire in this time."""
 QUEUE_SCAN_NS = 50 * MS
@@ -284,9 +284,8 @@ class Session(asyncio.BufferedProtocol):
 
     def _handle(self, data: bytes, now: int) -> None:
         decoder = self._decoder
-        keep_alive = (
-            data[:1] == frames.KEEPALIVE or data[-2:] == b"\n\n"
-        )  # After a pause, it does not arrive alone.
+        # After a pause, a keep-alive does not arrive alone.
+        keep_alive = data[:1] == frames.KEEPALIVE or data[-2:] == b"\n\n"
         if keep_alive and (self._acquires or not self._stalls.is_focused()):
             self._send_clock_sample()
         replies = decoder.feed(data)
@@ -426,7 +425,7 @@ class Session(asyncio.BufferedProtocol):
                 raise
 
     def _recover(self, batch: list[Acquire | Retryable]) -> None:
-        """After Ctrl-C in a write: queue what is safe to repeat, and give the other requests their deadlines."""
+        """After Ctrl-C or a time limit in a write: queue what is safe to repeat, and give the rest their deadlines."""
         again: list[Acquire | Retryable] = []
         for item in batch:
             if isinstance(item, Acquire):
@@ -442,10 +441,9 @@ class Session(asyncio.BufferedProtocol):
         self._queue[:0] = again
         if not self._loop.is_closed():
             self._timer.wake_by(self._clock())
-            if not isinstance(
-                sys.exception(), Exception
-            ):  # An error of the transport could repeat without end.
-                self._schedule_flush()
+            # After a pause, because a time limit looks like an error of the transport, which could repeat at once.
+            self._loop.call_later(POSTPONED_NS / SECOND, self.flush, context=Context())
+            self._flush_due = True  # Later requests must not overtake these.
 
     def _write(self, batch: list[Acquire | Retryable], now: int) -> None:
         assert self._transport is not None
