@@ -54,6 +54,7 @@ func runnerFor(ctx context.Context, given any) (runner, error) {
 
 // usesMySQL reports whether a database or a transaction names MySQL's driver. It sends no statement.
 func usesMySQL(db any) (uses bool) {
+	defer func() { _ = recover() }() // A test's placeholder, such as a zero sql.DB, panics when asked for its driver.
 	isMySQL := func(part any) bool {
 		return !isNil(part) && reflect.Indirect(reflect.ValueOf(part)).Type().PkgPath() == "github.com/go-sql-driver/mysql"
 	}

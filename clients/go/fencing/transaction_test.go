@@ -100,6 +100,14 @@ func TestMySQLRefusesAFunctionBeforeItLocks(t *testing.T) {
 	}
 }
 
+func TestAPlaceholderDatabaseServesATestOfARefusal(t *testing.T) {
+	refuse := func(context.Context) (*ticketing.Ticket, error) { return nil, ticketing.ErrTimeout }
+	err := fencing.Transaction[*sql.Tx, *ticketing.Ticket](t.Context(), refuse, new(sql.DB), nil)
+	if !errors.Is(err, ticketing.ErrTimeout) {
+		t.Errorf("got %v", err)
+	}
+}
+
 // A mockTx records what an SQL mock would check.
 type mockTx struct {
 	fakeTx
