@@ -46,10 +46,10 @@ class JvmContract(Contract):
             Driver("jpa", pooled=True, lacks=SPRING, options={"reread": on}, in_ci="none")
             for on in (True, False)
         ),
-        Driver("pool", "mysql", pooled=True, added_trips=8, lacks=POOL, in_ci="short"),
-        Driver("jpa", "mysql", pooled=True, added_trips=11, lacks=SPRING, in_ci="short"),
-        Driver("connection", "mysql", added_trips=10, lacks=JDBC | UNGUARDED, in_ci="none"),
-        Driver("spring", "mysql", pooled=True, added_trips=9, lacks=SPRING, in_ci="none"),
+        Driver("pool", "mysql", pooled=True, added_trips=9, lacks=POOL, in_ci="short"),
+        Driver("jpa", "mysql", pooled=True, added_trips=12, lacks=SPRING, in_ci="short"),
+        Driver("connection", "mysql", added_trips=11, lacks=JDBC | UNGUARDED, in_ci="none"),
+        Driver("spring", "mysql", pooled=True, added_trips=10, lacks=SPRING, in_ci="none"),
         # The suffix selects MariaDB's own JDBC driver.
         Driver("pool_mariadb", "mariadb", pooled=True, added_trips=8, lacks=POOL, in_ci="none"),
         Driver("jpa_mariadb", "mariadb", pooled=True, added_trips=11, lacks=SPRING, in_ci="none"),
