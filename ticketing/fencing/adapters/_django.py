@@ -38,7 +38,8 @@ class Django(Adapter):
 
     @property
     def _is_mariadb(self) -> bool:
-        return "MariaDB" in self.driver.get_server_info()
+        driver = self.driver  # MySQL Connector has deprecated the method that the other drivers offer.
+        return "MariaDB" in (getattr(driver, "server_info", None) or driver.get_server_info())
 
     def query(self, statement: str, parameters: dict[str, object]) -> Sequence[Any]:
         # Django's cursor translates errors and refuses to run in a broken `atomic` block.
