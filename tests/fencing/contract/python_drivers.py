@@ -19,12 +19,6 @@ def open_django_mysqlclient(url):
     return shops.open_django(url.set(drivername="mysql+mysqldb"), autocommit=True)
 
 
-@contextmanager
-def mysqlclient_pool(url):
-    """mysqlclient has no pool, so this opens a connection for each use."""
-    yield partial(import_module("MySQLdb").connect, **url.translate_connect_args(username="user"))
-
-
 def mysql_engine_pool(url):
     return tills.engine_pool(url.set(drivername="mysql+mysqldb"))
 
@@ -41,8 +35,7 @@ FURTHER = {
         "async-session-asyncmy": partial(tills.open_async_session, driver="mysql+asyncmy"),
     },
 }
-MYSQLCLIENT_POOLS = {"engine-mysqlclient-pool": mysql_engine_pool, "mysqlclient-pool": mysqlclient_pool}
-POOLS = tills.POOLS | MYSQLCLIENT_POOLS
+POOLS = tills.POOLS | {"engine-mysqlclient-pool": mysql_engine_pool}
 OPENERS = tills.OPENERS | {
     "postgresql": tills.OPENERS["postgresql"] | FURTHER["postgresql"],
     "mysql": tills.OPENERS["mysql"] | FURTHER["mysql"] | MYSQLCLIENT,

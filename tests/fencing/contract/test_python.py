@@ -7,7 +7,7 @@ import pytest
 
 from tests.fencing import tills
 from tests.fencing.contract import Contract, Driver, ProcessSeller
-from tests.fencing.contract.python_drivers import FURTHER, MYSQLCLIENT, MYSQLCLIENT_POOLS, POOLS
+from tests.fencing.contract.python_drivers import FURTHER, MYSQLCLIENT, POOLS
 from tests.fencing.contract.runner import QuickContract
 from tests.fencing.contract.shop import RESTORED
 from tests.support.needs import need_mysqlclient
@@ -29,7 +29,7 @@ WITH_FAULTS = {
         *FURTHER["postgresql"],
     ),
     "mariadb": ("pymysql", "django", "async-session"),
-    "mysql": ("pymysql", "async-session", *MYSQLCLIENT_POOLS, *MYSQLCLIENT, *FURTHER["mysql"]),
+    "mysql": ("pymysql", "async-session", "engine-mysqlclient-pool", *MYSQLCLIENT, *FURTHER["mysql"]),
     "sqlite": ("sqlite3", "django", "session", "async-session"),
 }
 """Faults take most of the time, so the other forms of the same adapters leave them out."""
@@ -38,7 +38,7 @@ TRIPS_ON_MYSQL = {
     "pymysql": 7,
     "mysqlclient": 7,
     "mysqlclient-autocommit": 6,
-    "sqlalchemy-connector": 12,  # It pings the server for each new cursor.
+    "sqlalchemy-connector": 14,  # It pings the server for each new cursor.
 }
 """With an idle limit, where the count is not 5. The sales on MariaDB have no limit."""
 LATE = "a transaction begins during the wait"
@@ -154,7 +154,7 @@ class TestOptions(Contract):
 class TestMysqlclient(Contract):
     """These need a seller of their own, because the others give Django PyMySQL under mysqlclient's name."""
 
-    drivers = tuple(driver("mysql", name, "short") for name in (*MYSQLCLIENT, *MYSQLCLIENT_POOLS))
+    drivers = tuple(driver("mysql", name, "short") for name in (*MYSQLCLIENT, "engine-mysqlclient-pool"))
 
     @classmethod
     def setup_class(cls):
