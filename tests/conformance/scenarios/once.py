@@ -153,11 +153,13 @@ async def a_living_scheduler_quietly_releases_the_marker_when_the_hold_ends(ctx:
     leases = Leases(await ctx.server())
     driver = await ctx.own_driver()
     broker = await ctx.ready_broker(leases.server, driver=driver)
-    began, logged = now(), driver.stderr()
+    began = now()
     await run(broker, 8)
-    assert not await broker.once("job", 8).ran()
     marker = leases.holder(MARKER)
     assert began + 9 <= marker.until <= now() + 9
+    # Logs pass through a queue, so a driver's lines about connecting can appear after it is ready.
+    await asyncio.sleep(began + 6 - now())
+    logged = driver.stderr()
 
     def upkeep() -> list[Request]:
         return [each for each in leases.server.log if each.frame.number == marker.token]
@@ -165,6 +167,7 @@ async def a_living_scheduler_quietly_releases_the_marker_when_the_hold_ends(ctx:
     await leases.server.until(upkeep, "the marker is released")
     assert (upkeep()[0].frame.opcode, upkeep()[0].at >= began + 8) == ("R", True)
     await run(broker, 8)
+    assert not await broker.once("job", 8).ran()
     await broker.close()
     assert driver.stderr() == logged
 
