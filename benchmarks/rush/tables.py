@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from benchmarks.figure import Runs, markdown, median, number, with_range
+from benchmarks.figure import Runs, markdown, number, with_range
 from benchmarks.results import Results
 from benchmarks.rush import plan
 from benchmarks.systems.ours import ThreeNodes, ThreeNodesLimited
@@ -40,22 +40,6 @@ def peers(results: Results) -> str:
         rows.append([f"{rate:,}", TITLES[system], str(workers), *cells])
     titles = ["Buyers/s", "System", "Workers", "Sales/s", "Sales in the first second", "Cores for the buyers"]
     return markdown(titles, rows)
-
-
-def headline_row(results: Results, systems: list[str]) -> list[str]:
-    """The rush's row of the README's table. ticketing's sales are shown with and without a limit."""
-    rushes = grouped(results, plan.PEERS, "rate", "system")
-
-    def sales(system: str) -> str:
-        runs = rushes.get((plan.HEADLINE.rate, system))
-        return number(median(runs, "sales_per_s")) if runs else ""
-
-    def sales_cell(system: str) -> str:
-        if system != ThreeNodes.name:
-            return sales(system)
-        return f"{sales(ThreeNodesLimited.name)} ({sales(system)} without `max_waiting`)"
-
-    return [f"Rush of {plan.HEADLINE.rate:,} buyers/s, sleeping holders: served/s", *map(sales_cell, systems)]
 
 
 def clients(results: Results) -> str:

@@ -11,7 +11,7 @@ import sys
 import pytest
 
 from tests.support.cli_process import TIMEOUT_S, Ticketing, alive, command, dev, on_terminal
-from tests.support.new_user import follow_the_readme, type_on_terminal
+from tests.support.new_user import follow_getting_started, follow_the_readme, type_on_terminal
 from tests.support.waiting import until_sync
 from ticketing import macos
 from ticketing.cli.locking.process_tree import descendants
@@ -22,11 +22,12 @@ from ticketing.server.state_dir import running_pid
 pytestmark = [pytest.mark.process, pytest.mark.skipif(not macos.PRESENT, reason="run `make test-macos`")]
 
 
-def test_the_readme(tmp_path):
+@pytest.mark.parametrize("follow", [follow_the_readme, follow_getting_started])
+def test_the_first_steps(follow, tmp_path):
     environment = {name: os.environ[name] for name in ("PATH", "TMPDIR", "PYTHONPYCACHEPREFIX")}
     environment |= {"HOME": str(tmp_path), "TERM": "xterm-256color", "LANG": "C.UTF-8"}
     try:
-        follow_the_readme(lambda script: type_on_terminal(script, cwd=tmp_path, env=environment))
+        follow(lambda script: type_on_terminal(script, cwd=tmp_path, env=environment))
     finally:
         for state in tmp_path.glob("ticketing-cluster/node-*/state"):
             if pid := running_pid(state):

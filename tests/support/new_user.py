@@ -96,23 +96,33 @@ def type_on_terminal(script, **popen):
 
 def _typed(kind, text):
     """Return what a reader types for a code block."""
-    if kind == "console":
-        return "".join(re.findall(r"^\$ (.*\n)", text, re.MULTILINE))
     return text if kind == "sh" else f"python <<'EOF'\n{text}EOF\n"
 
 
 def follow_the_readme(type_script):
     """Type the README's commands after the installation, and check what they print."""
-    output = type_script("".join(_typed(*block) for block in code_blocks("README.md")[1:]))
+    _make, _install, *blocks = code_blocks("README.md")
+    output = type_script("".join(_typed(*block) for block in blocks))
     assert ALTERNATE_SCREEN.decode() in output
     from_the_cli = re.search(r"^\d{10,}$", output, re.MULTILINE)[0]
     assert f"sold with token {int(from_the_cli) + 1}\n" in output
+    assert output.count("backing up\n") == 1
+
+
+def follow_getting_started(type_script):
+    """Type that page's commands after the installation, and check what they print."""
+    blocks = code_blocks("docs/getting-started.md")
+    output = type_script("".join(text for kind, text in blocks if kind == "sh"))
+    assert [text for kind, text in blocks if kind == "text" and text not in output] == []
+    shown = "".join(text for kind, text in blocks if kind == "console")
     for line in (
         "The cluster is healthy. It can lose 1 of its 3 nodes.",
         "The clocks agree",
         "The cluster is serving, but one more failure would stop it.",
         "ticketing node start --node node-2 --detach",
         "node-2 is replaced",
-        "released",
+        "\nreleased\n",
     ):
+        assert line in shown
         assert line in output
+    assert re.search(r"granted.* nightly-report", output)

@@ -27,7 +27,6 @@ def test_the_chart_and_its_table_show_each_systems_sales():
     assert "| 10,000 | etcd, 3 nodes on disk | 100 | 0; only 60 % arrived | 50 | 0.60 |" in tables.peers(
         results
     )
-    assert tables.headline_row(results, ["cluster", "etcd"])[1:] == ["400 (600 without `max_waiting`)", "0"]
     last = ET.fromstring(chart.draw(results)).findall(f"*[@cx='{chart.RIGHT}']")
     heights = [(chart.BOTTOM - int(point.get("cy"))) / (chart.BOTTOM - chart.TOP) for point in last]
     assert heights == [0.5, 0.75, 1, 0.25, 0]

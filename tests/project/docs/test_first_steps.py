@@ -4,7 +4,6 @@
 """
 
 import os
-import re
 import shutil
 import signal
 import sys
@@ -16,7 +15,7 @@ import pytest
 
 from tests.support.cluster import port_is_free
 from tests.support.needs import missing
-from tests.support.new_user import PROJECT, NewUser, code_blocks, follow_the_readme
+from tests.support.new_user import PROJECT, NewUser, code_blocks, follow_getting_started, follow_the_readme
 from ticketing.server.state_dir import running_pid
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
@@ -57,21 +56,7 @@ def test_the_readme(user):
 
 
 def test_getting_started(user):
-    blocks = code_blocks("docs/getting-started.md")
-    output = user.type("".join(text for kind, text in blocks if kind == "sh"))
-    assert [text for kind, text in blocks if kind == "text" and text not in output] == []
-    shown = "".join(text for kind, text in blocks if kind == "console")
-    for line in (
-        "The cluster is healthy. It can lose 1 of its 3 nodes.",
-        "The clocks agree",
-        "The cluster is serving, but one more failure would stop it.",
-        "ticketing node start --node node-2 --detach",
-        "node-2 is replaced",
-        "\nreleased\n",
-    ):
-        assert line in shown
-        assert line in output
-    assert re.search(r"granted\S* +nightly-report", output)
+    follow_getting_started(user.type)
 
 
 def test_help_and_usage_errors(user):
