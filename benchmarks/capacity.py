@@ -10,7 +10,7 @@ import argparse
 import sys
 
 from benchmarks import load
-from benchmarks.figure import Runs, markdown, number, ratio, with_range
+from benchmarks.figure import Runs, markdown, median, number, ratio, with_range
 from benchmarks.results import Results
 from benchmarks.systems.ours import NO_DIRECT, ThreeNodes, ThreeNodesCompiled
 from tests.project.compiled.runs import COMPILED, is_current
@@ -80,11 +80,10 @@ def measured_table(results: Results) -> str:
 
 
 def derived_table(results: Results) -> str:
-    """Divide all pairs of all rounds by the leader's CPU seconds for them, and keep two digits."""
+    """Divide one second by the median CPU time that `measured_table` prints, and keep two digits."""
 
     def rate(runs: Runs) -> str:
-        cpu_s = sum(run[CPU] * run["pairs"] for run in runs) / 1e6
-        return number(float(f"{sum(run['pairs'] for run in runs) / cpu_s:.2g}"))
+        return number(float(f"{1e6 / median(runs, CPU):.2g}"))
 
     rows = [[workload, *map(rate, builds)] for workload, builds in _runs(results).items()]
     return markdown(["Clients", *_titles("pairs/s")], rows)

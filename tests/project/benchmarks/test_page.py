@@ -60,7 +60,7 @@ def test_the_tls_ratios_divide_by_plain_on_loopback():
     ]
 
 
-def test_the_derived_capacity_counts_every_round_and_the_ratio_stays_within_one():
+def test_the_derived_capacity_follows_from_the_printed_median_and_the_ratio_stays_within_one():
     results = Results()
     rounds = {"cluster": [(100, 3000), (500, 1000)], "cluster-compiled": [(50, 1000), (400, 1000)]}
     for system, runs in rounds.items():
@@ -71,7 +71,7 @@ def test_the_derived_capacity_counts_every_round_and_the_ratio_stays_within_one(
     assert capacity.measured_table(results).splitlines()[2:] == [
         "| Load | 300 (100 to 500) | 225 (50 to 400) | 0.65 (0.50 to 0.80) | 1 | 1 |"
     ]
-    assert capacity.derived_table(results).splitlines()[2:] == ["| Load | 5,000 | 4,400 |"]
+    assert capacity.derived_table(results).splitlines()[2:] == ["| Load | 3,300 | 4,400 |"]
 
 
 def test_the_failover_sentence_includes_the_worst_trial_of_either_load():
