@@ -185,6 +185,7 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     "key-capacity": sale.key_capacity,
     "figures": lambda results: figures(results, "queue_failover", "resume", "gateway"),
     "sizing": lambda results: figures(results, "sizing"),
+    "startup": lambda results: figures(results, "startup"),
     SPEED: partial(throughput, part=SPEED),
     **rush.BY_PART,
     "rush-side-effects": rush.side_effects,

@@ -17,10 +17,12 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
+from benchmarks.figure import Figure
 from ticketing.operate.local.cluster import DevCluster
 
 CHECKOUT = Path(__file__).parents[1]
 FLOOR = "floor"
+PUBLISHED_ROUNDS = 15
 
 
 class Case(NamedTuple):
@@ -84,6 +86,18 @@ def measure(cases: dict[str, Case], rounds: int) -> dict[str, list[Times]]:
             for name in random.sample(list(times), len(times)):
                 times[name].append(run_once(cases.get(name), environment))
     return {name: runs[1:] for name, runs in times.items()}
+
+
+def figures(quick: bool) -> list[Figure]:
+    """Return the floor's time, and each command's ratio to it."""
+    times = measure(CASES, 1 if quick else PUBLISHED_ROUNDS)
+    floor_s = [run.wall_s for run in times.pop(FLOOR)]
+    found = [Figure.median("The floor", [seconds * 1000 for seconds in floor_s], "ms")]
+    for name, runs in times.items():
+        ratios = [run.wall_s / seconds for run, seconds in zip(runs, floor_s, strict=True)]
+        command, _, where = name.partition(" ")
+        found.append(Figure.median(f"`{command}` {where}".strip(), ratios, "times the floor"))
+    return found
 
 
 def row(name: str, runs: list[Times], floor: list[Times]) -> str:
