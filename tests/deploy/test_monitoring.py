@@ -247,7 +247,12 @@ async def test_rules_and_panels_follow_a_healthy_degraded_and_dead_cluster(monit
     assert panels[32, "B"] == [(await leader.status())["process"]["client_connections_max"]]
     used = re.findall(r"ticketing_\w+", " ".join([*prometheus.rules.values(), *prometheus.queries.values()]))
     absent = {name for name in used if not prometheus.query(name)}
-    assert absent == {"ticketing_learner_lag_entries", "ticketing_stop_notice_seconds"}
+    # This cluster has no learner, no rollout and no chrony check.
+    assert absent == {
+        "ticketing_learner_lag_entries",
+        "ticketing_stop_notice_seconds",
+        "ticketing_clock_source_lost",
+    }
     (days,) = prometheus.query("min(ticketing_certificate_expiry_timestamp_seconds - time()) / 86400")
     assert panels[6, "A"] == [pytest.approx(days, abs=0.01)]
 
