@@ -24,7 +24,9 @@ async function sellSeat(broker: TicketBroker, request: IncomingMessage, response
     const options = { waitMs: 10_000, maxWaiting: 10, leaseMs, signal: disconnected.signal };
     await broker.withLock(`seat/${seat}`, options, async ({ token, signal }) => {
       console.log(`selling seat ${seat} with token ${token}`);
-      // This stands for the payment. The broker extends the lease, and aborts the signal if that fails.
+      // The broker extends the lease, and aborts the signal if that fails.
+      // This stands for the sale. A real one stores its fencing token before it reads the seat, and writes only while
+      // that token is still the highest, as fencedTransaction does. A payment needs an idempotency key instead.
       await setTimeout(paymentMs, undefined, { signal });
       console.log(`sold seat ${seat}`);
       response.end(String(token)); // A completed sale stands, even if the release fails.

@@ -119,7 +119,10 @@ public final class BoxOffice {
       Ticket ticket = broker.lock(request.withLease(LEASE).withInterruptOnLoss(true));
       try {
         System.out.println("selling seat " + seat + " with token " + ticket.token());
-        Thread.sleep(PAYMENT_MS); // This stands for the payment.
+        // This stands for the sale. A real one stores its fencing token before it reads the seat,
+        // and writes only while that token is still the highest, as FencedTransaction does. A
+        // payment needs an idempotency key instead.
+        Thread.sleep(PAYMENT_MS);
         System.out.println("sold seat " + seat);
         return new Answer(200, String.valueOf(ticket.token()));
       } finally {
