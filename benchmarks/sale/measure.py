@@ -25,7 +25,7 @@ BUYERS, CONNECTIONS, WORKERS = 64, 10, 8
 FLEETS = (1, WORKERS, 100)
 IN_EVERY_FLEET = tuple(one for one in RECIPES if one is LOCAL_QUEUE or one.system != Postgres.name)
 """The other recipes use only the shared pool, so the number of workers cannot change them."""
-SECONDS, WARM_UP_S = 1.5, 0.4
+SECONDS, WARM_UP_S = 5.0, 0.4
 IDLE_S = 5
 PAGE_PAUSE_S = 0.02
 IDLE_PAGES = 20
