@@ -48,7 +48,7 @@ def added_trips(database, name, commit_guard):
     """The counts that docs/reference/fenced-block.md explains."""
     orm = any(word in name for word in ORMS)
     if "pg8000" in name:
-        return 3  # It parses, describes and runs a statement in separate trips.
+        return 4  # The marks take three trips to parse, describe and run. One more checks the transaction.
     if database == "postgresql":
         return 1 if orm or (not commit_guard and ("asyncpg" in name or "autocommit" in name)) else 2
     if database == "mysql":

@@ -24,6 +24,7 @@ from ticketing.fencing.adapters.failures import (
     is_database_error,
     is_from_signal_handler,
     log_failed_callback,
+    raise_hidden_signal,
     refuse_commit,
     require_idle,
 )
@@ -120,6 +121,8 @@ class SqlAlchemy(Adapter):
         try:
             return self._ends_plainly and super()._is_unused(marks)
         except Exception as error:
+            # SQLAlchemy wraps a time limit's exception if it arrives before the statement is sent.
+            raise_hidden_signal(error, self._handled)
             if not (is_database_error(error) and self._is_connected):
                 raise
             return False  # A proxy may refuse the question.
