@@ -110,9 +110,9 @@ def test_without_a_source_those_of_the_last_update_decide(tmp_path, seen, select
     assert (verdict.synchronised, verdict.lost, verdict.error_ratio) == (passes, True, 0.4)
 
 
-@pytest.mark.parametrize("broken", ["tracking", "sources", "authdata"])
+@pytest.mark.parametrize("broken", [None, "tracking", "sources", "authdata"])
 @pytest.mark.parametrize(("updated", "passes"), [(1, True), (2, False)])
-def test_an_update_during_a_failed_check_may_have_used_any_source(tmp_path, broken, updated, passes):
+def test_an_update_that_no_check_saw_may_have_used_any_source(tmp_path, broken, updated, passes):
     reports = {
         "tracking": tracking(address="nts"),
         "sources": rows("^,*,nts ^,-,plain"),
@@ -120,8 +120,9 @@ def test_an_update_during_a_failed_check_may_have_used_any_source(tmp_path, brok
     }
     checker = chrony.Checker(chronyc(tmp_path, **reports), 0.25, require_authenticated=True)
     assert checker.check().synchronised
-    (tmp_path / broken).unlink()
-    assert not checker.check().synchronised
+    if broken:
+        (tmp_path / broken).unlink()
+        assert not checker.check().synchronised
     lost = {
         "tracking": tracking(address="nts", updated=updated),
         "sources": rows("^,?,nts ^,?,plain", reach=0),

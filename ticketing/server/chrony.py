@@ -73,18 +73,13 @@ class Checker:
         self._updated = ""
         self._used: dict[str, str] = {}
         """The authentication of each source that was in use since the update at `_updated`, by address."""
-        self._watching = False
-        """Whether the last check saw the sources. If not, others may have set the clock meanwhile."""
 
     def check(self) -> ClockCheck:
         """Run `chronyc` and evaluate its reports. Blocks for at most three timeouts."""
-        watched, self._watching = self._watching, False
         try:
             tracking = _tracking(_report(self._command, "tracking"))
         except _CheckError as error:
             return ClockCheck(False, f"chrony: {error}", lost=True)
-        if not watched and tracking.updated != self._updated:
-            self._used = {}
         lost = authenticated = False
         try:
             sources = [
@@ -114,18 +109,16 @@ class Checker:
         """Return how the sources that set the clock are authenticated. "" stands for one that is not."""
         report = _report(self._command, "authdata")
         modes = {address: _AUTHENTICATION.get(mode, "") for address, mode, *_ in report}
-        same_update, self._updated, self._watching = tracking.updated == self._updated, tracking.updated, True
+        same_update = tracking.updated == self._updated
         if in_use := {source.address: modes.get(source.address, "") for source in sources if source.in_use}:
-            self._used = self._used | in_use if same_update else in_use
+            self._used, self._updated = self._used | in_use if same_update else in_use, tracking.updated
             return set(in_use.values())
         # chrony may have replaced the lost source's address with another one of the same name.
         selected = (modes | self._used).get(tracking.address, "")
-        if self._used or not selected:
-            return {selected, *self._used.values()}
-        # This process did not see the last update, in which any source may have been combined.
-        if not all(modes.get(source.address) for source in sources):
+        # If this process did not see the last update, any source may have been combined in it.
+        if selected and not same_update and not all(modes.get(source.address) for source in sources):
             raise _CheckError("an unauthenticated source may have set the clock unobserved")
-        return {selected}
+        return {selected, *self._used.values()}
 
 
 def _tracking(report: list[list[str]]) -> _Tracking:
