@@ -14,7 +14,7 @@ import typer
 
 import ticketing
 from ticketing.admin.old_nodes import with_commands
-from ticketing.advice import NO_SELECTION, Command, Selection, cmd, joined, prose_of, render
+from ticketing.advice import NO_SELECTION, Command, Selection, cmd, joined, programs, prose_of, render
 from ticketing.cli import typer_classes
 from ticketing.cli.app import app
 from ticketing.cli.arguments import Invocation
@@ -119,6 +119,27 @@ def test_kubectl_gets_the_context_the_namespace_and_the_name(monkeypatch, nodes,
         RestartInTurn(site).command.line()
         == f"{program} --namespace locks rollout restart statefulset/{nodes}"
     )
+
+
+@pytest.mark.parametrize("variable", ["", "kubectl -n other", "env KUBECONFIG=prod.conf kubectl"])
+def test_the_wait_for_a_rollout_reaches_the_cluster_of_the_apply(monkeypatch, variable):
+    monkeypatch.setenv("TICKETING_KUBECTL", variable)
+    direct = f"{variable} --namespace locks rollout status statefulset/node --timeout 900s"
+    line = programs.wait_for_rollout(Path("rollout.sh"), "locks", 3).line()
+    assert line == (direct if variable else "sh rollout.sh")
+
+
+@pytest.mark.parametrize(
+    ("login", "line"),
+    [
+        (("alias",), "ssh root@b.example id"),
+        (("owner@b", ["-l", "owner"]), "ssh -l root -l owner root@b.example id"),
+        (("root@alias", ["-p", "2"]), "ssh -p 2 root@alias id"),
+        (("alias", [], True), "ssh alias sudo id"),
+    ],
+)
+def test_an_installation_runs_as_root(login, line):
+    assert programs.Login(*login).for_root("b.example").as_root("id").line() == line
 
 
 def test_no_message_spells_out_a_command_that_depends_on_the_site():

@@ -23,11 +23,11 @@ def kubectl(namespace: str, *words: object) -> Command:
     return shell(program)(namespace=namespace)(*words)
 
 
-def rollout_script(path: Path) -> Command:
-    """Return the command that runs the script of `deploy kubernetes`, which passes its arguments to kubectl."""
-    program, _, options = kubectl("").line().partition(" ")
-    script = shell("sh")(path)
-    return shell(f"{script.line()} {options}") if options and Path(program).name == "kubectl" else script
+def wait_for_rollout(script: Path, namespace: str, nodes: int) -> Command:
+    """Return the step that follows `kubectl apply`. The script's plain kubectl could reach another cluster."""
+    if kubectl("").line() == "kubectl":
+        return shell("sh")(script)
+    return kubectl(namespace, "rollout", "status", "statefulset/node")(timeout=f"{300 * nodes}s")
 
 
 def helm(namespace: str, *words: object) -> Command:
@@ -41,6 +41,13 @@ class Login(NamedTuple):
     destination: str
     options: Sequence[str] = ()
     sudo: bool = False
+
+    def for_root(self, host: str) -> Login:
+        """Return this login if it is known to give root's rights, and otherwise root's own at `host`."""
+        if self.sudo or self.destination.removeprefix("ssh://").startswith("root@"):
+            return self
+        # The options may name a user, and ssh takes the first one.
+        return Login(f"root@{host}", ("-l", "root", *self.options) if self.options else ())
 
     def run(self, *words: str) -> Command:
         """Return the command that runs these words on the host."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from ticketing.advice import Command, cmd
-from ticketing.advice.programs import Login, kubectl, rollout_script
+from ticketing.advice.programs import kubectl, wait_for_rollout
 from ticketing.cli.context import Context
 from ticketing.cli.options import AdminContext, example, new_app
 from ticketing.config.directory.find import node_files
@@ -80,7 +80,6 @@ def systemd(
     """
     from ticketing.deploy.systemd import systemd_files
     from ticketing.inputs.addresses import is_loopback, parse_address
-    from ticketing.inputs.client_file import root_login
     from ticketing.operate.remote.push import ssh_targets
 
     cluster, out = _read(context, directory, out, "systemd")
@@ -90,8 +89,7 @@ def systemd(
         host, source = parse_address(spec.admin).host, cluster.nodes[spec.name].file.parent.absolute()
         home = shlex.quote(f"root@[{host}]:" if ":" in host else f"root@{host}:")
         if target := targets.get(spec.name):
-            is_root = root_login(target.destination, target.settings)
-            login = target.login if is_root else Login(f"root@{host}", target.login.options)
+            login = target.login.for_root(host)
             copy, install = login.copy(_near(out), list(files)), login.as_root("sh", "install.sh")
             steps.append(f"{copy.line()} && {install.line()}")
             starts.append(login.as_root("systemctl", "enable", "--now", f"ticketing@{spec.name}"))
@@ -166,13 +164,13 @@ def kubernetes(
     files = kubernetes_files(cluster, image, volume_size(storage, out))
     _check_image(cluster, image)
     is_first = not exists(out / "ticketing.yaml")
-    result = _write(
-        files, out, [kubectl("", "apply", "-f", _near(out)), rollout_script(_near(out / "rollout.sh"))], force
-    )
+    namespace = first_pod(cluster).namespace
+    wait = wait_for_rollout(_near(out / "rollout.sh"), namespace, len(cluster.nodes))
+    result = _write(files, out, [kubectl("", "apply", "-f", _near(out)), wait], force)
     # Not among the next steps, which a script may run blindly.
     skip = Note(
         "A new cluster waits 250 s for old leases. If it has never run before, end the wait once its pods run:\n"
-        f"  {kubectl(first_pod(cluster).namespace).line()} exec node-1 -- ticketing form --first --yes"
+        f"  {kubectl(namespace).line()} exec node-1 -- ticketing form --first --yes"
     )
     return result._replace(notes=[skip]) if is_first else result
 
