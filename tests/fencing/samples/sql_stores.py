@@ -23,6 +23,8 @@ _SHOP = {
     "sales": ("seat int, buyer text, id serial", None),
     "stock": ("units int", "(10)"),
     "ledger": ("state text", "('')"),
+    "accounts": ("balance int, fee int", "(10, 1)"),
+    "fee_runs": ("day date PRIMARY KEY", None),
     "invoices": ("number int", None),
     "customers": ("id int, token text, name text", "(1, 'anna', 'anna'), (2, 'ben', 'ben')"),
     "orders": ("id serial, seat_id int, customer_id int", None),

@@ -6,12 +6,13 @@ from types import SimpleNamespace
 
 import psycopg
 import pytest
+from apscheduler.schedulers.blocking import BlockingScheduler
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
 from sqlalchemy import create_engine
 from sqlalchemy.exc import DBAPIError
 
 from tests.fencing.samples.check import DECLINED, FAILED, WROTE, check
-from tests.fencing.samples.holder import LONG_S
+from tests.fencing.samples.holder import LOCK, LONG_S
 from tests.fencing.samples.published import FENCING, MOVING, PYTHON, changed, old_sample, sample
 from ticketing import BrokerClosed, TicketError
 from ticketing.fencing import StaleTokenError, advance_marks
@@ -139,6 +140,32 @@ def keep_the_ledger(search, store, source):
         return WROTE if holder.printed == ["saved"] else FAILED
 
     search(store, run, lambda *answers: check(*answers, store.column("SELECT state FROM ledger")[0].split()))
+
+
+def test_a_nightly_job(search, postgresql):
+    """Ben is the second attempt, so he starts after the marker has ended."""
+    source = sample("docs/guides/jobs.md", "def charge_fees")
+
+    def run(holder):
+        def once(key, **options):
+            holder.keys.update([key, f"{key}~once"])
+            holder.before(LOCK)
+            return broker.once(key, **options | {"lease": LONG_S})
+
+        broker, scheduler = holder.broker(), BlockingScheduler()
+        names = {"pool": open_pool(postgresql, holder), "scheduler": scheduler}
+        holder.execute(source, broker=SimpleNamespace(once=once), **names)
+        holder.begin()
+        try:
+            scheduler.get_jobs()[0].func()
+        except (TicketError, StaleTokenError, psycopg.Error):
+            return FAILED
+        return {"charged": WROTE, "already charged": DECLINED}[holder.printed[0]]
+
+    def judge(anna, ben):
+        check(anna, ben, 10 - postgresql.column("SELECT balance FROM accounts")[0], places=1)
+
+    search(postgresql, run, judge)
 
 
 def test_an_elected_program(search, postgresql):
