@@ -2,6 +2,8 @@
 
 # ruff: noqa: PT012 - the block under test has several statements
 
+import gc
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 
@@ -148,6 +150,48 @@ def test_a_snapshot_that_a_begin_hook_opened_is_still_checked(url):
         event.listen(db, "after_begin", read_before_the_last_commit)
         with pytest.raises(StaleSnapshotError), fenced_transaction(FakeTicket(token=2), db):
             pytest.fail("the body ran")
+
+
+@pytest.mark.parametrize("idle_timeout", [None, 60])
+def test_a_begin_hook_can_make_a_read_only_session_write(url, idle_timeout):
+    till = Till(url, "sqlalchemy")
+    options = {"init_command": "SET SESSION TRANSACTION READ ONLY", "ssl_disabled": True}
+    engine = new_engine(url, connect_args=options)
+    event.listen(engine, "begin", lambda db: db.exec_driver_sql("SET TRANSACTION READ WRITE"))
+    with fenced_transaction(FakeTicket(), connect=engine.connect, idle_timeout=idle_timeout) as (db, _):
+        db.execute(text("INSERT INTO sold VALUES (1)"))
+    assert till.sold() == [1]
+
+
+@pytest.mark.parametrize("block", [False, True])
+def test_a_dropped_connection_is_freed_without_a_collection(url, block):
+    Till(url, "pymysql")
+    gc.disable()
+    try:
+        with open_pymysql(url, autocommit=False) as (db, _):
+            references = sys.getrefcount(db)
+            if block:
+                with fenced_transaction(FakeTicket(), db):
+                    pass
+            else:
+                advance_mark(db, "key", 1)
+            assert sys.getrefcount(db) == references
+    finally:
+        gc.enable()
+
+
+def test_a_stale_token_is_recognized_if_only_errno_has_the_code():
+    """MariaDB's own connector reports errors in this way."""
+
+    def execute(statement, _parameters):
+        if "~0" in statement:
+            error = RuntimeError("BIGINT UNSIGNED value is out of range")
+            error.errno = 1690
+            raise error
+        return (9,)
+
+    with pytest.raises(StaleTokenError):
+        mysql.fence_fresh(execute, {"key": {"key": "6b6579", "token": 5}}, 5, "marks", shared=False)
 
 
 def test_sqlalchemy_with_autocommit_is_refused_before_the_body(url):

@@ -24,6 +24,7 @@ from ticketing.fencing.marks import (
 _RECORD_CHANGED = 1020
 _UNKNOWN_ERROR = 1105
 _UNKNOWN_VARIABLE = 1193
+_WRONG_VALUE = 1231
 _NOT_SUPPORTED = 1235
 _NO_SUCH_SAVEPOINT = 1305
 _IN_TRANSACTION = 1568
@@ -41,6 +42,8 @@ _ADVANCE_OR_FAIL = (
 
 # Inside a transaction, MySQL refuses to set the next one's access mode, even to the session's own.
 _FAIL_IF_OPEN = "@@transaction_read_only = @@session.transaction_read_only"
+# In a read-only session, that would undo a hook's SET TRANSACTION READ WRITE. This form fails there instead.
+_FAIL_IF_OPEN_OR_READ_ONLY = "@@transaction_read_only = IF(@@session.transaction_read_only, NULL, 0)"
 _SHORTEN = "@ticketing_wait_timeout = @@session.wait_timeout, SESSION wait_timeout = {}"
 
 RESTORE_WAIT_TIMEOUT = (
@@ -50,17 +53,20 @@ RESTORE_WAIT_TIMEOUT = (
 """Undoes `shorten_wait_timeout`, and changes nothing if that has not run."""
 
 
-def is_open(execute: Execute, *, mariadb: bool) -> bool:
-    """Return whether a transaction has begun. A proxy can make `mariadb` wrong, which costs one more statement."""
+def is_open(execute: Execute, *, mariadb: bool, after_hooks: bool = False) -> bool:
+    """Return whether a transaction has begun. A proxy can make `mariadb` wrong, which costs one more statement.
+
+    With `after_hooks`, a read-only session on MySQL counts as open, because the question could undo a hook's work.
+    """
     # Only MariaDB has this variable, and only MariaDB runs this kind of comment.
     if mariadb and (begun := execute("SELECT COALESCE(/*M! @@in_transaction, */ NULL)", {})[0]) is not None:
         return bool(int(begun))
     try:
-        execute(f"SET {_FAIL_IF_OPEN}", {})
+        execute(f"SET {_FAIL_IF_OPEN_OR_READ_ONLY if after_hooks else _FAIL_IF_OPEN}", {})
     except Exception as error:
         if _has_code(error, _UNKNOWN_VARIABLE) and not mariadb:
             return is_open(execute, mariadb=True)
-        if not _has_code(error, _IN_TRANSACTION):
+        if not _has_code(error, _IN_TRANSACTION, _WRONG_VALUE):
             raise
         return True
     return False
@@ -82,9 +88,9 @@ def shorten_unless_open(execute: Execute, seconds: float) -> bool:
     One statement does both, because a SET that fails changes none of its variables.
     """
     try:
-        execute(f"SET {_FAIL_IF_OPEN}, {_SHORTEN.format(math.ceil(seconds))}", {})
+        execute(f"SET {_FAIL_IF_OPEN_OR_READ_ONLY}, {_SHORTEN.format(math.ceil(seconds))}", {})
     except Exception as error:
-        if not _has_code(error, _IN_TRANSACTION, _UNKNOWN_VARIABLE):
+        if not _has_code(error, _IN_TRANSACTION, _WRONG_VALUE, _UNKNOWN_VARIABLE):
             raise
         return False
     return True
@@ -226,7 +232,8 @@ def _stale_snapshot(key: str, mark: int) -> StaleSnapshotError:
 
 def _has_code(error: Exception, *codes: int) -> bool:
     """Whether the server's error has one of these codes, from a driver or wrapped by SQLAlchemy."""
-    return any(code in codes for code in getattr(error, "orig", error).args[:1])
+    cause = getattr(error, "orig", error)
+    return any(code in codes for code in (*cause.args[:1], getattr(cause, "errno", None)))
 
 
 def _roll_back_probe(execute: Execute) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import weakref
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -34,6 +35,8 @@ class MySql(Adapter):
     def __init__(self, connection: Any, package: str) -> None:
         super().__init__(connection)
         self._plain_cursor = sys.modules[f"{package}.cursors"].Cursor
+        # A reference cycle would keep a dropped connection open, and its marks locked, until the next collection.
+        adapter = weakref.proxy(self)
         # BEGIN commits too. After a plain rollback, autocommit would store the body's next write without a mark.
         self._override = Override(
             connection,
@@ -41,7 +44,7 @@ class MySql(Adapter):
             begin=refuse_commit,
             rollback=partial(connection.query, "ROLLBACK AND CHAIN"),
             **{
-                name: partial(self._watch_for_deadlock, getattr(connection, name))
+                name: partial(MySql._watch_for_deadlock, adapter, getattr(connection, name))
                 for name in ("query", "next_result", "store_result")
                 if hasattr(connection, name)
             },

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
 from typing import Any
 
+from ticketing.fencing import mysql
 from ticketing.fencing.adapters._asyncpg import CheckedTransaction, has_known_state
 from ticketing.fencing.adapters._base import Adapter, AsyncAdapter
 from ticketing.fencing.adapters._loaded_objects import LoadedObjects, warn_of_snapshot
@@ -115,6 +116,10 @@ class SqlAlchemy(Adapter):
                 read = self._objects.renew(self._core, announce=self.options.reread is None)
                 if read and self.dialect == MYSQL and not self._nested:
                     self._drop_snapshot(marks, unused=unused)
+
+    def _is_open(self) -> bool:
+        """Only MySQL is asked. Otherwise SQLAlchemy's own state is enough."""
+        return mysql.is_open(self.execute, mariadb=self._is_mariadb, after_hooks=True)
 
     def _is_unused(self, marks: Marks) -> bool:
         """SQLAlchemy sends no BEGIN, and a hook may have used a table."""
