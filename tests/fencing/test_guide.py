@@ -85,7 +85,7 @@ def test_the_opening_sale_prints_what_its_comments_show(seats_url, node, monkeyp
     with ConnectionPool(seats_url, min_size=1) as pool:
         exec(source, names := {"pool": pool})
     names["broker"].close()
-    assert capsys.readouterr().out.split() == re.findall(r"# (\w+)", source) == ["True", "False"]
+    assert capsys.readouterr().out.split() == re.findall(r"print.*# (\w+)", source) == ["True", "False"]
 
 
 ROUTED_PROJECT = """

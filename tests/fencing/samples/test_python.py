@@ -12,7 +12,7 @@ from sqlalchemy import create_engine
 from sqlalchemy.exc import DBAPIError
 
 from tests.fencing.samples.check import DECLINED, FAILED, WROTE, check
-from tests.fencing.samples.holder import LOCK, LONG_S
+from tests.fencing.samples.holder import LONG_S
 from tests.fencing.samples.published import FENCING, MOVING, PYTHON, changed, old_sample, sample
 from ticketing import BrokerClosed, TicketError
 from ticketing.fencing import StaleTokenError, advance_marks
@@ -143,24 +143,22 @@ def keep_the_ledger(search, store, source):
 
 
 def test_a_nightly_job(search, postgresql):
-    """Ben is the second attempt, so he starts after the marker has ended."""
+    """Ben is the second attempt, so Anna's marker ends with her lease."""
     source = sample("docs/guides/jobs.md", "def charge_fees")
 
     def run(holder):
-        def once(key, **options):
-            holder.keys.update([key, f"{key}~once"])
-            holder.before(LOCK)
-            return broker.once(key, **options | {"lease": LONG_S})
-
         broker, scheduler = holder.broker(), BlockingScheduler()
-        names = {"pool": open_pool(postgresql, holder), "scheduler": scheduler}
-        holder.execute(source, broker=SimpleNamespace(once=once), **names)
+        holder.keys.add(marker := "fees~once")
+        for grant in broker.inspect_sync(marker).holders:  # The previous order has left it.
+            broker.release_sync(marker, grant.token)
+        holder.execute(source, broker=broker, pool=open_pool(postgresql, holder), scheduler=scheduler)
         holder.begin()
         try:
             scheduler.get_jobs()[0].func()
         except (TicketError, StaleTokenError, psycopg.Error):
-            return FAILED
-        return {"charged": WROTE, "already charged": DECLINED}[holder.printed[0]]
+            if not holder.printed:  # `once` also reports a lost lease after the work has committed.
+                return FAILED
+        return WROTE if holder.printed == ["charged"] else DECLINED
 
     def judge(anna, ben):
         check(anna, ben, 10 - postgresql.column("SELECT balance FROM accounts")[0], places=1)
