@@ -175,7 +175,7 @@ def _page(
     if wide:
         yield from (_pairs(nodes), "")
     if remedies := [each.remedy for each in health.having(*CLOCK_CODES) or health.clock_troubles]:
-        yield from map(sentence, dict.fromkeys(remedies))
+        yield from (sentence(remedy) for remedy in dict.fromkeys(remedies))
     elif found or not health.served:
         yield "For the cause and the next step, run:"
         yield cmd.STATUS

@@ -12,6 +12,7 @@ import json
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -57,20 +58,21 @@ def _judge(file: Path, problems: Sequence[Problem]) -> dict[str, object]:
     from ticketing.inputs.reader import read_toml
     from ticketing.server.state_dir import StateError, read_state
 
-    try:
-        model = (toml := read_toml(file)).read(NodeFile)
-    except ConfigError:
-        model = None
-    named = files_by_key(model) if model else {}
-    keys = [key for key, name in named.items() if _is_withheld(toml.beside(name))]
+    keys: list[str] = []
+    state: Path | None = None
+    with suppress(ConfigError):
+        toml = read_toml(file)
+        if model := toml.read(NodeFile):
+            keys = [key for key, name in files_by_key(model).items() if _is_withheld(toml.beside(name))]
+            state = toml.beside(model.node.state)
     # A key's last problem is the failed read. An earlier one is a mistake in node.toml.
     doubts = list({each.key: each for each in problems if each.key in keys}.values())
     doubts += [each for each in problems if each.file and _is_withheld(each.file)]
     # Without their file, the client tokens also look empty.
     certain = [str(each) for each in problems if each not in doubts and f"{each.key}_file" not in keys]
-    if model and not certain:
+    if state and not certain:
         try:
-            read_state(toml.beside(model.node.state))
+            read_state(state)
         except StateError as error:
             certain.append(str(error))
     return {"problem": "\n".join(certain), "warning": "; ".join(map(str, doubts))}
