@@ -9,8 +9,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from tests.fencing.shops import BusinessError
-from tests.fencing.test_rollback import Sale
-from tests.fencing.tills import Till
+from tests.fencing.tills import Sale, Till
 from ticketing import FakeTicket, LeaseLost
 from ticketing.fencing import (
     NoTransactionError,

@@ -6,21 +6,12 @@ from contextlib import closing
 import pytest
 from sqlalchemy import event
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+from sqlalchemy.orm import Session
 
 from tests.fencing.shops import BusinessError, new_engine
-from tests.fencing.tills import Till
+from tests.fencing.tills import Sale, Till
 from ticketing import FakeTicket, LeaseLost
 from ticketing.fencing import fenced_transaction, fenced_transaction_async
-
-
-class Base(DeclarativeBase):
-    pass
-
-
-class Sale(Base):
-    __tablename__ = "sold"
-    seat: Mapped[int] = mapped_column(primary_key=True)
 
 
 @pytest.fixture

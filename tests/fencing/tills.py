@@ -16,7 +16,7 @@ import psycopg
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
-from sqlalchemy.orm import scoped_session, sessionmaker
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session, sessionmaker
 
 from tests.fencing import shops
 from tests.fencing.shops import STOCK, new_engine
@@ -180,6 +180,15 @@ def run_blocking(coroutine):
     with contextlib.suppress(StopIteration):
         coroutine.send(None)
         raise AssertionError("the coroutine suspended")
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Sale(Base):
+    __tablename__ = "sold"
+    seat: Mapped[int] = mapped_column(primary_key=True)
 
 
 class Till:
