@@ -93,10 +93,16 @@ def test_stalls_are_not_blamed_for_a_lease_that_nobody_extends(gil, broker):
         gil.keep(4, 60)
 
 
-def test_connection_that_died_in_a_pause_carries_no_acquire(threaded, gil, broker):
+def test_connection_that_died_in_a_pause_carries_no_acquire(threaded, gil, broker, monkeypatch):
+    def keep_alive_and_die():
+        """A keep-alive that was sent after the pause would rightly restore the trust."""
+        keep_alive()
+        for session in sessions:
+            session.cut()
+
     with broker.lock("key"):
-        for session in threaded.server.open_sessions:
-            session.deaf = True
+        keep_alive, sessions = threaded.server.keep_alive, list(threaded.server.open_sessions)
+        monkeypatch.setattr(threaded.server, "keep_alive", keep_alive_and_die)
         gil.keep(10, 10)
         with broker.lock("other", wait=0):
             assert threaded.server.connections > 2
