@@ -131,6 +131,11 @@ def test_an_update_that_no_check_saw_may_have_used_any_source(tmp_path, broken, 
     assert [checker.check().synchronised for _ in range(2)] == [passes] * 2
 
 
+def test_a_wrapper_that_gives_only_the_tracking_report_loses_no_source(tmp_path):
+    verdict = check(chronyc(tmp_path, tracking=tracking(), sources=tracking(), authdata=tracking()), 0.25)
+    assert (verdict.synchronised, verdict.lost) == (True, False)
+
+
 def test_a_selected_source_that_does_not_answer_is_lost_even_if_authdata_is_denied(tmp_path):
     verdict = check(chronyc(tmp_path, tracking=tracking(), sources=rows("^,*,nts", reach=0)), 0.25)
     assert (verdict.synchronised, verdict.lost) == (True, True)

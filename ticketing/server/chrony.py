@@ -82,10 +82,7 @@ class Checker:
             return ClockCheck(False, f"chrony: {error}", lost=True)
         lost = authenticated = False
         try:
-            sources = [
-                _Source(address, state in _IN_USE, reach != "0")
-                for _, state, address, _, _, reach, *_ in _report(self._command, "sources")
-            ]
+            sources = list(map(_source, _report(self._command, "sources")))
             lost = not any(source.in_use and source.reachable for source in sources)
             modes = self._steering_modes(tracking, sources)
             authenticated = "" not in modes
@@ -119,6 +116,13 @@ class Checker:
         if selected and not same_update and not all(modes.get(source.address) for source in sources):
             raise _CheckError("an unauthenticated source may have set the clock unobserved")
         return {selected, *self._used.values()}
+
+
+def _source(row: list[str]) -> _Source:
+    kind, state, address, _, _, reach, *_ = row
+    if kind not in ("^", "=", "#"):  # A wrapper may answer every question with the tracking report.
+        raise ValueError(kind)
+    return _Source(address, state in _IN_USE, reach != "0")
 
 
 def _tracking(report: list[list[str]]) -> _Tracking:
