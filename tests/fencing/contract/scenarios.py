@@ -14,7 +14,10 @@ EARLIER, LATER = 1, 2**62 - 1
 """Fencing tokens below and above all that a node grants."""
 
 INTERRUPTS = ("cancel", "timeout", "signal")
-BROKEN = r"connect|closed|terminat|EOF|I/O|reset|broken pipe|gone away|link failure|network error"
+BROKEN = (
+    "connect|closed|terminat|EOF|I/O|reset|broken pipe|gone away|link failure|network error"
+    "|EPIPE|socket has been ended"  # Node says this if it writes before it has read the end.
+)
 CAUSES = {
     "cancel": "cancel|abort|interrupt",
     "timeout": "timeout|timed out|deadline|not granted within",
