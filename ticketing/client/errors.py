@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import pickle
 from enum import StrEnum
 from typing import Any
 
@@ -254,6 +253,8 @@ class InvalidInputError(TicketError, ValueError):
 
     def __reduce__(self) -> str | tuple[Any, ...]:
         """Describe a value that cannot be pickled, such as a lambda. Celery would otherwise replace the error."""
+        import pickle  # Only here, because every lock command would wait for it at its start.
+
         try:
             pickle.dumps(self.value)
         except Exception:
