@@ -43,7 +43,8 @@ PARTS = (
 ROUNDS = dict.fromkeys(PARTS, 5) | {rush_plan.CLIENTS: 3, capacity.PART: capacity.ROUNDS}
 """The README's figures need five. A round of all clients takes three minutes, and `MODULES` set their own trials."""
 SECONDS, QUICK_S = 3.0, 0.5
-PART_S = 1200.0
+PART_S = 2400.0
+"""The sale is the longest part: its 180 runs take over 20 minutes."""
 CLEAN_UP_S = 10.0
 
 
