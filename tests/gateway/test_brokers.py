@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from tests.support.waiting import soon
 from ticketing.gateway.brokers import Brokers
 from ticketing.gateway.problems import Problem, ProblemError
 from ticketing.gateway.settings import GatewayLimits, GatewaySettings
@@ -110,3 +111,20 @@ async def test_token_that_cannot_be_rechecked_stops_working(scripted):
 
 async def test_unused_broker_closes(scripted):
     assert await closes(await scripted.cache(recheck_s=0.01, unused_s=0).get("good", "a"))
+
+
+async def test_the_queue_of_checks_is_limited_across_sources(scripted, monkeypatch):
+    monkeypatch.setattr("ticketing.gateway.token_check.QUEUED_MAX", 2)
+    cache = scripted.cache()
+    queued = asyncio.gather(*(cache.get(f"wrong{n}", str(n)) for n in range(2)), return_exceptions=True)
+    with pytest.raises(ProblemError, match="too many unknown"):
+        await asyncio.create_task(cache.get("good", "another"))
+    scripted.send_rejections.set()
+    await queued
+
+
+async def test_the_token_of_a_long_request_is_checked_again(scripted):
+    entry = await scripted.cache(recheck_s=0.001, unused_s=0.001).get("good", "a")
+    with entry:
+        await soon(lambda: len(scripted.handshakes) > 3 or entry.closing.is_set())
+        assert not entry.closing.is_set()

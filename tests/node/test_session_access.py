@@ -197,3 +197,11 @@ def test_keep_alives_are_sent_in_slices(cluster):
     cluster.world.run(3 * SECOND)
     assert max(writes) == SCAN_SLICE
     assert all(client.keepalives == 1 for client in clients)
+
+
+def test_a_clock_sample_is_not_denied_and_locks_nothing(cluster):
+    client = connect(cluster, "team")
+    client.send(frames.encode_w(0, 1, 0, [b"c/1"], 0, 1, 1))
+    assert reply_to(cluster, client, b"a/1") == "G"
+    assert client.opcodes() == "G"
+    assert list(cluster.leader.up.state.table.held) == [b"a/1"]

@@ -164,3 +164,9 @@ def test_no_sequence_revives_a_removed_token(cluster, seed):
         assert outcomes(cluster.leader, *tokens) == ["ready"] * 2
         for machine in cluster.machines:
             assert "ready" not in outcomes(machine, *removed)
+
+
+def test_an_outdated_node_accepts_an_admin_token_that_the_newer_files_keep(cluster):
+    push(cluster.followers, files(1, "new"))
+    cluster.world.run(10 * MS)
+    assert not cluster.leader.up.admin_secret_removed("admin")

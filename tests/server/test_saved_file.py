@@ -75,7 +75,8 @@ def directory(request, tmp_path, machine, monkeypatch):
 
 def test_loading_leaves_the_file_and_resuming_uses_it_up(directory):
     assert saved_until_ms(directory.folder) == 5_000
-    assert b"seat" in directory.load().state.table.held
+    table = directory.load().state.table  # A table empties `held` when it is freed.
+    assert b"seat" in table.held
     directory.resume()
     assert (directory.load(), saved_until_ms(directory.folder)) == (None, None)
     assert LeaseFile(directory.folder).read(10**15).remaining_ns >= BOUND.remaining_ns

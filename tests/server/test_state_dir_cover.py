@@ -6,6 +6,7 @@ import shutil
 import stat
 
 import pytest
+from msgspec import UNSET
 
 from tests.support.file_times import wait_for_a_new_file_time
 from ticketing.durable import write_atomically
@@ -108,3 +109,19 @@ def test_volume_counts_on_another_host_only_after_a_clean_stop(folder, monkeypat
     monkeypatch.setattr(state_dir, "boot_identity", lambda: "another boot")
     monkeypatch.setattr(state_dir, "host_identity", lambda: "another host")
     assert LeaseFile(folder).cover() == (NEW if clean else None)
+
+
+def test_cover_on_a_network_file_system_is_void(folder, monkeypatch):
+    monkeypatch.setattr(state_dir, "shared_file_system", lambda _folder: "nfs4")
+    assert LeaseFile(folder).cover() is None
+
+
+def test_any_record_after_a_clean_stop_voids_the_cover(folder):
+    write(folder, NEW, final=True)
+    record(folder, domain="next", directory="7")
+    assert LeaseFile(folder).cover() is None
+
+
+def test_write_without_a_cover_voids_the_one_in_the_copy(folder):
+    write(folder, UNSET)
+    assert LeaseFile(folder).cover() is None

@@ -347,3 +347,60 @@ def test_boot_identity_includes_time_namespace_offsets(tmp_path, monkeypatch):
     (tmp_path / "self").mkdir()
     (tmp_path / "self/timens_offsets").write_text("monotonic   900   0\n")
     assert boot_identity(tmp_path) == "abc monotonic 900 0"
+
+
+def test_a_running_bound_is_no_clean_stop(folder):
+    LeaseFile(folder).write(BOUND, 1_000, final=False)
+    assert LeaseFile(folder).clean_stop() is None
+
+
+def test_a_missing_file_shows_neither_a_clean_stop_nor_another_host(folder):
+    (folder / LEASES).unlink()
+    assert (LeaseFile(folder).clean_stop(), LeaseFile(folder).may_run_elsewhere()) == (None, False)
+
+
+@pytest.mark.parametrize("births", [True, False])
+def test_a_record_that_was_replaced_by_its_copy_is_not_trusted(folder, monkeypatch, births):
+    if not births:
+        monkeypatch.setattr(seal, "_statx", None)
+    LeaseFile(folder).write(BOUND, 1_000, final=True)
+    write_atomically(folder / RECORD, (folder / RECORD).read_bytes())
+    assert LeaseFile(folder).read(1_000) is None
+
+
+def test_a_mac_without_a_name_may_still_run_elsewhere(folder, monkeypatch):
+    monkeypatch.setattr(state_dir, "host_identity", str)
+    monkeypatch.setattr(state_dir, "hardware_identity", lambda: "mac")
+    LeaseFile(folder).write(BOUND, 1_000, final=False)
+    reboot(monkeypatch, "")
+    monkeypatch.setattr(state_dir, "hardware_identity", lambda: "another mac")
+    assert LeaseFile(folder).may_run_elsewhere()
+
+
+@pytest.mark.parametrize("mounted", [True, False])
+def test_the_claim_of_another_directory_does_not_count_against_a_mount_point(sealed, monkeypatch, mounted):
+    (sealed.parent / ".state.claim").write_text("another directory")
+    monkeypatch.setattr(type(sealed), "is_mount", lambda _path: mounted)
+    assert LeaseFile(sealed).read(1_000) == (BOUND if mounted else None)
+
+
+@pytest.mark.parametrize("name", ["edit", "chown -R"])
+def test_a_claim_that_cannot_be_written_still_allows_one_harmless_operation(sealed, monkeypatch, name):
+    (sealed.parent / ".state.claim").write_text("another directory")
+    monkeypatch.setattr(seal, "write_atomically", lambda *_: None)
+    LeaseFile(sealed).write(BOUND, 1_000, final=True)
+    wait_for_a_new_file_time(sealed)
+    HARMLESS[name](sealed)
+    assert LeaseFile(sealed).read(1_000) == BOUND
+
+
+def test_a_file_that_names_no_seal_is_trusted_beside_one(sealed, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(seal, "_statx", None)
+        LeaseFile(sealed).write(BOUND, 1_000, final=True)
+    assert LeaseFile(sealed).read(1_000) == BOUND
+
+
+def test_a_directory_whose_seal_was_deleted_is_not_trusted(sealed):
+    (sealed / seal.SEAL).unlink()
+    assert LeaseFile(sealed).read(1_000) is None

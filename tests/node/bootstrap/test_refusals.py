@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from tests.node.bootstrap.model import START_WALL_MS, BootstrapCluster
+from tests.node.bootstrap.lone_node import BOUND, ID, INCARNATIONS, OTHER_ID, SETTINGS, STATE, LoneNode, peer
 from ticketing.node.bootstrap.acceptor import Acceptor
 from ticketing.node.bootstrap.messages import (
     Decline,
@@ -18,29 +18,10 @@ from ticketing.node.bootstrap.messages import (
     RecordAsOffered,
     Recorded,
 )
-from ticketing.node.bootstrap.state import BootstrapState, Cause, takes_part
-from ticketing.node.peers.handshake import LinkIdentity, LinkPeer
-from ticketing.node.peers.rollback_detection import ReportedState
-from ticketing.node.settings import NodeSettings
-from ticketing.node.state.initial import InitialState, initial_members
-from ticketing.node.state_files import Epoch, LeaseBound
+from ticketing.node.bootstrap.state import Cause, takes_part
+from ticketing.node.state.initial import initial_members
+from ticketing.node.state_files import Epoch
 
-ID, OTHER_ID = "a" * 16, "b" * 16
-SETTINGS = NodeSettings(
-    place="node-2", places=BootstrapCluster(3).places, cluster="digest", permit="permit", auto_recover=True
-)
-INCARNATIONS = {"node-1": 16, "node-2": 32, "node-3": 48}
-BOUND = LeaseBound(Epoch(OTHER_ID, (1, 2, 3), 3), 2, 0)
-STATE = InitialState(
-    domain_id=ID,
-    first_token=100,
-    members=initial_members(SETTINGS, INCARNATIONS),
-    delta_ns=SETTINGS.delta_ns,
-    quarantine_s=0,
-    permit="",
-    cluster="digest",
-    formed_wall_ms=START_WALL_MS,
-)
 PERMIT, OPERATOR, RECOVERY, DISCARD = Cause.PERMIT, Cause.OPERATOR, Cause.RECOVERY, Cause.DISCARD
 PROPOSALS = {
     PERMIT: Propose(ID, False, "permit", "digest", SETTINGS.delta_ns),
@@ -49,42 +30,14 @@ PROPOSALS = {
     DISCARD: ProposeDiscard(ID, True, "", "digest", SETTINGS.delta_ns),
 }
 ALL = set(PROPOSALS)
-READY = {
-    "active_ns": 0,
-    "clock_approved": True,
-    "clock_within": True,
-    "cover_obstacle": "",
-    "domain": "",
-    "electable": False,
-    "joining": False,
-    "leader_alive": False,
-    "lease_bound": BOUND,
-    "resuming": False,
-    "retired": False,
-    "state_doubt": "",
-    "token_mark": 99,
-}
-
-
-def peer(name, **facts):
-    identity = LinkIdentity(name, 0, INCARNATIONS[name], "", "digest", "permit", "1")
-    return LinkPeer(
-        facts=replace(identity, **facts), purpose="peer", format=1, reported_state=ReportedState()
-    )
-
-
 PROPOSER = peer("node-1")
 
 
-class Node:
+class Node(LoneNode):
     """The acceptor of node-2. Without arguments, it is ready for every kind of proposal."""
 
     def __init__(self, host=(), settings=(), state=(), third=(), offers=None):
-        self.host = READY | dict(host)
-        calls = SimpleNamespace(**{name: lambda *_, name=name: self.host[name] for name in READY})
-        self.state = BootstrapState(replace(SETTINGS, **dict(settings)), INCARNATIONS["node-2"], calls, 0)
-        for name, value in ({"wall_ms": START_WALL_MS} | dict(state)).items():
-            setattr(self.state, name, value)
+        super().__init__(host, settings, state)
         self.state.link_up(PROPOSER)
         if third is not None:
             self.state.link_up(peer("node-3", **dict(third)))
@@ -92,7 +45,7 @@ class Node:
 
     def answers(self, message, sender=PROPOSER):
         self.acceptor.receive(sender, message, 0)
-        return [answer for _, answer in self.state.take_output().messages]
+        return self.sent()
 
     def promises(self, cause, **fields):
         (answer,) = self.answers(replace(PROPOSALS[cause], **fields))
@@ -228,3 +181,22 @@ def test_only_a_replacement_on_another_host_is_left_out():
     assert takes_part(peer("node-3", generation=1, address="h3:6225"), SETTINGS)
     assert takes_part(peer("node-3", generation=1, place="node-4"), SETTINGS)
     assert not takes_part(peer("node-3", generation=1, address="elsewhere:6225"), SETTINGS)
+
+
+def test_a_domain_forms_only_once():
+    node = Node(state={"recorded": STATE, "formed": True})
+    node.acceptor.receive(PROPOSER, Formed(ID), 0)
+    assert node.state.take_output().formed is None
+
+
+def test_a_proposer_that_cannot_read_a_bound_gets_a_plain_promise():
+    (answer,) = Node().answers(PROPOSALS[OPERATOR], peer("node-1", incarnation=1))
+    assert type(answer) is Promise
+
+
+@pytest.mark.parametrize("host", [{}, {"domain": OTHER_ID, "leader_alive": True}])
+def test_only_a_member_without_a_leader_counts_towards_leaving_its_domain(host):
+    node = Node(host, state={"leaderless_ns": 1 << 60})
+    node.state.observe(1)
+    node.host.update(domain=OTHER_ID, leader_alive=False)
+    assert not node.promises(RECOVERY)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 import msgspec
 import pytest
 
@@ -12,6 +14,7 @@ from ticketing import features
 from ticketing.node.membership.rejoin import START_OVER
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.settings import OperatorCommand
+from ticketing.node.snapshots import saved_state
 from ticketing.node.state.initial import clock_token
 from ticketing.protocol import frames
 from ticketing.reports.diagnosis import ClusterState, clock_time, diagnose
@@ -501,3 +504,31 @@ def test_a_request_to_discard_the_domain_outlives_the_proposers_rejoin():
     cluster.world.until(
         lambda: proposer.up.state and proposer.up.state.domain.first_token == 1 << 60, 5 * SECOND
     )
+
+
+@pytest.mark.parametrize(
+    ("alter", "reason"),
+    [
+        (lambda m: setattr(m, "wall_offset_ns", -100 * SECOND), ""),
+        (lambda m: (m.world.run(2 * WITHIN_NS), setattr(m, "wall_offset_ns", -2 * WITHIN_NS)), "expired"),
+        (lambda m: change(m, first_token_floor=1), ""),
+        (lambda m: change(m, place="z", places=(m.spec._replace(name="z"),)), "name"),
+    ],
+    ids=["clock set back", "clock hides the downtime", "floor below the tokens", "renamed"],
+)
+def test_a_state_is_refused_only_if_it_is_really_too_old_or_no_longer_fits(alter, reason):
+    cluster = resuming(1)
+    (machine,) = cluster.machines
+    stop(cluster, machine)
+    alter(machine)
+    with pytest.raises(saved_state.CannotResumeError, match=reason) if reason else nullcontext():
+        saved_state.load(machine.saved, machine.settings, machine, same_boot=True)
+
+
+def test_a_floor_that_the_stopped_process_already_had_does_not_prevent_a_resume():
+    cluster = resuming(1)
+    (machine,) = cluster.machines
+    change(machine, first_token_floor=1 << 60)
+    change(machine.up.local, first_token_floor=1 << 60)  # As if it had joined the domain with this setting.
+    stop(cluster, machine)
+    assert saved_state.load(machine.saved, machine.settings, machine, same_boot=True)

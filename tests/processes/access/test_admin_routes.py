@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from tests.support.legacy_client import TOKEN as CLIENT_TOKEN
 from tests.support.raw_http import TOKEN, EventReader, request
 from tests.support.standalone import standalone
+from ticketing.node.clients.token_list import TokenList, TokenReport, encode_report, secret_id
 from ticketing.protocol.rights import Rights
 from ticketing.server.fingerprints import fingerprint
 
@@ -198,3 +199,26 @@ async def test_a_stream_ends_with_its_token_and_shows_nothing_later(server):
                 assert "afterwards" not in str(lines)
             while "afterwards" not in str(lines := await kept.lines()):
                 assert lines
+
+
+async def test_a_token_that_a_peer_has_removed_loses_its_requests_and_its_stream(server):
+    secret = TOKENS["read-only"]
+    with contextlib.closing(await EventReader.follow(server.admin, token=secret)) as stream:
+        newer = TokenReport(TokenList(1, {}, (secret_id(TOKEN),)), new_link=False)
+        server.service.node.clients.tokens.receive("node-2", encode_report(newer))
+        assert (await request(server.admin, "GET", "/v1/status", token=secret))[0] == 401
+        assert (await request(server.admin, "POST", "/v1/reload", {"reason": "afterwards"}))[0] == 200
+        async with asyncio.timeout(30):
+            while lines := await stream.lines():
+                assert "afterwards" not in str(lines)
+
+
+async def test_a_read_only_token_works_on_a_node_without_a_full_one(server):
+    await reload(server, admin_tokens=())
+    assert (await request(server.admin, "GET", "/v1/status", token=TOKENS["read-only"]))[0] == 200
+
+
+async def test_disconnect_selects_every_removed_token_only_if_it_names_none(server):
+    await reload(server, node=replace(server.service.settings.node, client_tokens=("another token",)))
+    for body, closed in (({"names": ["billing"]}, 0), ({}, 1)):
+        assert (await request(server.admin, "POST", "/v1/disconnect", body))[1]["sessions"] == closed
