@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.locks.manager.harness import MS, OWNER, Client, Harness
+from tests.locks.manager.harness import BUDGET, MS, OWNER, Client, Harness
 from tests.locks.manager.steps import release, replies, take
 from ticketing.locks.manager.admission.postponed import POSTPONED_MAX
 from ticketing.locks.manager.granting import nested_requests, next_waiter
@@ -167,3 +167,59 @@ def test_try_acquire_of_an_ended_session_is_not_granted(harness, client, monkeyp
     harness.commit()
     monkeypatch.undo()
     assert replies(harness, client)[1:] == ["G3"]
+
+
+def test_release_does_not_overtake_an_extension_that_waits_for_budget(harness, client):
+    token = take(harness, client, 1)
+    harness.budget = harness.reserve = 0
+    harness.extend(client, token)
+    harness.budget = harness.reserve = BUDGET
+    harness.release(client, token)
+    assert replies(harness, client) == [f"X{token}", f"R{token}"]
+
+
+@pytest.mark.parametrize(
+    ("event", "expected"), [("cancel", ["T1"]), ("try-acquire", ["T2", "G1"]), ("permit", ["K2", "G1"])]
+)
+def test_try_acquire_that_waits_for_budget_keeps_its_key_unless_cancelled(harness, client, event, expected):
+    harness.budget = 0
+    harness.want(client, 1, wait=0)
+    if event == "cancel":
+        harness.cancel(Client("b"), 1)
+    else:
+        harness.want(client, 2, wait=0, limit=int(event == "permit"))
+    harness.budget = BUDGET
+    assert replies(harness, client) == expected
+
+
+def test_try_acquire_does_not_yield_to_a_younger_call_behind_an_ended_one(harness, client):
+    harness.budget = 0
+    harness.want(client, 1, wait=0)
+    harness.want(Client("older"), 2, age_ms=1_000)
+    harness.cancel(Client("b"), 2)
+    harness.want(client, 3)
+    harness.budget = BUDGET
+    assert replies(harness, client) == ["G1"]
+
+
+def test_waiter_does_not_overtake_a_try_acquire_that_waits_for_budget(harness, client):
+    harness.budget = 0
+    harness.want(client, 1, wait=0)
+    harness.want(client, 2)
+    harness.budget = BUDGET
+    assert replies(harness, client) == ["G1"]
+
+
+def test_key_set_does_not_overtake_on_its_last_key(harness, client):
+    token = take(harness, client, 1)
+    harness.want(client, 2)
+    harness.want(client, 3, b"j k")
+    assert release(harness, client, token) == ["G2"]
+
+
+def test_late_summary_does_not_end_the_pause_for_a_renewal(client):
+    harness = Harness(exact=True)
+    harness.lock_manager.pauses.pause_for_renewal(b"k", harness.now)
+    harness.want(client, 1)
+    harness.lock_manager.pauses.expect({}, harness.now)
+    assert replies(harness, client) == []

@@ -5,7 +5,7 @@ import pytest
 
 from tests.locks.table.snapshots import load, read_all
 from ticketing.locks.codec import encode_commands
-from ticketing.locks.commands import ChangeOwner, Grant
+from ticketing.locks.commands import ChangeOwner, Grant, GrantAnyLimit
 from ticketing.locks.table.restore import BadSnapshot, SnapshotLoader
 from ticketing.locks.table.snapshot_header import SnapshotHeader
 from ticketing.locks.table.table import NO_EFFECT, LockTable
@@ -92,3 +92,16 @@ def test_page_lists_every_key_of_a_set_and_every_permit(table):
     assert page.step()
     assert page.keys == [b"a", b"b", b"s 0", b"s 1", b"s 2"]
     assert [held.token for held in page.result] == [1, 1, 2, 3, 4]
+
+
+@pytest.mark.parametrize(("kind", "outcome"), [(Grant, NO_EFFECT), (GrantAnyLimit, 5)])
+def test_only_the_newer_command_mixes_limits(table, kind, outcome):
+    """Older nodes ignore such a `Grant`, so applying it would make the tables diverge."""
+    table.apply([ChangeOwner(b"s 2", 4)], 0)
+    assert table.apply([kind((b"s",), 4, 7, 30, 0, "")], 0) == [outcome]
+
+
+def test_slot_that_was_handed_over_is_not_granted_again(table):
+    table.apply([ChangeOwner(b"s 0", 2, 8, 30), ChangeOwner(b"s 2", 4)], 0)
+    (token,) = table.apply([grant(b"s", 3)], 0)
+    assert table.held.find(b"s", token).slot == 2

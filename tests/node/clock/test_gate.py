@@ -378,6 +378,19 @@ class TestWithinDelta:
         exchange(a, b, 0)
         assert a.health.within_delta(b.life, *a.clocks(4 * S)) is None
 
+    @pytest.mark.parametrize(
+        ("approved", "ms", "expected"),
+        [(True, 400, True), (False, 0, False), (None, 0, False), (True, 600, False)],
+    )
+    def test_unsynchronised_clock_dates_tokens_only_near_an_approved_peer(
+        self, approved: bool | None, ms: int, expected: bool
+    ) -> None:
+        a, b = cluster(0, ms)
+        a.health.set_source_status(False)
+        b.health.set_source_status(approved)
+        exchange(a, b, 0)
+        assert a.health.may_date_tokens(*a.clocks(2 * MS)) is expected
+
 
 class TestHealthierVoters:
     def odd(self, machines: list[Machine], true: int) -> tuple[Member, ...]:
@@ -719,6 +732,10 @@ class TestOpenGate:
     def test_a_smaller_delta_closes_it(self, three: list[Machine]) -> None:
         three[0].health.delta_ns = 200 * MS
         assert not self.is_open(three)
+
+    def test_a_new_identity_that_does_not_vote_closes_it(self, three: list[Machine]) -> None:
+        a, b, c = three
+        assert not a.health.gate(*a.clocks(2 * MS), Member(4, 4000), (a.member, b.member, c.member))
 
     def test_other_voters_close_it(self, three: list[Machine]) -> None:
         a, b, c = three

@@ -97,6 +97,26 @@ def test_a_keys_only_waiter_takes_less_than_500_bytes_and_a_held_key_nothing() -
     assert allocated / len(keys) < 500 + 16 * is_compiled()
 
 
+@pytest.mark.parametrize("keys", [b"k", b"j k"])
+def test_full_session_queues_nothing_more_and_does_not_affect_others(keys: bytes) -> None:
+    harness, (a, b) = Harness(ManagerLimits(waiters_per_session=1)), clients("ab")
+    harness.hold(a, 1)
+    for owner, client in enumerate((a, a, b), 2):
+        harness.want(client, owner, keys)
+    assert (harness.take_replies(a), harness.take_replies(b)) == (["B3"], [])
+    assert harness.lock_manager.waiting == 2
+
+
+def test_held_key_can_be_awaited_under_a_leader_with_a_lower_key_limit(harness, client) -> None:
+    token = harness.hold(client, 1)
+    harness.hold(client, 2, b"j")
+    harness = Harness(ManagerLimits(keys=1), table=harness.table)
+    harness.acquire(client, 3)
+    harness.release(client, token)
+    harness.drain()
+    assert harness.holder == 3
+
+
 # --- proposal budget
 
 

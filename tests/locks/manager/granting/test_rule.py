@@ -8,6 +8,7 @@ from tests.locks.table.snapshots import load, read_all
 from ticketing.locks.commands import Grant, GrantAnyLimit
 from ticketing.locks.manager.granting import nested_requests
 from ticketing.locks.manager.manager import ManagerLimits
+from ticketing.locks.manager.session import ANSWERING
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
 from ticketing.protocol.rights import Rights
@@ -257,6 +258,52 @@ def test_searches_continue_in_later_slices(harness, client, monkeypatch):
     assert sorted(replies(harness, client)) == [f"G{200 + n}" for n in range(20)]
 
 
+@pytest.mark.parametrize("end", [None, "timeout", "cancel", "disconnect"])
+def test_nested_request_passes_only_while_its_caller_waits(harness, client, monkeypatch, end):
+    monkeypatch.setattr("ticketing.locks.manager.manager.DROPS_PER_SLICE", 0)
+    (caller,) = clients("c")
+    outer, token = take(harness, caller, 1, b"a"), take(harness, client, 2)
+    harness.want(client, 3, b"a k")
+    harness.want(caller, 4, holds=[outer], wait=1)
+    if end == "timeout":
+        harness.wait(1)
+    elif end == "cancel":
+        harness.cancel(client, 4)
+    elif end == "disconnect":
+        harness.end(caller)
+    harness.release(client, token)
+    harness.propose()
+    harness.commit()
+    assert harness.holder == (0 if end else 4)
+
+
+@pytest.mark.parametrize(("keys", "limit"), [(b"b c", 0), (b"b", SHARED)])
+def test_nested_try_acquire_passes_with_its_own_keys_and_limit(harness, client, keys, limit):
+    outer = take(harness, client, 1, b"a")
+    harness.want(client, 2, b"a b")
+    token = take(harness, client, 3, keys, limit=limit, wait=0, holds=[outer])
+    held = harness.table.held.find(b"b", token)
+    assert (b" ".join(held.keys), held.limit) == (keys, limit)
+
+
+def test_cycle_through_a_semaphore_is_found(harness, client):
+    lock, permit = take(harness, client, 1, b"a"), take(harness, client, 2, b"s", limit=1)
+    harness.want(client, 3, b"a c")
+    harness.want(client, 4, b"s", limit=1, holds=[lock])
+    take(harness, client, 5, b"c", holds=[permit])
+
+
+def test_nested_lock_is_not_granted_another_key_of_the_set_that_it_passes(harness, client):
+    outer, token = take(harness, client, 1, b"a"), take(harness, client, 2, b"z")
+    harness.lock_manager.gate_open = False
+    harness.want(client, 3, b"a b c")
+    harness.want(client, 4, b"b", holds=[token])
+    harness.want(client, 5, b"c", holds=[outer])
+    harness.lock_manager.gate_open = True
+    assert replies(harness, client) == ["G5"]
+    assert [held.key for held in harness.table.held.values()] == [b"a", b"z", b"c"]
+
+
 # --- leader changes
 
 
@@ -316,3 +363,42 @@ def test_request_with_full_holds_passes_for_any_grant_of_its_client(harness, lim
     harness.want(other, 50, b"row39 row40")
     harness.want(caller, 51, b"row40", holds=tokens[:named])
     assert replies(harness, caller) == ["G51"] * passes
+
+
+# --- last chances
+
+
+@pytest.mark.parametrize("obstacle", [None, "closed gate", "pause", "cancel", "older waiter"])
+def test_last_chance_overrides_only_the_doubt_about_the_client(harness, client, obstacle):
+    manager, (doubted,) = harness.lock_manager, clients("d")
+    doubted.liveness = ANSWERING
+    take(harness, client, 1, lease=1)
+    if obstacle == "older waiter":
+        harness.want(doubted, 3)
+    harness.want(doubted, 2, wait=2)
+    harness.wait(1)
+    assert replies(harness, doubted) == []
+    harness.wait(1)
+    manager.gate_open = obstacle != "closed gate"
+    if obstacle == "pause":
+        manager.pauses.pause_for_renewal(b"k", harness.now)
+    elif obstacle == "cancel":
+        harness.cancel(client, 2)
+    assert replies(harness, doubted) == (["T2"] if obstacle else ["G2"])
+
+
+@pytest.mark.parametrize(("rival", "holder"), [(False, 2), (True, 3)])
+def test_last_chance_survives_other_requests_but_yields_to_a_try_acquire(harness, client, rival, holder):
+    token, (doubted,) = take(harness, client, 1, lease=1), clients("d")
+    doubted.liveness = ANSWERING
+    harness.want(doubted, 2, wait=2)
+    harness.wait(1)
+    harness.drain()
+    harness.wait(1)
+    harness.extend(client, token)
+    if rival:
+        harness.budget = 0
+        harness.want(client, 3, wait=0)
+        harness.budget = harness.reserve
+    harness.drain()
+    assert harness.holder == holder

@@ -146,3 +146,70 @@ def test_postponed_acquire_is_not_overtaken(harness, client, same_session, cance
         harness.cancel(client, 2)
     harness.drain()
     assert [held.owner - OWNER for held in harness.table.held.values()] == [3 if cancelled else 2]
+
+
+@pytest.mark.parametrize("kind", ["lock", "set", "permit"])
+def test_nothing_is_handed_over_while_the_gate_is_closed(harness, client, kind):
+    token = hold(harness, client, kind)
+    ask(harness, client, kind)
+    harness.lock_manager.gate_open = False
+    harness.release(client, token)
+    assert replies(harness, client) == [f"R{token}"]
+    harness.lock_manager.gate_open = True
+    assert replies(harness, client) in (["G2"], ["P2"])
+
+
+def test_waiter_for_a_permit_keeps_its_turn_through_a_repeated_revocation(harness, client):
+    token = hold(harness, client, "permit")
+    ask(harness, client, "permit", 2)
+    ask(harness, client, "permit", 3)
+    harness.table.remember_admin("id")
+    harness.lock_manager.revoke(Revoke("id", ChangeOwner(b"k", token), "", ""), lambda _: None, harness.now)
+    assert replies(harness, client) == []
+    harness.release(client, token)
+    assert one_round(harness, client) == ["G2", f"R{token}"]
+
+
+@pytest.mark.parametrize("holder", [None, "set's last key"])
+@pytest.mark.parametrize("kind", ["lock", "set"])
+def test_key_set_waits_for_a_grant_in_flight_on_its_last_key(harness, client, holder, kind):
+    if holder:
+        harness.release(clients("b")[0], hold(harness, client, holder))
+    ask(harness, client, kind)
+    harness.want(client, 3, b"x k")
+    assert replies(harness, client) == ["G2"]
+
+
+def test_permit_conflicts_with_a_key_set_in_flight(harness, client):
+    ask(harness, client, "set", 1)
+    ask(harness, client, "permit", 2)
+    assert replies(harness, client) == ["K2", "G1"]
+
+
+def test_key_limit_counts_a_sets_last_key_between_its_end_and_its_next_grant(client):
+    harness = Harness(ManagerLimits(keys=3))
+    harness.release(client, hold(harness, client, "set's last key"))
+    harness.propose()
+    ask(harness, client, "lock")
+    harness.commit()
+    harness.want(client, 3, b"a b")
+    harness.want(client, 4, b"c")
+    assert sorted(replies(harness, client))[:3] == ["B4", "G2", "G3"]
+
+
+def test_repeat_does_not_replace_a_postponed_acquire(harness, client):
+    token = hold(harness, client, "lock")
+    harness.extend(client, token)
+    harness.release(client, token)
+    for _ in range(2):
+        ask(harness, client, "lock", wait=0)
+    assert replies(harness, client) == ["T2", f"X{token}", f"R{token}", "G2"]
+
+
+def test_extension_does_not_overtake_the_end_of_its_grant(harness, client):
+    token, (late,) = hold(harness, client, "lock"), clients("b")
+    harness.extend(client, token)
+    harness.extend(client, token)  # This one waits, and later extensions can share its command.
+    harness.release(client, token)
+    harness.extend(late, token)
+    assert replies(harness, late) == [f"N{token}"]

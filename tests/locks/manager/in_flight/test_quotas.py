@@ -124,6 +124,38 @@ def test_lowered_quota_applies_to_waiters_and_ends_no_grant(harness, other):
     assert replies(harness, team) == ["B3", "G2"]
 
 
+@pytest.mark.parametrize("stage", ["in flight", "held"])
+@pytest.mark.parametrize("end", ["release", "revocation"])
+def test_key_that_is_handed_over_counts(harness, other, end, stage):
+    client, token = named(max_held=1), harness.hold(other, 1)
+    harness.want(client, 2)
+    if end == "release":
+        harness.release(other, token)
+    else:
+        harness.lock_manager.revoke(
+            Revoke("id", ChangeOwner(b"k", token), "", ""), lambda _: None, harness.now
+        )
+    if stage == "held":
+        harness.drain()
+    harness.want(client, 3, b"j")
+    assert sorted(replies(harness, client)) == ["B3", "G2"]
+
+
+def test_release_in_flight_frees_quota_for_another_session(harness):
+    first, second = named(max_held=1), named(max_held=1)
+    harness.release(first, harness.hold(first, 1))
+    harness.want(second, 2, b"j")
+    assert replies(harness, second) == ["G2"]
+
+
+@pytest.mark.parametrize(("legacy", "owner"), [(False, 1), (True, 2)])
+def test_request_for_a_held_key_needs_spare_quota_unless_it_is_a_resend(legacy, owner):
+    harness, client = Harness(legacy=legacy), named(max_held=1)
+    harness.hold(client, 1)
+    harness.want(client, owner)
+    assert replies(harness, client) == [f"B{owner}"]
+
+
 # --- max_waiting
 
 
@@ -166,6 +198,15 @@ def test_set_that_is_partly_out_of_scope_cannot_be_changed(harness, other, keys,
     harness.cancel(team, 1)
     assert sorted(replies(harness, team)) == ["N1", f"N{FIRST_TOKEN}", f"N{FIRST_TOKEN}"]
     assert harness.table.held[b"outside"].lease == 20
+
+
+def test_set_that_is_wholly_in_scope_can_be_extended_and_released(harness):
+    client = named(prefixes=(b"j", b"k"))
+    harness.want(client, 1, b"j k")
+    assert replies(harness, client) == ["G1"]
+    harness.extend(client, FIRST_TOKEN)
+    harness.release(client, FIRST_TOKEN)
+    assert replies(harness, client) == [f"X{FIRST_TOKEN}", f"R{FIRST_TOKEN}"]
 
 
 def test_cancel_affects_only_its_own_token_even_under_the_next_leader(harness, other):

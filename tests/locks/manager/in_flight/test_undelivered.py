@@ -171,6 +171,50 @@ def test_grant_that_has_already_ended_is_answered_with_a_timeout() -> None:
     assert harness.stats.counters["void"] == 1
 
 
+def test_cancel_of_a_queued_copy_also_ends_its_owners_grant_in_flight(harness, client) -> None:
+    harness.acquire(Client("earlier"), 1)
+    harness.acquire(client, 1)
+    harness.cancel(client, 1)
+    harness.drain()
+    assert harness.holder == 0
+
+
+def test_a_request_that_is_being_cancelled_takes_nothing_over(harness, client) -> None:
+    earlier = Client("earlier")
+    harness.acquire(earlier, 1)
+    harness.propose()
+    harness.acquire(client, 1)
+    harness.cancel(Client("other"), 1)
+    harness.end(earlier)
+    harness.drain()
+    assert harness.take_replies(client) == ["T1"]
+
+
+@pytest.mark.parametrize("legacy", [False, True])
+def test_another_owner_gets_a_new_grant_after_an_undelivered_one(client, legacy: bool) -> None:
+    harness, earlier = Harness(legacy=legacy), Client("earlier")
+    token = harness.hold(client, 1)
+    harness.acquire(earlier, 2)
+    harness.release(client, token)
+    harness.end(earlier)
+    harness.acquire(client, 3)
+    harness.drain()
+    assert harness.holder == 3
+
+
+@pytest.mark.parametrize(("keys", "held"), [(b"j", []), (b"k x", [b"k", b"x"])])
+def test_a_request_for_other_keys_takes_nothing_over(harness, client, keys: bytes, held: list[bytes]) -> None:
+    earlier = Client("earlier")
+    harness.hold(client, 9, b"j")
+    token = harness.hold(client, 8)
+    harness.acquire(earlier, 1)
+    harness.want(client, 1, keys)
+    harness.release(client, token)
+    harness.end(earlier)
+    harness.drain()
+    assert [key for key in (b"k", b"x") if key in harness.table.held] == held
+
+
 # --- legacy resends
 
 
@@ -354,3 +398,54 @@ def test_cancel_does_not_scan_the_barrier_queue() -> None:
     harness.cancel(b, 3)
     assert harness.take_replies(b) == ["R2", "R3"]
     assert Counted.walks == 0
+
+
+@pytest.mark.parametrize("applied", [False, True])
+def test_resend_gets_no_grant_between_its_cancel_and_the_release(client, applied: bool) -> None:
+    harness, earlier = Harness(legacy=True), Client("earlier")
+    harness.hold(earlier, 1)
+    harness.end(earlier)
+    harness.acquire(client, 1)
+    harness.cancel(client, 1)
+    harness.propose()
+    if applied:
+        harness.budget = harness.reserve = 0
+        harness.commit()
+    harness.barrier()
+    assert harness.take_replies(client) == ["T1"]
+
+
+@pytest.mark.parametrize("delivered", [False, True])
+def test_key_set_is_not_resent_as_a_single_lock(client, delivered: bool) -> None:
+    harness, earlier = Harness(legacy=True), Client("earlier")
+    harness.want(earlier, 1, b"k j")
+    harness.acquire(client, 1)
+    if delivered:
+        harness.drain()
+    harness.end(earlier)
+    harness.drain()
+    assert harness.take_replies(client) == ([] if delivered else ["A1"])
+    assert (b"j" in harness.table.held) == delivered
+
+
+def test_grant_stays_held_for_its_resend_when_another_session_ends(client) -> None:
+    harness, earlier = Harness(legacy=True), Client("earlier")
+    harness.acquire(earlier, 1)
+    harness.propose()
+    harness.commit()
+    token = harness.table.held[b"k"].token
+    harness.acquire(client, 1)
+    harness.end(earlier)
+    harness.end(Client("other"))
+    harness.drain()
+    assert (harness.take_replies(client), harness.table.held[b"k"].token) == (["A1"], token)
+
+
+def test_request_after_a_key_sets_session_has_ended_is_no_resend(client) -> None:
+    harness, earlier = Harness(legacy=True), Client("earlier")
+    harness.want(earlier, 1, b"k j")
+    harness.drain()
+    harness.end(earlier)
+    harness.acquire(client, 1)
+    harness.drain()
+    assert harness.take_replies(client) == []
