@@ -139,6 +139,17 @@ def test_a_stale_token_is_refused_in_any_sql_mode(url, mode):
     assert (till.sold(), till.outside("SELECT token FROM ticketing_marks")) == ([5, 7], [7])
 
 
+@pytest.mark.parametrize("column", ["BIGINT UNSIGNED", "DECIMAL(19)", "DECIMAL(20)", "VARCHAR(32)"])
+def test_a_stale_token_is_refused_in_a_column_of_any_exact_type(url, column):
+    till, high = Till(url, "pymysql"), 2**61
+    with open_pymysql(url, autocommit=True) as (db, execute):
+        execute(f"ALTER TABLE ticketing_marks MODIFY token {column} NOT NULL")
+        for token in (9, 10, 5, high + 1, high):  # As text, 5 is above 10. As floats, the last two are equal.
+            with suppress(StaleTokenError), fenced_transaction(FakeTicket(token=token), db):
+                execute(f"INSERT INTO sold VALUES ({token % high})")
+    assert till.sold() == [1, 9, 10]
+
+
 def test_a_snapshot_that_a_begin_hook_opened_is_still_checked(url):
     till = Till(url, "session")
 

@@ -34,10 +34,12 @@ _LOCK_TABLE_FULL = 1206
 _DEADLOCK = 1213
 
 # MySQL has no RETURNING, and its row count is the same for a new key and a stale token. So the statement fails unless
-# the stored mark is the token. An overflow is an error in every SQL mode.
+# the stored mark is the token. An overflow is an error in every SQL mode, but only in integer arithmetic. The column
+# stays out of that sum and is cast for each comparison, because a hand-made table may keep decimals or text in it.
 _ADVANCE_OR_FAIL = (
     "INSERT INTO {table} (`key`, token) VALUES {rows}"
-    " ON DUPLICATE KEY UPDATE token = GREATEST(token, :token), token = IF(token = :token, token, token + 1 + ~0)"
+    " ON DUPLICATE KEY UPDATE token = GREATEST(CAST(token AS DECIMAL(20)), :token),"
+    " token = IF(CAST(token AS DECIMAL(20)) = :token, token, ~0 + (CAST(token AS DECIMAL(20)) <> :token))"
 )
 
 # Inside a transaction, MySQL refuses to set the next one's access mode, even to the session's own.

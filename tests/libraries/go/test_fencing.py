@@ -162,6 +162,14 @@ class TestAnOwnTransactionOnMySQL:
         go("describe", keys=["seat"], token="700")
         assert "too narrow" in go("begin")
 
+    def test_a_mark_in_a_text_column_is_compared_as_an_exact_number(self, go, db):
+        db.run("ALTER TABLE ticketing_marks MODIFY token VARCHAR(32)")
+        for token in (9, 10, 2**61 + 1):
+            go("describe", keys=["seat"], token=str(token))
+            assert [go("begin"), go("commit")] == ["ok", "ok"]
+        go("describe", keys=["seat"], token=str(2**61))
+        assert go("begin").startswith("stale")
+
     def test_the_advice_of_each_error_works(self, program, url, database):
         isolation = "transaction_isolation" if database == "mysql" else "tx_isolation"
         with holder(program, "sql", f"{url}?wait_timeout=500&{isolation}='READ-COMMITTED'") as go:

@@ -84,8 +84,10 @@ export class MySqlMarks {
   async #raise(): Promise<void> {
     const token = this.#token;
     const rows = this.#keys.map((key) => `(${literal(key)}, ${token})`);
+    // A hand-made table may keep decimals or text in the column, and a sum of those would not overflow.
+    const stale = `(CAST(token AS DECIMAL(20)) > ${token})`;
     const sql = `INSERT INTO ${this.table} (\`key\`, token) VALUES ${rows}
-      ON DUPLICATE KEY UPDATE token = IF(token > ${token}, ~0 + token, ${token})`;
+      ON DUPLICATE KEY UPDATE token = IF(${stale}, ~0 + ${stale}, ${token})`;
     if (Object(await tolerating([OUT_OF_RANGE], this.send(sql))).warningStatus === 0) return;
     let stored = true;
     for (const key of this.#keys) {

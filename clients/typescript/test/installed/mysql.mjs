@@ -180,6 +180,15 @@ check(
   { rowsAsArray: true, namedPlaceholders: true, typeCast: (field) => Number(field.string()) },
 );
 
+for (const type of ["DECIMAL(20)", "VARCHAR(32)"]) {
+  check(`a stale token fails in a ${type} column`, ["client"], 0, async (sell) => {
+    await rival.query(`DROP TABLE IF EXISTS own;
+      CREATE TABLE own (\`key\` varbinary(255) PRIMARY KEY, token ${type});
+      INSERT INTO own VALUES ('seat', 1000000)`);
+    await assert.rejects(sell(undefined, { table: "own" }), { name: "StaleTokenError" });
+  });
+}
+
 check(
   "without strict mode, a stale token and a narrow column still fail",
   ["client"],

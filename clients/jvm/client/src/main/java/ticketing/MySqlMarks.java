@@ -94,10 +94,10 @@ record MySqlMarks(
             + table
             + " (`key`, token) VALUES "
             + eachKey(hex -> "(x'" + hex + "', " + mark + ")");
+    // A hand-made table may keep its tokens as text, where 5 is above 10.
+    String raise = "token = GREATEST(CAST(token AS DECIMAL(20)), " + mark + ")";
     session.execute(
-        shared
-            ? "INSERT IGNORE" + rows
-            : "INSERT" + rows + " ON DUPLICATE KEY UPDATE token = GREATEST(token, " + mark + ")");
+        shared ? "INSERT IGNORE" + rows : "INSERT" + rows + " ON DUPLICATE KEY UPDATE " + raise);
   }
 
   /**

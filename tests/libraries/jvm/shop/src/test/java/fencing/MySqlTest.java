@@ -141,6 +141,19 @@ class MySqlTest extends OnADatabase {
     assertEquals(1, count("ticketing_marks WHERE token = " + (shared ? 5 : 6)));
   }
 
+  @ParameterizedTest
+  @ValueSource(strings = {"DECIMAL(20)", "VARCHAR(32)"})
+  void aStaleTokenIsRefusedInAColumnOfAnyExactType(String type) throws Exception {
+    other.execute("ALTER TABLE ticketing_marks MODIFY token " + type);
+    other.execute("INSERT INTO ticketing_marks VALUES ('seat', 9)");
+    try (Connection db = pool.getConnection()) {
+      db.setAutoCommit(false);
+      Fencing.DEFAULT.advance(db, new StubTicket(SEAT, 10));
+      assertThrows(
+          StaleTokenException.class, () -> Fencing.DEFAULT.advance(db, new StubTicket(SEAT, 5)));
+    }
+  }
+
   @Test
   void anIdleTimeoutThatNothingWouldUndoIsRefused() throws Exception {
     try (Connection db = pool.getConnection()) {
