@@ -35,6 +35,7 @@ from ticketing import FakeTicket, LeaseLost, LockTimeout, Ticket
 from ticketing.fencing import (
     NoTransactionError,
     StaleTokenError,
+    advance_marks_async,
     fenced_transaction,
     fenced_transaction_async,
     shield,
@@ -253,6 +254,17 @@ async def test_a_traced_connection_is_accepted(till, postgresql_url, guard):
             await db.execute("INSERT INTO sold VALUES ($1)", seat)
     await db.close()
     assert till.sold() == [1, 2]
+
+
+@on(("postgresql", "asyncpg"))
+async def test_a_terminated_connection_raises_the_drivers_error(till, postgresql_url):
+    db = await asyncpg.connect(str(postgresql_url))
+    db.terminate()
+    with pytest.raises(asyncpg.InterfaceError, match="connection is closed"):
+        async with fenced_transaction_async(FakeTicket(), db):
+            pytest.fail("the body ran")
+    with pytest.raises(asyncpg.InterfaceError, match="connection is closed"):
+        await advance_marks_async(db, FakeTicket())
 
 
 @on(("postgresql", "asyncpg"), ("postgresql", "async-psycopg"))

@@ -30,7 +30,7 @@ class Asyncpg(AsyncPostgres):
         self._transaction: Any = None
 
     async def query(self, statement: str, parameters: dict[str, object]) -> Sequence[Any]:
-        require_transaction(self.connection.is_in_transaction())
+        require_transaction(_in_transaction(self.connection))
         numbers = {name: f"${number}" for number, name in enumerate(parameters, 1)}
         numbered = re.sub(r":(\w+)", lambda match: numbers[match[1]], statement)
         return list(await self.connection.fetch(numbered, *parameters.values()))
@@ -39,7 +39,7 @@ class Asyncpg(AsyncPostgres):
         return await _execute(self.connection, script)
 
     async def require_idle(self) -> None:
-        require_idle(not self.connection.is_in_transaction(), self.options.advice)
+        require_idle(not _in_transaction(self.connection), self.options.advice)
 
     async def start(self, marks: Marks, shield: Shield) -> None:
         await shield.finish(self._begin)
@@ -79,7 +79,7 @@ class Asyncpg(AsyncPostgres):
         try:
             with suppress(sys.modules["asyncpg"].InterfaceError):  # It refuses after an attempt to commit.
                 await self._transaction.rollback()
-            if self._driver.is_in_transaction():
+            if _in_transaction(self._driver):
                 await self._driver.execute("ROLLBACK")  # asyncpg first waits for a cancelled query to end.
         except BaseException:
             self._driver.terminate()
@@ -98,6 +98,16 @@ class CheckedTransaction:
         ended = not (self._connection.is_closed() or self._connection.is_in_transaction())
         if ended or await _execute(self._connection, "COMMIT") != "COMMIT":
             raise broken()
+
+
+def _in_transaction(connection: Any) -> bool:
+    """Asyncpg's own method raises `AttributeError` on a terminated connection, which no handler expects."""
+    try:
+        return bool(connection.is_in_transaction())
+    except AttributeError:
+        if not connection.is_closed():
+            raise
+        raise sys.modules["asyncpg"].InterfaceError("connection is closed") from None
 
 
 async def _execute(connection: Any, script: str) -> str:
