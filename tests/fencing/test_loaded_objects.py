@@ -325,15 +325,25 @@ def test_a_value_in_another_form_is_not_a_change(db, caplog):
     db.commit()
     with block(db, None):
         assert {name: getattr(order, name) for name in values} == values
-    assert not caplog.text
+    kept = [name for name in values if name != "cart" or db.bind.name == "postgresql"]
+    assert len(caplog.messages) == len(kept)
+    assert all(f"kept your value of Order.{name}," in caplog.text for name in kept)
     cart = uuid.uuid4()
     last_holder(
         db,
         f"UPDATE orders SET expires = '2001-01-01 00:00:00', price = 19.98, status = 'paid', cart = '{cart}'",
     )
-    with block(db):
+    with block(db, None):
         assert (order.expires.year, order.price, order.status.name) == (2001, Decimal("19.98"), "paid")
         assert str(order.cart) == str(cart)
+
+
+def test_a_chosen_reread_gives_each_value_the_databases_form(db, caplog):
+    db.add(order := Order(price=19.99, status="pending"))
+    db.commit()
+    with block(db, reread=True):
+        assert (order.price, order.status.name) == (Decimal("19.99"), "pending")
+    assert not caplog.text
 
 
 @only("sqlite")

@@ -103,7 +103,8 @@ def fenced_transaction(
             leaves collections, versioned objects and mutable values such as plain JSON as they are, and logs a
             warning once for each. With False, it neither reads nor changes an object, so refresh what you need.
             The default is like True, but warns once for each attribute that it replaces, and once for 200 objects
-            or more. In Django, query again inside the block.
+            or more. It also keeps, with a warning, a value that the database only stores in another form, such as a
+            float in a `Numeric` column. In Django, query again inside the block.
         commit_guard: On asyncpg, psycopg and psycopg2, a cursor makes the server refuse a commit in the body.
             With False there is no cursor, and the block reports such a commit afterwards. Other drivers ignore this.
             psycopg2 with autocommit ignores `commit()` and `rollback()` in the body unless this is False.

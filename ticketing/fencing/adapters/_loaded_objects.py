@@ -46,17 +46,18 @@ class LoadedObjects:
         self._missing: set[Any] = set()  # The states of the objects whose rows were not found.
         self._hidden: list[Any] = []
         self._override: Override | None = None
-        self._announce = False
+        self._by_default = False
         self._dialect = ""
 
-    def renew(self, connection: Any, *, announce: bool) -> bool:
+    def renew(self, connection: Any, *, by_default: bool) -> bool:
         """Reread what is loaded from the database of `connection`, and return whether there was anything.
 
-        This warns of what may still be out of date, and with `announce` also of what it changes.
+        This warns of what may still be out of date. `by_default` means that the caller has not asked for the reread.
+        It then also warns of what it changes, and keeps a value that the database only stores in another form.
         """
         from sqlalchemy import inspect
 
-        self._announce, self._dialect = announce, DIALECTS[connection.dialect.name]
+        self._by_default, self._dialect = by_default, DIALECTS[connection.dialect.name]
         groups: dict[tuple[Any, tuple[str, ...]], list[Any]] = defaultdict(list)
         objects = list(self._session.identity_map.values())  # The session's own references are weak.
         for state in map(inspect, objects):
@@ -69,7 +70,7 @@ class LoadedObjects:
                 groups[state.mapper, names].append(state)
             else:
                 _warn(state.class_.__name__, "it has an identity token")
-        if announce and (count := sum(map(len, groups.values()))) >= _MANY:
+        if by_default and (count := sum(map(len, groups.values()))) >= _MANY:
             _log_once(
                 "many objects",
                 f"The fenced transaction rereads all {count} objects of its session while it holds the lock. {_CHOOSE}",
@@ -113,11 +114,7 @@ class LoadedObjects:
                 changes = {
                     state: changed
                     for identity, state in batch.items()
-                    if (
-                        changed := _changed(state, names, rows[identity], self._dialect)
-                        if identity in rows
-                        else names
-                    )
+                    if (changed := self._changed(state, names, rows[identity]) if identity in rows else names)
                 }
                 if changes and _has_namesake(connection, mapper):
                     _warn(mapper.class_.__name__, "several schemas have its table, and the model names none")
@@ -132,6 +129,25 @@ class LoadedObjects:
                         _warn(mapper.class_.__name__, "row-level security may hide its row")
                     elif not self._refresh(state, changed):
                         self._note_missing(state)
+
+    def _changed(self, state: Any, names: Sequence[str], values: Sequence[object]) -> list[str]:
+        stored = zip(names, values, strict=True)
+        return [name for name, value in stored if not self._keeps(state, name, state.dict[name], value)]
+
+    def _keeps(self, state: Any, name: str, held: object, stored: object) -> bool:
+        """Return whether the object keeps its value, and warn if that differs from the stored one."""
+        if (held == stored) is True:  # An array's comparison returns an array, which counts as a change.
+            return True
+        if not (self._by_default and _is_other_form(held, stored, self._dialect)):
+            return False
+        attribute = f"{state.class_.__name__}.{name}"
+        _log_once(
+            f"kept {attribute}",
+            f"The fenced transaction kept your value of {attribute}, although the database returns it in another"
+            " form, and the two do not compare as equal. Assign values in the column's own form, pass reread=True to"
+            " get that form, or pass reread=False to leave the session's objects as they are",
+        )
+        return True
 
     def _refresh(self, state: Any, names: Sequence[str]) -> bool:
         """Reload these attributes where that is safe, and return False if the row is missing."""
@@ -151,10 +167,10 @@ class LoadedObjects:
             return False
         for name in columns:
             old, new = before[name], state.dict.get(name)
-            if _same(old, new, self._dialect):
+            if self._keeps(state, name, old, new):
                 if (old == new) is not True:
                     set_committed_value(state.obj(), name, old)
-            elif self._announce:
+            elif self._by_default:
                 attribute = f"{state.class_.__name__}.{name}"
                 _log_once(
                     f"replaced {attribute}",
@@ -258,16 +274,8 @@ def _loaded_columns(state: Any) -> tuple[str, ...]:
     )
 
 
-def _changed(state: Any, names: Sequence[str], values: Sequence[object], dialect: str) -> list[str]:
-    return [
-        name for name, value in zip(names, values, strict=True) if not _same(state.dict[name], value, dialect)
-    ]
-
-
-def _same(held: object, stored: object, dialect: str) -> bool:
-    """Whether `stored` is `held`, perhaps in the form that the database gives it, as a float becomes a `Decimal`."""
-    if (held == stored) is True:  # An array's comparison returns an array, which counts as a change.
-        return True
+def _is_other_form(held: object, stored: object, dialect: str) -> bool:
+    """Whether `stored` is `held` in the form that the database gives it, as a float becomes a `Decimal`."""
     if isinstance(held, datetime) and isinstance(stored, datetime):
         return _same_time(held, stored, dialect)
     if isinstance(held, float | Decimal) and isinstance(stored, float | Decimal):

@@ -113,7 +113,7 @@ class SqlAlchemy(Adapter):
         if self._is_session:
             event.listen(self.connection, "before_commit", self._refuse_session_commit, insert=True)
             if self.options.reread is not False:
-                read = self._objects.renew(self._core, announce=self.options.reread is None)
+                read = self._objects.renew(self._core, by_default=self.options.reread is None)
                 if read and self.dialect == MYSQL and not self._nested:
                     self._drop_snapshot(marks, unused=unused)
 
