@@ -10,6 +10,7 @@ from contextlib import closing
 
 import psycopg
 import pymysql
+from psycopg_pool import ConnectionPool
 from sqlalchemy import URL
 
 from tests.fencing.samples.holder import LONG_S
@@ -96,6 +97,9 @@ class PostgreSQL(_Server):
 
     def connect(self, holder):
         return psycopg.connect(str(self.url(holder)), autocommit=True)
+
+    def pool(self, holder):
+        return holder.cleanup.enter_context(ConnectionPool(str(self.url(holder)), min_size=1, num_workers=1))
 
     def has_waiter(self):
         return self.column("SELECT pid FROM pg_locks WHERE NOT granted")

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import psycopg
 import pytest
 from apscheduler.schedulers.blocking import BlockingScheduler
-from psycopg_pool import AsyncConnectionPool, ConnectionPool
+from psycopg_pool import AsyncConnectionPool
 from sqlalchemy import create_engine
 from sqlalchemy.exc import DBAPIError
 
@@ -18,10 +18,6 @@ from ticketing import BrokerClosed, TicketError
 from ticketing.fencing import StaleTokenError, advance_marks
 
 pytestmark = pytest.mark.process
-
-
-def open_pool(store, holder):
-    return holder.cleanup.enter_context(ConnectionPool(str(store.url(holder)), min_size=1, num_workers=1))
 
 
 def check_the_stock(store, anna, ben):
@@ -45,7 +41,7 @@ def test_the_first_sale(search, postgresql):
     source = sample(FENCING, "def sell(").partition("\nprint(")[0]
 
     def run(holder):
-        sell = holder.execute(source, pool=open_pool(postgresql, holder))["sell"]
+        sell = holder.execute(source, pool=postgresql.pool(holder))["sell"]
         holder.begin()
         try:
             return WROTE if sell(17, holder.name) else DECLINED
@@ -125,7 +121,7 @@ def keep_the_ledger(search, store, source):
                 advance_marks(db, ticket, idle_timeout=holder.idle_s)
                 return db.execute(statement, values).fetchone()[0]
 
-        broker, pool = holder.broker(), open_pool(store, holder)
+        broker, pool = holder.broker(), store.pool(holder)
         old = {
             "fenced": fenced,
             "name": holder.name,
@@ -151,7 +147,7 @@ def test_a_nightly_job(search, postgresql):
         holder.keys.add(marker := "fees~once")
         for grant in broker.inspect_sync(marker).holders:  # The previous order has left it.
             broker.release_sync(marker, grant.token)
-        holder.execute(source, broker=broker, pool=open_pool(postgresql, holder), scheduler=scheduler)
+        holder.execute(source, broker=broker, pool=postgresql.pool(holder), scheduler=scheduler)
         holder.begin()
         try:
             scheduler.get_jobs()[0].func()
