@@ -4,6 +4,7 @@ import pytest
 
 from tests.node.fake_shell import OWNER, formed
 from ticketing.locks.manager.leader_changes import keys_with_waiters
+from ticketing.node.leader.summaries import QueueSummary
 from ticketing.node.peers.framing import PeerKind
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
@@ -95,6 +96,17 @@ def test_key_resumes_after_a_transfer_once_all_its_waiters_are_back(late):
     assert queues.granted() == []
     queues.ask(3, b"busy")
     assert queues.granted() == [3]
+
+
+@pytest.mark.parametrize(("complete", "paused"), [(True, set()), (False, {b"busy"})])
+def test_late_summary_resumes_a_key_that_it_omits_only_if_it_is_complete(complete, paused):
+    queues = Queues()
+    queues.change_leader("transfer")
+    node = queues.new.up
+    summary = QueueSummary(node.state.domain.domain_id, node.raft.term - 1, True, complete, {})
+    node.leadership.summary_received(summary, queues.world.now_ns)
+    queues.world.run(5 * MS)
+    assert queues.paused() == paused
 
 
 def test_key_stays_paused_through_a_second_leader_change():

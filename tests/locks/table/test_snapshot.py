@@ -196,6 +196,15 @@ def test_one_extension_late_in_time_does_not_delay_the_leases_granted_after_it()
     assert [held.key for held in loaded.least_left(2)] == [b"second", b"key-000000"]
 
 
+def test_restored_extension_expires_before_a_later_grant() -> None:
+    table = filled(1, lease=60, stamp_ns=0)
+    table.apply([Extend(b"key-000000", FIRST_TOKEN, 60)], 10 * SECOND)
+    table.apply([ChangeOwner(b"second", 0, 9, 60)], 50 * SECOND)
+    reader = table.begin_snapshot()
+    loaded = load(reader, read_all(reader), clock_ns=50 * SECOND)
+    assert [held.key for held in loaded.least_left(2)] == [b"key-000000", b"second"]
+
+
 def test_final_merge_is_sliced() -> None:
     table = filled(100, lease=60)
     extended = [held for held in in_token_order(table) if held.token % 2]
@@ -292,7 +301,8 @@ def test_surplus_keys_are_noticed() -> None:
 def test_finish_merges_more_extended_locks_than_one_slice() -> None:
     table = filled(1_200)
     table.apply([Extend(held.key, held.token, 60) for held in list(table.held.values())], SECOND)
-    assert len(Reading(table, SECOND).check().held) == 1_200
+    loaded = Reading(table, SECOND).check()  # A table empties `held` when it is freed.
+    assert len(loaded.held) == 1_200
 
 
 def test_format_1_is_pinned() -> None:

@@ -261,6 +261,13 @@ def test_bounds_agree_only_if_they_account_for_every_member():
     assert not bounds_agree([bound(1, during, 1), older, bound(3, before, 3, 4)])
 
 
+@pytest.mark.parametrize(("highest", "agree"), [(2, True), (3, False)])
+def test_bounds_without_a_lineage_agree_only_within_one_epoch(highest, agree):
+    first = LeaseBound(Epoch("d", (1, 2), 2, (16, 32)), 1, 0)
+    second = LeaseBound(Epoch("d", (1, 2), highest, (16, 32)), 2, 0)
+    assert bounds_agree([first, second]) == agree
+
+
 def report_chrony(machine, synchronised):
     machine.up.clock_source(synchronised=synchronised, detail="chrony's verdict")
 

@@ -260,6 +260,18 @@ def test_new_leader_issues_no_cover_before_it_has_applied_its_predecessors_grant
     assert not new.up.journal.covers(1)
 
 
+def test_deposed_leader_issues_no_cover():
+    cluster = started()
+    old = cluster.leader.up
+    issuer, token_raise = old.leadership.covers, old.lead.token_raise
+    cluster.leader.call(lambda: old.transfer(None))
+    cluster.world.until(lambda: old.lead is None)
+    before = old.journal.cover.newest
+    token_raise.floor = before.mark  # A leader would need a higher mark for this.
+    issuer.step(cluster.world.now_ns)
+    assert old.journal.cover.newest == before
+
+
 def test_new_leader_serves_only_with_its_first_limits_or_when_they_are_overdue():
     cluster = started()
     old, new = cluster.leader, cluster.followers[0]
@@ -297,6 +309,16 @@ def test_leader_grants_without_limits_beside_a_member_that_keeps_no_covers():
     cluster.settle()
     acquire(cluster, 250)
     assert cluster.leader.up.journal.cover.stored.closed
+
+
+def test_follower_stores_a_closed_cover_beside_a_member_that_keeps_no_covers():
+    cluster = VirtualCluster()
+    for machine in cluster.machines:
+        configure(machine, majority=machine is not cluster.machines[2])
+    cluster.start()
+    cluster.settle()
+    cluster.world.run(300 * MS)
+    assert cluster.followers[0].up.journal.cover.stored.closed
 
 
 def test_cover_stays_closed_until_the_new_roster_is_committed():

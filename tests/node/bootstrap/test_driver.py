@@ -7,6 +7,7 @@ from tests.node.bootstrap.lone_node import ID, OTHER_ID, SETTINGS, STATE, LoneNo
 from tests.node.bootstrap.model import START_WALL_MS
 from tests.node.bootstrap.steps import started
 from tests.node.fake_shell import VirtualCluster
+from tests.node.steps import moved
 from ticketing import features
 from ticketing.node.bootstrap.messages import Formed
 from ticketing.node.bootstrap.participant import Bootstrap
@@ -66,6 +67,27 @@ def test_each_nodes_own_clock_is_compared():
     cluster.start()
     cluster.world.run(SECOND)
     assert [cluster.machines[0].up.bootstrap.clock_within(name) for name in "bc"] == [True, False]
+
+
+def test_the_clock_of_a_replacement_that_has_not_joined_is_not_the_listed_nodes():
+    cluster = VirtualCluster()
+    node = cluster.machines[0].start()
+    moved(cluster, "b", "x", generation=1).start()
+    cluster.world.run(SECOND)
+    assert [each.place for each in node.peers.reachable()] == ["b"]
+    assert node.bootstrap.clock_within("b") is None
+
+
+@pytest.mark.parametrize("recorded", [None, STATE], ids=["restarted", "recorded"])
+def test_a_process_syncs_its_lineage_before_it_joins_unless_it_has_recorded_a_domain(cluster, recorded):
+    machine = cluster.followers[0]
+    machine.kill()
+    machine.disk_fails = True
+    driver = machine.start().bootstrap
+    cluster.world.run(100 * MS)
+    driver.protocol._process.recorded, driver.protocol._process.leaderless_ns = recorded, LEADERLESS_NS
+    assert driver.protocol.should_join
+    assert driver.ready_to_join(cluster.world.now_ns) == (recorded is not None)
 
 
 def test_a_member_can_elect_while_it_is_linked_to_the_rest_of_a_majority(cluster):

@@ -4,6 +4,7 @@ import pytest
 
 from tests.node.bootstrap.steps import acquire, end_all, every_size, form, grant_many, kill, stop
 from tests.node.fake_shell import OWNER, VirtualCluster, formed
+from ticketing.node.bootstrap.disk_faults import REPORT_EVERY_NS, REPORT_VALID_NS
 from ticketing.node.bootstrap.journal import REWRITE_NS
 from ticketing.node.peers.framing import PeerKind
 from ticketing.protocol import frames
@@ -165,3 +166,20 @@ def test_a_learner_is_promoted_only_when_a_leader_has_stored_the_membership():
     fail(other, fails=False)
     cluster.world.run(8 * SECOND)
     assert restarted.up.status().role != "learner"
+
+
+@pytest.mark.parametrize(("fault", "expected"), [("", []), ("full", [b"full", b"full"])])
+def test_only_a_failed_disk_is_reported_and_only_once_in_each_interval(fault, expected):
+    cluster, reports = formed(), []
+    cluster.leader.drops = lambda _name, kind, payload: kind == PeerKind.DISK and reports.append(payload)
+    cluster.followers[0].disk_fault = lambda: fault
+    cluster.world.run(REPORT_EVERY_NS * 3 // 2)
+    assert reports == expected
+
+
+@pytest.mark.parametrize(("payload", "fault"), [(b"full", "full"), (b"", "see `ticketing status`")])
+def test_reported_fault_counts_until_it_expires_even_without_a_description(payload, fault):
+    faults = formed(1).leader.up._disk_faults
+    faults.receive(16, payload, 0)
+    faults.receive(32, b"another node's fault", 1)
+    assert (faults.failed(16, REPORT_VALID_NS - 1), faults.failed(16, REPORT_VALID_NS)) == (fault, "")

@@ -104,6 +104,13 @@ def test_an_inherited_bound_lasts_until_the_member_has_applied_its_own_admission
     assert process.journal.latest(0).remaining_ns == 0
 
 
+def test_a_learner_that_inherited_nothing_reports_each_epoch_before_its_own_admission():
+    process = Process(lease_bound=None)
+    process.join(PREDECESSOR, PEER)
+    process.journal.members_changed(member_among(PEER))
+    assert process.journal.latest(0).epoch.incarnations == (PEER,)
+
+
 def test_a_resumed_member_reports_its_saved_epoch_and_not_the_applied_one():
     process, saved = Process(), Epoch(ID, (1, 2), 2, (OWN, PEER))
     process.join(OWN, saved_epoch=saved)
@@ -153,6 +160,29 @@ def test_nothing_overwrites_the_final_bound():
     process.journal.rewrite()
     process.journal.announce_recovery(STATE, 0)
     assert not process.writes
+
+
+@pytest.mark.parametrize("stopped", [False, True])
+def test_a_written_cover_is_acknowledged_only_until_the_final_bound(stopped):
+    process, acknowledged = Process(stored_cover=COVER), []
+    process.journal.on_cover_written = acknowledged.append
+    member = process.join(OWN, PEER)
+    process.journal.rewrite()
+    if stopped:
+        process.journal.close(member)
+    process.sync()
+    assert bool(acknowledged) == (not stopped)
+
+
+@pytest.mark.parametrize(
+    ("domain", "incarnation", "valid"),
+    [(ID, OWN, True), (OTHER_ID, OWN, True), ("third", OWN, False), (ID, PREDECESSOR, False)],
+)
+def test_a_bound_stays_valid_only_beside_its_last_writers_record_of_a_domain_it_names(
+    domain, incarnation, valid
+):
+    bound = replace(BOUND, lineage=(PREDECESSOR, OWN), successor=Epoch(OTHER_ID, (1, 2), 2))
+    assert bound.announced(domain, incarnation) == valid
 
 
 @pytest.mark.parametrize("doubt", ["", "its files were copied"])

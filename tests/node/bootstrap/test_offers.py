@@ -77,6 +77,11 @@ def test_a_repeated_offer_casts_no_doubt_on_a_promise(since_ns):
     assert Node().offers.replaces_earlier(PEER, offer_of(FIRST, since_ns=since_ns)) == bool(since_ns)
 
 
+def test_the_first_offer_after_a_restart_casts_no_doubt_on_a_promise():
+    restarted = peer("node-1", incarnation=FIRST_RESTARTED)
+    assert not Node().offers.replaces_earlier(restarted, offer_of(FIRST_RESTARTED, since_ns=1))
+
+
 @pytest.mark.parametrize(("age_s", "wait_s", "yields"), [(10, 0, True), (5, 0, False), (5, 60, True)])
 def test_all_nodes_yield_to_a_majority_that_is_ready_or_sooner(age_s, wait_s, yields):
     assert Node(offer={"age_ns": age_s * SECOND}).offers.is_sooner_than(wait_s * SECOND, NOW_NS) == yields
@@ -93,6 +98,16 @@ def test_all_nodes_yield_to_a_majority_that_is_ready_or_sooner(age_s, wait_s, yi
 )
 def test_only_version_1_3_is_declined_and_only_for_a_majority_well_into_its_wait(offer, declined):
     assert Node(offer=offer).offers.must_decline(PEER, NOW_NS) == declined
+
+
+@pytest.mark.parametrize("restarted", [False, True])
+def test_a_restarted_proposer_is_not_judged_by_its_predecessors_offer(restarted):
+    node, third = Node(), peer("node-3", incarnation=features.in_directory(0, 3))
+    proposer = peer("node-1", incarnation=FIRST_RESTARTED if restarted else FIRST)
+    node.state.link_up(proposer)
+    node.state.link_up(third)
+    node.offers.receive(third, offer_of(third.facts.incarnation), NOW_NS)
+    assert node.offers.must_decline(proposer, NOW_NS) == restarted
 
 
 def test_an_offer_is_repeated_before_it_expires():

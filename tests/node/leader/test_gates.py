@@ -5,6 +5,7 @@ import pytest
 from tests.node.bootstrap.steps import acquire, started
 from tests.node.fake_shell import OWNER, formed
 from ticketing.native import is_compiled
+from ticketing.node.leader import transitions
 from ticketing.node.leader.summaries import QueueSummary, ReceivedSummary
 from ticketing.node.peers.framing import PeerKind
 from ticketing.protocol import frames
@@ -76,6 +77,62 @@ def test_grant_that_raft_refused_is_proposed_again_without_another_request(monke
     monkeypatch.undo()
     cluster.world.run(200 * MS)
     assert "G" in client.opcodes()
+
+
+@pytest.mark.skipif(is_compiled(), reason="replaces a method")
+def test_leader_decides_no_grant_behind_one_that_raft_refused(monkeypatch):
+    cluster = formed(1)
+    client, _ = acquire(cluster, 5)
+    monkeypatch.setattr(type(cluster.leader.up.raft), "propose", lambda *_, **__: 0)
+    assert try_acquire(cluster, client) == ""
+    client.send(frames.encode_q(9, 5, OWNER + 2, b"next"))
+    cluster.world.run(10 * MS)
+    assert cluster.leader.up.lead.lock_manager.waiting == 1
+
+
+def test_leader_serves_again_only_after_it_has_refused_its_earlier_waiters(monkeypatch):
+    monkeypatch.setattr(transitions, "STEP_DOWN_SLICE", 1)
+    cluster = formed(1)
+    node, (client, _) = cluster.leader.up, acquire(cluster, 5)
+    for owner in (1, 2, 3):
+        client.send(frames.encode_q(9, 5, OWNER + owner, b"seat"))
+    cluster.world.run(10 * MS)
+    node.leadership.step_down(node.local.member, cluster.world.now_ns)
+    node.leadership.sync(node.local.member, cluster.world.now_ns)  # Raft leads, as after another election.
+    assert not cluster.serving()
+    cluster.world.run(200 * MS)
+    assert cluster.serving()
+    assert client.opcodes().count("V") == 3
+
+
+def elect_with_raise_owed(cluster):
+    """Return a new leader that owes a raise, and commits nothing until its `drops` is reset."""
+    new = cluster.followers[0]
+    new.drops = lambda _name, kind, _payload: kind == PeerKind.QUEUES
+    cluster.world.run(100 * MS)
+    owe_raise(new)
+    transfer(cluster, new)
+    new.drops = lambda _name, kind, _payload: kind in (PeerKind.QUEUES, PeerKind.RAFT)
+    assert new.up.lead.token_raise.pending
+    return new
+
+
+def test_leader_proposes_no_raise_before_it_has_applied_the_earlier_terms():
+    cluster = formed()
+    raft = elect_with_raise_owed(cluster).up.raft
+    cluster.world.run(100 * MS)
+    assert raft.last_index == raft.commit_index + 1  # Only the term's first entry.
+
+
+def test_late_report_of_a_raise_spares_an_elected_leader_its_own():
+    cluster = formed()
+    _, token = acquire(cluster, 5)
+    new = elect_with_raise_owed(cluster)
+    summary = QueueSummary(new.up.state.domain.domain_id, new.up.raft.term - 1, True, True, {}, True)
+    new.up.leadership.summary_received(summary, cluster.world.now_ns)
+    new.drops = lambda *_: False
+    cluster.settle()
+    assert acquire(cluster, 5, b"next")[1] == token + 1
 
 
 @pytest.mark.parametrize("obstacle", ["own disk", "other disks", "clock"])

@@ -16,6 +16,7 @@ from ticketing.locks.manager.manager import ManagerLimits
 from ticketing.locks.manager.output.proposals import CANCELS_PER_BATCH
 from ticketing.native import is_compiled
 from ticketing.protocol import frames
+from ticketing.protocol.fields import SHARED
 from ticketing.server.settings import ShellLimits
 
 # --- bounds on waiting
@@ -115,6 +116,20 @@ def test_held_key_can_be_awaited_under_a_leader_with_a_lower_key_limit(harness, 
     harness.release(client, token)
     harness.drain()
     assert harness.holder == 3
+
+
+@pytest.mark.parametrize("user", ["reader", "waiter", "try-acquire", "grantee", "key set"])
+def test_key_in_use_can_be_awaited_while_a_revocation_exceeds_the_key_limit(client, user: str) -> None:
+    harness = Harness(ManagerLimits(keys=2), gate=user != "waiter")
+    harness.budget = 0 if user == "try-acquire" else BUDGET
+    options = {"reader": {"limit": SHARED}, "try-acquire": {"wait": 0}, "key set": {"keys": b"j k"}}
+    harness.want(client, 1, **options.get(user, {}))
+    for key in (b"x", b"y"):
+        revoke = Revoke(key.decode(), ChangeOwner(key, 1), "somebody", "it runs amok")
+        harness.lock_manager.revoke(revoke, lambda _: None, harness.now)
+    harness.acquire(client, 2)
+    harness.acquire(client, 3, b"x")
+    assert harness.take_replies(client) == ["B3"]
 
 
 # --- proposal budget

@@ -52,6 +52,14 @@ def test_backlogged_call_stays_behind_an_older_call_that_was_delayed(harness, cl
     assert queue(harness) == [2, 3]
 
 
+def test_try_acquire_between_two_calls_does_not_change_their_order(harness, client):
+    harness.hold(client, 1)
+    harness.want(client, 2, delay_ms=30)
+    harness.want(client, 9, b"free other", wait=0)
+    harness.want(client, 3, age_ms=25)
+    assert queue(harness) == [2, 3]
+
+
 def test_newer_call_of_its_session_does_not_hold_a_returning_waiter_back(harness):
     a, b = clients("ab")
     harness.hold(a, 1)

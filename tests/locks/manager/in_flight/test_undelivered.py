@@ -158,14 +158,15 @@ def test_a_request_whose_wait_is_over_takes_nothing_over() -> None:
     assert buffered(harness) == [(1_000, 0)]
 
 
-def test_grant_that_has_already_ended_is_answered_with_a_timeout() -> None:
+@pytest.mark.parametrize(("owner", "lease"), [(0, 0), (OWNER + 2, 20)], ids=["released", "handed over"])
+def test_grant_that_has_already_ended_is_answered_with_a_timeout(owner: int, lease: int) -> None:
     harness = Harness()
     (a,) = clients("a")
     harness.acquire(a, 1)
     harness.propose()
     commands = harness.log.pop()
     outcomes = harness.table.apply(commands, harness.now)
-    harness.table.apply([ChangeOwner(b"k", 1_000)], harness.now)
+    harness.table.apply([ChangeOwner(b"k", 1_000, owner, lease)], harness.now)
     harness.lock_manager.applied(commands, outcomes, harness.now, mine=True)
     assert harness.take_replies(a) == ["T1"]
     assert harness.stats.counters["void"] == 1
