@@ -88,6 +88,8 @@ def test_a_process_syncs_its_lineage_before_it_joins_unless_it_has_recorded_a_do
     driver.protocol._process.recorded, driver.protocol._process.leaderless_ns = recorded, LEADERLESS_NS
     assert driver.protocol.should_join
     assert driver.ready_to_join(cluster.world.now_ns) == (recorded is not None)
+    machine.disk_fails = False
+    cluster.world.until(lambda: driver.ready_to_join(cluster.world.now_ns), SECOND)
 
 
 def test_a_member_can_elect_while_it_is_linked_to_the_rest_of_a_majority(cluster):
