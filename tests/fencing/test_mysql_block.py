@@ -143,7 +143,8 @@ def test_a_stale_token_is_refused_in_any_sql_mode(url, mode):
 def test_a_stale_token_is_refused_in_a_column_of_any_exact_type(url, column):
     till, high = Till(url, "pymysql"), 2**61
     with open_pymysql(url, autocommit=True) as (db, execute):
-        execute(f"ALTER TABLE ticketing_marks MODIFY token {column} NOT NULL")
+        execute(f"ALTER TABLE ticketing_marks MODIFY token {column}")
+        execute("INSERT INTO ticketing_marks VALUES ('key', NULL)")
         for token in (9, 10, 5, high + 1, high):  # As text, 5 is above 10. As floats, the last two are equal.
             with suppress(StaleTokenError), fenced_transaction(FakeTicket(token=token), db):
                 execute(f"INSERT INTO sold VALUES ({token % high})")

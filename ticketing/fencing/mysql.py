@@ -38,7 +38,7 @@ _DEADLOCK = 1213
 # stays out of that sum and is cast for each comparison, because a hand-made table may keep decimals or text in it.
 _ADVANCE_OR_FAIL = (
     "INSERT INTO {table} (`key`, token) VALUES {rows}"
-    " ON DUPLICATE KEY UPDATE token = GREATEST(CAST(token AS DECIMAL(20)), :token),"
+    " ON DUPLICATE KEY UPDATE token = GREATEST(CAST(COALESCE(token, 0) AS DECIMAL(20)), :token),"
     " token = IF(CAST(token AS DECIMAL(20)) = :token, token, ~0 + (CAST(token AS DECIMAL(20)) <> :token))"
 )
 
