@@ -27,12 +27,12 @@ def store(postgresql):
 @pytest.mark.parametrize("rival", sampling.sample(["sweep", "anna", "ben"], ["sweep"]))
 def test_only_the_seats_owner_pays(search, store, rival):
     """Anna buys. The second holder sweeps her order, repeats her request, or wants her seat."""
-    calls = set()
+    calls = []
 
     def run(holder):
         def call_provider(action, order):
             holder.before(action)
-            calls.add((action, order))
+            calls.append((action, order))
             return True
 
         names = {"broker": holder.broker(), "pool": store.pool(holder), "call_provider": call_provider}
@@ -50,7 +50,8 @@ def test_only_the_seats_owner_pays(search, store, rival):
         ((order, state, closed),) = store.column("DELETE FROM checkouts RETURNING (id, state, closed)")
         assert closed == "t"
         assert state == "paid" or (rival, state) == ("sweep", "expired")
-        assert calls - {("authorize", order)} == {("capture" if state == "paid" else "void", order)}
+        assert state == "paid" or calls[-1] == ("void", order)
+        assert set(calls) - {("authorize", order)} == {("capture" if state == "paid" else "void", order)}
         for asked, answer in filter(None, answers):
             assert answer == (state if asked == order else "taken")
         calls.clear()
@@ -71,6 +72,8 @@ def test_each_way_that_a_payment_ends(node, postgres, store, capsys, caplog):
     with node.broker() as broker, ConnectionPool(url, timeout=5, open=True) as pool:
         exec(SOURCE, shop := {"broker": broker, "pool": pool, "call_provider": call_provider})
         assert capsys.readouterr().out.split() == re.findall(r"\)  # (\w+)", SOURCE)
+        with pytest.raises(psycopg.errors.UniqueViolation):
+            shop["buy"](18, "8812")
         assert shop["buy"](2, "refused") == "declined"
         for seat, order in (1, "interrupted"), (2, "abandoned"):
             with pytest.raises(TimeoutError):
@@ -86,5 +89,6 @@ def test_each_way_that_a_payment_ends(node, postgres, store, capsys, caplog):
         "void refused",
         "void abandoned",
         "capture interrupted",
+        "void abandoned",
         "capture next",
     ]
