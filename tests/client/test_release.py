@@ -100,6 +100,24 @@ async def test_cancelled_release_continues(new_server, new_broker):
     assert await again is True
 
 
+async def test_a_cancellation_during_a_blocks_release_reaches_the_caller(new_server, new_broker):
+    async def work():
+        async with broker.lock("key"):
+            pass
+        pytest.fail("the cancelled task went on")
+
+    server = await new_server()
+    broker = new_broker(server)
+    call = asyncio.ensure_future(work())
+    (await server.next(frames.Q)).grant(7)
+    request = await server.next(frames.RELEASE)
+    call.cancel()
+    await run_pending()
+    request.released()
+    with pytest.raises(asyncio.CancelledError):
+        await call
+
+
 async def test_concurrent_calls_share_one_release(new_server, new_broker):
     server = await new_server()
     broker = new_broker(server)

@@ -10,7 +10,7 @@ from sqlalchemy.orm import Session
 
 from tests.fencing.shops import BusinessError
 from tests.fencing.tills import Sale, Till
-from ticketing import FakeTicket, LeaseLost
+from ticketing import FakeTicket, Indeterminate, LeaseLost
 from ticketing.fencing import (
     NoTransactionError,
     StaleSnapshotError,
@@ -74,16 +74,50 @@ def test_mysql_raises_only_a_writers_lower_mark_and_refuses_only_an_old_snapshot
     assert (sent.count("UPDATE"), unread) == (updates, [])
 
 
+@pytest.mark.parametrize("field", ["args", "errno"])
+def test_mysqls_overflow_means_a_stale_token(field):
+    """MariaDB's own connector has the code only in `errno`."""
+
+    def execute(statement, _parameters):
+        if "~0" in statement:
+            error = RuntimeError("BIGINT UNSIGNED value is out of range")
+            setattr(error, field, (1690,) if field == "args" else 1690)
+            raise error
+        return (9,)
+
+    with pytest.raises(StaleTokenError):
+        mysql.fence_fresh(execute, {"key": {"key": "6b6579", "token": 5}}, 5, "marks", shared=False)
+
+
+@pytest.mark.parametrize("failure", [None, TimeoutError])
+def test_a_mysql_reader_always_releases_its_named_lock(failure):
+    """A rollback does not release it, so every later reader of the key would wait."""
+
+    def execute(statement, _parameters):
+        sent.append(statement.partition("(")[0])
+        if failure and statement.startswith("INSERT"):
+            raise failure
+        return (0,)
+
+    sent = []
+    with raises(failure):
+        mysql.fence_fresh(execute, {"key": {}}, 5, "marks", shared=True)
+    assert (sent[0], sent[-1]) == ("SELECT GET_LOCK", "SELECT RELEASE_LOCK")
+
+
 @pytest.mark.parametrize("driver", ["sqlite3", "async-session"])
 @pytest.mark.parametrize(
     ("body_fails", "failure", "error"),
     [
         (False, LeaseLost, None),
+        (False, Indeterminate, None),
         (False, OSError, OSError),
         (True, LeaseLost, LeaseLost),
     ],
 )
-def test_only_a_lock_error_after_the_commit_is_not_raised(sqlite_url, driver, body_fails, failure, error):
+def test_only_a_lock_error_after_the_commit_is_not_raised(
+    sqlite_url, caplog, driver, body_fails, failure, error
+):
     class FailingRelease(FakeTicket):
         def close(self):
             raise failure("the release failed")
@@ -100,6 +134,7 @@ def test_only_a_lock_error_after_the_commit_is_not_raised(sqlite_url, driver, bo
     till = Till(sqlite_url, driver)
     till.run(scenario)
     assert till.sold() == ([] if body_fails else [1])
+    assert ("is committed, but its release failed" in caplog.text) == (failure is Indeterminate)
 
 
 @pytest.mark.parametrize(

@@ -256,6 +256,16 @@ async def test_a_traced_connection_is_accepted(till, postgresql_url, guard):
     assert till.sold() == [1, 2]
 
 
+@quick_if_installed
+@on(("postgresql", "asyncpg"))
+async def test_asyncpg_advances_no_mark_outside_a_transaction(till, postgresql_url):
+    db = await asyncpg.connect(str(postgresql_url))
+    with pytest.raises(NoTransactionError):
+        await advance_marks_async(db, FakeTicket())
+    await db.close()
+    assert till.outside("SELECT token FROM ticketing_marks") == []
+
+
 @on(("postgresql", "asyncpg"))
 async def test_a_terminated_connection_raises_the_drivers_error(till, postgresql_url):
     db = await asyncpg.connect(str(postgresql_url))

@@ -192,20 +192,6 @@ def test_a_dropped_connection_is_freed_without_a_collection(url, block):
         gc.enable()
 
 
-def test_a_stale_token_is_recognized_if_only_errno_has_the_code():
-    """MariaDB's own connector reports errors in this way."""
-
-    def execute(statement, _parameters):
-        if "~0" in statement:
-            error = RuntimeError("BIGINT UNSIGNED value is out of range")
-            error.errno = 1690
-            raise error
-        return (9,)
-
-    with pytest.raises(StaleTokenError):
-        mysql.fence_fresh(execute, {"key": {"key": "6b6579", "token": 5}}, 5, "marks", shared=False)
-
-
 def test_sqlalchemy_with_autocommit_is_refused_before_the_body(url):
     Till(url, "sqlalchemy")
     engine = new_engine(url, autocommit=True)

@@ -1,6 +1,7 @@
 """The broker cache, with scripted handshakes."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
@@ -8,6 +9,7 @@ from tests.support.waiting import soon
 from ticketing.gateway.brokers import Brokers
 from ticketing.gateway.problems import Problem, ProblemError
 from ticketing.gateway.settings import GatewayLimits, GatewaySettings
+from ticketing.gateway.token_check import QUEUED_MAX, QUEUED_PER_SOURCE_MAX, CheckQueue, silent_logger
 
 
 class Broker:
@@ -121,6 +123,21 @@ async def test_the_queue_of_checks_is_limited_across_sources(scripted, monkeypat
         await asyncio.create_task(cache.get("good", "another"))
     scripted.send_rejections.set()
     await queued
+
+
+async def test_a_finished_check_leaves_the_queue_of_a_source_that_stays_busy():
+    queue = CheckQueue(SimpleNamespace(limits=GatewayLimits()))
+    finished = 0
+    async with queue.slot("a"):
+        while finished <= QUEUED_MAX:
+            async with queue.slot("a"):
+                finished += 1
+    assert finished > QUEUED_PER_SOURCE_MAX
+
+
+def test_the_brokers_of_unchecked_tokens_cannot_fill_the_log(caplog):
+    silent_logger().error("a node has rejected the token")
+    assert not caplog.records
 
 
 async def test_the_token_of_a_long_request_is_checked_again(scripted):

@@ -11,7 +11,7 @@ from ticketing.node.membership.commit_history import CommitHistory
 from ticketing.node.membership.messages import JoinAccepted, JoinResponse, JoinVerdict
 from ticketing.node.membership.replacement import not_leading
 from ticketing.node.state.members import MemberRecord
-from ticketing.raft.types import Member
+from ticketing.raft.types import Configuration, Member
 from ticketing.units import MS
 
 
@@ -35,6 +35,13 @@ class TestRejoin:
         assert model.configuration.learners == ()
         assert model.members.removed(old.node_id)
         assert [r.member for r in model.removed] == [old]
+
+    def test_a_listed_node_without_a_voter_waits(self) -> None:
+        model = ModelCluster()
+        view = model.view()
+        view = view._replace(configuration=Configuration(view.configuration.voters[:2]))
+        response = model.replacement.join_requested(join_request(3, 77), view, model.now)
+        assert waiting(response) == "node-3 has no voter to replace"
 
     def test_every_decision_is_audited(self) -> None:
         model = ModelCluster()

@@ -232,6 +232,11 @@ class TestAttempt:
         assert step(attempt, 1000 * MS, leading=True, leader=member(2)) == TransferLeadership()
         assert isinstance(step(attempt, 1050 * MS, leader=member(3)), RequestApproval)
 
+    @pytest.mark.parametrize("optional", [False, True])
+    def test_only_a_mandatory_stop_still_asks_just_before_its_timeout(self, optional) -> None:
+        action = step(StopAttempt(0, 25 * S, optional=optional), 25 * S - MS)
+        assert isinstance(action, type(None) if optional else RequestApproval)
+
     def test_non_voter_stops_at_once(self) -> None:
         stop = step(StopAttempt(0, 25 * S), 0, voter=False)
         assert isinstance(stop, StopNow)

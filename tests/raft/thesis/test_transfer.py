@@ -106,6 +106,15 @@ def test_duplicate_timeout_now_is_stale() -> None:
     assert driver.raft.term == 3
 
 
+@pytest.mark.parametrize("role", [Role.CANDIDATE, Role.LEADER])
+def test_timeout_now_starts_no_second_campaign_in_a_term(role) -> None:
+    driver = Driver()
+    driver.campaign() if role is Role.CANDIDATE else driver.become_leader()
+    term = driver.raft.term
+    driver.receive(B, TimeoutNow(term))
+    assert (driver.raft.term, driver.has_role(role)) == (term, True)
+
+
 def test_learner_ignores_timeout_now() -> None:
     driver = Driver(me=D, base=with_learner(THREE, D))
     driver.append(A, 2, (1, 1))
