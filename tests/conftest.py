@@ -36,16 +36,28 @@ The conformance scenarios have deadlines, so lighter suites run beside them and 
 """
 _WITHOUT_LOOPBACK = (
     "processes/chaos/",
+    "cli/inspect/test_events.py",
+    "cli/inspect/test_real_nodes.py",
+    "cli/pages/test_clusters.py",
+    "cli/test_advice.py",
+    "cli/test_help.py",
+    "cli/test_quick.py",
+    "client/test_election.py",
     "inputs/",
     "locks/",
     "node/",
     "protocol/",
     "raft/",
+    "server/net/test_shared_buffer.py",
+    "server/test_state_dir",
     "sim/",
     "tui/test_app.py",
     "processes/workload/",
 )
-"""Tests that cannot clash over a port: they use no sockets, only port 0, or their own namespaces."""
+"""Tests that cannot clash over a port: they use no sockets, only port 0, or their own namespaces.
+
+Without root, one worker runs all other tests, and its share decides how long `make test` takes.
+"""
 
 _SLOW = (
     "processes/chaos/",
@@ -62,7 +74,7 @@ _SLOW = (
     "tui/test_app.py",
     "processes/workload/",
 )
-"""Suites and files that belong to `make test-slow` as a whole, so that `make test` takes about three minutes."""
+"""Suites and files that belong to `make test-slow` as a whole, so that `make test` stays quick."""
 
 _separate = pytest.StashKey[bool]()
 
