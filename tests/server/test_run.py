@@ -399,6 +399,30 @@ def test_only_exceptions_from_our_code_are_fatal() -> None:
     assert "nonsense" in output.getvalue()
 
 
+@pytest.mark.parametrize("failing", ["traceback.format_exception", "logging.makeLogRecord"])
+def test_a_fatal_exception_ends_the_process_even_if_it_cannot_be_logged(monkeypatch, failing) -> None:
+    def fail(*_):
+        raise MemoryError
+
+    ended: list[int] = []
+    with pytest.raises(ValueError) as ours:
+        split_address("nonsense")
+    log = Log(io.StringIO(), form="text")
+    with monkeypatch.context() as patch:
+        patch.setattr(failing, fail)
+        with pytest.raises(MemoryError):
+            ExceptionHandler(log, ended.append).report(ours.value, "here")
+    log.close()
+    assert ended == [1]
+
+
+def test_a_lack_of_memory_ends_the_process_even_without_a_traceback() -> None:
+    output, ended = io.StringIO(), []
+    ExceptionHandler(Log(output, form="text"), ended.append).report(MemoryError(), "here")
+    assert ended == [1]
+    assert "out of memory" in output.getvalue()
+
+
 def test_query_bug_is_not_fatal_but_command_bug_is() -> None:
     with pytest.raises(AttributeError) as reading:
         Queries.members(None)

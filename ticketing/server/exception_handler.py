@@ -32,17 +32,30 @@ class ExceptionHandler:
 
     def report(self, error: BaseException | None, message: str) -> None:
         """Log an unexpected exception, and exit if it came from the node's own code."""
+        if error is None or not is_fatal(error):
+            self._log_bug(error, message)
+            return
+        try:
+            if isinstance(error, MemoryError):  # Formatting its traceback would need more memory.
+                reason = "out of memory; raise the process's memory limit, and start the node again"
+            else:
+                self._log_bug(error, message)
+                reason = f"internal fault: {error!r}"
+            self._log("error", "stopped", status=EXIT_STATUS, reason=reason)
+            self._log.close()
+        finally:
+            self._die(EXIT_STATUS)
+
+    def _log_bug(self, error: BaseException | None, message: str) -> None:
         text = "" if error is None else "".join(traceback.format_exception(error))
         self._log("error", "internal fault", message=f"Bug (internal fault): {message}", traceback=text)
-        if error is not None and is_fatal(error):
-            self._log("error", "stopped", status=EXIT_STATUS, reason=f"internal fault: {error!r}")
-            self._log.close()
-            self._die(EXIT_STATUS)
 
 
 def is_fatal(error: BaseException) -> bool:
     """Return whether the traceback passes through this package, apart from the admin API and its queries."""
     entry = error.__traceback__
+    if entry is None and isinstance(error, MemoryError):
+        return True  # There was no memory for a traceback, so it may have come from anywhere.
     while entry is not None:
         name = str(entry.tb_frame.f_globals.get("__name__", ""))
         if name in _READ_ONLY:
