@@ -243,3 +243,25 @@ async def the_old_leaders_reply_to_a_repeated_release_still_counts(ctx: Context)
     await ctx.held(successor, broker, token=8)
     assert not await ticket.lost()
     assert len(old.sessions) == len(successor.sessions) == 1
+
+
+@scenario("client-library")
+async def every_copy_of_a_release_may_be_answered(ctx: Context) -> None:
+    """Each hint can repeat the release. A reply to a copy must not close the session under another call."""
+    first, second = await ctx.two_nodes()
+    broker = await ctx.ready_broker(first, second)
+    release = (await ctx.held(first, broker)).begin("release")
+    copies = [await first.next("R")]
+    for leader in (second, first) * 3:
+        probes = leader.probes
+        leader.name_leader(leader.address)
+        while leader.probes == probes:
+            await broker.acquire(PROBE).kind()
+    other = broker.acquire("other")
+    while (request := await first.next("R" + ACQUIRE)).frame.opcode == "R":
+        copies.append(request)
+    for copy in copies:
+        copy.answer("R")
+    request.answer("B")
+    assert await other.kind() == "busy"
+    assert await release.answer() == {"released": True}

@@ -2,6 +2,8 @@
 
 A response echoes a number and a key. Owner IDs have the top bit set and fencing tokens do not, so releases and
 cancels share one table. Responses to several extensions of one token are indistinguishable.
+
+Invariant: every written attempt may get one response, however often its request was repeated.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ EXTENSIONS_MAX = 64
 
 Ident = tuple[int, bytes]
 """An owner ID or fencing token, and the key."""
+_NONE_IGNORED = (0, None)
 
 
 class RetryListener(Protocol):
@@ -42,8 +45,8 @@ class InFlight:
         """Duplicates of a request in `_open`. They are not sent, and share its response."""
         self._extensions: dict[Ident, list[tuple[Extension, int, int]]] = {}
         """Attempts per grant in sending order, each with its send time and lease."""
-        self._ignored: OrderedDict[Ident, Retryable | None] = OrderedDict()
-        """Abandoned attempts. A release or cancel that is being repeated elsewhere can still succeed here."""
+        self._ignored: OrderedDict[Ident, tuple[int, Retryable | None]] = OrderedDict()
+        """The number of abandoned attempts, and the request if it is being repeated and can still succeed here."""
 
     @property
     def expects_response(self) -> bool:
@@ -84,7 +87,7 @@ class InFlight:
             return True
         request = self._open.pop(ident, None) if opcode != EXTENDED else None
         if request is None:
-            if opcode == RELEASED and (repeated := self._ignored.get(ident)):
+            if opcode == RELEASED and (repeated := self._ignored.get(ident, _NONE_IGNORED)[1]):
                 self._listener.finish(repeated, opcode)
             return self.take_ignored(ident)
         self._listener.finish(request, opcode)
@@ -108,17 +111,17 @@ class InFlight:
             self._listener.finish(extension, opcode)
 
     def ignore_response(self, ident: Ident, repeated: Retryable | None = None) -> None:
-        """Accept one late response. It is ignored, unless it reports the success of a `repeated` request."""
-        self._ignored[ident] = repeated
+        """Accept one more late response. It is ignored, unless it reports the success of a `repeated` request."""
+        self._ignored[ident] = self._ignored.get(ident, _NONE_IGNORED)[0] + 1, repeated
         if len(self._ignored) > IGNORED_MAX:
             self._ignored.popitem(last=False)
 
     def take_ignored(self, ident: Ident) -> bool:
-        """Return whether a response belongs to an abandoned request, and forget that request."""
-        if ident not in self._ignored:
-            return False
-        del self._ignored[ident]
-        return True
+        """Return whether a response belongs to an abandoned attempt, and forget that attempt."""
+        attempts, repeated = self._ignored.pop(ident, _NONE_IGNORED)
+        if attempts > 1:
+            self._ignored[ident] = attempts - 1, repeated
+        return attempts > 0
 
     def forget(self, request: Retryable) -> None:
         """Stop waiting for a request. A duplicate, if there is one, inherits the attempt."""

@@ -3,7 +3,7 @@
 //! A reply echoes a number and a key. Owners have the top bit set and fencing tokens do not, so one table holds
 //! both releases and cancels. Replies to several extensions of one token are indistinguishable.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 
 use super::requests::{Operation, Retry};
 use super::types::{Key, RetryId};
@@ -68,7 +68,8 @@ pub(crate) struct Pending {
     open: HashMap<Ident, Open>,
     /// By token, in the order in which they were sent.
     extensions: HashMap<u64, VecDeque<Attempt>>,
-    abandoned: HashSet<Ident>,
+    /// The number of abandoned attempts that may still get a reply.
+    abandoned: HashMap<Ident, usize>,
     abandoned_order: VecDeque<Ident>,
 }
 
@@ -151,9 +152,11 @@ impl Pending {
         Some(Matched::Extension { candidates, moment, lease })
     }
 
-    /// Remembers an abandoned request, so that a late reply is not a protocol error.
+    /// Remembers an abandoned attempt, so that a late reply is not a protocol error.
     pub(crate) fn abandon(&mut self, ident: Ident) {
-        if self.abandoned.insert(ident.clone()) {
+        let attempts = self.abandoned.entry(ident.clone()).or_default();
+        *attempts += 1;
+        if *attempts == 1 {
             self.abandoned_order.push_back(ident);
         }
         // Answered entries stay in the queue until they reach the front.
@@ -164,9 +167,16 @@ impl Pending {
         }
     }
 
-    /// Consumes the record of an abandoned request. Each request gets at most one reply.
+    /// Consumes the record of an abandoned attempt. Each attempt gets at most one reply.
     pub(crate) fn take_abandoned(&mut self, ident: &Ident) -> bool {
-        self.abandoned.remove(ident)
+        let Some(attempts) = self.abandoned.get_mut(ident) else {
+            return false;
+        };
+        *attempts -= 1;
+        if *attempts == 0 {
+            self.abandoned.remove(ident);
+        }
+        true
     }
 
     /// Removes an expired request. Other requests that share its frame keep waiting.

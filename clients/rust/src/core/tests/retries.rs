@@ -39,11 +39,15 @@ fn a_release_is_resent_every_1500_ms_for_five_seconds() {
     assert_eq!(harness.written(session).len(), 1);
     harness.advance_alive(SECOND, &[session]);
     assert_eq!(answer.try_recv(), Ok(Response::Missing));
-    // A late reply is not a protocol error.
+    // Each of the four attempts may still get one reply.
     let late = super::harness::Request { opcode: b'R', wait: 0, lease: 0, number: TOKEN, key: "k".into() };
-    harness.send(session, &late.answered(b'R'));
-    assert!(!harness.is_closed(session));
+    for opcode in *b"RNNN" {
+        harness.send(session, &late.answered(opcode));
+        assert!(!harness.is_closed(session));
+    }
     harness.assert_clean();
+    harness.send(session, &late.answered(b'N'));
+    assert!(harness.is_closed(session));
 }
 
 #[test]
