@@ -132,7 +132,7 @@ func (m mysqlMarks) lock(ctx context.Context, floor uint64, seen []sql.Null[uint
 		rows := m.list(func(key string) string { return fmt.Sprintf("(X'%x', %d)", key, floor) })
 		// A hand-made table may keep its tokens as text, where 5 is above 10.
 		err = m.run(ctx, fmt.Sprintf("INSERT INTO %s (`key`, token) VALUES %s"+
-			" ON DUPLICATE KEY UPDATE token = GREATEST(CAST(token AS DECIMAL(20)), %d)", m.table, rows, floor))
+			" ON DUPLICATE KEY UPDATE token = GREATEST(CAST(COALESCE(token, 0) AS DECIMAL(20)), %d)", m.table, rows, floor))
 	}
 	if err == nil {
 		marks, err = m.read(ctx, clause)

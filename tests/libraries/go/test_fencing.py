@@ -164,6 +164,7 @@ class TestAnOwnTransactionOnMySQL:
 
     def test_a_mark_in_a_text_column_is_compared_as_an_exact_number(self, go, db):
         db.run("ALTER TABLE ticketing_marks MODIFY token VARCHAR(32)")
+        db.run("INSERT INTO ticketing_marks VALUES ('seat', NULL)")
         for token in (9, 10, 2**61 + 1):
             go("describe", keys=["seat"], token=str(token))
             assert [go("begin"), go("commit")] == ["ok", "ok"]

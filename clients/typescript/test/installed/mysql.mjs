@@ -181,10 +181,12 @@ check(
 );
 
 for (const type of ["DECIMAL(20)", "VARCHAR(32)"]) {
-  check(`a stale token fails in a ${type} column`, ["client"], 0, async (sell) => {
+  check(`a stale token fails in a ${type} column`, ["client"], 1, async (sell) => {
     await rival.query(`DROP TABLE IF EXISTS own;
       CREATE TABLE own (\`key\` varbinary(255) PRIMARY KEY, token ${type});
-      INSERT INTO own VALUES ('seat', 1000000)`);
+      INSERT INTO own VALUES ('seat', NULL)`);
+    await sell(undefined, { table: "own" });
+    await rival.query("UPDATE own SET token = 1000000");
     await assert.rejects(sell(undefined, { table: "own" }), { name: "StaleTokenError" });
   });
 }

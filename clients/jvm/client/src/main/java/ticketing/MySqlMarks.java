@@ -95,7 +95,7 @@ record MySqlMarks(
             + " (`key`, token) VALUES "
             + eachKey(hex -> "(x'" + hex + "', " + mark + ")");
     // A hand-made table may keep its tokens as text, where 5 is above 10.
-    String raise = "token = GREATEST(CAST(token AS DECIMAL(20)), " + mark + ")";
+    String raise = "token = GREATEST(CAST(COALESCE(token, 0) AS DECIMAL(20)), " + mark + ")";
     session.execute(
         shared ? "INSERT IGNORE" + rows : "INSERT" + rows + " ON DUPLICATE KEY UPDATE " + raise);
   }

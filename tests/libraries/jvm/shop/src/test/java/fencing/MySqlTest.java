@@ -145,9 +145,10 @@ class MySqlTest extends OnADatabase {
   @ValueSource(strings = {"DECIMAL(20)", "VARCHAR(32)"})
   void aStaleTokenIsRefusedInAColumnOfAnyExactType(String type) throws Exception {
     other.execute("ALTER TABLE ticketing_marks MODIFY token " + type);
-    other.execute("INSERT INTO ticketing_marks VALUES ('seat', 9)");
+    other.execute("INSERT INTO ticketing_marks VALUES ('seat', NULL)");
     try (Connection db = pool.getConnection()) {
       db.setAutoCommit(false);
+      Fencing.DEFAULT.advance(db, new StubTicket(SEAT, 9));
       Fencing.DEFAULT.advance(db, new StubTicket(SEAT, 10));
       assertThrows(
           StaleTokenException.class, () -> Fencing.DEFAULT.advance(db, new StubTicket(SEAT, 5)));
