@@ -27,8 +27,8 @@ _MANY = 200
 """From this many objects on, a block without the `reread` option warns of the cost."""
 
 _CHOOSE = (
-    "Pass reread=True to keep this behavior, or reread=False to leave the session's objects as they are and refresh"
-    " what you need inside the block"
+    "Pass reread=True to get the database's values and types, or reread=False to leave the session's objects as"
+    " they are and refresh what you need inside the block"
 )
 
 _SEE_DELETED = ("expire", "expire_all", "expunge_all")
