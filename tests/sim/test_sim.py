@@ -10,13 +10,15 @@ import pytest
 
 from tests.sim.campaign import Campaign
 from tests.sim.fixed_seeds import CAMPAIGN, MAJORITY, QUICK, VERDICT
+from tests.support.sampling import sample
 
 
 @pytest.mark.parametrize(
     "seeds",
     [
         QUICK,
-        pytest.param(MAJORITY, marks=pytest.mark.slow),
+        pytest.param(MAJORITY[:8], marks=pytest.mark.slow),
+        pytest.param(MAJORITY[8:], marks=pytest.mark.exhaustive),
         pytest.param(CAMPAIGN, marks=pytest.mark.exhaustive),
     ],
     ids=str,
@@ -34,16 +36,17 @@ def test_no_seed_violates_an_invariant(seeds: range) -> None:
 
 
 @pytest.mark.slow
-def test_the_verdict_holds_when_nodes_are_lost() -> None:
+@pytest.mark.parametrize("seeds", sample([VERDICT[:8], VERDICT[8:]], [VERDICT[:8]]), ids=str)
+def test_the_verdict_holds_when_nodes_are_lost(seeds: range) -> None:
     violations: list[str] = []
     campaign = Campaign(say=violations.append)
-    campaign.run(VERDICT[0], VERDICT[-1], jobs=2)
+    campaign.run(seeds[0], seeds[-1], jobs=2)
     assert not violations, "replay with: python -m tests.sim --seed N"
-    assert campaign.totals["elections"] > campaign.count == len(VERDICT)
+    assert campaign.totals["elections"] > campaign.count == len(seeds)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [7, 32])
+@pytest.mark.parametrize("seed", sample([7, 32], [7]))
 def test_run_is_independent_of_the_hash_seed(seed: int) -> None:
     def digest(hash_seed: str) -> str:
         command = [sys.executable, "-m", "tests.sim", "--seed", str(seed), "--no-log", "--digest"]

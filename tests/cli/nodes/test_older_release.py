@@ -26,6 +26,7 @@ def assert_settled(cluster):
     assert not unfinished_changes(ClusterDirectory(cluster.path))
 
 
+@pytest.mark.exhaustive
 def test_replacement_is_undone_or_resumed(cluster, older):
     older(*REPLACE, "--host", "127.0.0.2", "--no-wait")
     assert json.loads(cluster.ok(*REPLACE, "--undo", "-o", "json"))["state"] == "undone"
@@ -42,6 +43,7 @@ def test_resize_is_resumed(cluster, older):
     assert_settled(cluster)
 
 
+@pytest.mark.exhaustive
 def test_recovery_moves_to_another_host(cluster, older):
     older("node", "stop", "--all", "--yes")
     for number in "13":

@@ -91,7 +91,9 @@ def run_junit(folder, node, url, selection):
 
 
 class FrameworkChecks:
-    @pytest.mark.parametrize(("boot", "hibernate"), [(BOOT_3, 6), (BOOT_4, 7)])
+    @pytest.mark.parametrize(
+        ("boot", "hibernate"), [pytest.param(BOOT_3, 6, marks=pytest.mark.exhaustive), (BOOT_4, 7)]
+    )
     def test_the_junit_tests_of_jdbc_and_jpa_pass(self, jpa_project, node, jdbc_url, boot, hibernate):
         folder = jpa_project(boot)
         assert list(folder.glob(f"target/dependency/hibernate-core-{hibernate}.*"))

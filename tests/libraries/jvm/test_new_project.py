@@ -27,7 +27,7 @@ from tests.libraries.jvm.maven import (
     with_dependencies,
 )
 from tests.project.examples.service import SERVICES, ServiceChecks, assert_quoted
-from tests.support import runbook
+from tests.support import runbook, sampling
 from tests.support.cluster import Cluster
 from tests.support.fenced_writes import marks, python_ticket, write
 from tests.support.packages import run_on_a_cluster
@@ -211,22 +211,23 @@ class TestFrameworks(FrameworkChecks):
     pass
 
 
-@pytest.mark.parametrize("boot", [BOOT_3, BOOT_4])
+@pytest.mark.parametrize("boot", sampling.sample([BOOT_3, BOOT_4], [BOOT_4]))
 def test_the_spring_guides_test_passes(spring_project, boot):
     # The project has the shop's JDBC starter, which wants a URL. Nothing connects to it.
     assert run_tests(spring_project(boot), "-Dspring.datasource.url=jdbc:postgresql:unused") == 2
 
 
-@pytest.fixture
-def shop_commands(spring_project):
+@pytest.fixture(params=sampling.sample([BOOT_3, BOOT_4], [BOOT_4]), ids="virtual-threads-in-{}".format)
+def shop_commands(spring_project, request):
     """A command for each replica of the shop, by its Spring Boot, Spring Integration and kind of thread."""
     commands = {}
     for boot, integration in ((BOOT_3, 6), (BOOT_4, 7)):
         arguments = [*java_options(spring_project(boot)), "shop.Shop"]
-        commands[f"{boot} {integration} Thread"] = ["java", *arguments]
-        if recent := java_with_virtual_threads():
+        if boot == request.param and (recent := java_with_virtual_threads()):
             virtual = "--spring.threads.virtual.enabled=true"
             commands[f"{boot} {integration} VirtualThread"] = [recent, *arguments, virtual]
+        else:
+            commands[f"{boot} {integration} Thread"] = ["java", *arguments]
     return commands
 
 

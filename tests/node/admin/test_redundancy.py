@@ -5,6 +5,7 @@ import pytest
 
 from tests.node.fake_shell import OWNER, VirtualCluster, formed
 from tests.node.steps import SMALL_LOG, hold
+from tests.support.sampling import sample
 from ticketing.node.clock import messages as clock_messages
 from ticketing.node.membership import messages as membership_messages
 from ticketing.node.membership.messages import IfHalting
@@ -280,7 +281,7 @@ def test_start_and_rolling_restart_name_no_fault(size, resume_ns):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["pause", "resume", "rejoin"])
-@pytest.mark.parametrize("absent_ms", [2_000, 5_300, 20_700])
+@pytest.mark.parametrize("absent_ms", sample([2_000, 5_300, 20_700], [5_300]))
 def test_return_after_a_long_absence_names_no_fault(how, absent_ms):
     cluster = formed(resume_ns=900 * SECOND)
     cluster.world.run(2 * SECOND)

@@ -82,7 +82,7 @@ def test_hints_lead_out(title):
     assert violation_of(title) is None
 
 
-@pytest.mark.parametrize("name", sample(PROCEDURES, ["replace", "grow", "form"]))
+@pytest.mark.parametrize("name", sample(PROCEDURES, ["replace"]))
 def test_sample_of_the_search(name):
     result = search(name, limits=(6, 8))
     assert result.violations == []

@@ -7,6 +7,7 @@ import time
 import pytest
 
 from tests.support.cluster import PROJECT, wait_status
+from tests.support.sampling import sample
 from tests.support.waiting import until, until_async
 from ticketing import TicketBroker
 from ticketing.clock import elapsed_ns
@@ -119,7 +120,7 @@ async def test_survivor_logs_lost_peers_and_the_diagnosis(make_cluster):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("commit", ["6077f92"])
-@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("size", sample([1, 3], [3]))
 async def test_tokens_rise_and_leases_hold_through_upgrades_and_rollbacks(
     make_cluster, open_session, previous, size
 ):
@@ -150,7 +151,7 @@ async def test_tokens_rise_and_leases_hold_through_upgrades_and_rollbacks(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("commit", ["9c2d369"])
-@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("size", sample([1, 3], [3]))
 async def test_rollback_invalidates_a_clean_stop(make_cluster, open_session, previous, size):
     """The old version leaves `leases.json` untouched. With three nodes, only the leader is rolled back."""
     cluster = make_cluster(size, program=previous)

@@ -25,14 +25,7 @@ pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 RESUMING_VERSIONS = ["0817268", "f5aab883", "758f3c81", "d76df217", "d9709964", LAST_RELEASE]
 """These save their state when they stop, so a restart needs no snapshot."""
-OLDER_VERSIONS = [
-    ("4eab79b", 1),
-    ("9c2d369", 2),
-    ("6077f92", 2),
-    ("5b25216", 2),
-    ("2abb2ef", 2),
-    ("0817268", 2),
-]
+OLDER_VERSIONS = {"4eab79b": 1, "9c2d369": 2, "6077f92": 2, "5b25216": 2, "2abb2ef": 2, "0817268": 2}
 """Each commit with its peer link format."""
 
 
@@ -72,10 +65,11 @@ async def asks_for_another_restart(cluster: Cluster) -> bool:
     return "upgrade_unfinished" in done.out
 
 
-@pytest.mark.parametrize(("commit", "link_format"), OLDER_VERSIONS)
+@pytest.mark.parametrize("commit", sample(OLDER_VERSIONS, ["4eab79b", "9c2d369"]))
 async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
-    make_cluster: MakeCluster, previous: Path, commit: str, link_format: int
+    make_cluster: MakeCluster, previous: Path, commit: str
 ) -> None:
+    link_format = OLDER_VERSIONS[commit]
     cluster = make_cluster(program=previous)
     cluster.start()
     old_leader = await cluster.wait_healthy()

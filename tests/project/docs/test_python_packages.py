@@ -15,6 +15,7 @@ from tests.support.needs import missing
 from tests.support.new_user import PROJECT, code_blocks
 from tests.support.packages import dist, registries, run, run_on_a_cluster
 from tests.support.runbook import examples
+from tests.support.sampling import sample
 from tests.support.source_tree import copy_paths, copy_sources
 from ticketing import __version__
 from ticketing.testing import TemporaryNode
@@ -164,7 +165,7 @@ def test_mypy_sees_the_types_of_the_server(venv):
     assert 'Revealed type is "tuple[str, int]"' in output.replace("builtins.", "")
 
 
-@pytest.fixture(scope="module", params=["2abb2ef", "0817268"], ids=["1.0.0", "1.1.0"])
+@pytest.fixture(scope="module", params=sample(["2abb2ef", "0817268"], ["0817268"]), ids=["1.0.0", "1.1.0"])
 def old_wheels(request, tmp_path_factory):
     old = released_checkout(tmp_path_factory.mktemp("old") / "ticketing", request.param)
     shell_in(old, "uv build --wheel --out-dir dist . && uv build --wheel --out-dir dist clients/python")
@@ -205,6 +206,7 @@ def test_an_upgrade_of_both_distributions_leaves_every_file(old_wheels, venv, no
     assert BOTH_INSTALLED in warning(venv)
 
 
+@pytest.mark.exhaustive
 def test_a_uv_project_with_both_distributions_follows_the_warning(tmp_path, node):
     shop = tmp_path / "shop"
     new_checkout(tmp_path / "ticketing")

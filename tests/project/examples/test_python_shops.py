@@ -82,7 +82,7 @@ def test_django_sells_each_seat_once_on_mysql(tmp_path):
 
 
 @pytest.mark.process
-@each_shop(in_ci=[DJANGO])
+@each_shop(in_ci=[])
 def test_the_rush_fails_if_each_buyer_locks_another_key(shop, tmp_path):
     check_oversells(copy_of(shop, tmp_path, 'f"seat/{seat.id}"', '__import__("uuid").uuid4().hex'), tmp_path)
 

@@ -43,7 +43,7 @@ def test_the_mutant_matches_the_source_and_has_a_seed(mutant):
     assert mutant.name in RECORDED, f"the mutant has no recorded seed: {advice_for(mutant)}"
 
 
-@pytest.mark.parametrize("mutant", sample(MUTANTS, MUTANTS[::15]), ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", sample(MUTANTS, MUTANTS[::60]), ids=lambda mutant: mutant.name)
 def test_the_recorded_seed_catches_the_mutant(worker, mutant):
     advice = advice_for(mutant)
     recorded = RECORDED[mutant.name]

@@ -206,9 +206,7 @@ def steps(model, trail):
     return "\n".join(found.values())
 
 
-@pytest.mark.parametrize(
-    "name", sample(SEARCHES, ["three-domains", "resuming-and-replacement", "majority-opt-out"])
-)
+@pytest.mark.parametrize("name", sample(SEARCHES, ["resuming-and-replacement", "majority-opt-out"]))
 def test_the_properties_hold_in_every_state(name, tmp_path):
     report = search(tmp_path, SEARCHES[name])
     assert "errors: 0" in report, report

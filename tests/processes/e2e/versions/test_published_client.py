@@ -9,8 +9,11 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.support.cluster import Cluster, environment, wait_status
 from tests.support.fixtures import MakeCluster
+from tests.support.sampling import sample
 
 JOB = Path(__file__).with_name("published_client_job.py")
 STALL_S = 60
@@ -65,10 +68,10 @@ def check(report: dict[str, Any], pairs: int) -> None:
         assert report["in_order"], report
 
 
-async def test_published_client_works_on_three_nodes(published: Path, cluster: Cluster) -> None:
+@pytest.mark.parametrize("pairs", sample([1_000, 10_000], [1_000]))
+async def test_published_client_works_on_three_nodes(published: Path, cluster: Cluster, pairs: int) -> None:
     await cluster.wait_healthy()
-    report = await run_job(published, cluster, 10_000)
-    check(report, 10_000)
+    check(await run_job(published, cluster, pairs), pairs)
 
 
 async def test_published_client_works_on_a_standalone_node(
