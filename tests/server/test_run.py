@@ -423,6 +423,41 @@ def test_a_lack_of_memory_ends_the_process_even_without_a_traceback() -> None:
     assert "out of memory" in output.getvalue()
 
 
+@pytest.mark.parametrize(("module", "fatal"), [("uvloop.loop", True), ("ticketing.server.admin.app", False)])
+def test_a_lack_of_memory_is_fatal_unless_its_traceback_shows_the_admin_api(module, fatal) -> None:
+    with pytest.raises(MemoryError) as raised:
+        exec("raise MemoryError", {"__name__": module})
+    assert is_fatal(raised.value) is fatal
+
+
+EXHAUST_MEMORY = """
+import resource, sys
+from ticketing.server.exception_handler import ExceptionHandler
+from ticketing.server.log import Log
+
+def exhaust(report, error, sizes, kept=None):
+    resource.setrlimit(resource.RLIMIT_AS, (size, size))
+    for each in sizes:
+        try:
+            while True:
+                kept = kept, bytes(each)
+        except MemoryError:
+            pass
+    report(error, "here")
+
+handler = ExceptionHandler(Log(sys.stderr))
+size = int(open("/proc/self/statm").read().split()[0]) * resource.getpagesize()
+exhaust(handler.report, MemoryError(), [65536, *range(1024, 0, -8)])
+"""
+
+
+@pytest.mark.skipif(not Path("/proc/self/statm").exists(), reason="needs Linux's limit on the address space")
+def test_a_process_without_any_memory_logs_why_it_exits() -> None:
+    done = subprocess.run([sys.executable, "-c", EXHAUST_MEMORY], capture_output=True, text=True, timeout=60)
+    assert done.returncode == 1
+    assert json.loads(done.stderr)["reason"].startswith("out of memory")
+
+
 def test_query_bug_is_not_fatal_but_command_bug_is() -> None:
     with pytest.raises(AttributeError) as reading:
         Queries.members(None)

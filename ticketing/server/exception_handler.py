@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import mmap
 import os
 import traceback
 from collections.abc import Callable
@@ -10,6 +11,8 @@ from typing import Any
 from ticketing.server.log import Log
 
 EXIT_STATUS = 1
+_RESERVE_BYTES = 4 * 1024 * 1024
+"""Address space for the report of a `MemoryError`. Without any, logging fails or never returns."""
 _ADMIN = "ticketing.server.admin"
 _READ_ONLY = frozenset(f"ticketing.node.admin.{name}" for name in ("history", "queries", "status"))
 """Modules that only read state. A bug in them spoils one response but cannot corrupt the node."""
@@ -25,6 +28,7 @@ class ExceptionHandler:
     def __init__(self, log: Log, die: Callable[[int], None] = os._exit) -> None:
         self._log = log
         self._die = die
+        self._reserve = mmap.mmap(-1, _RESERVE_BYTES, flags=mmap.MAP_PRIVATE)
 
     def __call__(self, _loop: object, context: dict[str, Any]) -> None:
         """Handle a call from `loop.call_exception_handler`."""
@@ -32,6 +36,8 @@ class ExceptionHandler:
 
     def report(self, error: BaseException | None, message: str) -> None:
         """Log an unexpected exception, and exit if it came from the node's own code."""
+        if isinstance(error, MemoryError):
+            self._reserve.close()
         if error is None or not is_fatal(error):
             self._log_bug(error, message)
             return
@@ -52,15 +58,17 @@ class ExceptionHandler:
 
 
 def is_fatal(error: BaseException) -> bool:
-    """Return whether the traceback passes through this package, apart from the admin API and its queries."""
+    """Return whether the error may have passed through this package, apart from the admin API and its queries."""
     entry = error.__traceback__
-    if entry is None and isinstance(error, MemoryError):
-        return True  # There was no memory for a traceback, so it may have come from anywhere.
+    # Without memory, Python leaves frames out of a traceback, and those may be ours.
+    suspect = isinstance(error, MemoryError)
     while entry is not None:
         name = str(entry.tb_frame.f_globals.get("__name__", ""))
         if name in _READ_ONLY:
             return False
-        if name.startswith("ticketing.") and not name.startswith(_ADMIN):
+        if name.startswith(_ADMIN):
+            suspect = False
+        elif name.startswith("ticketing."):
             return True
         entry = entry.tb_next
-    return False
+    return suspect
