@@ -72,6 +72,8 @@ def test_each_way_that_a_payment_ends(node, postgres, store, capsys, caplog):
     with node.broker() as broker, ConnectionPool(url, timeout=5, open=True) as pool:
         exec(SOURCE, shop := {"broker": broker, "pool": pool, "call_provider": call_provider})
         assert capsys.readouterr().out.split() == re.findall(r"\)  # (\w+)", SOURCE)
+        assert shop["buy"]("017", 8812) == "paid"
+        assert store.column("SELECT key FROM ticketing_marks") == ["seat/17"]
         with pytest.raises(psycopg.errors.UniqueViolation):
             shop["buy"](18, "8812")
         assert shop["buy"](2, "refused") == "declined"
@@ -83,6 +85,11 @@ def test_each_way_that_a_payment_ends(node, postgres, store, capsys, caplog):
         outages.clear()
         shop["sweep"]()
         assert [shop["buy"](2, order) for order in ("abandoned", "next")] == ["expired", "paid"]
+        outages.add(("void", "abandoned"))
+        with pytest.raises(TimeoutError):  # A frozen worker wakes with a late authorization.
+            shop["finish"](2, "abandoned", "paid")
+        outages.clear()
+        shop["sweep"]()
     endings = [call for call in calls if not call.startswith("authorize")]
     assert endings == [
         "capture 8812",
@@ -91,4 +98,5 @@ def test_each_way_that_a_payment_ends(node, postgres, store, capsys, caplog):
         "capture interrupted",
         "void abandoned",
         "capture next",
+        "void abandoned",
     ]
