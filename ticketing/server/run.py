@@ -82,6 +82,7 @@ def run_node(
         bound.callback(listeners.close)
         return Service(current, listeners, log, make_node, descriptors=descriptors, load=load, resume=resume)
 
+    exception_handler = ExceptionHandler(log)  # It needs memory, which a failed start may not leave.
     try:
         descriptors = raise_descriptor_limit()
         check_exposure(settings, log)
@@ -95,7 +96,7 @@ def run_node(
         log("error", "cannot start", reason=str(error))
         return CONFIGURATION
     except Exception as error:
-        ExceptionHandler(log).report(error, "the node did not start")
+        exception_handler.report(error, "the node did not start")
         return FAILURE
     finally:
         bound.close()
