@@ -245,7 +245,7 @@ async def the_old_leaders_reply_to_a_repeated_release_still_counts(ctx: Context)
     assert len(old.sessions) == len(successor.sessions) == 1
 
 
-@scenario("client-library")
+@scenario("client-library", alone=True)
 async def every_copy_of_a_release_may_be_answered(ctx: Context) -> None:
     """Each hint can repeat the release. A reply to a copy must not close the session under another call."""
     first, second = await ctx.two_nodes()
@@ -254,6 +254,7 @@ async def every_copy_of_a_release_may_be_answered(ctx: Context) -> None:
     copies = [await first.next("R")]
     for leader in (second, first) * 3:
         probes = leader.probes
+        first.leader = second.leader = leader.address
         leader.name_leader(leader.address)
         while leader.probes == probes:
             await broker.acquire(PROBE).kind()
