@@ -29,6 +29,8 @@ POOLS = {"pool-1": 1, "pool-3": 3}
 """Semaphore names and limits."""
 WRITE_SHARE = 0.35
 KEPT_LEASE_S = 250
+RELEASES_AT_ONCE = 100
+"""Thousands can outlast an attempt on a busy machine, and a repeated release may then find its key already free."""
 FINISH_S = 40.0
 """The longest wait, plus the longest lease, plus the time to close the broker."""
 S = 1e9
@@ -195,7 +197,10 @@ class Workload:
     async def release_kept(self) -> None:
         """Assert that each kept lock can be released with its original token, unless the leases have run out."""
         kept, self.kept = self.kept, []
-        held = await asyncio.gather(*(self._release(*one) for one in kept))
+        held = []
+        for first in range(0, len(kept), RELEASES_AT_ONCE):
+            batch = kept[first : first + RELEASES_AT_ONCE]
+            held += await asyncio.gather(*(self._release(*one) for one in batch))
         assert all(held) or time.monotonic() > self._began + KEPT_LEASE_S, (kept, held)
 
     # --- actions
