@@ -93,6 +93,9 @@ class Bundle:
         with self.part("events.json"):
             recent = await EventFeed(client).recent(EVENTS_MAX)
             self.files["events.json"] = [report.as_json() for report in recent.distinct()[-EVENTS_MAX:]]
+            # The reasons also name tokens that the nodes no longer have.
+            for report in recent.reports:
+                self._hidden.update(_FINGERPRINT.findall(str(report.event.facts.get("why"))))
             for reply in recent.replies:
                 if reply.error is not None and reply.name not in self.missing:
                     self.missing[f"events of {reply.name}"] = str(reply.error)

@@ -45,8 +45,14 @@ def find_caller(settings: ServerSettings, presented: str) -> Caller | None:
 
 def caller_of(request: web.Request, settings: ServerSettings) -> Caller | None:
     """Return the configured token that a request presents."""
+    given = presented_token(request)
+    return None if given is None else find_caller(settings, given)
+
+
+def presented_token(request: web.Request) -> str | None:
+    """Return a request's bearer token."""
     scheme, _, given = request.headers.get("Authorization", "").partition(" ")
-    return find_caller(settings, given.strip()) if scheme.lower() == "bearer" else None
+    return given.strip() if scheme.lower() == "bearer" else None
 
 
 async def authorize(

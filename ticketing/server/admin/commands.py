@@ -12,7 +12,9 @@ from aiohttp import web
 from ticketing.node.errors import CannotError
 from ticketing.reports.audit import Code
 from ticketing.reports.models import AuditAction
+from ticketing.server.admin.access import presented_token
 from ticketing.server.admin.messages import ApiError, check_text, json_response
+from ticketing.server.fingerprints import fingerprint
 from ticketing.server.log import Log
 from ticketing.server.net.listener import source_of
 
@@ -74,6 +76,7 @@ class CommandRunner:
             "id": body.id,
             "who": operator_of(request),
             "why": body.reason,
+            "admin_token": fingerprint(presented_token(request) or ""),
         }
         try:
             result = await action()
@@ -86,7 +89,7 @@ class CommandRunner:
 
 
 def operator_of(request: web.Request) -> str:
-    """Return the caller's address and self-declared name. The token cannot identify it, because operators share it."""
+    """Return the caller's address and self-declared name. Operators may share a token."""
     name = request.headers.get("Ticketing-Operator", "").strip()[:OPERATOR_CHARS_MAX]
     remote = source_of(request.remote or "unknown")
     return f"{name} at {remote}" if name and name.isprintable() else remote
