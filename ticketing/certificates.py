@@ -12,10 +12,27 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ticketing.paths import is_file
 from ticketing.protocol.tls_errors import has_expired
 
 _HANDSHAKE_ROUNDS = 3
 """Enough round trips for TLS 1.2 and 1.3."""
+
+_REMEDIES = {
+    2: "{ca} has only an intermediate CA, so add the root to it",
+    18: "{certificate} is self-signed, so get one from a CA in {ca}",
+    19: "{ca} lacks the root of the chain in {certificate}, so add it",
+    20: "put the intermediate CAs after the certificate in {certificate}, and their root in {ca}",
+    26: "{certificate} and its CAs must allow both server and client authentication (serverAuth, clientAuth)",
+}
+"""What is missing, by OpenSSL's `X509_V_ERR` code. Its own messages name no file."""
+
+Periods = tuple[tuple[int, int], ...]
+"""When each certificate of a chain becomes valid and when it expires, in Unix milliseconds. The root comes last."""
+
+
+class TlsFilesError(Exception):
+    """A TLS file is unusable. The message names the file and the reason."""
 
 
 class CertificateCheck(NamedTuple):
@@ -23,9 +40,14 @@ class CertificateCheck(NamedTuple):
 
     error: str
     """Why some peer or client would reject the certificate. Empty if all accept it."""
-    expires_ms: int | None = None
-    """The chain's earliest expiry in Unix milliseconds. None unless it passes ordinary, non-strict verification."""
+    periods: Periods = ()
+    """Empty unless the chain passes ordinary, non-strict verification."""
     expired: bool = False
+
+    @property
+    def expires_ms(self) -> int | None:
+        """The earliest expiry in `periods`."""
+        return min((ends_ms for _, ends_ms in self.periods), default=None)
 
     def is_worse_than(self, other: CertificateCheck) -> bool:
         """Whether replacing `other` with this certificate would lock out peers or clients."""
@@ -38,6 +60,7 @@ class NodeCertificate:
     """A node's certificate chain, key and trusted CAs, as the files were when this object was created."""
 
     def __init__(self, ca: Path, certificate: Path, key: Path) -> None:
+        self._files = {"ca": ca, "certificate": certificate}
         self._load_error = ""
         self._server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -46,13 +69,11 @@ class NodeCertificate:
         self._strict_client.verify_flags |= ssl.VERIFY_X509_STRICT
         for context in (self._server, self._client, self._strict_client):
             context.verify_mode = ssl.CERT_REQUIRED
-            source = str(ca)
             try:
-                context.load_verify_locations(cafile=ca)
-                source = f"{certificate} with the key {key}"
-                context.load_cert_chain(certificate, key, password=_reject_passphrase)
-            except (OSError, ValueError) as error:
-                self._load_error = f"cannot load {source}: {_reason(error)}"
+                load_ca(context, ca)
+                load_identity(context, certificate, key)
+            except (TlsFilesError, OSError) as error:
+                self._load_error = f"cannot load {error}"
                 break
 
     def check(self, hosts: Sequence[str]) -> CertificateCheck:
@@ -66,20 +87,22 @@ class NodeCertificate:
         try:
             connection, *_ = (self._handshake(self._client, host) for host in dict.fromkeys(hosts))
         except ssl.SSLError as error:
-            message = f"peers and clients would reject the certificate: {_reason(error)}"
+            message = f"peers and clients would reject the certificate: {reason_of(error)}"
+            if remedy := _REMEDIES.get(getattr(error, "verify_code", 0)):
+                message += "; " + remedy.format_map(self._files)
             return CertificateCheck(message, expired=has_expired(error))
         if not names_match_host(subject_names(connection.getpeercert() or {}), hosts[0]):
             return CertificateCheck(
                 f"peers would reject the certificate: subjectAltName must list {hosts[0]} exactly;"
                 " wildcards and the common name do not count"
             )
-        expires_ms = chain_expiry_ms(connection)
+        periods = chain_periods(connection)
         try:
             self._handshake(self._strict_client, hosts[0])
         except ssl.SSLError as error:
-            message = f"clients on Python 3.13 or later would reject the certificate: {_reason(error)}"
-            return CertificateCheck(message, expires_ms)
-        return CertificateCheck("", expires_ms)
+            message = f"clients on Python 3.13 or later would reject the certificate: {reason_of(error)}"
+            return CertificateCheck(message, periods)
+        return CertificateCheck("", periods)
 
     def _handshake(self, context: ssl.SSLContext, host: str) -> ssl.SSLObject:
         to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -92,22 +115,64 @@ class NodeCertificate:
         return client
 
 
-def chain_expiry_ms(connection: ssl.SSLObject | ssl.SSLSocket) -> int | None:
-    """Return when the peer's verified chain expires, in Unix milliseconds, or None if it was not verified.
+def load_ca(context: ssl.SSLContext, ca: Path) -> None:
+    """Trust the CAs in a PEM file, or raise `TlsFilesError`."""
+    try:
+        context.load_verify_locations(cafile=ca)
+    except (OSError, ValueError) as error:
+        raise TlsFilesError(_lack(ca, "CERTIFICATE") or f"{ca}: {reason_of(error)}") from error
+
+
+def load_identity(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
+    """Load a chain and its key, which may share one PEM file, or raise `TlsFilesError`."""
+    for path in (certificate, key):
+        if not is_file(path):  # OpenSSL would wait for a pipe's writer.
+            raise TlsFilesError(f"{path}: no such file")
+    try:
+        context.load_cert_chain(certificate, key, password=_reject_passphrase)
+    except (OSError, ValueError) as error:  # Includes SSLError.
+        message = f"{certificate} with {key}: {reason_of(error)}"
+        # OpenSSL gives the second reason for a key of another algorithm.
+        if getattr(error, "reason", None) in ("KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
+            message += "; the key must belong to the first certificate in the file"
+        raise TlsFilesError(
+            _lack(certificate, "CERTIFICATE") or _lack(key, "PRIVATE KEY") or message
+        ) from error
+
+
+def _lack(path: Path, label: str) -> str:
+    """Say why a file has no PEM block with this label, or return "". OpenSSL would only say `PEM lib`."""
+    try:
+        content = path.read_bytes()
+    except OSError as error:
+        return f"{path}: {reason_of(error)}"
+    if b"----------BEGIN" in content:
+        return f"{path}: two PEM blocks share a line; put a line break between them"
+    return "" if f"{label}-----".encode() in content else f"{path}: holds no {label.lower()} in PEM format"
+
+
+def chain_periods(connection: ssl.SSLObject | ssl.SSLSocket) -> Periods:
+    """Return the validity periods of the peer's chain, or nothing if it was not verified.
 
     A CA can expire before a certificate that it has signed. Trusted CAs outside the chain do not count.
     """
     if not connection.getpeercert():
-        return None
+        return ()
     # The public method needs Python 3.13, and decoding its result needs a package that is slow to import.
     try:
         chain = connection._sslobj.get_verified_chain()  # type: ignore[union-attr]
-        return min(ssl.cert_time_to_seconds(each.get_info()["notAfter"]) for each in chain) * 1000
+        seconds = [
+            [ssl.cert_time_to_seconds(each.get_info()[key]) for key in ("notBefore", "notAfter")]
+            for each in chain
+        ]
     except AttributeError:
         from cryptography.x509 import load_der_x509_certificate
 
         chain = map(load_der_x509_certificate, connection.get_verified_chain())  # type: ignore[union-attr, unused-ignore]
-        return int(min(each.not_valid_after_utc for each in chain).timestamp()) * 1000
+        seconds = [
+            [each.not_valid_before_utc.timestamp(), each.not_valid_after_utc.timestamp()] for each in chain
+        ]
+    return tuple((int(begins) * 1000, int(ends) * 1000) for begins, ends in seconds)
 
 
 def subject_names(certificate: dict[str, Any]) -> tuple[str, ...]:
@@ -134,7 +199,12 @@ def _reject_passphrase() -> str:
     raise ValueError("the key is encrypted; remove its passphrase")
 
 
-def _reason(error: Exception) -> str:
+def reason_of(error: BaseException) -> str:
+    """Return a short description of a TLS or system error."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return error.verify_message
-    return str(getattr(error, "reason", None) or error).replace("_", " ").lower()
+        return error.verify_message or str(error)
+    if isinstance(error, ssl.SSLError):
+        return (getattr(error, "reason", None) or str(error)).replace("_", " ").lower()
+    if isinstance(error, OSError):
+        return error.strerror or str(error)
+    return str(error)

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from tests.support.statuses import outsider, replies, voter
-from ticketing.admin.details import DAY_MS
 from ticketing.admin.health import cluster_health
+from ticketing.reports.expiry import DAY_MS
 
 LEADER, SECOND, THIRD = (voter(n, leads=1) for n in (1, 2, 3))
 
@@ -17,6 +17,28 @@ def codes(*bodies):
 
 def expiring_in(days):
     return {"process": {"certificate_ends_ms": LEADER["wall_ms"] + days * DAY_MS}}
+
+
+@pytest.mark.parametrize(
+    ("chain", "left"),
+    [
+        ([(0, 30)], None),
+        ([(-22, 8)], None),
+        ([(-23, 7)], "7 days"),
+        ([(-0.7, 0.3)], None),
+        ([(-0.875, 0.125)], "3 hours"),
+        ([(-366, 31)], None),
+        ([(-368, 29)], "29 days"),
+        ([(0, 1), (-3000, 650)], None),
+        ([(0, 1), (-3630, 20)], "20 days"),
+    ],
+)
+def test_expiry_warning_needs_the_last_30_days_and_the_last_quarter_of_one_certificate(chain, left):
+    third = THIRD | expiring_in(chain[0][1])
+    periods = [[LEADER["wall_ms"] + days * DAY_MS for days in period] for period in chain]
+    third["process"]["certificate_periods_ms"] = periods
+    problems = [finding.problem for finding in cluster_health(replies(LEADER, SECOND, third)).findings]
+    assert problems == ([f"the certificate of node-3 expires in {left}"] if left else [])
 
 
 def test_healthy_cluster_reports_the_leaders_measurements():

@@ -7,7 +7,7 @@ import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from tests.support.tls_files import CA, CA_USAGE, HOST, INVALID, PEM, VALID, issue, write_tls_files
-from ticketing.certificates import CertificateCheck, NodeCertificate, chain_expiry_ms
+from ticketing.certificates import CertificateCheck, NodeCertificate, chain_periods
 
 
 @pytest.mark.parametrize("case", VALID + INVALID)
@@ -29,7 +29,8 @@ def test_the_expiry_is_the_earliest_in_the_chain(tmp_path, root, intermediate, e
 def test_the_expiry_is_found_without_the_private_chain():
     chain = [issue("ca", None, CA, CA_USAGE, days=days)[0].public_bytes(Encoding.DER) for days in (9, 2)]
     connection = SimpleNamespace(getpeercert=lambda: True, get_verified_chain=lambda: chain)
-    assert round((chain_expiry_ms(connection) / 1000 - time.time()) / 86_400) == 2
+    days = [[round((ms / 1000 - time.time()) / 86_400) for ms in each] for each in chain_periods(connection)]
+    assert days == [[-9, 9], [-9, 2]]
 
 
 def test_every_host_is_checked(tmp_path):
@@ -37,6 +38,10 @@ def test_every_host_is_checked(tmp_path):
 
 
 def test_results_are_ordered_by_who_accepts_them():
-    ranked = [CertificateCheck("expired"), CertificateCheck("not strict", 1), CertificateCheck("", 1)]
+    ranked = [
+        CertificateCheck("expired"),
+        CertificateCheck("not strict", ((0, 1),)),
+        CertificateCheck("", ((0, 1),)),
+    ]
     for rank, result in enumerate(ranked):
         assert [result.is_worse_than(other) for other in ranked] == [rank < other for other in range(3)]

@@ -41,6 +41,7 @@ HEALTHY = {
     'lock_events_total a event="granted"': "0+9x20",
     'client_events_total a event="wrong_token"': "7x20",
 }
+SHORT_CERTIFICATE = {"certificate_expiry_timestamp_seconds a": f"{6 * 3600}x20"}
 CASES = [
     ({}, []),
     (dict.fromkeys(HEALTHY, "_"), ["NotServing"]),
@@ -63,6 +64,8 @@ CASES = [
     ({"clock_source_lost b": "1x20", "clock_source_error_ratio b": "0.1x20"}, ["TimeSourceLost"]),
     ({"clock_source_lost b": "0x16 1x3"}, []),  # chronyd has just started.
     ({"certificate_expiry_timestamp_seconds a": f"{13 * 86400}x20"}, ["CertificateExpiring"]),
+    (SHORT_CERTIFICATE | {"certificate_warning_timestamp_seconds a": "3600x20"}, []),
+    (SHORT_CERTIFICATE | {"certificate_warning_timestamp_seconds a": "600x20"}, ["CertificateExpiring"]),
     ({"certificate_fault a": "1x20"}, ["CertificateInvalid"]),
     ({"disk_fault a": "1x20"}, ["DiskFailed"]),
     ({"reload_fault a": "1x20"}, ["ReloadFailed"]),

@@ -5,11 +5,14 @@ import contextlib
 import resource
 import signal
 import socket
+import ssl
 
 import pytest
 
 from tests.gateway.support import Api, certificates, gateway_process, queued
+from tests.support.cli_in_process import run
 from tests.support.cli_process import TIMEOUT_S, Ticketing, dev
+from tests.support.tls_files import delegate
 from tests.support.waiting import eventually
 from ticketing.config.directory.create import make_cluster
 from ticketing.operate.local.cluster import DevCluster
@@ -86,6 +89,19 @@ async def test_cluster_with_tls_and_a_changed_ca_file(monkeypatch, start, tmp_pa
         assert (await other.request("GET", "/readyz")).code == "unavailable"
         ca.write_bytes((cluster.home / "ca/ca.pem").read_bytes())
         await other.ok("acquire", key="c")
+
+
+async def test_the_root_is_enough_after_a_rotation_by_a_delegated_intermediate(make_cluster, start):
+    cluster = make_cluster(1, ["--tls"])
+    root, (node,) = delegate(cluster.folder), cluster.nodes
+    await asyncio.to_thread(run, cluster.folder, "cert renew")
+    cluster.start()
+    await cluster.leader()
+    assert "--ca" not in await asyncio.to_thread(run, cluster.folder, "cert rotate")
+    identity = (node.folder / "tls/node.pem", node.folder / "tls/node.key")
+    api = await start(identity=identity, addrs=(node.client,), tls=str(root))
+    api.tls = ssl.create_default_context(cafile=root)
+    await api.using(cluster.token).ok("acquire", key="a")
 
 
 async def test_future_domain_needs_the_flag(monkeypatch):

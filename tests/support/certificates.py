@@ -20,20 +20,22 @@ CA_USAGE = x509.KeyUsage(
 
 
 class Authority:
-    """Issues certificates into a directory."""
+    """Issues certificates into a directory. With a `parent`, it is an intermediate, and they include their chain."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, parent: Authority | None = None) -> None:
         self.folder = folder
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"test CA {folder.name}")])
         self.ca = folder / "ca.pem"
+        issuer = parent or self
         certificate = (
-            self._builder(self._name, self._key.public_key(), datetime.timedelta(days=30))
-            .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+            issuer._builder(self._name, self._key.public_key(), datetime.timedelta(days=30))
+            .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
             .add_extension(CA_USAGE, critical=True)
-            .sign(self._key, hashes.SHA256())
+            .sign(issuer._key, hashes.SHA256())
         )
         self.ca.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
+        self._chain = self.ca.read_bytes() + parent._chain if parent else b""
 
     def _builder(
         self, subject: x509.Name, key: ec.EllipticCurvePublicKey, ends_in: datetime.timedelta
@@ -75,7 +77,7 @@ class Authority:
         files = TlsFiles(
             ca=self.ca, certificate=self.folder / f"{name}.pem", key=self.folder / f"{name}-key.pem"
         )
-        files.certificate.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
+        files.certificate.write_bytes(certificate.public_bytes(serialization.Encoding.PEM) + self._chain)
         files.key.write_bytes(
             key.private_bytes(
                 serialization.Encoding.PEM,
@@ -89,6 +91,6 @@ class Authority:
         return ssl.create_default_context(cafile=str(self.ca))
 
 
-def make_authority(folder: Path) -> Authority:
+def make_authority(folder: Path, parent: Authority | None = None) -> Authority:
     folder.mkdir(exist_ok=True)
-    return Authority(folder)
+    return Authority(folder, parent)

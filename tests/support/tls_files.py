@@ -23,14 +23,14 @@ INVALID = (
 )
 
 
-def issue(name, issuer, *extensions, days=90):
-    key = ec.generate_private_key(ec.SECP256R1())
+def issue(name, issuer, *extensions, days=90, age_days=9, key=None):
+    key = key or ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name.from_rfc4514_string(f"CN={name}")
     issuer_name, issuer_key = (issuer[0].subject, issuer[1]) if issuer else (subject, key)
     now = datetime.datetime.now(datetime.UTC)
     builder = (
         x509.CertificateBuilder(issuer_name, subject, key.public_key(), x509.random_serial_number())
-        .not_valid_before(now - datetime.timedelta(days=9))
+        .not_valid_before(now - datetime.timedelta(days=age_days))
         .not_valid_after(now + datetime.timedelta(days=days))
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key()), False)
@@ -38,6 +38,30 @@ def issue(name, issuer, *extensions, days=90):
     for extension in extensions:
         builder = builder.add_extension(extension, critical=extension in (CA, CA_USAGE))
     return builder.sign(issuer_key, hashes.SHA256()), key
+
+
+def pem(*parts):
+    """Return certificates and keys as one PEM file."""
+    return b"".join(
+        part.public_bytes(PEM)
+        if isinstance(part, x509.Certificate)
+        else part.private_bytes(
+            PEM, serialization.PrivateFormat.TraditionalOpenSSL, serialization.NoEncryption()
+        )
+        for part in parts
+    )
+
+
+def delegate(cluster):
+    """Put a cluster directory under a new root, with the key of its second intermediate. Return the root's file."""
+    root = issue("root", None, CA, CA_USAGE, days=900)
+    company = issue("company", root, CA, CA_USAGE, days=900)
+    team = issue("team", company, CA, CA_USAGE, days=900)
+    (cluster / "ca/ca.key").write_bytes(pem(team[1]))
+    (cluster / "ca/ca.pem").write_bytes(pem(root[0], team[0], company[0]))
+    for file in (*cluster.glob("node-*/tls/ca.pem"), cluster / "root.pem"):
+        file.write_bytes(pem(root[0]))
+    return cluster / "root.pem"
 
 
 def write_tls_files(directory, case, *, root_days=90, intermediate_days=90):
@@ -53,9 +77,6 @@ def write_tls_files(directory, case, *, root_days=90, intermediate_days=90):
     chain = [leaf, issuer[0]] if case == "intermediate" else [leaf]
     key = root[1] if case == "wrong key" else key
     paths = [directory / name for name in ("ca.pem", "node.pem", "node.key")]
-    paths[0].write_bytes(root[0].public_bytes(PEM))
-    paths[1].write_bytes(b"".join(certificate.public_bytes(PEM) for certificate in chain))
-    paths[2].write_bytes(
-        key.private_bytes(PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    )
+    for path, parts in zip(paths, ([root[0]], chain, [key]), strict=True):
+        path.write_bytes(pem(*parts))
     return paths

@@ -11,10 +11,9 @@ from ticketing.admin.down_nodes import absent_nodes
 from ticketing.admin.finding import Finding, failed, passed, warned
 from ticketing.advice import cmd
 from ticketing.reports.diagnosis import check_links
+from ticketing.reports.expiry import DAY_MS, Period, expiring_in_ms
 from ticketing.reports.models import SESSIONS_DEFAULT, NodeStatus
 
-DAY_MS = 86_400_000
-CERTIFICATE_WARNING_DAYS = 30
 LAG_WARNING = 1_000
 BUSY_WARNING = 0.7
 """Above this load the event loop starts to send heartbeats late."""
@@ -55,19 +54,38 @@ def certificate_days(status: NodeStatus) -> float | None:
     return None if expires_ms is None else (expires_ms - (status.wall_ms or time.time() * 1_000)) / DAY_MS
 
 
-def expiry(subject: str, days: float) -> Finding:
-    """Judge a certificate that has this many days left."""
-    text = f"expires in {math.floor(days)} days"
-    if days >= CERTIFICATE_WARNING_DAYS:
-        return passed("certificates", subject, f"verified, {text}")
-    return (warned if days >= 0 else failed)("certificates", subject, text, _RENEW)
+def time_left(ms: float) -> str:
+    """Format the time until a certificate expires, in the largest unit of which at least two are left."""
+    for unit, unit_ms in (("days", DAY_MS), ("hours", 3_600_000), ("minutes", 60_000)):
+        if abs(ms) >= 2 * unit_ms:
+            return f"{math.floor(ms / unit_ms)} {unit}"
+    return f"{math.floor(ms / 1_000)} s"
+
+
+def expiry(subject: str, chain: Sequence[Period], now_ms: float | None = None) -> Finding:
+    """Judge a verified chain by its validity periods. `now_ms` defaults to this machine's clock."""
+    now_ms = now_ms or time.time() * 1_000
+    left_ms = expiring_in_ms(chain, now_ms)
+    if left_ms is None:
+        first_ms = min(ends_ms for _, ends_ms in chain)
+        return passed("certificates", subject, f"verified, expires in {time_left(first_ms - now_ms)}")
+    verdict = warned if left_ms >= 0 else failed
+    return verdict("certificates", subject, f"expires in {time_left(left_ms)}", _RENEW)
+
+
+def node_expiry(name: str, status: NodeStatus) -> Finding | None:
+    """Judge the expiry of the certificate that a node has loaded. Return None if it has no valid one."""
+    process = status.process
+    if process.certificate_ends_ms is None or process.certificate_fault:
+        return None
+    # An older node reports only the expiry, so its certificate counts as a long one.
+    return expiry(name, process.certificate_periods_ms or [(0, process.certificate_ends_ms)], status.wall_ms)
 
 
 def _process(name: str, status: NodeStatus, absent: set[str]) -> Iterator[Finding]:
     process = status.process
-    days = certificate_days(status)
-    if days is not None and days >= CERTIFICATE_WARNING_DAYS and not process.certificate_fault:
-        yield expiry(name, days)  # Any other result is among the cluster's findings.
+    if (certificate := node_expiry(name, status)) and not certificate.needs_attention:
+        yield certificate  # Any other result is among the cluster's findings.
     limit = process.client_connections_max
     # Beside a node that is down, advice on a limit that is far away would read like the remedy.
     if limit is not None and (not absent or (process.client_connections or 0) >= limit // 2):

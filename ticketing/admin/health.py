@@ -16,7 +16,7 @@ from ticketing import features
 from ticketing.admin import old_nodes
 from ticketing.admin.client import Reply, diagnose_replies, site_of, statuses_of
 from ticketing.admin.clocks import clock_findings
-from ticketing.admin.details import certificate_days, detail_findings, expiry
+from ticketing.admin.details import detail_findings, node_expiry
 from ticketing.admin.finding import CLOCK_CODES, Finding
 from ticketing.admin.notices import application_findings
 from ticketing.admin.power_cut import (
@@ -482,13 +482,13 @@ def restart_remedy(keys: Sequence[str], site: Site) -> Prose:
 
 
 def _process_findings(status: NodeStatus) -> Iterator[Finding]:
-    name, process, days = status.place, status.process, certificate_days(status)
+    name, process = status.place, status.process
     about = partial(Finding, nodes=(name,))
     if process.certificate_fault:
         # Open links survive an invalid certificate but new ones fail, so this node must not be restarted.
         yield about("certificate_invalid", f"{name} has an invalid certificate: {process.certificate_fault}")
-    elif days is not None and (soon := expiry(name, days)).needs_attention:
-        message = f"the certificate of {name} expires in {int(days)} days"
+    elif (soon := node_expiry(name, status)) and soon.needs_attention:
+        message = f"the certificate of {name} {soon.problem!s}"
         yield about("certificate_expiring", message, "warning", remedy=soon.remedy)
     if status.disk_fault:
         message = (

@@ -24,7 +24,7 @@ _BACKDATE = datetime.timedelta(hours=1)
 
 
 class Pem(NamedTuple):
-    """A certificate and its private key."""
+    """A certificate, which its issuers may follow, and its private key."""
 
     certificate: bytes
     key: bytes
@@ -33,6 +33,16 @@ class Pem(NamedTuple):
     def parsed(self) -> x509.Certificate:
         """The parsed certificate."""
         return x509.load_pem_x509_certificate(self.certificate)
+
+    @property
+    def chain(self) -> list[x509.Certificate]:
+        """The certificate and its issuers."""
+        return x509.load_pem_x509_certificates(self.certificate)
+
+
+def is_root(certificate: x509.Certificate) -> bool:
+    """Whether a certificate names itself as its issuer."""
+    return certificate.subject == certificate.issuer
 
 
 def make_ca(name: str, now: datetime.datetime) -> Pem:
@@ -68,7 +78,9 @@ def make_node_certificate(ca: Pem, name: str, hosts: Sequence[str], now: datetim
             x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(identifier), critical=False
         )
     )
-    return Pem(_pem(builder.sign(issuer_key, hashes.SHA256())), _key_pem(key))
+    # Applications may trust only the root, so the node must present the intermediates.
+    chain = [builder.sign(issuer_key, hashes.SHA256()), *(each for each in ca.chain if not is_root(each))]
+    return Pem(b"".join(map(_pem, chain)), _key_pem(key))
 
 
 def _builder(

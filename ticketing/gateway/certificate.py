@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from ticketing.certificates import TlsFilesError
 from ticketing.server.fingerprints import signatures
 from ticketing.server.log import Log
-from ticketing.server.net.tls import TlsFilesError, server_context
+from ticketing.server.net.tls import server_context
 
 
 class Certificate:

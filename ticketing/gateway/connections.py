@@ -14,6 +14,7 @@ from collections.abc import Callable
 
 from aiohttp import web
 
+from ticketing.certificates import reason_of
 from ticketing.gateway.intake import Intake
 from ticketing.gateway.problems import Problem, ProblemError
 from ticketing.gateway.settings import REQUEST_BYTES_MAX, GatewayLimits
@@ -23,7 +24,7 @@ from ticketing.server.net.connection import OPEN, prepare_socket
 from ticketing.server.net.handshakes import Handshakes
 from ticketing.server.net.http import HttpConnection, PlainTransport
 from ticketing.server.net.listener import network_of
-from ticketing.server.net.tls import TlsStream, reason_of
+from ticketing.server.net.tls import TlsStream
 
 DRAIN_S = 1.0
 WRITE_BUFFER = 64 * 1024

@@ -421,6 +421,8 @@ class ProcessStatus(Model, frozen=True):
     longest_turn_cpu_ms: Number | None = None
     tls: bool | None = None
     certificate_ends_ms: Number | None = None
+    certificate_periods_ms: tuple[tuple[Number, Number], ...] = ()
+    """When each certificate of the chain becomes valid and when it expires, from the node's own to the root."""
     certificate_fault: str | None = None
     reload_fault: str | None = None
     loaded: dict[str, list[str]] = msgspec.field(default_factory=dict)

@@ -11,6 +11,7 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
+from ticketing.certificates import reason_of
 from ticketing.node.session import ClientSession
 from ticketing.server.log import Log
 from ticketing.server.net.admission import AdmissionPool, PendingConnection
@@ -19,7 +20,7 @@ from ticketing.server.net.handshakes import Handshakes, Slots
 from ticketing.server.net.listener import Acceptor
 from ticketing.server.net.poller import AVAILABLE, Poller, peer_closed
 from ticketing.server.net.read_budget import ReadBudget
-from ticketing.server.net.tls import TlsStream, describe_not_tls, first_record_complete, reason_of
+from ticketing.server.net.tls import TlsStream, describe_not_tls, first_record_complete
 from ticketing.server.node_api import NodeApi
 from ticketing.server.settings import ShellLimits
 

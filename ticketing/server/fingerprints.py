@@ -18,6 +18,13 @@ from ticketing.server.settings import ServerSettings, Signatures, TlsFiles
 
 FINGERPRINT_CHARS = 12
 _PEM_CERTIFICATE = re.compile(f"{ssl.PEM_HEADER}[^-]*{ssl.PEM_FOOTER}")
+_SECRET_NOUNS = {
+    "client_tokens": "client token",
+    "peer_secrets": "peer secret",
+    "admin_tokens": "admin token",
+    "named_tokens": "token",
+    "read_only_tokens": "read-only token",
+}
 
 Loaded = dict[str, list[str]]
 """Fingerprints by kind of credential."""
@@ -51,6 +58,19 @@ def changed_names(before: Loaded, after: Loaded) -> list[str]:
     """Return the named tokens that were added, changed or removed."""
     changed = (entry for kind in NAMED_CREDENTIALS for entry in {*before[kind]} ^ {*after[kind]})
     return sorted({entry.partition(":")[0] for entry in changed})
+
+
+def extra_secrets(loaded: Loaded, wanted: Loaded) -> list[str]:
+    """Describe each secret that only `loaded` has, such as `admin token 470f94fe8fd5`. Limits do not count."""
+
+    def described(secrets: Loaded) -> set[str]:
+        return {
+            " ".join((noun, *entry.split(":")[:2]))
+            for kind, noun in _SECRET_NOUNS.items()
+            for entry in secrets.get(kind, ())
+        }
+
+    return sorted(described(loaded) - described(wanted))
 
 
 def loaded_certificates(files: TlsFiles | None) -> Loaded:

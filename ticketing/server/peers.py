@@ -10,7 +10,7 @@ import socket
 import ssl
 from collections.abc import Callable
 
-from ticketing.certificates import names_match_host
+from ticketing.certificates import names_match_host, reason_of
 from ticketing.node.peers.links import PEER
 from ticketing.node.shell import Link
 from ticketing.protocol.fields import split_address
@@ -20,7 +20,7 @@ from ticketing.server.net.connection import Connection, prepare_socket
 from ticketing.server.net.handshakes import Handshakes
 from ticketing.server.net.listener import Acceptor
 from ticketing.server.net.resolver import Resolver
-from ticketing.server.net.tls import TlsContexts, TlsStream, reason_of
+from ticketing.server.net.tls import TlsContexts, TlsStream
 from ticketing.server.node_api import NodeApi
 from ticketing.server.settings import ShellLimits
 

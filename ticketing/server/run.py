@@ -19,6 +19,7 @@ from collections.abc import Callable
 
 import msgspec
 
+from ticketing.certificates import TlsFilesError
 from ticketing.inputs.addresses import is_loopback
 from ticketing.inputs.platforms import Site
 from ticketing.native import is_compiled
@@ -29,7 +30,7 @@ from ticketing.reports.diagnosis import ClusterState, diagnose
 from ticketing.server.exception_handler import ExceptionHandler
 from ticketing.server.log import Log
 from ticketing.server.net.listener import ListenError, bind_all, close_all, join_address
-from ticketing.server.net.tls import TlsContexts, TlsFilesError
+from ticketing.server.net.tls import TlsContexts
 from ticketing.server.service import Listeners, LoadSettings, MakeNode, Service
 from ticketing.server.settings import ServerSettings
 from ticketing.server.state_dir import StateError, StateLock, read_state

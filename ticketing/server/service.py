@@ -7,16 +7,19 @@ import os
 import socket
 import time
 from collections.abc import Callable, Coroutine
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from ticketing.certificates import Periods, TlsFilesError
 from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots.saved_state import CannotResumeError, Resumed
 from ticketing.paths import exists
 from ticketing.protocol.fields import split_address
 from ticketing.reports.audit import Code
+from ticketing.reports.expiry import ALERT_DAYS, expiring_in_ms
 from ticketing.reports.models import AuditAction, ProcessStatus
 from ticketing.server import chrony
 from ticketing.server.exception_handler import ExceptionHandler
@@ -38,7 +41,7 @@ from ticketing.server.net.listener import (
 )
 from ticketing.server.net.tls import TlsContexts
 from ticketing.server.node_api import NodeApi
-from ticketing.server.settings import ServerSettings, Signatures, changed_keys
+from ticketing.server.settings import ServerSettings, Signatures, TlsFiles, changed_keys
 from ticketing.server.shell import AsyncioShell, Outcome
 from ticketing.server.state_dir import StateError
 from ticketing.units import MS, SECOND
@@ -54,10 +57,12 @@ CLIENTS_MIN = 16
 CERTIFICATE_CHECK_S = 3600.0
 EXPIRY_POLL_S = 2.0
 """Between two checks, the node compares the expiry with its clock this often, because readiness depends on it."""
-CERTIFICATE_WARN_MS = 14 * 24 * 3600 * 1000
-"""The log warns about a certificate this long before it expires."""
 WATCH_S = 10.0
 """How often the configuration and credential files are checked for changes."""
+RENEWAL_CHECKS = 6
+"""Changed TLS files may be unusable at this many checks in a row, because an agent replaces them in several steps."""
+READS_MAX = 3
+"""A reload reads the TLS files up to this often, if they change meanwhile."""
 
 MakeNode = Callable[[NodeSettings, Shell, Resumed | None], NodeApi]
 LoadSettings = Callable[[], ServerSettings]
@@ -130,9 +135,10 @@ class Service:
         self._restart_needed: list[str] = []
         """The keys that have changed in `node.toml` and that a reload does not apply."""
         self.certificate_ends_ms: int | None = None
+        self._certificate_periods: Periods = ()
         self.certificate_fault: str | None = None
-        self.certificate_expired = False
         """Why peers or clients would reject this node's certificate."""
+        self.certificate_expired = False
         self.loop_busy = 0.0
         """The share of one core that the loop used in the last ten seconds. Near 1, heartbeats are late."""
         self.admin: AdminServer | None = None
@@ -143,8 +149,8 @@ class Service:
         self._tasks: set[asyncio.Task[object]] = set()
         self._reloading = asyncio.Lock()
         self._clients_max = max(CLIENTS_MIN, descriptors - min(DESCRIPTORS_RESERVED, descriptors // 4))
-        self._signatures = self._source_signatures(settings)
-        """Signatures of the watched files at the last check."""
+        self._signatures = signatures(_tls_paths(settings.tls)) | settings.files
+        """Signatures of the watched files at the last reload that succeeded or was reported."""
         self.shell = AsyncioShell(self._loop, settings.state_dir, log)
         if settings.tls is not None:
             self.shell.tls = TlsContexts(settings.tls)
@@ -238,7 +244,8 @@ class Service:
             await self.shell.save()
 
     def _publish_audit(self, event: str, fields: dict[str, object]) -> None:
-        self.node.events.add_audit(event, fields)
+        # Only the log gets the fingerprint. Events are stored, and after a rollback read-only callers would see it.
+        self.node.events.add_audit(event, {name: fields[name] for name in fields if name != "admin_token"})
 
     def _clock_source(self, verdict: chrony.ClockCheck) -> None:
         self.node.clock_source(**verdict._asdict())
@@ -249,16 +256,18 @@ class Service:
         """Reload in the background (SIGHUP)."""
         self._spawn(self.reload())
 
-    async def reload(self, *, retry: bool = False) -> str | None:
+    async def reload(self, *, retry: bool = False, tentative: bool = False) -> str | None:
         """Reload tokens, secrets, certificates and the node list, all or nothing. Return the error message on failure.
 
         The sessions of a removed token stay open. `retry` marks an automatic retry, which does not log the same
-        error twice.
+        error twice. The failure of a `tentative` reload is neither logged nor reported.
         """
         async with self._reloading:
             try:
                 fresh, seen, contexts, loaded = await asyncio.to_thread(self._read_credentials)
             except Exception as error:  # No bad file may stop a running node.
+                if tentative:
+                    return str(error)
                 known, self.reload_fault = self.reload_fault, str(error)
                 if not (retry and known == self.reload_fault):
                     self.log(
@@ -269,7 +278,10 @@ class Service:
                     )
                 return self.reload_fault
             self._signatures = seen
-            changed = changed_names(self._loaded, loaded)
+            changes = {
+                "changed": [kind for kind in loaded if loaded[kind] != self._loaded[kind]],
+                "token_names": changed_names(self._loaded, loaded),
+            }
             places = tuple(self._as_bound(spec) for spec in fresh.node.places)
             node_settings = msgspec.structs.replace(
                 self.settings.node.with_nodes(places, fresh.node.generation),
@@ -293,7 +305,7 @@ class Service:
             self.shell.tls = contexts
             self.node.reload(node_settings)
             self.reload_fault = None
-            fields = {"token_names": changed} if changed else {}
+            fields = {name: value for name, value in changes.items() if value}
             self.log("audit", "reloaded", **fields, action=AuditAction(Code.RELOADED))
             await self._check_certificate()
             return None
@@ -307,23 +319,28 @@ class Service:
         fresh = self._load() if self._load else msgspec.structs.replace(self.settings, files={})
         if (fresh.tls is None) != (self.settings.tls is None):
             raise ValueError("TLS cannot be switched on or off by a reload; restart the node")
-        seen = self._source_signatures(fresh)
-        contexts = None
-        if fresh.tls is not None and self.shell.tls is not None:
-            contexts = TlsContexts(fresh.tls)
+        seen, contexts, certificates = _read_tls(fresh.tls)
+        if contexts is not None and self.shell.tls is not None:
             result = contexts.certificate.check(self._hosts)
             # If the current certificate fails too, accept the new files: they may bring the right CA.
             if result.is_worse_than(self.shell.tls.certificate.check(self._hosts)):
                 raise ValueError(result.error)
-        return fresh, seen, contexts, loaded_secrets(fresh) | loaded_certificates(fresh.tls)
+        return fresh, seen | fresh.files, contexts, loaded_secrets(fresh) | certificates
 
     async def _watch_files(self) -> None:
+        failures = 0
         while True:
             begun_s, used_s = self._loop.time(), time.thread_time()
             await asyncio.sleep(WATCH_S)
             self.loop_busy = (time.thread_time() - used_s) / max(self._loop.time() - begun_s, 1e-3)
             now = await self._loop.run_in_executor(None, signatures, self._signatures)
-            if now != self._signatures:
+            changed = {path for path in now if now[path] != self._signatures.get(path)}
+            renewal = changed and changed <= {*_tls_paths(self.settings.tls)} and self.reload_fault is None
+            if renewal and failures < RENEWAL_CHECKS:
+                failures = 0 if await self.reload(tentative=True) is None else failures + 1
+                continue
+            failures = 0
+            if changed:
                 self._signatures = now
                 await self.reload()
             elif self.reload_fault is not None:
@@ -354,21 +371,15 @@ class Service:
             self.log("error", "certificate unfit", message=message, reason=result.error)
         if result.expires_ms is None:
             return
-        self.certificate_ends_ms = result.expires_ms
-        left_ms = result.expires_ms - self.shell.wall_ns() // MS
-        if left_ms < CERTIFICATE_WARN_MS:
+        self.certificate_ends_ms, self._certificate_periods = result.expires_ms, result.periods
+        left_ms = expiring_in_ms(result.periods, self.shell.wall_ns() // MS, ALERT_DAYS)
+        if left_ms is not None:
             self.log(
                 "warning",
                 "certificate ends soon",
                 message="This node's certificate or its CA expires soon. Run `ticketing cert show` for the remedy.",
-                hours_left=left_ms // 3_600_000,
+                hours_left=int(left_ms // 3_600_000),
             )
-
-    def _source_signatures(self, settings: ServerSettings) -> Signatures:
-        """Return the signatures of the files behind `settings`. Call this before reading the TLS files."""
-        tls = settings.tls
-        paths = () if tls is None else (tls.ca, tls.certificate, tls.key)
-        return signatures(paths) | settings.files
 
     # --- admin API
 
@@ -413,6 +424,7 @@ class Service:
             longest_turn_cpu_ms=longest.cpu_ns / MS,
             tls=self.settings.tls is not None,
             certificate_ends_ms=self.certificate_ends_ms,
+            certificate_periods_ms=self._certificate_periods,
             certificate_fault=self.certificate_fault,
             reload_fault=self.reload_fault,
             loaded=self.loaded(),
@@ -439,6 +451,24 @@ class Service:
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self._loop.call_exception_handler({"message": "a background task failed", "exception": error})
+
+
+def _tls_paths(files: TlsFiles | None) -> tuple[Path, ...]:
+    return () if files is None else (files.ca, files.certificate, files.key)
+
+
+def _read_tls(files: TlsFiles | None) -> tuple[Signatures, TlsContexts | None, Loaded]:
+    """Load one version of the files. Each context reads them itself, so a change could escape the check."""
+    if files is None:
+        return {}, None, loaded_certificates(None)
+    for _ in range(READS_MAX):
+        seen = signatures(_tls_paths(files))
+        contexts, loaded = TlsContexts(files), loaded_certificates(files)
+        if signatures(seen) == seen:
+            return seen, contexts, loaded
+    raise TlsFilesError(
+        f"{files.certificate}: the TLS files keep changing; check the program that renews them"
+    )
 
 
 def _import_admin_server() -> type[AdminServer]:

@@ -10,7 +10,7 @@ from tests.conformance.context import Context, now, scenario
 from tests.conformance.library import CallError
 from tests.conformance.server import Server
 from tests.conformance.wire import ACQUIRE
-from tests.support.certificates import Authority
+from tests.support.certificates import Authority, make_authority
 
 
 def tls_context(issuer: Authority, name: str = "127.0.0.1") -> ssl.SSLContext:
@@ -34,6 +34,16 @@ async def a_ca_file_is_trusted(ctx: Context) -> None:
     release = ticket.begin("release")
     (await server.next("R")).answer("R")
     assert await release.answer() == {"released": True}
+
+
+@scenario("client-library")
+async def the_root_is_enough_for_a_chain_with_intermediates(ctx: Context) -> None:
+    root = ctx.ca()
+    issuer = make_authority(ctx.path("team"), make_authority(ctx.path("company"), root))
+    server = await ctx.server(tls=tls_context(issuer))
+    acquire = (await ctx.ready_broker(server, tls=str(root.ca))).acquire()
+    (await server.next(ACQUIRE)).answer("B")
+    assert await acquire.kind() == "busy"
 
 
 @scenario("client-library")

@@ -5,9 +5,13 @@ import shutil
 import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, trusts
-from tests.support.tls_files import write_tls_files
+from tests.support.tls_files import delegate, pem, write_tls_files
+from ticketing.config.credentials import ca_files
 from ticketing.config.credentials.certificate_files import load_certificates
+from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.edit import set_values
+from ticketing.config.load import load_node
+from ticketing.operate.diagnostics import checks
 
 NODE_1 = "--dir ticketing-cluster/node-1"
 
@@ -44,6 +48,36 @@ def test_renew_replaces_the_key_and_keeps_the_names(hosts):
     assert (row["place"], row["names"], row["reload"]) == ("node-2", names, "reloaded")
     changed = {path for path, content in hosts.files().items() if before[path] != content}
     assert changed == set(hosts.root.glob("node-2/tls/node.*"))
+
+
+def test_a_fresh_short_certificate_fails_only_an_explicit_threshold(hosts, monkeypatch):
+    monkeypatch.setattr("ticketing.config.issuing.NODE_DAYS", 1)
+    hosts.run("cert renew")
+    hosts.run("cert show --check")
+    hosts.run("cert show --check --days 30", 9)
+    (found,) = checks.certificates([load_node(hosts.root / "node-1")])
+    assert (found.level, found.problem) == ("ok", "verified, expires in 23 hours")
+
+
+def test_rotate_says_that_the_old_certificates_stay_valid(hosts):
+    hosts.run("cert rotate")
+    assert "stay valid" in hosts.output
+    assert "cert rotate --ca" in hosts.output
+
+
+def test_a_delegated_intermediate_issues_whole_chains(hosts):
+    delegate(hosts.root)
+    hosts.run("cert renew")
+    node = load_node(hosts.root / "node-1")
+    own, *issuers = load_certificates(node.tls.certificate)
+    assert [each.subject.rfc4514_string() for each in issuers] == ["CN=team", "CN=company"]
+    assert [found.level for found in checks.certificates([node])] == ["ok"]
+    assert ca_files.remove_old_cas(ClusterDirectory(hosts.root))[0] == [], "the root is no old CA"
+
+    shutil.copy(hosts.root / "ca/ca.pem", node.tls.ca)
+    node.tls.certificate.write_bytes(pem(own, issuers[0]))
+    _, found = checks.certificates([node])
+    assert "lacks the intermediate CA CN=company" in found.problem
 
 
 def test_renew_checks_all_nodes_first(hosts):

@@ -142,9 +142,9 @@ def test_refused_token_names_its_source(monkeypatch: pytest.MonkeyPatch, name: s
 def test_certificate_expiry(monkeypatch: pytest.MonkeyPatch, days: int, verdict: str) -> None:
     expires_ms = NOW_MS + days * 86_400_000 + 1000
     monkeypatch.setattr(
-        "ticketing.operate.diagnostics.checks.probe", lambda *_: Probe("accepted", expires_ms=expires_ms)
+        "ticketing.operate.diagnostics.checks.probe", lambda *_: Probe("accepted", periods=((0, expires_ms),))
     )
-    monkeypatch.setattr("ticketing.operate.diagnostics.checks.time.time_ns", lambda: NOW_MS * 1_000_000)
+    monkeypatch.setattr("time.time", lambda: NOW_MS / 1_000)
     assert [finding.level for finding in checks.client_ports(ACCESS)] == ["ok", verdict]
 
 
@@ -153,6 +153,27 @@ def replies(*statuses: dict[str, Any] | None) -> list[NodeReply]:
         NodeReply(f"node-{n}", f"a:{n}", own, None if own else AdminError("unreachable", "refused"))
         for n, own in enumerate(statuses, start=1)
     ]
+
+
+@pytest.mark.parametrize("kind", ["client", "admin", "named", "read-only"])
+def test_removed_token_is_reported_until_the_node_has_its_files(make_hosts, kind):
+    hosts = make_hosts("manual")
+
+    def found():
+        status = node_status(1, process={"loaded": hosts.running["node-1"].fingerprints})
+        return list(checks.removed_secrets([load_node(hosts.root / "node-1")], replies(status)))
+
+    named = {"named": "--name team", "read-only": "--name team --read-only"}.get(kind)
+    added = hosts.run(f"token add {named or f'--kind {kind}'}", None)["fingerprint"]
+    assert found() == []
+    hosts.copy_by_hand()
+    hosts.run(f"token remove --yes {'team' if named else f'{added} --kind {kind}'}", None)
+    (finding,) = found()
+    assert (finding.subject, finding.level) == ("node-1", "warning")
+    assert added in finding.problem
+    assert "config push" in str(finding.remedy)
+    hosts.copy_by_hand()
+    assert found() == []
 
 
 def test_node_errors_become_findings() -> None:

@@ -147,6 +147,22 @@ async def test_read_only_token_gets_no_fingerprints_from_audit_events(server):
             assert (await stream.lines())[-1]["facts"]["why"] == expected
 
 
+async def test_only_the_log_says_which_admin_token_acted(server):
+    server.service.settings = replace(server.service.settings, admin_tokens=(TOKEN, "a second token"))
+    await request(server.admin, "POST", "/v1/reload", {})
+    await request(server.admin, "POST", "/v1/transfer", {"to": "node-9"}, token="a second token")
+    server.service.log.flush()
+    reloaded, accepted, refused = re.findall(" audit .*", server.output.getvalue())[-3:]
+    assert re.search("changed: [a-z_, ]*admin_tokens", reloaded)
+    assert "client_tokens" not in reloaded
+    assert f"(admin token: {fingerprint(TOKEN)})" in accepted
+    assert f"(admin token: {fingerprint('a second token')})" in refused
+    # The history stores these events as they are, and an older version would show them to read-only callers.
+    events = json.dumps(await server.get("/v1/events?follow=false"))
+    assert "admin command refused" in events
+    assert not any(fingerprint(token) in events for token in server.service.settings.admin_tokens)
+
+
 async def test_read_only_streams_leave_slots_for_an_operator(server):
     async with contextlib.AsyncExitStack() as stack:
         for kind, slots in (("read-only", 12), ("admin", 4)):

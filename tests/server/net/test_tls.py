@@ -18,14 +18,13 @@ from tests.server.scripted import scripted_server
 from tests.support.calls import recorded_calls
 from tests.support.certificates import Authority, make_authority
 from tests.support.tls_files import HOST, write_tls_files
-from ticketing.certificates import names_match_host
+from ticketing.certificates import TlsFilesError, names_match_host
 from ticketing.server.net.tls import (
     CHUNK_BYTES,
     HANDSHAKE_BYTES_MAX,
     PartialRecord,
     TlsContexts,
     TlsExcessError,
-    TlsFilesError,
     TlsStream,
     describe_not_tls,
     first_record_complete,
@@ -180,7 +179,9 @@ async def test_reload_applies_the_shared_certificate_check(tmp_path, case, accep
         assert (server.service.loaded() != before) is accepted
 
 
-@pytest.mark.parametrize(("days", "message"), [(30, None), (3, "hours left: "), (-1, "expired")])
+@pytest.mark.parametrize(
+    ("days", "message"), [(30, None), (3, None), (0.5, "hours left: 11"), (-1, "expired")]
+)
 def test_expiring_certificate_is_logged_without_stopping_the_node(
     on_loop: Run, tmp_path: Path, authority: Authority, days: int, message: str | None
 ) -> None:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import datetime
+import time
 from functools import partial
 from typing import Annotated, Any
 
 import typer
 
+from ticketing.admin.details import time_left
 from ticketing.advice import cmd
 from ticketing.cli.directory_options import DirectoryContext, Finish, NoPause
 from ticketing.cli.options import Node, Wide, Yes, example, new_app
@@ -22,6 +24,7 @@ from ticketing.console.words import counted
 from ticketing.operate.confirm import confirm, name_cluster
 from ticketing.operate.credentials.rollout import Outcome, Policy, require_no_replacement, roll_out
 from ticketing.operate.credentials.rotation import run_rotation
+from ticketing.reports.expiry import CHECK_DAYS, warning_ms
 
 app = new_app(no_args_is_help=True)
 
@@ -41,8 +44,8 @@ def rotate(
 ) -> Result:
     """Replace all node certificates without downtime.
 
-    With --ca, it pauses while you distribute ca/ca.pem. Exits with 9 if a node has not loaded a step.
-    Run it again to resume.
+    The old certificates stay valid unless you pass --ca, which pauses while you distribute ca/ca.pem.
+    Exits with 9 if a node has not loaded a step. Run it again to resume.
     """
     from ticketing.operate.credentials.certificates import advance_ca_rotation, advance_renewal
 
@@ -59,7 +62,13 @@ def show(
     check: Annotated[
         bool, typer.Option("--check", help="Also exit with 9 if one expires within --days.")
     ] = False,
-    days: Annotated[str, typer.Option(metavar="N", help="Warn this many days before expiry.")] = "30",
+    days: Annotated[
+        str | None,
+        typer.Option(
+            metavar="N",
+            help="Warn this many days before expiry. Default: 30, or a quarter of the certificate's life if less.",
+        ),
+    ] = None,
     wide: Wide = False,
     *,
     context: DirectoryContext,
@@ -70,7 +79,7 @@ def show(
     """
     from ticketing.config.credentials.certificate_files import describe_certificates
 
-    warning_days = whole_number(days, "--days", 0, 10_000)
+    warning_days = None if days is None else whole_number(days, "--days", 0, 10_000)
     rows = [row for node in _open(context).nodes() for row in describe_certificates(node)]
     cells = [
         (
@@ -87,10 +96,10 @@ def show(
         if row["faults"]:
             failed = True
             notes.append(warning(f"{row['file']}: {'; '.join(row['faults'])}"))
-        elif row["days_left"] < warning_days:
+        elif _expires_soon(row, warning_days):
             failed |= check
             command = cmd.CERT_ROTATE(ca=not row["place"])
-            notes.append(warning(f"{row['file']}: expires in {row['days_left']} days; run " + command))
+            notes.append(warning(f"{row['file']}: expires in {time_left(_left_ms(row))}; run " + command))
     text = table(("NODE", "EXPIRES", "DAYS", "NAMES", "FILE"), cells)
     code = ExitCode.UNHEALTHY if failed else ExitCode.DONE
     return Result(
@@ -98,16 +107,26 @@ def show(
     )
 
 
-def _page(rows: list[dict[str, Any]], warning_days: int, *, wide: bool) -> Page:
-    def tone(row: dict[str, Any]) -> Tone:
-        return Tone.BAD if row["faults"] else Tone.WARN if row["days_left"] < warning_days else Tone.GOOD
+def _left_ms(row: dict[str, Any]) -> float:
+    return float(row["ends_ms"]) - time.time() * 1_000
 
-    tones, days = set(map(tone, rows)), counted(min(row["days_left"] for row in rows), "day")
+
+def _expires_soon(row: dict[str, Any], warning_days: int | None) -> bool:
+    if warning_days is None:
+        return time.time() * 1_000 > warning_ms((row["begins_ms"], row["ends_ms"]), CHECK_DAYS)
+    return bool(row["days_left"] < warning_days)
+
+
+def _page(rows: list[dict[str, Any]], warning_days: int | None, *, wide: bool) -> Page:
+    def tone(row: dict[str, Any]) -> Tone:
+        return Tone.BAD if row["faults"] else Tone.WARN if _expires_soon(row, warning_days) else Tone.GOOD
+
+    tones, left = set(map(tone, rows)), time_left(min(map(_left_ms, rows)))
     if Tone.BAD in tones:
         yield Verdict(Tone.BAD, "Peers or clients would reject a certificate.")
     else:
         mark = Tone.WARN if Tone.WARN in tones else Tone.GOOD
-        yield Verdict(mark, f"Every certificate is valid. The first expires in {days}.")
+        yield Verdict(mark, f"Every certificate is valid. The first expires in {left}.")
     yield ""
     columns = (
         Column("NODE", cut_to=16),

@@ -158,6 +158,7 @@ def examine(
     found = checks.with_port_hints(found, replies)
     found += checks.clocks(replies, time.time_ns() // MS)
     found += checks.peer_ports(replies)
+    found += checks.removed_secrets(nodes, replies)
     found += checks.statuses(replies, allow_future_domain=allow_future_domain)
     return [*found, *replicas(api, replies), *checks.recovery(replies)]
 

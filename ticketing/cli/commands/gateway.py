@@ -52,10 +52,10 @@ def gateway(
     the API.
     """
     # Imported here, so that `--help` does not load aiohttp.
+    from ticketing.certificates import TlsFilesError
     from ticketing.client import TicketError
     from ticketing.gateway.service import run_gateway
     from ticketing.server.net.listener import ListenError
-    from ticketing.server.net.tls import TlsFilesError
 
     try:
         split_address(listen, allow_zero_port=True)

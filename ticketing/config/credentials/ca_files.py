@@ -49,8 +49,8 @@ def add_ca(cluster: ClusterDirectory) -> tuple[str, Changes]:
     # OpenSSL looks up issuers by name, so the name is unique.
     new = next_ca(root) or make_ca(f"ticketing CA {now:%Y-%m-%d} {secrets.token_hex(4)}", now)
     # The old key signs nothing here, so a rotation also cures its loss.
-    old = signing_ca(root).parsed if exists(root / _KEY) else load_certificates(root / CA_BUNDLE)[0]
-    both = [old, new.parsed]
+    old = signing_ca(root).chain if exists(root / _KEY) else load_certificates(root / CA_BUNDLE)[:1]
+    both = [*old, new.parsed]
     if not set(load_certificates(root / CA_BUNDLE)) <= set(both):
         hint = "finish the previous rotation with " + cmd.CERT_REMOVE_CA
         raise config_error("still contains an old CA", file=root / CA_BUNDLE, hint=hint)
@@ -80,8 +80,8 @@ def remove_old_cas(cluster: ClusterDirectory) -> tuple[list[str], Changes]:
         if not is_issued_by(node, current):
             hint = "run " + cmd.CERT_RENEW + " first"
             raise config_error("is still signed by the old CA", file=node.tls.certificate, hint=hint)
-    changes = _trust_only(cluster, [current.parsed])
-    old = {_fingerprint(ca) for file in changes for ca in load_certificates(file) if ca != current.parsed}
+    changes = _trust_only(cluster, current.chain)
+    old = {_fingerprint(ca) for file in changes for ca in load_certificates(file) if ca not in current.chain}
     return sorted(old), changes
 
 

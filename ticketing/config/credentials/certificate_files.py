@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import datetime
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -15,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 from ticketing.advice import cmd
 from ticketing.config.check import check_certificate
 from ticketing.config.directory.journal import Changes
-from ticketing.config.issuing import Pem, make_node_certificate
+from ticketing.config.issuing import Pem, is_root, make_node_certificate
 from ticketing.config.load import LoadedNode
 from ticketing.config.topology import certificate_hosts
 from ticketing.inputs.files import read_bytes
@@ -23,6 +24,7 @@ from ticketing.inputs.layout import CA_FOLDER
 from ticketing.inputs.platforms import in_pod
 from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.paths import exists
+from ticketing.reports.expiry import CHECK_DAYS, warning_ms
 
 
 def load_certificates(path: Path) -> list[x509.Certificate]:
@@ -45,14 +47,17 @@ def host_names(certificate: x509.Certificate) -> list[str]:
 def describe_certificates(node: LoadedNode) -> list[dict[str, Any]]:
     """Return the rows of `cert show` for a node: its own certificate, then the CAs that it trusts.
 
-    An intermediate CA has a row if it is the first of the chain to expire.
+    An intermediate CA has a row if it is the first of the chain to expire, or expires soon.
     """
     own, *intermediates = (
         _describe(node.tls.certificate, each) for each in load_certificates(node.tls.certificate)
     )
-    error, expires_ms, _ = check_certificate(node)
-    limiting = [row for row in intermediates if expires_ms == row["ends_ms"] < own["ends_ms"]]
-    own |= {"place": node.name, "faults": [error] if error else []}
+    result, now_ms = check_certificate(node), time.time() * 1_000
+    soon = {period[1] for period in result.periods if now_ms > warning_ms(period, CHECK_DAYS)}
+    limiting = [
+        row for row in intermediates if row["ends_ms"] in {result.expires_ms, *soon} - {own["ends_ms"]}
+    ]
+    own |= {"place": node.name, "faults": [result.error] if result.error else []}
     return [own, *limiting, *(_describe(node.tls.ca, ca) for ca in load_certificates(node.tls.ca))]
 
 
@@ -73,7 +78,7 @@ def _describe(path: Path, certificate: x509.Certificate) -> dict[str, Any]:
 
 
 def signing_ca(root: Path) -> Pem:
-    """Return `ca/ca.key` and the certificate in `ca/ca.pem` that matches it, or raise `ConfigError`."""
+    """Return `ca/ca.key` with its certificate and that one's issuers from `ca/ca.pem`, or raise `ConfigError`."""
     key_file, bundle = root / CA_FOLDER / "ca.key", root / CA_FOLDER / "ca.pem"
     try:
         key = read_bytes(key_file)
@@ -84,16 +89,39 @@ def signing_ca(root: Path) -> Pem:
         raise ConfigError(error.problems, hint) from None
     with contextlib.suppress(ValueError, TypeError):
         public_key = load_pem_private_key(key, password=None).public_key()
-        for certificate in load_certificates(bundle):
+        for certificate in (known := load_certificates(bundle)):
             if certificate.public_key() == public_key:
-                return Pem(certificate.public_bytes(Encoding.PEM), key)
-    raise config_error(f"is not the unencrypted key of a certificate in {bundle}", file=key_file)
+                chain = _chain(certificate, known)
+                return Pem(b"".join(each.public_bytes(Encoding.PEM) for each in chain), key)
+    hint = "if it is the key of an intermediate CA, append that CA's certificate to ca/ca.pem"
+    raise config_error(f"is not the unencrypted key of a certificate in {bundle}", file=key_file, hint=hint)
+
+
+def _chain(certificate: x509.Certificate, known: Sequence[x509.Certificate]) -> list[x509.Certificate]:
+    """Return a certificate followed by its issuers, as far as `known` has them."""
+    others = [each for each in known if each != certificate]
+    issuer = next((each for each in others if _has_signed(each, certificate)), None)
+    return [certificate] if issuer is None or is_root(certificate) else [certificate, *_chain(issuer, others)]
+
+
+def omitted_intermediates(node: LoadedNode) -> list[str]:
+    """Return the names of the intermediate CAs that the node finds among its trusted CAs but does not present."""
+    try:
+        presented, trusted = load_certificates(node.tls.certificate), load_certificates(node.tls.ca)
+    except ConfigError:
+        return []  # OpenSSL accepts some files that this parser does not.
+    chain = _chain(presented[0], [*presented, *trusted])
+    return [each.subject.rfc4514_string() for each in chain if each not in presented and not is_root(each)]
 
 
 def is_issued_by(node: LoadedNode, ca: Pem) -> bool:
     """Whether `ca` signed the certificate in the node's files."""
+    return _has_signed(ca.parsed, load_certificates(node.tls.certificate)[0])
+
+
+def _has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
     try:
-        load_certificates(node.tls.certificate)[0].verify_directly_issued_by(ca.parsed)
+        certificate.verify_directly_issued_by(issuer)
     except (ValueError, TypeError, InvalidSignature):
         return False
     return True
@@ -101,7 +129,7 @@ def is_issued_by(node: LoadedNode, ca: Pem) -> bool:
 
 def issue(node: LoadedNode, ca: Pem, extra_hosts: Sequence[str] = ()) -> Pem:
     """Issue a new key and certificate for a node, keeping the host names of its current certificate."""
-    if ca.parsed not in load_certificates(node.tls.ca):
+    if set(ca.chain).isdisjoint(load_certificates(node.tls.ca)):
         hint = "copy ca/ca.pem there; during a CA rotation, run " + cmd.CERT_ADD_CA + " for all nodes"
         raise config_error("does not contain the signing CA", file=node.tls.ca, hint=hint)
     hosts = (

@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 from ticketing.admin.errors import AdminError
-from ticketing.advice import cmd
+from ticketing.advice import Prose, cmd
 from ticketing.config.credentials.ca_files import CA_BUNDLE, add_ca, next_ca, remove_old_cas, use_ca
-from ticketing.config.credentials.certificate_files import is_issued_by, renew_certificates, signing_ca
+from ticketing.config.credentials.certificate_files import (
+    is_issued_by,
+    load_certificates,
+    renew_certificates,
+    signing_ca,
+)
 from ticketing.config.credentials.exports import prepare_exports
 from ticketing.config.directory.cluster import ClusterDirectory, Rotation
 from ticketing.console.errors import CommandFailed, ExitCode, say
@@ -42,7 +47,15 @@ def advance_renewal(cluster: ClusterDirectory, _confirmed: bool) -> Progress:
     roll_out(cluster, "Installing new certificates", Policy.EVERY_NODE)
     del cluster.operations.rotations["certificate"]
     cluster.commit()
+    say("The old certificates stay valid until they expire. If a key has leaked, " + _leak_remedy(cluster))
     return Progress()
+
+
+def _leak_remedy(cluster: ClusterDirectory) -> Prose:
+    runbook = "see docs/operations/close-a-leak.md"
+    if len(load_certificates(cluster.nodes()[0].tls.certificate)) > 1:
+        return runbook  # An intermediate signs, and a new CA would replace the company's root.
+    return "you also need " + cmd.CERT_ROTATE(ca=True) + f"; {runbook}"
 
 
 def advance_ca_rotation(cluster: ClusterDirectory, confirmed: bool) -> Progress:

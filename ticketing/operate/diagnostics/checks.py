@@ -11,8 +11,8 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from ticketing.admin import power_cut
-from ticketing.admin.client import Reply, site_of, statuses_of
-from ticketing.admin.details import DAY_MS, expiry
+from ticketing.admin.client import Reply, platform_of, site_of, statuses_of
+from ticketing.admin.details import expiry
 from ticketing.admin.down_nodes import down_addresses, down_nodes, hidden_nodes, hidden_remedy
 from ticketing.admin.errors import DNS_HINT
 from ticketing.admin.finding import Finding, failed, passed, warned
@@ -37,9 +37,8 @@ from ticketing.inputs.values import parse_token, token_spellings
 from ticketing.operate.diagnostics.port_probe import connection_error, probe
 from ticketing.paths import exists, is_file
 from ticketing.reports.diagnosis import ClusterState, cut_off_nodes, serving_leader
-from ticketing.reports.remedies import RestoreNode
-from ticketing.server.fingerprints import loaded_secrets
-from ticketing.units import MS
+from ticketing.reports.remedies import RestoreNode, UpdateFiles
+from ticketing.server.fingerprints import extra_secrets, loaded_secrets
 
 _NODE_CHECKS = {
     "certificate_invalid": ("certificates", failed),
@@ -144,18 +143,14 @@ def client_ports(access: Access) -> Iterator[Finding]:
             yield failed("tokens", address, "the client token is refused", hint)
         elif result.outcome == "accepted":
             yield passed("ports", address, "the client port accepts the token")
-            if result.expires_ms is not None:
-                yield _expiry(address, result.expires_ms)
+            if result.periods:
+                yield expiry(address, result.periods)
         elif result.outcome == "tls":
             hint = "run " + cmd.CERT_SHOW + ", and check that the CA file belongs to this cluster"
             yield failed("certificates", address, f"TLS failed: {result.detail}", hint)
         else:
             hint = "" if result.outcome == "unreachable" else "check that `tls` matches the node's setting"
             yield failed("ports", address, f"client port: {result.detail or result.outcome}", hint)
-
-
-def _expiry(subject: str, expires_ms: float) -> Finding:
-    return expiry(subject, (expires_ms - time.time_ns() // MS) / DAY_MS)
 
 
 def certificates(nodes: Sequence[LoadedNode]) -> Iterator[Finding]:
@@ -167,7 +162,17 @@ def certificates(nodes: Sequence[LoadedNode]) -> Iterator[Finding]:
                 hint = "run " + cmd.CERT_ROTATE + ", or get a new certificate from your own CA"
                 yield failed("certificates", str(node.tls.certificate), result.error, hint)
             else:
-                yield _expiry(str(node.tls.certificate), result.expires_ms)
+                yield expiry(str(node.tls.certificate), result.periods)
+                yield from _omitted_intermediates(node)
+
+
+def _omitted_intermediates(node: LoadedNode) -> Iterator[Finding]:
+    from ticketing.config.credentials.certificate_files import omitted_intermediates
+
+    for name in omitted_intermediates(node):
+        detail = f"lacks the intermediate CA {name}, so applications that trust only the root cannot connect"
+        hint = "append that CA's certificate to the file, and run " + cmd.CONFIG_PUSH
+        yield warned("certificates", str(node.tls.certificate), detail, hint, predicate=True)
 
 
 def secrets(nodes: Sequence[LoadedNode], access: Access, admin: AdminSettings | None) -> Iterator[Finding]:
@@ -202,6 +207,19 @@ def secrets(nodes: Sequence[LoadedNode], access: Access, admin: AdminSettings | 
         if source and missing:
             detail = f"{source}'s token is not in the files of {', '.join(missing)}"
             yield failed("tokens", source, detail, "compare with " + cmd.TOKEN_LIST)
+
+
+def removed_secrets(nodes: Sequence[LoadedNode], replies: Sequence[Reply]) -> Iterator[Finding]:
+    """Warn about each running node that has loaded a token or a peer secret that its local files lack."""
+    local = {node.name: loaded_secrets(node.settings) for node in nodes}
+    for status in statuses_of(replies):
+        # An outdated node has its own finding, and refuses what its peers have removed.
+        if status.place not in local or status.tokens.outdated:
+            continue
+        if extra := extra_secrets(status.process.loaded, local[status.place]):
+            detail = f"still accepts the {' and the '.join(extra)}, which its files here do not have"
+            hint = UpdateFiles(platform_of(replies), "run " + cmd.CONFIG_PUSH)
+            yield warned("tokens", status.place, detail, hint, predicate=True)
 
 
 def exports(folder: Path, node: LoadedNode) -> Iterator[Finding]:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from ticketing.admin.errors import tls_reason
 from ticketing.admin.names import connect
-from ticketing.certificates import chain_expiry_ms
+from ticketing.certificates import Periods, chain_periods
 from ticketing.client.net.reasons import CHECK_PORT, describe_loss
 from ticketing.client.net.resolver import ResolveError
 from ticketing.inputs.addresses import parse_address
@@ -29,8 +29,8 @@ class Probe(NamedTuple):
     leader: str | None = None
     """The client address of the leader that the node names."""
     domain: str | None = None
-    expires_ms: int | None = None
-    """Expiry of the node's certificate chain in Unix milliseconds, if it was verified."""
+    periods: Periods = ()
+    """The validity periods of the node's certificate chain, if it was verified."""
 
 
 def probe(address: str, token: str, context: ssl.SSLContext | None, *, within_s: float = TIMEOUT_S) -> Probe:
@@ -42,12 +42,12 @@ def probe(address: str, token: str, context: ssl.SSLContext | None, *, within_s:
         return Probe("unreachable", connection_error(error))
     deadline_s = time.monotonic() + within_s
     try:
-        expires_ms = None
+        periods: Periods = ()
         if context is not None:
             secured = context.wrap_socket(connection, server_hostname=host)
             connection = secured
-            expires_ms = chain_expiry_ms(secured)
-        return _handshake(connection, token, deadline_s)._replace(expires_ms=expires_ms)
+            periods = chain_periods(secured)
+        return _handshake(connection, token, deadline_s)._replace(periods=periods)
     except ssl.SSLError as error:
         if wants_certificate(error):
             return Probe("unreachable", describe_loss(error))

@@ -14,6 +14,7 @@ from typing import cast
 
 from aiohttp import web
 
+from ticketing.certificates import reason_of
 from ticketing.server.admin.access import Caller
 from ticketing.server.log import Log
 from ticketing.server.net.admission import AdmissionPool, PendingConnection
@@ -21,7 +22,7 @@ from ticketing.server.net.connection import State, prepare_socket
 from ticketing.server.net.handshakes import Handshakes
 from ticketing.server.net.http import HttpConnection, PlainTransport
 from ticketing.server.net.listener import Acceptor
-from ticketing.server.net.tls import TlsStream, reason_of
+from ticketing.server.net.tls import TlsStream
 
 CONNECTIONS_MAX = 64
 READ_ONLY_PROTECTED_MAX = 32

@@ -19,6 +19,7 @@ from aiohttp import web
 from ticketing.locks.manager.stats import BOUNDS_S
 from ticketing.node.admin.status import Statistics
 from ticketing.node.membership.verdict import FaultKind
+from ticketing.reports.expiry import ALERT_DAYS, DAY_MS, warning_ms
 from ticketing.reports.models import ClockStatus, NodeStatus, ProcessStatus, RaftStatus
 from ticketing.server.node_api import NodeApi
 from ticketing.server.settings import ServerSettings
@@ -28,7 +29,6 @@ if TYPE_CHECKING:
     from prometheus_client.core import Metric
 
 BOUND_NAMES = tuple(f"{bound:.15g}" for bound in BOUNDS_S)
-DAY_MS = 24 * 3600 * 1000
 
 Values = dict[str, Any]
 """Values by their name in `METRICS`. A metric whose value is None is left out."""
@@ -123,6 +123,9 @@ METRICS = {
     "certificate_days_left": MetricSpec("Days until the node's certificate or its CA expires (TLS only)"),
     "certificate_expiry_timestamp_seconds": MetricSpec(
         "Unix time at which the certificate or its CA expires (TLS only)"
+    ),
+    "certificate_warning_timestamp_seconds": MetricSpec(
+        "Unix time from which the renewal of the certificate or its CA is overdue (TLS only)"
     ),
     "certificate_fault": MetricSpec("1 while peers or clients would reject the node's certificate"),
     "disk_fault": MetricSpec("1 while a write to the state directory fails or hangs"),
@@ -291,6 +294,9 @@ def _process_values(process: ProcessStatus, now_ms: float) -> Values:
         "resident_bytes": _resident_bytes(),
         "certificate_days_left": expires_ms and (expires_ms - now_ms) / DAY_MS,
         "certificate_expiry_timestamp_seconds": _seconds(expires_ms),
+        "certificate_warning_timestamp_seconds": _seconds(
+            min((warning_ms(period, ALERT_DAYS) for period in process.certificate_periods_ms), default=None)
+        ),
         "certificate_fault": process.certificate_fault is not None,
         "history_fault": process.history_fault is not None,
         "reload_fault": process.reload_fault is not None,

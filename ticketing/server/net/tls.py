@@ -12,8 +12,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from ticketing.certificates import NodeCertificate, subject_names
-from ticketing.paths import is_file
+from ticketing.certificates import NodeCertificate, load_ca, load_identity, subject_names
 from ticketing.server.settings import TlsFiles
 
 _RECORD_BYTES_MAX = 16_384
@@ -37,10 +36,6 @@ _RECORD_COST = 24
 """Ciphertext that one plaintext byte accounts for: a one-byte TLS 1.3 record."""
 
 
-class TlsFilesError(Exception):
-    """A TLS file is unusable. The message names the file and the reason."""
-
-
 class TlsExcessError(ssl.SSLError):
     """The peer exceeded a limit on ciphertext that carries no data."""
 
@@ -58,13 +53,13 @@ class TlsContexts:
         self.client = server_context(files.certificate, files.key)
         """For the client and admin ports, where only the node presents a certificate."""
         self.peer_inbound = server_context(files.certificate, files.key)
-        _load_ca(self.peer_inbound, files)
+        load_ca(self.peer_inbound, files.ca)
         self.peer_inbound.verify_mode = ssl.CERT_REQUIRED
         self.peer_outbound = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         """Verifies the certificate against the dialled host."""
         _harden(self.peer_outbound)
-        _load_ca(self.peer_outbound, files)
-        _load_identity(self.peer_outbound, files.certificate, files.key)
+        load_ca(self.peer_outbound, files.ca)
+        load_identity(self.peer_outbound, files.certificate, files.key)
 
 
 def server_context(certificate: Path, key: Path) -> ssl.SSLContext:
@@ -73,46 +68,13 @@ def server_context(certificate: Path, key: Path) -> ssl.SSLContext:
     _harden(context)
     context.num_tickets = 0
     context.options |= ssl.OP_NO_TICKET
-    _load_identity(context, certificate, key)
+    load_identity(context, certificate, key)
     return context
 
 
 def _harden(context: ssl.SSLContext) -> None:
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_COMPRESSION
-
-
-def _load_identity(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
-    for path in (certificate, key):
-        if not is_file(path):
-            raise TlsFilesError(f"{path}: no such file")
-    try:
-        context.load_cert_chain(certificate, key, password=_no_password)
-    except (OSError, ValueError) as error:  # Includes SSLError.
-        raise TlsFilesError(f"{certificate} with {key}: {reason_of(error)}") from error
-
-
-def _load_ca(context: ssl.SSLContext, files: TlsFiles) -> None:
-    try:
-        context.load_verify_locations(cafile=files.ca)
-    except (OSError, ValueError) as error:
-        raise TlsFilesError(f"{files.ca}: {reason_of(error)}") from error
-
-
-def _no_password() -> str:
-    # Without this callback, OpenSSL would prompt on the terminal and hang the node.
-    raise ValueError("the key is encrypted; use one without a passphrase")
-
-
-def reason_of(error: BaseException) -> str:
-    """Return a short description of a TLS or system error."""
-    if isinstance(error, ssl.SSLCertVerificationError):
-        return error.verify_message or str(error)
-    if isinstance(error, ssl.SSLError):
-        return (getattr(error, "reason", None) or str(error)).replace("_", " ").lower()
-    if isinstance(error, OSError):
-        return error.strerror or str(error)
-    return str(error)
 
 
 class PartialRecord:

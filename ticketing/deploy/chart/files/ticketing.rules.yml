@@ -71,11 +71,14 @@ groups:
             {{- else }} Its clock check fails.{{ end }} Run `ticketing clock`.
           runbook_url: "<<runbooks>>#ticketingtimesourcelost"
       - alert: TicketingCertificateExpiring
-        expr: ticketing_certificate_expiry_timestamp_seconds{job="<<job>>"} - time() < 14 * 86400
+        # The second line waits for the last quarter of a short certificate's life. Older nodes lack its metric.
+        expr: >-
+          ticketing_certificate_expiry_timestamp_seconds{job="<<job>>"} - time() < 14 * 86400
+          unless ticketing_certificate_warning_timestamp_seconds{job="<<job>>"} > time()
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: The certificate of {{ $labels.instance }} expires within 14 days. Run `ticketing cert rotate`.
+          summary: The certificate of {{ $labels.instance }} or its CA expires soon. Run `ticketing cert show`.
           runbook_url: "<<runbooks>>#ticketingcertificateexpiring"
       - alert: TicketingCertificateInvalid
         expr: ticketing_certificate_fault{job="<<job>>"} == 1
