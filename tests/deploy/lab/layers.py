@@ -14,7 +14,8 @@ import sys
 import tomllib
 from pathlib import Path
 
-from tests.support.needs import missing
+import pytest
+
 from tests.support.own_network import shared_network
 from tests.support.source_tree import PROJECT, copy_sources
 
@@ -165,7 +166,7 @@ def image_python():
 
 def _from_conda_forge(root, prefix, *packages):
     if not shutil.which("micromamba"):
-        missing(f"the lab needs micromamba on PATH, to install {' '.join(packages)} from conda-forge")
+        pytest.fail(f"the lab needs micromamba on PATH, to install {' '.join(packages)} from conda-forge")
     place = ("--prefix", f"{root}{prefix}", "--relocate-prefix", prefix)
     run("micromamba", "create", "--yes", *place, "--override-channels", "--channel", "conda-forge", *packages)
 

@@ -17,7 +17,6 @@ import pytest
 
 from tests.deploy.lab import layers
 from tests.support.namespaces import network
-from tests.support.needs import missing
 from tests.support.waiting import until_sync
 
 REBOOTED = 133
@@ -251,7 +250,7 @@ def cgroup_root():
     mounts = (line.split() for line in Path("/proc/self/mounts").read_text().splitlines())
     mount = next((fields[1] for fields in mounts if fields[2] == "cgroup2"), None)
     if mount is None:
-        pytest.skip("cannot boot systemd here: no cgroup2 hierarchy is mounted")
+        pytest.fail("cannot boot systemd here: no cgroup2 hierarchy is mounted")
     return Path(mount + Path("/proc/self/cgroup").read_text().rpartition("0::")[2].strip())
 
 
@@ -263,12 +262,12 @@ def remove_cgroup(cgroup):
 
 
 def require_kernel_support(folder):
-    """Skip unless this kernel lets the test do everything that a boot needs. Also clean up after killed runs."""
+    """Fail unless this kernel lets the test do everything that a boot needs. Also clean up after killed runs."""
     if os.geteuid() != 0:
-        pytest.skip("cannot boot systemd here: it needs root")
+        pytest.fail("cannot boot systemd here: it needs root")
     for program in ("debootstrap", "systemd-nspawn", "ip", "nsenter", "ssh-keygen"):
         if not shutil.which(program):
-            missing(f"booting systemd needs {program}; run `.ci/install-packages deploy`")
+            pytest.fail(f"booting systemd needs {program}; run `.ci/install-packages deploy`")
     with layers.locked():
         _remove_abandoned_cgroups()
         _probe_kernel(folder)
@@ -295,4 +294,4 @@ def _probe_kernel(folder):
     }.items():
         done = subprocess.run(["sh", "-ec", script], cwd=folder, capture_output=True, text=True, check=False)
         if done.returncode:
-            pytest.skip(f"cannot boot systemd here: unable to {what}: {done.stderr.strip()}")
+            pytest.fail(f"cannot boot systemd here: unable to {what}: {done.stderr.strip()}")

@@ -1,9 +1,10 @@
-"""The upgrade of compose.md. It has its own file so that it compiles the image beside the other tests."""
+"""The upgrade of compose.md. It has its own file, because compiling the image takes many minutes."""
 
 import pytest
 
 from tests.deploy.lab.compose import PURE_PYTHON, compose_host
-from tests.deploy.lab.operator import VERSION_0_2, VERSION_1_0
+from tests.deploy.lab.operator import VERSION_0_2
+from tests.support.releases import LAST_RELEASE
 from ticketing import __version__
 
 # The Dockerfile of 0.2.0 always compiles, and not every machine allows that version's limit on open files.
@@ -18,7 +19,7 @@ docker compose --profile nodes up -d
 """
 
 
-@pytest.mark.parametrize(("release", "compiled"), [(VERSION_1_0, True), (VERSION_0_2, False)])
+@pytest.mark.parametrize(("release", "compiled"), [(LAST_RELEASE, True), (VERSION_0_2, False)])
 def test_upgrade_loses_no_lock(installation, tmp_path_factory, release, compiled):
     with compose_host(
         tmp_path_factory.mktemp("machines"), installation(release), compiled=compiled

@@ -1,4 +1,4 @@
-"""What depends on systemd itself: the unit, the journal, reboots and a power cut. `.ci/run` runs this file."""
+"""What depends on systemd itself: the unit, the journal, reboots and a power cut."""
 
 import json
 import os

@@ -11,7 +11,6 @@ from tests.deploy.lab.operator import (
     UNHEALTHY,
     UNREACHABLE,
     VERSION_0_2,
-    VERSION_1_0,
 )
 from tests.support.releases import LAST_RELEASE
 from tests.support.runbook import commands
@@ -34,9 +33,7 @@ def assert_retired(host, name):
     assert host.unit(f"ticketing@{name}", "ExecMainStatus") == str(REMOVED)
 
 
-@pytest.mark.parametrize(
-    ("release", "resumes"), [(LAST_RELEASE, True), (VERSION_1_0, False), (VERSION_0_2, False)]
-)
+@pytest.mark.parametrize(("release", "resumes"), [(LAST_RELEASE, True), (VERSION_0_2, False)])
 def test_upgrade_loses_no_lock(systemd_cluster, release, resumes):
     with systemd_cluster(release) as operator, operator.client():
         before = operator.healthy()

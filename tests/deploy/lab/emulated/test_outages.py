@@ -14,7 +14,6 @@ from tests.deploy.lab.emulated.load import under_load
 from tests.deploy.lab.emulated.machines import EMULATOR, SLOW_S, EmulatedMachine, emulated_machines
 from tests.deploy.lab.machines import running_machines, wait_for
 from tests.deploy.lab.operator import HOSTS, OPERATOR, Operator
-from tests.support.needs import missing
 
 NAMES = list(HOSTS.values())[:3]
 LEASE_S = 30
@@ -32,7 +31,7 @@ def mode(request):
 def operator(mode, installation, tmp_path_factory):
     for program in (EMULATOR, "qemu-img", "mkfs.ext4"):
         if not shutil.which(program):
-            missing(f"emulated machines need {program}; run `.ci/install-packages machines`")
+            pytest.fail(f"emulated machines need {program}; run `.ci/install-packages machines`")
     folder, stack = tmp_path_factory.mktemp("machines"), [layers.kernel(), *installation()]
     with (
         running_machines(folder, [OPERATOR], stack) as own,

@@ -168,7 +168,7 @@ def cgroups(record, count):
     """Create the parents of `count` hosts' cgroups. The file `record` lets the next run clean up a killed one."""
     absent = set(_CONTROLLERS) - set(",".join(_hierarchies()).split(","))
     if absent:
-        pytest.skip(f"cannot run a kubelet here: no cgroup v1 hierarchy has {', '.join(sorted(absent))}")
+        pytest.fail(f"cannot run a kubelet here: no cgroup v1 hierarchy has {', '.join(sorted(absent))}")
     _remove_cgroups(record)
     record.write_text("\n".join(map(str, _lab_cgroups())))
     try:

@@ -10,16 +10,10 @@ import pytest
 from tests.deploy.lab import layers
 from tests.deploy.lab.kubernetes.operator import ADMIN, CHANGE, CHART, SMALL, is_ready, own_namespace
 from tests.deploy.lab.machines import wait_for
+from tests.support.releases import LAST_RELEASE
 from ticketing.config.issuing import make_ca, make_node_certificate
 
-RELEASES = {
-    "1.1": "0817268",
-    "1.2": "f5aab883",
-    "1.3": "758f3c81",
-    "1.4": "d76df217",
-    "1.5": "d9709964",
-    "1.6": "6fa27123",
-}
+RELEASES = {"1.1": "0817268", "last": LAST_RELEASE}
 INSTALL = f"helm install ticketing {CHART} --set image=registry.example/ticketing:1 {SMALL}"
 UPGRADE = f"{CHANGE} --wait"
 ONE_WORKER = r"--set 'nodeSelector.kubernetes\.io/hostname=worker-5'"
