@@ -85,7 +85,7 @@ async def test_node_that_was_down_refuses_removed_tokens_until_it_has_the_files(
     with pytest.raises(SessionClosedError, match="auth_failed"):
         await log_in(late, billing)
     assert (await request(late.admin, "GET", "/v1/status", token=support))[0] == 401
-    assert "tokens outdated" in late.log.read_text()
+    await late.logged("tokens outdated")
 
     install(after)
     await late.admin_request("POST", "/v1/reload")

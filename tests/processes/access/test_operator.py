@@ -1,7 +1,6 @@
 """Named tokens from the operator's side, on a real node process."""
 
 import asyncio
-import json
 import re
 import shutil
 from types import SimpleNamespace
@@ -13,7 +12,6 @@ from tests.support.cluster import Cluster
 from tests.support.raw_http import request_raw
 from tests.support.runbook import section
 from tests.support.terminal import process_on_terminal
-from tests.support.waiting import until
 from tests.support.wire import SessionClosedError
 from tests.tui.harness import run_dashboard
 from ticketing.admin.client import AdminAccess
@@ -36,14 +34,6 @@ async def node(root):
         yield await cluster.leader()
     finally:
         cluster.end()
-
-
-async def logged(node, event):
-    def find():
-        lines = [json.loads(line) for line in re.findall(r"(?m)^\{.*\n", node.log.read_text())]
-        return next((line for line in lines if line["event"] == event), None)
-
-    return await until(find, event)
 
 
 async def token_metrics(node, token):
@@ -105,9 +95,9 @@ async def test_read_only_user_sees_token_names_and_changes_nothing(node, root, t
 
     run(root, revoke)
     assert (await waiter).what == "G"
-    assert (await logged(node, "reloaded"))["token_names"] == ["billing"]
-    assert (await logged(node, "admin command denied"))["token_name"] == "support"
-    assert (await logged(node, "lock revoked"))["token_name"] == "billing"
+    assert (await node.logged(event="reloaded"))[0]["token_names"] == ["billing"]
+    assert (await node.logged(event="admin command denied"))[0]["token_name"] == "support"
+    assert (await node.logged(event="lock revoked"))[0]["token_name"] == "billing"
     run(root, "token remove billing --yes")
     assert await token_metrics(node, admin.token) == {}
 

@@ -48,16 +48,12 @@ async def test_lock_routes_and_follower_redirects(cluster: Cluster, open_session
     assert (status, response["revoked"]) == (200, True)
     assert (await waiting).what == "G"
     for node in cluster.nodes:
-        await until_async(partial(_logged, node, "lock revoked"), f"{node.place} has the audit line")
+        await node.logged("lock revoked")
 
 
 async def _all_listed(node: NodeProcess) -> Any:
     page = await get(node, "/v1/locks?prefix=seat")
     return page if len(page["locks"]) == 5 else None
-
-
-async def _logged(node: NodeProcess, event: str) -> bool:
-    return event in node.log.read_text(errors="replace")
 
 
 async def test_revoke_repeated_on_the_next_leader_acts_once(

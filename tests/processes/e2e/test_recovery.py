@@ -1,6 +1,5 @@
 """Restart all node processes and check how long the new domain waits."""
 
-import json
 import signal
 import time
 
@@ -103,19 +102,13 @@ async def test_survivor_logs_lost_peers_and_the_diagnosis(make_cluster):
     cluster = make_cluster()
     cluster.start()
     survivor = await cluster.leader()
-
-    def logged(event, field):
-        lines = [json.loads(line) for line in survivor.log.read_text().splitlines() if line.endswith("}")]
-        return [line[field] for line in lines if line["event"] == event]
-
-    await until(lambda: "serving" in logged("cluster state", "state"), "the node logs that it serves")
+    await survivor.logged(event="cluster state", state="serving")
     for node in cluster.others(survivor):
         node.kill()
-    await until(
-        lambda: "majority_lost" in logged("cluster state", "state"), "the node logs the lost majority"
-    )
-    assert "ticketing form" in logged("cluster state", "message")[-1]
-    assert sorted(logged("peer lost", "peer")) == [node.place for node in cluster.others(survivor)]
+    await survivor.logged(event="cluster state", state="majority_lost")
+    assert "ticketing form" in (await survivor.logged(event="cluster state"))[-1]["message"]
+    lost = sorted(line["peer"] for line in await survivor.logged(event="peer lost"))
+    assert lost == [node.place for node in cluster.others(survivor)]
 
 
 @pytest.mark.slow

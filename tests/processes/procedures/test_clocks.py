@@ -187,7 +187,7 @@ async def test_leader_clock_jump_transfers_leadership_and_preserves_leases(
         named = leader.place
         await clocks.poll_command("clock", shows=partial(mentions, named))
         await clocks.poll_command("doctor", status=UNHEALTHY, shows=replicas_are_equal)
-        assert "own clock outside: giving the lead away" in leader.log.read_text()
+        await leader.logged("own clock outside: giving the lead away")
         clocks.step(leader, "+0")
         await clocks.wait_for_verdict(new, leader, "inside")
         leader = await clocks.cluster.leader(within_s=WITHIN_S)

@@ -23,7 +23,7 @@ from ticketing.node.peers.handshake import FORMAT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
-RESUMING_VERSIONS = ["0817268", "f5aab883", "758f3c81", "d76df217", "d9709964", LAST_RELEASE]
+RESUMING_VERSIONS = ["0817268", "f5aab883", "758f3c81", "d76df217", "d9709964", "6fa27123", LAST_RELEASE]
 """These save their state when they stop, so a restart needs no snapshot."""
 OLDER_VERSIONS = {"4eab79b": 1, "9c2d369": 2, "6077f92": 2, "5b25216": 2, "2abb2ef": 2, "0817268": 2}
 """Each commit with its peer link format."""
@@ -50,14 +50,9 @@ async def crash_as_leader(cluster: Cluster, node: NodeProcess, load) -> None:
     await cluster.wait_healthy()
 
 
-def logged(node: NodeProcess, event: str) -> list[dict[str, Any]]:
-    lines = [json.loads(line) for line in node.log.read_text().splitlines()]
-    return [line for line in lines if line["event"] == event]
-
-
-def assert_snapshot_sent(leader: NodeProcess, learner: NodeProcess) -> None:
-    assert logged(leader, "sending a snapshot")[-1]["to"] == learner.place
-    assert logged(learner, "snapshot installed")
+async def assert_snapshot_sent(leader: NodeProcess, learner: NodeProcess) -> None:
+    assert (await leader.logged(event="sending a snapshot"))[-1]["to"] == learner.place
+    await learner.logged(event="snapshot installed")
 
 
 async def asks_for_another_restart(cluster: Cluster) -> bool:
@@ -89,7 +84,7 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
         # An old leader admits an upgraded node.
         assert await restart(first, PROJECT) is old_leader
         if commit not in RESUMING_VERSIONS:
-            assert_snapshot_sent(old_leader, first)
+            await assert_snapshot_sent(old_leader, first)
         assert (await wait_status(first))["links"]["formats"] == {
             old_leader.place: link_format,
             second.place: link_format,
@@ -100,7 +95,7 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
         await load.more()
         assert await restart(second, previous) is first
         if commit not in RESUMING_VERSIONS:
-            assert_snapshot_sent(first, second)
+            await assert_snapshot_sent(first, second)
         # Finish the upgrade.
         await restart(second, PROJECT)
         assert not await asks_for_another_restart(cluster)

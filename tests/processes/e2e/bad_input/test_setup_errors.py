@@ -21,7 +21,7 @@ from tests.support.cluster import (
     wait_status,
 )
 from tests.support.fixtures import MakeCluster
-from tests.support.waiting import until, until_async
+from tests.support.waiting import until_async
 from ticketing.server.state_dir import running_pid
 
 FAILURE = 1
@@ -189,8 +189,8 @@ async def test_wrong_peer_secret_is_refused_and_logged_on_both_sides(make_cluste
     assert any(misconfigured.place in text for text in status["membership"]["waiting_for"]), status[
         "membership"
     ]
-    await until(lambda: "secret" in others[0].log_tail(), "the log says why")
-    assert "secret" in misconfigured.log_tail()
+    await others[0].logged("secret")
+    await misconfigured.logged("secret")
     assert secret not in others[0].log.read_text() + misconfigured.log.read_text()
 
 
