@@ -1,4 +1,4 @@
-"""The commands of `ticketing dev --control-stdin`, which test helpers send. See docs/guides/testing.md."""
+"""The commands of `ticketing dev --control-stdin`. See design/wire-protocol.md#control-a-test-node."""
 
 from __future__ import annotations
 
