@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from http import HTTPStatus
 from pathlib import PurePosixPath
+from uuid import UUID
 
 import pytest
 
@@ -75,6 +76,22 @@ def test_text_that_differs_between_workers_is_refused(locked_key, threaded, valu
     with pytest.raises(InvalidInputError, match=r"key: \{value\} gives .* differ between workers"):
         locked_key("a/{value}", value)
     assert not threaded.server.log
+
+
+@pytest.mark.parametrize("wrap", [lambda each: each, lambda each: [each]], ids=["alone", "in a list"])
+def test_whole_object_warns_once_for_each_template(locked_key, caplog, wrap):
+    for number, template in enumerate(["a/{value}", "b/{value}"] * 2):
+        locked_key(template, wrap(Customer(number)))
+    assert [each.split("'")[1] for each in caplog.messages] == ["a/{value}", "b/{value}"]
+    assert "Acme" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    "value", ["a b", datetime(2026, 1, 1, tzinfo=UTC), UUID(int=7), [1, UUID(int=7)]], ids=range(4)
+)
+def test_id_causes_no_warning(locked_key, caplog, value):
+    locked_key("a/{value} pdf", value)
+    assert not caplog.records
 
 
 def test_only_the_named_part_of_an_argument_counts(locked_key):

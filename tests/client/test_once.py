@@ -79,7 +79,8 @@ def test_call_inside_its_own_work_skips(blocking, threaded, caplog):
 
     assert job.run_sync(outer) == (True, (False, None))
     assert threaded.locks.holder(b"job~once")
-    assert not caplog.records
+    (warning,) = caplog.messages
+    assert warning.startswith("no host runs 'job' this time")
 
 
 def test_timeout_of_the_work_is_no_skip(blocking):

@@ -254,7 +254,8 @@ class Lock:
 
         If the arguments make a format string's key too long or put a space in it, `key_of` makes it valid. The prefix
         is the text before the first field. Such a call is refused if a field can print differently in another
-        process, as an object's address, a set or a dictionary can.
+        process, as an object's address, a set or a dictionary can. A whole dataclass or model logs a warning, because
+        two copies of one row can differ. Name its ID, and convert a time to UTC.
 
         Raises:
             InvalidInputError: The function is a generator or a class. A call raises it too if it returns work that

@@ -16,7 +16,7 @@ from ticketing.client.blocks.decorator import (
     is_async,
 )
 from ticketing.client.calls.lock_call import GetRuntime, LockOptions
-from ticketing.client.calls.once_call import OnceCall, SkipError
+from ticketing.client.calls.once_call import OnceCall, OverlapError, SkipError
 from ticketing.client.errors import LeaseLost, TicketError
 from ticketing.client.lock import Lock
 from ticketing.client.options import arguments
@@ -40,6 +40,12 @@ class OnceResult(NamedTuple, Generic[T]):
 
     def __bool__(self) -> bool:
         return self.ran
+
+
+def with_marker(lock: Lock, hold_ns: int) -> Lock:
+    """Make a new lock on one key follow the rules of `once`. Acquiring it then raises `SkipError` for a skip."""
+    lock._new_call = partial(OnceCall, hold_ns)
+    return lock
 
 
 class Once:
@@ -81,6 +87,8 @@ class Once:
         try:
             async with self._new_lock() as ticket:
                 result = OnceResult(ran=True, value=finished(work, await work(ticket)))
+        except OverlapError as skip:
+            self._logger.warning("%s", str(skip))
         except SkipError:
             pass
         except TicketError as error:
@@ -99,6 +107,8 @@ class Once:
         try:
             with self._new_lock() as ticket:
                 result = OnceResult(ran=True, value=finished_sync(work, work(ticket)))
+        except OverlapError as skip:
+            self._logger.warning("%s", str(skip))
         except SkipError:
             pass
         except TicketError as error:
@@ -108,9 +118,7 @@ class Once:
         return result
 
     def _new_lock(self) -> Lock:
-        lock = Lock(self._get_runtime, (self._key,), self._options)
-        lock._new_call = partial(OnceCall, self._hold_ns)
-        return lock
+        return with_marker(Lock(self._get_runtime, (self._key,), self._options), self._hold_ns)
 
     @overload
     def __call__(

@@ -17,7 +17,7 @@ from _thread import RLock
 from collections import deque
 from collections.abc import Awaitable, Callable, MutableMapping
 from enum import StrEnum
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, NamedTuple, TypeVar
 
 from ticketing.client.errors import IndeterminateCancelledError, TicketError, TicketErrorKind
@@ -102,6 +102,18 @@ class _Origin(NamedTuple):
 
 class ClientLogger(logging.LoggerAdapter[logging.Logger]):
     """A logger whose calls never wait for a handler, a filter or a record factory."""
+
+    _SUBJECTS_MAX = 1000
+
+    @cached_property
+    def _warned(self) -> set[tuple[str, str]]:
+        return set()
+
+    def warn_once(self, message: str, subject: str, *args: object) -> None:
+        """Log a warning once for each subject, its first argument. Subjects beyond the limit get none."""
+        if (message, subject) not in self._warned and len(self._warned) < self._SUBJECTS_MAX:
+            self._warned.add((message, subject))
+            self.warning(message, subject, *args)
 
     def log(self, level: int, msg: object, *args: object, **kwargs: Any) -> None:
         """Queue a record for the application's logger."""

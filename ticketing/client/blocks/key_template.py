@@ -7,18 +7,26 @@ import re
 import string
 import sys
 from collections.abc import Callable, Mapping
+from datetime import date, time, timedelta
 from enum import Enum
 from pathlib import PurePath
 
 from ticketing.client.options import arguments
 from ticketing.client.options.keys import is_key, is_prefix, key_of
+from ticketing.client.telemetry import ClientLogger
 
 _FORMATTER = string.Formatter()
 _UNSTABLE = re.compile(r"[<{]|\b0x[0-9a-fA-F]{6}")
 """How Python prints an object's identity, and sets and dictionaries, whose order can differ between equal values."""
+_WHOLE_OBJECT = (
+    "the key template %r prints a whole %s object, so two workers whose copies differ get different keys and do not "
+    "exclude each other; name an ID in the template, such as {%s.id}, or pass a function that returns the key"
+)
 
 
-def key_template(template: str, function: Callable[..., object]) -> Callable[..., str]:
+def key_template(
+    template: str, function: Callable[..., object], logger: ClientLogger | None
+) -> Callable[..., str]:
     """Return a function that formats the key from the arguments of a call. Unknown fields are refused now."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format
@@ -43,7 +51,7 @@ def key_template(template: str, function: Callable[..., object]) -> Callable[...
         key = template.format_map(bound.arguments)
         if is_key(key) or not may_digest:
             return key
-        _refuse_unstable_fields(template, bound.arguments, key)
+        _check_fields(template, bound.arguments, key, logger)
         return key_of(prefix, key.removeprefix(prefix))
 
     return key_for
@@ -58,8 +66,8 @@ def _text_before_fields(template: str) -> str:
     return prefix
 
 
-def _refuse_unstable_fields(template: str, values: Mapping[str, object], key: str) -> None:
-    """Two workers would digest such text to different keys, and neither would exclude the other."""
+def _check_fields(template: str, values: Mapping[str, object], key: str, logger: ClientLogger | None) -> None:
+    """Refuse text that can differ for equal values. Only warn of other objects, which may never change."""
     for _, field, spec, conversion in _FORMATTER.parse(template):
         if field is None:
             continue
@@ -71,6 +79,17 @@ def _refuse_unstable_fields(template: str, values: Mapping[str, object], key: st
                 f"such as {{{field}.id}} or {{{field}[id]}}, or pass a function that returns the key"
             )
             raise arguments.invalid("key", key, arguments.KEY_RANGE, problem)
+        if logger is not None and _is_whole_object(value, text):
+            logger.warn_once(_WHOLE_OBJECT, template, type(value).__name__, field)
+
+
+def _is_whole_object(value: object, text: str) -> bool:
+    """An ID of any class prints as one word, while a dataclass or a model lists its fields."""
+    if is_key(text) or isinstance(value, str | bytes | int | PurePath | Enum | date | time | timedelta):
+        return False
+    if isinstance(value, list | tuple) and type(value) in (list, tuple):
+        return any(_is_whole_object(each, repr(each)) for each in value)
+    return True
 
 
 def _is_stable(value: object, text: str) -> bool:

@@ -44,10 +44,18 @@ from ticketing.units import SECOND
 T = TypeVar("T")
 
 PAUSE_S = 0.1
+_HOLD_TOO_LONG = (
+    "skipped '%s', because this broker still holds the marker of its earlier call; "
+    "make the hold shorter than the schedule's interval"
+)
 
 
 class SkipError(Exception):
     """Another call has this run, or the previous run has not ended. `Once` turns it into a result."""
+
+
+class OverlapError(SkipError):
+    """The call got the marker but not the job's key, so every host skips this run. Its catcher warns of that."""
 
 
 class OnceCall(LockCall):
@@ -119,9 +127,21 @@ class OnceCall(LockCall):
         except BaseException as error:
             self._report_failure(error, claim)
             if isinstance(error, LockTimeout) and not _is_temporary(error):
-                dispatcher.settings.logger.debug("skipped a run, because '%s' is taken", escaped(key))
-                raise SkipError from None
+                raise self._skip(claim) from None
             raise
+
+    def _skip(self, refused: Claim) -> SkipError:
+        job, logger = escaped(self._claim.keys[0]), self._runtime.settings.logger
+        logger.debug("skipped a run, because '%s' is taken", escaped(refused.keys[0]))
+        if refused is self._claim:
+            show = cmd.LOCKS_SHOW(job) if job[0] != "-" and "\\" not in job else cmd.LOCKS_LIST
+            return OverlapError(
+                f"no host runs '{job}' this time, because the previous run still holds its key; "
+                "if that run hangs, find it with " + show + " and stop it"
+            )
+        if self._runtime.markers.is_from_earlier_run(refused.keys[0], self._started_ns):
+            logger.warn_once(_HOLD_TOO_LONG, job)
+        return SkipError()
 
     async def _may_ask_again(self, dispatcher: Dispatcher, claim: Claim, error: TicketError) -> bool:
         """Pause until no grant of the failed try can exist. Return False if the deadline comes first."""

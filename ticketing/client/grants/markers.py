@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from contextvars import Context
+from functools import partial
 
 from ticketing.client.grants.lease import LeaseState
 from ticketing.client.net.dispatcher import Dispatcher
@@ -23,6 +24,8 @@ from ticketing.units import SECOND
 
 MARKERS_MAX = 10_000
 """Further markers are left to expire."""
+SAME_RUN_NS = SECOND
+"""A call this soon after a marker's grant repeats the same run, and is not the schedule's next one."""
 
 
 class Markers:
@@ -32,22 +35,34 @@ class Markers:
         self._dispatcher = dispatcher
         self._tasks: set[asyncio.Task[None]] = set()
         self._releases: set[Retryable] = set()
+        self._granted_ns: dict[bytes, int] = {}
+        """When the latest marker of each key was granted."""
 
     def keep(self, marker: LeaseState, end_ns: int) -> None:
         """Release the marker at `end_ns`. Any thread may call this."""
-        post(self._dispatcher.loop, self._start, marker, end_ns)
+        post(self._dispatcher.loop, self._start, marker, marker.granted_ns, end_ns)
+
+    def is_from_earlier_run(self, key: bytes, started_ns: int) -> bool:
+        """Return whether this broker holds the marker for an earlier run than a call's. Any thread may call this."""
+        return started_ns - self._granted_ns.get(key, started_ns) >= SAME_RUN_NS
 
     def withdraw_releases(self) -> None:
         """On the background loop: stop repeating the unanswered releases, so that a close or an exit does not wait."""
         for request in list(self._releases):
             self._dispatcher.retries.finish(request, UNANSWERED)
 
-    def _start(self, marker: LeaseState, end_ns: int) -> None:
+    def _start(self, marker: LeaseState, granted_ns: int, end_ns: int) -> None:
         if len(self._tasks) < MARKERS_MAX and not self._dispatcher.retries.stopped:
             # The caller's context could keep its broker alive.
             task = self._dispatcher.loop.create_task(self._end(marker, end_ns), context=Context())
             self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._granted_ns[marker.key] = granted_ns
+            task.add_done_callback(partial(self._forget, marker.key, granted_ns), context=Context())
+
+    def _forget(self, key: bytes, granted_ns: int, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if self._granted_ns.get(key) == granted_ns:
+            del self._granted_ns[key]
 
     async def _end(self, marker: LeaseState, end_ns: int) -> None:
         dispatcher = self._dispatcher
