@@ -16,6 +16,10 @@ from ticketing.inputs.values import parse_duration
 from ticketing.operate.lookup import client_settings
 from ticketing.protocol.fields import KEY_BYTES_MAX, TOKEN_LIMIT, key_problem
 
+_TOO_LONG_HINTS = {
+    "--lease": "`ticketing run` extends a shorter lease for as long as a job runs",
+    "--once": "try 30s: the hold covers only the time between the hosts' starts, not the job's run or its period",
+}
 _KEY_SHOWN_MAX = 160
 _KEY_RULE = f"use 1 to {KEY_BYTES_MAX} bytes of UTF-8 without spaces or line breaks"
 
@@ -72,8 +76,7 @@ def seconds(text: str, option: str, low: float, high: float, *, above_zero: bool
         value = parse_duration(text)
         if (value > 0 if above_zero else value >= low) and value <= high:
             return value
-        longer_lease = option == "--lease" and value > high
-        hint = "`ticketing run` extends a shorter lease for as long as a job runs" if longer_lease else ""
+        hint = _TOO_LONG_HINTS.get(option, "") if value > high else ""
     raise usage_error(f"{option} must be from {low} to {high} seconds, not {text!r}", hint=hint)
 
 

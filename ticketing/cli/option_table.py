@@ -112,11 +112,16 @@ LOCK_COMMANDS = {
             "DURATION",
             f"Wait this long for the lock. Default: {WAIT_S} s, or 0 with --hold-at-least.",
         ),
+        Option(
+            "--once",
+            "HOLD",
+            f"Run CMD on the first host that asks. Calls within HOLD, {LEASE_MIN} to {LEASE_MAX} s, skip it.",
+        ),
         Option("--max-time", "DURATION", "Stop CMD after this long. Default: 0, no limit."),
         Option(
             "--hold-at-least",
             "DURATION",
-            "Keep the lock this long from CMD's start, so that other hosts skip it.",
+            "Keep the lock this long from CMD's start. For a schedule, prefer --once.",
         ),
         *_MODE,
         Option("--name", "NAME", "The holder's name in lock lists. Default: CMD's file name."),

@@ -42,6 +42,8 @@ class FakeTicket:
     def lost(self) -> bool:
         return time.monotonic() >= self._lost_s
 
+    lost_while_held = lost
+
     def conservative_remaining(self) -> float:
         return self._end_s - time.monotonic()
 

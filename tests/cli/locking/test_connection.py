@@ -48,7 +48,8 @@ def test_refused_connections_are_listed(fake_admin: FakeAdmin, run_cli: RunCli) 
     assert second in err
 
 
-async def test_untrusted_certificates_exit_8(tmp_path: Path) -> None:
+@pytest.mark.parametrize("once_s", [0, 30])
+async def test_untrusted_certificates_exit_8(tmp_path: Path, once_s) -> None:
     ours, others = tmp_path / "ours", tmp_path / "others"
     for folder in (ours, others):
         write_cluster(plan_cluster(nodes=1, tls=True, now_ms=1), folder)
@@ -59,7 +60,7 @@ async def test_untrusted_certificates_exit_8(tmp_path: Path) -> None:
     access = Access((address,), "", str(others / "ca/ca.pem"), None, (), (("tls", "--tls"),))
     async with server, open_broker(access) as broker:
         with pytest.raises(CommandFailed, match="no node's certificate is trusted") as failed:
-            await request_lock(broker, access, LockRequest(("k",), 0, 30, 0))
+            await request_lock(broker, access, LockRequest(("k",), 0, 30, 0, once_s=once_s))
     assert address in str(failed.value)
     assert failed.value.code == ExitCode.REFUSED
     assert "--tls" in str(failed.value.hint)
@@ -97,6 +98,7 @@ def test_an_outage_is_reported_as_one_and_keeps_the_released_exit_codes(
     broker = mock.Mock(
         wait_ready=mock.AsyncMock(return_value=True),
         settled=mock.AsyncMock(return_value=cancel_answered),
+        inspect=mock.AsyncMock(side_effect=TimeoutError),
         aclose=mock.AsyncMock(),
         connection_errors=dict,
     )
@@ -104,7 +106,8 @@ def test_an_outage_is_reported_as_one_and_keeps_the_released_exit_codes(
     monkeypatch.setattr("ticketing.cli.locking.connection.TicketBroker", lambda *_, **__: broker)
     code, out, _ = run_cli("acquire", "k", "--wait", "5", "--json")
     assert (code, json.loads(out)["error"]["code"]) == (acquire_exit, json_code)
-    assert run_cli("run", "k", "--wait", "5", "--", "true")[0] == run_exit
+    code, _, err = run_cli("run", "k", "--wait", "5", "--quiet", "--", "true")
+    assert (code, bool(err)) == (run_exit, True)
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import pytest
 from tests.support.fake_admin import lock, node_status
 from ticketing.cli.locking.connection import LockRequest, _not_acquired
 from ticketing.cli.locking.explain import describe_holder
-from ticketing.client import KeyState
+from ticketing.client import Holder, KeyState
 from ticketing.console.errors import ExitCode
 from ticketing.inputs.client_file import ConnectionFlags, find_access
 
@@ -59,3 +59,27 @@ def test_a_timeout_on_a_free_key_names_the_closed_clock_gate(fake_admin, waiting
         ExitCode.NOT_ACQUIRED,
         not blocked_by,
     )
+
+
+HOLDER = Holder(7, "job", "", 1, 29, 30, ("k",), shared=False, limit=None, slot=None)
+READER, PERMIT = HOLDER._replace(shared=True), HOLDER._replace(limit=2, slot=0)
+
+
+@pytest.mark.parametrize(
+    ("holders", "waiting", "asked", "quiet"),
+    [
+        ([HOLDER], 0, {}, True),
+        ([], 0, {}, False),
+        ([], 0, {"wait_s": 0}, True),
+        ([], 1, {"wait_s": 0}, False),
+        ([PERMIT], 0, {"limit": 2}, False),
+        ([PERMIT] * 2, 0, {"limit": 2}, True),
+        ([READER], 0, {}, True),
+        ([READER], 0, {"shared": True}, False),
+        ([READER], 1, {"shared": True}, True),
+    ],
+)
+def test_quiet_hides_a_timeout_only_if_another_client_explains_it(fake_admin, holders, waiting, asked, quiet):
+    request = LockRequest(("k",), 4, 30, 0, quiet=True)._replace(**asked)
+    failure = _not_acquired(access(), request, KeyState("k", holders, len(holders), waiting, None, 1))
+    assert (failure.code, failure.quiet) == (ExitCode.NOT_ACQUIRED, quiet)

@@ -1,4 +1,4 @@
-"""`ticketing run` and the examples of docs/guides/jobs.md, against a real node."""
+"""`ticketing run` and the examples of its pages, against a real node."""
 
 import contextlib
 import json
@@ -10,18 +10,23 @@ import socket
 import subprocess
 import sys
 import time
+import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+import tomli_w
 
 from tests.support.cli_process import TIMEOUT_S, Ticketing, on_terminal
-from tests.support.waiting import until_sync
+from tests.support.cluster import wait_status
+from tests.support.threaded_server import ThreadedServer
+from tests.support.waiting import until_async, until_sync
+from ticketing.protocol import frames
 from ticketing.testing import TemporaryNode
 
 pytestmark = pytest.mark.process
 ROOT = Path(__file__).parents[3]
-GUIDE = (ROOT / "docs/guides/jobs.md").read_text()
+GUIDE = "".join((ROOT / "docs" / page).read_text() for page in ("guides/jobs.md", "reference/run.md"))
 BIN = str(Path(sys.executable).parent)
 
 
@@ -48,7 +53,7 @@ def test_guide_example(ticketing, block):
     assert shell(script, ticketing.environment | {"PATH": f"{BIN}:{os.defpath}"}) == (0, expected, "")
 
 
-def cron_tick(name, home, folder, wait="20s"):
+def cron_tick(name, home, folder):
     """Return a function that runs the guide's crontab for a job, which appends a line to `runs`."""
     job = folder / name
     job.write_text(f"#!/bin/sh\necho ran >> {folder}/runs\n")
@@ -56,7 +61,7 @@ def cron_tick(name, home, folder, wait="20s"):
     (crontab,) = (each for each in re.findall(r"(?s)```crontab\n(.*?)```", GUIDE) if f"run {name}" in each)
     for path, ours in {"/usr/local/bin": BIN, "/etc/ticketing": home, "/opt/jobs": folder}.items():
         crontab = crontab.replace(path, str(ours))
-    *variables, entry = crontab.replace("--wait 20s", f"--wait {wait}").splitlines()
+    *variables, entry = crontab.splitlines()
     # Like cron: /bin/sh, and no inherited environment.
     environment = dict(line.split("=") for line in variables)
     return lambda: shell(entry.split(maxsplit=5)[5], environment)
@@ -71,13 +76,87 @@ def test_guide_crontab_skips_a_job_only_while_it_runs(ticketing, standalone, tmp
     assert (tmp_path / "runs").read_text() == "ran\nran\n"
 
 
-def test_guide_crontab_runs_a_short_job_once(standalone, tmp_path):
-    tick = cron_tick("backup", standalone.home, tmp_path, wait="2s")
-    assert [tick(), tick()] == [(0, "", ""), (3, "", "")]
+def test_guide_crontab_runs_a_short_job_once_and_the_history_shows_it(ticketing, standalone, tmp_path):
+    (check,) = re.findall(r"(?m)^ticketing (locks history .*)", GUIDE)
+    assert not json.loads(ticketing.ok(*check.split(), "--json"))["events"]
+    tick = cron_tick("backup", standalone.home, tmp_path)
+    assert [tick(), tick()] == [(0, "", "")] * 2
     assert (tmp_path / "runs").read_text() == "ran\n"
-    held = json.loads(Ticketing(standalone.config).ok("locks", "show", "backup", "--json"))["lock"]
-    assert held["name"].startswith("backup ")
-    assert 30 < held["lease_s"] <= 120
+    assert re.findall(r"(granted|released) +\d+ +backup ", ticketing.ok(*check.split())) == [
+        "granted",
+        "released",
+    ]
+
+
+def test_once_does_not_repeat_a_stopped_job(ticketing):
+    words = ("run", "stopped", "--once", "4m", "--json", "--", "sh", "-c", "echo started; exec sleep 60")
+    with ticketing.start(*words) as job:
+        assert job.stdout.readline() == "started\n"
+        job.terminate()
+    assert job.returncode == 143
+    assert json.loads(ticketing.ok(*words)) == {"key": "stopped", "ran": False}
+
+
+@pytest.mark.parametrize(("repeated", "code"), [(True, 0), (False, 11)])
+def test_a_release_whose_answer_was_lost_does_not_fail_the_job(request, repeated, code):
+    node = ThreadedServer()
+    request.addfinalizer(node.stop)
+    answer = node.server.answer
+
+    def free_first(frame):
+        if frame.opcode == frames.RELEASE and node.locks.holder(frame.key):
+            node.locks.free(frame.key)
+            if repeated:
+                frame.session.end()
+                return
+        answer(frame)
+
+    node.server.answer = free_first
+    assert Ticketing().run("run", "job", "--once", "4m", "--addr", node.address, "--", "true")[0] == code
+
+
+def test_once_warns_if_the_previous_run_holds_the_key(ticketing):
+    token = ticketing.ok("acquire", "hung", "--lease", "4m")
+    code, out, err = ticketing.run("run", "hung", "--once", "4m", "--quiet", "--", "echo", "ran")
+    assert (code, out, "no host runs 'hung'" in err) == (0, "", True)
+    assert token in ticketing.ok(*re.search("`ticketing (.*)`", err)[1].split())
+
+
+@pytest.mark.parametrize(
+    "words",
+    ["--wait 1", "--hold-at-least 1", "--limit 2", "--shared", "b", "--fail-code 0", "--once 0", "--once 1h"],
+)
+def test_options_that_contradict_once_are_refused(run_cli, words):
+    code, _, err = run_cli("run", "--once", "30s", "a", *words.split(), "--", "true")
+    assert (code, "--once" in err) == (2, True)
+
+
+async def test_a_halt_or_an_outage_does_not_look_like_a_skip(make_cluster, tmp_path):
+    cluster = make_cluster(3)
+    chronyc, leap = tmp_path / "chronyc", tmp_path / "leap"
+    leap.write_text("Normal")
+    chronyc.write_text(f'#!/bin/sh\necho "C0000201,192.0.2.1,2,0,0,0,0,0,0,0,0.001,0.001,64,$(cat {leap})"\n')
+    chronyc.chmod(0o700)
+    for node in cluster.nodes:
+        settings = tomllib.loads(node.config.read_text()) | {"clock": {"chronyc": str(chronyc)}}
+        node.config.write_text(tomli_w.dumps(settings))
+    cluster.start()
+    await cluster.wait_healthy(TIMEOUT_S)
+    leap.write_text("Not synchronised")
+
+    async def halted():
+        return {(await wait_status(node))["clock"]["gate"] for node in cluster.nodes} == {"closed"}
+
+    await until_async(halted, "the clock check fails", TIMEOUT_S)
+    (host := tmp_path / "host").mkdir()  # without admin.toml
+    client = Ticketing(shutil.copy(cluster.folder / "client.toml", host))
+    for option, expected in ("--once=4", 4), ("--wait=3", 3):
+        code, out, err = client.run("run", "job", option, "--quiet", "--", "echo", "ran")
+        assert (code, out, "clocks disagree" in err) == (expected, "", True), err
+    for node in cluster.nodes:
+        node.kill()
+    code, out, err = client.run("run", "job", "--once=1", "--quiet", "--", "echo", "ran")
+    assert (code, out, "cannot reach" in err) == (7, "", True), err
 
 
 def test_guide_crontab_and_timer_survive_an_outage(tmp_path):
@@ -102,6 +181,12 @@ def test_run_extends_and_acquire_does_not(ticketing):
     assert run.communicate(timeout=TIMEOUT_S) == ("", "")
     assert "--extend" in acquire.communicate(timeout=TIMEOUT_S)[1]
     assert (run.returncode, acquire.returncode) == (0, 11)
+
+
+def test_minimum_hold_outlasts_a_short_job(ticketing):
+    words = ("run", "kept", "--hold-at-least", "2m", "--wait", "2s", "--quiet", "--", "echo", "ran")
+    assert [ticketing.run(*words), ticketing.run(*words)] == [(0, "ran\n", ""), (3, "", "")]
+    assert 30 < json.loads(ticketing.ok("locks", "show", "kept", "--json"))["lock"]["lease_s"] <= 120
 
 
 def test_hold_shorter_than_the_lease_ends_with_a_release(ticketing):

@@ -12,6 +12,7 @@ TICKETING_FENCING_TOKEN.
 Up to 16 keys are locked together, all or none. With --limit, CMD finds its slot number in TICKETING_SLOT.
 
 Exits with CMD's code, or with 3 if the lock is held elsewhere, 11 if it was lost, and 124 after --max-time.
+With --once, a skipped run exits with 0, and an outage is an error after half of the hold.
 """
 _EXAMPLE = example("ticketing run backup --wait 10m --max-time 1h -- ./backup.sh")
 

@@ -8,6 +8,7 @@ import math
 import signal
 from argparse import Namespace
 
+from ticketing.advice import prose_of
 from ticketing.cli.arguments import parse_key, seconds
 from ticketing.cli.context import Context
 from ticketing.cli.locking.background_stderr import background_stderr
@@ -22,7 +23,8 @@ from ticketing.cli.locking.lease_watch import Job
 from ticketing.cli.locking.signal_relay import STOP_SIGNALS, SignalRelay
 from ticketing.cli.locking.supervisor import Supervisor
 from ticketing.client import Ticket, TicketBroker
-from ticketing.console.errors import CommandFailed, ExitCode, usage_error, whole_number
+from ticketing.client.calls.once_call import OverlapError, SkipError
+from ticketing.console.errors import CommandFailed, ExitCode, usage_error, warn, whole_number
 from ticketing.console.result import Result
 from ticketing.inputs.client_file import Access
 from ticketing.operate.process_control import exit_by_signal
@@ -100,9 +102,14 @@ def parse_job(options: Namespace, request: LockRequest, command: list[str] | Non
     return Job(command, request.lease_s, grace_s, request.budget_s, warn_only=options.on_lease_end == "warn")
 
 
+def parse_fail_code(options: Namespace) -> int | None:
+    """Check `--fail-code`, if it is given."""
+    return None if options.fail_code is None else whole_number(options.fail_code, "--fail-code", 0, 255)
+
+
 def acquire(options: Namespace, request: LockRequest, job: Job | None, context: Context) -> int:
     """Acquire the lock, run the job if there is one, and return the exit code."""
-    fail_code = None if options.fail_code is None else whole_number(options.fail_code, "--fail-code", 0, 255)
+    fail_code = parse_fail_code(options)
     access = find_cluster(options)
     if job is not None:
         job = job._replace(variables=tuple(job_variables(options, access).items()))
@@ -115,8 +122,13 @@ def acquire(options: Namespace, request: LockRequest, job: Job | None, context: 
     try:
         with background_stderr():
             return asyncio.run(_acquire(connection, request, access, job, context))
+    except SkipError as skip:
+        if isinstance(skip, OverlapError):
+            warn(prose_of(skip))
+        if context.json:
+            context.emit(Result({"key": request.keys[0], "ran": False}, ""))
+        return ExitCode.DONE
     except CommandFailed as failure:
-        failure.quiet = request.quiet and failure.code == ExitCode.NOT_ACQUIRED
         if fail_code is not None and ExitCode.NOT_ACQUIRED <= failure.code <= ExitCode.REFUSED:
             failure.code = fail_code
         raise

@@ -17,7 +17,14 @@ from typing import NamedTuple
 from ticketing.admin.errors import DNS_HINT, EXPIRED_HINT
 from ticketing.advice import HINT, Prose, cmd, prose_of
 from ticketing.cli.arguments import client_access
-from ticketing.cli.locking.explain import describe_holder, describe_state, show_wait, with_diagnosis
+from ticketing.cli.locking.explain import (
+    TIMEOUT_S,
+    describe_holder,
+    describe_state,
+    find_state,
+    show_wait,
+    with_diagnosis,
+)
 from ticketing.client import (
     Indeterminate,
     KeyState,
@@ -28,14 +35,17 @@ from ticketing.client import (
     TicketBroker,
     TicketError,
     Unavailable,
+    Unsupported,
 )
 from ticketing.client.net.reasons import CertificateExpired, DomainAhead, LookupFailed, LookupPending
+from ticketing.client.once import with_marker
 from ticketing.client.options.access import PASS_TOKEN_HINT, WITHHELD_VARIABLE, ConfigFile
 from ticketing.console.errors import CommandFailed, ExitCode, say
 from ticketing.console.output import printable
 from ticketing.inputs.client_file import Access, ConnectionFlags
 from ticketing.operate import lookup
 from ticketing.paths import is_file
+from ticketing.units import SECOND
 
 CONNECT_S = 5.0
 """The least time allowed for reaching a leader, because connecting and elections are not waiting for the lock.
@@ -78,6 +88,8 @@ class LockRequest(NamedTuple):
     note: str = ""
     outage_code: ExitCode = ExitCode.UNREACHABLE
     """The exit code if the leader is gone when the wait times out."""
+    once_s: float = 0
+    """The hold of `--once`, or 0 for a plain lock."""
 
 
 def find_cluster(options: Namespace) -> Access:
@@ -171,6 +183,8 @@ async def wait_for_leader(
 
 async def request_lock(broker: TicketBroker, access: Access, request: LockRequest) -> Ticket:
     """Acquire a lock through `broker.lock`, which repeats a request that an election lost."""
+    if request.once_s:
+        return await _request_once(broker, access, request)
     deadline_s = time.monotonic() + request.wait_s
     await wait_for_leader(broker, access, request.wait_s, quiet=request.quiet)
     create = functools.partial(broker.lock, request.keys[0], shared=request.shared)
@@ -207,28 +221,58 @@ async def request_lock(broker: TicketBroker, access: Access, request: LockReques
     except QueueFull:  # The wait would have timed out, and scripts rely on that exit code.
         keys = ", ".join(map(printable, request.keys))
         message = f"the leader refused to queue this request, because many recent waiters for {keys} gave up"
-        raise CommandFailed(
-            message,
-            ExitCode.NOT_ACQUIRED,
-            hint="retry later; the nodes refuse only with limits.refuse_in_rush on",
-        ) from None
+        hint = "retry later; the nodes refuse only with limits.refuse_in_rush on"
+        failure = CommandFailed(message, ExitCode.NOT_ACQUIRED, hint=hint)
+        failure.quiet = request.quiet and (await _timed_out(broker, access, request, None)).quiet
+        raise failure from None
     except LockTimeout as error:
-        raise _not_acquired(access, request, error.state) from None
+        raise await _timed_out(broker, access, request, error.state) from None
     finally:
         if progress is not None:
             progress.cancel()
+
+
+async def _request_once(broker: TicketBroker, access: Access, request: LockRequest) -> Ticket:
+    """Acquire the job's key or raise `SkipError`. The hold counts from now, so nothing may wait for a leader first."""
+    lock = broker.lock(request.keys[0], wait=0, lease=request.lease_s, auto_extend=False, note=request.note)
+    try:
+        return await with_marker(lock, round(request.once_s * SECOND)).acquire()
+    except LockConflict as error:
+        raise _conflict(request, error.limit) from error
+    except Unavailable as error:
+        raise with_diagnosis(CommandFailed(prose_of(error), ExitCode.UNREACHABLE), access) from None
+    except TicketError as error:
+        if error.kind in ("not_connected", "io"):
+            raise _unreachable(broker, access) from None
+        raise
 
 
 def _conflict(request: LockRequest, limit: int | None) -> CommandFailed:
     """Explain a conflict with the commands' flags. The library's message names Python arguments."""
     usage = f"a semaphore with limit {limit}" if limit else "a semaphore"
     hint: Prose = f"take a permit with --limit {limit or 'N'}, or use another key"
-    if request.limit and limit:
+    if request.once_s:
+        hint = "give the job another key"
+    elif request.limit and limit:
         hint = f"use --limit {limit}, or give every job --allow-other-limits while the limit changes"
     elif request.limit:
         usage, hint = "a lock, or with another limit", "see " + cmd.LOCKS_SHOW("KEY") + ", or use another key"
     key = " or ".join(map(printable, request.keys))
     return CommandFailed(f"{key} is in use as {usage}", ExitCode.BUSY, hint=hint)
+
+
+async def _timed_out(
+    broker: TicketBroker, access: Access, request: LockRequest, state: KeyState | None
+) -> CommandFailed:
+    """The library gives no state for a free key or after a slow answer, so ask again to tell the two apart."""
+    try:
+        state = state or await asyncio.wait_for(find_state(broker, request.keys), TIMEOUT_S)
+    except Unsupported:
+        pass
+    except (TicketError, TimeoutError):
+        if request.wait_s:  # Unlike a refused try, a timeout does not prove that the key is taken.
+            request = request._replace(quiet=False)
+    return _not_acquired(access, request, state)
 
 
 def _not_acquired(access: Access, request: LockRequest, state: KeyState | None) -> CommandFailed:
@@ -251,10 +295,31 @@ def _not_acquired(access: Access, request: LockRequest, state: KeyState | None) 
         if within:
             # A timeout alone does not prove that somebody holds the key.
             message = f"{key} was not granted{within}" + (cause and f": {cause}")
+    if _is_withheld(request, state):
+        message += (
+            "; no holder is in the way, so the cluster has probably stopped granting locks, "
+            "as it does when the nodes' clocks disagree or their disks fail"
+        )
+        return with_diagnosis(CommandFailed(message, ExitCode.NOT_ACQUIRED, hint=_STATUS_HINT), access)
     failure = CommandFailed(message, ExitCode.NOT_ACQUIRED)
-    # Waiters without a holder are no cause. They queue up while the cluster grants no locks.
-    only_queued = state is not None and state.waiting and not (state.holders or state.blocked_by)
-    return failure if cause and not only_queued else with_diagnosis(failure, access)
+    if not cause:
+        failure = with_diagnosis(failure, access)
+    failure.quiet = request.quiet
+    return failure
+
+
+def _is_withheld(request: LockRequest, state: KeyState | None) -> bool:
+    """Return whether the leader left requests waiting although the key's holders leave room for them."""
+    if state is None or state.blocked_by:
+        return False
+    if not state.holders:
+        # Without a queue, a refused try met a holder that has since left.
+        return bool(request.wait_s or state.waiting)
+    if not request.wait_s or state.waiting:
+        return False  # A writer, or a request with a lower limit, may be ahead.
+    if request.shared:
+        return state.holders[0].shared
+    return state.holder_count < min(request.limit, *(holder.limit or 0 for holder in state.holders))
 
 
 def _dated_ahead(broker: TicketBroker) -> CommandFailed | None:

@@ -44,18 +44,23 @@ def describe_state(state: KeyState, subject: str = "") -> str:
     return f"{key} has no holder, but the leader has not granted it yet" if state.waiting else ""
 
 
+async def find_state(broker: TicketBroker, keys: Sequence[str]) -> KeyState:
+    """Return the state of the key that best explains a wait."""
+    states = [await broker.inspect(key) for key in keys]
+    return max(states, key=lambda each: (bool(each.holders), bool(each.blocked_by), each.waiting))
+
+
 async def show_wait(broker: TicketBroker, keys: Sequence[str]) -> None:
     """Print whom a request waits for, and again whenever that changes, until cancelled."""
     shown = None
     while True:
         await asyncio.sleep(SHOW_WAIT_S)
         try:
-            states = [await broker.inspect(key) for key in keys]
+            state = await find_state(broker, keys)
         except TicketError as error:
             if error.kind == "unsupported":
                 return
             continue  # The request itself reports outages and refusals.
-        state = max(states, key=lambda each: (bool(each.holders), bool(each.blocked_by)))
         cause = (state.key, state.blocked_by, [holder.token for holder in state.holders[:1]])
         if cause != shown and (text := describe_state(state)):
             shown = cause

@@ -8,8 +8,11 @@ from pathlib import Path
 
 from ticketing.cli.arguments import parse_key, seconds
 from ticketing.cli.context import Context
-from ticketing.cli.locking.acquire import acquire, parse_job, parse_request
+from ticketing.cli.locking.acquire import acquire, parse_fail_code, parse_job, parse_request
+from ticketing.cli.locking.connection import LockRequest
 from ticketing.cli.option_table import WAIT_S
+from ticketing.console.errors import usage_error
+from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN
 
 DURATION_MAX_S = 365 * 86_400
 
@@ -21,6 +24,8 @@ def execute(options: Namespace, context: Context) -> int:
     hold_s = _duration(options.hold_at_least, "--hold-at-least", 0)
     # A second host that waited for the hold to end would run the job again.
     request = parse_request(options, keys, _duration(options.wait, "--wait", 0 if hold_s else WAIT_S))
+    if options.once is not None:
+        request = _once(options, request, hold_s)
     job = parse_job(options, request, context.invocation.command)._replace(
         extend=not options.no_extend,
         max_time_s=_duration(options.max_time, "--max-time", 0) or math.inf,
@@ -30,6 +35,21 @@ def execute(options: Namespace, context: Context) -> int:
     # The command's arguments may contain secrets, and operators see the name.
     request = request._replace(name=options.name or Path(job.command[0]).name, quiet=options.quiet)
     return acquire(options, request, job, context)
+
+
+def _once(options: Namespace, request: LockRequest, minimum_hold_s: float) -> LockRequest:
+    one_holder = "a scheduled job holds one key alone"
+    for given, what, reason in (
+        (options.wait and request.wait_s, "--wait", "it never queues, and waits out an outage by itself"),
+        (minimum_hold_s, "--hold-at-least", "its own hold makes the other hosts skip"),
+        (request.limit, "--limit", one_holder),
+        (request.shared, "--shared", one_holder),
+        (len(request.keys) > 1, "the extra keys", one_holder),
+        (parse_fail_code(options) == 0, "--fail-code 0", "an outage would look like a skip"),
+    ):
+        if given:
+            raise usage_error(f"--once cannot be combined with {what}: {reason}", hint=f"remove {what}")
+    return request._replace(wait_s=0, once_s=seconds(options.once, "--once", LEASE_MIN, LEASE_MAX))
 
 
 def _duration(text: str | None, option: str, default: float) -> float:

@@ -272,7 +272,8 @@ class Supervisor:
 async def _release(ticket: Ticket) -> bool | None:
     """Return whether the lock was still held, or None if the release failed: that must not hide the job's result."""
     try:
-        return await ticket.release()
+        # The leader also answers "not held" to a repeated release whose first attempt succeeded.
+        return await ticket.release() or not ticket.lost_while_held
     except Exception as error:
         warn(prose_of(error))
         return None
