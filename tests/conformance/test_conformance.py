@@ -38,15 +38,16 @@ def outcomes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 
 def _cases() -> Iterator[object]:
     for library in LIBRARIES:
-        unbuilt = pytest.mark.skipif(not library.command, reason=library.missing)
         for scenario in SCENARIOS:
             if not exemption(library, scenario.name):
                 name = f"{scenario.subject}-{scenario.name}-{library.name}"
-                yield pytest.param(library, scenario, id=name, marks=unbuilt)
+                yield pytest.param(library, scenario, id=name)
 
 
 @pytest.mark.parametrize(("library", "scenario"), list(_cases()))
 def test_every_library_conforms(library: Library, scenario: Scenario, outcomes) -> None:
+    if not library.command:
+        missing(library.missing, optional=True)
     failure = outcomes(library)[scenario.name]
     if isinstance(failure, UnavailableError):
         missing(str(failure))

@@ -33,9 +33,11 @@ CI installs the packages only after `make test`, so there the test runs with the
 """
 
 
-def missing(what: str) -> None:
-    """Skip the test, or fail it if `TICKETING_TESTS_COMPLETE` is set."""
-    if os.environ.get("TICKETING_TESTS_COMPLETE"):
+def missing(what: str, *, optional: bool = False) -> None:
+    """Skip the test, or fail it in CI and in `make release-check`. CI may do without what is `optional`."""
+    if os.environ.get("TICKETING_TESTS_STRICT") or (
+        os.environ.get("TICKETING_TESTS_COMPLETE") and not optional
+    ):
         pytest.fail(what)
     pytest.skip(what)
 
@@ -48,8 +50,8 @@ def conda_program(server: str, program: str) -> Path:
     with (_SERVERS / f"{server}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not complete.exists():
-            if shutil.which("micromamba") is None:  # Optional in CI too.
-                pytest.skip(f"{server} comes from conda-forge: put micromamba on PATH")
+            if shutil.which("micromamba") is None:
+                missing(f"{server} comes from conda-forge: put micromamba on PATH", optional=True)
             shutil.rmtree(prefix, ignore_errors=True)
             with shared_network():
                 done = subprocess.run(

@@ -19,6 +19,7 @@ from tests.libraries.jvm.maven import (
 )
 from tests.project.examples.service import SERVICES
 from tests.support.mysql import mariadb_server, mysql_server  # noqa: F401 (fixtures)
+from tests.support.needs import missing
 from tests.support.postgres import (
     USER,
     postgres,  # noqa: F401 (a fixture)
@@ -58,7 +59,7 @@ org.springframework.boot.test.context.*
 def project(tmp_path_factory):
     """The guide's first program, built with its commands."""
     if not jvm_library().command:  # A built driver shows that Java and Maven are installed.
-        pytest.skip(jvm_library().missing)
+        missing(jvm_library().missing, optional=True)
     folder = tmp_path_factory.mktemp("shop")
     (folder / "src/main/java").mkdir(parents=True)
     (folder / "src/main/java/Main.java").write_text(blocks("java")[0])

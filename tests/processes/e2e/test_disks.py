@@ -13,6 +13,7 @@ import uuid
 import pytest
 
 from tests.support.cluster import run_ticketing, wait_status
+from tests.support.needs import missing
 from tests.support.waiting import until_async
 from ticketing import TicketBroker
 from ticketing.reports.diagnosis import FORM_PRECONDITION
@@ -74,7 +75,7 @@ class Disk:
 def on_disks(make_cluster):
     """Return three nodes with `auto_recover`, started, and their disks by node."""
     if os.geteuid() or not os.path.exists("/dev/loop-control") or not shutil.which("mkfs.ext4"):  # noqa: PTH110
-        pytest.skip("file system images need root, loop devices and mkfs.ext4")
+        missing("file system images need root, loop devices and mkfs.ext4", optional=True)
     cluster, disks = make_cluster(3, ["--auto-recover"]), {}
     try:
         for node in cluster.nodes:

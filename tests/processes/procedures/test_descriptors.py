@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.cluster import NodeProcess, run_ticketing, wait_status
 from tests.support.fixtures import MakeCluster, OpenSession
+from tests.support.needs import missing
 from tests.support.waiting import until, until_async
 from tests.support.wire import SessionClosedError, WireSession
 from ticketing.server.run import DESCRIPTORS_WANTED
@@ -29,7 +30,7 @@ TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 def limited(node: NodeProcess, soft: int, hard: int) -> None:
     if shutil.which("prlimit") is None:
-        pytest.skip("limits are set by the command `prlimit` (util-linux)")
+        missing("limits are set by the command `prlimit` (util-linux)", optional=True)
     node.before = ("prlimit", f"--nofile={soft}:{hard}", "--")
 
 

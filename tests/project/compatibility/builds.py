@@ -8,10 +8,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from tests.conformance.library import JAVA_OPTIONS, LIBRARIES
 from tests.support.cluster import PROJECT, checkout
+from tests.support.needs import missing
 from tests.support.own_network import shared_network
 
 RELEASE = os.environ.get("TESTS_RELEASE")
@@ -43,7 +42,7 @@ def _run(folder, *command):
 def _library(name):
     # A built driver shows that the language's tools are installed and new enough.
     if reason := next(each.missing for each in LIBRARIES if each.name == name):
-        pytest.skip(reason)
+        missing(reason, optional=True)
     folder = source("clients") / "clients" / name
     if RELEASE and name in RELEASE_BUILDS:
         _run(folder, "sh", "-ec", RELEASE_BUILDS[name])

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.project.compatibility.jvm_surface import surface
+from tests.support.needs import missing
 
 MODULES = Path(__file__).parents[3] / "clients/jvm"
 RELEASED = Path(__file__).with_name("released_jvm.txt").read_text().splitlines()
@@ -32,7 +33,7 @@ def test_the_released_jvm_interface_stays(module):
     package = "ticketing" if module == "client" else f"ticketing.{module}"
     classes = MODULES / module / "target/classes"
     if not classes.is_dir():
-        pytest.skip(f"the {module} module is not built: make test-jvm")
+        missing(f"the {module} module is not built: make test-jvm", optional=True)
     released = {line for line in RELEASED if re.match(rf"{re.escape(package)}\.[A-Z]", line)}
     current = surface(classes)
     assert released

@@ -1,6 +1,6 @@
 """The README and the getting-started page run unedited, for an ordinary user, from an installed wheel.
 
-`make test-bounds` runs these tests with TESTS_PYTHON (another interpreter) and TESTS_LOWEST_BOUNDS set.
+`make test-bounds` runs these tests with TESTS_LOWEST_BOUNDS set. TESTS_PYTHON names another interpreter.
 """
 
 import os

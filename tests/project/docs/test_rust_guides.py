@@ -12,6 +12,7 @@ import pytest
 from tests.conformance.library import rust_library
 from tests.project.examples.service import SERVICES, ServiceChecks, assert_quoted
 from tests.support import runbook
+from tests.support.needs import missing
 from tests.support.new_user import PROJECT, code_blocks
 from tests.support.packages import dist, registries, run, run_on_a_cluster
 from ticketing import __version__
@@ -28,7 +29,7 @@ TARGET = PROJECT / "clients/rust/target"
 def shop(tmp_path_factory):
     """A project that has followed the installation guide."""
     if not rust_library().command:  # A built driver shows that Cargo is installed and new enough.
-        pytest.skip(rust_library().missing)
+        missing(rust_library().missing, optional=True)
     guide = dict(reversed(code_blocks(GUIDE)))
     shop = tmp_path_factory.mktemp("rust") / "shop"
     run("cargo", "new", "--vcs", "none", shop)

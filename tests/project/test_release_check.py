@@ -1,0 +1,129 @@
+"""`make release-check` continues where it stopped, and passes only if every suite has."""
+
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.cluster import environment
+from tests.support.source_tree import PROJECT
+from tools.release_check import RECORD
+from tools.release_suites import SUITES
+
+pytestmark = pytest.mark.slow
+
+PROGRAM = "from tools.release_check import *; sys.exit(main([Suite(*each) for each in {!r}]))"
+FIRST, SECOND = ("first", 0, "a", "echo ran first"), ("second", 0, ".", "echo ran second")
+HANGS = ("hangs", 0, "b", 'echo ran hangs; [ -z "$HANG" ] || exec sleep 600')
+
+
+def git(*words):
+    subprocess.run(["git", "-c", "user.name=test", "-c", "user.email=test@example.com", *words], check=True)
+
+
+def commit():
+    git("add", ".")
+    git("commit", "--quiet", "--no-gpg-sign", "--message", "change")
+
+
+@pytest.fixture(autouse=True)
+def repository(tmp_path, monkeypatch):
+    folder = tmp_path / "repository"
+    (folder / "tests").mkdir(parents=True)
+    for name in "ab":
+        (folder / name).touch()
+    monkeypatch.chdir(folder)
+    git("init", "--quiet")
+    commit()
+    return folder
+
+
+def start(suites, *words, **variables):
+    command = [sys.executable, "-c", PROGRAM.format(suites), *words]
+    return subprocess.Popen(command, env=environment(**variables), stdout=subprocess.PIPE, text=True)
+
+
+def check(suites, *words, says="", **variables):
+    """Return the exit code and the suites that ran."""
+    process = start(suites, *words, **variables)
+    output = process.communicate(timeout=120)[0]
+    assert says in " ".join(output.split())
+    return process.returncode, re.findall(r"(?m)^ran (.*)", output)
+
+
+def test_a_result_holds_until_its_inputs_or_its_command_change(repository):
+    assert check([FIRST, SECOND]) == (0, ["first", "second"])
+    assert check([FIRST, SECOND]) == (0, [])
+    (repository / "b").write_text("changed")
+    assert check([FIRST, SECOND], says="second cannot run: commit") == (1, [])
+    commit()
+    assert check([FIRST, SECOND]) == (0, ["second"])
+    assert check([(*FIRST[:3], "echo ran another"), SECOND]) == (0, ["another"])
+    assert list(json.loads(RECORD.read_text())) == ["first", "second"]
+
+
+def test_a_killed_check_continues_in_a_fresh_clone(tmp_path, monkeypatch):
+    suites = [FIRST, ("kills", 0, "b", 'echo ran kills; [ -z "$KILL" ] || kill -9 $PPID'), SECOND]
+    assert check(suites, KILL="1") == (-signal.SIGKILL, ["first", "kills"])
+    commit()
+    git("clone", "--quiet", ".", tmp_path / "clone")
+    monkeypatch.chdir(tmp_path / "clone")
+    assert check(suites) == (0, ["kills", "second"])
+
+
+@pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGINT, signal.SIGTERM])
+def test_a_signal_ends_the_suite_without_a_result(number):
+    hangs = ("hangs", 0, "b", f"""exec {sys.executable} -uc 'import time; print("ran"); time.sleep(600)'""")
+    process = start([hangs])
+    assert "ran\n" in process.stdout
+    process.send_signal(number)
+    process.communicate(timeout=60)  # A surviving suite would keep the pipe open.
+    assert (process.returncode, RECORD.exists()) == (1, False)
+
+
+def test_the_time_limit_passes_over_a_long_suite_and_stops_a_late_one():
+    assert check([("long", 30, "a", "echo ran long"), FIRST], "--minutes=20") == (1, ["first"])
+    assert check([HANGS], "--minutes=0.01", HANG="1", says="hangs not run")[0] == 1
+
+
+def test_a_failure_is_not_retried_unless_it_is_named():
+    suites = [("fails", 0, "a", 'echo ran fails; [ "$FIXED" ]'), SECOND]
+    assert check(suites) == (1, ["fails", "second"])
+    assert check(suites, FIXED="1", says="fails FAILED") == (1, [])
+    assert check(suites, "--only", "fails", FIXED="1") == (0, ["fails"])
+
+
+def test_a_suite_without_its_program_has_not_passed():
+    assert check([(*FIRST, "sh absent"), SECOND], says="first cannot run: it needs absent") == (1, ["second"])
+
+
+def test_a_test_without_its_program_fails_the_suite(tmp_path, monkeypatch):
+    monkeypatch.delenv("TICKETING_TESTS_STRICT", raising=False)
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    file = tmp_path / "test_it.py"
+    file.write_text("from tests.support.needs import missing\ndef test(): missing('no Go', optional=True)")
+    command = f"{sys.executable} -m pytest {file}"
+    subprocess.run(command, shell=True, env=os.environ | {"PYTHONPATH": str(PROJECT)}, check=True)
+    assert check([("skips", 0, "a", command)], says="Failed: no Go") == (1, [])
+
+
+def test_a_suite_whose_inputs_change_meanwhile_has_no_result():
+    assert check([("edits", 0, "a", "echo changed >a")]) == (1, [])
+    assert not RECORD.exists()
+
+
+def test_the_callers_variables_cannot_narrow_a_suite():
+    suite = ("all", 0, "a", "echo ran all$MAKEFLAGS$CONFORMANCE")
+    assert check([suite], MAKEFLAGS="TESTS=tests/raft", CONFORMANCE="no") == (0, ["all"])
+
+
+def test_the_real_suites_name_files_and_targets_that_exist():
+    paths = {re.sub(r"^:(!|\(.*\))", "", path) for suite in SUITES for path in suite.inputs.split()}
+    paths |= {path for suite in SUITES for path in re.findall(r"tests/[\w/.]+", suite.command)}
+    git("-C", PROJECT, "ls-files", "--error-unmatch", *paths)
+    targets = {target for suite in SUITES for target in re.findall(r"make (\S+)", suite.command)}
+    subprocess.run(["make", "--dry-run", *targets], cwd=PROJECT, check=True)
