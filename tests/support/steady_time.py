@@ -67,7 +67,7 @@ class SteadyClock:
 def _files_on_real_time(request):
     """The files with a selected slow test. Those tests compare their times with other processes."""
     marked = ((item.path, {mark.name for mark in item.iter_markers()}) for item in request.session.items)
-    return {path for path, marks in marked if marks & {"slow", "process"} and "smoke" not in marks}
+    return {path for path, marks in marked if marks & {"slow", "process"} and not marks & {"smoke", "costly"}}
 
 
 @pytest.fixture(autouse=True, scope="module")
