@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 
 from ticketing.admin.client import Reply, platform_of, statuses_of
 from ticketing.admin.down_nodes import absent_nodes
+from ticketing.admin.errors import AGENT_HINT, RENEW_HINT
 from ticketing.admin.finding import Finding, failed, passed, warned
-from ticketing.advice import cmd
 from ticketing.reports.diagnosis import check_links
 from ticketing.reports.expiry import DAY_MS, Period, expiring_in_ms
 from ticketing.reports.models import SESSIONS_DEFAULT, NodeStatus
@@ -18,7 +18,6 @@ LAG_WARNING = 1_000
 BUSY_WARNING = 0.7
 """Above this load the event loop starts to send heartbeats late."""
 
-_RENEW = "run " + cmd.CERT_ROTATE + ", with `--ca` if " + cmd.CERT_SHOW + " says that the CA expires"
 _RAISE_LIMIT = (
     "raise the open-file limit (LimitNOFILE, ulimit -n) to 65536; in a container, raise the container's too"
 )
@@ -62,7 +61,9 @@ def time_left(ms: float) -> str:
     return f"{math.floor(ms / 1_000)} s"
 
 
-def expiry(subject: str, chain: Sequence[Period], now_ms: float | None = None) -> Finding:
+def expiry(
+    subject: str, chain: Sequence[Period], now_ms: float | None = None, *, external: bool = False
+) -> Finding:
     """Judge a verified chain by its validity periods. `now_ms` defaults to this machine's clock."""
     now_ms = now_ms or time.time() * 1_000
     left_ms = expiring_in_ms(chain, now_ms)
@@ -70,7 +71,9 @@ def expiry(subject: str, chain: Sequence[Period], now_ms: float | None = None) -
         first_ms = min(ends_ms for _, ends_ms in chain)
         return passed("certificates", subject, f"verified, expires in {time_left(first_ms - now_ms)}")
     verdict = warned if left_ms >= 0 else failed
-    return verdict("certificates", subject, f"expires in {time_left(left_ms)}", _RENEW)
+    return verdict(
+        "certificates", subject, f"expires in {time_left(left_ms)}", AGENT_HINT if external else RENEW_HINT
+    )
 
 
 def node_expiry(name: str, status: NodeStatus) -> Finding | None:
@@ -79,7 +82,8 @@ def node_expiry(name: str, status: NodeStatus) -> Finding | None:
     if process.certificate_ends_ms is None or process.certificate_fault:
         return None
     # An older node reports only the expiry, so its certificate counts as a long one.
-    return expiry(name, process.certificate_periods_ms or [(0, process.certificate_ends_ms)], status.wall_ms)
+    chain = process.certificate_periods_ms or [(0, process.certificate_ends_ms)]
+    return expiry(name, chain, status.wall_ms, external=bool(process.external_certificate))
 
 
 def _process(name: str, status: NodeStatus, absent: set[str]) -> Iterator[Finding]:

@@ -13,10 +13,15 @@ DNS_HINT = (
     "check the name servers in /etc/resolv.conf and the configured host names; "
     "under Compose or Kubernetes, a node's name resolves only while its container runs"
 )
-EXPIRED_HINT = (
-    "run " + cmd.CERT_ROTATE + " (with --ca if " + cmd.CERT_SHOW + " lists the CA as expired), or renew the"
-    " certificate at your own CA; if the dates are valid, check this machine's clock"
+RENEW_HINT = (
+    "run "
+    + cmd.CERT_ROTATE
+    + ", or under your own CA, renew the certificate there; "
+    + cmd.CERT_SHOW
+    + " says what to do if the CA itself expires"
 )
+AGENT_HINT = "check the agent that renews the certificate on that host (see docs/operations/company-ca.md)"
+EXPIRED_HINT = RENEW_HINT + "; if the dates are valid, check this machine's clock"
 
 
 class AdminError(Exception):

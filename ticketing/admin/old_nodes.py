@@ -138,6 +138,11 @@ def reason_of(error: AdminError) -> str:
     return next((reason for reason, text in _REASONS.items() if re.search(text, str(error))), "")
 
 
+def expects_moves(status: NodeStatus) -> bool:
+    """Return whether a node accepts a moving node's certificate that lists only the announced host."""
+    return status.process.external_certificate is not None
+
+
 def checks_state_directory(status: NodeStatus) -> bool:
     """Return whether a node reports what in its state directory would prevent automatic recovery."""
     return status.process.recovery_obstacle is not None

@@ -14,6 +14,7 @@ import msgspec
 
 from ticketing.admin import old_nodes
 from ticketing.admin.client import Reply, statuses_of
+from ticketing.admin.errors import AGENT_HINT
 from ticketing.advice import Prose, cmd
 from ticketing.reports.diagnosis import serving_leader
 from ticketing.reports.models import NodeStatus
@@ -119,7 +120,8 @@ def _start_obstacles(status: NodeStatus) -> Iterator[Obstacle]:
             f"{name} may not start with its files ({process.reload_fault})", "fix those files", certain=False
         )
     if process.certificate_fault:
-        yield Obstacle(f"{name} could not connect with its certificate", "run " + cmd.CERT_ROTATE)
+        remedy = AGENT_HINT if process.external_certificate else "run " + cmd.CERT_ROTATE
+        yield Obstacle(f"{name} could not connect with its certificate", remedy)
 
 
 def _evidence_obstacles(status: NodeStatus) -> Iterator[Obstacle]:

@@ -11,7 +11,7 @@ from ticketing.config.directory.find import node_files
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.config.models import NodeFile, TokensFile
 from ticketing.config.named_tokens import node_path, tokens_path
-from ticketing.inputs.addresses import parse_address
+from ticketing.config.topology import checked_hosts
 from ticketing.inputs.client_file import read_admin_file, read_client_file
 from ticketing.inputs.client_models import AdminFile, ClientFile
 from ticketing.inputs.contexts import ContextsFile, context_warnings
@@ -180,5 +180,4 @@ def display_value(key: str, value: Any) -> str:
 
 def check_certificate(node: LoadedNode) -> CertificateCheck:
     """Check a node's TLS files as the node itself does."""
-    hosts = [parse_address(text).host for text in (node.spec.peer, node.spec.client, node.spec.admin) if text]
-    return NodeCertificate(node.tls.ca, node.tls.certificate, node.tls.key).check(hosts)
+    return NodeCertificate(node.tls.ca, node.tls.certificate, node.tls.key).check(checked_hosts(node.spec))

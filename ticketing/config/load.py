@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 
 from ticketing import __version__
+from ticketing.config.external import Pair, is_external
 from ticketing.config.models import (
     CLIENT,
     HOUR_MS,
@@ -73,14 +74,38 @@ class LoadedNode(msgspec.Struct, frozen=True):
         assert self.settings.tls is not None, f"{self.name} does not use TLS"
         return self.settings.tls
 
+    @property
+    def external_certificate(self) -> bool:
+        """Whether only the node's host has its certificate and key, so that no command may issue or copy them."""
+        return self.settings.tls is not None and self.settings.tls.external
 
-def load_node(path: Path, *, rejoin: bool | None = None, text: str | None = None) -> LoadedNode:
+    @property
+    def pair(self) -> Pair:
+        """The paths of the certificate and the key of a node that is known to use TLS."""
+        assert self.model.tls is not None, f"{self.name} does not use TLS"
+        return Pair(self.model.tls.certificate, self.model.tls.key)
+
+    def pair_patterns(self) -> Pair:
+        """Return `pair` in the form that also fits another host."""
+        return self.pair.as_patterns(read_text(self.file), self.spec)
+
+    @property
+    def managed_files(self) -> list[str]:
+        """The files that the cluster directory holds for this node, apart from its named tokens."""
+        theirs = self.pair.edits() if self.external_certificate else ()
+        return [*(name for key, name in files_by_key(self.model).items() if key not in theirs), NODE_FILE]
+
+
+def load_node(
+    path: Path, *, rejoin: bool | None = None, text: str | None = None, on_host: bool = False
+) -> LoadedNode:
     """Load a node's configuration. This does not read `state/`.
 
     Args:
         path: The file, or the directory that contains `node.toml`.
         rejoin: Overrides `node.rejoin` if given.
         text: A draft to check in place of the file's content.
+        on_host: The node is to run here, so an external certificate and its key must be readable too.
 
     Raises:
         ConfigError: Lists every error in the file.
@@ -89,13 +114,13 @@ def load_node(path: Path, *, rejoin: bool | None = None, text: str | None = None
     if is_dir(path):
         path = path / NODE_FILE
     own = signatures([path.absolute(), tokens_path(path).absolute()])
-    revision = read_revision(read_text(path))[0]  # Read first, so that old tokens never get a newer revision.
+    stored = read_text(path)  # Read first, so that old tokens never get a newer revision.
     file = read_toml(path) if text is None else TomlFile(path, parse_toml(path, text), text)
     model = file.read(NodeFile)
     if model is None:
         _check_incomplete_file(file)
         raise file.error()
-    seen = signatures(file.beside(name).absolute() for name in referenced_files(model)) | own
+    seen = signatures(file.beside(name).absolute() for name in files_by_key(model).values()) | own
     nodes = check_nodes(file, model.cluster)
     _check_choices(file, model)
     listen = listen_addresses(file, model, nodes)
@@ -107,7 +132,7 @@ def load_node(path: Path, *, rejoin: bool | None = None, text: str | None = None
             f"is empty, so an older version would ignore {tokens_path(path).name} and admit any client;"
             " list one token with full rights",
         )
-    tls = _tls(file, model)
+    tls = _tls(file, model, external=is_external(text or stored), on_host=on_host)
     _check_exposure(file, model, nodes, listen, tls=tls is not None, tokens=bool(tokens))
     _check_timing(file, model)
     _check_clock(file, model)
@@ -138,7 +163,7 @@ def load_node(path: Path, *, rejoin: bool | None = None, text: str | None = None
         snapshot_bytes_per_s=raft.snapshot_bytes_per_s,
         version=__version__,
         admin_secrets=(*admin_tokens, *(secret for secret, _ in rights_by_secret(named, READ_ONLY))),
-        token_revision=revision,
+        token_revision=read_revision(stored)[0],
     )
     settings = ServerSettings(
         node=node,
@@ -264,21 +289,22 @@ def _inline_or_file(file: TomlFile, key: str, inline: tuple[str, ...], path: str
     return lines
 
 
-def _tls(file: TomlFile, model: NodeFile) -> TlsFiles | None:
+def _tls(file: TomlFile, model: NodeFile, *, external: bool, on_host: bool) -> TlsFiles | None:
     if model.tls is None:
         return None
-    for key in ("ca", "certificate", "key"):
-        if error := _unreadable(file.beside(getattr(model.tls, key))):
+    for key in ("ca",) if external and not on_host else ("ca", "certificate", "key"):
+        if error := unreadable(file.beside(getattr(model.tls, key))):
             file.problem(f"tls.{key}", error)
     file.check_mode(file.beside(model.tls.key), "tls.key")
     return TlsFiles(
         ca=file.beside(model.tls.ca).absolute(),
         certificate=file.beside(model.tls.certificate).absolute(),
         key=file.beside(model.tls.key).absolute(),
+        external=external,
     )
 
 
-def _unreadable(path: Path) -> str:
+def unreadable(path: Path) -> str:
     """Explain why the current user cannot read a file. Return an empty string if it is readable."""
     try:
         if not is_file(path):
@@ -360,13 +386,8 @@ def _check_timing(file: TomlFile, model: NodeFile) -> None:
         )
 
 
-def referenced_files(model: NodeFile) -> list[str]:
-    """Return the secret and TLS files that `node.toml` names, as they are written there."""
-    return list(files_by_key(model).values())
-
-
 def files_by_key(model: NodeFile) -> dict[str, str]:
-    """Like `referenced_files`, by the key that names each file."""
+    """Return the secret and TLS files that `node.toml` names, as they are written there, by their keys."""
     names = {
         "secrets.client_tokens_file": model.secrets.client_tokens_file,
         "secrets.peer_secrets_file": model.secrets.peer_secrets_file,

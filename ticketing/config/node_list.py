@@ -119,6 +119,8 @@ def node_edits(source: LoadedNode, nodes: NodeList, name: str) -> dict[str, obje
     if own is not None and node_addresses(own) != node_addresses(source.spec):
         edits["node.place"] = name
         edits |= {f"listen.{role}": wildcard_listeners(own).get(role) for role in node_addresses(own)}
+        if source.external_certificate:
+            edits |= source.pair_patterns().on(own).edits()
     return edits
 
 
@@ -137,7 +139,7 @@ def list_changes(cluster: ClusterDirectory, nodes: NodeList, joined: Sequence[Lo
             continue
         if edits := node_edits(node, nodes, node.name):
             changes[node.file] = edited(node.file, edits)
-        if successor is not node and node.settings.tls is not None:
+        if successor is not node and node.settings.tls is not None and not node.external_certificate:
             changes[node.tls.certificate] = read_bytes(successor.tls.certificate)
             changes[node.tls.key] = read_bytes(successor.tls.key)
     old = local_list(cluster)

@@ -99,7 +99,7 @@ def _needs_certificate(root: Path, source: LoadedNode) -> bool:
 
     Without `ca/`, it keeps absolute TLS paths, because something else, such as cert-manager, provides those files.
     """
-    tls = source.model.tls
+    tls = None if source.external_certificate else source.model.tls
     return tls is not None and (
         exists(root / CA_FOLDER) or not all(map(os.path.isabs, (tls.ca, tls.certificate, tls.key)))
     )
@@ -146,7 +146,9 @@ def refresh_credentials(cluster: ClusterDirectory, source: LoadedNode, target: P
     cluster.commit({target / TOKENS_FILE: tokens_content(source.file)})
     if (revision := read_revision(read_text(source.file)))[0]:
         cluster.commit({target / NODE_FILE: with_revision(read_text(target / NODE_FILE), *revision).encode()})
-    if _needs_certificate(cluster.root, source):
+    if source.external_certificate:
+        cluster.commit({load_node(target).tls.ca: read_bytes(source.tls.ca)})
+    elif _needs_certificate(cluster.root, source):
         from ticketing.config.credentials.certificate_files import (
             is_issued_by,
             renew_certificates,
@@ -201,12 +203,16 @@ def _write_configuration(draft: Path, root: Path, source: LoadedNode, nodes: Nod
         if path := getattr(source.model.secrets, f"{key}_file"):
             edits[f"secrets.{key}_file"] = Path(path).name
             write_secret(draft / Path(path).name, read_bytes(source.file.parent / path))
-    if _needs_certificate(root, source):
+    if source.external_certificate:
+        make_folder(draft / TLS_FOLDER)
+        edits["tls.ca"] = f"{TLS_FOLDER}/ca.pem"
+        write_secret(draft / TLS_FOLDER / "ca.pem", read_bytes(source.tls.ca))
+    elif _needs_certificate(root, source):
         from ticketing.config.credentials.certificate_files import issue, signing_ca
         from ticketing.config.issuing import make_node_certificate
 
         ca, hosts = signing_ca(root), certificate_hosts(nodes.nodes[nodes.names.index(name)])
-        # A replacement's certificate also lists the old host, by which the others know it until it has joined.
+        # A replacement's certificate also lists the old host, by which older versions know it until it joins.
         now = datetime.datetime.now(datetime.UTC)
         pair = (
             issue(source, ca, hosts) if name == source.name else make_node_certificate(ca, name, hosts, now)

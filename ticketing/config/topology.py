@@ -176,6 +176,13 @@ def wildcard_listeners(node: NodeSpec) -> dict[str, str]:
     return {role: f"[::]:{parse_address(address).port}" for role, address in node_addresses(node).items()}
 
 
+def checked_hosts(node: NodeSpec) -> tuple[str, ...]:
+    """Return the hosts for which a node's certificate must be valid. The one that peers dial comes first."""
+    return tuple(
+        dict.fromkeys(parse_address(text).host for text in (node.peer, node.client, node.admin) if text)
+    )
+
+
 def certificate_hosts(node: NodeSpec) -> tuple[str, ...]:
     """Return the hosts that a node's certificate lists, including every spelling of loopback."""
     hosts = [parse_address(address).host for address in node_addresses(node).values()]

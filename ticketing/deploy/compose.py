@@ -7,7 +7,7 @@ import os
 import re
 from pathlib import Path
 
-from ticketing.config.load import LoadedNode
+from ticketing.config.load import LoadedNode, files_by_key
 from ticketing.deploy.cluster import DeployedCluster
 from ticketing.deploy.files import Files, render
 from ticketing.inputs.addresses import is_loopback, is_name, parse_address
@@ -49,6 +49,7 @@ def compose_files(cluster: DeployedCluster, image: str, out: Path) -> Files:
             name=spec.name,
             hosts=_quote(sorted(hosts)),
             directory=_source(node.file.parent, out),
+            mounts="".join(map(_mount, sorted({str(Path(path).parent) for path in _agent_files(node)}))),
             ready_url=_quote(f"{'https' if node.settings.tls else 'http'}://{spec.admin}/readyz?voter=true"),
         )
     owner = cluster.path.stat()
@@ -68,12 +69,18 @@ def _source(directory: Path, out: Path) -> str:
     return _quote(f"./{os.path.relpath(directory.resolve(), out.resolve())}")
 
 
+def _agent_files(node: LoadedNode) -> list[str]:
+    return [path for path in node.pair if Path(path).is_absolute()] if node.external_certificate else []
+
+
+def _mount(folder: str) -> str:
+    """A mount of a single file would keep showing the old one after the agent has renamed a new one over it."""
+    return f"\n      - {{type: bind, source: {_quote(folder)}, target: {_quote(folder)}, read_only: true}}"
+
+
 def _require_relative_paths(node: LoadedNode) -> None:
-    secrets, tls = node.model.secrets, node.model.tls
-    paths = [node.model.node.state, secrets.client_tokens_file, secrets.peer_secrets_file]
-    paths += [secrets.admin_token_file, *((tls.ca, tls.certificate, tls.key) if tls else ())]
-    for path in paths:
-        if os.path.normpath(path).startswith(("/", "../")):
+    for path in (node.model.node.state, *files_by_key(node.model).values()):
+        if path not in _agent_files(node) and os.path.normpath(path).startswith(("/", "../")):
             raise config_error(
                 f"a container cannot see {path}; use a relative path inside the node's directory",
                 file=node.file,

@@ -424,6 +424,8 @@ class ProcessStatus(Model, frozen=True):
     certificate_periods_ms: tuple[tuple[Number, Number], ...] = ()
     """When each certificate of the chain becomes valid and when it expires, from the node's own to the root."""
     certificate_fault: str | None = None
+    external_certificate: bool | None = None
+    """Whether an agent on the host renews the certificate. Older nodes do not report it."""
     reload_fault: str | None = None
     loaded: dict[str, list[str]] = msgspec.field(default_factory=dict)
     """Fingerprints of the credentials in use, by kind. A read-only token does not get them."""

@@ -86,7 +86,12 @@ def loaded_certificates(files: TlsFiles | None) -> Loaded:
     chain = _certificates(files.certificate)
     if not chain:
         raise ValueError(f"{files.certificate}: contains no PEM certificate")
-    return {"certificate": chain[:1], "authorities": sorted(_certificates(files.ca))}
+    return {"certificate": chain[:1]} | loaded_authorities(files)
+
+
+def loaded_authorities(files: TlsFiles) -> Loaded:
+    """Like `loaded_certificates`, for the trusted CAs alone."""
+    return {"authorities": sorted(_certificates(files.ca))}
 
 
 def _certificates(path: Path) -> list[str]:

@@ -426,6 +426,7 @@ class Service:
             certificate_ends_ms=self.certificate_ends_ms,
             certificate_periods_ms=self._certificate_periods,
             certificate_fault=self.certificate_fault,
+            external_certificate=self.settings.tls is not None and self.settings.tls.external,
             reload_fault=self.reload_fault,
             loaded=self.loaded(),
             cluster_name=self.settings.cluster_name,

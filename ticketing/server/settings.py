@@ -21,6 +21,8 @@ class TlsFiles(msgspec.Struct, frozen=True, kw_only=True):
     ca: Path
     certificate: Path
     key: Path
+    external: bool = False
+    """Whether an agent on the node's host provides the certificate and the key."""
 
 
 class ShellLimits(msgspec.Struct, frozen=True, kw_only=True):

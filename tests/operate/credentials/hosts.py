@@ -189,7 +189,9 @@ class Hosts:
             self.load(name)
             self.effect()
         loaded = {} if name in self.no_fingerprints else {"loaded": self.running[name].fingerprints}
-        return {**loaded, "process": loaded | {"settings": process.settings}, **self.leader.status(name)}
+        external = None if name in self.old_version else "certificate" not in process.fingerprints
+        own = {"settings": process.settings, "external_certificate": external}
+        return {**loaded, "process": loaded | own, **self.leader.status(name)}
 
     def _probe(self, address, token, tls):
         process = self._process(address)

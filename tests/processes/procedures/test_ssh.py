@@ -8,8 +8,10 @@ import pytest
 from tests.processes.procedures.sshd import SERVICE_UID, running_sshd
 from tests.support.needs import missing
 from ticketing.config.directory.journal import digest
+from ticketing.config.external import Pair
 from ticketing.console.errors import CommandFailed
 from ticketing.inputs.client_models import PushTable
+from ticketing.operate.remote.host_certificate import Request, make_folders, remote_problem
 from ticketing.operate.remote.ssh import Target, inspect, write
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -98,3 +100,16 @@ def test_sudo(remote):
     write(TARGET._replace(destination="guest@a.example", settings=PushTable(sudo=True)), FILES, {})
     assert contents(remote) == FILES
     assert permissions(remote / "node.toml") == (SERVICE_UID, SERVICE_UID, 0o600)
+
+
+def test_external_certificate_is_read_as_the_service_user(remote):
+    request = Request("node-1", ("a.example",), Pair("tls/node.pem", "tls/node.key"), b"")
+    make_folders(request, TARGET)
+    assert permissions(remote / "tls") == (SERVICE_UID, SERVICE_UID, 0o700)
+    request = request.under(TARGET.directory)
+    cannot = f"the user ticketing cannot read {TARGET.directory}/tls"
+    assert remote_problem(request, TARGET) == f"{cannot}/node.pem: No such file or directory"
+    (remote / "tls/node.pem").touch()
+    (remote / "tls/node.pem").chmod(0o644)
+    (remote / "tls/node.key").touch(0o600)
+    assert remote_problem(request, TARGET) == f"{cannot}/node.key: Permission denied"

@@ -5,25 +5,32 @@ from __future__ import annotations
 import datetime
 import time
 from functools import partial
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
 from ticketing.admin.details import time_left
-from ticketing.advice import cmd
+from ticketing.admin.errors import AGENT_HINT
+from ticketing.advice import ERROR, Prose, cmd
+from ticketing.cli.commands.init import CertFile, KeyFile
 from ticketing.cli.directory_options import DirectoryContext, Finish, NoPause
 from ticketing.cli.options import Node, Wide, Yes, example, new_app
 from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.external import PAGE, Pair, parse_pair
 from ticketing.config.load import LoadedNode
+from ticketing.config.topology import parse_host
 from ticketing.console.cells import short_path
 from ticketing.console.errors import CommandFailed, ExitCode, usage_error, whole_number
-from ticketing.console.page.blocks import WIDE, Column, Page, State, Table, Verdict
-from ticketing.console.result import Result, table, warning
+from ticketing.console.page.blocks import WIDE, Column, Page, State, Table, Verdict, done
+from ticketing.console.result import Note, Result, table, warning
 from ticketing.console.text import Tone
 from ticketing.console.words import counted
 from ticketing.operate.confirm import confirm, name_cluster
+from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.rollout import Outcome, Policy, require_no_replacement, roll_out
 from ticketing.operate.credentials.rotation import run_rotation
+from ticketing.operate.remote.host_certificate import local_problem
 from ticketing.reports.expiry import CHECK_DAYS, warning_ms
 
 app = new_app(no_args_is_help=True)
@@ -75,12 +82,21 @@ def show(
 ) -> Result:
     """List certificates with their names and expiry.
 
-    Exits with 9 if peers or clients would reject one.
+    Exits with 9 if peers or clients would reject one. It reads external certificates from the running nodes, and
+    also exits with 9 if one of those does not respond.
     """
     from ticketing.config.credentials.certificate_files import describe_certificates
+    from ticketing.operate.credentials.external import describe_running
 
     warning_days = None if days is None else whole_number(days, "--days", 0, 10_000)
-    rows = [row for node in _open(context).nodes() for row in describe_certificates(node)]
+    nodes = _open(context, issuing=False).nodes()
+    external = any(node.external_certificate for node in nodes)
+    found = {
+        node.name: describe_running(node) if node.external_certificate else (describe_certificates(node), "")
+        for node in nodes
+    }
+    rows = [row for own, _ in found.values() for row in own]
+    silent = [name for name, (own, _) in found.items() if not own]
     cells = [
         (
             row["place"] or "CA",
@@ -91,20 +107,34 @@ def show(
         )
         for row in rows
     ]
-    failed, notes = False, []
+    failed, notes = (
+        bool(silent),
+        [warning(text + "; run " + cmd.STATUS) for _, text in found.values() if text],
+    )
     for row in rows:
+        subject = f"{row['place']}: {row['file']}" if external and row["place"] else row["file"]
+        remedy = "; " + _remedy(ca=not row["place"], external=external)
         if row["faults"]:
             failed = True
-            notes.append(warning(f"{row['file']}: {'; '.join(row['faults'])}"))
+            notes.append(
+                warning(
+                    f"{subject}: {'; '.join(row['faults'])}"
+                    + (remedy if external or not row["place"] else "")
+                )
+            )
         elif _expires_soon(row, warning_days):
             failed |= check
-            command = cmd.CERT_ROTATE(ca=not row["place"])
-            notes.append(warning(f"{row['file']}: expires in {time_left(_left_ms(row))}; run " + command))
+            notes.append(warning(f"{subject}: expires in {time_left(_left_ms(row))}" + remedy))
     text = table(("NODE", "EXPIRES", "DAYS", "NAMES", "FILE"), cells)
     code = ExitCode.UNHEALTHY if failed else ExitCode.DONE
-    return Result(
-        {"certificates": rows}, text, code, notes, page=_page(rows, warning_days, wide=wide), wide=wide
-    )
+    fields: dict[str, object] = {"certificates": rows, **({"unreachable": silent} if external else {})}
+    return Result(fields, text, code, notes, page=_page(rows, silent, warning_days, wide=wide), wide=wide)
+
+
+def _remedy(*, ca: bool, external: bool) -> Prose:
+    if not external:
+        return "run " + cmd.CERT_ROTATE(ca=ca)
+    return f"ask for that CA's successor; for a root, see {PAGE}#change-the-roots" if ca else AGENT_HINT
 
 
 def _left_ms(row: dict[str, Any]) -> float:
@@ -117,13 +147,15 @@ def _expires_soon(row: dict[str, Any], warning_days: int | None) -> bool:
     return bool(row["days_left"] < warning_days)
 
 
-def _page(rows: list[dict[str, Any]], warning_days: int | None, *, wide: bool) -> Page:
+def _page(rows: list[dict[str, Any]], silent: list[str], warning_days: int | None, *, wide: bool) -> Page:
     def tone(row: dict[str, Any]) -> Tone:
         return Tone.BAD if row["faults"] else Tone.WARN if _expires_soon(row, warning_days) else Tone.GOOD
 
-    tones, left = set(map(tone, rows)), time_left(min(map(_left_ms, rows)))
+    tones, left = set(map(tone, rows)), time_left(min(map(_left_ms, rows), default=0))
     if Tone.BAD in tones:
         yield Verdict(Tone.BAD, "Peers or clients would reject a certificate.")
+    elif silent:
+        yield Verdict(Tone.BAD, f"Could not read the certificate of {', '.join(silent)}.")
     else:
         mark = Tone.WARN if Tone.WARN in tones else Tone.GOOD
         yield Verdict(mark, f"Every certificate is valid. The first expires in {left}.")
@@ -225,9 +257,81 @@ def remove_ca(context: DirectoryContext, yes: Yes = False) -> Result:
     return result
 
 
-def _open(context: DirectoryContext) -> ClusterDirectory:
+@app.command("use-external", epilog=example("ticketing cert use-external"))
+def use_external(
+    ca: Annotated[
+        list[Path] | None,
+        typer.Option(metavar="FILE", help="Trust only these roots. Repeat it for several files."),
+    ] = None,
+    cert_file: CertFile = None,
+    key_file: KeyFile = None,
+    *,
+    context: DirectoryContext,
+) -> Result:
+    """Leave the certificates to an agent on each host.
+
+    Afterwards, no command issues, pushes or compares a node's certificate or key. The roots and the paths stay
+    unless you give others. This works while nodes are down. Exits with 9 if a node could not use the new files.
+    """
+    from ticketing.operate.credentials import external
+
+    patterns = parse_pair(cert_file, key_file)
+    name_cluster(cluster := context.cluster.whole())
+    with cluster.lock():
+        outcome = external.use_external(cluster, ca or (), patterns)
+    lines: list[Prose] = ["The nodes use external certificates."]
+    delivery = delivery_for(cluster)
+    if undelivered := delivery.out_of_reach(cluster.nodes()):
+        lines.append(f"If {', '.join(undelivered)} run from copies, update node.toml and tls/ca.pem there.")
+    if patterns and delivery.apply_steps:
+        lines.append("To mount the new paths, " + delivery.apply_steps + ".")
+    if ca:
+        lines.append(
+            "Give ca/ca.pem to applications, operators and Prometheus, and tokens/NAME to each team."
+        )
+    if keys := external.unused_keys(cluster):
+        lines.append("Once the hosts have their own keys, delete these: " + cmd.shell("rm")(*keys).unquoted)
+    return outcome.result({"unused_keys": list(map(str, keys))}, lines)
+
+
+@app.command(
+    "check", epilog=example("ticketing cert check --host a --ca ca.pem --cert-file a.pem --key-file a.key")
+)
+def check_files(
+    host: Annotated[
+        list[str], typer.Option("--host", metavar="HOST", help="A name that the certificate must list.")
+    ],
+    ca: Annotated[Path, typer.Option(metavar="FILE", help="The roots that the cluster trusts.")],
+    cert_file: Annotated[Path, typer.Option(metavar="FILE", help="The certificate and its intermediates.")],
+    key_file: Annotated[Path, typer.Option(metavar="FILE", help="Its key.")],
+) -> Result:
+    """Check a certificate and its key on their host.
+
+    Run it as the node's user. Exits with 9 if a node could not use the files. `config push`, `node replace` and
+    `resize` run it over SSH before a node with an external certificate first starts.
+    """
+    try:
+        hosts = tuple(map(parse_host, host))
+    except ValueError as error:
+        raise usage_error(f"--host: {error}") from None
+    if problem := local_problem(ca, Pair(str(cert_file), str(key_file)), hosts):
+        note = Note(ERROR + f"{problem}; see {PAGE}#what-to-ask-for")
+        return Result({"problem": problem}, [note], ExitCode.UNHEALTHY)
+    text = f"A node on {hosts[0]} can use these files."
+    return Result({"problem": None}, text, page=done(text))
+
+
+def _open(context: DirectoryContext, *, issuing: bool = True) -> ClusterDirectory:
     cluster = context.cluster
     for node in cluster.nodes():
+        if issuing and node.external_certificate:
+            hint = (
+                "renew them with the agent on each host, and change the roots with "
+                + cmd.CERT_USE_EXTERNAL(ca="FILE")
+            )
+            raise usage_error(
+                "an external CA issues this cluster's certificates", hint=hint + f" (see {PAGE})"
+            )
         if node.settings.tls is None:
             raise usage_error(
                 f"{node.name} does not use TLS", hint="`ticketing init --tls` creates certificates"

@@ -147,7 +147,8 @@ def examine(
         # Each further lookup of these would fail just as slowly.
         unknown = {finding.subject for finding in names if finding.level == "fault"}
         known = tuple(address for address in access.addrs if parse_address(address).host not in unknown)
-        found += checks.client_ports(access._replace(addrs=known))
+        external = any(node.external_certificate for node in nodes)
+        found += checks.client_ports(access._replace(addrs=known), external=external)
         found += checks.certificates(nodes)
         found += checks.secrets(nodes, access, admin)
     if admin is None:

@@ -19,7 +19,9 @@ from ticketing.cli.commands.first_token import parse_first_token
 from ticketing.cli.completers import choices
 from ticketing.cli.options import example, new_app
 from ticketing.config.directory.create import Cluster, plan_cluster, write_cluster
+from ticketing.config.external import Pair, parse_pair
 from ticketing.config.models import RECOVER_WITH, RECOVER_WITH_DEFAULT
+from ticketing.config.topology import checked_hosts
 from ticketing.console.errors import usage_error, whole_number
 from ticketing.console.page.blocks import (
     Facts,
@@ -30,11 +32,20 @@ from ticketing.console.result import Lines, Note, Result, warning
 from ticketing.console.text import Tone
 from ticketing.inputs.addresses import CLIENT_PORT, PORT_MAX
 from ticketing.inputs.layout import ADMIN_FILE, CA_FOLDER, CLIENT_FILE, CLUSTER_FOLDER
-from ticketing.inputs.platforms import Platform
+from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform
 from ticketing.inputs.values import parse_cluster_name
 from ticketing.units import MS
 
 SshUser = Annotated[str, typer.Option(metavar="USER", help="The login that `config push` uses on the hosts.")]
+CertFile = Annotated[
+    str | None,
+    typer.Option(
+        metavar="PATH", help="Where each host keeps its certificate. {host} stands for the host's name."
+    ),
+]
+KeyFile = Annotated[
+    str | None, typer.Option(metavar="PATH", help="Where each host keeps that certificate's key.")
+]
 
 _COPY = "copy each node's directory to its host and run `ticketing node start` in it."
 
@@ -101,10 +112,19 @@ def init(
             "--name", metavar="NAME", help="A label for status, top and confirmations, such as production."
         ),
     ] = "",
+    external_ca: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE", help="Trust these roots, and leave the certificates to an agent on each host."
+        ),
+    ] = None,
+    cert_file: CertFile = None,
+    key_file: KeyFile = None,
 ) -> Result:
     """Create the configuration for a new cluster.
 
     Writes addresses, secrets, certificates and one directory per node. Never overwrites existing files.
+    With --external-ca, it creates no key, and the default paths are /etc/ticketing/{host}/node.pem and node.key.
     """
     try:
         parse_cluster_name(name)
@@ -129,6 +149,13 @@ def init(
     cluster = msgspec.structs.replace(
         cluster, name=name, ssh_user=ssh_user, auto_recover=auto_recover, recover_with=recover_with
     )
+    patterns = parse_pair(cert_file, key_file)
+    if external_ca is not None:
+        if tls is False:
+            raise usage_error("--external-ca needs TLS; omit --no-tls")
+        cluster = _with_external_ca(cluster, external_ca, patterns or Pair())
+    elif patterns:
+        raise usage_error("--cert-file and --key-file need --external-ca")
     write_cluster(cluster, folder)
     notes = []
     if not cluster.tls and _platform(cluster) is not Platform.LOCAL:
@@ -144,6 +171,24 @@ def init(
     return Result(
         _summary(cluster, folder), _explain(cluster, folder), notes=notes, page=_page(cluster, folder)
     )
+
+
+def _with_external_ca(cluster: Cluster, file: Path, patterns: Pair) -> Cluster:
+    from ticketing.config.credentials.external_files import as_pem, read_roots
+
+    if _platform(cluster) is Platform.KUBERNETES:
+        hint = f"install the Helm chart with tls.existingSecret; see {KUBERNETES_PAGE}"
+        raise usage_error("--external-ca is for hosts and Compose, but these hosts are pods", hint=hint)
+    return msgspec.structs.replace(cluster, tls=True, external=patterns, roots=as_pem(read_roots([file])))
+
+
+def _requests(cluster: Cluster) -> Iterator[str]:
+    if cluster.external:
+        yield "Ask your CA for these certificates, with the usages serverAuth and clientAuth:"
+        for host, pair in {
+            checked_hosts(node)[0]: cluster.external.on(node) for node in cluster.places
+        }.items():
+            yield f"  {host}: {pair.certificate}, with the key in {pair.key}"
 
 
 def check_ssh_user(text: str) -> str:
@@ -181,6 +226,7 @@ def _explain(cluster: Cluster, folder: Path) -> Lines:
     yield f"Wrote {folder}/"
     for name, purpose in _contents(cluster):
         yield f"  {name:13} {purpose}"
+    yield from _requests(cluster)
     command = _next_command(cluster, folder, NO_SELECTION)
     yield "Next: " + (command.unquoted if command else _COPY)
     yield from map(Note, _cautions(cluster, NO_SELECTION))
@@ -190,6 +236,8 @@ def _page(cluster: Cluster, folder: Path) -> Page:
     yield Verdict(Tone.GOOD, f"Created {cluster.name or 'the cluster'} in {folder}/")
     yield Facts(_contents(cluster))
     yield ""
+    if cluster.external:
+        yield from (*_requests(cluster), "")
     # The variable names another cluster, and outranks the working directory.
     selection = Selection(config=str(folder)) if os.environ.get(CONFIG_VARIABLE) else NO_SELECTION
     command = _next_command(cluster, folder, selection)
@@ -199,10 +247,15 @@ def _page(cluster: Cluster, folder: Path) -> Page:
 
 
 def _contents(cluster: Cluster) -> list[tuple[str, str]]:
+    ca = (
+        "the roots of your CA"
+        if cluster.external
+        else "the certificate authority; keep its key on this machine"
+    )
     return [
         ("client.toml", "for applications and `ticketing acquire`"),
         ("admin.toml", "for operators only"),
-        *([("ca/", "the certificate authority; keep its key on this machine")] if cluster.tls else []),
+        *([("ca/", ca)] if cluster.tls else []),
         *((f"{node.name}/", f"clients at {node.client}") for node in cluster.places),
     ]
 

@@ -13,9 +13,10 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
-from ticketing.advice import cmd
+from ticketing.advice import Prose, cmd
 from ticketing.config.check import check_certificate
 from ticketing.config.directory.journal import Changes
+from ticketing.config.external import SWITCH_HINT
 from ticketing.config.issuing import Pem, is_root, make_node_certificate
 from ticketing.config.load import LoadedNode
 from ticketing.config.topology import certificate_hosts
@@ -24,7 +25,7 @@ from ticketing.inputs.layout import CA_FOLDER
 from ticketing.inputs.platforms import in_pod
 from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.paths import exists
-from ticketing.reports.expiry import CHECK_DAYS, warning_ms
+from ticketing.reports.expiry import CHECK_DAYS, DAY_MS, Period, warning_ms
 
 
 def load_certificates(path: Path) -> list[x509.Certificate]:
@@ -61,6 +62,22 @@ def describe_certificates(node: LoadedNode) -> list[dict[str, Any]]:
     return [own, *limiting, *(_describe(node.tls.ca, ca) for ca in load_certificates(node.tls.ca))]
 
 
+def describe_loaded(
+    node: LoadedNode, served: x509.Certificate, periods: Sequence[Period], fault: str
+) -> list[dict[str, Any]]:
+    """Like `describe_certificates`, from what a node serves. Of an intermediate CA, it reports only the period."""
+    now_ms, own = time.time() * 1_000, _describe(Path(node.pair.certificate), served)
+    unnamed = own | {"subject": "intermediate CA", "names": [], "faults": []}
+    limiting = [
+        unnamed
+        | {"begins_ms": int(begins), "ends_ms": int(ends), "days_left": int((ends - now_ms) // DAY_MS)}
+        for begins, ends in periods[1:-1]
+        if ends < own["ends_ms"] or now_ms > warning_ms((begins, ends), CHECK_DAYS)
+    ]
+    own |= {"place": node.name, "faults": [fault] if fault else own["faults"]}
+    return [own, *limiting, *(_describe(node.tls.ca, ca) for ca in load_certificates(node.tls.ca))]
+
+
 def _describe(path: Path, certificate: x509.Certificate) -> dict[str, Any]:
     now = datetime.datetime.now(datetime.UTC)
     start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
@@ -83,7 +100,7 @@ def signing_ca(root: Path) -> Pem:
     try:
         key = read_bytes(key_file)
     except ConfigError as error:
-        hint = "run this command on the machine that has the CA key"
+        hint: Prose = "run this command on the machine that has the CA key; " + SWITCH_HINT
         if in_pod() and not exists(key_file.parent):
             hint = "if the chart has tls.existingSecret, renew that Secret instead; the nodes reload it"
         raise ConfigError(error.problems, hint) from None
@@ -93,7 +110,7 @@ def signing_ca(root: Path) -> Pem:
             if certificate.public_key() == public_key:
                 chain = _chain(certificate, known)
                 return Pem(b"".join(each.public_bytes(Encoding.PEM) for each in chain), key)
-    hint = "if it is the key of an intermediate CA, append that CA's certificate to ca/ca.pem"
+    hint = "if it is the key of an intermediate CA, append that CA's certificate to ca/ca.pem; " + SWITCH_HINT
     raise config_error(f"is not the unencrypted key of a certificate in {bundle}", file=key_file, hint=hint)
 
 
@@ -130,7 +147,12 @@ def _has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool
 def issue(node: LoadedNode, ca: Pem, extra_hosts: Sequence[str] = ()) -> Pem:
     """Issue a new key and certificate for a node, keeping the host names of its current certificate."""
     if set(ca.chain).isdisjoint(load_certificates(node.tls.ca)):
-        hint = "copy ca/ca.pem there; during a CA rotation, run " + cmd.CERT_ADD_CA + " for all nodes"
+        hint = (
+            "copy ca/ca.pem there; during a CA rotation, run "
+            + cmd.CERT_ADD_CA
+            + " for all nodes; "
+            + SWITCH_HINT
+        )
         raise config_error("does not contain the signing CA", file=node.tls.ca, hint=hint)
     hosts = (
         *extra_hosts,

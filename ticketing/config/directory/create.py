@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 
 from ticketing.config.directory.templates import admin_toml, client_toml, node_toml
+from ticketing.config.external import Pair
 from ticketing.config.models import RECOVER_WITH_DEFAULT
 from ticketing.config.topology import certificate_hosts, parse_host, size_error
 from ticketing.durable import sync_file
@@ -60,6 +61,10 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     name: str = ""
     ssh_user: str = ""
     """If set, `admin.toml` gets an SSH target for each node."""
+    external: Pair | None = None
+    """Where the hosts keep certificates from an external CA. With None, the cluster gets a CA of its own."""
+    roots: bytes = b""
+    """The certificates of that external CA."""
 
 
 def plan_cluster(
@@ -189,7 +194,11 @@ def _write_all(cluster: Cluster, folder: Path) -> None:
         if cluster.permit:
             permit = {"permit": cluster.permit, "made_ms": cluster.permit_made_ms}
             write_secret(home / STATE_FOLDER / PERMIT, json.dumps(permit).encode() + b"\n")
-    if cluster.tls:
+    if cluster.external:
+        for home in (folder / CA_FOLDER, *(folder / node.name / TLS_FOLDER for node in cluster.places)):
+            make_folder(home)
+            write_secret(home / "ca.pem", cluster.roots)
+    elif cluster.tls:
         _write_certificates(cluster, folder)
 
 
@@ -248,6 +257,7 @@ def _node_file(cluster: Cluster, node: NodeSpec) -> str:
         name=cluster.name,
         tls=cluster.tls,
         insecure=exposed and not cluster.tls,
+        external=cluster.external,
     )
 
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import tomli_w
 
+from ticketing.config.external import Pair, as_external
 from ticketing.config.models import ClusterTable, NodeFile, NodeTable
 from ticketing.config.topology import node_addresses, wildcard_listeners
 from ticketing.inputs.addresses import parse_address
@@ -34,13 +35,15 @@ def node_toml(
     name: str,
     tls: bool,
     insecure: bool,
+    external: Pair | None = None,
 ) -> str:
     """Render the `node.toml` of `node`. An empty client token disables client authentication."""
     entries = "\n".join(
         f"[[cluster.nodes]]\n{_keys(name=item.name, **node_addresses(item))}" for item in nodes
     )
     tls_prefix = "" if tls else "# "
-    return f"""\
+    pair = Pair("tls/node.pem", "tls/node.key") if external is None else external.on(node)
+    text = f"""\
 # One node of a ticketing cluster. This file holds secrets: keep it at mode 0600.
 # Paths are relative to this file. Validate it with `ticketing config check`.
 # docs/reference/configuration.md lists every key.
@@ -98,9 +101,7 @@ def node_toml(
 # One certificate serves clients, peers and the admin API. TLS is required on addresses other than loopback.
 {tls_prefix}[tls]
 {tls_prefix}ca = "tls/ca.pem"
-{tls_prefix}certificate = "tls/node.pem"
-{tls_prefix}key = "tls/node.key"
-
+{tls_prefix}{_keys(certificate=pair.certificate)}{tls_prefix}{_keys(key=pair.key)}
 [admin]
 # Serve /metrics without the admin token. Metrics contain no lock keys or client names.
 {_defaults(_FILE.admin, "metrics_open")}
@@ -128,6 +129,7 @@ def node_toml(
 {_defaults(_FILE.raft, "heartbeat_ms", "leader_lease_ms")}
 {_defaults(_FILE.raft, "election_timeout_min_ms", "election_timeout_max_ms", "quorum_check_ms")}
 """
+    return text if external is None else as_external(text, external)
 
 
 def client_toml(nodes: Sequence[NodeSpec], *, token: str, tls: bool) -> str:

@@ -29,7 +29,14 @@ from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform, Site, pod_at
 from ticketing.inputs.problems import ConfigError
 from ticketing.node.settings import NodeSpec
 from ticketing.operate.credentials.reload import size_problems
-from ticketing.operate.remote.push import HostPlan, plan_push, push, require_valid_certificates, ssh_targets
+from ticketing.operate.remote.push import (
+    HostPlan,
+    plan_push,
+    push,
+    require_host_certificates,
+    require_valid_certificates,
+    ssh_targets,
+)
 from ticketing.operate.remote.ssh import Target
 from ticketing.paths import is_file
 from ticketing.reports.remedies import (
@@ -159,6 +166,7 @@ class HostDelivery(Delivery):
     def push_edits(self, nodes: Sequence[LoadedNode], *, force: bool, dry_run: bool) -> list[HostPlan]:
         """`force` overwrites files that were not pushed from this directory."""
         plans = plan_push(self._cluster, nodes, force=force)
+        require_host_certificates(plans, dry_run=dry_run)
         if dry_run:
             require_valid_certificates(plans)
             return plans

@@ -16,7 +16,7 @@ from ticketing.config.load import LoadedNode
 from ticketing.inputs.problems import Problem
 from ticketing.inputs.values import parse_token
 from ticketing.reports.models import NodeStatus, ProcessStatus, parse
-from ticketing.server.fingerprints import loaded_certificates, loaded_secrets
+from ticketing.server.fingerprints import loaded_authorities, loaded_certificates, loaded_secrets
 from ticketing.server.settings import changed_keys
 
 NO_NAMED_TOKENS = "runs an older version, which rejects named tokens; upgrade it"
@@ -32,7 +32,9 @@ class ReloadResult(NamedTuple):
 
 
 def local_fingerprints(node: LoadedNode) -> dict[str, list[str]]:
-    """Return the fingerprints that a node reports after it loads the local files."""
+    """Return the fingerprints that a node reports after it loads the local files, as far as they decide them."""
+    if node.external_certificate:
+        return loaded_secrets(node.settings) | loaded_authorities(node.tls)
     return loaded_secrets(node.settings) | loaded_certificates(node.settings.tls)
 
 

@@ -127,7 +127,7 @@ def peer_ports(replies: Sequence[Reply]) -> Iterator[Finding]:
                 yield passed("ports", subject, "the peer port is open")
 
 
-def client_ports(access: Access) -> Iterator[Finding]:
+def client_ports(access: Access, *, external: bool = False) -> Iterator[Finding]:
     """Check that each client address is reachable, passes TLS verification and accepts the client token."""
     try:
         tls = context(access.tls, logging.getLogger("ticketing.quiet"))
@@ -144,7 +144,7 @@ def client_ports(access: Access) -> Iterator[Finding]:
         elif result.outcome == "accepted":
             yield passed("ports", address, "the client port accepts the token")
             if result.periods:
-                yield expiry(address, result.periods)
+                yield expiry(address, result.periods, external=external)
         elif result.outcome == "tls":
             hint = "run " + cmd.CERT_SHOW + ", and check that the CA file belongs to this cluster"
             yield failed("certificates", address, f"TLS failed: {result.detail}", hint)
@@ -156,7 +156,7 @@ def client_ports(access: Access) -> Iterator[Finding]:
 def certificates(nodes: Sequence[LoadedNode]) -> Iterator[Finding]:
     """Check the certificate files in the cluster directory."""
     for node in nodes:
-        if node.settings.tls is not None:
+        if node.settings.tls is not None and not node.external_certificate:
             result = check_certificate(node)
             if result.error or result.expires_ms is None:
                 hint = "run " + cmd.CERT_ROTATE + ", or get a new certificate from your own CA"

@@ -37,7 +37,7 @@ def run_in_process(
         if owner is not None:
             messages.append(("info", f"Running as {owner.name}, who owns the node's files."))
             owner.become()
-        loaded = load_node(file, rejoin=None if rejoin else False)
+        loaded = load_node(file, rejoin=None if rejoin else False, on_host=True)
     # The node logs the warning about TLS itself, for each listener.
     messages += [("warning", str(problem)) for problem in loaded.warnings if problem.key != "tls"]
     overrides = {"log_format": log_format} if log_format else {}
@@ -49,7 +49,7 @@ def run_in_process(
         settings,
         ready_fd=ready_fd,
         resume=resume,
-        load=lambda: msgspec.structs.replace(load_node(file).settings, **overrides),
+        load=lambda: msgspec.structs.replace(load_node(file, on_host=True).settings, **overrides),
     )
 
 

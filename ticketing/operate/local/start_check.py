@@ -43,7 +43,7 @@ def _check_files(file: Path) -> dict[str, object]:
     from ticketing.server.run import start_problem
 
     try:
-        node = load_node(file)
+        node = load_node(file, on_host=True)
     except ConfigError as error:
         return _judge(file, error.problems)
     problem = start_problem(node.settings) or (check_certificate(node).error if node.settings.tls else "")

@@ -9,12 +9,12 @@ from ticketing.admin.client import AdminAccess
 from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
 from ticketing.config.directory.journal import digest
 from ticketing.config.directory.rebuild import missing_files
-from ticketing.config.load import LoadedNode, referenced_files
+from ticketing.config.load import LoadedNode
 from ticketing.config.named_tokens import tokens_content
 from ticketing.console.errors import CommandFailed, say
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.inputs.files import read_bytes
-from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE, OPERATIONS_FILE
+from ticketing.inputs.layout import ADMIN_FILE, OPERATIONS_FILE
 from ticketing.inputs.problems import config_error
 from ticketing.inputs.values import parse_token
 from ticketing.operate.membership import directory
@@ -79,9 +79,7 @@ def _restore_operations(cluster: ClusterDirectory, copies: Sequence[LoadedNode],
     """Stand in for the lost record of what was pushed and which generations are spent."""
     for node in copies:
         # These files came from the hosts, so a push may overwrite them.
-        contents = [
-            read_bytes(node.file.parent / name) for name in (NODE_FILE, *referenced_files(node.model))
-        ]
+        contents = [read_bytes(node.file.parent / name) for name in node.managed_files]
         digests = [digest(content) for content in (*contents, tokens_content(node.file))]
         cluster.operations.pushes[node.name] = PushHistory(digests, installed=True)
     cluster.operations.generation = max(generation, *(node.spec.generation for node in copies))

@@ -17,7 +17,7 @@ from ticketing.config import replacement
 from ticketing.config.check import check_path
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.journal import DirectoryBusy
-from ticketing.config.load import load_node
+from ticketing.config.load import LoadedNode, load_node
 from ticketing.config.topology import node_addresses
 from ticketing.console import steps
 from ticketing.console.errors import CommandFailed, say, warn
@@ -64,7 +64,7 @@ from ticketing.operate.membership.observe import ask_leader, ask_nodes, read_fil
 from ticketing.operate.membership.planner import next_step
 from ticketing.operate.membership.progress import in_words
 from ticketing.operate.membership.titles import action_title, wait_title
-from ticketing.operate.remote import ssh
+from ticketing.operate.remote import host_certificate, ssh
 from ticketing.paths import exists
 
 POLL_S = 0.3
@@ -177,7 +177,7 @@ class Driver:
             steps.begin(title)
         match step:
             case Approve(change, question):
-                self._check(change, facts.files)
+                self._check(change, facts)
                 confirm(question, cluster=cluster, yes=self._yes or not question)
                 run.consent = Consent.NEW_DOMAIN if change.form else Consent.CHANGE
                 self._leader_seen_s = time.monotonic()
@@ -208,9 +208,9 @@ class Driver:
 
     # --- steps
 
-    def _check(self, change: Change, files: Files) -> None:
+    def _check(self, change: Change, facts: Facts) -> None:
         """Find what would stop a new change, while nothing has been changed yet."""
-        cluster, stored = self._cluster, files.change_for(change)
+        cluster, stored = self._cluster, facts.files.change_for(change)
         if change.prepared or change.is_same(stored):
             return
         source = directory.template(cluster, change.name if isinstance(change, ReplaceChange) else None)
@@ -237,6 +237,20 @@ class Driver:
             self._require_ports(spec)
             if target := self._target(spec):
                 hosts.require_usable(cluster, spec, target)
+        if source.external_certificate:
+            self._require_certificates(source, change, facts)
+
+    def _require_certificates(self, source: LoadedNode, change: Change, facts: Facts) -> None:
+        """Print what every new host needs before any check fails, so that one request to the CA is enough."""
+        checks = []
+        for spec in change.add:
+            request = hosts.certificate_request(source, spec, change, facts)
+            if target := self._target(spec):
+                host_certificate.make_folders(request, target)
+                checks.append((request := request.under(target.directory), target))
+            say(str(request))
+        for request, target in checks:
+            host_certificate.require_on_host(request, target)
 
     def _require_ports(self, spec: NodeSpec) -> None:
         if self._here and self._old_node_uses(spec):

@@ -7,13 +7,14 @@ from pathlib import Path
 
 import msgspec
 
+from ticketing.admin import old_nodes
 from ticketing.admin.client import AdminAccess
 from ticketing.advice import cmd
 from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.config.node_list import admin_entry, local_list
 from ticketing.config.replacement import unfinished_replacements
-from ticketing.config.topology import node_addresses
+from ticketing.config.topology import checked_hosts, node_addresses
 from ticketing.console.errors import CommandFailed, say, warn
 from ticketing.durable import write_atomically
 from ticketing.inputs.addresses import is_loopback, parse_address
@@ -27,8 +28,9 @@ from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.rollout import Policy, roll_out
 from ticketing.operate.local.log_file import LOG
 from ticketing.operate.local.processes import node_pid, start_detached
+from ticketing.operate.membership.model import Change, Facts
 from ticketing.operate.polling import attempts
-from ticketing.operate.remote import ssh
+from ticketing.operate.remote import host_certificate, ssh
 from ticketing.operate.remote.push import plan_host, push, ssh_target, ssh_targets
 from ticketing.paths import exists, is_file
 
@@ -71,6 +73,22 @@ def require_usable(cluster: ClusterDirectory, spec: NodeSpec, target: ssh.Target
     raise CommandFailed(f"{target} already holds a node's state", hint=hint)
 
 
+def certificate_request(
+    source: LoadedNode, spec: NodeSpec, change: Change, facts: Facts
+) -> host_certificate.Request:
+    """Return the external certificate that a new node with the settings of `source` needs."""
+    request, old = host_certificate.Request.of(source, spec), facts.nodes.find(spec.name)
+    older = [status.place for status in facts.statuses if not old_nodes.expects_moves(status)]
+    # With --form, the nodes have the new host in their list before it starts.
+    if not older or change.form or old is None or (host := checked_hosts(old)[0]) in request.hosts:
+        return request
+    warn(
+        f"the older version on {', '.join(older)} knows {spec.name} only as {host}, so the new certificate must"
+        " list that name too; if your CA refuses it, upgrade the nodes first"
+    )
+    return request._replace(hosts=(*request.hosts, host))
+
+
 def deliver(cluster: ClusterDirectory, directory: Path, target: ssh.Target) -> None:
     """Copy a new node's files to a host that `require_usable` has accepted."""
     node = load_node(directory)
@@ -85,8 +103,11 @@ def start(cluster: ClusterDirectory, directory: Path, target: ssh.Target | None,
     """Start a new node on this machine, or tell the operator how to start it."""
     if node_pid(directory) is not None:
         return
-    spec = load_node(directory).spec
+    node = load_node(directory)
+    spec = node.spec
     if here:
+        if node.external_certificate:
+            host_certificate.require_here(node)
         say(f"started {spec.name} as process {start_detached(directory)}; its log is {directory / LOG}")
     else:
         say(delivery_for(cluster).prepare_start(spec, directory, target))
@@ -166,7 +187,11 @@ def distribute(cluster: ClusterDirectory) -> None:
     remote = not is_loopback(parse_address(local_list(cluster).nodes[0].client).host)
     if remote and not targets and not delivery.publish():
         steps = delivery.apply_steps or "copy each node's directory, without state/, to its host"
-        say("the nodes learn the new list from each other; to update their files too, " + steps)
+        if any(node.external_certificate for node in nodes):
+            # Without a leader, no node would accept the new host's certificate and learn the list from it.
+            say("to give the nodes the new list, " + steps)
+        else:
+            say("the nodes learn the new list from each other; to update their files too, " + steps)
 
 
 def wait_for_exit(directory: Path) -> None:

@@ -11,11 +11,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.advice import cmd
+from ticketing.advice import Prose, cmd
 from ticketing.config.check import check_certificate, check_path
 from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
 from ticketing.config.directory.journal import digest
-from ticketing.config.load import LoadedNode, referenced_files
+from ticketing.config.external import SWITCH_HINT
+from ticketing.config.load import LoadedNode
 from ticketing.config.named_tokens import tokens_content
 from ticketing.config.revision import read_revision
 from ticketing.console.errors import CommandFailed, ExitCode, say
@@ -25,7 +26,7 @@ from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE, REMOTE_FOLDER, TOKENS_FILE
 from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.node.state_files import PERMIT, RECORD
-from ticketing.operate.remote import ssh
+from ticketing.operate.remote import host_certificate, ssh
 from ticketing.paths import exists, is_file
 
 HISTORY_MAX = 200
@@ -83,11 +84,15 @@ def plan_host(
 ) -> HostPlan:
     """Compare a node's configuration, secrets and certificates with those on its host."""
     files = {}
-    for name in map(os.path.normpath, (*referenced_files(node.model), NODE_FILE)):
+    for name in map(os.path.normpath, node.managed_files):
         path = node.file.parent / name
         if name.startswith(("/", "../")) or path.absolute().is_relative_to(node.settings.state_dir):
             hint = "use a relative path inside the node directory and outside its state directory"
-            raise config_error(f"refers to {name}, which cannot be pushed", file=node.file, hint=hint)
+            raise config_error(
+                f"refers to {name}, which cannot be pushed",
+                file=node.file,
+                hint=_switch_hint(node, [name]) + hint,
+            )
         files[name] = read_bytes(path)
     remote = ssh.inspect(target, (*files, TOKENS_FILE), node.model.node.state)
     # Deleting the local file revokes its tokens, so the host's copy is emptied.
@@ -103,9 +108,28 @@ def plan_host(
         raise CommandFailed(
             f"{target} has a version of {', '.join(foreign)} that was not pushed from this directory",
             ExitCode.UNHEALTHY,
-            hint="compare the files; if the local ones are right, run " + cmd.CONFIG_PUSH(force=True),
+            hint=_switch_hint(node, foreign)
+            + "compare the files; if the local ones are right, run "
+            + cmd.CONFIG_PUSH(force=True),
         )
     return plan
+
+
+def _switch_hint(node: LoadedNode, names: Sequence[str]) -> Prose:
+    """Return the start of a hint about files that an agent may own. A forced push would undo its renewal."""
+    if node.model.tls and set(names) & set(map(os.path.normpath, node.pair)):
+        return SWITCH_HINT + "; otherwise "
+    return ""
+
+
+def require_host_certificates(plans: Sequence[HostPlan], *, dry_run: bool) -> None:
+    """Check the external certificate of each node that has never run. Later, the node itself reports on it."""
+    for plan in plans:
+        if plan.node.external_certificate and RECORD not in plan.remote.state:
+            request = host_certificate.Request.of(plan.node)
+            if not dry_run:
+                host_certificate.make_folders(request, plan.target)
+            host_certificate.require_on_host(request, plan.target)
 
 
 def add_initial_state(plan: HostPlan, name: str) -> None:
@@ -118,7 +142,7 @@ def add_initial_state(plan: HostPlan, name: str) -> None:
 def require_valid_certificates(plans: Sequence[HostPlan]) -> None:
     """Refuse to send TLS files with which a node could not rejoin after its next restart."""
     for plan in plans:
-        tls = plan.node.model.tls
+        tls = None if plan.node.external_certificate else plan.node.model.tls
         if tls and plan.changed.keys() & map(os.path.normpath, (tls.ca, tls.certificate, tls.key)):
             result = check_certificate(plan.node)
             if result.expires_ms is None:

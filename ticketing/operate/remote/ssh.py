@@ -130,21 +130,27 @@ def write(target: Target, files: Mapping[str, bytes], expected: Mapping[str, str
     _run(target, lines, create=True)
 
 
+def make_folders(target: Target, names: Iterable[str]) -> None:
+    """Create the node directory and these folders in it, if they are missing."""
+    _run(target, [f"mkdir -p {_path(name)}" for name in names], create=True)
+
+
 def _path(name: str) -> str:
     return quote(name if name.startswith("/") else f"./{name}")
 
 
 def _run(target: Target, lines: list[str], *, create: bool) -> list[str]:
     """Run shell commands in the node directory as its owner, and return the words that they report."""
-    variables = {
-        "dir": target.directory,
-        "owner": target.settings.owner,
-        "create": "yes" if create else "no",
-        "mark": _MARK,
-        "body": _FUNCTIONS + "\n".join(lines),
-    }
+    return run_script(
+        target, _ENTER, {"create": "yes" if create else "no", "body": _FUNCTIONS + "\n".join(lines)}
+    )
+
+
+def run_script(target: Target, body: str, variables: Mapping[str, str]) -> list[str]:
+    """Run a script that also gets `dir` and `owner`. Return the words after each `$mark`, which must end in `done`."""
+    variables = {"dir": target.directory, "owner": target.settings.owner, "mark": _MARK, **variables}
     # The braces make the shell read the whole script first, so a broken connection runs none of it.
-    script = "{\n" + "".join(f"{name}={quote(value)}\n" for name, value in variables.items()) + _ENTER + "}\n"
+    script = "{\n" + "".join(f"{name}={quote(value)}\n" for name, value in variables.items()) + body + "}\n"
     # ssh uses the first value that it sees for an option, so the operator's options take precedence.
     command = ["ssh", *target.settings.ssh_options, "-T", "-o", "BatchMode=yes", "-o", "ConnectTimeout=10"]
     command += ["--", target.destination, "sudo -n sh -eus" if target.settings.sudo else "sh -eus"]

@@ -1,0 +1,77 @@
+"""The line in `node.toml` that says that an agent on the node's host provides its certificate and key.
+
+The line is a comment, because released versions reject unknown keys. It is in `node.toml`, so that the node, its
+replacement and a rebuilt cluster directory all have it. It also lists the paths that depend on the host.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from ticketing.advice import cmd
+from ticketing.inputs.addresses import parse_address
+from ticketing.inputs.problems import config_error
+from ticketing.node.settings import NodeSpec
+
+PAGE = "docs/operations/company-ca.md"
+SWITCH_HINT = "if your company's CA issues the certificates, run " + cmd.CERT_USE_EXTERNAL + f" (see {PAGE})"
+HOST = "{host}"
+
+_LINE = re.compile(r"(?<![^\r\n\ufeff])[ \t]*# Certificates: external\b[^\r\n]*")
+_TLS_HEADER = re.compile(r"(?m)^[ \t]*\[tls\].*\n")
+
+
+class Pair(NamedTuple):
+    """The paths of a certificate and its key, as `node.toml` has them. In a pattern, `HOST` stands for the host."""
+
+    certificate: str = f"/etc/ticketing/{HOST}/node.pem"
+    key: str = f"/etc/ticketing/{HOST}/node.key"
+
+    def on(self, spec: NodeSpec) -> Pair:
+        """Fill in a node's host."""
+        return Pair(*(_on(path, spec) for path in self))
+
+    def as_patterns(self, text: str, spec: NodeSpec) -> Pair:
+        """Undo `on` for the node whose `node.toml` is `text`. A path that was edited by hand stays as it is."""
+        known = {_on(each, spec): each for each in re.findall(r'"([^"]*)"', "".join(_LINE.findall(text)))}
+        return Pair(*(known.get(path, path) for path in self))
+
+    def edits(self) -> dict[str, object]:
+        """Return the paths by their keys in `node.toml`."""
+        return {"tls.certificate": self.certificate, "tls.key": self.key}
+
+
+def parse_pair(certificate: str | None, key: str | None) -> Pair | None:
+    """Return the patterns of `--cert-file` and `--key-file`, or None without them. Raise `ConfigError` if invalid."""
+    if certificate is None and key is None:
+        return None
+    if certificate is None or key is None:
+        raise config_error("--cert-file and --key-file belong together", hint="give both paths")
+    for option, path in (("--cert-file", certificate), ("--key-file", key)):
+        if not path.isprintable() or not re.fullmatch(r'/[^"{}]*[^"{}/]', path.replace(HOST, "host")):
+            hint = f"give a path such as {Pair().certificate}; {HOST} is the only placeholder"
+            raise config_error(f"{path!r} is not the absolute path of a file", key=option, hint=hint)
+    return Pair(certificate, key)
+
+
+def is_external(text: str) -> bool:
+    """Return whether a `node.toml` has the line."""
+    return _LINE.search(text) is not None
+
+
+def as_external(text: str, patterns: Iterable[str]) -> str:
+    """Return a `node.toml` with the line."""
+    paths = "".join(f' "{path}"' for path in patterns if HOST in path)
+    line = f"# Certificates: external{paths} (set by `ticketing`; keep this line)"
+    if is_external(text):
+        return _LINE.sub(lambda _: line, text)
+    newline = "\r\n" if "\r\n" in text else "\n"
+    if header := _TLS_HEADER.search(text):
+        return text[: header.end()] + line + newline + text[header.end() :]
+    return text + newline + line + newline
+
+
+def _on(pattern: str, spec: NodeSpec) -> str:
+    return pattern.replace(HOST, parse_address(spec.client).host)

@@ -1,0 +1,138 @@
+"""Say which certificate a host needs from an external CA, and check it there, so that its key never travels."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import json
+from pathlib import Path
+from shlex import join
+from typing import NamedTuple
+
+from ticketing.certificates import NodeCertificate
+from ticketing.config.external import PAGE, Pair
+from ticketing.config.load import LoadedNode, unreadable
+from ticketing.config.topology import checked_hosts
+from ticketing.console.errors import CommandFailed, ExitCode, warn
+from ticketing.console.output import printable
+from ticketing.deploy.systemd import HIDDEN_FOLDERS, UNIT
+from ticketing.inputs.files import read_bytes
+from ticketing.node.settings import NodeSpec
+from ticketing.operate.remote import ssh
+
+# Unlike a push, this keeps the user's groups, as systemd does. Agents often share a key through one.
+_CHECK = """
+report() { echo "$mark $1 $(printf '%s\\n' "$2" | base64 -w0) done"; exit 0; }
+cd /
+user=$(id -un)
+if [ "$(id -u)" = 0 ]; then
+    [ ! -d "$dir" ] || user=$(stat -Lc %U "$dir")
+    [ "$user" != root ] || ! id "$owner" >/dev/null 2>&1 || user=$owner
+    set -- setpriv --reuid "$user" --regid "$(id -g "$user")" --init-groups
+fi
+for file in "$certificate" "$key"; do
+    cause=$(LC_ALL=C "$@" head -c1 "$file" 2>&1 >/dev/null) ||
+        report unreadable "the user $user cannot read $file: ${cause##*: }"
+    [ -f "$unit" ] && ! grep -qsE '^(Bind|ProtectHome|PrivateTmp)' "${unit%.service}"*.d/*.conf || continue
+    for folder in $hidden; do
+        case $(readlink -f "$file") in "$folder"*)
+            report unreadable "$file leads into $folder, which the systemd unit hides from the node";;
+        esac
+    done
+done
+program=$(sed -n 's/^ExecStart=\\([^ ]*\\).*/\\1/p' "$unit" 2>/dev/null) || program=ticketing
+roots=$(mktemp /tmp/ticketing-roots.XXXXXX)
+trap 'rm -f "$roots"' EXIT
+printf %s "$bundle" | base64 -d >"$roots"
+chmod 644 "$roots"
+eval "set -- \\"\\$@\\" \\"\\$program\\" $arguments"
+report checked "$("$@" --ca "$roots" </dev/null 2>/dev/null | sed "s|$roots|tls/ca.pem|g")"
+"""
+
+
+class Request(NamedTuple):
+    """The certificate that one node needs."""
+
+    name: str
+    hosts: tuple[str, ...]
+    """The names that it must list. The first is the node's own host."""
+    pair: Pair
+    roots: bytes
+
+    @classmethod
+    def of(cls, node: LoadedNode, spec: NodeSpec | None = None) -> Request:
+        """Return what a node needs, or what a new node at `spec` needs that gets its settings."""
+        spec = spec or node.spec
+        return cls(spec.name, checked_hosts(spec), node.pair_patterns().on(spec), read_bytes(node.tls.ca))
+
+    def under(self, directory: Path | str) -> Request:
+        """Resolve the paths that are relative to the node's directory."""
+        return self._replace(pair=Pair(*(str(Path(directory, path)) for path in self.pair)))
+
+    def __str__(self) -> str:
+        return (
+            f"{self.name} needs a certificate for {' and '.join(self.hosts)} with the usages serverAuth and clientAuth,"
+            f" in {self.pair.certificate} with its intermediates, and the key in {self.pair.key}"
+        )
+
+    def failure(self, problem: str) -> CommandFailed:
+        """Return the error for files that do not meet this request."""
+        return CommandFailed(
+            f"the certificate of {self.name} on {self.hosts[0]} is not ready: {printable(problem)}",
+            ExitCode.UNHEALTHY,
+            hint=f"{self}; fix this on the host, then run this command again (see {PAGE})",
+        )
+
+
+def local_problem(ca: Path, pair: Pair, hosts: tuple[str, ...]) -> str:
+    """Return why a node could not use these files of this machine, or ""."""
+    files = (ca, *map(Path, pair))
+    if problem := next(filter(None, map(unreadable, files)), ""):
+        return problem
+    error = NodeCertificate(*files).check(hosts).error
+    return error and f"{pair.certificate}: {error}"
+
+
+def require_here(node: LoadedNode) -> None:
+    """Raise `CommandFailed` unless a node that runs on this machine could use its files."""
+    request = Request.of(node).under(node.file.parent)
+    if problem := local_problem(node.tls.ca, request.pair, request.hosts):
+        raise request.failure(problem)
+
+
+def require_on_host(request: Request, target: ssh.Target) -> None:
+    """Raise `CommandFailed` unless the node could use its host's files. This changes nothing."""
+    request = request.under(target.directory)
+    if problem := remote_problem(request, target):
+        raise request.failure(problem)
+
+
+def make_folders(request: Request, target: ssh.Target) -> None:
+    """Create the folders for files inside the node's directory, which would otherwise get the agent's owner."""
+    if folders := [str(Path(path).parent) for path in request.pair if not Path(path).is_absolute()]:
+        ssh.make_folders(target, folders)
+
+
+def remote_problem(request: Request, target: ssh.Target) -> str:
+    """Like `local_problem`, as the node's user on its host. Raise `CommandFailed` if SSH fails."""
+    certificate, key = request.pair
+    arguments = ["cert", "check", "--json", "--cert-file", certificate, "--key-file", key]
+    variables = {
+        "certificate": certificate,
+        "key": key,
+        "bundle": base64.b64encode(request.roots).decode(),
+        "arguments": join([*arguments, *(f"--host={host}" for host in request.hosts)]),
+        "unit": f"/etc/systemd/system/{UNIT}",
+        "hidden": " ".join(HIDDEN_FOLDERS),
+    }
+    outcome, encoded = ssh.run_script(target, _CHECK, variables)[-2:]
+    text = base64.b64decode(encoded).decode(errors="replace").strip()
+    if outcome == "unreadable":
+        return text
+    with contextlib.suppress(ValueError, LookupError, TypeError):
+        return str(json.loads(text)["problem"] or "")
+    warn(
+        f"{request.name} can read its certificate and key, but their content is unchecked, because the ticketing"
+        f" command on {request.hosts[0]} is missing or older; if the node does not join, read its log"
+    )
+    return ""
