@@ -74,7 +74,7 @@ class HeldKeys:
 
     def find_owner(self, key: bytes, owner: int) -> LockRecord | None:
         """Like `find`, by owner."""
-        held = self.semaphores[key].by_owner.get(owner) if key in self.semaphores else self.get(key)
+        held = self.semaphores[key].of_owner(owner) if key in self.semaphores else self.get(key)
         return held if held is not None and held.owner == owner else None
 
     def oldest_token(self, key: bytes) -> int:
@@ -89,7 +89,7 @@ class HeldKeys:
         semaphore = self.semaphores.get(keys[0])
         if semaphore is not None:
             mixes = any_limit and SHARED not in (limit, semaphore.limit)
-            agrees = mixes or list(semaphore.limits.counts) == [limit]
+            agrees = mixes or semaphore.limits.first_two() == [limit]
             return agrees and len(semaphore.permits) < min(limit, semaphore.limit)
         return not any(key in self or key in self.semaphores for key in keys)
 
@@ -172,9 +172,9 @@ class HeldKeys:
 
     def _count_holder(self, held: GroupRecord, change: int) -> None:
         limits = self.semaphores[held.keys[0]].limits
-        self._mixed -= len(limits.counts) > 1
+        self._mixed -= limits.mixed
         limits.add(held.limit, change)
-        self._mixed += len(limits.counts) > 1
+        self._mixed += limits.mixed
         if held.shared:
             self.readers += change
         else:

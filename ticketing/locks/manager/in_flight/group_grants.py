@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import deque
-from itertools import islice
 from typing import Final
 
 from ticketing import features
@@ -147,9 +146,9 @@ class GroupGrants:
         """Return enough of the limits held or in flight to tell whether all of them equal a given one."""
         limits: list[int] = []
         if name in self._held.semaphores:
-            limits += islice(self._held.semaphores[name].limits.counts, 2)
+            limits += self._held.semaphores[name].limits.first_two()
         if name in self.pending:
-            limits += islice(self.pending[name].counts, 2)
+            limits += self.pending[name].first_two()
         return limits
 
     def propose(self, waiter: Waiter, group: Group) -> bool:
