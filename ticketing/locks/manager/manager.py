@@ -144,6 +144,7 @@ class LockManager:
         """Sessions that may be dead. The node sends each a keep-alive and clears the list."""
         self._step_down: StepDown | None = None
         self._table = table
+        self._limits = limits
         self._stats = stats
         self._first_token = 0  # of this term; 0 until `open`
         self._now_ns = 0
@@ -464,12 +465,14 @@ class LockManager:
         return touched
 
     def _drop_disconnected(self) -> None:
-        while self._ended_sessions and self._drops_left:
+        while self._ended_sessions and self._drops_left > 0:
             for waiter in self._waiters.of_session(self._ended_sessions[0], self._drops_left):
-                self._drops_left -= 1
+                if self._drops_left <= 0:
+                    break
+                self._drops_left -= waiter.key_count
                 self._stats.counters["dropped"] += 1
                 self.keys.drop_if_idle(self._waiters.remove(waiter))
-            if self._drops_left:
+            if self._drops_left > 0:
                 self._ended_sessions.popleft()
 
     # --- timers and deferred work
@@ -552,10 +555,11 @@ class LockManager:
             self._tries_to_refuse = min(max(0, self._tries_to_refuse - left), len(self._waiters.try_keys))
 
     def _settle_unblocked(self, now_ns: int) -> None:
-        for _ in range(UNBLOCKED_PER_SLICE):
-            if not self._waiters.unblocked:
-                break
-            self._settle_touched({self._waiters.unblocked.popitem(last=False)[0]: None}, now_ns)
+        left = UNBLOCKED_PER_SLICE
+        while self._waiters.unblocked and left > 0:
+            state = self._waiters.unblocked.popitem(last=False)[0]
+            left -= 1 if state.first is None else state.first.key_count
+            self._settle_touched({state: None}, now_ns)
         while (key := self._passing.pop_due(now_ns)) is not None:
             if key in self.keys.states:
                 self._scheduler.settle(self.keys.states[key], now_ns)
@@ -613,6 +617,16 @@ class LockManager:
     def keys_waited_for(self) -> int:
         """The number of keys with a queue."""
         return sum(len(keys) for keys in self._waiters.lists.by_length)
+
+    def limit_use(self) -> dict[str, tuple[int, int]]:
+        """Return the use and the value of each capacity limit, counted as admission counts it."""
+        waiters, limits = self._waiters, self._limits
+        return {
+            "keys": (limits.keys - self.groups.keys_left(), limits.keys),
+            "waiters": (waiters.count + waiters.copies, limits.waiters),
+            "waiters_per_key": (self.longest_queue, limits.waiters_per_key),
+            "waiters_per_session": (waiters.most_of_one_session(), limits.waiters_per_session),
+        }
 
     def longest_wait_ns(self, now_ns: int, *, limited: bool = False) -> int:
         """Return how long the oldest waiter has waited, or 0 if there is none.

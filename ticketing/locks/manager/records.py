@@ -151,6 +151,11 @@ class Waiter:
         """The queued request's waiter on each of its keys. The first one stands for the request."""
         return [self] if self.group is None else self.group.waiters
 
+    @property
+    def key_count(self) -> int:
+        """The number of the request's keys. Moving or removing it costs this much of a slice."""
+        return 1 if self.group is None else len(self.group.keys)
+
     def ensure_rank(self) -> int:
         """Return the rank. A waiter that had none is ranked ahead of every later arrival."""
         self.rank = self.rank or self.read_ns << SERIAL_BITS

@@ -33,7 +33,6 @@ from typing import Final
 
 from ticketing.locks.manager.granting.liveness import TICK_NS, Liveness
 from ticketing.locks.manager.queues.active_keys import ActiveKeys
-from ticketing.locks.manager.queues.key_lists import queue_from
 from ticketing.locks.manager.queues.wait_queue import WaitQueues
 from ticketing.locks.manager.records import ActiveKey, Waiter
 from ticketing.locks.manager.session import UNCHECKABLE, ManagerSession
@@ -55,9 +54,9 @@ AHEAD_READERS: Final = 64
 """The same if a reader is next, because readers are granted together."""
 LAST_CHANCE_VISITS: Final = 64
 """Bounds the searches of a queue that a last chance needs."""
-VISITS_PER_SLICE = 10_000
-"""A slice begins no further queue once it has looked at this many waiters."""
+VISITS_PER_SLICE = 2_000
 RESTORES_PER_SLICE = 1_024
+"""Both count a key set once for each of its keys."""
 
 
 class LostClients:
@@ -152,7 +151,7 @@ class LostClients:
 
     def next_due_ns(self) -> int:
         """Return when to call `run_due`, provided that any request waits."""
-        if self._unchecked or self._returning:
+        if self._unchecked or self._waiters.lists.cursor is not None or self._returning:
             return 0
         due_ns = self._liveness.next_due_ns
         if self._table.held.count:
@@ -164,11 +163,7 @@ class LostClients:
         self._restores_left = RESTORES_PER_SLICE
         self._restore()
         self._liveness.run_due(now_ns)
-        visits = 0
-        while self._unchecked and visits < VISITS_PER_SLICE:
-            state = self._unchecked.popitem(last=False)[0]
-            visits += state.waiting + 1
-            self._check_queue(state, now_ns)
+        self._check_queues(now_ns)
         if self._waiters.count and now_ns >= max(self._look_ahead_ns, self._table.due_floor_ns - AHEAD_NS):
             self._look_ahead_ns = now_ns + TICK_NS
             self._probe_ahead(now_ns)
@@ -187,9 +182,20 @@ class LostClients:
                 doubt.checked_ns = now_ns
                 self._unchecked[state] = None
 
-    def _check_queue(self, state: ActiveKey, now_ns: int) -> None:
-        """Check all of a queue's sessions at once, so that ten lost clients take no longer than one."""
-        for waiter in queue_from(state.first):
+    def _check_queues(self, now_ns: int) -> None:
+        """Check a queue's sessions without awaiting any answer, so that ten lost clients take no longer than one."""
+        lists, visits = self._waiters.lists, 0
+        while visits < VISITS_PER_SLICE:
+            waiter = lists.cursor
+            if waiter is None:
+                if not self._unchecked:
+                    break
+                lists.cursor = self._unchecked.popitem(last=False)[0].first
+                visits += 1
+                continue
+            lists.cursor, state = waiter.behind, waiter.state
+            assert state is not None
+            visits += waiter.key_count
             if waiter.session.liveness != UNCHECKABLE:
                 self._liveness.check(waiter.session, now_ns)
                 if waiter.group is not None and self.doubts(state, waiter.session):
@@ -210,12 +216,14 @@ class LostClients:
                     unprobed[key] = waiter = waiter.behind
 
     def _restore(self) -> None:
-        while self._returning and self._restores_left:
+        while self._returning and self._restores_left > 0:
             session = next(iter(self._returning))
             for waiter in list(
                 islice(self._waiters.skipped.by_session.get(session, ()), self._restores_left)
             ):
-                self._restores_left -= 1
+                if self._restores_left <= 0:
+                    break
+                self._restores_left -= waiter.key_count
                 self._stats.counters["restored"] += 1
                 self._waiters.skipped.restore(waiter)
             if session not in self._waiters.skipped.by_session:

@@ -72,9 +72,9 @@ class QueueFronts:
                     return None
             elif live and (session.rights.max_held is None or self._quotas.allows(waiter, ending)):
                 return waiter
-            if not self._skips_left:
+            if self._skips_left <= 0:
                 return UNDECIDED
-            self._skips_left -= 1
+            self._skips_left -= waiter.key_count
             behind = waiter.behind
             if silent:
                 self._lost.skip(waiter, state, now_ns)

@@ -7,7 +7,7 @@ from ticketing.locks.manager.queues.key_lists import KeyLists
 from ticketing.locks.manager.records import SERIAL_BITS, ActiveKey, Waiter
 from ticketing.locks.manager.session import ManagerSession
 
-_SKIPPED = 1 << (SERIAL_BITS + 80)
+SKIPPED_RANK = 1 << (SERIAL_BITS + 80)
 """Added to a rank, this sorts behind any arrival time, even for the greatest age that a client can claim."""
 
 
@@ -29,17 +29,28 @@ class SkippedWaiters:
 
     def restore(self, waiter: Waiter) -> None:
         """Return a skipped request to its position."""
+        self._unlist(waiter)
+        self._move(waiter, -1)
+
+    def forget(self, waiter: Waiter) -> None:
+        """Prepare for the removal of a skipped request. It stays where it is, since finding its position is costly."""
+        self._unlist(waiter)
+        for entry in waiter.entries:
+            assert entry.state is not None
+            add_count(self.count_on, entry.state, -1)
+            self._unblocked[entry.state] = None
+
+    def _unlist(self, waiter: Waiter) -> None:
         del self.by_session[waiter.session][waiter]
         if not self.by_session[waiter.session]:
             del self.by_session[waiter.session]
-        self._move(waiter, -1)
 
     def includes(self, waiter: Waiter) -> bool:
         """Return whether a queued waiter is skipped. If so, everybody behind it is too."""
         return waiter.entries[0] in self.by_session.get(waiter.session, ())
 
     def _move(self, waiter: Waiter, direction: int) -> None:
-        rank = waiter.ensure_rank() + direction * _SKIPPED
+        rank = waiter.ensure_rank() + direction * SKIPPED_RANK
         for entry in waiter.entries:
             state = entry.state
             assert state is not None

@@ -14,7 +14,7 @@ from ticketing.locks.manager.queues.deadlines import Deadlines
 from ticketing.locks.manager.queues.key_lists import KeyLists
 from ticketing.locks.manager.queues.nested import NestedIndex
 from ticketing.locks.manager.queues.ranks import Ranks
-from ticketing.locks.manager.queues.skipped import SkippedWaiters
+from ticketing.locks.manager.queues.skipped import SKIPPED_RANK, SkippedWaiters
 from ticketing.locks.manager.records import ActiveKey, Group, Waiter
 from ticketing.locks.manager.session import PROBED, ManagerSession
 
@@ -125,8 +125,9 @@ class WaitQueues:
 
     def remove(self, waiter: Waiter) -> ActiveKey:
         """Remove a waiter from all indexes, and return the state of its first key."""
-        if self.skipped.by_session and self.skipped.includes(waiter):
-            self.skipped.restore(waiter.entries[0])
+        skipped = waiter.session in self.skipped.by_session and self.skipped.includes(waiter)
+        if skipped:
+            self.skipped.forget(waiter.entries[0])
         if waiter.group is not None:
             waiter = self._unlink_copies(waiter.group)
         state = waiter.state
@@ -137,6 +138,8 @@ class WaitQueues:
         else:
             state.try_waiter = None
             del self.try_keys[state]
+        if skipped:
+            waiter.rank -= SKIPPED_RANK  # `put_back` needs the original.
         first = state.first
         if (
             not state.in_flight
@@ -183,6 +186,10 @@ class WaitQueues:
     def count_of_session(self, session: ManagerSession) -> int:
         """Return the number of waiters of a session."""
         return len(self._sessions.get(session, ()))
+
+    def most_of_one_session(self) -> int:
+        """Return the largest number of waiters that any session has."""
+        return max(map(len, self._sessions.values()), default=0)
 
     def of_session(self, session: ManagerSession, limit: int) -> list[Waiter]:
         """Return the first `limit` waiters of a session."""
