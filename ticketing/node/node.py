@@ -296,6 +296,7 @@ class Node:
             self.leadership.sync(local.member, now_ns)
             self.leadership.transfer_if_unfit(local.member.raft, self._disk_faults, now_ns)
         self._disk_faults.tick(now_ns)
+        self.reports.search.later_pages.tick()
         self.event_source.poll(
             self.clients, self.iteration.stalls, now_ns, recovered=self.bootstrap.protocol.recovered
         )

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import islice
 from operator import attrgetter
 from typing import NamedTuple
 
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import LockTable
+from ticketing.node.admin.later_pages import LaterPages
 from ticketing.node.admin.preconditions import require_leader, require_member, require_same_term
 from ticketing.node.admin.scans import SLICE, Scan, grant_slices
 from ticketing.node.leader.transitions import Leadership
@@ -87,18 +88,39 @@ class LockSearch:
 
     _local: LocalProcess
     _leadership: Leadership
+    later_pages: LaterPages = field(default_factory=LaterPages)
 
     def by_key(self, wanted: Selection, after: bytes, limit: int) -> Scan[Page]:
         """Find the page that follows a key. The search starts over if a snapshot replaces the table."""
+        # Most callers want only the first page, and a text filter cannot be recognized in the next request.
+        search = self._later_page if after and not (wanted.matches or wanted.grouped) else self._single_page
         while True:
             table = require_member(self._local).state.table
-            with closing(table.page(after, wanted.prefix, limit, _key_filter(table, wanted, after))) as page:
+            with closing(search(table, wanted, after, limit)) as scan:
                 while require_member(self._local).state.table is table:
-                    if page.step(SLICE):
+                    try:
+                        next(scan)
+                    except StopIteration as finished:
+                        page: Page = finished.value
                         # A key may have passed to another holder since its slice.
-                        rows = [row for row in map(Row, page.keys, page.result) if wanted.has(*row)]
-                        return Page(rows, more=page.last_key is not None, last_key=page.last_key)
+                        return page._replace(rows=[row for row in page.rows if wanted.has(*row)])
                     yield
+
+    def _single_page(self, table: LockTable, wanted: Selection, after: bytes, limit: int) -> Scan[Page]:
+        with closing(table.page(after, wanted.prefix, limit, _key_filter(table, wanted, after))) as page:
+            while not page.step(SLICE):
+                yield
+        return Page(list(map(Row, page.keys, page.result)), page.last_key is not None, page.last_key)
+
+    def _later_page(self, table: LockTable, wanted: Selection, after: bytes, limit: int) -> Scan[Page]:
+        def passes(key: bytes) -> bool:
+            return wanted.has(key, table.held.get(key) if wanted.holder else None)
+
+        keys = yield from self.later_pages.keys(table, (self._local.domain_id, wanted), passes, after, limit)
+        rows = [Row(key, held) for key in keys[:limit] if (held := table.held.get(key)) is not None]
+        return (
+            Page(rows, more=True, last_key=keys[limit - 1]) if len(keys) > limit else Page(rows, more=False)
+        )
 
     def by_time(self, order: str, wanted: Selection, limit: int) -> Scan[Page]:
         """Find the oldest grants (`age`), or those that expire first (`lease_left`)."""

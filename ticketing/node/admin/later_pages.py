@@ -1,0 +1,106 @@
+"""Serve the later pages of a listing by key from one scan. A scan for each page would make the listing quadratic.
+
+Invariant: a `_Remainder` has every held key that follows its page, unless the key's fencing token is above
+`scanned_token`. Each page first adds those newer grants, so it has the same rows as after a whole scan.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from contextlib import closing
+from dataclasses import dataclass, field
+from heapq import heappop, heappush
+
+from ticketing.locks.table.index import HeldKeys, TokenCursor
+from ticketing.locks.table.record import LockRecord
+from ticketing.locks.table.table import LockTable
+from ticketing.node.admin.scans import SLICE, Scan
+
+KEPT_MAX = 4
+"""Further concurrent listings scan the table for each page."""
+KEPT_TICKS = 200
+"""A listing counts as abandoned after this many housekeeping ticks, which is 10 s."""
+CHEAP_SLICE = 20_000
+"""The records passed, or the keys freed, in one step."""
+
+
+@dataclass(eq=False)
+class _Remainder:
+    """The keys that a listing has yet to show."""
+
+    heap: list[bytes] = field(default_factory=list)
+    """It can also have freed keys, and repeat a key that was granted again."""
+    scanned_token: int = 0
+    idle_ticks: int = 0
+
+
+class LaterPages:
+    """Keeps the remainders of a few listings between their pages."""
+
+    def __init__(self) -> None:
+        self._kept: dict[tuple[Hashable, bytes], _Remainder] = {}
+
+    def keys(
+        self, table: LockTable, listing: Hashable, passes: Callable[[bytes], bool], after: bytes, limit: int
+    ) -> Scan[list[bytes]]:
+        """Find the `limit` smallest keys above `after`, and one more if there is a further page.
+
+        Calls with an equal `listing` must have the same domain and filter. Stop the scan if the table is replaced.
+        """
+        index = table.held
+        rest = self._kept.pop((listing, after), None)
+        if rest is None or rest.idle_ticks > KEPT_TICKS:
+            rest = _Remainder()
+        with closing(TokenCursor(index, table)) as cursor:
+            if (newer := _first_above(index, rest.scanned_token)) is None:
+                rest = _Remainder()
+            else:
+                cursor.at = newer
+            while not _scan_slice(cursor, rest, passes, after):
+                yield
+        found: list[bytes] = []
+        while rest.heap and len(found) <= limit:
+            key = heappop(rest.heap)
+            if key in index and key not in found[-1:] and passes(key):
+                found.append(key)
+            if not len(rest.heap) % SLICE:
+                yield
+        worth_keeping = len(found) > limit and len(rest.heap) <= 2 * (index.count + index.aliases)
+        if worth_keeping and len(self._kept) < KEPT_MAX:
+            heappush(rest.heap, found[limit])
+            rest.idle_ticks = 0
+            self._kept[listing, found[limit - 1]] = rest
+        return found
+
+    def tick(self) -> None:
+        """Free a slice of each abandoned listing."""
+        for position, rest in list(self._kept.items()):
+            rest.idle_ticks += 1
+            if rest.idle_ticks > KEPT_TICKS:
+                del rest.heap[-CHEAP_SLICE:]
+                if not rest.heap:
+                    del self._kept[position]
+
+
+def _first_above(index: HeldKeys, token: int) -> LockRecord | None:
+    """Return the oldest grant above a fencing token, or the sentinel. Return None if it is too far from the newest."""
+    held = index.tokens
+    for _ in range(CHEAP_SLICE):
+        if held.older.token <= token:
+            return held
+        held = held.older
+    return None
+
+
+def _scan_slice(cursor: TokenCursor, rest: _Remainder, passes: Callable[[bytes], bool], after: bytes) -> bool:
+    """Add the keys of the next grants, and return whether none is left."""
+    end = cursor.index.tokens
+    for _ in range(SLICE):
+        held = cursor.at
+        if held is end:
+            break
+        for key in held.stored_keys:
+            if key > after and passes(key):
+                heappush(rest.heap, key)
+        rest.scanned_token, cursor.at = held.token, held.newer
+    return cursor.at is end
