@@ -20,6 +20,8 @@ from ticketing.reports.models import PAGE_MAX, Coverage, HistoryGap
 from ticketing.server.history import sql
 
 SEARCH_S = 10.0
+KEY_PERIOD_TOKENS = 100_000
+"""If a period has more grants than this, reading all of one key's grants usually costs less than reading the period."""
 INSERT_ROWS = 50
 """Rows per statement. Each statement takes the interpreter lock from the event loop, and binds under 999 values."""
 DELETE_ROWS = 500
@@ -178,13 +180,23 @@ class HistoryDatabase:
         deadline_s, values = time.monotonic() + SEARCH_S, self._parameters(search)
         self._db.set_progress_handler(lambda: time.monotonic() > deadline_s, 1_000_000)
         try:
-            return [
-                GrantRow(*row)
-                for source in sql.search_sources(search)
-                for row in self._all(GrantRow._fields, source, values)
-            ]
+            split = values["split"] = self._split(search)
+            rows: list[list[Any]] = []
+            for sources in sql.search_sources(search, split):
+                full = len(rows) + search.limit
+                for source in sources:
+                    if len(rows) < full:
+                        rows += self._all(GrantRow._fields, source, values | {"limit": full - len(rows)})
+            return [GrantRow(*row) for row in rows]
         finally:
             self._db.set_progress_handler(None, 0)
+
+    def _split(self, search: Search) -> int:
+        """Return about the last fencing token before a search's period, or 0 to read all grants in their order."""
+        split: int = self._db.execute(sql.SPLIT, search._asdict()).fetchone()[0] or 0
+        if split and search.key and self._value("SELECT max(token) FROM grants") - split > KEY_PERIOD_TOKENS:
+            return 0
+        return split
 
     def grants(self, search: Search, after: int) -> dict[str, Any]:
         """Return the fields of the `GrantPage` that follows a fencing token. A page never splits a key set."""

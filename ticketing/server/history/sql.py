@@ -18,8 +18,22 @@ KEY_INDEX = f"CREATE INDEX IF NOT EXISTS by_key ON grants ({BLOCK}, key_crc)"
 _ALL_BLOCKS = f"""WITH RECURSIVE blocks (block) AS (
     SELECT max(token) >> {BLOCK_BITS} FROM grants
     UNION ALL SELECT (SELECT max(token) >> {BLOCK_BITS} FROM grants WHERE token < block << {BLOCK_BITS})
-    FROM blocks WHERE block IS NOT NULL
+    FROM blocks WHERE block > :split >> {BLOCK_BITS}
 ) SELECT block FROM blocks"""  # noqa: S608
+
+# A search reads the grants from a fencing token, the *split*, in their order, and finds the few older ones that lasted
+# into its period by their ends. Any split gives the same rows. The cheapest is the last grant before the period.
+_LAST_BEFORE = " UNION ALL ".join(
+    f"""SELECT * FROM (SELECT token FROM grants INDEXED BY by_end
+    WHERE outcome = {outcome} AND last_ms < :since_ms ORDER BY last_ms DESC LIMIT 100)"""  # noqa: S608
+    for outcome in OUTCOMES
+)
+SPLIT = f"SELECT max(token) FROM ({_LAST_BEFORE})"  # noqa: S608
+_BELOW_SPLIT = " UNION ALL ".join(
+    f"""SELECT token FROM grants INDEXED BY by_end WHERE outcome = {outcome} AND token < :split
+    AND last_ms >= {"min(:since_ms, :unbroken_ms)" if outcome == HELD else ":since_ms"}"""  # noqa: S608
+    for outcome in OUTCOMES
+)
 
 # Exclusive mode needs no shared memory, whose mapping would kill the process if the disk failed.
 # Without `fullfsync`, a power cut during a checkpoint can corrupt the database on macOS. Other systems ignore it.
@@ -87,25 +101,34 @@ def export_source(search: Search) -> str:
     return f"{source} ORDER BY token, part"
 
 
-def search_sources(search: Search) -> Iterator[str]:
-    """Yield sources that together have the newest events. Each follows an index, so none sorts the table."""
+def search_sources(search: Search, split: int) -> Iterator[list[str]]:
+    """Yield lists of sources that together have the newest events. Each follows an index, so none sorts the table.
+
+    The sources of one list continue each other, and share the limit.
+    """
     where = _where(search)
     if search.token:
-        yield f"grants {where}"
+        yield [f"grants {where}"]
         return
-    by_token, by_end = "ORDER BY token DESC LIMIT :limit", "ORDER BY last_ms DESC, token DESC LIMIT :limit"
-    table = "grants NOT INDEXED"
-    if search.key:
-        table = "grants INDEXED BY by_key"
-        by_token = f"AND {BLOCK} IN ({_ALL_BLOCKS}) ORDER BY {BLOCK} DESC, token DESC LIMIT :limit"
     if "granted" in search.kinds:
-        yield f"{table} {where} AND granted_ms <= :until_ms {by_token}"
+        yield _by_token(search, f"{where} AND granted_ms <= :until_ms", split)
     where += " AND last_ms BETWEEN :since_ms AND :until_ms"
-    outcomes = _end_outcomes(search)
+    outcomes, by_end = _end_outcomes(search), "ORDER BY last_ms DESC, token DESC LIMIT :limit"
     if not search.key:
-        yield from (f"grants INDEXED BY by_end {where} AND outcome = {each} {by_end}" for each in outcomes)
+        yield from ([f"grants INDEXED BY by_end {where} AND outcome = {each} {by_end}"] for each in outcomes)
     elif outcomes:
-        where += f" AND outcome IN ({', '.join(outcomes)})"
+        where += f" AND +outcome IN ({', '.join(outcomes)})"
         # Exclusive grants of a key end in the order of their fencing tokens, but permits and readers do not.
-        yield f"{table} {where} {by_token}"
-        yield f"grants INDEXED BY permits_by_end {where} AND slot IS NOT NULL {by_end}"
+        yield _by_token(search, where, split)
+        yield [f"grants INDEXED BY permits_by_end {where} AND slot IS NOT NULL {by_end}"]
+
+
+def _by_token(search: Search, where: str, split: int) -> list[str]:
+    """Return the sources of the grants with the highest fencing tokens."""
+    order = "token DESC LIMIT :limit"
+    newer = f"grants NOT INDEXED {where} AND token >= :split ORDER BY {order}"
+    if search.key:
+        blocks = f"{BLOCK} IN ({_ALL_BLOCKS})"
+        newer = f"grants INDEXED BY by_key {where} AND token >= :split AND {blocks} ORDER BY {BLOCK} DESC, {order}"
+    older = f"grants NOT INDEXED {where} AND token IN ({_BELOW_SPLIT}) ORDER BY {order}"
+    return [newer, older] if split else [newer]
