@@ -351,8 +351,8 @@ MUTANTS = (
     Mutant(
         "holders-limits-ignored",
         "ticketing/locks/table/semaphore.py",
-        "if limit < self.smallest:",
-        "if change > 0:",
+        "min(limit, self.smallest) if",
+        "limit if change > 0 else self.smallest if",
         "the newest holder's limit replaces a smaller one",
         "a semaphore keeps its limit",
     ),
