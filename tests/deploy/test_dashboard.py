@@ -59,3 +59,13 @@ def test_a_tile_names_each_faulty_node_or_says_none(tmp_path, title, metric, goo
     )
     done = subprocess.run(["promtool", "test", "rules", file], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_each_job_has_its_own_dashboard_and_the_default_keeps_its_identity(tmp_path):
+    cluster, found = init(tmp_path, ("a",)), []
+    for options in ((), ("--force", "--job", "x" * 30)):
+        dashboard = json.loads(
+            (deploy(cluster, "monitoring", *options) / "grafana-dashboard.json").read_text()
+        )
+        found.append((dashboard["uid"], dashboard["title"]))
+    assert found == [("ticketing", "Ticketing"), (f"ticketing-{'x' * 30}", f"Ticketing ({'x' * 30})")]

@@ -35,6 +35,8 @@ HEALTHY = {
     "loop_busy_ratio a": "0.5x20",
     "loop_longest_turn_seconds a": "0.01x20",
     "longest_limited_wait_seconds a": "2x20",
+    'limit_used a limit="sessions"': "17999x20",
+    'limit_max a limit="sessions"': "20000x20",
     "client_connections a": "50x20",
     "client_connections_max a": "100x20",
     'lock_events_total a event="expired"': "7x20",
@@ -72,6 +74,7 @@ CASES = [
     ({"tokens_outdated b": "1x20"}, ["TokensOutdated"]),
     ({"loop_busy_ratio a": "0.9x20"}, ["LoopBusy"]),
     ({"loop_longest_turn_seconds a": "0.3x20"}, ["LoopStalling"]),
+    ({'limit_used a limit="sessions"': "18000x20"}, ["NearLimit"]),
     ({"client_connections a": "95x20"}, ["ConnectionsNearLimit"]),
     ({'lock_events_total a event="expired"': "0+1x20"}, ["LeasesExpiring"]),
     ({'lock_events_total a event="busy_keys"': "0+1x20"}, ["RequestsRefused"]),
@@ -247,7 +250,8 @@ async def test_rules_and_panels_follow_a_healthy_degraded_and_dead_cluster(monit
     leader = await cluster.wait_healthy()
     alerts, panels = await prometheus.evaluate_when("count(sum_over_time(ticketing_ready[1m]) >= 3) == 3")
     assert (alerts, [panels[tile] for tile in tiles]) == (set(), [[1], [1], [3]])
-    assert panels[32, "B"] == [(await leader.status())["process"]["client_connections_max"]]
+    assert panels[32, "B"] == [min(20_000, (await leader.status())["process"]["client_connections_max"])]
+    assert panels[39, "A"] == [0] * 5  # The use of each limit.
     used = re.findall(r"ticketing_\w+", " ".join([*prometheus.rules.values(), *prometheus.queries.values()]))
     absent = {name for name in used if not prometheus.query(name)}
     # This cluster has no learner, no rollout and no chrony check.
@@ -255,6 +259,7 @@ async def test_rules_and_panels_follow_a_healthy_degraded_and_dead_cluster(monit
         "ticketing_learner_lag_entries",
         "ticketing_stop_notice_seconds",
         "ticketing_clock_source_lost",
+        "ticketing_clock_source_error_ratio",
     }
     (days,) = prometheus.query("min(ticketing_certificate_expiry_timestamp_seconds - time()) / 86400")
     assert panels[6, "A"] == [pytest.approx(days, abs=0.01)]

@@ -11,11 +11,11 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from ticketing.admin.finding import Finding
-from ticketing.advice import cmd
+from ticketing.advice import Prose, cmd
 from ticketing.protocol.fields import escaped
-from ticketing.reports.models import NodeStatus, StuckKey
+from ticketing.reports.models import LimitUse, NodeStatus, StuckKey
 
-NOTICE_CODES = ("authentication_failing", "key_stuck", "settings_differ")
+NOTICE_CODES = ("authentication_failing", "key_stuck", "near_limit", "settings_differ")
 
 SHUT_OUT_MS = 15_000
 """A library finds a new leader sooner, even after its longest back-off (3.2 s) and an attempt that times out."""
@@ -23,6 +23,15 @@ WRONG_TOKENS_MIN = 3
 WRONG_TOKENS_MS = 10_000
 """A node must see that many failures over at least this time. One mistyped token does not last so long."""
 SOURCES_SHOWN = 3
+NEAR_LIMIT = 0.9
+"""The share of a limit from which it is announced. The alert TicketingNearLimit has the same."""
+
+_REFUSED_AT = {
+    "sessions": "new clients",
+    "keys": "requests for further keys",
+    "waiters_per_key": "further waiters for that key",
+    "waiters_per_session": "further waiters of that session",
+}
 
 _SHARED_SETTINGS = ("limits.", "raft.", "node.legacy_resend")
 """The settings whose effect moves with the leadership. Those under `cluster` have findings of their own."""
@@ -34,6 +43,7 @@ def application_findings(leader: NodeStatus, statuses: Sequence[NodeStatus]) -> 
     yield from _wrong_tokens(statuses)
     if leader.locks.stuck.key:
         yield _stuck(leader.locks.stuck)
+    yield from _near_limits(statuses)
     yield from _differing_settings(statuses)
 
 
@@ -88,6 +98,32 @@ def _stuck(stuck: StuckKey) -> Finding:
     typable = key == stuck.key and not key.startswith("-")
     command = cmd.LOCKS_SHOW(key) if typable else cmd.LOCKS_LIST(sort="queue")
     return Finding("key_stuck", problem, "notice", remedy="look at the holder with " + command)
+
+
+def _near_limits(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """Yield one notice for each limit, because a library has a session on every node."""
+    near: dict[str, dict[str, LimitUse]] = {}
+    for status in statuses:
+        for name, limit in status.limits.items():
+            if limit.max and limit.used / limit.max >= NEAR_LIMIT:
+                near.setdefault(name, {})[status.place] = limit
+    for name, nodes in near.items():
+        uses = ", ".join(f"{limit.used:,} of {limit.max:,} on {node}" for node, limit in nodes.items())
+        refused = _REFUSED_AT.get(name, "further waiters")
+        if any(limit.used >= limit.max for limit in nodes.values()):
+            problem = f"limits.{name} is reached ({uses}), so {refused} are refused"
+        else:
+            problem = f"limits.{name} is nearly reached ({uses}), so {refused} may soon be refused"
+        yield Finding("near_limit", problem, "notice", tuple(nodes), limit_remedy(name))
+
+
+def limit_remedy(name: str) -> Prose:
+    """Return how to find who uses up a setting of the table `limits`."""
+    if name == "waiters_per_key":
+        find = "find the key and its holder with " + cmd.LOCKS_LIST(sort="queue")
+    else:
+        find = "find the client with " + cmd.CLIENTS
+    return find + ", or raise the setting (see docs/operations/runbooks.md#ticketingnearlimit)"
 
 
 def _differing_settings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:

@@ -42,8 +42,12 @@ def monitoring_files(
 def _dashboard(job: str, nodes: int) -> str:
     """Return the dashboard. A tile is green only at the best value that a cluster of this size can have."""
     majority = nodes // 2 + 1
+    # An import replaces the dashboard with the same uid or title. A uid may have 40 characters.
+    default = job == "ticketing"
     return render(
         "grafana-dashboard.json",
+        uid="ticketing" if default else f"ticketing-{job}",
+        title="Ticketing" if default else f"Ticketing ({job})",
         job=job,
         nodes=nodes,
         majority=majority,

@@ -340,6 +340,13 @@ class Sessions(Model, frozen=True):
     legacy: Count | None = None
 
 
+class LimitUse(Model, frozen=True):
+    """How much of one capacity limit is in use."""
+
+    used: Count = 0
+    max: Count = 0
+
+
 class WrongTokens(Model, frozen=True):
     """A run of handshakes with a wrong client token. It is empty if there was none in the last two minutes."""
 
@@ -472,6 +479,8 @@ class NodeStatus(Model, frozen=True):
     membership: MembershipStatus = MembershipStatus()
     addresses: Addresses = Addresses()
     sessions: Sessions = Sessions()
+    limits: dict[str, LimitUse] = msgspec.field(default_factory=dict)
+    """By the setting's name in the table `limits`. Only the serving leader reports more than `sessions`."""
     clients: ClientEvidence = ClientEvidence()
     tokens: TokenStatus = TokenStatus()
     links: Links = Links()

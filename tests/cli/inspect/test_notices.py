@@ -33,6 +33,11 @@ def settings(values, *restart_needed):
     return {"process": process}
 
 
+def using(name, used):
+    return {"limits": {name: {"used": used, "max": 20_000}}}
+
+
+RAISE = ", or raise the setting (see docs/operations/runbooks.md#ticketingnearlimit)"
 LOW, HIGH = settings({"limits.keys": 20}), settings({"limits.keys": 500})
 NOTICES = {
     "clients at b, a failed to authenticate 60 times in 41 s, most recently 1 s ago;"
@@ -45,10 +50,20 @@ NOTICES = {
     " look at the holder with `ticketing locks show stock/42`": (stuck(),),
     "limits.keys differs between the nodes (20 on node-1; 500 on node-2, node-3), so its effect changes with the"
     " leader; choose one value, for example with `ticketing config set limits.keys 500`": (LOW, HIGH, HIGH),
+    "limits.sessions is reached (20,000 of 20,000 on node-1, 18,000 of 20,000 on node-3), so new clients are refused;"
+    f" find the client with `ticketing clients`{RAISE}": [
+        using("sessions", n) for n in (20_000, 17_999, 18_000)
+    ],
+    "limits.waiters_per_key is nearly reached (19,999 of 20,000 on node-1), so further waiters for that key may soon"
+    f" be refused; find the key and its holder with `ticketing locks list --sort queue`{RAISE}": (
+        using("waiters_per_key", 19_999),
+    ),
 }
 
 
-@pytest.mark.parametrize(("message", "changes"), NOTICES.items(), ids=["tokens", "key", "settings"])
+@pytest.mark.parametrize(
+    ("message", "changes"), NOTICES.items(), ids=["tokens", "key", "settings", "full", "near"]
+)
 def test_a_notice_changes_neither_the_exit_code_nor_the_piped_table(fake_admin, run_cli, message, changes):
     fake_admin.statuses(*cluster())
     code, table, err = run_cli("status", "--check")

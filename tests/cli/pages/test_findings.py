@@ -78,6 +78,7 @@ CASES = {
     ),
     "authentication_failing": (cluster(clients={"wrong_tokens": WRONG_TOKENS}), "failed to authenticate"),
     "key_stuck": (cluster({"locks": {"stuck": {"key": "seat"}}}), "timed out"),
+    "near_limit": (cluster(limits={"sessions": {"used": 9, "max": 10}}), "sessions is nearly reached"),
     "settings_differ": (cluster(setting("limits.keys", 1), **setting("limits.keys", 2)), "keys differs"),
     "domain_refused": (cluster({"wall_ms": NOW_MS - 61 * DAY_MS}), "clients refuse"),
     "domain_ahead": (cluster({"wall_ms": NOW_MS - 9 * DAY_MS}), "days ahead"),

@@ -119,6 +119,7 @@ ACCESS = Access(("10.0.0.1:5225",), "t", "off", Path("client.toml"))
         (Probe("tls", "certificate has expired"), "certificates", "TLS failed: certificate has expired"),
         (Probe("unreachable", "connection refused"), "ports", "connection refused"),
         (Probe("protocol", "not this"), "ports", "not this"),
+        (Probe("too_many_sessions"), "ports", "has reached limits.sessions"),
         (Probe("auth_timeout"), "ports", "auth_timeout"),
     ],
 )

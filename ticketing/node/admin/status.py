@@ -128,6 +128,7 @@ class StatusReporter:
             sessions=models.Sessions(
                 clients.ready_count, clients.unauthenticated_count, clients.legacy_count
             ),
+            limits=self._limit_use(),
             clients=clients.evidence(self._shell.elapsed_ns()),
             tokens=models.TokenStatus(
                 settings.token_revision,
@@ -149,6 +150,12 @@ class StatusReporter:
             locks=self._locks(member.state.table),
             serves_in_s=_seconds(member.state.quarantine_left_ns(self._shell.elapsed_ns())),
         )
+
+    def _limit_use(self) -> dict[str, models.LimitUse]:
+        found = {"sessions": (self._clients.ready_count, self._local.settings.limits.sessions)}
+        if (leader := self._leadership.serving) is not None:
+            found |= leader.lock_manager.limit_use()
+        return {name: models.LimitUse(*use) for name, use in found.items()}
 
     def _locks(self, table: LockTable) -> models.LockStats:
         held = table.held

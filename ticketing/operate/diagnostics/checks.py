@@ -18,6 +18,7 @@ from ticketing.admin.errors import DNS_HINT
 from ticketing.admin.finding import Finding, failed, passed, warned
 from ticketing.admin.health import cluster_health
 from ticketing.admin.names import connect, resolve, run_blocking
+from ticketing.admin.notices import limit_remedy
 from ticketing.admin.ports import wrong_port
 from ticketing.advice import Prose, cmd, joined
 from ticketing.client.errors import TicketError
@@ -36,6 +37,7 @@ from ticketing.inputs.problems import ConfigError
 from ticketing.inputs.values import parse_token, token_spellings
 from ticketing.operate.diagnostics.port_probe import connection_error, probe
 from ticketing.paths import exists, is_file
+from ticketing.protocol.frames import TOO_MANY_SESSIONS
 from ticketing.reports.diagnosis import ClusterState, cut_off_nodes, serving_leader
 from ticketing.reports.remedies import RestoreNode, UpdateFiles
 from ticketing.server.fingerprints import extra_secrets, loaded_secrets
@@ -145,6 +147,9 @@ def client_ports(access: Access, *, external: bool = False) -> Iterator[Finding]
             yield passed("ports", address, "the client port accepts the token")
             if result.periods:
                 yield expiry(address, result.periods, external=external)
+        elif result.outcome == TOO_MANY_SESSIONS:
+            problem = f"client port: {result.outcome}, because the node has reached limits.sessions"
+            yield failed("ports", address, problem, limit_remedy("sessions"))
         elif result.outcome == "tls":
             hint = "run " + cmd.CERT_SHOW + ", and check that the CA file belongs to this cluster"
             yield failed("certificates", address, f"TLS failed: {result.detail}", hint)

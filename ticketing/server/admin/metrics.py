@@ -97,6 +97,8 @@ METRICS = {
         "Age of the oldest queued request that asked to wait at most 254 s (leader only)"
     ),
     "sessions": MetricSpec("Client sessions, open or unauthenticated", label="state"),
+    "limit_used": MetricSpec("Use of a setting under limits (leader only, except sessions)", label="limit"),
+    "limit_max": MetricSpec("The value of that setting, at which the node refuses more", label="limit"),
     "clients_silent_seconds": MetricSpec("Time since any client sent this node something, under this leader"),
     "clients_present_seconds": MetricSpec(
         "Time for which running libraries have been connected, under this leader"
@@ -222,6 +224,8 @@ def _node_values(status: NodeStatus, stats: Statistics) -> Values:
         "longest_wait_seconds": stats.longest_wait_s,
         "longest_limited_wait_seconds": stats.longest_limited_wait_s,
         "sessions": {"open": status.sessions.open, "unauthenticated": status.sessions.unauthenticated},
+        "limit_used": {name: limit.used for name, limit in status.limits.items()},
+        "limit_max": {name: limit.max for name, limit in status.limits.items()},
         "clients_silent_seconds": _seconds(status.clients.silent_ms),
         "clients_present_seconds": _seconds(status.clients.present_ms),
         "tokens_outdated": status.tokens.outdated,

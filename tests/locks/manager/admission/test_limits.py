@@ -623,3 +623,15 @@ def test_extensions_are_charged_to_the_budget() -> None:
     harness.reserve = BUDGET
     harness.run()
     assert [type(c) for c in harness.lock_manager.proposals._pending] == [Extend]
+
+
+@pytest.mark.parametrize("name", [name for name in ManagerLimits._fields if name != "refuse_in_rush"])
+def test_the_reported_use_is_full_when_a_limit_first_refuses(name, client) -> None:
+    harness = Harness(ManagerLimits(**{name: 6}))
+    harness.hold(client, 1)
+    for owner in range(2, 10):
+        full = harness.lock_manager.limit_use()[name] == (6, 6)
+        harness.want(client, owner, b"k seat/%d" % owner)
+        harness.drain()
+        assert harness.take_replies(client) == [f"B{owner}"] * full
+    assert full

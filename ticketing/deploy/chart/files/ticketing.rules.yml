@@ -124,7 +124,15 @@ groups:
         annotations:
           summary: The event loop of {{ $labels.instance }} stalls. Check for CPU throttling and swap.
           runbook_url: "<<runbooks>>#ticketingloopstalling"
+      - alert: TicketingNearLimit
+        expr: ticketing_limit_used{job="<<job>>"} / ticketing_limit_max{job="<<job>>"} >= 0.9
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} uses {{ $value | humanizePercentage }} of limits.{{ $labels.limit }}. Run `ticketing status`.
+          runbook_url: "<<runbooks>>#ticketingnearlimit"
       - alert: TicketingConnectionsNearLimit
+        # This fires on a host whose descriptors run out before limits.sessions does.
         expr: ticketing_client_connections{job="<<job>>"} / ticketing_client_connections_max{job="<<job>>"} > 0.9
         for: 1m
         labels: {severity: warning}
