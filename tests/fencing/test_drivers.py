@@ -2,6 +2,7 @@
 
 import signal
 import sqlite3
+import sys
 from unittest.mock import Mock
 
 import pymysql
@@ -13,9 +14,13 @@ from ticketing.fencing import create_marks, fenced_transaction
 from ticketing.fencing.adapters.drivers import stop_query
 
 
+@pytest.mark.parametrize("package", ["pymysql", "MySQLdb"])
 @pytest.mark.parametrize(("kind", "stays_open"), [(KeyboardInterrupt, False), (pymysql.IntegrityError, True)])
-def test_ctrl_c_in_a_query_closes_the_connection_but_a_database_error_does_not(kind, stays_open):
+def test_ctrl_c_in_a_query_closes_the_connection_but_a_database_error_does_not(
+    monkeypatch, package, kind, stays_open
+):
     """Python's own handler of Ctrl-C leaves no frame in the traceback, unlike an application's."""
+    monkeypatch.setitem(sys.modules, f"{package}.connections", pymysql.connections)
     connection = pymysql.connect(defer_connect=True, ssl_disabled=True)
     connection._sock, connection._execute_command = Mock(), Mock()
     connection._read_query_result = Mock(side_effect=kind)

@@ -25,10 +25,9 @@ _CANCEL_S = 5.0
 _STAY_IN_STEP = (
     ("psycopg", "Connection"),
     ("psycopg2.extensions", "connection"),
-    ("MySQLdb._mysql", "connection"),
     ("sqlite3", "Connection"),
 )
-"""The drivers that are known to keep track of a response which an interrupted call has not read."""
+"""These drivers and mysqlclient keep track of a response which an interrupted call has not read."""
 
 _WITHOUT_IO = ("cursor", "escape", "escape_string", "literal", "get_autocommit", "get_server_info")
 """The usual methods in which a connection does not talk to the server."""
@@ -91,7 +90,7 @@ def stop_query(connection: Any, handled: BaseException | None) -> None:
         _cancel(connection)
     elif (
         connection is not None
-        and not [known for known in _STAY_IN_STEP if is_a(connection, *known)]
+        and not _stays_in_step(connection)
         and _may_owe_a_response(getattr(connection, "__wrapped__", connection), handled)
     ):
         close_driver(connection)  # Each later query could get its predecessor's response.
@@ -102,6 +101,12 @@ def close_driver(connection: Any) -> None:
     with suppress(Exception):
         # PyMySQL's `close` raises at a second call, which the application may still make.
         getattr(connection, "_force_close", connection.close)()
+
+
+def _stays_in_step(connection: Any) -> bool:
+    if is_a(connection, "MySQLdb.connections", "Connection"):
+        return hasattr(connection, "store_result")  # PyMySQL can take mysqlclient's name, but lacks this.
+    return any(is_a(connection, *known) for known in _STAY_IN_STEP)
 
 
 def _may_owe_a_response(connection: Any, handled: BaseException | None) -> bool:
