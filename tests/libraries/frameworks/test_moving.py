@@ -1,4 +1,4 @@
-"""The Python samples of docs/guides/moving.md. Each other language's package tests run its own sample."""
+"""The Python samples of the guides to moving. Each other language's package tests run its own sample."""
 
 import shutil
 
@@ -18,8 +18,11 @@ from ticketing import LockTimeout
 pytestmark = pytest.mark.process
 
 
-def test_the_sample_for_redis_py_prints_what_the_page_says(apps):
-    (source,), (output,) = (examples("moving.md", "From redis-py", kind) for kind in ("python", "text"))
+@pytest.mark.parametrize(
+    ("page", "title"), [("moving.md", "From redis-py"), ("moving-from-zookeeper.md", "From kazoo")]
+)
+def test_a_sample_prints_what_the_page_says(apps, page, title):
+    (source,), (output,) = (examples(page, title, kind) for kind in ("python", "text"))
     assert apps.python("-c", source) == output
 
 
