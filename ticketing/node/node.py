@@ -208,6 +208,7 @@ class Node:
             PeerKind.DISK: lambda f: self._disk_faults.receive(f.peer.facts.incarnation, f.payload, f.now_ns),
             PeerKind.TOKENS: lambda f: self.clients.tokens.receive(f.peer.place, f.payload),
             PeerKind.NODES: lambda f: self.node_lists.receive(f.payload, f.now_ns),
+            PeerKind.MOVES: lambda f: self.addresses.receive_moves(f.peer, f.payload, f.now_ns),
             PeerKind.QUEUES: lambda f: leadership.summary_received(decode_summary(f.payload), f.now_ns),
             PeerKind.SAVING: lambda f: self._stopped.receive(f.peer.facts.incarnation, f.payload),
         }
@@ -314,6 +315,8 @@ class Node:
         if may_join and self.bootstrap.ready_to_join(now_ns):
             self.rejoin.request(now_ns)
         self.leadership.coordinate(now_ns)
+        if (coordinator := self.leadership.coordinator) is not None and coordinator.announced:
+            self.addresses.announce_moves(coordinator.moves(), now_ns)
         self.addresses.expire_claims(now_ns)
         if local.member is not None:
             self.rejoin.confirm_promotion(local.member, now_ns)

@@ -8,8 +8,9 @@ import msgspec
 import pytest
 
 from tests.node.fake_shell import FakeLink, Machine, VirtualCluster, formed
-from tests.node.steps import moved
-from ticketing.node.membership.messages import DialMe, JoinResponse, JoinVerdict, encode
+from tests.node.steps import moved, voter
+from ticketing.node.membership.address_book import MOVES_VALID_NS
+from ticketing.node.membership.messages import DialMe, JoinResponse, JoinVerdict, Moves, encode
 from ticketing.node.membership.node_lists import HAND_OVER_NS
 from ticketing.node.membership.replacement import Replacement
 from ticketing.node.peers.framing import PeerKind, encode_frame
@@ -80,6 +81,51 @@ def test_node_moves_with_a_certificate_that_also_names_its_old_host(certify: Cer
     new.end_iteration()
     cluster.world.run(2 * SECOND)
     assert has_inbound_link(cluster.leader, place)
+
+
+def announce(cluster, spec):
+    leader, command_id = cluster.leader, f"move {spec.name}"
+    leader.call(
+        lambda: leader.up.operations.replace(spec.name, command_id=command_id, who="", why="", peer=spec.peer)
+    )
+
+
+@pytest.mark.parametrize("role", ["leader", "follower", "dead"])
+def test_announced_move_needs_only_the_new_hosts_name(certify: Certify, role: str) -> None:
+    cluster = formed()
+    old = cluster.leader if role == "leader" else cluster.followers[0]
+    if role == "dead":
+        old.kill()
+    new = moved(cluster, old.spec.name, "new", generation=1)
+    certify(new, ("new",))
+    announce(cluster, new.spec)
+    cluster.world.run(2 * MOVES_VALID_NS)
+    new.start()
+    cluster.world.until(lambda: voter(new))
+    assert not [facts for _, _, facts in new.lines if facts.get("reason") == "other_certificate"]
+
+
+def test_announcement_covers_one_node_and_host_until_it_is_undone() -> None:
+    cluster = formed()
+    leader, (old, other) = cluster.leader, cluster.followers
+    name = old.spec.name
+    announce(cluster, old.spec._replace(peer="new:6225"))
+    cluster.world.run(SECOND)
+    assert other.up.addresses.addresses_of(name) == [old.spec.peer, "new:6225"]
+    assert other.up.addresses.addresses_of(leader.spec.name) == [leader.spec.peer]
+    leader.call(lambda: leader.up.operations.undo(name, command_id="", who="", why=""))
+    cluster.world.run(MOVES_VALID_NS + SECOND)
+    assert [each.up.addresses.addresses_of(name) for each in (leader, other)] == [[old.spec.peer]] * 2
+
+
+def test_only_the_leader_can_announce_a_move() -> None:
+    cluster = formed()
+    sender, receiver = cluster.followers
+    spec = cluster.leader.spec
+    payload = encode(Moves({spec.name: sender.spec.peer}))
+    assert sender.up.peers.send(receiver.up.incarnation, PeerKind.MOVES, payload)
+    cluster.world.run(SECOND)
+    assert receiver.up.addresses.addresses_of(spec.name) == [spec.peer]
 
 
 def test_node_moves_to_a_host_that_another_node_has_left() -> None:

@@ -32,6 +32,7 @@ from ticketing.node.clock import messages as clock_messages
 from ticketing.node.clock.messages import ClockReply
 from ticketing.node.leader.summaries import QueueSummary, decode_summary, encode_summary
 from ticketing.node.membership import messages as membership_messages
+from ticketing.node.membership.messages import Moves
 from ticketing.node.membership.stopped_peers import SaveNotice
 from ticketing.node.peers.framing import HEADER, PeerKind, encode_frame
 from ticketing.node.peers.handshake import FORMAT as LINK_FORMAT
@@ -370,3 +371,7 @@ def test_the_save_notice_keeps_its_bytes() -> None:
         14,
         "9201cf0000000100000000",
     )
+
+
+def test_announced_moves_keep_their_bytes() -> None:
+    assert (PeerKind.MOVES, msgspec.msgpack.encode(Moves({"a": "b:1"})).hex()) == (16, "9181a161a3623a31")

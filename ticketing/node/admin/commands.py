@@ -97,9 +97,19 @@ class Commands:
         )
 
     def replace(
-        self, name: str, *, command_id: str, who: str, why: str, addresses: tuple[str, ...] = ()
+        self,
+        name: str,
+        *,
+        command_id: str,
+        who: str,
+        why: str,
+        addresses: tuple[str, ...] = (),
+        peer: str = "",
     ) -> dict[str, Any]:
-        """Check and announce a replacement. Nothing changes until a process with this command id asks to join."""
+        """Check and announce a replacement. Nothing changes until a process with this command id asks to join.
+
+        `peer` is its peer address among `addresses`. The members then accept a certificate for that host.
+        """
         now_ns = self._begin_iteration()
         coordinator = self._coordinator(name)
         view = coordinator.view()
@@ -119,7 +129,9 @@ class Commands:
         if known is None or known.command_id != command_id:
             if (refusal := coordinator.replacement.refusal(name, view, now_ns, command_id)) is not None:
                 raise CannotError("no_replace", refusal.text, reason=refusal.reason)
-            known = coordinator.announced[name] = Announced(command_id, who, why, self._shell.wall_ns() // MS)
+            known = coordinator.announced[name] = Announced(
+                command_id, who, why, self._shell.wall_ns() // MS, peer
+            )
             fields = {"command": command_id, "who": who, "why": why, "addresses": list(addresses)}
             action = AuditAction(Code.REPLACEMENT_ANNOUNCED, name)
             self._shell.log("audit", "replacement announced", of=name, **fields, action=action)

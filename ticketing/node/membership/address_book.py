@@ -1,10 +1,15 @@
-"""Decide which peer addresses to dial."""
+"""Decide which peer addresses to dial, and which ones a node's certificate may name.
+
+Invariant: no process can make its own address count for a certificate. A new address comes from an operator, through a
+file or through the leader.
+"""
 
 from __future__ import annotations
 
-from ticketing.node.membership.messages import DialMe, JoinRequest, encode
+from ticketing.node.membership.messages import DialMe, JoinRequest, Moves, decode_moves, encode
 from ticketing.node.membership.rejoin import LeaderAt
 from ticketing.node.peers.framing import PeerKind
+from ticketing.node.peers.handshake import LinkPeer
 from ticketing.node.peers.links import Peers
 from ticketing.node.settings import NodeSpec
 from ticketing.node.shell import Shell
@@ -15,6 +20,9 @@ CLAIMS_MAX = 8
 CLAIM_NS = 10 * SECOND
 """How long after its last request an unreachable claimed address is still dialed."""
 DIAL_ME_NS = 1 * SECOND
+MOVES_REPEAT_NS = 1 * SECOND
+MOVES_VALID_NS = 10 * SECOND
+"""How long an announced address counts after the leader last repeated it. This outlasts a transfer of leadership."""
 
 
 class AddressBook:
@@ -28,6 +36,8 @@ class AddressBook:
         self._claims: dict[str, tuple[str, int]] = {}
         """The node name and expiry time of each claimed address."""
         self._dial_me_ns = 0
+        self._moves: dict[str, str] = {}
+        self._moves_ns = 0
 
     def set_targets(self) -> None:
         """Dial every address at which a peer may be."""
@@ -44,7 +54,22 @@ class AddressBook:
         found = [spec.peer for spec in self._listed() if spec.name == name]
         found += [record.peer for record in self._local.member_records if record.place == name]
         found += [address for address, hinted in self._hinted_target().items() if hinted == name]
+        if name in self._moves and self._shell.elapsed_ns() < self._moves_ns + MOVES_VALID_NS:
+            found.append(self._moves[name])
         return list(dict.fromkeys(found))
+
+    def announce_moves(self, moves: dict[str, str], now_ns: int) -> None:
+        """As the leader, trust the new peer addresses that operators have announced, and pass them on."""
+        if moves != self._moves or (moves and now_ns >= self._moves_ns + MOVES_REPEAT_NS):
+            self._moves, self._moves_ns = moves, now_ns
+            for peer in self._peers.reachable():
+                self._peers.send(peer.facts.incarnation, PeerKind.MOVES, encode(Moves(moves)))
+
+    def receive_moves(self, peer: LinkPeer, payload: bytes, now_ns: int) -> None:
+        """Trust announced addresses if they come from the leader, which could also add them as members."""
+        leader = None if self._local.member is None else self._local.member.raft.leader
+        if leader is not None and leader.incarnation == peer.facts.incarnation:
+            self._moves, self._moves_ns = decode_moves(payload).peers, now_ns
 
     def add_claim(self, claim: JoinRequest | DialMe, now_ns: int) -> None:
         """Dial the address that a process gives for itself, so that our responses reach it.

@@ -39,6 +39,8 @@ class Announced(NamedTuple):
     who: str
     why: str
     since_ms: int
+    peer: str = ""
+    """The peer address of the new process, if the operator gave one."""
 
 
 class Coordinator:
@@ -191,6 +193,15 @@ class Coordinator:
         known = self.announced.get(request.place)
         announced = "" if known is None else known.command_id
         return self.replacement.join_requested(request, self.view(), now_ns, generation, announced)
+
+    def moves(self) -> dict[str, str]:
+        """Return the peer address of each announced replacement that is neither finished nor undone."""
+        members = self._state.members
+        return {
+            name: each.peer
+            for name, each in self.announced.items()
+            if each.peer and each.command_id not in members.used and each.command_id not in members.undone
+        }
 
     def stop_requested(self, request: StopRequest, now_ns: int) -> None:
         """Respond to a member that wants to stop."""

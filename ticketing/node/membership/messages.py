@@ -5,9 +5,10 @@
     Removed         to a former member
     DialMe          to a peer that does not dial the sender
     StopRequest  -> StopResponse
+    Moves           from the leader to every peer
 
-Stop messages use frame kind LEAVE, and the rest MEMBERSHIP. Every message may be repeated. The link identifies the
-sender and its domain. Newer formats only append fields, which are omitted on older links.
+Stop messages use frame kind LEAVE, `Moves` uses MOVES, and the rest MEMBERSHIP. Every message may be repeated. The link
+identifies the sender and its domain. Newer formats only append fields, which are omitted on older links.
 """
 
 from __future__ import annotations
@@ -148,6 +149,13 @@ class DialMe(msgspec.Struct, frozen=True, array_like=True, tag=6):
             raise ValueError(f"invalid address in a dial request: {problem}")
 
 
+class Moves(msgspec.Struct, frozen=True, array_like=True):
+    """The replacements that operators have announced. Older versions ignore its frame kind."""
+
+    peers: Annotated[dict[NodeName, Address], msgspec.Meta(max_length=16)]
+    """The new peer address of each node."""
+
+
 class IfHalting(IntEnum):
     """What a leader does with a stop after which a majority would run, but could not grant locks."""
 
@@ -187,7 +195,7 @@ _membership_decoder: msgspec.msgpack.Decoder[MembershipMessage] = msgspec.msgpac
 _stop_decoder: msgspec.msgpack.Decoder[StopMessage] = msgspec.msgpack.Decoder(StopMessage)
 
 
-def encode(message: MembershipMessage | StopMessage, link_format: int = FORMAT) -> bytes:
+def encode(message: MembershipMessage | StopMessage | Moves, link_format: int = FORMAT) -> bytes:
     """Encode a message for a link of the given format."""
     if link_format < 2 and isinstance(message, JoinResponse):
         former = _JoinResponse1(message.incarnation, message.verdict, message.text, message.leader)
@@ -203,3 +211,8 @@ def decode_membership(payload: bytes | memoryview) -> MembershipMessage:
 def decode_stop(payload: bytes | memoryview) -> StopMessage:
     """Decode a LEAVE payload. Raises `msgspec.DecodeError`."""
     return _stop_decoder.decode(payload)
+
+
+def decode_moves(payload: bytes | memoryview) -> Moves:
+    """Decode a MOVES payload. Raises `msgspec.DecodeError`."""
+    return msgspec.msgpack.decode(payload, type=Moves)

@@ -42,6 +42,7 @@ class PeerKind(IntEnum):
     QUEUES = 13
     SAVING = 14
     COVER = 15
+    MOVES = 16
 
 
 def encode_frame(kind: int, *payload: bytes) -> bytes:

@@ -125,6 +125,7 @@ class MemberRoutes:
                 who=operator_of(request),
                 why=body.reason,
                 addresses=addresses,
+                peer=body.peer,
             )
 
         # An announcement ends with the leader's term, so a remembered result could be wrong.
