@@ -27,6 +27,7 @@ from ticketing.console.page.blocks import (
     Facts,
     Page,
     Verdict,
+    detail,
 )
 from ticketing.console.result import Lines, Note, Result, warning
 from ticketing.console.text import Tone
@@ -237,7 +238,8 @@ def _page(cluster: Cluster, folder: Path) -> Page:
     yield Facts(_contents(cluster))
     yield ""
     if cluster.external:
-        yield from (*_requests(cluster), "")
+        title, *requests = _requests(cluster)
+        yield from (title, *(detail(line.strip()) for line in requests), "")
     # The variable names another cluster, and outranks the working directory.
     selection = Selection(config=str(folder)) if os.environ.get(CONFIG_VARIABLE) else NO_SELECTION
     command = _next_command(cluster, folder, selection)

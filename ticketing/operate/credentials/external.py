@@ -33,6 +33,7 @@ from ticketing.inputs.layout import CA_FOLDER, NODE_FILE, TLS_FOLDER
 from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform
 from ticketing.operate.credentials.reload import node_status
 from ticketing.operate.credentials.rollout import Outcome, Policy, require_no_replacement, roll_out
+from ticketing.operate.diagnostics.port_probe import connection_error
 from ticketing.operate.remote import host_certificate
 from ticketing.operate.remote.push import ssh_targets
 from ticketing.paths import is_dir
@@ -91,8 +92,10 @@ def describe_running(node: LoadedNode) -> tuple[list[dict[str, Any]], str]:
     """Return the rows of `cert show` for what a node has loaded, if it responds, and a warning or ""."""
     try:
         served = served_certificate(node)
-    except (OSError, ValueError) as error:
-        return [], f"cannot ask {node.name} for its certificate: {error}"
+    except OSError as error:
+        return [], f"cannot ask {node.name} for its certificate: {connection_error(error)}"
+    except ValueError as error:  # OpenSSL accepts some certificates that this parser does not.
+        return [], f"cannot decode the certificate of {node.name}: {error}"
     try:
         process = node_status(node).process
     except AdminError as error:

@@ -90,7 +90,7 @@ def local_problem(ca: Path, pair: Pair, hosts: tuple[str, ...]) -> str:
     if problem := next(filter(None, map(unreadable, files)), ""):
         return problem
     error = NodeCertificate(*files).check(hosts).error
-    return error and f"{pair.certificate}: {error}"
+    return error and f"{pair.certificate}: {error.removesuffix('.')}"
 
 
 def require_here(node: LoadedNode) -> None:
