@@ -14,7 +14,7 @@ from sqlalchemy import event, text
 from sqlalchemy.orm import Session
 
 from tests.fencing.shops import BusinessError, new_engine, open_pymysql
-from tests.fencing.tills import Till, pooled_engine
+from tests.fencing.tills import OPENERS, Till, pooled_engine
 from ticketing import FakeTicket
 from ticketing.fencing import (
     NoTransactionError,
@@ -72,7 +72,7 @@ def test_round_trips(url, request, monkeypatch, driver, borrowed, own, added, ad
                 pass
             assert len(sent) == own + (with_the_limit if idle_timeout else added), sent
 
-    with_the_limit = added_on_mysql_with_the_limit if "mysql_server" in request.fixturenames else added + 1
+    with_the_limit = added_on_mysql_with_the_limit if "mysql_server" in request.fixturenames else added + 2
     till, send, sent = Till(url, driver), pymysql.Connection._execute_command, []
     till.run(scenario)
 
@@ -99,8 +99,7 @@ def test_a_borrowed_connections_open_transaction_is_refused_and_left_alone(url, 
             execute(RECORD_LIMIT.replace("@@wait_timeout", "@@wait_timeout + 1"))
         execute(RECORD_LIMIT)
         db.commit()
-        shortened = idle_timeout and "MariaDB" not in db.get_server_info()
-    assert till.sold() == ([1, 61, 777] if shortened else [1, 777, 778])
+    assert till.sold() == ([1, 61, 777] if idle_timeout else [1, 777, 778])
 
 
 def test_a_session_whose_begin_hook_used_a_table_still_gets_the_limit(engine):
@@ -288,3 +287,24 @@ def test_the_limit_is_refused_where_nothing_can_restore_it(engine):
         fenced_transaction(FakeTicket(), db, idle_timeout=60),
     ):
         pytest.fail("the body ran")
+
+
+@pytest.mark.parametrize("driver", OPENERS["mysql"])
+def test_mariadbs_own_limits_are_replaced_and_restored(mysql_url, driver):
+    names = [f"@@idle_{kind}transaction_timeout" for kind in ("", "write_", "readonly_")]
+
+    async def scenario():
+        async with till.fenced(FakeTicket()):
+            await till.execute("SET {} = 0, {} = 701, {} = 702".format(*names))
+        async with till.fenced(FakeTicket(), idle_timeout=60):
+            await till.sell(" + ".join(names))
+        with suppress(BusinessError):
+            async with till.fenced(FakeTicket(), idle_timeout=60):
+                raise BusinessError
+        async with till.fenced(FakeTicket()):
+            for name in names:
+                await till.sell(name)
+
+    till = Till(mysql_url, driver)
+    till.run(scenario)
+    assert till.sold() == [0, 3 * 60, 701, 702]

@@ -194,9 +194,9 @@ class Sale(Base):
 class Till:
     """Sells seats through one connection, and reads the committed sales through another."""
 
-    def __init__(self, url, driver):
+    def __init__(self, url, driver, openers=None):
         self.database, self.driver = url.get_backend_name(), driver
-        self._open = partial(OPENERS[self.database][driver], url)
+        self._open = partial((openers or OPENERS[self.database])[driver], url)
         self.engine = new_engine(url)
         with self.engine.begin() as connection:
             create_marks(connection)

@@ -83,6 +83,9 @@ def fenced_transaction(
     whose connection breaks, leaves the outcome unknown. The block does not wait for the answer to the release.
     The exception of a signal handler always reaches you, even if it comes just after the commit.
 
+    Every task or thread that uses the connection must end before the block does. A later write is neither fenced nor
+    rolled back, and `asyncio.gather` leaves its other tasks running when one fails.
+
     Django's `on_commit` callbacks and SQLAlchemy's `after_commit` hooks run before the release, so they must not wait
     for the same lock. The block logs their errors, because the commit stands.
 
@@ -98,7 +101,7 @@ def fenced_transaction(
             no connection. The key stays locked during a wait for the pool, so give the pool a timeout.
             The function must not begin a transaction, as `engine.begin` does.
         table: The marks table.
-        idle_timeout: Seconds, as for `advance_mark`. On MySQL, the block sets `wait_timeout` and restores it.
+        idle_timeout: Seconds, as for `advance_mark`. The block also accepts it on MySQL, and restores the limit.
         reread: With True, the block rereads the columns that a SQLAlchemy session has loaded, after the marks. It
             leaves collections, versioned objects and mutable values such as plain JSON as they are, and logs a
             warning once for each. With False, it neither reads nor changes an object, so refresh what you need.

@@ -32,6 +32,9 @@ _OUT_OF_RANGE = 1690
 _LOCK_WAIT_TIMEOUT = 1205
 _LOCK_TABLE_FULL = 1206
 _DEADLOCK = 1213
+_SERVER_GONE = 2006
+_SERVER_LOST = 2013
+_IDLE_TOO_LONG = 4031
 
 # MySQL has no RETURNING, and its row count is the same for a new key and a stale token. So the statement fails unless
 # the stored mark is the token. An overflow is an error in every SQL mode, but only in integer arithmetic. The column
@@ -46,11 +49,17 @@ _ADVANCE_OR_FAIL = (
 _FAIL_IF_OPEN = "@@transaction_read_only = @@session.transaction_read_only"
 # In a read-only session, that would undo a hook's SET TRANSACTION READ WRITE. This form fails there instead.
 _FAIL_IF_OPEN_OR_READ_ONLY = "@@transaction_read_only = IF(@@session.transaction_read_only, NULL, 0)"
-_SHORTEN = "@ticketing_wait_timeout = @@session.wait_timeout, SESSION wait_timeout = {}"
 
-RESTORE_WAIT_TIMEOUT = (
-    "SET SESSION wait_timeout = CAST(COALESCE(@ticketing_wait_timeout, @@session.wait_timeout) AS UNSIGNED),"
-    " @ticketing_wait_timeout = NULL"
+
+def _each_limit(assignment: str) -> str:
+    """MariaDB's own limits take precedence over `wait_timeout`. Only MariaDB runs this kind of comment."""
+    own = [assignment.format(f"idle_{kind}transaction_timeout") for kind in ("", "write_", "readonly_")]
+    return f"{assignment.format('wait_timeout')} /*M! , {', '.join(own)} */"
+
+
+_SHORTEN = _each_limit("@ticketing_{0} = @@session.{0}, SESSION {0} = {{0}}")
+RESTORE_WAIT_TIMEOUT = "SET " + _each_limit(
+    "SESSION {0} = CAST(COALESCE(@ticketing_{0}, @@session.{0}) AS UNSIGNED), @ticketing_{0} = NULL"
 )
 """Undoes `shorten_wait_timeout`, and changes nothing if that has not run."""
 
@@ -77,6 +86,11 @@ def is_open(execute: Execute, *, mariadb: bool, after_hooks: bool = False) -> bo
 def may_have_rolled_back(error: Exception) -> bool:
     """Whether InnoDB may have answered this error by rolling back the whole transaction."""
     return _has_code(error, _DEADLOCK, _LOCK_WAIT_TIMEOUT, _LOCK_TABLE_FULL, _RECORD_CHANGED)
+
+
+def is_disconnect(error: Exception) -> bool:
+    """Whether the connection is lost."""
+    return _has_code(error, _SERVER_GONE, _SERVER_LOST, _IDLE_TOO_LONG)
 
 
 def shorten_wait_timeout(execute: Execute, seconds: float) -> None:

@@ -6,7 +6,7 @@ import re
 from contextlib import contextmanager
 
 from tests.fencing.contract.databases import DATABASES, PASS_GATE
-from tests.fencing.contract.shop import KEY, RESTORED, until
+from tests.fencing.contract.shop import KEY, until
 
 POSTGRESQL, INNODB = ("postgresql",), ("mysql", "mariadb")
 SERVERS = POSTGRESQL + INNODB
@@ -101,8 +101,6 @@ def idle_limit_is_set(shop):
         shop.commit()
         assert shop.db.sales() == [62_000 if shop.driver.database in INNODB else 61_001]
         shop.clear()
-    if RESTORED in shop.driver.lacks:
-        shop.connect()
 
 
 def own_idle_limit_returns(shop):
@@ -567,7 +565,7 @@ SCENARIOS = [
     Scenario("a savepoint", savepoint),
     Scenario("round trips", round_trips, on=SERVERS),
     Scenario("the idle limit is set", idle_limit_is_set, on=SERVERS),
-    Scenario(RESTORED, own_idle_limit_returns, on=INNODB),
+    Scenario("the idle limit is restored", own_idle_limit_returns, on=INNODB),
     Scenario("the snapshot is new", snapshot, on=INNODB),
     Scenario("serializable", serializable, on=POSTGRESQL, once=True),
     Scenario("the mark is pruned", mark_is_pruned, on=POSTGRESQL, once=True),
@@ -640,7 +638,7 @@ SHORT = {
     "a savepoint",
     "round trips",
     "the idle limit is set",
-    RESTORED,
+    "the idle limit is restored",
     "the snapshot is new",
     "behind Pgpool",
     "a stale key in a set",

@@ -8,7 +8,6 @@ from tests.support.relay import Relay
 from tests.support.waiting import until_sync
 
 KEY = "seat"
-RESTORED = "the idle limit is restored"
 
 
 def until(condition, what):
@@ -61,9 +60,7 @@ class Shop:
     def start(self, **options):
         self.token = None
         # The limit must not outlast the sale, however that ends.
-        idle = (
-            {} if self.driver.database == "sqlite" or RESTORED in self.driver.lacks else {"idle_ms": 120_000}
-        )
+        idle = {} if self.driver.database == "sqlite" else {"idle_ms": 120_000}
         options = {"keys": [KEY]} | idle | self.driver.options | options
         self.seller.tell("sell", **{name: value for name, value in options.items() if value is not None})
 

@@ -9,7 +9,6 @@ from tests.fencing import tills
 from tests.fencing.contract import Contract, Driver, ProcessSeller
 from tests.fencing.contract.python_drivers import FURTHER, MYSQLCLIENT, POOLS
 from tests.fencing.contract.runner import QuickContract
-from tests.fencing.contract.shop import RESTORED
 from tests.support.needs import need_mysqlclient
 
 ORMS = ("django", "sqlalchemy", "session", "engine")
@@ -40,7 +39,7 @@ TRIPS_ON_MYSQL = {
     "mysqlclient-autocommit": 6,
     "sqlalchemy-connector": 14,  # It pings the server for each new cursor.
 }
-"""With an idle limit, where the count is not 5. The sales on MariaDB have no limit."""
+"""With an idle limit, where the count is not 5."""
 LATE = "a transaction begins during the wait"
 
 
@@ -53,7 +52,8 @@ def added_trips(database, name, commit_guard):
         return 1 if orm or (not commit_guard and ("asyncpg" in name or "autocommit" in name)) else 2
     if database == "mysql":
         return TRIPS_ON_MYSQL.get(name, 5)
-    return 3 if name in ("django", "pymysql-autocommit") else 5 if name in TRIPS_ON_MYSQL else 4
+    plain = 3 if name in ("django", "pymysql-autocommit") else 5 if name in TRIPS_ON_MYSQL else 4
+    return plain + 2  # MariaDB's idle limit is set and restored in statements of their own.
 
 
 def driver(database, name, in_ci="all", **options):
@@ -86,11 +86,6 @@ def driver(database, name, in_ci="all", **options):
         ("a hook fails before the commit", has("django"), "Django has no such hook"),
         ("a hook spoils the commit", has("django"), "Django has no such hook"),
         ("a hook fails after the commit", has("sqlalchemy", "engine"), "only a session has such a hook"),
-        (
-            RESTORED,
-            database == "mariadb",
-            "released programs can rely on MariaDB's limit for the whole session",
-        ),
         (LATE, has("django"), "Django's connection belongs to the waiting thread"),
         (
             LATE,

@@ -16,6 +16,7 @@ from ticketing.fencing import mysql, postgresql
 from ticketing.fencing.adapters.drivers import (
     LIBPQ_IDLE,
     LIBPQ_IN_TRANSACTION,
+    Override,
     close_driver,
     is_a,
     libpq_status,
@@ -73,6 +74,7 @@ class Adapter(ABC):
     def __init__(self, connection: Any) -> None:
         self.connection = connection
         self._handled = sys.exception()
+        self._overrides: list[Override] = []
 
     @property
     @abstractmethod
@@ -133,7 +135,7 @@ class Adapter(ABC):
             return end.value
 
     def _limit_mysql(self, seconds: float, *, restorable: bool) -> None:
-        if restorable and not self._is_mariadb:
+        if restorable:
             self._limited = self.driver
             mysql.shorten_wait_timeout(self.execute, seconds)
         else:
@@ -150,7 +152,7 @@ class Adapter(ABC):
         return not self._is_open()
 
     def _restore_wait_timeout(self) -> None:
-        """Undo the block's limit on MySQL, or close the connection. This can be repeated.
+        """Undo the block's limit on MySQL and MariaDB, or close the connection. This can be repeated.
 
         Call this after the transaction has ended, because a holder can freeze until then, and before a pool gets the
         connection back. It bypasses the framework, which may be in the middle of its commit.
@@ -181,6 +183,16 @@ class Adapter(ABC):
     @abstractmethod
     def start(self, marks: Marks) -> None:
         """Begin the block's transaction, and fence it."""
+
+    def _install(self, *overrides: Override) -> None:
+        self._overrides += overrides
+        for override in overrides:
+            override.install()
+
+    def _remove_overrides(self) -> None:
+        for override in self._overrides:
+            override.remove()
+        self._overrides.clear()  # By the next call, another block may have the connection.
 
     def _remember_idle_limit(self, marks: Marks) -> None:
         """Call this inside a test's transaction, where PostgreSQL would keep the block's limit after the block."""

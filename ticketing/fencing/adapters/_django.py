@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
+from ticketing.fencing.adapters._autocommit import guard_under_orm
 from ticketing.fencing.adapters._base import Adapter
 from ticketing.fencing.adapters.drivers import (
     Override,
@@ -18,6 +19,7 @@ from ticketing.fencing.adapters.failures import (
     broken,
     log_failed_callback,
     log_unless_signal,
+    refuse_reconnect,
     require_idle,
 )
 from ticketing.fencing.marks import MYSQL, Marks
@@ -25,7 +27,6 @@ from ticketing.fencing.marks import MYSQL, Marks
 
 class Django(Adapter):
     joins_late_transaction = True
-    _override: Override | None = None
 
     @property
     def dialect(self) -> str:
@@ -66,6 +67,8 @@ class Django(Adapter):
         """Whether autocommit is off, so that `atomic` only makes a savepoint."""
 
     def start(self, marks: Marks) -> None:
+        from django.db import connections
+
         self._manual = not self._depth and not self.connection.get_autocommit()
         self._restores_autocommit = not (self._depth or self._manual)
         fresh = self._restores_autocommit or (
@@ -76,6 +79,9 @@ class Django(Adapter):
             self._remember_idle_limit(marks)
         self.fence(marks, fresh=fresh)
         self._watch()
+        # `connect` would forget the `atomic` block, and turn autocommit on.
+        self._install(Override(connections[self.connection.alias], connect=refuse_reconnect))
+        self._install(*guard_under_orm(self.driver))
 
     def prepare(self) -> None:
         if self.connection.needs_rollback or self.connection.closed_in_transaction:
@@ -89,13 +95,13 @@ class Django(Adapter):
         wrapper = connections[self.connection.alias]
 
         def commit() -> None:
-            override.remove()
+            self._remove_overrides()
             wrapper.commit()
             self.committed = True  # `atomic` can still fail, when it restores autocommit or runs callbacks.
             self._restore_wait_timeout()
 
-        self._override = override = Override(wrapper, commit=commit)
-        override.install()
+        self._remove_overrides()
+        self._install(Override(wrapper, commit=commit))
         try:
             self._block.__exit__(None, None, None)
         except Exception as error:
@@ -110,15 +116,14 @@ class Django(Adapter):
                 )
                 with suppress(Error):  # The driver may be closed already.
                     wrapper.close()
-        override.remove()
+        self._remove_overrides()
         if self._manual:
             self.connection.commit()
         self.committed = True
         self._restore_wait_timeout()
 
     def _roll_back(self) -> None:
-        if self._override is not None:
-            self._override.remove()
+        self._remove_overrides()
         stop_query(self.connection.connection, self._handled)
         if len(self.connection.atomic_blocks) > self._depth:
             self._block.__exit__(UnwindError, UnwindError(), None)

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import sys
-import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from ticketing.fencing import mysql
+from ticketing.fencing.adapters._autocommit import AutocommitGuard
 from ticketing.fencing.adapters._base import Adapter
 from ticketing.fencing.adapters.drivers import (
     Override,
@@ -29,36 +28,21 @@ _IN_TRANSACTION = 1
 class MySql(Adapter):
     dialect = MYSQL
     joins_late_transaction = True
-    _restores_autocommit = False
+    _had_autocommit = False
     _owns_transaction = False
 
     def __init__(self, connection: Any, package: str) -> None:
         super().__init__(connection)
         self._plain_cursor = sys.modules[f"{package}.cursors"].Cursor
-        # A reference cycle would keep a dropped connection open, and its marks locked, until the next collection.
-        adapter = weakref.proxy(self)
+        self._guard = AutocommitGuard(connection)
         # BEGIN commits too. After a plain rollback, autocommit would store the body's next write without a mark.
         self._override = Override(
             connection,
             commit=refuse_commit,
             begin=refuse_commit,
             rollback=partial(connection.query, "ROLLBACK AND CHAIN"),
-            **{
-                name: partial(MySql._watch_for_deadlock, adapter, getattr(connection, name))
-                for name in ("query", "next_result", "store_result")
-                if hasattr(connection, name)
-            },
+            **self._guard.methods(),
         )
-
-    def _watch_for_deadlock(self, method: Callable[..., Any], *arguments: object, **options: object) -> Any:
-        """A deadlock also rolls back, so the writes of a body that catches it must not commit on their own."""
-        try:
-            return method(*arguments, **options)
-        except Exception as error:
-            if mysql.may_have_rolled_back(error) and self.connection.get_autocommit():
-                self._restores_autocommit = True
-                self.connection.autocommit(False)
-            raise
 
     @property
     def _is_mariadb(self) -> bool:
@@ -80,15 +64,16 @@ class MySql(Adapter):
         if self.options.borrowed:
             require_idle(self._is_unused(marks), self.options.advice)
         self._owns_transaction = True
+        self._had_autocommit = self.connection.get_autocommit()
         # The caller's own connection may have begun a transaction during the wait. BEGIN ends it and its snapshot.
-        if self.connection.get_autocommit() or not self.options.borrowed:
+        if self._had_autocommit or not self.options.borrowed:
             self.execute("BEGIN", {})
         self.fence(marks, fresh=True)
         self._watch()
-        self._override.install()
+        self._install(self._override)
 
     def commit(self) -> None:
-        self._override.remove()
+        self._remove_overrides()
         self.execute("COMMIT", {})
         self.committed = True
         try:
@@ -101,7 +86,7 @@ class MySql(Adapter):
         self._restore_wait_timeout()
 
     def _roll_back(self) -> None:
-        self._override.remove()
+        self._remove_overrides()
         stop_query(self.connection, self._handled)
         if self._owns_transaction:
             self.execute("ROLLBACK", {})
@@ -109,7 +94,7 @@ class MySql(Adapter):
         self._restore_wait_timeout()
 
     def _restore_autocommit(self) -> None:
-        if self._restores_autocommit:
+        if self._had_autocommit and self._guard.turned_off:
             self.connection.autocommit(True)
 
     def _close(self) -> None:

@@ -12,6 +12,7 @@ from typing import Any
 
 from ticketing.fencing import mysql
 from ticketing.fencing.adapters._asyncpg import CheckedTransaction, has_known_state
+from ticketing.fencing.adapters._autocommit import guard_under_orm
 from ticketing.fencing.adapters._base import Adapter, AsyncAdapter
 from ticketing.fencing.adapters._loaded_objects import LoadedObjects, warn_of_snapshot
 from ticketing.fencing.adapters.drivers import (
@@ -46,7 +47,6 @@ class SqlAlchemy(Adapter):
         self._taken: Any = None
         self._root: Any = None
         self._objects = LoadedObjects(connection)
-        self._override: Override | None = None
         self._committing = False
         self._driver_committed = False
         self._nested = False
@@ -108,8 +108,7 @@ class SqlAlchemy(Adapter):
             methods = {"commit": partial(self._commit_driver, pooled.commit)}
             if self._limited is not None:
                 methods["rollback"] = partial(self._roll_back_and_restore, pooled.rollback)
-            self._override = Override(pooled, **methods)
-            self._override.install()
+            self._install(Override(pooled, **methods), *guard_under_orm(self.driver))
         if self._is_session:
             event.listen(self.connection, "before_commit", self._refuse_session_commit, insert=True)
             if self.options.reread is not False:
@@ -239,8 +238,7 @@ class SqlAlchemy(Adapter):
     def _remove_hooks(self) -> None:
         from sqlalchemy import event
 
-        if self._override is not None:
-            self._override.remove()
+        self._remove_overrides()
         hook = (self.connection, "before_commit", self._refuse_session_commit)
         if self._is_session and event.contains(*hook):
             event.remove(*hook)

@@ -49,6 +49,13 @@ def refuse_commit() -> NoReturn:
     )
 
 
+def refuse_reconnect() -> NoReturn:
+    """Raise the error for a reconnect by the block's body."""
+    raise NoTransactionError(
+        "cannot reconnect inside a fenced transaction, because later writes would not be fenced; run the block again"
+    )
+
+
 class UnwindError(Exception):
     """Makes a driver's context manager roll back, without touching the traceback of the application's error."""
 

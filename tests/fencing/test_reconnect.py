@@ -1,0 +1,116 @@
+"""A body that reconnects has lost its marks, so none of its writes is stored."""
+
+# ruff: noqa: PT012 - the block under test has several statements
+
+import multiprocessing
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import suppress
+
+import pytest
+
+from tests.fencing.contract.python_drivers import FURTHER, MYSQLCLIENT, OPENERS
+from tests.fencing.tills import Till, done, open_engine
+from tests.support.needs import need_mysqlclient
+from tests.support.sampling import sample
+from ticketing import FakeTicket
+from ticketing.fencing import NoTransactionError
+
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*reconnect:DeprecationWarning")]
+
+USUAL = ["pymysql", "pymysql-autocommit", "django", "sqlalchemy", "async-session"]
+ON_MYSQL = OPENERS["mysql"] | {"sqlalchemy-mysqlclient": lambda url: open_engine(url, "mysql+mysqldb")}
+
+
+async def native(till):
+    if "session" in till.driver:
+        return (await (await till.connection.connection()).get_raw_connection()).driver_connection
+    if "sqlalchemy" in till.driver:
+        return till.connection.connection.driver_connection
+    return till.connection.connection if "django" in till.driver else till.connection
+
+
+async def ping(driver):
+    await done(driver.ping(True))
+
+
+async def connect(driver):
+    with pytest.raises(driver.OperationalError):
+        driver.query("DO 1")
+    driver.connect()
+
+
+async def retry(driver):
+    """mysqlclient remembers an earlier `ping(True)`, and reconnects by itself after it has reported the loss."""
+    for _ in range(3):
+        with suppress(driver.OperationalError):
+            driver.query("INSERT IGNORE INTO sold VALUES (5)")
+
+
+def sell_across_a_reconnect(url, name, reconnect):
+    async def scenario():
+        async with till.fenced(FakeTicket()):
+            await ping(await native(till))
+            await till.sell("1000 + CONNECTION_ID()")
+        (first,) = till.sold()
+        with pytest.raises(NoTransactionError):
+            async with till.fenced(FakeTicket(), idle_timeout=60):
+                driver = await native(till)
+                await till.sell(1)
+                till.outside(f"KILL {first - 1000}")
+                await reconnect(driver)
+                await till.sell(2)
+        assert till.sold() == [first]
+        async with till.fenced(FakeTicket()):
+            await till.sell(3)
+        assert till.sold() == [3, first]
+        if driver is till.connection:
+            assert driver.get_autocommit() == ("autocommit" in name)
+
+    till = Till(url, name, ON_MYSQL)
+    till.run(scenario)
+
+
+@pytest.fixture
+def url(mysql_url, mariadb_server):
+    return mysql_url.set(host="127.0.0.1", port=mariadb_server.port, query={})
+
+
+@pytest.mark.parametrize("name", sample([*USUAL, *FURTHER["mysql"]], USUAL))
+def test_a_ping(url, name):
+    sell_across_a_reconnect(url, name, ping)
+
+
+def test_pymysqls_connect(url):
+    sell_across_a_reconnect(url, "pymysql-autocommit", connect)
+
+
+@pytest.fixture(scope="module")
+def own_process():
+    """In this one, PyMySQL may have taken mysqlclient's name."""
+    need_mysqlclient()
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
+        yield process
+
+
+@pytest.mark.parametrize("reconnect", [ping, retry])
+@pytest.mark.parametrize("name", [*MYSQLCLIENT, "sqlalchemy-mysqlclient"])
+def test_mysqlclient(own_process, url, name, reconnect):
+    own_process.submit(sell_across_a_reconnect, url, name, reconnect).result(120)
+
+
+@pytest.mark.parametrize("closes", [False, True])
+@pytest.mark.parametrize("database", ["sqlite", "postgresql", "mysql"])
+def test_djangos_connect_is_refused(request, database, closes):
+    async def scenario():
+        with pytest.raises(NoTransactionError, match="cannot reconnect"):
+            async with till.fenced(FakeTicket(), idle_timeout=60):
+                if closes:
+                    till.connection.close()
+                till.connection.connect()
+                await till.sell(1)
+        async with till.fenced(FakeTicket()):
+            await till.sell(2)
+
+    till = Till(request.getfixturevalue(f"{database}_url"), "django")
+    till.run(scenario)
+    assert till.sold() == [2]
