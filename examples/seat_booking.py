@@ -30,6 +30,8 @@ class Order(NamedTuple):
     seats: list[int]
     state: str
     expires_at: float
+    payment: str | None
+    """The provider's id, once it has authorized the payment."""
 
 
 class Sales:
@@ -41,6 +43,7 @@ class Sales:
             create_marks(db)
             db.execute("CREATE TABLE IF NOT EXISTS sales (seat INTEGER, customer TEXT)")
             db.execute("CREATE TABLE IF NOT EXISTS holds (seat INTEGER, order_id TEXT)")
+            db.execute("CREATE TABLE IF NOT EXISTS payments (order_id TEXT PRIMARY KEY, payment TEXT)")
             db.execute(
                 "CREATE TABLE IF NOT EXISTS orders"
                 " (id TEXT PRIMARY KEY, customer TEXT, seats TEXT, state TEXT, expires_at REAL)"
@@ -55,7 +58,7 @@ class Sales:
             return dict.fromkeys(seats, customer)
 
     def order(self, order_id: str) -> Order | None:
-        """Read an order without a lock. Only its state can change afterwards."""
+        """Read an order without a lock. Only its state and its payment can change afterwards."""
         with self._connect() as db:
             return _read_order(db, order_id)
 
@@ -71,6 +74,8 @@ class Sales:
     def finish(self, lock: Lock, order: Order, state: str) -> Order:
         """End a hold as `paid` or `cancelled`, unless it has expired or ended. Return the order as it is then."""
         with self._fenced(lock) as db:
+            if order.payment:  # A late one is stored too, so that a repeated request can void it.
+                db.execute("INSERT OR IGNORE INTO payments VALUES (?, ?)", (order.id, order.payment))
             state = "expired" if time.time() >= order.expires_at else state
             if _end_hold(db, order.id, state) and state == "paid":
                 _record_sale(db, order.seats, order.customer)
@@ -88,9 +93,11 @@ class Sales:
 
 def _read_order(db: sqlite3.Connection, order_id: str) -> Order | None:
     row = db.execute(
-        "SELECT customer, seats, state, expires_at FROM orders WHERE id = ?", (order_id,)
+        "SELECT customer, seats, state, expires_at, payment"
+        " FROM orders LEFT JOIN payments ON id = order_id WHERE id = ?",
+        (order_id,),
     ).fetchone()
-    return None if row is None else Order(order_id, row[0], json.loads(row[1]), row[2], row[3])
+    return None if row is None else Order(order_id, row[0], json.loads(row[1]), *row[2:])
 
 
 def _taken(db: sqlite3.Connection, seats: list[int]) -> dict[int, str | None]:
@@ -118,13 +125,14 @@ def _record_sale(db: sqlite3.Connection, seats: list[int], customer: str) -> Non
     db.executemany("INSERT INTO sales VALUES (?, ?)", [(seat, customer) for seat in seats])
 
 
-async def call_provider(action: str, order_id: str) -> None:  # noqa: ARG001
-    """Stand in for a payment provider's `authorize`, `capture` and `void`.
+async def call_provider(action: str, order_id: str, payment: str | None) -> str:  # noqa: ARG001
+    """Stand in for a provider's `authorize`, which returns the payment's id, and its `capture` and `void` of that id.
 
-    Send the action and the order id as the idempotency key, so that each acts once. A void must be final, because a
-    frozen copy can send its `authorize` afterwards.
+    A real `authorize` must ask for manual capture, or it charges a customer whose hold has expired. Each action must
+    be safe to repeat. docs/guides/payments.md has the rules for Stripe and Adyen.
     """
     await asyncio.sleep(0.05)
+    return payment or f"payment-{order_id}"
 
 
 def lock_seats(broker: TicketBroker, seats: list[int], wait: float, max_waiting: int | None = 5) -> Lock:
@@ -153,7 +161,8 @@ async def hold(
 async def pay(broker: TicketBroker, sales: Sales, order: Order) -> Order:
     """Sell the seats if their hold still stands, and charge the customer only then. Repeating a call is safe."""
     if order.state == "held":
-        await call_provider("authorize", order.id)  # No lock is held, so this may take minutes.
+        # No lock is held, so this may take minutes.
+        order = order._replace(payment=await call_provider("authorize", order.id, None))
     return await _finish(broker, sales, order, "paid")
 
 
@@ -169,7 +178,8 @@ async def _finish(broker: TicketBroker, sales: Sales, order: Order, state: str) 
         lock = lock_seats(broker, order.seats, wait=2, max_waiting=None)
         order = await asyncio.to_thread(sales.finish, lock, order, state)
     # The stored state is final, so a repeated request completes whatever a crash has interrupted here.
-    await call_provider("capture" if order.state == "paid" else "void", order.id)
+    if order.payment:
+        await call_provider("capture" if order.state == "paid" else "void", order.id, order.payment)
     return order
 
 

@@ -7,6 +7,7 @@ import pytest
 
 from tests.fencing.samples.check import DECLINED, FAILED, WROTE, check
 from tests.fencing.samples.published import sample
+from tests.support.providers import Stripe
 from ticketing import LeaseLost
 
 pytestmark = pytest.mark.process
@@ -43,12 +44,12 @@ def test_two_buyers(search, sqlite, step):
 @pytest.mark.parametrize("rival", ["pay", "cancel", "buy after the hold"])
 def test_a_payment(search, sqlite, rival):
     """Anna pays for her order. The second holder repeats that, cancels it, or buys the seat an hour later."""
-    calls = []
+    provider = Stripe()
 
     async def run(holder):
-        async def call_provider(action, order_id):
+        async def call_provider(action, order_id, payment):
             holder.before(action)
-            calls.append((action, order_id))
+            return provider.call(action, order_id, payment)
 
         action = "pay" if holder.name == "anna" else rival
         late = action == "buy after the hold"
@@ -71,8 +72,7 @@ def test_a_payment(search, sqlite, rival):
         for order in filter(None, orders):
             assert sqlite.column(f"SELECT state FROM orders WHERE id = '{order.id}'") == [order.state]
             assert (order.state == "paid") == (order.customer in owners)
-            endings = {action for action, order_id in calls if order_id == order.id} - {"authorize"}
-            assert endings == {"capture" if order.state == "paid" else "void"}
-        calls.clear()
+            assert provider.money(order.id) in ([["captured"]] if order.state == "paid" else [["voided"], []])
+        provider.reset()
 
     search(sqlite, lambda holder: asyncio.run(run(holder)), judge)

@@ -13,6 +13,7 @@ import pytest
 from examples import seat_booking
 from examples.seat_booking import HOLD_S, Sales, cancel, hold, pay
 from tests.project.examples.booking import recorded_sales, service
+from tests.support.providers import Stripe
 from tests.support.waiting import eventually
 from ticketing.config.edit import set_values
 from ticketing.fencing import StaleTokenError, advance_mark
@@ -55,12 +56,13 @@ class Provider:
     """Records the calls to the payment provider. A test can run a step during the next call of an action."""
 
     def __init__(self):
-        self.calls, self.during = [], {}
+        self.calls, self.during, self._stripe = [], {}, Stripe()
 
-    async def __call__(self, action, order_id):
+    async def __call__(self, action, order_id, payment):
         if step := self.during.pop(action, None):
             await step()
         self.calls.append((action, order_id))
+        return self._stripe.call(action, order_id, payment)
 
 
 @pytest.fixture
@@ -136,6 +138,18 @@ async def test_a_repeated_payment_completes_an_interrupted_capture(broker, sales
     )
 
 
+async def test_a_repeated_payment_completes_an_interrupted_void(broker, sales, provider):
+    async def crash():
+        raise ConnectionError
+
+    order = await hold(broker, sales, "a", [1], "anna")
+    provider.during = {"authorize": lambda: cancel(broker, sales, order), "void": crash}
+    with pytest.raises(ConnectionError):
+        await pay(broker, sales, order)
+    assert (await pay(broker, sales, sales.order("a"))).state == "cancelled"
+    assert provider.calls == [("authorize", "a"), ("void", "a")]
+
+
 async def test_a_holder_with_a_stale_token_cannot_write_a_hold(broker, sales, database):
     with closing(sqlite3.connect(database)) as db, db:
         advance_mark(db, "seat/1", 2**53 - 1)
@@ -149,6 +163,7 @@ async def test_each_request_gets_the_same_status_when_it_is_repeated(node, datab
         ("PUT", "orders/a/seats/1,2/anna", 200),
         ("PUT", "orders/a/seats/5/anna", 422),
         ("PUT", "orders/b/seats/2,3/ben", 409),
+        ("PUT", "orders/a/seats/02,1,01/anna", 200),
         ("PUT", "seats/2/anna", 409),
         ("PUT", "orders/b/payment", 404),
         ("DELETE", "orders/a", 200),
