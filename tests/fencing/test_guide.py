@@ -1,5 +1,6 @@
 """The manual's fencing samples and advice work. tests/fencing/samples runs them with a frozen holder."""
 
+import asyncio
 import itertools
 import re
 import subprocess
@@ -8,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 
 import psycopg
 import pytest
-from psycopg_pool import ConnectionPool
+from psycopg_pool import AsyncConnectionPool, ConnectionPool
 from sqlalchemy import text
 from sqlalchemy.exc import OperationalError
 
@@ -84,8 +85,40 @@ def test_the_opening_sale_prints_what_its_comments_show(seats_url, node, monkeyp
     source = examples("fencing.md", "Sell a seat")[0]
     with ConnectionPool(seats_url, min_size=1) as pool:
         exec(source, names := {"pool": pool})
+        with pool.connection() as db:
+            db.execute("UPDATE seats SET owner = NULL")
+        assert [names["sell"](17, buyer) for buyer in (42, 42, "42", 43)] == [True, True, True, False]
     names["broker"].close()
     assert capsys.readouterr().out.split() == re.findall(r"print.*# (\w+)", source) == ["True", "False"]
+
+
+IN_TASKS = """
+        async with asyncio.TaskGroup() as tasks:
+            for seat in sorted(seats):
+                tasks.create_task(sell(seat))
+"""
+
+
+@pytest.mark.parametrize("tasks", [False, True])
+async def test_a_failed_cart_keeps_no_seat(seats_url, broker, tasks):
+    async def owners():
+        async with pool.connection() as db:
+            return [owner async for (owner,) in await db.execute("SELECT owner FROM seats ORDER BY id")]
+
+    source = examples("fencing.md", "Sell a cart")[0].replace("wait=2", "wait=60")
+    if tasks:
+        source = source.replace("for seat in sorted(seats):", "async def sell(seat):") + IN_TASKS
+    async with AsyncConnectionPool(seats_url, min_size=1, kwargs={"autocommit": True}, open=False) as pool:
+        async with pool.connection() as db:
+            await db.execute("INSERT INTO seats VALUES (16), (18)")
+        exec(source, names := {"pool": pool, "broker": broker, "asyncio": asyncio})
+        await names["sell_cart"]([17], "anna")
+        with pytest.RaisesGroup(pytest.RaisesExc(match="seat 17 is not for sale"), allow_unwrapped=True):
+            await names["sell_cart"]([16, 17, 18], "ben")
+        assert await owners() == [None, "anna", None]
+        for _ in range(2):
+            await names["sell_cart"]([16, "016", 18], 42)
+        assert await owners() == ["42", "anna", "42"]
 
 
 ROUTED_PROJECT = """

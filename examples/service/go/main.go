@@ -90,22 +90,26 @@ func except(expected, err error) error {
 
 func sellSeat(broker *ticketing.Broker) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		token, err := sell(r.Context(), broker, r.PathValue("seat"))
-		switch status := ticketing.HTTPStatus(err); {
-		case err == nil:
-			fmt.Fprint(w, token)
-		case errors.Is(err, ticketing.ErrInvalidInput): // The key comes from the buyer.
-			http.Error(w, "That is not a seat.", http.StatusBadRequest)
-		default:
-			http.Error(w, http.StatusText(status), status)
+		seat, err := strconv.ParseUint(r.PathValue("seat"), 10, 32) // "017" and "17" must lock the same key.
+		if err != nil {
+			http.Error(w, "That is not a seat. Send its number.", http.StatusBadRequest)
+			return
 		}
+		token, err := sell(r.Context(), broker, seat)
+		if err != nil {
+			status := ticketing.HTTPStatus(err)
+			http.Error(w, http.StatusText(status), status)
+			return
+		}
+		fmt.Fprint(w, token)
 	}
 }
 
-func sell(request context.Context, broker *ticketing.Broker, seat string) (token uint64, err error) {
+func sell(request context.Context, broker *ticketing.Broker, seat uint64) (token uint64, err error) {
+	key := fmt.Sprintf("seat/%d", seat)
 	// The request's context takes a buyer who disconnects out of the queue.
 	// In a rush, buyers beyond the limit get a timeout at once, and do not slow the others down.
-	ticket, err := broker.Lock(request, "seat/"+seat, ticketing.MaxWait(10*time.Second), ticketing.MaxWaiting(10), lease)
+	ticket, err := broker.Lock(request, key, ticketing.MaxWait(10*time.Second), ticketing.MaxWaiting(10), lease)
 	if err != nil {
 		return 0, err
 	}

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import signal
 import sys
 import time
@@ -11,7 +12,7 @@ from pathlib import Path
 
 from aiohttp import web
 
-from ticketing import BrokerClosed, InvalidInputError, Ticket, TicketBroker, TicketError
+from ticketing import BrokerClosed, Ticket, TicketBroker, TicketError
 
 PORT = int(os.environ.get("PORT", "8080"))
 LEASE_SECONDS = int(os.environ.get("LEASE_SECONDS", "5"))
@@ -22,7 +23,9 @@ REPORT_FILE = Path(os.environ.get("REPORT_FILE", "report.txt"))
 
 async def sell(broker: TicketBroker, request: web.Request) -> web.Response:
     """Sell one seat under its lock. The broker extends the lease, and cancels the payment if that fails."""
-    seat, receipt = request.match_info["seat"], None
+    if not re.fullmatch("[0-9]{1,9}", digits := request.match_info["seat"]):
+        return web.Response(status=400, text="that is not a seat; send its number\n")
+    seat, receipt = int(digits), None  # "017" and "17" must lock the same key.
     try:
         # Five replicas with 10 waiting buyers each fill the wait with payments of 200 ms. More would only time out.
         lock = broker.lock(f"seat/{seat}", wait=10, lease=LEASE_SECONDS, cancel_on_loss=True, max_waiting=10)
@@ -35,9 +38,7 @@ async def sell(broker: TicketBroker, request: web.Request) -> web.Response:
             print(f"sold seat {seat}", flush=True)
     except TicketError as error:
         if receipt is None:
-            # The buyer chose the key.
-            status = 400 if isinstance(error, InvalidInputError) else error.http_status
-            return web.Response(status=status, text="the seat was not sold\n")
+            return web.Response(status=error.http_status, text="the seat was not sold\n")
         print(f"the sale stands, although its release failed: {error}", file=sys.stderr)
     return web.Response(text=f"{receipt}\n")
 

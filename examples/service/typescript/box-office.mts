@@ -5,7 +5,7 @@ import { appendFile } from "node:fs/promises";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
 import { setTimeout } from "node:timers/promises";
-import { httpStatus, InvalidInputError, TicketBroker, TicketError } from "ticketing-client";
+import { httpStatus, TicketBroker, TicketError } from "ticketing-client";
 
 const port = Number(process.env.PORT ?? 8080);
 const leaseMs = Number(process.env.LEASE_SECONDS ?? 5) * 1000;
@@ -19,7 +19,9 @@ async function sellSeat(broker: TicketBroker, request: IncomingMessage, response
   const disconnected = new AbortController();
   response.on("close", () => disconnected.abort());
   try {
-    const seat = decodeURIComponent(name);
+    const digits = decodeURIComponent(name);
+    if (!/^\d{1,9}$/.test(digits)) return void response.writeHead(400).end();
+    const seat = Number(digits); // "017" and "17" must lock the same key.
     // In a rush, buyers beyond the limit get a timeout at once, and do not slow the others down.
     const options = { waitMs: 10_000, maxWaiting: 10, leaseMs, signal: disconnected.signal };
     await broker.withLock(`seat/${seat}`, options, async ({ token, signal }) => {
@@ -33,8 +35,7 @@ async function sellSeat(broker: TicketBroker, request: IncomingMessage, response
     });
   } catch (error) {
     if (response.writableEnded || error === disconnected.signal.reason) return;
-    const badName = error instanceof URIError || error instanceof InvalidInputError;
-    response.writeHead(badName ? 400 : httpStatus(error)).end();
+    response.writeHead(error instanceof URIError ? 400 : httpStatus(error)).end();
     if (response.statusCode === 500) console.error(error);
   }
 }

@@ -12,6 +12,8 @@ DECLINED = "declined"
 """The holder chose not to write, as for a seat that is sold."""
 FAILED = "failed"
 """The holder reported an error, such as a lost lease or a closed connection."""
+SEAT = {"anna": 17, "ben": "017"}
+"""The holders spell one seat differently, as two requests can."""
 
 
 def check(anna, ben, stored, *, places=2):

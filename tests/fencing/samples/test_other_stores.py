@@ -1,12 +1,14 @@
 """The recipes of docs/guides/other-stores.md hold, and the mistakes that the page warns of do not."""
 
 import json
+import threading
 from functools import cache
 
 import httpx
 import pytest
 
-from tests.fencing.samples.check import DECLINED, FAILED, WROTE, check
+from tests.fencing.samples.check import DECLINED, FAILED, SEAT, WROTE, check
+from tests.fencing.samples.holder import LONG_S, Holder
 from tests.fencing.samples.other_stores import S3, MongoDB, Redis
 from tests.fencing.samples.published import changed, sample
 from ticketing import LeaseLost
@@ -32,7 +34,7 @@ def started(request, tmp_path_factory):
 def answer(holder, sell, buyer):
     holder.begin()
     try:
-        return WROTE if sell(17, buyer) else DECLINED
+        return WROTE if sell(SEAT[holder.name], buyer) else DECLINED
     except LeaseLost:
         return FAILED
 
@@ -44,11 +46,24 @@ def sell_the_seat(search, store, source):
     search(store, run, lambda *answers: check(*answers, store.owners(), places=1))
 
 
-@pytest.mark.parametrize(
-    ("kind", "text"), [(MongoDB, "db.seats"), (MongoDB, "db.marks"), (Redis, "HSET"), (S3, "put_object")]
-)
+RECIPES = [(MongoDB, "db.seats"), (MongoDB, "db.marks"), (Redis, "HSET"), (S3, "put_object")]
+
+
+@pytest.mark.parametrize(("kind", "text"), RECIPES)
 def test_a_recipe(search, started, kind, text):
     sell_the_seat(search, started(kind), sample(PAGE, text))
+
+
+@pytest.mark.parametrize(("kind", "text"), RECIPES)
+def test_a_recipe_knows_its_buyer_as_a_number_and_as_text(node, started, kind, text):
+    def run(holder):
+        sell = holder.execute(START + sample(PAGE, text), **store.names(holder))["sell"]
+        return [sell(17, buyer) for buyer in (42, 42, "42", 43)]
+
+    (store := started(kind)).reset(LONG_S)
+    holder = Holder("anna", run, config=node.config, idle_s=LONG_S, changed=threading.Event())
+    holder.join()
+    assert holder.answer == [True, True, True, False], holder.error
 
 
 def test_mongodb_needs_the_inc_in_a_tickets_second_transaction(search, started):

@@ -11,7 +11,7 @@ from psycopg_pool import AsyncConnectionPool
 from sqlalchemy import create_engine
 from sqlalchemy.exc import DBAPIError
 
-from tests.fencing.samples.check import DECLINED, FAILED, WROTE, check
+from tests.fencing.samples.check import DECLINED, FAILED, SEAT, WROTE, check
 from tests.fencing.samples.holder import LONG_S
 from tests.fencing.samples.published import FENCING, MOVING, PYTHON, changed, old_sample, sample
 from ticketing import BrokerClosed, TicketError
@@ -44,13 +44,35 @@ def test_the_first_sale(search, postgresql):
         sell = holder.execute(source, pool=postgresql.pool(holder))["sell"]
         holder.begin()
         try:
-            return WROTE if sell(17, holder.name) else DECLINED
+            return WROTE if sell(SEAT[holder.name], holder.name) else DECLINED
         except (TicketError, psycopg.Error):
             return FAILED
 
     search(
         postgresql,
         run,
+        lambda *answers: check(*answers, postgresql.column("SELECT owner FROM seats"), places=1),
+    )
+
+
+def test_the_cart(search, postgresql):
+    source = sample(FENCING, "def sell_cart(")
+
+    async def run(holder):
+        async with AsyncConnectionPool(str(postgresql.url(holder)), min_size=1, open=False) as pool:
+            sell = holder.execute(source, pool=pool, broker=holder.broker())["sell_cart"]
+            holder.begin()
+            try:
+                await sell([SEAT[holder.name]], holder.name)
+            except LookupError:
+                return DECLINED
+            except (TicketError, psycopg.Error):
+                return FAILED
+            return WROTE
+
+    search(
+        postgresql,
+        lambda holder: asyncio.run(run(holder)),
         lambda *answers: check(*answers, postgresql.column("SELECT owner FROM seats"), places=1),
     )
 

@@ -11,7 +11,7 @@ import pytest
 from django import db
 from django.test import RequestFactory
 
-from tests.fencing.samples.check import DECLINED, FAILED, WROTE, check
+from tests.fencing.samples.check import DECLINED, FAILED, SEAT, WROTE, check
 from tests.fencing.samples.published import MOVING, PYTHON, WEB, changed, old_sample, sample
 from tests.fencing.shops import open_django
 from tests.support.postgres import DATABASE, USER
@@ -76,7 +76,9 @@ def post(holder, app, path, engine=None):
 
 def run_fastapi(store, driver, holder):
     names = holder.execute(sample(WEB, "app = FastAPI()"), environment(store.url(holder, driver)))
-    return post(holder, names["app"], f"/seats/17/{holder.name}", names["Session"].kw["bind"])
+    return post(
+        holder, names["app"], f"/seats/{SEAT[holder.name]}/{holder.name}", names["Session"].kw["bind"]
+    )
 
 
 def test_fastapi(search, postgresql):
@@ -96,7 +98,7 @@ def test_fastapi_with_a_blocking_session(search, postgresql):
     def run(holder):
         names = holder.execute(source, environment(postgresql.url(holder, "postgresql+psycopg")))
         warm_up(holder, names["Session"].kw["bind"])
-        return post(holder, names["app"], "/seats/17")
+        return post(holder, names["app"], f"/seats/{SEAT[holder.name]}")
 
     search(postgresql, run, one_seat(postgresql, SALES))
 
@@ -130,7 +132,7 @@ def test_the_fastapi_shop(search, postgresql, goods):
             sample(folder / "database.py"), environment(postgresql.url(holder, "postgresql+psycopg"))
         )
         shop = holder.execute(sample(folder / "shop.py"), {"database": database, "models": models})
-        return post(holder, shop["app"], f"/{goods}/17/buy", database["engine"])
+        return post(holder, shop["app"], f"/{goods}/{SEAT[holder.name]}/buy", database["engine"])
 
     search(
         postgresql,
@@ -146,7 +148,9 @@ def test_flask(search, postgresql):
         names = holder.execute(source, environment(postgresql.url(holder, "postgresql+psycopg")))
         warm_up(holder, names["engine"])
         holder.begin()
-        return ANSWERS[names["app"].test_client().post(f"/seats/17/{holder.name}").status_code]
+        return ANSWERS[
+            names["app"].test_client().post(f"/seats/{SEAT[holder.name]}/{holder.name}").status_code
+        ]
 
     search(postgresql, run, one_seat(postgresql, SALES))
 
@@ -174,8 +178,11 @@ def django_view(postgresql, sqlite_url):
         request.customer = models["Customer"].objects.get(token=holder.name)
         db.connection.ensure_connection()
         holder.begin()
-        response = names["book"](request, 17, holder.name) if "book" in names else names["buy"](request, 17)
-        return ANSWERS[response.status_code]
+        if "urlpatterns" not in names:
+            return ANSWERS[names["buy"](request, 17).status_code]
+        path = f"seats/{SEAT[holder.name]}/{holder.name if 'book' in names else 'buy'}"
+        route = names["urlpatterns"][-1].resolve(path)
+        return ANSWERS[route.func(request, **route.kwargs).status_code]
 
     return lambda source: partial(run, source)
 

@@ -22,7 +22,7 @@ import pymysql
 import pytest
 
 from tests.fencing.contract import Contract, Driver, ProcessSeller
-from tests.fencing.samples.check import DECLINED, FAILED, WROTE, check, freeze_before
+from tests.fencing.samples.check import DECLINED, FAILED, SEAT, WROTE, check, freeze_before
 from tests.libraries.typescript.guide import GUIDE, LIBRARY, SHOP
 from tests.project.examples.service import SERVICES, ServiceChecks, assert_quoted
 from tests.project.examples.shop_databases import WithReplica
@@ -150,17 +150,26 @@ def test_a_sale_prints_what_the_guide_says(examples, node, seats, name):
     assert "".join(lines) == EXAMPLES["sell.mts"][1]
 
 
+def test_a_failed_cart_keeps_no_seat(examples, node, python):
+    run("node", "migrate.mjs", cwd=examples)
+    command = ["node", "cart.mjs", "ben", "17", "18"]
+    failed = subprocess.run(command, cwd=examples, capture_output=True, text=True, timeout=120, check=False)
+    assert "Error: seat 18 is not for sale" in failed.stderr
+    assert run("node", "cart.mjs", "anna", "017", "17", cwd=examples) == "sold to anna\n"
+    assert python.execute("SELECT key FROM ticketing_marks").fetchall() == [("seat/17",)]
+
+
 @pytest.mark.parametrize(
     "name",
     [
         pytest.param(name, marks=() if name in ("sell.mts", "sell-mysql.mts") else pytest.mark.exhaustive)
-        for name in SALES
+        for name in (*SALES, "cart.mjs")
     ],
 )
 def test_a_sale_survives_a_frozen_holder(examples, node, seats, name):
     def sell(buyer, port):
         env = os.environ | {"PGHOST": "127.0.0.1", "PGPORT": str(port), "DATABASE_URL": mysql_url(port)}
-        command = ["node", name.replace(".mts", ".mjs"), buyer]
+        command = ["node", name.replace(".mts", ".mjs"), buyer, str(SEAT[buyer])]
         ended = subprocess.run(
             command, cwd=examples, env=env, capture_output=True, text=True, timeout=120, check=False
         )

@@ -192,10 +192,10 @@ class ServiceChecks:
     def test_a_standby_sells_seats_and_leaves_the_queue(self, start, other):
         with other.broker.lock("report"):
             service = start()
-            status, token = service.buy("%31")()  # Every service must decode this to the same key.
+            status, token = service.buy("0%31")()  # Every service must decode this to the same key.
             assert status == 200
             assert f"selling seat 1 with token {token}\nsold seat 1\n" in service.output
-            assert service.buy("x" * 200)()[0] == 400
+            assert [service.buy(seat)()[0] for seat in ("x", "-1", "1" * 200)] == [400] * 3
             other.wait_for_queue("report", 1)
             service.process.terminate()
             service.assert_stops()

@@ -25,13 +25,11 @@ struct BoxOffice {
 }
 
 fn status_of(error: TicketError) -> StatusCode {
-    match error {
-        TicketError::InvalidInput { field: "key", .. } => StatusCode::BAD_REQUEST, // The buyer chose the seat's name.
-        _ => StatusCode::from_u16(error.http_status()).expect("a valid status"),
-    }
+    StatusCode::from_u16(error.http_status()).expect("a valid status")
 }
 
-async fn sell(State(office): State<BoxOffice>, Path(seat): Path<String>) -> Result<String, StatusCode> {
+/// The seat is a number, because "017" and "17" must lock the same key.
+async fn sell(State(office): State<BoxOffice>, Path(seat): Path<u32>) -> Result<String, StatusCode> {
     // In a rush, buyers beyond the limit get a timeout at once, and do not slow the others down.
     let lock = office.broker.lock(format!("seat/{seat}")).max_waiting(10);
     let ticket = lock.wait(Duration::from_secs(10)).lease(office.lease).await.map_err(status_of)?;
@@ -41,7 +39,7 @@ async fn sell(State(office): State<BoxOffice>, Path(seat): Path<String>) -> Resu
 
 impl BoxOffice {
     /// Dropping the ticket releases it in the background, so a failed release cannot fail a completed sale.
-    async fn pay(self, seat: String, ticket: Ticket) -> Result<String, StatusCode> {
+    async fn pay(self, seat: u32, ticket: Ticket) -> Result<String, StatusCode> {
         println!("selling seat {seat} with token {}", ticket.token());
         tokio::select! {
             // This stands for the sale. A real one stores its fencing token before it reads the seat, and writes only

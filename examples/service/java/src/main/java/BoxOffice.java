@@ -14,7 +14,6 @@ import java.time.Duration;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
-import ticketing.InvalidInputException;
 import ticketing.LockRequest;
 import ticketing.Ticket;
 import ticketing.TicketBroker;
@@ -110,7 +109,11 @@ public final class BoxOffice {
     }
   }
 
-  private Answer sell(String seat) {
+  private Answer sell(String digits) {
+    if (!digits.matches("[0-9]{1,9}")) {
+      return new Answer(400, "that is not a seat; send its number");
+    }
+    int seat = Integer.parseInt(digits); // "017" and "17" must lock the same key.
     try {
       // In a rush, buyers beyond the limit get a timeout at once, and do not slow the others down.
       LockRequest request =
@@ -131,8 +134,6 @@ public final class BoxOffice {
       }
     } catch (InterruptedException e) {
       return new Answer(503, "the payment was stopped; try again");
-    } catch (InvalidInputException e) { // The buyer chose the seat's name, and so the key.
-      return new Answer("key".equals(e.field()) ? 400 : e.httpStatus(), e.getMessage());
     } catch (TicketException e) {
       return new Answer(e.httpStatus(), e.getMessage());
     }
