@@ -262,7 +262,8 @@ async def test_rules_and_panels_follow_a_healthy_degraded_and_dead_cluster(monit
         "ticketing_clock_source_error_ratio",
     }
     (days,) = prometheus.query("min(ticketing_certificate_expiry_timestamp_seconds - time()) / 86400")
-    assert panels[6, "A"] == [pytest.approx(days, abs=0.01)]
+    warning = prometheus.query("min(ticketing_certificate_warning_timestamp_seconds - time()) / 86400")
+    assert [*warning, *panels[6, "A"]] == pytest.approx([days - 14] * 2, abs=0.01)
 
     async with TicketBroker.from_config(cluster.folder) as broker:
         ticket = await broker.lock("stuck", lease=200).acquire()
