@@ -43,6 +43,10 @@ export class Client {
   readonly tickets = new OpenSet<object>();
   /** The alarms that release the markers of `once`. After the broker closes, those markers expire. */
   readonly markers = new Set<Alarm>();
+  /** When the latest of those markers was granted, by its job's key. */
+  readonly markedAt = new Map<string, number>();
+  /** The jobs that have had the warning about their hold. */
+  readonly warnedJobs = new Set<string>();
   readonly #unconfirmed = new Map<string, Set<UnconfirmedRelease>>();
   #shutdown: Promise<boolean> | undefined;
   #closed = false;

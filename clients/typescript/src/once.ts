@@ -18,11 +18,15 @@ import type { Ticket } from "./ticket.js";
 const PAUSE_MS = 100;
 /** Further markers expire instead of being released. */
 const MARKERS_MAX = 10_000;
+const WARNED_JOBS_MAX = 1000;
+/** A call this soon after a marker's grant repeats the same run, and is not the schedule's next one. */
+const SAME_RUN_MS = 1000;
 
 /** Resolves to the ticket of the job's key, or to undefined if this call must skip the run. */
 export async function claimRun(client: Client, job: Demand, holdMs: number): Promise<Ticket | undefined> {
   const [key] = job.keys;
-  const end = now() + holdMs;
+  const start = now();
+  const end = start + holdMs;
   const deadline = end - holdMs / 2;
   const stop = new AbortController();
   const closing = () => stop.abort(brokerClosed());
@@ -37,13 +41,18 @@ export async function claimRun(client: Client, job: Demand, holdMs: number): Pro
       leaseS: Math.min(LEASE_S_MAX, Math.max(0, Math.ceil((end - now()) / 1000)) + 1),
       autoExtendMs: 0,
     }));
-    if (!marker) return undefined;
+    if (!marker) {
+      warnOfOwnMarker(client, key, start);
+      return undefined;
+    }
     if (now() > deadline) {
       await marker.release({ confirm: false }).catch(() => {});
       throw grantedLate(key);
     }
-    keepUntil(client, marker, end);
-    return await tryUntil(client, deadline, stop.signal, () => job);
+    keepUntil(client, key, marker, end);
+    const ticket = await tryUntil(client, deadline, stop.signal, () => job);
+    if (!ticket) warnOfOverlap(client, key);
+    return ticket;
   } finally {
     unsubscribe();
     client.closeObservers.delete(closing);
@@ -86,11 +95,32 @@ function mayPass(error: unknown): error is TicketError {
   return error instanceof TicketError && (error.unavailable || PASSING.includes(error.kind));
 }
 
-function keepUntil(client: Client, marker: Ticket, end: number): void {
+function warnOfOverlap(client: Client, job: string): void {
+  client.telemetry.warnAlways(
+    `no host runs ${quote(job)} this time, because the previous run still holds its key; ` +
+      "if that run hangs, find it with `ticketing locks show` and stop it",
+  );
+}
+
+function warnOfOwnMarker({ markedAt, warnedJobs, telemetry }: Client, job: string, start: number): void {
+  const granted = markedAt.get(job);
+  if (granted === undefined || start - granted < SAME_RUN_MS) return;
+  if (warnedJobs.has(job) || warnedJobs.size >= WARNED_JOBS_MAX) return;
+  warnedJobs.add(job);
+  telemetry.warnAlways(
+    `skipped ${quote(job)}, because this broker still holds the marker of its earlier call; ` +
+      "make the hold shorter than the schedule's interval",
+  );
+}
+
+function keepUntil(client: Client, job: string, marker: Ticket, end: number): void {
   const { key, token, domain } = marker;
   marker.detach();
   if (client.closing || client.markers.size >= MARKERS_MAX) return;
+  const granted = now();
+  client.markedAt.set(job, granted);
   const alarm = new Alarm(() => {
+    if (client.markedAt.get(job) === granted) client.markedAt.delete(job);
     client.markers.delete(alarm);
     const release = submit(client, { request: { op: "release", id: token, key }, domain });
     client.addUnconfirmed([key], { ...release, limit: EXCLUSIVE });
