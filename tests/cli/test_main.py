@@ -202,6 +202,14 @@ def test_full_disk_is_an_error(words: list[str]) -> None:
     assert "Traceback" not in done.stderr
 
 
+def test_a_message_that_cannot_be_written_keeps_the_exit_code() -> None:
+    read, write = os.pipe()
+    os.close(read)
+    code = subprocess.call([sys.executable, "-m", "ticketing", "status", "--interval", "0"], stderr=write)
+    os.close(write)
+    assert code == 2
+
+
 def test_ascii_locale_does_not_crash() -> None:
     done = ticketing(
         "config",

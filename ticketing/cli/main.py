@@ -48,6 +48,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         sys.stdout.reconfigure(errors="backslashreplace")
     if arguments is None:
         _handle_early_signals(words)
+        _unbuffer_errors()
         gc.disable()  # Until `_run` has imported the command: modules live as long as the process.
     try:
         return _run(words, own_process=arguments is None)
@@ -133,6 +134,13 @@ def _fill_closed_streams() -> None:
         if getattr(sys, name) is None:
             stream = open(number, mode, errors="backslashreplace", closefd=False)  # noqa: SIM115 - kept open
             setattr(sys, name, stream)
+
+
+def _unbuffer_errors() -> None:
+    """A buffer would keep a message that cannot be written, and Python would then replace the exit code with 120."""
+    if sys.stderr is sys.__stderr__:
+        file = io.FileIO(sys.stderr.fileno(), "w", closefd=False)
+        sys.stderr = io.TextIOWrapper(file, sys.stderr.encoding, sys.stderr.errors, write_through=True)
 
 
 def _handle_early_signals(words: Sequence[str]) -> None:
