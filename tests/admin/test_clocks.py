@@ -21,3 +21,13 @@ def test_the_remedy_names_the_outlier(verdicts, suspect):
     findings = list(clock_findings(replies(body)[0].status, []))
     assert {each.nodes for each in findings} == {(suspect,)}
     assert all(f"synchronization on {suspect}" in str(each.remedy) for each in findings)
+
+
+@pytest.mark.parametrize(("passes", "lost"), [(True, True), (False, True), (False, False), (True, False)])
+def test_a_standalone_node_keeps_its_notice_beyond_the_limit(passes, lost):
+    body = node_status(1, size=1, standalone=True)
+    body["clock"] |= {"source": "chrony", "source_ok": passes, "source_lost": lost}
+    status = replies(body)[0].status
+    assert [each.code for each in clock_findings(status, [status])] == ["time_source_lost"] * (
+        lost or not passes
+    )

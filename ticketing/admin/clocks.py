@@ -12,6 +12,8 @@ from ticketing.advice import cmd
 from ticketing.reports.diagnosis import fails_chrony_check
 from ticketing.reports.models import NodeStatus
 
+_FIX_CHRONY = "fix chrony on its host, or correct the [clock] table of node.toml"
+
 
 def clock_findings(leader: NodeStatus, statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
     """Yield the clocks that the leader, or else the first node, proves wrong, and the troubles with chrony."""
@@ -26,10 +28,15 @@ def clock_findings(leader: NodeStatus, statuses: Sequence[NodeStatus]) -> Iterat
     for status in statuses:
         if fails_chrony_check(status):
             problem = f"{status.place} cannot lead, because its clock check fails ({status.clock.source})"
-            advice = "fix chrony on its host, or correct the [clock] table of node.toml"
-            yield Finding("time_source_failing", problem, "notice", (status.place,), advice)
+            yield Finding("time_source_failing", problem, "notice", (status.place,), _FIX_CHRONY)
         elif status.clock.source_ok and status.clock.source_lost:
             yield _lost_source(status)
+        elif status.standalone and status.clock.source_ok is False:
+            # It has no gate, so `time_source_failing` would fail checks and restarts of a node that works.
+            problem = (
+                f"{status.place} has no usable time source ({status.clock.source}), but grants locks anyway"
+            )
+            yield Finding("time_source_lost", problem, "notice", (status.place,), _FIX_CHRONY)
 
 
 def _lost_source(status: NodeStatus) -> Finding:
