@@ -5,6 +5,7 @@ import os
 import shutil
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 
@@ -41,7 +42,7 @@ def test_a_file_that_the_running_node_rejects(nodes, fake_admin, run_cli, answer
     fake_admin.on("POST", "/v1/start-check", answer, "node-3")
     assert [run_cli("node", "can-stop", name)[0] for name in "23"] == [0, code]
     got, _, err = run_cli(*RESTART, "--rolling")
-    assert (got, "unknown key" in err, bool(nodes.order)) == (code, bool(code), not code)
+    assert (got, "could not start again: unknown key" in err, not nodes.order) == (code, code > 0, code > 0)
     assert run_cli(*RESTART, "3", "--force")[0] == 0
 
 
@@ -180,7 +181,7 @@ def test_the_check_finds_a_broken_installation(file, tmp_path):
 
 @pytest.mark.parametrize("command", [(), ("/no/such/python",), (sys.executable, "-m", "no_such_check")])
 def test_a_moved_or_older_installation_is_no_obstacle(command):
-    assert StartCheckRoute(command)._run().problem == ""
+    assert StartCheckRoute(lambda: SimpleNamespace(start_check=command, files={}))._run().problem == ""
 
 
 @pytest.mark.process

@@ -1,7 +1,7 @@
 """Find out before a stop whether a node could start again and rejoin.
 
-Invariant: only evidence is an obstacle. A node that is too old to check itself, or whose check gives no result, has
-none. A file that only the next process may get is a warning.
+Invariant: only evidence is an obstacle. A file that only the next process may get is a warning. So is a node that is
+too old to check itself, or that has rejected its files and gives no result.
 """
 
 from __future__ import annotations
@@ -10,8 +10,10 @@ import contextlib
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import NamedTuple
 
 from ticketing import __version__
+from ticketing.admin import old_nodes
 from ticketing.admin.client import TIMEOUT_S, AdminAccess, call, fetch_statuses
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import LeaderClient
@@ -26,13 +28,20 @@ _NO_LINK = (
 )
 
 
+class Outlook(NamedTuple):
+    """Why nodes could not come back, and why they might not, by name."""
+
+    obstacles: dict[str, str]
+    warnings: dict[str, str]
+
+
 def start_obstacles(access: AdminAccess, files: Mapping[str, Path | None]) -> dict[str, str]:
-    """Check the named nodes, and return why each one that fails could not come back.
+    """Check the named nodes, and return why each one that fails could not come back. Print any warnings.
 
     A node with a file is one that this installation will start. Any other checks itself on its host.
     """
     statuses = _statuses(access)
-    checks = _ask(access, statuses, [name for name, file in files.items() if file is None])
+    checks, too_old = _ask(access, statuses, [name for name, file in files.items() if file is None])
     checks |= {name: parse(StartCheck, check_start(file)) for name, file in files.items() if file}
     if _without_link(statuses, checks) & files.keys():
         # The files may agree already, and the nodes would notice that within seconds.
@@ -40,47 +49,71 @@ def start_obstacles(access: AdminAccess, files: Mapping[str, Path | None]) -> di
             with contextlib.suppress(AdminError):
                 call(access, address, "POST", "/v1/reload", {"reason": "check before a restart"})
         statuses = _statuses(access)
-    return _obstacles(files, statuses, checks)
+    outlook = _outlook(files, statuses, checks, too_old)
+    for warning in outlook.warnings.values():
+        warn(warning)
+    return outlook.obstacles
 
 
-def known_obstacles(access: AdminAccess, leader: LeaderClient, names: Sequence[str]) -> dict[str, str]:
+def known_obstacles(access: AdminAccess, leader: LeaderClient, names: Sequence[str]) -> Outlook:
     """Like `start_obstacles`, but fit for polling: only a node that has rejected its files checks itself."""
     if not names:
-        return {}
+        return Outlook({}, {})
     try:
         raft = parse(NodeStatus, leader.get("/v1/status")).raft
     except AdminError:
-        return {}
+        return Outlook({}, {})
     # A host that the leader does not hear is probably down, and a request to it would wait for its timeout.
     heard = tuple((name, address) for name, address in access.nodes if not raft.member(name).out_of_contact)
     statuses = {name: NodeStatus() for name, _ in access.nodes}
     statuses |= _statuses(access._replace(nodes=heard), timeout_s=1.0)  # A firewall may hide a follower.
     suspects = [name for name, status in statuses.items() if name in names and status.process.reload_fault]
-    return _obstacles(names, statuses, _ask(access, statuses, suspects))
+    return _outlook(names, statuses, *_ask(access, statuses, suspects))
 
 
 def _statuses(access: AdminAccess, timeout_s: float = TIMEOUT_S) -> dict[str, NodeStatus]:
     return {reply.name: reply.status or NodeStatus() for reply in fetch_statuses(access, timeout_s=timeout_s)}
 
 
-def _obstacles(
-    names: Iterable[str], statuses: Mapping[str, NodeStatus], checks: Mapping[str, StartCheck]
-) -> dict[str, str]:
+def _outlook(
+    names: Iterable[str],
+    statuses: Mapping[str, NodeStatus],
+    checks: Mapping[str, StartCheck],
+    too_old: set[str],
+) -> Outlook:
+    obstacles = {name: _NO_LINK for name in names if name in _without_link(statuses, checks)}
+    warnings = {}
     for name, own in checks.items():
+        if own.problem:
+            obstacles[name] = f"it could not start again: {own.problem}"
         if own.warning:
-            warn(f"{name} will not start again unless its supervisor provides this file: {own.warning}")
-    unlinked = {name: _NO_LINK for name in names if name in _without_link(statuses, checks)}
-    return unlinked | {
-        name: f"it could not start again: {own.problem}" for name, own in checks.items() if own.problem
-    }
+            warnings[name] = (
+                f"{name} will not start again unless its supervisor provides this file: {own.warning}"
+            )
+        elif not own.version:
+            unchecked = f"{name} {'is too old to' if name in too_old else 'could not'} check its files"
+            if fault := statuses[name].process.reload_fault:
+                warnings[name] = (
+                    f"{unchecked}, and may not start again until you fix its failed reload: {fault}"
+                )
+            elif name in too_old:
+                warnings[name] = f"{unchecked}, so a mistake in them will show only when it starts"
+    return Outlook(obstacles, warnings)
 
 
 def _ask(
     access: AdminAccess, statuses: Mapping[str, NodeStatus], names: Sequence[str]
-) -> dict[str, StartCheck]:
+) -> tuple[dict[str, StartCheck], set[str]]:
+    """Return each node's check of itself, and the nodes that are too old to have one."""
+    too_old = set()
+
     def ask(name: str) -> StartCheck:
-        with contextlib.suppress(AdminError):
+        try:
             body = call(access, dict(access.nodes)[name], "POST", "/v1/start-check", {}, timeout_s=CHECK_S)
+        except AdminError as error:
+            if old_nodes.lacks_route(error):
+                too_old.add(name)
+        else:
             check = parse(StartCheck, body)
             # If this command has another version than the node and its installation, the next process may come from
             # another image or directory. That one may know a setting that this one rejects.
@@ -89,7 +122,7 @@ def _ask(
         return StartCheck()
 
     with ThreadPoolExecutor() as pool:
-        return dict(zip(names, pool.map(ask, names), strict=True))
+        return dict(zip(names, pool.map(ask, names), strict=True)), too_old
 
 
 def _without_link(statuses: Mapping[str, NodeStatus], checks: Mapping[str, StartCheck]) -> set[str]:

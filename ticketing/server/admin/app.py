@@ -107,7 +107,7 @@ class AdminServer:
         LockRoutes(node, self._commands, scans).add_to(app.router)
         HistoryRoutes(node, scans, history).add_to(app.router)
         MemberRoutes(node, self._commands).add_to(app.router)
-        StartCheckRoute(settings().start_check).add_to(app.router)
+        StartCheckRoute(settings).add_to(app.router)
         notice = StopNotice(self._commands)
         notice.add_to(app.router)
         MetricsPage(node, process_status, settings, notice.left_s).add_to(app.router)

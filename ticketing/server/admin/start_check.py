@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Callable
 
 import msgspec
 from aiohttp import web
@@ -12,6 +12,7 @@ from aiohttp import web
 from ticketing.reports.models import StartCheck
 from ticketing.server.admin.commands import CommandBody
 from ticketing.server.admin.messages import json_response, read_body
+from ticketing.server.settings import ServerSettings
 
 TIMEOUT_S = 15.0
 
@@ -19,8 +20,9 @@ TIMEOUT_S = 15.0
 class StartCheckRoute:
     """Runs one check at a time. Requests that arrive meanwhile share its result."""
 
-    def __init__(self, command: Sequence[str]) -> None:
-        self._command = command
+    def __init__(self, settings: Callable[[], ServerSettings]) -> None:
+        self._settings = settings
+        self._first_files = settings().files
         self._running: asyncio.Future[StartCheck] | None = None
 
     def add_to(self, router: web.UrlDispatcher) -> None:
@@ -36,11 +38,14 @@ class StartCheckRoute:
 
     def _run(self) -> StartCheck:
         """No output proves nothing: a rollback installs a version without the check, and an upgrade may move it."""
-        if not self._command:
+        settings = self._settings()
+        if not settings.start_check:
             return StartCheck()
+        loaded = [path for path, existed in (self._first_files | settings.files).items() if existed]
+        command = [*settings.start_check, *map(str, loaded)]
         try:
             done = subprocess.run(  # noqa: S603 - no part of it comes from the request
-                self._command, stdin=subprocess.DEVNULL, capture_output=True, timeout=TIMEOUT_S, check=False
+                command, stdin=subprocess.DEVNULL, capture_output=True, timeout=TIMEOUT_S, check=False
             )
             return msgspec.json.decode(done.stdout, type=StartCheck)
         except (OSError, subprocess.TimeoutExpired, msgspec.DecodeError):

@@ -17,7 +17,7 @@ from ticketing.cli.options import (
 from ticketing.console.cells import cell
 from ticketing.console.errors import ExitCode
 from ticketing.console.page.blocks import Page, Verdict
-from ticketing.console.result import Result, table
+from ticketing.console.result import Result, table, warning
 from ticketing.console.text import Tone
 from ticketing.console.words import counted
 from ticketing.operate.restart.obstacles import known_obstacles
@@ -37,16 +37,21 @@ def can_stop(node: Node = None, *, context: AdminContext) -> Result:
     nodes, leader = access.nodes if node is None else [find_node(access, node)], LeaderClient(access)
     found = {name: parse(CanStop, leader.get("/v1/can-stop", {"place": name})) for name, _ in nodes}
     approved = [name for name in found if found[name].can_stop]
-    for name, obstacle in known_obstacles(access, leader, approved).items():
+    obstacles, warnings = known_obstacles(access, leader, approved)
+    for name, obstacle in obstacles.items():
         found[name] = msgspec.structs.replace(found[name], can_stop=False, reason=obstacle)
     rows = [
         (name, "yes" if row.can_stop else "no", cell(row.redundancy_after), row.reason or "")
         for name, row in found.items()
     ]
+    answers = {name: {"place": name, **msgspec.to_builtins(row)} for name, row in found.items()}
+    for name, text in warnings.items():
+        answers[name]["warning"] = text
     return Result(
-        {"nodes": [{"place": name, **msgspec.to_builtins(row)} for name, row in found.items()]},
+        {"nodes": list(answers.values())},
         table(("NODE", "CAN STOP", "FAILURES TOLERATED AFTER", "REASON"), rows),
         ExitCode.DONE if all(row.can_stop for row in found.values()) else ExitCode.UNHEALTHY,
+        notes=list(map(warning, warnings.values())),
         page=_page(found),
     )
 
