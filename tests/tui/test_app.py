@@ -35,7 +35,7 @@ async def test_overview_shows_health_nodes_locks_and_events() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
         async with run_dashboard(cluster) as top:
-            await top.until_shown("seat/A-12")
+            assert top.shows("seat/A-12")
             for text in (
                 "leader node-1 term 4",
                 "3/3 nodes up  1 may fail",
@@ -51,7 +51,6 @@ async def test_failover_is_logged_and_followed() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
         async with run_dashboard(cluster) as top:
-            await top.until_shown("seat/A-12")
             await top.until(lambda: cluster.nodes["node-1"].readers)
             await cluster.kill("node-1")
             await top.until_shown("ELECTING")
@@ -93,14 +92,14 @@ async def test_replacement_progress_and_new_id_are_shown() -> None:
         # The dashboard learned the node's new port from the leader.
         assert any(request.place == "node-2" for request in cluster.admin.requests)
         await top.press("tab", "down", "enter")
-        await top.until_shown("id                 4")
+        assert top.shows("id                 4")
 
 
 async def test_growing_queue_rises_to_the_top() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
         async with run_dashboard(cluster) as top:
-            await top.until(lambda: cursor_key(top.app) == "seat/A-12")
+            assert cursor_key(top.app) == "seat/A-12"
             assert top.shows("5 waiting for 1 key  next token")
             cluster.hold(contended("stock/7", FIRST_TOKEN + 7, 50))
             await top.until(lambda: cursor_key(top.app) == "stock/7")
@@ -142,14 +141,14 @@ async def test_wrong_token_is_not_diagnosed_as_an_outage() -> None:
     async with FakeCluster() as cluster:
         cluster.admin.tokens = {"another"}
         async with run_dashboard(cluster) as top:
-            await top.until_shown("the admin token is missing or wrong")
+            assert top.shows("the admin token is missing or wrong")
             assert top.shows("ACCESS DENIED")
             assert not top.shows("ticketing form")
 
 
 async def test_stale_data_shows_its_age() -> None:
     async with FakeCluster() as cluster, run_dashboard(cluster) as top:
-        await top.until_shown("leader node-1")
+        assert top.shows("leader node-1")
         for item in cluster.nodes:
             await cluster.kill(item)
         await top.until_shown("NO RESPONSE")
@@ -182,7 +181,7 @@ async def test_untrusted_text_is_shown_literally() -> None:
             lock.name = lock.waiters[0].name = key
             cluster.hold(lock)
         async with run_dashboard(cluster, admin=True) as top:
-            await top.until_shown("[0]")
+            assert top.shows("[0]")
             for shown in ODD_KEYS.values():
                 assert top.shows(shown)
             for n, shown in list(enumerate(ODD_KEYS.values()))[-3:]:
@@ -192,7 +191,7 @@ async def test_untrusted_text_is_shown_literally() -> None:
                 await top.press("X")
                 assert top.shows(f"key    {shown}")
                 await top.press("escape", "enter")
-                await top.until_shown(f"queue   {20 - n} waiting")
+                assert top.shows(f"queue   {20 - n} waiting")
                 assert top.shows(f"key     {shown}")
                 await top.press("escape")
 
@@ -210,7 +209,6 @@ async def test_moved_cursor_follows_its_key() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
         async with run_dashboard(cluster) as top:
-            await top.until_shown("seat/A-12")
             await top.press("down", "j", "down")
             chosen = cursor_key(top.app)
             assert chosen == "stock/2"
@@ -226,7 +224,7 @@ async def test_cursor_keys() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
         async with run_dashboard(cluster, size=(80, 24)) as top:
-            await top.until_shown("seat/A-12")
+            assert top.shows("seat/A-12")
             rows = top.app.screen.query_one("#locks", Rows)
             for key, item in (("G", 30), ("up", 29), ("k", 28), ("g", 0), ("end", 30), ("home", 0)):
                 await top.press(key)
@@ -252,9 +250,8 @@ async def test_sort_keys(key: str, order: str, first: str, arrow: str) -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
         async with run_dashboard(cluster) as top:
-            await top.until_shown("seat/A-12")
             await top.press("down", key)
-            await top.until(lambda: cursor_key(top.app) == first)
+            assert cursor_key(top.app) == first
             assert top.app.state.query.order == order
             assert top.shows(arrow)
 
@@ -272,18 +269,18 @@ async def test_filter_opens_applies_and_clears() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
         async with run_dashboard(cluster) as top:
-            await top.until_shown("seat/A-12")
+            assert top.shows("seat/A-12")
             assert top.shows("/ Filter")
             await top.press("slash")
             assert not top.shows("/ Filter"), "a slash is now text"
             await top.write("stock/2")
             assert top.app.screen.query_one(Input).value == "stock/2"
             await top.press("enter")
-            await top.until(lambda: cursor_key(top.app) == "stock/2")
+            assert cursor_key(top.app) == "stock/2"
             assert top.shows("containing stock/2")
             assert not top.shows("seat/A-12")
             await top.press("escape")
-            await top.until_shown("seat/A-12")
+            assert top.shows("seat/A-12")
             assert not top.shows("containing")
 
 
@@ -291,9 +288,8 @@ async def test_fast_typing_after_the_slash_goes_into_the_filter() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
         async with run_dashboard(cluster) as top:
-            await top.until_shown("seat/A-12")
-            top.send(*"/stock/2", "enter")
-            await top.until(lambda: cursor_key(top.app) == "stock/2")
+            await top.send(*"/stock/2", "enter")
+            assert cursor_key(top.app) == "stock/2"
 
 
 async def test_escape_cancels_filter_input() -> None:
@@ -309,9 +305,8 @@ async def test_key_screen_shows_the_queue_in_order() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
         async with run_dashboard(cluster) as top:
-            await top.until_shown("seat/A-12")
             await top.press("enter")
-            await top.until_shown("queue   5 waiting")
+            assert top.shows("queue   5 waiting")
             assert top.on(KeyScreen)
             assert top.shows("10.0.0.7:51544")
             assert [row[0] for row in top.app.screen.query_one("#waiters", Rows).rows] == [
@@ -333,9 +328,8 @@ async def test_key_screen_logs_changes() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
         async with run_dashboard(cluster) as top:
-            await top.until_shown("seat/A-12")
             await top.press("enter")
-            await top.until_shown(f"held by shop/web-1/417, token {FIRST_TOKEN + 30}")
+            assert top.shows(f"held by shop/web-1/417, token {FIRST_TOKEN + 30}")
             cluster.locks["seat/A-12"].renewal = 1
             await top.until_shown(f"extended, token {FIRST_TOKEN + 30}")
             del cluster.locks["seat/A-12"]
@@ -347,18 +341,16 @@ async def test_a_queue_shows_its_waiters_notes() -> None:
     async with FakeCluster() as cluster:
         cluster.hold(Lock("k", FIRST_TOKEN, waiters=[Waiter("1", "shop", note="order 17")]))
         async with run_dashboard(cluster) as top:
-            await top.until_shown("shop/web-1/417")
             await top.press("enter")
-            await top.until_shown("shop: order 17")
+            assert top.shows("shop: order 17")
 
 
 async def test_scrolling_loads_a_thousand_waiters() -> None:
     async with FakeCluster() as cluster:
         cluster.hold(contended("seat/A-12", FIRST_TOKEN, 1_000))
         async with run_dashboard(cluster) as top:
-            await top.until_shown("seat/A-12")
             await top.press("enter")
-            await top.until_shown("1,000 waiting, the first")
+            assert top.shows("1,000 waiting, the first")
             waiters = top.app.screen.query_one("#waiters", Rows)
             for listed in (200, 400, 800, 1_000):
                 await top.press("end")
@@ -369,7 +361,7 @@ async def test_scrolling_loads_a_thousand_waiters() -> None:
 async def test_node_screen_opens_and_closes() -> None:
     async with FakeCluster() as cluster, run_dashboard(cluster) as top:
         await top.press("tab", "down", "enter")
-        await top.until(lambda: top.on(NodeScreen))
+        assert top.on(NodeScreen)
         await top.until_shown("certificate left   300d")
         assert top.shows("node-2")
         await top.press("escape")
@@ -380,7 +372,6 @@ async def test_help_lists_the_keys_of_the_current_screen() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
         async with run_dashboard(cluster, size=(100, 50)) as top:
-            await top.until_shown("seat/A-12")
             await top.press("question_mark")
             assert top.on(HelpScreen)
             assert top.shows("Find keys, holders or notes")
@@ -388,7 +379,7 @@ async def test_help_lists_the_keys_of_the_current_screen() -> None:
             assert not top.shows("Revoke")
             assert not top.shows("Focus"), "textual's built-in bindings are hidden"
             await top.press("escape", "enter")
-            await top.until(lambda: top.on(KeyScreen))
+            assert top.on(KeyScreen)
             await top.press("question_mark")
             assert top.shows("Back to the overview")
             assert not top.shows("Focus")
@@ -399,7 +390,7 @@ async def test_help_lists_the_keys_of_the_current_screen() -> None:
 
 async def test_r_refreshes_while_paused() -> None:
     async with FakeCluster() as cluster, run_dashboard(cluster) as top:
-        await top.until_shown("leader node-1")
+        assert top.shows("leader node-1")
         await top.press("p")
         assert top.shows("PAUSED")
         cluster.elect("node-2")
@@ -413,14 +404,14 @@ async def test_r_refreshes_while_paused() -> None:
 
 
 async def test_interval_stays_within_its_range() -> None:
-    async with FakeCluster() as cluster, run_dashboard(cluster) as top:
+    async with FakeCluster() as cluster, run_dashboard(cluster, frozen=True) as top:
         assert top.app.state.interval_s == 60
         await top.press("plus")
         assert top.app.state.interval_s == 60
         for _ in range(12):
             await top.press("minus")
         assert top.app.state.interval_s == 0.25
-        await top.until_shown("refresh 0.25s")  # Data that is over 2 s old takes its place.
+        assert top.shows("refresh 0.25s")
         await top.press("equals_sign")
         assert top.app.state.interval_s == 0.5
 
@@ -429,7 +420,7 @@ async def test_key_and_token_are_copied_unescaped() -> None:
     async with FakeCluster() as cluster:
         cluster.hold(Lock("a\u202eb", FIRST_TOKEN + 1))
         async with run_dashboard(cluster) as top:
-            await top.until_shown("a\\u202eb")
+            assert top.shows("a\\u202eb")
             await top.press("c")
             assert top.app.clipboard == "a\u202eb"
             await top.press("t")
@@ -456,13 +447,13 @@ async def test_paging_by_key() -> None:
             await top.press("right_square_bracket")
             assert any("press K" in note for note in top.notifications())
             await top.press("K")
-            await top.until(lambda: cursor_key(top.app) == "event/000000")
+            assert cursor_key(top.app) == "event/000000"
             await top.until(lambda: top.app.state.snapshot.locks.next)
             await top.press("right_square_bracket")
             await top.until(lambda: (cursor_key(top.app) or "") > "event/000040")
             assert top.shows("after event/0000")
             await top.press("left_square_bracket")
-            await top.until(lambda: cursor_key(top.app) == "event/000000")
+            assert cursor_key(top.app) == "event/000000"
 
 
 async def test_themes_cycle() -> None:
@@ -479,7 +470,6 @@ async def test_themes_cycle() -> None:
 async def test_quit_keys(key: str) -> None:
     async with FakeCluster() as cluster, run_dashboard(cluster) as top:
         await top.press(key)
-        await top.settle()
         assert not top.app.is_running or top.app._exit
 
 
@@ -502,7 +492,6 @@ async def test_no_worker_is_running_when_the_connections_close(monkeypatch) -> N
 async def test_ctrl_c_quits_from_the_filter() -> None:
     async with FakeCluster() as cluster, run_dashboard(cluster) as top:
         await top.press("slash", "a", "ctrl+c")
-        await top.settle()
         assert top.app._exit
 
 
@@ -511,7 +500,7 @@ async def test_click_selects_the_row_under_the_pointer():
         some_locks(cluster)
         async with run_dashboard(cluster) as top:
             y = next(y for y, line in enumerate(top.lines()) if "stock/3 " in line)
-            await top.pilot.click(offset=(3, y))
+            await top.click(3, y)
             assert cursor_key(top.app) == "stock/3"
 
 
@@ -521,7 +510,7 @@ async def test_filter_matches_inside_a_key_and_is_not_markup(text):
         cluster.hold(Lock("a", FIRST_TOKEN), Lock(f"concert/2026/{text}-0", FIRST_TOKEN + 1))
         async with run_dashboard(cluster) as top:
             await top.press("slash", *text, "enter")
-            await top.until_shown(f"containing {text}, 1 shown")
+            assert top.shows(f"containing {text}, 1 shown")
             assert cursor_key(top.app) == f"concert/2026/{text}-0"
 
 
@@ -540,7 +529,7 @@ async def test_problems_are_never_cut(size):
             seen = {}
             for offset in range(box.max_scroll_y + 1):
                 box.scroll_to(y=offset, animate=False, immediate=True)
-                await top.settle()
+                await top.drawn()
                 seen |= enumerate(top.lines()[box.region.y : box.region.bottom], offset)
             text = " ".join(line[2 : size[0] - 1].strip() for line in seen.values())
             assert all(problem in text for problem in (str(health.diagnosis.prose), *health.faults))
@@ -551,7 +540,7 @@ async def test_a_notice_is_shown_until_its_cause_ends():
         stuck = {"key": "stock/42", "held_ms": 30_000, "timeouts": 100}
         cluster.overrides = {"locks": {"held": 1, "stuck": stuck}}
         async with run_dashboard(cluster) as top:
-            await top.until_shown("- 100 calls timed out in the last minute on the key stock/42")
+            assert top.shows("- 100 calls timed out in the last minute on the key stock/42")
             cluster.overrides = {}
             await top.until(lambda: not top.app.screen.query_one("#problems").display)
 
@@ -560,16 +549,15 @@ async def test_resizing_to_any_size_and_back() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
         async with run_dashboard(cluster, size=(80, 24)) as top:
-            await top.until_shown("seat/A-12")
+            assert top.shows("seat/A-12")
             for size in ((1, 1), (5, 2), (20, 5), (40, 10), (39, 30), (200, 9), (400, 100), (1, 50)):
-                await top.pilot.resize_terminal(*size)
+                await top.resize(*size)
                 fits = size[0] >= 40 and size[1] >= 10
-                await top.settle()
                 assert top.shows("seat/A-12") is fits
-            await top.pilot.resize_terminal(39, 30)
+            await top.resize(39, 30)
             assert top.shows("terminal too small (need 40x10)")
-            await top.pilot.resize_terminal(80, 24)
-            await top.until_shown("seat/A-12")
+            await top.resize(80, 24)
+            assert top.shows("seat/A-12")
             assert top.shows("node-3")
 
 
@@ -586,7 +574,7 @@ async def test_no_color_uses_only_default_colors(monkeypatch: pytest.MonkeyPatch
         some_locks(cluster)
         await cluster.kill("node-3")
         async with run_dashboard(cluster) as top:
-            await top.until_shown("connection refused")
+            assert top.shows("connection refused")
             colors = {
                 (segment.style.color, segment.style.bgcolor)
                 for strip in top.app.screen._compositor.render_strips()
@@ -604,7 +592,7 @@ async def test_admin_keys_need_the_admin_flag() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
         async with run_dashboard(cluster) as top:
-            await top.until_shown("seat/A-12")
+            assert top.shows("seat/A-12")
             bound = top.app.screen.active_bindings
             assert not {"X", "T", "R", "upper_x", "upper_t", "upper_r"} & set(bound)
             await top.press("X", "T", "R", "y")
@@ -616,7 +604,6 @@ async def test_revoke_sends_token_reason_and_operator() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
         async with run_dashboard(cluster, admin=True) as top:
-            await top.until_shown("seat/A-12")
             await top.press("X")
             assert top.on(ConfirmScreen)
             assert top.shows("The holder is not notified")
@@ -639,9 +626,8 @@ async def test_revoke_does_not_affect_a_later_holder() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
         async with run_dashboard(cluster, admin=True) as top:
-            await top.until_shown("seat/A-12")
             await top.press("enter")
-            await top.until_shown("queue   5 waiting")
+            assert top.shows("queue   5 waiting")
             await top.press("X")
             cluster.locks["seat/A-12"].token += 1
             await top.write("late")
@@ -653,7 +639,7 @@ async def test_escape_cancels_a_command() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
         async with run_dashboard(cluster, admin=True) as top:
-            await top.until_shown("seat/A-12")
+            assert top.shows("seat/A-12")
             for key in ("X", "T"):
                 await top.press(key)
                 assert top.on(ConfirmScreen)

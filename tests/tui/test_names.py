@@ -34,5 +34,4 @@ async def test_pods_differ_at_80_columns():
             )
         )
         async with run_dashboard(cluster, size=(80, 24)) as top:
-            await top.until_shown("k1")
             assert all(map(top.shows, pods))

@@ -51,7 +51,6 @@ async def test_screen(cluster, name, size, keys):
     async with run_dashboard(cluster, size=size, glyphs=glyphs, frozen=True) as top:
         await top.until(lambda: top.app.state.log.events, refresh=False)
         await top.press(*keys)
-        await top.until(lambda: name != "key" or top.app.state.snapshot.key, refresh=False)
         assert_golden(name, top.lines())
         assert not glyphs.ascii or all(line.isascii() for line in top.lines())
 
