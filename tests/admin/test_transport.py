@@ -3,12 +3,16 @@
 import asyncio
 import contextlib
 import socket
+from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from tests.support.self_signed import certificate
 from ticketing.admin import client, names, transport
 from ticketing.admin.client import AdminAccess, AdminClient
 from ticketing.admin.errors import AdminError
+from ticketing.admin.trust import Trust
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -117,3 +121,23 @@ async def test_a_name_works_if_any_of_its_addresses_does(monkeypatch):
     async with scripted(OK) as (admin, address, _):
         named = address.replace("127.0.0.1", "several.test")
         assert await admin.call(named, "GET", "/x", timeout_s=PATIENT_S) == {}
+
+
+async def test_a_stream_survives_a_pause_of_its_reader(monkeypatch):
+    loop, received = asyncio.get_running_loop(), asyncio.StreamReader()
+    reading = asyncio.create_task(transport.Response(200, Mock(read=received.readline), 3600, None).read())
+    await asyncio.sleep(0)
+    now = loop.time
+    monkeypatch.setattr(loop, "time", lambda: now() + 7200)
+    loop.call_later(0, received.feed_data, b"event\n")
+    assert await reading == b"event\n"
+
+
+def test_a_huge_ca_file_is_followed_without_being_held_in_memory(tmp_path):
+    file = Path(certificate(tmp_path))
+    trust = Trust(str(file))
+    for _ in range(2):
+        before = trust.context()
+        file.write_bytes((b"#" * 63 + b"\n") * 20_000 + file.read_bytes())
+        assert before is not trust.context() is trust.context()
+    assert len(trust._loaded[0]) == 1 << 20

@@ -109,8 +109,16 @@ class Response:
 
     async def read(self) -> bytes:
         """Return the next part of the body, or nothing at its end."""
-        async with asyncio.timeout_at(self._deadline or asyncio.get_running_loop().time() + self._timeout_s):
-            return await self._connection.read()
+        deadline = self._deadline or asyncio.get_running_loop().time() + self._timeout_s
+        try:
+            async with asyncio.timeout_at(deadline):
+                return await self._connection.read()
+        except TimeoutError:
+            if self._deadline:
+                raise
+            # After Ctrl-Z or a stalled terminal, the timer fires although the node's bytes have long arrived.
+            async with asyncio.timeout(self._timeout_s / 50):
+                return await self._connection.read()
 
 
 class Pool:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from ticketing.admin.errors import AdminError, tls_reason
+from ticketing.inputs.files import FILE_BYTES_MAX
 from ticketing.paths import is_file
 
 
@@ -34,6 +35,9 @@ class Trust:
                 self._loaded = content
         return self._context
 
-    def _read(self) -> bytes:
-        # A pipe can be read only once, so it is left to OpenSSL.
-        return Path(self._file).read_bytes() if self._file and is_file(Path(self._file)) else b""
+    def _read(self) -> tuple[bytes, int] | None:
+        """Return enough to notice a change. A bundle beyond the limit is valid, so its size stands for the rest."""
+        if not self._file or not is_file(path := Path(self._file)):
+            return None  # A pipe can be read only once, so it is left to OpenSSL.
+        with path.open("rb") as file:
+            return file.read(FILE_BYTES_MAX), path.stat().st_size
