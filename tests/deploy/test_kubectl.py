@@ -32,7 +32,7 @@ def kubectl(tmp_path, monkeypatch):
         return tmp_path / "calls"
 
     yield install
-    port_forward._stop_forwards()
+    port_forward.stop_forwards()
 
 
 def test_a_forward_is_reused_until_its_process_ends(kubectl):

@@ -6,6 +6,8 @@ from contextlib import aclosing
 import pytest
 
 from tests.tui.fake_cluster import FIRST_TOKEN, FakeCluster, Lock, contended
+from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.operate.lookup import admin_access
 from ticketing.tui.query import Query
 from ticketing.tui.reader import Reader
 from ticketing.units import SECOND
@@ -122,3 +124,13 @@ async def test_a_short_page_of_a_large_table_is_filled_by_key(cluster, reader):
     listed = (await reader.read(Query())).locks
     orders = [request.query["order"] for request in cluster.admin.requests if "/v1/locks" in request.path]
     assert (orders, listed.scanned, listed.searched) == (["queue", "age", "key"], True, None)
+
+
+async def test_a_node_that_no_leader_can_name_is_found_in_the_new_file(tmp_path):
+    async with FakeCluster(1) as cluster:
+        access = admin_access(ConnectionFlags(config=str(cluster.admin.write_files(tmp_path))))
+        async with aclosing(Reader(access, status_wait_s=60)) as reader:
+            await cluster.kill("node-1")
+            cluster.restart("node-1", node_id=1)
+            cluster.admin.write_files(tmp_path)
+            assert (await reader.read(Query())).cluster.responding

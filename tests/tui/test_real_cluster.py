@@ -5,19 +5,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import pty
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
-from pathlib import Path
 
 import msgspec
 import pytest
 
-from tests.support.terminal import read_until_closed
 from tests.tui.harness import run_dashboard
 from ticketing.client import Ticket, TicketBroker, TicketError
 from ticketing.inputs.client_file import read_client_file
@@ -127,84 +123,3 @@ def test_once_and_json_need_no_terminal(cluster: DevCluster) -> None:
     live = run()
     assert live.returncode == 2
     assert b"needs a terminal" in live.stderr
-
-
-class OnTerminal:
-    """The dashboard as a process on its own pseudo-terminal."""
-
-    def __init__(
-        self, *words: str | Path, ignores_hangup: bool = False, temporary: Path | None = None
-    ) -> None:
-        self.master, slave = pty.openpty()
-        command = [sys.executable, "-m", "ticketing", *map(str, words)]
-
-        def before() -> None:
-            if ignores_hangup:
-                signal.signal(signal.SIGHUP, signal.SIG_IGN)
-
-        self.process = subprocess.Popen(
-            command,
-            stdin=slave,
-            stdout=slave,
-            stderr=slave,
-            start_new_session=True,
-            preexec_fn=before,
-            env={**os.environ, "TERM": "xterm-256color", "COLUMNS": "100", "LINES": "30"}
-            | ({} if temporary is None else {"TMPDIR": str(temporary)}),
-        )
-        os.close(slave)
-        self.seen = b""
-
-    def until(self, text: bytes) -> None:
-        deadline_s = time.monotonic() + 20
-        while text not in self.seen:
-            assert time.monotonic() < deadline_s, self.seen[-500:]
-            with contextlib.suppress(OSError):
-                self.seen += os.read(self.master, 65_536)
-
-    def rest(self) -> bytes:
-        """Read until the process closes the terminal."""
-        self.seen += b"".join(read_until_closed(self.master))
-        return self.seen
-
-
-@pytest.mark.parametrize("ignores_hangup", [False, True])
-def test_exits_when_the_terminal_closes(cluster: DevCluster, ignores_hangup: bool) -> None:
-    terminal = OnTerminal("top", "--config", cluster.config, ignores_hangup=ignores_hangup)
-    try:
-        terminal.until(b"node-3")
-        os.close(terminal.master)
-        terminal.process.wait(timeout=15)
-    finally:
-        terminal.process.kill()
-
-
-def test_sigterm_restores_the_terminal(cluster: DevCluster) -> None:
-    terminal = OnTerminal("top", "--config", cluster.config)
-    try:
-        terminal.until(b"node-3")
-        assert b"\x1b[?1049h" in terminal.seen
-        terminal.process.terminate()
-        seen = terminal.rest()
-        assert terminal.process.wait(timeout=15) == 143
-        assert b"\x1b[?1049l" in seen
-        assert b"\x1b[?25h" in seen
-        assert b"Traceback" not in seen
-    finally:
-        terminal.process.kill()
-        os.close(terminal.master)
-
-
-def test_dev_top_shows_load_and_cleans_up(tmp_path: Path) -> None:
-    terminal = OnTerminal("dev", "--top", temporary=tmp_path)
-    try:
-        terminal.until(b"leader ")
-        terminal.until(b"seat/A-")
-        os.write(terminal.master, b"q")
-        terminal.rest()
-        assert terminal.process.wait(timeout=20) == 0
-        assert list(tmp_path.iterdir()) == []
-    finally:
-        terminal.process.terminate()
-        terminal.process.wait(timeout=20)
-        os.close(terminal.master)

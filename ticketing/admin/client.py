@@ -56,13 +56,19 @@ T = TypeVar("T")
 
 
 @dataclass(repr=False)
-class TokenFile:
-    """Where a command finds the next admin token after a rotation. All of its clients share this object."""
+class AdminFile:
+    """Where a command finds the next admin token, or a node's next address. All of its clients share this object."""
 
-    read: Callable[[], str]
-    """Returns the file's present token, or "" if it has no usable one."""
+    last: AdminSettings
+    read_again: Callable[[AdminSettings], AdminSettings | None]
+    """Returns None if the file is unusable, or describes another cluster than its argument does."""
     adopted: str = ""
     """The token that has replaced the command's first one."""
+
+    def read(self) -> AdminSettings:
+        """Return the file's present settings, or else its last usable ones."""
+        self.last = self.read_again(self.last) or self.last
+        return self.last
 
 
 class AdminAccess(NamedTuple):
@@ -75,12 +81,19 @@ class AdminAccess(NamedTuple):
     """A TLS mode as in `client.toml`, or the absolute path of a CA file."""
     logins: Mapping[str, str] = {}
     """As in `Site`. They are only for advice."""
-    file: TokenFile | None = None
+    file: AdminFile | None = None
 
     @classmethod
     def of(cls, settings: AdminSettings) -> AdminAccess:
         """Return the access that `admin.toml` describes."""
         return cls(settings.nodes, settings.token, settings.tls, settings.logins)
+
+    def current(self) -> AdminAccess:
+        """Return this access with the nodes that its file lists now. Call it at each refresh."""
+        if self.file is None:
+            return self
+        now = self.file.read()
+        return self._replace(nodes=now.nodes, logins=now.logins)
 
     def failure(self, name: str, address: str, error: AdminError) -> Reply:
         """Return the reply that stands for a failed request."""
@@ -122,7 +135,7 @@ class AdminClient:
     def __init__(self, access: AdminAccess) -> None:
         """Raise `AdminError` if the CA file is unusable."""
         self.access = access
-        self._file = access.file or TokenFile(lambda: "")
+        self._file = access.file
         headers = {
             "User-Agent": f"ticketing/{__version__}",
             "Accept": "application/json",
@@ -137,11 +150,11 @@ class AdminClient:
     @property
     def token(self) -> str:
         """The admin token of the next request."""
-        return self._file.adopted or self.access.token
+        return (self._file.adopted if self._file else "") or self.access.token
 
     def token_after(self, used: str) -> str:
         """Return the token that has replaced `used` in its file, or ""."""
-        found = self._file.read()
+        found = self._file.read().token if self._file else ""
         return "" if found == used else found
 
     async def __aenter__(self) -> Self:
@@ -225,7 +238,12 @@ class AdminClient:
                 async with self._pool.request(
                     address, method, path, content, timeout_s, stream=stream
                 ) as response:
-                    if response.status == 401 and may_repeat and (token := self.token_after(used)):
+                    if (
+                        response.status == 401
+                        and may_repeat
+                        and self._file
+                        and (token := self.token_after(used))
+                    ):
                         self._file.adopted = token
                         continue
                     yield response

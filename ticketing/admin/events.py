@@ -102,7 +102,7 @@ class EventFeed:
     def __init__(self, client: AdminClient, nodes: Callable[[], Iterable[Node]] | None = None) -> None:
         """`nodes` returns the nodes to read, which may change. The default is those of admin.toml."""
         self._client = client
-        self._nodes = nodes or (lambda: client.access.nodes)
+        self._nodes = nodes or (lambda: client.access.current().nodes)
         self._duplicates = _Duplicates()
 
     async def recent(self, lines: int, selection: Selection = EVERYTHING) -> Recent:

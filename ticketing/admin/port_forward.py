@@ -85,6 +85,7 @@ _forwards: dict[tuple[Pod, int], _Forward] = {}
 
 
 @atexit.register
-def _stop_forwards() -> None:
-    for forward in _forwards.values():
+def stop_forwards() -> None:
+    """End the kubectl processes. Call this before an exit that skips `atexit`."""
+    for forward in list(_forwards.values()):
         forward.stop()

@@ -123,6 +123,7 @@ class Reader:
 
     async def read(self, query: Query, *, force: bool = False) -> Snapshot:
         """Refresh once. Failures are part of the snapshot. `force` ignores the spacing of expensive lists."""
+        await self._follow_file()
         cluster = await self._read_statuses()
         await self._follow_members(cluster.leader)
         self._locks, self._key, self._changes, hot, self._clients = await asyncio.gather(
@@ -155,6 +156,19 @@ class Reader:
             poll.collect(self._clock_ns())
         return ClusterView([poll.view for poll in polls])
 
+    async def _poll_at(self, name: str, address: str) -> None:
+        poll = self._polls.setdefault(name, _NodePoll(name, address))
+        if poll.address != address:
+            await poll.cancel()
+            poll.address = address
+
+    async def _follow_file(self) -> None:
+        """Adopt the changes to admin.toml, which need neither a leader nor TLS to be trusted."""
+        known, self.client.access = self.client.access.nodes, self.client.access.current()
+        for node in self.client.access.nodes:
+            if node not in known:
+                await self._poll_at(*node)
+
     async def _follow_members(self, leader: NodeStatus) -> None:
         """Adopt the leader's member list, because a replacement node may have a new address."""
         access = self.client.access
@@ -162,10 +176,7 @@ class Reader:
         for name in names:
             address = leader.raft.member(name).admin
             if address and access.trusts(address):
-                poll = self._polls.setdefault(name, _NodePoll(name, address))
-                if poll.address != address:
-                    await poll.cancel()
-                    poll.address = address
+                await self._poll_at(name, address)
         if names:
             for name in self._polls.keys() - {*names, *dict(access.nodes)}:
                 await self._polls.pop(name).cancel()

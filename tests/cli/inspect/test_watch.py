@@ -6,12 +6,13 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.support.terminal import terminal
 from ticketing.admin.errors import AdminError
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.context import Context
 from ticketing.cli.watch import interval, repeat
 from ticketing.console.errors import CommandFailed, ExitCode
-from ticketing.console.result import Result
+from ticketing.console.result import Result, warning
 
 
 @pytest.mark.parametrize(
@@ -65,3 +66,11 @@ def test_invalid_interval_is_a_usage_error(text):
     with pytest.raises(CommandFailed) as raised:
         interval(text)
     assert raised.value.code == 2
+
+
+@pytest.mark.parametrize(("count", "last"), [(5, "line 4"), (6, "4 of 6 lines; enlarge the window")])
+def test_a_long_page_keeps_its_start_and_its_warnings_on_the_screen(count, last):
+    result = Result({}, (), notes=[warning("stale")], page=[f"line {n}" for n in range(count)])
+    with terminal(LINES="8") as shown, pytest.raises(KeyboardInterrupt):
+        repeat(Context(Invocation.split([]), "text"), Mock(side_effect=[result, KeyboardInterrupt]), 0)
+    assert shown.lines[1:] == ["line 0", "line 1", "line 2", "line 3", last, "warning: stale"]

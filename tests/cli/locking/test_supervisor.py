@@ -258,10 +258,10 @@ end = time.monotonic() + 20
 while time.monotonic() < end and not os.fork():
     os.setsid()
 if time.monotonic() >= end:
-    print("escaped")
+    print("escaped", flush=True)
 os._exit(0)
 """
-    running = run(sys.executable, "-uc", hop, max_time_s=1, grace_s=0.1)
+    running = run(sys.executable, "-c", hop, max_time_s=1, grace_s=0.1)
     code, out, _ = running.finish()
     assert (code, "escaped" in out, running.lock_events()) == (124, False, ["released"])
 

@@ -14,7 +14,7 @@ from tests.support.runbook import examples
 from tests.support.waiting import until_sync
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.operate.local.log_file import FORMAT_FILE, LOG, format_after_restart
-from ticketing.operate.lookup.admin_token import current_token
+from ticketing.operate.lookup.admin_file import current_settings
 
 
 @pytest.fixture
@@ -83,7 +83,7 @@ from ticketing.operate.local.log_file import adopt_log
 folder = pathlib.Path(sys.argv[1])
 adopt_log(folder, "text", "auto")
 shutil.rmtree(folder)
-time.sleep = lambda _: print("wait")
+time.sleep = lambda _: print("wait", flush=True)
 for number in range(3):
     print(number, file=sys.stderr)
 """
@@ -92,7 +92,7 @@ for number in range(3):
 def test_a_log_that_cannot_be_created_delays_only_one_line(tmp_path):
     (folder := tmp_path / "node").mkdir()
     with (folder / LOG).open("a+") as log:
-        subprocess.run([sys.executable, "-uc", LOSES_ITS_FOLDER, folder], stdout=log, stderr=log, check=True)
+        subprocess.run([sys.executable, "-c", LOSES_ITS_FOLDER, folder], stdout=log, stderr=log, check=True)
         log.seek(0)
         assert log.read().split() == ["wait", "0", "1", "2"]
 
@@ -157,7 +157,7 @@ def test_the_new_token_is_read_after_one_node_has_moved(cluster):
     moved = before + "[[" + last_node.replace("127.0.0.1", "127.0.0.2")
     file.write_text(moved.replace(first.token, "next"))
     assert len(set(read_admin_file(file).nodes) - set(first.nodes)) == 1
-    assert current_token(first) == "next"
+    assert current_settings(first).token == "next"
 
 
 def test_no_token_comes_from_a_broken_file_a_pipe_or_another_cluster(cluster):
@@ -166,9 +166,10 @@ def test_no_token_comes_from_a_broken_file_a_pipe_or_another_cluster(cluster):
     os.mkfifo(cluster.path / "pipe")
     for changed, expected in (
         (text.replace(first.token, "next"), "next"),
-        (text.replace("127.0.0.1", "127.0.0.2"), ""),
+        (text.replace("127.0.0.1", "127.0.0.2"), first.token),
+        (text.replace("127.0.0.1", "127.0.0.2").replace(first.token, "next"), ""),
         (text.replace(f'token = "{first.token}"', 'token_file = "pipe"'), ""),
         ("nonsense", ""),
     ):
         file.write_text(changed)
-        assert current_token(first) == expected
+        assert getattr(current_settings(first), "token", "") == expected

@@ -61,9 +61,9 @@ def clients(
     """
     words, interval_s = parse_holder(holder), interval(every)
     query = {"holder": words, "limit": whole_number(limit, "--limit", 0, CLIENTS_MAX) or CLIENTS_MAX}
-    leader = LeaderClient(context.access)
 
     def fetch() -> Result:
+        leader = LeaderClient(context.access.current())
         leader.locate()
         try:
             found = leader.get("/v1/clients", query)

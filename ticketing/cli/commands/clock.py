@@ -69,7 +69,7 @@ def clock(
     access, interval_s = context.access, interval(every)
 
     def fetch() -> Result:
-        return report(require_any(fetch_statuses(access)), check=check, wide=wide)
+        return report(require_any(fetch_statuses(access.current())), check=check, wide=wide)
 
     return repeat(context, fetch, interval_s) if watch else fetch()
 
@@ -186,6 +186,8 @@ def _verdict(health: ClusterHealth, base: NodeClock, found: list[Finding], limit
         return Verdict(Tone.BAD, "No leader is serving, so no node decides whether the clocks agree.")
     if not health.grants:
         return Verdict(Tone.BAD, "The cluster grants no locks, because " + health.diagnosis.cause + ".")
+    if found and not base.peers:
+        return Verdict(Tone.WARN, "The node grants locks, but its clock needs attention.")
     if found:
         return Verdict(Tone.WARN, f"A majority of the clocks agrees to within {limit}, so grants go on.")
     if not base.peers:

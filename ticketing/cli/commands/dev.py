@@ -164,7 +164,10 @@ def _obey(cluster: DevCluster, stop: Collection[int]) -> int:
 
 
 def _watch(cluster: DevCluster, stop: Collection[int]) -> None:
-    """Wait for a stop signal. If a node exits, report it and keep the others running."""
+    """Wait for a stop signal. If a node exits, report it and keep the others running.
+
+    A closed pipe is no reason to stop, because scripts read the first line and then use the cluster.
+    """
     running = list(cluster.nodes)
     while not stop:
         time.sleep(0.1)

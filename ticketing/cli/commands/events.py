@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import nullcontext
 from datetime import UTC, datetime
 from typing import Annotated
 
@@ -17,6 +18,7 @@ from ticketing.cli.commands.locks.options import check_choice
 from ticketing.cli.commands.locks.period import Since, Until, day_heading, parse_period
 from ticketing.cli.completers import choices
 from ticketing.cli.options import AdminContext, example, new_app
+from ticketing.cli.watchdog import watchdog
 from ticketing.console.cells import text, utc
 from ticketing.console.errors import ExitCode, say, usage_error, warn, whole_number
 from ticketing.console.page.blocks import Block, Item
@@ -91,7 +93,8 @@ def events(
             if any(period):
                 say(period.describe(time.time_ns() // 1_000_000))
 
-    run_blocking(context.access, read)
+    with watchdog() if follow else nullcontext():
+        run_blocking(context.access, read)
     return ExitCode.DONE
 
 

@@ -55,7 +55,7 @@ def status(
     interval_s = interval(every)
 
     def fetch() -> Result:
-        replies = fetch_statuses(context.access)
+        replies = fetch_statuses(context.access.current())
         health = cluster_health(replies, allow_future_domain=allow_future_domain)
         try:
             require_any(replies)

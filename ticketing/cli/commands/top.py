@@ -16,9 +16,11 @@ from ticketing.advice import NOTE, cmd
 from ticketing.cli.commands.locks.options import Sort, parse_order
 from ticketing.cli.options import AdminContext, example, new_app
 from ticketing.cli.watch import interval
+from ticketing.cli.watchdog import watchdog
 from ticketing.console.errors import ExitCode, audience, usage_error, whole_number
 from ticketing.console.output import is_terminal
 from ticketing.console.result import Lines, Note, Result
+from ticketing.operate.process_control import caught_signals
 from ticketing.reports.models import PAGE_MAX
 from ticketing.tui.query import Query
 
@@ -75,7 +77,8 @@ def run_dashboard(
         sys.stdout.encoding, os.environ, ascii_only=ascii_only or has_ascii_locale(os.environ)
     )
     state = DashboardState(query or Query(), glyphs, interval_s, admin, selection=audience().selection)
-    return TopApp(Reader(access), state).run_to_exit()
+    with caught_signals() as signals, watchdog(signals):
+        return TopApp(Reader(access), state).run_to_exit(signals)
 
 
 def require_terminal() -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import shutil
+from itertools import accumulate, takewhile
 from typing import TextIO
 
 from rich.color import ColorSystem
@@ -47,6 +49,23 @@ class Screen:
         else:
             lines = self._lines(message(text, self._selection, as_sentence=nested), self.width - len(indent))
         return [indent + line for line in (*lines, *others)]
+
+    def cut(self, lines: list[str], *, beside: list[str]) -> list[str]:
+        """Return the rendered lines that fit on standard output's terminal, with `beside` and the cursor's row."""
+        from rich.text import Text
+
+        def rows(line: str) -> int:
+            return -(-Text.from_ansi(line).cell_len // self.width) or 1
+
+        def fitting(room: int) -> int:
+            return len(list(takewhile(lambda used: used <= room, accumulate(map(rows, lines)))))
+
+        height = shutil.get_terminal_size((0, 0)).lines
+        room = height - 1 - sum(map(rows, beside))
+        if not height or fitting(room) == len(lines):
+            return lines
+        shown = max(1, fitting(room - 1))
+        return [*lines[:shown], f"{shown} of {len(lines)} lines; enlarge the window"[: self.width]]
 
     def _lines(self, page: Page, width: int, *, wide: bool = False) -> list[str]:
         return list(map(self._paint, Layout(width, self.glyphs, self._selection, wide=wide).lines(page)))

@@ -68,13 +68,13 @@ def admin_access(flags: ConnectionFlags) -> AdminAccess:
 
 def load_admin(flags: ConnectionFlags) -> tuple[AdminAccess, Path]:
     """Return what `admin_access` does, and the path of the file."""
-    from ticketing.admin.client import AdminAccess, TokenFile  # `--help` needs neither asyncio nor ssl.
-    from ticketing.operate.lookup.admin_token import current_token
+    from ticketing.admin.client import AdminAccess, AdminFile  # `--help` needs neither asyncio nor ssl.
+    from ticketing.operate.lookup.admin_file import current_settings
 
     found = admin_settings(flags)
     for problem in found.warnings:
         warn(str(problem))
-    return AdminAccess.of(found)._replace(file=TokenFile(lambda: current_token(found))), found.file.absolute()
+    return AdminAccess.of(found)._replace(file=AdminFile(found, current_settings)), found.file.absolute()
 
 
 def _with_context(flags: ConnectionFlags, found: Found | None) -> ConnectionFlags:

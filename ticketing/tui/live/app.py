@@ -4,14 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
-import select
-import signal
 import time
 from pathlib import Path
 from typing import ClassVar
 
-from textual.app import App
 from textual.binding import Binding, BindingType
 from textual.css.query import NoMatches
 
@@ -24,6 +20,7 @@ from ticketing.tui.live.dialogs import HelpScreen
 from ticketing.tui.live.keybar import help_text
 from ticketing.tui.live.main_screen import MainScreen
 from ticketing.tui.live.styles import STYLESHEET
+from ticketing.tui.live.terminal_app import TerminalApp
 from ticketing.tui.reader import Reader
 from ticketing.tui.render.layout import ROOMY_HEIGHT
 from ticketing.tui.state import DashboardState
@@ -36,7 +33,7 @@ EVENT_DELAY_S = 0.2
 TICK_S = 1.0
 
 
-class TopApp(App[None]):
+class TopApp(TerminalApp):
     """The interactive `ticketing top`."""
 
     TITLE = "ticketing top"
@@ -59,10 +56,7 @@ class TopApp(App[None]):
 
     def __init__(self, reader: Reader, state: DashboardState) -> None:
         """The application closes `reader` when it exits."""
-        # By convention an empty NO_COLOR means unset, but textual only checks that the variable exists.
-        if not os.environ.get("NO_COLOR"):
-            os.environ.pop("NO_COLOR", None)
-        super().__init__(ansi_color="NO_COLOR" in os.environ or None)
+        super().__init__()
         self.reader = reader
         self.state = state
         state.interval_s = min(INTERVALS_S[-1], max(INTERVALS_S[0], state.interval_s))
@@ -72,17 +66,6 @@ class TopApp(App[None]):
         if self.no_color:
             self.theme = "ansi-dark"
 
-    def run_to_exit(self) -> int:
-        """Run until the user quits and return the exit code. An error is raised after the terminal is restored."""
-        self.run()
-        if self._exception is not None:
-            raise self._exception
-        return self.return_code or 0
-
-    def _print_error_renderables(self) -> None:
-        """Suppress textual's traceback, which shows local variables such as the admin token."""
-        self._exit_renderables.clear()
-
     def get_default_screen(self) -> MainScreen:
         """Start with the overview."""
         return MainScreen(self.state)
@@ -91,10 +74,6 @@ class TopApp(App[None]):
         """Start polling."""
         self.set_class(self.state.glyphs.ascii, "ascii")
         self.animation_level = "none"
-        for number in (signal.SIGTERM, signal.SIGHUP):
-            # Signal handlers need Unix and the main thread.
-            with contextlib.suppress(NotImplementedError, RuntimeError, ValueError):
-                asyncio.get_running_loop().add_signal_handler(number, self.exit, None, 128 + number)
         self.run_worker(self._poll())
         self.run_worker(
             follow_events(self.reader, self.state, redraw=self.redraw, refresh=self._refresh_soon)
@@ -146,9 +125,7 @@ class TopApp(App[None]):
             self.set_timer(EVENT_DELAY_S, wake)
 
     def _tick(self) -> None:
-        if not self.is_headless and _terminal_hung_up():
-            self.exit(return_code=128 + signal.SIGHUP)
-        elif self.state.paused or self.state.is_stale(self.state.leader_seen_ns):
+        if self.state.paused or self.state.is_stale(self.state.leader_seen_ns):
             self.redraw()  # The displayed data age keeps growing.
 
     async def _send(self, command: Command, reason: str) -> None:
@@ -221,13 +198,3 @@ class TopApp(App[None]):
             self._say(f"cannot save {path}: {(error.strerror or str(error)).lower()}", error=True)
         else:
             self._say(f"saved {path.absolute()}")
-
-
-def _terminal_hung_up() -> bool:
-    """Detect a closed terminal without SIGHUP, which nohup ignores."""
-    try:
-        poll = select.poll()
-        poll.register(0, 0)
-        return any(events & (select.POLLHUP | select.POLLERR | select.POLLNVAL) for _, events in poll.poll(0))
-    except (AttributeError, OSError):
-        return False

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from difflib import SequenceMatcher
-from functools import partial
 from heapq import nlargest
 from itertools import chain, groupby
 from typing import Annotated, Any
@@ -178,7 +177,10 @@ def history(
     if export is None:
         # JSON keeps the exact end, so that a script's adjacent periods do not overlap.
         query |= (period if context.json else period.to_the_second())._asdict()
-        fetch = partial(_search, context.access, query | {"limit": count}, wide=wide)
+
+        def fetch() -> Result:
+            return _search(context.access.current(), query | {"limit": count}, wide=wide)
+
         return repeat(context, fetch, interval_s) if watch else fetch()
     check_choice("--export", export, FORMATS)
     if watch or limit is not None or context.json:

@@ -115,11 +115,11 @@ def list_locks(
     words = parse_holder(holder)
     if words and order == HOT:
         raise usage_error("--holder does not work with --sort hot, whose totals are by key")
-    access = context.access
-    leader = LeaderClient(access)
 
     def fetch() -> Result:
+        access = context.access.current()
         if order == HOT:
+            leader = LeaderClient(access)
             leader.locate()
             try:
                 hot = leader.get("/v1/hot", {"order": by, "prefix": prefix, "limit": most})

@@ -82,13 +82,12 @@ def show(
     name, interval_s = parse_key(key, key_option), interval(every)
     count = whole_number(limit, "--limit", 0, LIMIT_MAX)
     access = _client_only_access(context.flags)
-    source = LeaderClient(context.access) if access is None else access
 
     def fetch() -> Result:
         found = (
-            asyncio.run(_inspect(source, name, count))
-            if isinstance(source, Access)
-            else _fetch_detail(source, name, count)
+            asyncio.run(_inspect(access, name, count))
+            if access is not None
+            else _fetch_detail(LeaderClient(context.access.current()), name, count)
         )
         code = ExitCode.DONE if found["lock"] or found["waiting"] else ExitCode.NOTHING_HELD
         page = _page(name, parse(LockDetail, found), lists_waiters=access is None)

@@ -49,9 +49,11 @@ def list_nodes(
     Exits with 7 if no leader is serving.
     """
     access, interval_s = context.access, interval(every)
-    return (
-        repeat(context, lambda: _fetch(access, wide=wide), interval_s) if watch else _fetch(access, wide=wide)
-    )
+
+    def fetch() -> Result:
+        return _fetch(access.current(), wide=wide)
+
+    return repeat(context, fetch, interval_s) if watch else fetch()
 
 
 def _fetch(access: AdminAccess, *, wide: bool) -> Result:

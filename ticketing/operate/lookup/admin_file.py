@@ -1,0 +1,33 @@
+"""Read `admin.toml` again, for a command that outlives a token's rotation or a node's move."""
+
+from __future__ import annotations
+
+import contextlib
+import tomllib
+
+from ticketing.inputs.client_file import AdminSettings, read_admin_file
+from ticketing.inputs.problems import ConfigError
+from ticketing.paths import is_file
+
+
+def current_settings(last: AdminSettings) -> AdminSettings | None:
+    """Return what the file says now, or None if it is unusable or describes another cluster."""
+    with contextlib.suppress(ConfigError, OSError, ValueError):
+        now = _read_again(last)
+        if now is not None and (set(now.nodes) & set(last.nodes) or (now.token and now.token == last.token)):
+            return now
+    return None
+
+
+def _read_again(last: AdminSettings) -> AdminSettings | None:
+    """Return None for a pipe, which can be read only once and would block."""
+    if not is_file(last.file):
+        return None
+    if not last.entries:  # Only an admin.toml has them.
+        from ticketing.config.load import load_node
+        from ticketing.config.node_access import access_from_node
+
+        return access_from_node(load_node(last.file))[1]
+    token_file = tomllib.loads(last.file.read_text("utf-8-sig")).get("token_file")
+    path = last.file.parent / str(token_file)
+    return None if token_file and (path.is_fifo() or path.is_char_device()) else read_admin_file(last.file)
