@@ -104,9 +104,10 @@ def signatures(paths: Iterable[Path]) -> Signatures:
     return {path: _signature(path) for path in paths}
 
 
-def _signature(path: Path) -> tuple[int, int, int] | None:
+def _signature(path: Path) -> tuple[int, ...] | None:
     try:
         stat = path.stat()
     except OSError:
         return None
-    return stat.st_ino, stat.st_size, stat.st_mtime_ns
+    # Another mode or owner can make the file unreadable, which must be known before the next start.
+    return stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_mode, stat.st_uid, stat.st_gid

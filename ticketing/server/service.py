@@ -299,6 +299,7 @@ class Service:
                 admin_tokens=fresh.admin_tokens,
                 read_only_tokens=fresh.read_only_tokens,
                 tls=fresh.tls,
+                files=fresh.files,
             )
             self._loaded = loaded
             self._restart_needed = changed_keys(self.settings.fixed, fresh.fixed)

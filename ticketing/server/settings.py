@@ -11,7 +11,7 @@ from ticketing.node.settings import NodeSettings
 from ticketing.protocol.handshake import REFUSAL_DELAY_S
 from ticketing.protocol.rights import Rights
 
-Signatures = dict[Path, tuple[int, int, int] | None]
+Signatures = dict[Path, tuple[int, ...] | None]
 """Inode, size and modification time by file. None means that the file is missing or inaccessible."""
 
 

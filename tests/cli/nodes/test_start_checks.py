@@ -12,11 +12,14 @@ import pytest
 from tests.cli.nodes.restarting import RestartingNodes
 from tests.support.fake_admin import error, member, node_status
 from tests.support.needs import missing
+from tests.support.waiting import until_sync
 from ticketing import __version__
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.edit import set_values
+from ticketing.config.load import load_node
 from ticketing.operate.local import start_check
 from ticketing.server.admin.start_check import StartCheckRoute
+from ticketing.server.fingerprints import signatures
 
 RESTART = ("node", "restart", "--supervised")
 
@@ -127,22 +130,30 @@ def test_the_check_reads_what_a_start_reads(file, pattern):
     ],
 )
 def test_a_file_that_a_supervisor_could_provide_is_a_warning(file, edits):
+    loaded = load_node(file).settings.files
     set_values(file, edits)
-    found = start_check.check_start(file)
+    found = start_check.check_start(file, loaded)
     assert (found["problem"], "next.secret" in found["warning"]) == ("", True)
 
 
 @pytest.mark.parametrize("name", ["node.toml", "node.tokens.toml", "tls/node.key", "tls"])
-def test_a_file_that_needs_another_group_is_a_warning(file, name):
+@pytest.mark.parametrize("was_loaded", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_a_file_that_needs_another_group_is_a_warning_unless_it_was_loaded(file, name, was_loaded):
     (path := file.parent / name).touch()
+    loaded = load_node(file).settings.files if was_loaded else ()
+    before = signatures([path])
     path.chmod(0)
+    assert signatures([path]) != before, "the running node notices it"
     # Without its capabilities, root obeys file modes too.
     ordinary = ["setpriv", "--bounding-set", "-all", "--inh-caps", "-all"] * (os.geteuid() == 0)
     if ordinary and not shutil.which("setpriv"):
         missing("as root, this test needs setpriv (Debian: apt-get install util-linux)")
-    found = json.loads(subprocess.check_output([*ordinary, sys.executable, "-m", start_check.__name__, file]))
+    found = json.loads(
+        subprocess.check_output([*ordinary, sys.executable, "-m", start_check.__name__, file, *loaded])
+    )
     path.chmod(0o700)
-    assert (found["problem"], name in found["warning"]) == ("", True)
+    assert name in found["problem" if was_loaded else "warning"]
+    assert not found["warning" if was_loaded else "problem"]
 
 
 @pytest.mark.parametrize(
@@ -159,17 +170,26 @@ def test_a_missing_file_hides_no_certain_failure(file, edits, words):
     assert words in start_check.check_start(file)["problem"]
 
 
-def test_a_warning_is_printed_and_refuses_nothing(nodes, fake_admin, run_cli):
+@pytest.mark.parametrize(
+    ("answer", "words"),
+    [
+        ({"version": __version__, "warning": "next.key"}, "next.key"),
+        (error(404, "not_found", "Not Found"), "too old to check"),
+        ({}, "could not check"),
+    ],
+)
+def test_a_warning_is_printed_and_refuses_nothing(nodes, fake_admin, run_cli, answer, words):
     fake_admin.on("GET", "/v1/status", node_status(3, process={"reload_fault": "no file"}), "node-3")
-    fake_admin.on("POST", "/v1/start-check", {"version": __version__, "warning": "next.key"}, "node-3")
+    fake_admin.on("POST", "/v1/start-check", answer, "node-3")
+    assert words in json.loads(run_cli("node", "can-stop", "3", "--json")[1])["nodes"][0]["warning"]
     for command in (("node", "can-stop"), RESTART):
         code, _, err = run_cli(*command, "3")
-        assert (code, "next.key" in err) == (0, True)
+        assert (code, words in err) == (0, True)
 
 
 def test_a_moved_node_file_is_no_obstacle(file):
     file.rename(file.with_name("next.toml"))
-    assert not start_check.check_start(file).get("problem")
+    assert not start_check.check_start(file, [file]).get("problem")
 
 
 def test_the_check_finds_a_broken_installation(file, tmp_path):
@@ -192,6 +212,21 @@ def test_real_nodes_survive_a_typing_error_and_a_harmful_setting(cluster):
     code, _, err = cluster.run(*RESTART, "3")
     assert (code, "stop_wiat_s" in err, cluster.pids()) == (9, True, pids)
     set_values(cluster.path / "node-3/node.toml", {"node.stop_wiat_s": None})
+
+    # The path is new, then a reload reads it, and then its file is lost.
+    file, secret = cluster.path / "node-3/node.toml", cluster.path / "node-3/next.secret"
+    admin_token = load_node(file).settings.admin_token
+
+    def can_stop():
+        return json.loads(cluster.run("node", "can-stop", "3", "--json")[1])["nodes"][0]
+
+    set_values(file, {"secrets.admin_token": None, "secrets.admin_token_file": secret.name})
+    until_sync(lambda: (found := can_stop())["can_stop"] and secret.name in found.get("warning", ""))
+    secret.write_text(admin_token)
+    until_sync(lambda: "reload_failed" not in cluster.ok("status", "--json"))
+    secret.unlink()
+    until_sync(lambda: not (found := can_stop())["can_stop"] and secret.name in found["reason"])
+    set_values(file, {"secrets.admin_token": admin_token, "secrets.admin_token_file": None})
 
     cluster.ok("config", "set", "clock.chronyc", "/no/such/chronyc")
     code, _, err = cluster.run("node", "restart", "--rolling")

@@ -11,7 +11,7 @@ import importlib
 import json
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -24,18 +24,18 @@ if TYPE_CHECKING:
 _NEEDED_MODULES = ("ticketing.cli.quick", "ticketing.operate.local.in_process", "ticketing.server.admin")
 
 
-def check_start(file: Path) -> dict[str, object]:
-    """Return the fields of a `StartCheck`."""
+def check_start(file: Path, loaded: Collection[Path] = ()) -> dict[str, object]:
+    """Return the fields of a `StartCheck`. `loaded` has the files that the running process has read."""
     try:
         for module in _NEEDED_MODULES:
             importlib.import_module(module)
     except (ImportError, SyntaxError) as error:
         problem = f"the installation in {sys.prefix} is broken ({error}); install ticketing again"
         return {"version": __version__, "problem": problem}
-    return {"version": __version__} | _check_files(file)
+    return {"version": __version__} | _check_files(file, loaded)
 
 
-def _check_files(file: Path) -> dict[str, object]:
+def _check_files(file: Path, loaded: Collection[Path]) -> dict[str, object]:
     from ticketing.config.check import check_certificate
     from ticketing.config.load import load_node
     from ticketing.inputs.problems import ConfigError
@@ -45,29 +45,37 @@ def _check_files(file: Path) -> dict[str, object]:
     try:
         node = load_node(file, on_host=True)
     except ConfigError as error:
-        return _judge(file, error.problems)
+        return _judge(file, error.problems, loaded)
     problem = start_problem(node.settings) or (check_certificate(node).error if node.settings.tls else "")
     return {"problem": problem, "peer_secrets": loaded_secrets(node.settings)["peer_secrets"]}
 
 
-def _judge(file: Path, problems: Sequence[Problem]) -> dict[str, object]:
-    """Only warn of a missing or forbidden file. A supervisor can give the next process other files and groups."""
+def _judge(file: Path, problems: Sequence[Problem], loaded: Collection[Path]) -> dict[str, object]:
+    """Only warn of a new file that is missing or forbidden, because a supervisor can give it to the next process.
+
+    A file that the running process has read and can no longer read is damaged instead. The exception is a node.toml
+    that is gone, because the supervisor may name another one by now.
+    """
     from ticketing.config.load import files_by_key
     from ticketing.config.models import NodeFile
     from ticketing.inputs.problems import ConfigError
     from ticketing.inputs.reader import read_toml
     from ticketing.server.state_dir import StateError, read_state
 
+    def may_be_provided(path: Path) -> bool:
+        moved = path == file and not os.access(path, os.F_OK)
+        return moved or (path.absolute() not in loaded and not os.access(path, os.R_OK))
+
     keys: list[str] = []
     state: Path | None = None
     with suppress(ConfigError):
         toml = read_toml(file)
         if model := toml.read(NodeFile):
-            keys = [key for key, name in files_by_key(model).items() if _is_withheld(toml.beside(name))]
+            keys = [key for key, name in files_by_key(model).items() if may_be_provided(toml.beside(name))]
             state = toml.beside(model.node.state)
     # A key's last problem is the failed read. An earlier one is a mistake in node.toml.
     doubts = list({each.key: each for each in problems if each.key in keys}.values())
-    doubts += [each for each in problems if each.file and _is_withheld(each.file)]
+    doubts += [each for each in problems if each.file and may_be_provided(each.file)]
     # Without their file, the client tokens also look empty.
     certain = [str(each) for each in problems if each not in doubts and f"{each.key}_file" not in keys]
     if state and not certain:
@@ -78,13 +86,9 @@ def _judge(file: Path, problems: Sequence[Problem]) -> dict[str, object]:
     return {"problem": "\n".join(certain), "warning": "; ".join(map(str, doubts))}
 
 
-def _is_withheld(path: Path) -> bool:
-    return not os.access(path, os.R_OK)
-
-
 if __name__ == "__main__":
     # A restart waits for this process, and collections during the imports and at the exit would take a fifth of it.
     gc.disable()
     os.environ["SSL_CERT_FILE"] = os.devnull  # aiohttp would parse the system's CAs, which no node trusts.
-    json.dump(check_start(Path(sys.argv[1])), sys.stdout)
+    json.dump(check_start(Path(sys.argv[1]), [*map(Path, sys.argv[2:])]), sys.stdout)
     gc.freeze()
