@@ -65,6 +65,9 @@ const OPTIONS = [...new Set([...LOCK_OPTIONS, ...SEMAPHORE_OPTIONS]), "table", "
  * wait for the reply to the release. `work` must not commit or roll back itself. With `pg` and `mysql2`, the call refuses
  * such a commit, and every statement after such a rollback. Behind a `TransactionHook`, it can only report them.
  *
+ * `work` must await all its statements, because a later write is neither fenced nor rolled back. `Promise.all` leaves
+ * its other branches running when one fails.
+ *
  * If `options.signal` aborts before the commit, the transaction rolls back when `work` ends. A single connection serves
  * one call at a time. It needs PostgreSQL 11 or later, MySQL or MariaDB.
  *

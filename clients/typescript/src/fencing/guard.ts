@@ -3,6 +3,7 @@
  * so replacing that method for the length of the transaction gives them all these invariants:
  *
  * - Only the block commits, and nothing runs between a rollback by the work and the end of the work.
+ * - No statement queues behind the block's own ROLLBACK, where it would be stored without a mark.
  * - The COMMIT succeeds if and only if the server is heard to have committed.
  * - When the driver hears the result of its COMMIT or ROLLBACK, the transaction has ended or the connection is closed.
  *   The ORMs give the connection back whatever the result is, and its next user would commit an open transaction.
@@ -30,6 +31,12 @@ export function endedByWork(committed: boolean): Error {
     ? "its writes are committed, so remove its commit"
     : "the transaction was rolled back; to undo only a part, use a savepoint";
   return new InvalidInputError("work", "(it ended the transaction)", EXPECTED, remedy);
+}
+
+export function outlivedBlock(): Error {
+  const expected = "a function that awaits all its statements";
+  const remedy = "that statement was refused; use a loop or Promise.allSettled instead of Promise.all";
+  return new InvalidInputError("work", "(it sent a statement after its end)", expected, remedy);
 }
 
 export abstract class Guard {

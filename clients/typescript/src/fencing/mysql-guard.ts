@@ -7,7 +7,7 @@
 
 import { InvalidInputError } from "../core/errors.js";
 import { type Ending, mysqlEndingOf } from "../core/sql.js";
-import { type Callback, deliver, endedByWork, Guard, type Holder } from "./guard.js";
+import { type Callback, deliver, endedByWork, Guard, type Holder, outlivedBlock } from "./guard.js";
 import type { CheckedOptions, Fenced } from "./marks.js";
 import { MySqlMarks } from "./mysql-marks.js";
 import { type MySqlConnection, type Send, sender, showsIdle } from "./mysql2.js";
@@ -124,7 +124,7 @@ export class MySqlGuard extends Guard {
   #requireOpen(): void {
     this.requireConnected();
     if (this.#ended) throw this.#ended;
-    if (this.#closing) throw endedByWork(this.committed);
+    if (this.#closing) throw outlivedBlock();
   }
 
   /** A rollback never fails, because Drizzle would throw that error in place of the real one. */

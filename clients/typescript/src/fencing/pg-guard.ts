@@ -1,7 +1,7 @@
 /** Keeps the invariants of guard.ts on a `pg` connection, by following the server's messages. */
 
 import { endingOf } from "../core/sql.js";
-import { type Callback, deliver, endedByWork, Guard, type Holder } from "./guard.js";
+import { type Callback, deliver, endedByWork, Guard, type Holder, outlivedBlock } from "./guard.js";
 import { cancelStatement, isWireClient, type PgResult, type WireClient } from "./pg.js";
 
 const WARNING = "01000";
@@ -15,6 +15,7 @@ export class PgGuard extends Guard {
   #lastError: Error | undefined;
   #ended = false;
   #warned = false;
+  #rollingBack = false;
 
   /** Returns undefined for a client that does not show the server's messages. */
   static attach(client: unknown, holder: Holder): PgGuard | undefined {
@@ -81,6 +82,7 @@ export class PgGuard extends Guard {
     try {
       if (!submit) this.requireConnected();
       if (this.#ended && this.phase === "working" && ending !== "rollback") throw endedByWork(this.committed);
+      if (this.#rollingBack) throw outlivedBlock();
       if (ending === "commit") this.refuseEarlyCommit();
     } catch (error) {
       // The caller of a cursor or stream expects no promise.
@@ -147,6 +149,7 @@ export class PgGuard extends Guard {
   }
 
   async #answers(sql: string): Promise<boolean> {
+    this.#rollingBack ||= endingOf(sql) === "rollback";
     return this.#send(sql).then(
       () => true,
       () => false,

@@ -82,6 +82,19 @@ check("work that rolls back and throws keeps its error", GUARDED, 0, (sell, { en
   ),
 );
 
+check("a failed cart's other branch cannot write behind the rollback", GUARDED, 0, async (sell, database) => {
+  let branch;
+  const keepSelling = async (tx) => {
+    for (let seat = 0; seat < 20; seat++) await database.execute(tx, SELL);
+  };
+  const cart = (tx) => {
+    branch = keepSelling(tx);
+    return Promise.all([branch, soldOut()]);
+  };
+  await assert.rejects(sell(cart), /sold out/);
+  await assert.rejects(branch, naming(/instead of Promise.all|already complete/));
+});
+
 check("nested transactions work", GUARDED.slice(1), 2, (sell, { execute }) =>
   sell(async (tx) => {
     await tx.transaction((inner) => execute(inner, SELL));
