@@ -44,7 +44,7 @@ LATE = "a transaction begins during the wait"
 
 
 def added_trips(database, name, commit_guard):
-    """The counts that docs/reference/fenced-block.md explains."""
+    """The counts that design/python-client.md#round-trips explains."""
     orm = any(word in name for word in ORMS)
     if "pg8000" in name:
         return 4  # The marks take three trips to parse, describe and run. One more checks the transaction.
