@@ -44,12 +44,13 @@ def test_result_of_a_run_and_of_a_skip(apps, rival, capsys):
 def test_only_the_elected_scheduler_runs_and_another_takes_over(apps, rival):
     # A background job of a shell inherits an ignored SIGINT.
     work = (
-        "import signal\nsignal.signal(2, signal.default_int_handler)\ndef poll(ticket): print(ticket.token)"
+        "import signal\nsignal.signal(2, signal.default_int_handler)\n"
+        "def poll(ticket): print(ticket.token, flush=True)"
     )
     apps.write(host=examples("jobs.md", "Elect one scheduler")[0], work=work)
-    first = apps.start(sys.executable, "-u", "host.py", stdout=PIPE)
+    first = apps.start(sys.executable, "host.py", stdout=PIPE)
     assert first.stdout.readline() == "scheduling\n"
-    second = apps.start(sys.executable, "-u", "host.py", stdout=PIPE)
+    second = apps.start(sys.executable, "host.py", stdout=PIPE)
     until_sync(lambda: rival.inspect_sync("scheduler").waiting)
     token = int(first.stdout.readline())
     first.send_signal(signal.SIGINT)

@@ -177,7 +177,6 @@ class ServiceChecks:
     def start(self, service_command, shared_node, tmp_path):
         """A function that starts the service with these environment variables."""
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("TICKETING_")}
-        inherited.pop("PYTHONUNBUFFERED", None)
 
         def start(**variables):
             variables = {"TICKETING_CONFIG": shared_node.config, "PORT": 0, "LEASE_SECONDS": 30} | variables
