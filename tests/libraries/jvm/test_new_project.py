@@ -306,3 +306,24 @@ def test_the_sample_for_redisson_prints_what_the_page_says(project, node, tmp_pa
     (tmp_path / "Moved.java").write_text(source)
     command = ["java", *java_options(project), tmp_path / "Moved.java"]
     assert subprocess.check_output(command, env=configured(node), text=True, timeout=120) == output
+
+
+@pytest.mark.parametrize(("title", "stands_again"), [("From Curator", True), ("From Hazelcast", False)])
+def test_a_moved_leader_works_only_while_it_holds_the_key(project, node, tmp_path, title, stands_again):
+    (source,) = runbook.examples("moving-from-zookeeper.md", title, "java")
+    # A shorter lease brings the extension that finds the loss forward.
+    (tmp_path / "Elected.java").write_text(source.replace("ofSeconds(40)", "ofSeconds(9)"))
+    command = ["java", *java_options(project), tmp_path / "Elected.java"]
+    with node.broker() as rival, running(command, configured(node)) as leader:
+        key = rival.mutex("/scheduler")
+        assert leader.stdout.readline() == "leading\n"
+        assert key.locked()
+        node.expire("/scheduler")
+        assert leader.stdout.readline() == "stopped\n"
+        if stands_again:
+            assert leader.stdout.readline() == "leading\n"
+            assert key.locked()
+            leader.terminate()
+            assert leader.stdout.readline() == "stopped\n"
+        assert leader.stdout.read() == ""
+        assert not key.locked()
