@@ -175,6 +175,7 @@ def source_nodes():
                 pending += ast.iter_child_nodes(node)
 
 
+@pytest.mark.costly
 def test_every_command_in_the_source_parses_and_is_a_value_if_it_needs_a_cluster():
     calls = 0
     for file, node in source_nodes():

@@ -178,6 +178,7 @@ def ticketing(*words: str, stdout: int, **more: str) -> subprocess.CompletedProc
     )
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "words",
     [["acquire", "--help"], ["config", "show", "--addr", "a:1"], ["completion", "bash"]],
@@ -191,6 +192,7 @@ def test_closed_pipe_exits_quietly(words: list[str]) -> None:
     assert (done.returncode, done.stderr) == (141, "")
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="this system has no /dev/full")
 @pytest.mark.parametrize("words", [["config", "show", "--addr", "a:1"], ["acquire", "--help"]], ids=" ".join)
 def test_full_disk_is_an_error(words: list[str]) -> None:
@@ -250,6 +252,7 @@ QUICK = (
 """Modules that take longer to import than a lock takes to acquire."""
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("command", "code", "forbidden"),
     [

@@ -39,6 +39,7 @@ def parse_with_typer(words):
     return execute.call_args
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("name", LOCK_COMMANDS)
 @settings(max_examples=120, deadline=None, derandomize=True)
 @given(data=st.data())

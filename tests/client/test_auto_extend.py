@@ -222,6 +222,7 @@ async def test_closing_the_broker_stops_extension(new_server, new_broker, clock)
         await other.release()
 
 
+@pytest.mark.costly
 async def test_many_short_blocks_leave_nothing_behind(new_server, new_broker, clock):
     server = await new_server()
     locks = FakeLockTable(server)
@@ -243,6 +244,7 @@ async def test_many_short_blocks_leave_nothing_behind(new_server, new_broker, cl
     assert all(locks.holder(b"key-%d" % number) is None for number in range(20))
 
 
+@pytest.mark.costly
 def test_blocking_block_is_extended(threaded):
     with TicketBroker([threaded.address]) as broker:
         with broker.acquire_sync("key", 5, 3, 0, auto_extend=True) as ticket:

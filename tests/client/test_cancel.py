@@ -295,6 +295,7 @@ async def test_cancel_removes_the_request_from_the_queue(new_server, new_broker)
     assert locks.holder(b"key") is None
 
 
+@pytest.mark.costly
 async def test_random_cancels_and_disconnects_leave_all_keys_free(new_server, new_broker):
     """Callers come and go at random while sessions are cut; in the end every key is free."""
     rng = random.Random(20)

@@ -114,6 +114,7 @@ async def test_release_follows_a_hint_while_closing(new_server, new_broker):
     await closing
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("indirect", [True, False])
 async def test_only_indirect_sessions_are_redialled_and_the_rate_is_bounded(new_server, clock, indirect):
     follower = await new_server(leader=by_name(await new_server()))

@@ -254,6 +254,7 @@ async def test_another_error_beside_a_refused_lock_is_a_failure(broker, form):
     assert caught.value.__cause__ is not None
 
 
+@pytest.mark.costly
 async def test_a_cancelled_leader_has_the_whole_drain_for_its_cleanup(broker, leader):
     leader.task.cancel()
     began = time.monotonic()
@@ -263,6 +264,7 @@ async def test_a_cancelled_leader_has_the_whole_drain_for_its_cleanup(broker, le
     await drain
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("drains", [False, True])
 async def test_a_close_does_not_interrupt_the_cleanup_of_a_cancelled_leader(broker, leader, drains):
     leader.task.cancel()
@@ -404,6 +406,7 @@ async def test_work_that_closes_its_broker_releases_its_key(broker, locks, serve
     assert broker._runtime.shared.retries.stopped
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("leads", [False, True])
 @pytest.mark.parametrize("call", ["close()", "drain_sync(600)", "close() or sys.exit()"])
 def test_a_signal_handler_can_shut_down_a_blocking_election(threaded, leads, call):
@@ -428,6 +431,7 @@ def test_the_stop_event_notices_a_signal_that_did_not_wake_it(threaded):
     assert time.monotonic() - began < 50
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("leads", [False, True])
 @pytest.mark.parametrize(
     "election",

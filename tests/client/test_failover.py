@@ -77,6 +77,7 @@ async def test_redirect_pause_doubles_up_to_200_ms(new_server, new_broker, clock
     assert error.kind == "timeout"
 
 
+@pytest.mark.costly
 async def test_try_acquire_needs_a_leader_session(new_server, new_broker):
     server = await new_server(leader=None)
     broker = new_broker(server)
@@ -88,6 +89,7 @@ async def test_try_acquire_needs_a_leader_session(new_server, new_broker):
     assert not server.log
 
 
+@pytest.mark.costly
 async def test_try_acquire_is_redirected_at_most_once(new_server, new_broker):
     first, second, broker = await two_nodes(new_server, new_broker)
     call = asyncio.ensure_future(acquiring(broker, wait=0))

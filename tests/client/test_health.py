@@ -146,6 +146,7 @@ async def test_response_that_arrived_during_a_freeze_is_read_before_its_deadline
     assert ticket.token == 7
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("lease", [2, 5, 10])
 @pytest.mark.parametrize("direction", ["both", "to the server", "to the client"])
 async def test_lease_survives_the_loss_of_all_established_connections(
@@ -226,6 +227,7 @@ async def test_release_is_repeated_before_a_held_acquire_is_sent(server, broker,
     assert await try_lock(broker)
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("connection", ["alive", "dead", "stalled node"])
 async def test_waiter_moves_only_from_a_dead_connection(server, broker, clock, connection):
     ticket, retries = await broker.lock("key", auto_extend=False).acquire(), []

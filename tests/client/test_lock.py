@@ -84,6 +84,7 @@ async def test_lost_request_is_replaced_only_after_its_cancel_is_confirmed(serve
     assert [type(error) for error in retried] == [Indeterminate]
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize(("wait", "extended"), [(8, True), (0, True), (60, False)])
 async def test_unconfirmed_cancel_stays_indeterminate(server, broker, clock, wait, extended):
     server.extended = extended
@@ -96,6 +97,7 @@ async def test_unconfirmed_cancel_stays_indeterminate(server, broker, clock, wai
     assert sent(server, first.opcode) == [first]
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("wait", [300, None, float("inf")])
 async def test_long_wait_spans_several_requests(server, broker, clock, wait):
     call = asyncio.create_task(broker.lock("key", wait=wait).acquire())

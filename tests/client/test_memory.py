@@ -53,6 +53,7 @@ async def use_new_keys(server, broker, first, count):
     gc.collect()
 
 
+@pytest.mark.costly
 async def test_memory_does_not_grow_with_new_keys(new_server, new_broker):
     server = await new_server()
     FakeLockTable(server)

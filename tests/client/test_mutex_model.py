@@ -152,6 +152,7 @@ class SharedMutex(RuleBasedStateMachine):
             thread.shutdown()
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("reentrant", [False, True])
 def test_each_end_frees_its_own_grant_and_no_other(threaded, reentrant):
     with TicketBroker([threaded.address]) as broker:

@@ -141,6 +141,7 @@ async def test_wait_in_the_backlog_ends_on_time_if_the_leader_is_silent(new_serv
     await asyncio.gather(*calls, return_exceptions=True)
 
 
+@pytest.mark.costly
 async def test_backlog_survives_work_that_blocks_the_loop(new_server, new_broker, clock):
     async def work():
         with pytest.raises(QueueFull):

@@ -256,6 +256,7 @@ async def test_unreachable_server_fails_only_after_the_wait(new_server, new_brok
     assert f"{server.address}: cannot connect: " in str(error)
 
 
+@pytest.mark.costly
 async def test_error_names_an_unconfigured_leader(new_server, new_broker):
     server = await new_server(leader="10.1.2.3:5225")
     broker = new_broker(server)

@@ -163,6 +163,7 @@ async def test_earlier_answer_is_used_in_a_dns_outage(
         assert await asyncio.to_thread(broker.wait_ready_sync, 10)
 
 
+@pytest.mark.costly
 async def test_ip_that_never_answers_does_not_delay_the_next_for_long(
     new_server, named_broker, names, clock, monkeypatch
 ):
@@ -181,6 +182,7 @@ async def test_ip_that_never_answers_does_not_delay_the_next_for_long(
     await soon(lambda: len(server.open_sessions) == 2 and all(sock.fileno() < 0 for sock in stuck))
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("followers_know", [True, False])
 async def test_first_try_lock_finds_the_third_node_behind_one_name(
     new_server, named_broker, names, followers_know

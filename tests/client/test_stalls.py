@@ -69,6 +69,7 @@ def broker(threaded, gil):
         yield broker
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("step_s", [1, 2, 3, 4, 5])
 def test_default_lease_survives_and_no_session_is_blamed(threaded, gil, broker, caplog, step_s):
     with broker.lock("first"), broker.lock("second"):

@@ -2,9 +2,12 @@
 
 from collections import Counter
 
+import pytest
+
 from tests.client.stress import run_stress
 
 
+@pytest.mark.costly
 async def test_random_cancels_and_faults_leave_nothing_behind():
     outcomes: Counter[str] = Counter()
     for seed in (1, 2, 3):

@@ -142,6 +142,7 @@ def test_blocking_calls_emit_events():
         threaded.stop()
 
 
+@pytest.mark.costly
 def test_counters_stay_exact_without_the_gil(monkeypatch):
     """Tracing each instruction lets threads switch inside `+=`, as they do on a free-threaded build."""
 

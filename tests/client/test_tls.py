@@ -27,6 +27,7 @@ async def acquires(broker):
         pass
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("secure", [True, False])
 async def test_closing_at_any_step_of_a_dial_closes_the_socket(new_server, new_broker, clock, pem, secure):
     server = await new_server(tls=server_context(pem) if secure else None)
@@ -132,6 +133,7 @@ async def test_verified_tls_follows_hints(new_server, pem):
         await asyncio.sleep(0.01)
 
 
+@pytest.mark.costly
 async def test_large_response_batch_works_on_uvloop(new_server, pem):
     server = await new_server(tls=server_context(pem))
     FakeLockTable(server)

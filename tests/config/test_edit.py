@@ -70,6 +70,7 @@ def with_value(text, key, value):
         return edited(path, {key: value}).decode()
 
 
+@pytest.mark.costly
 @settings(max_examples=60, deadline=None)
 @given(
     value=st.lists(

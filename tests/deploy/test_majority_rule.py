@@ -42,6 +42,7 @@ def releases():
         yield draw, fates, replies
 
 
+@pytest.mark.costly
 def test_admin_pod_deletes_no_member_and_spreads_no_unproven_values():
     deleted = set()
     for draw, fates, replies in releases():

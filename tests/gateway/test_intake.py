@@ -4,6 +4,8 @@ import contextlib
 import json
 from types import SimpleNamespace
 
+import pytest
+
 from tests.gateway.support import queued
 from ticketing.gateway import handler, intake
 from ticketing.gateway.intake import BATCH, BATCH_WHEN_BEHIND, Intake
@@ -27,6 +29,7 @@ async def open_connections(api, held_key, count):
         yield streams
 
 
+@pytest.mark.costly
 async def test_release_passes_a_burst_and_the_whole_burst_queues(cluster, start, key, monkeypatch):
     api = await start(cluster)
     await api.ok("acquire", key=key, lease=120)

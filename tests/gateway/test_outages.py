@@ -6,6 +6,7 @@ from tests.support.fake_server import Server
 from ticketing.protocol import frames
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize(
     ("wait", "has_majority", "code"),
     [(0, True, "busy"), (0, False, "unavailable"), (0.1, True, "timeout"), (0.1, False, "unavailable")],

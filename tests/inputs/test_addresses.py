@@ -92,6 +92,7 @@ def test_formatting_round_trips(ip: object, port: int) -> None:
     assert parse_address(str(address)) == address
 
 
+@pytest.mark.costly
 @given(st.text(max_size=40))
 def test_arbitrary_text_parses_or_raises_value_error(text: str) -> None:
     try:

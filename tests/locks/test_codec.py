@@ -35,6 +35,7 @@ COMMANDS = st.one_of(
 CHANGE = ChangeOwner(b"k", 0, 1 << 63, 60, 1_700_000_000_000, "p@h:1")
 
 
+@pytest.mark.costly
 @given(st.lists(COMMANDS, max_size=8))
 @settings(max_examples=100)
 def test_entry_round_trip(commands: list[LockCommand]) -> None:

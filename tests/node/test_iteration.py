@@ -358,6 +358,7 @@ def test_deferred_requests_are_refused_in_slices() -> None:
     assert not client.closed
 
 
+@pytest.mark.costly
 def test_paused_follower_does_not_extend_leases() -> None:
     """Entries that waited in its socket would look new."""
     cluster = formed()

@@ -415,6 +415,7 @@ def test_requests_over_the_deferral_limit_are_rejected() -> None:
 # --- keep-alives and probes
 
 
+@pytest.mark.costly
 def test_idle_session_gets_keepalives() -> None:
     cluster = formed()
     client = cluster.connect(cluster.followers[0])

@@ -129,6 +129,7 @@ def test_snapshot_to_a_silent_member_yields() -> None:
     cluster.world.until(lambda: sent_to(leader) == second.spec.name, 4 * SECOND)
 
 
+@pytest.mark.costly
 def test_pausing_member_keeps_its_snapshot_if_none_waits(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -147,6 +148,7 @@ def test_pausing_member_keeps_its_snapshot_if_none_waits(
     assert leader.logged("sending a snapshot") == 1
 
 
+@pytest.mark.costly
 def test_pause_during_the_header_does_not_extend_leases() -> None:
     """The header determines all lease ages, and a large one arrives in pieces."""
     cluster = formed(raft=SMALL_LOG)
@@ -178,6 +180,7 @@ def test_pause_during_the_header_does_not_extend_leases() -> None:
         assert follower.up.state.table.held[key].stamp_ns - held.stamp_ns < 1 * SECOND
 
 
+@pytest.mark.costly
 def test_learner_yields_to_a_needed_voter(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -227,6 +230,7 @@ def test_delayed_stop_keeps_its_queue_position(
     assert leaving.stopped is not None
 
 
+@pytest.mark.costly
 def test_stop_waits_for_a_needed_voters_snapshot(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -240,6 +244,7 @@ def test_stop_waits_for_a_needed_voters_snapshot(
     assert leader.logged(f"leave to stop given to {leaving.spec.name}")
 
 
+@pytest.mark.costly
 def test_lost_installed_message_does_not_block_the_next_snapshot() -> None:
     cluster = formed(5, raft=SMALL_LOG)
     leader, (first, second, *_) = cluster.leader, cluster.followers
@@ -343,6 +348,7 @@ def test_leader_discards_a_snapshot() -> None:
     hold(cluster, range(3))
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("takes_s", [11, 15])
 def test_slow_table_build_completes(monkeypatch: pytest.MonkeyPatch, takes_s: int) -> None:
     """Building the table after the last byte may outlast the link's idle timeout."""

@@ -202,6 +202,7 @@ def test_a_nodes_directory_reaches_the_cluster_but_cannot_change_its_members(pla
     assert (code, "needs the cluster directory" in err) == (2, True)
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize(
     "words", ["doctor", "status", "top --once", "locks list", "locks show k", "events", "clock"]
 )

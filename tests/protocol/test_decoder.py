@@ -99,6 +99,7 @@ def cut(data: bytes, lengths: list[int]) -> list[bytes]:
     return [*pieces, data]
 
 
+@pytest.mark.costly
 @given(client_bytes, cuts)
 @settings(max_examples=400, deadline=None)
 def test_requests_do_not_depend_on_chunking(data: bytes, lengths: list[int]) -> None:
@@ -108,6 +109,7 @@ def test_requests_do_not_depend_on_chunking(data: bytes, lengths: list[int]) -> 
     assert whole[1] in (None, "bad_frame", "bad_key")
 
 
+@pytest.mark.costly
 @given(server_bytes, cuts)
 @settings(max_examples=400, deadline=None)
 def test_replies_do_not_depend_on_chunking(data: bytes, lengths: list[int]) -> None:
@@ -124,6 +126,7 @@ def test_any_bytes_behind_any_opcode_are_decoded_or_refused(data: bytes, decoder
         decode(decoder_type, [bytes([opcode]) + data])
 
 
+@pytest.mark.costly
 @given(st.lists(requests(good_keys), max_size=8))
 @settings(max_examples=100, deadline=None)
 def test_what_was_decoded_encodes_to_the_same_bytes(sent: list[bytes]) -> None:

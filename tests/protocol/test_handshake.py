@@ -391,6 +391,7 @@ first_bytes = st.lists(
 ).map(b"".join)
 
 
+@pytest.mark.costly
 @given(first_bytes, st.lists(st.integers(1, 50), max_size=20), st.booleans())
 @settings(max_examples=200, deadline=None)
 def test_any_bytes_end_a_handshake_or_are_waited_for(

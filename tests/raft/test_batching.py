@@ -182,6 +182,7 @@ def election_ns(seed, voters, settings, *, killed):
     return network.now - began
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("killed", [True, False])
 @pytest.mark.parametrize("voters", [3, 5])
 def test_batching_barely_delays_an_election(voters, killed):

@@ -98,6 +98,7 @@ def replace(network: Network, old: Member) -> Member:
     return learner
 
 
+@pytest.mark.costly
 def test_f059_a_leader_without_a_majority_steps_down_and_one_clean_take_over_follows() -> None:
     network = Network(1, voters=5)
     old = network.run_to_leader()
@@ -126,6 +127,7 @@ def test_f059_a_leader_without_a_majority_steps_down_and_one_clean_take_over_fol
     assert old.raft.last_index == new.raft.last_index
 
 
+@pytest.mark.costly
 def test_f060_three_of_five_elect_a_leader_whatever_state_each_is_in() -> None:
     """The leader dies while one follower lags and another has just come back from a partition."""
     rounds = []
@@ -183,6 +185,7 @@ def test_f061_a_leader_that_hears_nobody_steps_down_and_another_follows() -> Non
     assert (network.leader(), new.raft.term) == (new, term)
 
 
+@pytest.mark.costly
 def test_f064_returning_removed_member_causes_no_election() -> None:
     network = Network(5)
     leader = network.run_to_leader()
@@ -201,6 +204,7 @@ def test_f064_returning_removed_member_causes_no_election() -> None:
     assert network.sent.get("VoteRequest", 0) == 0
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("voter_down", [False, True])
 def test_f065_a_learner_never_leads_however_the_leader_dies(voter_down: bool) -> None:
     for seed in range(40):
@@ -221,6 +225,7 @@ def test_f065_a_learner_never_leads_however_the_leader_dies(voter_down: bool) ->
         assert serving(network) is not voter_down, f"seed {seed}"
 
 
+@pytest.mark.costly
 def test_f072_a_leader_can_be_replaced_under_load_and_through_a_partition() -> None:
     for seed in range(20):
         network = Network(seed, settings=RaftSettings(log_keep_bytes=2_000))
@@ -291,6 +296,7 @@ def test_f073_leader_stays_when_the_target_cannot_catch_up() -> None:
     commit_one(network)
 
 
+@pytest.mark.costly
 def test_f074_barrier_on_a_new_leader_sees_the_last_commit() -> None:
     for seed in range(30):
         network = Network(seed)
@@ -306,6 +312,7 @@ def test_f074_barrier_on_a_new_leader_sees_the_last_commit() -> None:
         assert network.barriers_through > 0
 
 
+@pytest.mark.costly
 def test_f078_throttled_followers_do_not_let_the_log_grow_past_the_bound() -> None:
     network = Network(11)
     network.run_to_leader()

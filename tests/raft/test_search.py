@@ -8,6 +8,7 @@ from tests.raft.search.run import QUICK, SLOW, explain, missed, run_seed
 from ticketing.raft.replica import Replica
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("seeds", [QUICK, pytest.param(SLOW, marks=pytest.mark.slow)], ids=str)
 def test_no_schedule_fails_and_every_departure_is_reached(seeds):
     reached = Counter()

@@ -132,6 +132,7 @@ messages = st.one_of(
 )
 
 
+@pytest.mark.costly
 @given(st.booleans(), st.lists(st.tuples(st.sampled_from([B, C]), messages), max_size=12))
 @settings(max_examples=400, deadline=None)
 def test_receiver_survives_any_message(leads: bool, said: list[tuple[Member, Message]]) -> None:

@@ -161,6 +161,7 @@ def test_corrupt_tls_record_ends_the_session_before_the_flush(
     on_loop(scenario())
 
 
+@pytest.mark.costly(quick=1)
 def test_wrong_token_gets_a_delayed_response_outside_the_pool(on_loop: Run, tmp_path: Path, tls: Tls) -> None:
     async def scenario() -> None:
         limits = ShellLimits(refusal_delay_s=0.2, refusals=1)
@@ -186,6 +187,7 @@ def test_wrong_token_gets_a_delayed_response_outside_the_pool(on_loop: Run, tmp_
     on_loop(scenario())
 
 
+@pytest.mark.costly(quick=1)
 def test_authentication_times_out(on_loop: Run, tmp_path: Path, tls: Tls) -> None:
     async def scenario() -> None:
         async with scripted_server(tmp_path, tls=tls[0], limits=ShellLimits(handshake_s=0.3)) as server:

@@ -185,6 +185,7 @@ async def stop(server):
     await server.service.run()
 
 
+@pytest.mark.costly
 async def test_hung_history_delays_neither_grants_nor_the_saved_state(tmp_path, monkeypatch):
     repaired = threading.Event()
     monkeypatch.setattr(HistoryStore, "write", lambda *_: repaired.wait())
@@ -219,6 +220,7 @@ async def test_node_serves_without_a_usable_history(tmp_path, monkeypatch, fault
         assert b"ticketing_history_fault 1" in (await request_raw(server.admin, "GET", "/metrics"))[-1]
 
 
+@pytest.mark.costly
 async def test_history_yields_a_full_disk_only_when_a_state_file_needs_it(tmp_path, monkeypatch):
     async with standalone(tmp_path) as server:
         await server.get("/v1/history")

@@ -8,6 +8,8 @@ import os
 import threading
 from collections.abc import Callable
 
+import pytest
+
 from ticketing.server.log import BURST, Log
 
 
@@ -142,6 +144,7 @@ def test_logging_continues_after_a_write_error():
     assert [json.loads(line)["event"] for line in written(log, stream)] == ["second"]
 
 
+@pytest.mark.costly
 def test_blocked_stream_drops_and_counts_lines_without_blocking_the_caller(monkeypatch):
     monkeypatch.setattr("ticketing.server.log.BACKLOG_MAX", 5)
     unblocked = threading.Event()

@@ -14,6 +14,8 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.support.certificates import Authority
 from tests.support.legacy_client import TOKEN, Client
 from ticketing.node.node import Node
@@ -80,6 +82,7 @@ def test_a_standalone_node_grants_and_releases(on_loop: Run, tmp_path: Path) -> 
     on_loop(scenario())
 
 
+@pytest.mark.costly(quick=1)
 def test_three_nodes_form_a_domain_over_mutual_tls_and_one_serves(
     on_loop: Run, tmp_path: Path, authority: Authority
 ) -> None:

@@ -106,6 +106,7 @@ def test_first_signal_is_graceful_and_second_forces(process: Process) -> None:
     assert process.child.wait(timeout=5) == 0
 
 
+@pytest.mark.costly
 def test_requested_restart_is_not_logged_as_an_error(process: Process) -> None:
     with socket.create_connection(split_address(process.ready["client"]), timeout=5) as client:
         client.sendall(b"restart\n")
@@ -137,6 +138,7 @@ sys.exit(main())
 """The CLI, paused just before it imports a given module."""
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("module", ["ticketing.cli.app", "ticketing.server.run"], ids=["first", "files read"])
 @pytest.mark.parametrize("words", [["node", "start"], ["--debug", "node", "start"]], ids=" ".join)
 def test_sighup_during_startup_reloads_afterwards(tmp_path: Path, module: str, words: list[str]) -> None:

@@ -51,28 +51,21 @@ _VIRTUAL = ("locks/", "node/", "operate/membership/", "operate/settings/", "prot
 _FIRST = ("libraries/", "conformance/", "fencing/", "cli/", "client/", "gateway/", "project/")
 """The longest files start early, so that the workers end together."""
 
-_WITHOUT_LOOPBACK = (
-    *_VIRTUAL,
-    "cli/inspect/test_events.py",
-    "cli/inspect/test_real_nodes.py",
-    "cli/pages/test_clusters.py",
-    "cli/test_advice.py",
-    "cli/test_help.py",
-    "cli/test_quick.py",
-    "client/",
-    "inputs/",
-    "processes/chaos/",
-    "processes/workload/",
-    "server/net/test_shared_buffer.py",
-    "server/test_state_dir",
-    "tui/test_app.py",
+_WITH_PORTS = (
+    "cli/nodes/",
+    "cli/test_dev.py",
+    "client/test_mutex.py",
+    "fencing/",
+    "gateway/",
+    "operate/test_lookup.py",
+    "project/compatibility/",
+    "server/test_real_node.py",
+    "server/test_run.py",
 )
-"""Tests that cannot clash over a port: they use no sockets, only port 0, or their own namespaces.
+"""The files whose quick tests choose a port before they bind it, as a real node needs. Any slow test may do that too.
 
-Without root, one worker runs all other tests, and its share limits what more cores can gain.
+Without root, one worker runs all such tests, and its share limits what more cores can gain.
 """
-_WITH_NODES = ("client/test_mutex.py", "client/test_mutex_cpython.py", "client/test_real_cluster.py")
-"""The exceptions among those."""
 
 _separate = pytest.StashKey[bool]()
 
@@ -141,9 +134,11 @@ def pytest_collection_modifyitems(config, items):
     """Distribute whole files. If workers share a loopback, one worker runs every test that binds ports."""
     names = {path: _name(path) for path in {item.path for item in items}}
 
-    def group(file):
-        harmless = file.startswith(_WITHOUT_LOOPBACK) and not file.startswith(_WITH_NODES)
-        return file if harmless or config.stash[_separate] else "loopback"
+    def group(item):
+        file = names[item.path]
+        slow = item.get_closest_marker("slow") or item.get_closest_marker("process")
+        binds = file.startswith(_WITH_PORTS) or (slow and not file.startswith(_VIRTUAL))
+        return "loopback" if binds and not config.stash[_separate] else file
 
     def order(item):
         folder = names[item.path].partition("/")[0] + "/"
@@ -157,4 +152,4 @@ def pytest_collection_modifyitems(config, items):
     for item in items:
         if names[item.path].startswith(_SLOW):
             item.add_marker(pytest.mark.slow)
-        item.add_marker(pytest.mark.xdist_group(group(names[item.path])))
+        item.add_marker(pytest.mark.xdist_group(group(item)))

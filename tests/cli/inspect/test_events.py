@@ -47,11 +47,13 @@ def now_ms(cluster):
     return cluster.leader.wall_ns() // MS
 
 
+@pytest.mark.costly
 async def test_a_new_cluster_is_one_line(cluster):
     (line,) = (await cluster.cli("events")).splitlines()
     assert line.endswith(f"  The cluster started, with {cluster.leader.spec.name} as the leader.")
 
 
+@pytest.mark.costly
 async def test_killed_leader(cluster):
     killed = cluster.leader
     await cluster.crash(killed)
@@ -65,6 +67,7 @@ async def test_killed_leader(cluster):
     ]
 
 
+@pytest.mark.costly
 async def test_frozen_follower(cluster):
     frozen = cluster.followers[0]
     frozen.pause()
@@ -77,6 +80,7 @@ async def test_frozen_follower(cluster):
     ]
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("role", ["leader", "follower"])
 async def test_partition_blames_only_the_minority(cluster, role):
     cut = cluster.leader if role == "leader" else cluster.followers[0]
@@ -93,6 +97,7 @@ async def test_partition_blames_only_the_minority(cluster, role):
     ]
 
 
+@pytest.mark.costly
 async def test_lost_majority_is_not_blamed_on_the_clock(cluster):
     survivor, lost = cluster.leader, cluster.followers
     for machine in lost:
@@ -104,6 +109,7 @@ async def test_lost_majority_is_not_blamed_on_the_clock(cluster):
     ]
 
 
+@pytest.mark.costly
 async def test_clock_that_jumps(cluster):
     wrong = cluster.followers[0]
     wrong.wall_offset_ns += 5 * SECOND
@@ -125,6 +131,7 @@ async def test_failed_disk(cluster):
     ]
 
 
+@pytest.mark.costly
 async def test_only_long_stalls_are_told(cluster):
     machine = cluster.followers[0]
     for stall_ms in (250, 800, 1_000):
@@ -138,6 +145,7 @@ async def test_only_long_stalls_are_told(cluster):
     assert (await cluster.cli("events --all")).count("stalled") == 3
 
 
+@pytest.mark.costly
 async def test_history_that_cannot_be_written(cluster, monkeypatch):
     await cluster.cli("events")
     monkeypatch.setattr("ticketing.server.history.store.FREE_BYTES", 1 << 60)
@@ -166,6 +174,7 @@ async def test_pages_fit_a_terminal_and_keep_tokens_whole(cluster):
         assert (str(job.token()) in text, "hung-for-an-hour" in text) == (True, True), text
 
 
+@pytest.mark.costly
 async def test_refusals_fold_and_do_not_bury_an_election(cluster):
     await cluster.crash(cluster.leader)
     cluster.world.run(10 * SECOND)
@@ -195,6 +204,7 @@ async def test_refusals_fold_and_do_not_bury_an_election(cluster):
     assert set(await kinds("--kind leader")) == {"leader"}
 
 
+@pytest.mark.costly
 async def test_few_expiries_are_listed_and_many_are_counted(cluster):
     job = cluster.client("job")
     for keys in ("ab", "cdefg"):
@@ -206,6 +216,7 @@ async def test_few_expiries_are_listed_and_many_are_counted(cluster):
     assert rest == "At least 5 leases of job expired: c, d and 3 others."
 
 
+@pytest.mark.costly
 async def test_a_period_is_explained_by_what_came_before_it(cluster):
     frozen = cluster.followers[0]
     frozen.pause()
@@ -223,6 +234,7 @@ async def test_a_period_is_explained_by_what_came_before_it(cluster):
     assert "takes no --until" in await cluster.cli("events --follow --until now", 2)
 
 
+@pytest.mark.costly
 async def test_filters_search_beyond_the_first_page(cluster, monkeypatch):
     monkeypatch.setattr("ticketing.server.history.database.PAGE_MAX", 20)
     for machine in cluster.machines:
@@ -255,6 +267,7 @@ async def test_export_succeeds_while_the_others_have_every_row(cluster):
     assert "may lack rows" in await cluster.cli("locks history --export jsonl", 7)
 
 
+@pytest.mark.costly
 async def test_export_fails_if_only_a_lost_node_was_there(cluster):
     late, other = cluster.followers
     await cluster.crash(late)

@@ -67,6 +67,7 @@ SPELLINGS = {
 }
 
 
+@pytest.mark.costly(quick=2)
 @pytest.mark.parametrize("expected", SPELLINGS)
 def test_spellings_of_one_time(expected):
     found = {given: utc(parse_time(given, "--since", NOW)) for given in SPELLINGS[expected]}

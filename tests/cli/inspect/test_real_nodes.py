@@ -25,6 +25,7 @@ async def keys(cluster, options=""):
     return [lock["key"] for lock in (await cluster.cli(f"locks list {options} -o json"))["locks"]]
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize(
     "state", ["leader", "follower", "cut off", "deposed", "dead", "not a member", "rejoined"]
 )

@@ -45,6 +45,7 @@ def test_term_precedes_kill_by_the_grace_period() -> None:
     assert line.watch.expired
 
 
+@pytest.mark.costly
 @settings(derandomize=True, deadline=None)
 @given(st.floats(1, 250), st.floats(0, 1))
 def test_kill_always_precedes_the_lease_end(lease_s: float, share: float) -> None:

@@ -40,6 +40,7 @@ def test_slow_start_is_not_reported_as_an_exit(tmp_path: Path, monkeypatch: pyte
     assert (process.pid, process.wait()) == (pid, -signal.SIGKILL)
 
 
+@pytest.mark.costly
 def test_failed_start_shows_the_log(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]

@@ -3,6 +3,7 @@
 import pytest
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize(
     ("key", "value", "cost"),
     [

@@ -67,6 +67,7 @@ def test_a_command_with_the_variable_is_not_broken():
     assert shown.lines == ["hint: then run:", "  TICKETING_CONFIG='my prod' ticketing node start --all"]
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize(
     ("words", "variables", "start"),
     [

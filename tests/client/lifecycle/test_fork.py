@@ -45,6 +45,7 @@ print(os.getpid())
 """
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("first_use", ["blocking", "async"])
 def test_child_reconnects_and_leaves_the_parents_tickets_alone(threaded, first_use, new_lock):
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", PROGRAM, threaded.address, first_use]
@@ -76,6 +77,7 @@ os._exit(os.waitstatus_to_exitcode(os.wait()[1]))
 """
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("method", ["lock", "acquire"])
 def test_child_that_reuses_the_loop_after_a_fork_from_c_opens_its_own_session(threaded, method):
     """uWSGI forks like this."""

@@ -267,6 +267,7 @@ threading.Timer(0.2, ticket.release_sync).start()
 """
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize(
     "program", [OUTLIVING, IMPORTS_LATE, POOL], ids=["holding", "imports late", "waiting"]
 )

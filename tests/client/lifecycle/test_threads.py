@@ -181,6 +181,7 @@ def run(threaded, body):
     )
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize(
     ("body", "code", "output"),
     [

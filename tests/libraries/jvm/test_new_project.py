@@ -30,6 +30,7 @@ from tests.project.examples.service import SERVICES, ServiceChecks, assert_quote
 from tests.support import runbook, sampling
 from tests.support.cluster import Cluster
 from tests.support.fenced_writes import marks, python_ticket, write
+from tests.support.needs import missing
 from tests.support.packages import run_on_a_cluster
 from tests.support.waiting import until, until_async
 from ticketing import __version__
@@ -144,7 +145,7 @@ def test_kotlin_takes_a_lock_sees_non_null_types_and_cancels_coroutines(kotlin, 
 def test_waiting_pins_no_virtual_thread(java, node):
     one_carrier = [f"-Djdk.virtualThreadScheduler.{name}=1" for name in ("parallelism", "maxPoolSize")]
     if not (recent := java_with_virtual_threads()):
-        pytest.skip("Java 21 or later is not installed")
+        missing("Java 21 or later is not installed", optional=True)
     command = [recent, *one_carrier, *java[1:], "shop.VirtualThreads"]
     assert subprocess.check_output(command, env=configured(node), text=True, timeout=120) == "200\n"
 

@@ -343,6 +343,7 @@ def run(seed: int, steps: int, span: tuple[tuple[bytes, ...], int], *, legacy: b
         pair.step_down()
 
 
+@pytest.mark.costly(quick=9)
 @pytest.mark.parametrize("legacy", [False, True], ids=["", "resend"])
 @pytest.mark.parametrize("span", [WIDE, NARROW], ids=["wide", "narrow"])
 @pytest.mark.parametrize("seed", range(60))
@@ -350,6 +351,7 @@ def test_manager_matches_the_model(seed: int, span: tuple[tuple[bytes, ...], int
     run(seed, 250, span, legacy=legacy)
 
 
+@pytest.mark.costly
 @settings(max_examples=100, deadline=None, derandomize=True)
 @given(
     names=st.lists(st.sampled_from(sorted(STEPS)), max_size=60),

@@ -46,6 +46,7 @@ def test_keys_of_one_part_differ_in_their_low_hash_bits() -> None:
     assert len({hash(key) & 0xFF for key in part}) > len(part) / 2
 
 
+@pytest.mark.costly
 def test_iteration_order_does_not_depend_on_the_hash_seed() -> None:
     program = (
         "from tests.locks.table.model import filled\n"

@@ -94,6 +94,7 @@ def test_abandoned_page_closes_its_cursor() -> None:
         page.step()
 
 
+@pytest.mark.costly
 @given(
     st.lists(AIMED_MOVES, min_size=8, max_size=25),
     st.lists(st.one_of(AIMED_MOVES, st.just("step")), max_size=30),

@@ -68,6 +68,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.costly
 @given(st.lists(AIMED_MOVES, min_size=8, max_size=20), STEPS)
 @settings(max_examples=150, deadline=None)
 def test_snapshot_is_consistent_under_concurrent_applies(
@@ -92,6 +93,7 @@ def test_snapshot_is_consistent_under_concurrent_applies(
     assert not table.held.cursors
 
 
+@pytest.mark.costly
 @given(st.lists(AIMED_MOVES, min_size=8, max_size=30), st.lists(MOVES, max_size=30))
 @settings(max_examples=60, deadline=None)
 def test_restored_table_behaves_like_the_original(before: list[Move], after: list[Move]) -> None:

@@ -222,6 +222,7 @@ def test_overdue_is_sliced_and_skips_keys_in_flight() -> None:
 # --- any sequence of entries
 
 
+@pytest.mark.costly
 @given(st.lists(MOVES, max_size=60), st.integers(1, 4))
 @settings(max_examples=150, deadline=None)
 def test_table_matches_the_model(moves: list[Move], batch: int) -> None:
@@ -348,6 +349,7 @@ def test_a_table_that_is_merely_dropped_leaves_nothing() -> None:
     assert live_records() == before
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("label", ["shop@host-7:1234", "shop@host-7:1234\nbilling"])
 def test_a_held_lock_takes_at_most_360_bytes(label) -> None:
     count = 5_000

@@ -251,6 +251,7 @@ class TestStopping:
         assert machine.stopped is not None
         assert machine.stopped[0] == 0
 
+    @pytest.mark.costly
     def test_refused_node_keeps_running(self) -> None:
         cluster = formed()
         cluster.world.run(2 * SECOND)
@@ -286,6 +287,7 @@ class TestStopping:
         assert leader.up.raft is not None
         assert leader.up.raft.term == term
 
+    @pytest.mark.costly
     def test_signal_during_a_stop_request_does_not_force_it(self) -> None:
         cluster = formed()
         cluster.world.run(2 * SECOND)

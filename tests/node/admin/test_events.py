@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from tests.node.fake_shell import OWNER, Machine, VirtualCluster
 from ticketing.admin.event_text import describe
 from ticketing.node.events import EVENTS_MAX, EventLog
@@ -153,6 +155,7 @@ def test_counters_are_summed_every_second() -> None:
     assert events_of(leader, "session", mark)[-1]["open"] == 1
 
 
+@pytest.mark.costly
 def test_idle_node_emits_nothing() -> None:
     cluster = formed()
     cluster.world.run(5 * SECOND)

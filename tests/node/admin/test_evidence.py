@@ -93,6 +93,7 @@ def fail(cluster, source, response=None):
     cluster.world.run(10 * MS)
 
 
+@pytest.mark.costly
 def test_wrong_tokens_are_counted_by_address_and_then_forgotten():
     cluster = formed(1, client_tokens=("right",))
     for source in ("10.0.0.1", "10.0.0.2", "10.0.0.2", "10.0.0.3"):
@@ -151,6 +152,7 @@ class Shop:
         return self.cluster.leader.up.status().locks.stuck
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize(("held", "asked"), [(0, 0), (1, 1), (SHARED, 0)])
 def test_a_key_is_stuck_while_callers_time_out_behind_one_holder(held, asked):
     shop = Shop()
@@ -172,6 +174,7 @@ def test_a_key_set_is_stuck_on_its_held_key():
     assert shop.stuck_after(11).key == "stock"
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize(("callers", "wait", "seconds"), [(19, 2, 11), (30, 0, 11), (30, 255, 256)])
 def test_a_few_timeouts_tries_and_standbys_are_normal(callers, wait, seconds):
     shop = Shop()

@@ -187,6 +187,7 @@ def test_crashed_node_reports_its_gap_and_the_others_fill_it(cluster):
     assert (len(merged(cluster)["events"]), merged(cluster)["gaps"]) == (2, [])
 
 
+@pytest.mark.costly
 def test_holder_at_a_crash_of_all_nodes_is_known_before_any_recovery(cluster):
     token = acquire(cluster, cluster.connect(cluster.leader), b"nightly")
     for machine in cluster.machines:
@@ -213,6 +214,7 @@ def test_mass_expiry_logs_ten_keys_and_counts_the_rest(cluster):
     assert len(history(leader, kinds=("expired",))) == 50
 
 
+@pytest.mark.costly
 def test_hot_keys_rank_by_grants_waits_and_timeouts_and_then_cool_down(cluster):
     leader = cluster.leader
     client = cluster.connect(leader)
@@ -278,6 +280,7 @@ def test_full_queue_drops_all_but_revocations_and_records_the_gap(cluster, monke
     assert (len(later["events"]), later["gaps"]) == (20, [])
 
 
+@pytest.mark.costly
 def test_grant_without_an_end_counts_as_held_until_the_next_gap(cluster):
     leader = cluster.leader
     token = acquire(cluster, cluster.connect(leader), b"nightly")

@@ -27,6 +27,7 @@ def reported(cluster):
     return cluster.leader.up.status().raft.redundancy
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("size", [3, 5])
 def test_a_follower_that_is_heard_but_does_not_replicate_does_not_count(size):
     cluster = settled(size)
@@ -104,6 +105,7 @@ def grants(cluster):
     )
 
 
+@pytest.mark.costly
 def test_cut_between_the_followers_makes_the_leader_indispensable_until_it_is_repaired():
     cluster = settled(3)
     leader, followers = cluster.leader, cluster.followers
@@ -162,6 +164,7 @@ def test_fault_outlasts_a_restart_of_the_faulty_node():
     assert limit(cluster).causes == (Cause("clock", names(skewed)),)
 
 
+@pytest.mark.costly
 def test_signal_waits_for_a_repair_but_no_longer_than_its_limit():
     cluster, _, other = with_skewed_follower()
     other.call(other.up.begin_stop)
@@ -171,6 +174,7 @@ def test_signal_waits_for_a_repair_but_no_longer_than_its_limit():
     assert other.stopped[0] == 0
 
 
+@pytest.mark.costly
 def test_delayed_signal_goes_first_when_another_voter_wants_to_stop():
     """Otherwise both could time out together, and lose the locks."""
     cluster, skewed, other = with_skewed_follower()
@@ -207,6 +211,7 @@ def test_five_nodes_with_a_cut_link_survive_two_losses_although_the_middle_node_
     assert (cluster.leader, middle.up.state.table.held.get(b"held").token) == (middle, token)
 
 
+@pytest.mark.costly
 def test_five_nodes_with_a_cut_link_survive_two_leaders_although_the_middle_node_diverges():
     cluster = settled(5)
     leader, (ahead, middle, beyond, other) = cluster.leader, cluster.followers
@@ -309,6 +314,7 @@ def test_start_long_after_the_first_node_names_no_fault():
     assert reported(cluster) == 1
 
 
+@pytest.mark.costly
 def test_short_faults_name_nothing():
     cluster = settled(3)
     first, second = cluster.followers

@@ -32,6 +32,7 @@ def obstacles(cluster):
     return " ".join(cluster.machines[0].up.status().membership.waiting_for)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("end", [stop, kill])
 def test_all_nodes_recover_again_and_again_after_the_longest_lease(size, end):
@@ -48,6 +49,7 @@ def test_all_nodes_recover_again_and_again_after_the_longest_lease(size, end):
         assert 9.9 * SECOND < cluster.world.now_ns - started_ns < 11 * SECOND
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("survivor", [0, 1])
 def test_a_paused_old_process_blocks_recovery_until_it_takes_part(survivor):
     cluster = recovering()
@@ -63,6 +65,7 @@ def test_a_paused_old_process_blocks_recovery_until_it_takes_part(survivor):
     cluster.world.until(lambda: cluster.serving() and not domains(cluster) & {None, *old}, 40 * SECOND)
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("node", [0, 2])
 @pytest.mark.parametrize(
     ("fault", "reason"),
@@ -89,6 +92,7 @@ def test_doubtful_state_needs_the_operator(node, fault, reason):
     assert (form(cluster) > 249) == (fault != "off")
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("node", [0, 2])
 def test_state_from_another_host_needs_the_operator_once(node):
     cluster = recovering()
@@ -113,6 +117,7 @@ def test_state_from_another_host_needs_the_operator_once(node):
     cluster.world.until(lambda: cluster.serving() and not domains(cluster) & {None, *old}, 40 * SECOND)
 
 
+@pytest.mark.costly
 def test_a_majority_that_was_only_cut_off_keeps_its_locks():
     cluster = recovering()
     old, (_, token) = domains(cluster), acquire(cluster, 200)
@@ -176,6 +181,7 @@ def rejoining():
     return cluster, first, expires_ns
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "crashes", ["all", *(pytest.param(each, marks=pytest.mark.slow) for each in ("leader", "follower"))]
 )

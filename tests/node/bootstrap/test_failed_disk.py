@@ -22,6 +22,7 @@ def try_acquire(cluster, lease_s, key):
     )
 
 
+@pytest.mark.costly
 @every_size
 def test_with_every_disk_failed_only_longer_leases_are_refused_until_one_works(size):
     cluster = formed(size)
@@ -43,6 +44,7 @@ def test_with_every_disk_failed_only_longer_leases_are_refused_until_one_works(s
     assert try_acquire(cluster, 101, b"101") == "G"
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize(
     ("failed", "stoppable"), [((), [0, 1, 2]), ((0,), [1, 2]), ((2,), [0, 1]), ((0, 1), []), ((0, 1, 2), [])]
 )
@@ -100,6 +102,7 @@ def test_grants_stop_at_the_stored_token_mark():
     assert try_acquire(cluster, 5, b"next") == "G"
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("end", [stop, kill])
 def test_a_bound_that_could_not_be_rewritten_still_covers_later_grants(end):
     cluster = formed()
@@ -123,6 +126,7 @@ def test_leadership_moves_to_an_older_version_that_reports_no_tokens():
     assert cluster.leader is not failed
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("accepted", [False, True])
 def test_a_node_whose_disk_failed_while_it_joined_asks_again(accepted):
     cluster = formed()

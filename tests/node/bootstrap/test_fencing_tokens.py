@@ -19,6 +19,7 @@ def set_clocks(cluster, offset_ns):
         machine.wall_offset_ns = offset_ns
 
 
+@pytest.mark.costly(quick=1)
 @every_size
 @pytest.mark.parametrize("end", [stop, kill])
 def test_immediate_restarts_never_put_tokens_ahead_of_the_clock(size, end):
@@ -30,6 +31,7 @@ def test_immediate_restarts_never_put_tokens_ahead_of_the_clock(size, end):
         assert before < first_token(cluster) <= clock_token(cluster.machines[0].wall_ns() // MS)
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize(("size", "leader_state"), [(1, "kept"), (3, "kept"), (3, "lost")])
 def test_tokens_rise_under_a_clock_that_was_set_back(size, leader_state):
     cluster = formed(size)

@@ -60,6 +60,7 @@ def votes(machine):
     return bool(machine.up.local.member and machine.up.local.member.was_voter)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("size", [3, 5])
 def test_majority_outwaits_the_lease_and_the_others_rejoin(size):
     cluster = started(size)
@@ -75,6 +76,7 @@ def test_majority_outwaits_the_lease_and_the_others_rejoin(size):
     )
 
 
+@pytest.mark.costly
 def test_wait_allows_for_clock_rates():
     cluster = started()
     acquire(cluster, 250)
@@ -82,6 +84,7 @@ def test_wait_allows_for_clock_rates():
     assert seconds_to_service(cluster) > 250 * 1.001 / 0.999
 
 
+@pytest.mark.costly
 def test_fencing_tokens_rise_after_many_grants_although_the_clocks_went_back():
     cluster = started()
     grant_many(cluster, 1 << 21)
@@ -103,6 +106,7 @@ def test_emptied_directory_completes_no_majority():
     assert "a: is not connected to b; c: its state directory is new" in diagnosis(cluster).cause
 
 
+@pytest.mark.costly
 def test_status_counts_down_and_a_late_host_does_not_restart_the_wait():
     cluster = started()
     acquire(cluster, 40)
@@ -116,6 +120,7 @@ def test_status_counts_down_and_a_late_host_does_not_restart_the_wait():
     assert 9.5 < seconds_to_service(cluster) < 13
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("late", [0, 2])
 @pytest.mark.parametrize("after_s", [5, 12, 29, 30.5, 31.2])
 def test_return_of_the_last_node_never_lengthens_the_wait(late, after_s):
@@ -140,6 +145,7 @@ def test_all_nodes_do_not_wait_for_a_lease_that_they_know_to_be_released(late):
     assert seconds_to_service(cluster) < 2
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("late", [0, 2])
 def test_node_that_returns_with_a_failed_disk_costs_the_others_no_silence(late):
     cluster = started()
@@ -154,6 +160,7 @@ def test_node_that_returns_with_a_failed_disk_costs_the_others_no_silence(late):
     cluster.world.until(lambda: votes(cluster.machines[late]), 20 * SECOND)
 
 
+@pytest.mark.costly
 def test_bootstrap_that_a_hung_disk_finishes_too_late_elects_nobody_and_its_nodes_rejoin():
     """All five nodes promise a domain, but one disk hangs, so a majority leaves it for a later one.
 
@@ -211,6 +218,7 @@ def test_node_with_a_new_disk_and_a_permit_joins_the_recovery_that_it_watched():
     cluster.world.until(lambda: votes(new), 5 * SECOND)
 
 
+@pytest.mark.costly
 def test_proposer_of_version_1_3_is_kept_from_restarting_the_wait(monkeypatch):
     cluster, own_offer = started(), Offers._own
     monkeypatch.setattr(Offers, "is_sooner_than", lambda *_: False)
@@ -235,6 +243,7 @@ def test_offer_differs_from_that_of_version_1_3_by_a_last_field_that_either_side
     assert decode_bootstrap(msgspec.msgpack.encode([*fields, 8, "of a later version"])).silent_ns == 8
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize(
     ("size", "majority", "failed", "tolerated"),
     [(3, True, 1, 0), (3, False, 1, 1), (5, True, 1, 1), (5, True, 2, 0), (5, True, 3, 0)],
@@ -307,6 +316,7 @@ def test_surviving_majority_keeps_its_domain():
     assert {machine.up.status().domain for machine in cluster.machines} == {domain}
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("write_ms", "within_s"), [(700, 19), (2200, 35)])
 def test_slow_disks_cause_no_rival_proposals(write_ms, within_s):
     cluster = started(5)
@@ -329,6 +339,7 @@ def test_failed_disks_stop_only_longer_leases_even_under_a_new_leader():
     acquire(cluster, 10, b"short")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("majority", [True, False])
 def test_setting_changes_node_by_node_without_losing_a_lock(majority):
     cluster = started(majority=not majority)

@@ -135,6 +135,7 @@ def test_permits_form_one_domain_at_most(count: int, seed: int) -> None:
     assert domain in cluster.formed
 
 
+@pytest.mark.costly(quick=2)
 @pytest.mark.parametrize("count", [3, 5])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_operator_domains_never_overlap(count: int, seed: int) -> None:

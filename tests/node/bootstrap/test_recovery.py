@@ -29,6 +29,7 @@ def test_clean_stop_without_locks_serves_at_once(size):
     assert acquire(cluster, 5)[1] > token
 
 
+@pytest.mark.costly(quick=2)
 @every_size
 def test_after_a_clean_stop_the_new_domain_serves_when_the_old_lease_expires(size):
     cluster = formed(size)
@@ -41,6 +42,7 @@ def test_after_a_clean_stop_the_new_domain_serves_when_the_old_lease_expires(siz
     assert 0 <= cluster.world.now_ns - expiry_ns < 200 * MS
 
 
+@pytest.mark.costly(quick=1)
 @every_size
 def test_after_a_crash_the_wait_counts_from_the_last_start_and_not_from_form(size):
     cluster = formed(size)
@@ -70,6 +72,7 @@ def test_nodes_that_wait_for_an_old_lease_report_at_a_bounded_rate(size, end):
     assert size - 1 <= kinds.count(PeerKind.RECOVERY) <= 4 * (size - 1)
 
 
+@pytest.mark.costly
 def test_a_long_lease_stops_counting_once_it_must_have_expired():
     cluster = formed(1)
     acquire(cluster, 200)
@@ -231,6 +234,7 @@ def test_bounds_must_come_from_all_members_of_one_epoch(third):
     assert required_wait_ns([*bounds[:2], third]) == QUARANTINE_NS
 
 
+@pytest.mark.costly(quick=2)
 @pytest.mark.parametrize("outage", ["kill", "quick restart", "pause"])
 def test_peer_loss_and_return_are_each_logged_once(outage):
     cluster = formed()

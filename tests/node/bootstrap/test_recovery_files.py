@@ -55,6 +55,7 @@ def check_wait(cluster, granted_ns, token):
     assert all(host.up.state.table.next_token > token for host in cluster.machines)
 
 
+@pytest.mark.costly(quick=2)
 @pytest.mark.parametrize("crashing", ["abc", "a", "c"])
 @pytest.mark.parametrize("writes", range(1, WRITES + 1))
 def test_a_crash_after_any_write_of_a_recovery_costs_no_operator_and_no_longer_wait(
@@ -71,6 +72,7 @@ def test_a_crash_after_any_write_of_a_recovery_costs_no_operator_and_no_longer_w
     check_wait(cluster, granted_ns, token)
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("seed", range(8))
 def test_a_crash_loop_ends_in_a_recovery(cluster, seed):
     rng = Random(seed)

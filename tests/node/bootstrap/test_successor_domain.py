@@ -45,6 +45,7 @@ def successor_domain() -> tuple[VirtualCluster, str]:
     return cluster, former.domain.domain_id
 
 
+@pytest.mark.costly
 def test_survivor_joins_a_domain_with_higher_tokens() -> None:
     cluster, former = successor_domain()
     states = [machine.up.state for machine in cluster.machines]
@@ -56,6 +57,7 @@ def test_survivor_joins_a_domain_with_higher_tokens() -> None:
     assert grant[1] >= states[0].domain.first_token
 
 
+@pytest.mark.costly
 def test_survivor_can_redial_in_the_new_domain() -> None:
     """The survivor's lower term in the new domain must not look like a rollback."""
     cluster, _former = successor_domain()
@@ -117,6 +119,7 @@ def test_only_the_recorded_domain_completes_bootstrap() -> None:
     assert second.up.state.domain.domain_id == first.up.state.domain.domain_id
 
 
+@pytest.mark.costly
 def test_domain_without_lease_bounds_serves_after_the_longest_lease() -> None:
     cluster = formed()
     for machine in cluster.machines:
@@ -162,6 +165,7 @@ def test_domain_without_lease_bounds_serves_after_the_longest_lease() -> None:
     ] == (frames.GRANTED_WAITED)
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("redialled", [False, True])
 def test_process_that_left_a_surviving_domain_must_restart(*, redialled: bool) -> None:
     """The outage ends during `form`: the proposer has left the old domain when the others elect a leader in it."""
@@ -190,6 +194,7 @@ def test_process_that_left_a_surviving_domain_must_restart(*, redialled: bool) -
     assert first.up.member.node_id > former.node_id
 
 
+@pytest.mark.costly
 def test_tokens_exceed_a_domain_that_the_nodes_only_joined() -> None:
     """Every node has rejoined with an empty directory, so only `JoinAccepted` told it the first token."""
     cluster = VirtualCluster(permit="")

@@ -86,6 +86,7 @@ class TestSample:
         difference, error = measured
         assert abs(b.wall(use) - a.wall(use) - difference) <= error
 
+    @pytest.mark.costly
     @settings(max_examples=300)
     @given(
         travel=st.tuples(st.integers(0, 5 * MS), st.integers(0, 5 * MS)),
@@ -590,6 +591,7 @@ def clock_events(draw: st.DrawFn) -> list[tuple[str, int, int]]:
 class TestOpenGate:
     """The cached gate always equals a freshly computed one."""
 
+    @pytest.mark.costly
     @settings(max_examples=400)
     @given(
         offsets=st.tuples(*[st.sampled_from([0, 240 * MS, -240 * MS, 400 * MS])] * 3),
@@ -687,6 +689,7 @@ class TestOpenGate:
         assert a.health.gate(*a.clocks(2 * S), a.member, voters)
         assert not a.health.gate(*a.clocks(3 * S + 1), a.member, voters)
 
+    @pytest.mark.costly
     @settings(max_examples=300)
     @given(
         offsets=st.tuples(*[st.integers(-249, 249)] * 4),

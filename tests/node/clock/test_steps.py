@@ -28,6 +28,7 @@ def try_acquire(cluster, client, key=b"seat"):
     return chr(reply[0]), cluster.world.now_ns - began_ns
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("size", [3, 5])
 def test_nodes_on_one_clock_grant_a_free_key_right_after_a_step(size):
     cluster, client = serving(size)

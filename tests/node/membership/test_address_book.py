@@ -63,6 +63,7 @@ def test_process_with_two_addresses_keeps_one_link(dialled: Dialled) -> None:
     assert len(cluster.leader.up.peers.reachable()) == 2
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("before_ms", [3.5, 4.5, 5.5])
 def test_losing_a_second_address_does_not_mean_exit(before_ms: float) -> None:
     """The working link breaks just as the other address starts to refuse connections."""
@@ -131,6 +132,7 @@ def test_owner_of_an_address_overrides_an_earlier_claim() -> None:
     assert leader.up.peers.is_up(gone.up.incarnation)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("reused", [False, True])
 def test_claim_lasts_while_a_link_depends_on_it(monkeypatch: pytest.MonkeyPatch, *, reused: bool) -> None:
     """The snapshot with the address takes longer than `CLAIM_NS`. With `reused`, an old configuration assigns that

@@ -90,6 +90,7 @@ class Change:
         return False
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("kind", "cuts", "link"),
     [
@@ -107,6 +108,7 @@ def test_change_names_a_cut_link_and_waits_for_its_repair(kind, cuts, link):
     assert change.reaches("final committed", 10 * SECOND)
 
 
+@pytest.mark.costly
 def test_manual_quotes_the_reason():
     change = Change("move", ["nc"]).begin()
     assert not change.reaches("joint proposed")
@@ -114,6 +116,7 @@ def test_manual_quotes_the_reason():
     assert change.why().replace("b and c", "node-2 and node-3") == quoted.strip()
 
 
+@pytest.mark.costly
 def test_waiting_move_outlasts_its_leader_and_can_be_cancelled():
     change = Change("move among five", ["nc", "nd"]).begin()
     assert not change.reaches("joint proposed")
@@ -132,6 +135,7 @@ def test_waiting_move_goes_ahead_when_the_old_node_dies():
     assert change.reaches("final committed", SECOND)
 
 
+@pytest.mark.costly(quick=2)
 @pytest.mark.parametrize(
     ("kind", "cuts", "dead"),
     [
@@ -169,6 +173,7 @@ def check_promise(kind, step, cuts, dead, deaf, losses):
     return promised
 
 
+@pytest.mark.costly(quick=2)
 @pytest.mark.parametrize(
     ("kind", "step", "cuts", "dead", "deaf", "losses", "promised"),
     [
@@ -200,6 +205,7 @@ def check_seed(kind, step, seed):
     check_promise(kind, step, cuts, dead, deaf, losses)
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize(
     "seeds", [range(1), pytest.param(range(1, 4), marks=pytest.mark.exhaustive)], ids=str
 )

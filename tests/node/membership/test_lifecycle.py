@@ -79,6 +79,7 @@ def test_stopping_leader_transfers_gets_approval_and_exits_0() -> None:
     assert cluster.serving() != []
 
 
+@pytest.mark.costly
 def test_blocked_leader_logs_each_obstacle_once_and_a_stable_event_at_its_timeout() -> None:
     cluster = formed()
     leader = cluster.leader
@@ -115,6 +116,7 @@ def test_stopping_voters_do_not_pass_leadership_to_each_other() -> None:
     assert "stop approved" in exit_reason(second)
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("apart_ns", [0, 300 * MS])
 def test_simultaneous_restarts_are_serialized(apart_ns: int) -> None:
     """The leader has no successor, so it lets another voter go first."""
@@ -533,6 +535,7 @@ def test_optional_stop_does_not_delay_mandatory_stops() -> None:
     assert not exited(asked)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("is_learner", [False, True], ids=["asking", "learner"])
 def test_lost_node_rejoins_before_a_leader_without_successor_is_replaced(
     is_learner: bool,

@@ -64,6 +64,7 @@ def replace(cluster, old, host):
     return new
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("host", ["b", "elsewhere"])
 @pytest.mark.parametrize("since", ["nothing", "restarts", "lost disks", "a new domain"])
 def test_replaced_host_cannot_take_the_seat_of_its_stopped_successor(host, since):
@@ -149,6 +150,7 @@ def test_each_replacement_retires_all_earlier_ones():
         assert status_of_exit(cluster, old) == 12
 
 
+@pytest.mark.costly(quick=2)
 @pytest.mark.parametrize("name", "abc")
 def test_replacement_can_be_announced_again_while_it_runs(name):
     """Resuming `node replace` does that, perhaps to a leader that never saw the first announcement."""
@@ -402,6 +404,7 @@ def test_resize_keeps_the_holder_and_the_queue():
     assert [len(machine.up.status().clock.peers) for machine in running(cluster)] == [2, 2, 2]
 
 
+@pytest.mark.costly
 def test_removed_nodes_stay_out_even_when_their_names_return():
     cluster = formed(5)
     removed = [cluster.leader, cluster.followers[0]]
@@ -415,6 +418,7 @@ def test_removed_nodes_stay_out_even_when_their_names_return():
             assert status_of_exit(cluster, machine) == 12
 
 
+@pytest.mark.costly
 def test_one_new_node_waits_as_a_learner_while_voters_and_learners_restart():
     cluster = formed()
     d, e = plan_growth(cluster)
@@ -483,6 +487,7 @@ def test_resize_is_refused_while_a_node_is_down_or_too_old():
         plan_growth(cluster)
 
 
+@pytest.mark.costly(quick=2)
 @pytest.mark.parametrize("knowing", ["", "a", "d"])
 def test_growth_completes_after_a_quorum_loss(knowing):
     """`knowing` is the only node whose disk got the new list. The new nodes come back last."""
@@ -503,6 +508,7 @@ def test_growth_completes_after_a_quorum_loss(knowing):
     assert state in ("swapping", "done")
 
 
+@pytest.mark.costly
 def test_survivors_of_a_growth_form_a_domain_without_a_restart():
     cluster = formed()
     grow(cluster)
@@ -516,6 +522,7 @@ def test_survivors_of_a_growth_form_a_domain_without_a_restart():
     cluster.world.until(lambda: cluster.serving() and all(map(votes, cluster.machines)))
 
 
+@pytest.mark.costly
 def test_a_learner_that_outlives_its_domain_exits_to_be_restarted():
     cluster = formed()
     old = list(cluster.machines)

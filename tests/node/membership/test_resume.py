@@ -64,6 +64,7 @@ def test_all_nodes_stop_without_waiting_and_resume_with_their_locks(size):
     assert [(machine.up.member, machine.up.status().domain) for machine in cluster.machines] == before
 
 
+@pytest.mark.costly
 def test_a_needed_node_waits_for_approval_and_then_resumes():
     cluster = resuming()
     _, token = acquire(cluster, 200)
@@ -79,6 +80,7 @@ def test_a_needed_node_waits_for_approval_and_then_resumes():
     assert holder(cluster) == token
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("size", [3, 5])
 def test_a_silent_voter_does_not_delay_the_stop_of_all_others(size):
     """This is an uninstall while one host is dead."""
@@ -96,6 +98,7 @@ def test_a_silent_voter_does_not_delay_the_stop_of_all_others(size):
     assert holder(cluster) == token
 
 
+@pytest.mark.costly
 def test_a_node_that_reaches_nobody_still_waits_for_approval():
     cluster = resuming()
     alone = cluster.followers[0]
@@ -145,6 +148,7 @@ def test_a_member_that_stopped_earlier_catches_up_without_a_snapshot():
     assert not late.logged("sending a snapshot")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("rebooted", "left_s"), [(False, 40), (True, 100)])
 def test_downtime_counts_towards_a_lease_only_within_one_boot(rebooted, left_s):
     cluster = resuming()
@@ -183,6 +187,7 @@ def test_the_first_node_to_resume_names_the_others():
     assert diagnosis(cluster).cause == "b and c are stopped, and can resume if they saved their state"
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize(
     ("alter", "reason"),
     [
@@ -315,6 +320,7 @@ def test_a_resumed_minority_forms_at_once_however_often_it_is_asked():
     assert proposer.up.status().domain not in (None, earlier)
 
 
+@pytest.mark.costly
 def test_a_resumed_majority_prevents_automatic_recovery():
     cluster = resuming()
     _, token = acquire(cluster, 200)
@@ -338,6 +344,7 @@ def test_a_crash_after_a_resume_still_waits_for_the_resumed_leases():
     assert form(cluster) > 195
 
 
+@pytest.mark.costly
 def test_form_after_a_resume_keeps_the_locks_unless_it_needs_higher_tokens():
     cluster = resuming()
     _, token = acquire(cluster, 30)

@@ -35,6 +35,7 @@ def test_incarnation_has_exactly_the_current_level(byte):
     assert not features.supports(incarnation, features.CURRENT + 1)
 
 
+@pytest.mark.costly(quick=1)
 @every_kind
 def test_old_member_disables_them_until_it_is_replaced(keys, limit):
     cluster = formed()

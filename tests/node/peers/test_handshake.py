@@ -250,6 +250,7 @@ _plain = Pair(to="")
 _plain.run()
 
 
+@pytest.mark.costly
 @given(number=st.integers(0, 3), where=st.floats(0, 1, exclude_max=True), flip=st.integers(1, 255))
 @settings(max_examples=400, deadline=None)
 def test_no_byte_can_be_changed(number: int, where: float, flip: int) -> None:

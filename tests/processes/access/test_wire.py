@@ -78,6 +78,7 @@ def test_every_request_opcode_has_an_entry():
     assert known == {name[0] for name in REQUESTS | WITHOUT_KEY}
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("token", ALLOWED)
 async def test_every_request_works_inside_the_scope(connect, token):
     session = await connect(token)

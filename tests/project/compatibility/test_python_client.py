@@ -188,6 +188,7 @@ def test_an_error_that_a_clean_stop_excuses_is_printed_without_a_logger(node):
     assert warning.startswith("the work stopped while the broker was closing: cannot acquire 'progress'")
 
 
+@pytest.mark.costly
 async def test_a_refusal_is_an_outage_once_a_call_without_a_limit_has_reported_one(node, broker):
     limited = broker.lock("batch", wait=60, max_waiting=1)
     admitted = asyncio.create_task(limited.acquire())

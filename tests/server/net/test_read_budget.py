@@ -247,6 +247,7 @@ def test_mass_disconnect_delivers_deferred_input_in_batches(on_loop: Run, tmp_pa
     on_loop(scenario())
 
 
+@pytest.mark.costly(quick=1)
 def test_total_deferred_input_is_bounded(
     on_loop: Run, tmp_path: Path, tls: tuple[TlsFiles | None, ssl.SSLContext | None]
 ) -> None:

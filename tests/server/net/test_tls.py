@@ -179,6 +179,7 @@ async def test_reload_applies_the_shared_certificate_check(tmp_path, case, accep
         assert (server.service.loaded() != before) is accepted
 
 
+@pytest.mark.costly(quick=2)
 @pytest.mark.parametrize(
     ("days", "message"), [(30, None), (3, None), (0.5, "hours left: 11"), (-1, "expired")]
 )
@@ -212,6 +213,7 @@ def issue_invalid(authority: Authority, folder: Path, error: str) -> None:
                 (authority.folder / name).write_bytes((foreign.certificate.parent / name).read_bytes())
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("error", ["expired", "mismatch", "issuer"])
 def test_reload_keeps_a_valid_certificate_over_an_invalid_one(
     on_loop: Run, tmp_path: Path, authority: Authority, error: str

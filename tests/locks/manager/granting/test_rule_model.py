@@ -112,6 +112,7 @@ class Run:
         assert not any(map(model.grants, model.waiting))
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("seeds", [range(n, n + 10) for n in range(0, 40, 10)], ids=str)
 def test_manager_grants_what_the_model_grants_and_ordered_callers_never_deadlock(seeds):
     passes = 0

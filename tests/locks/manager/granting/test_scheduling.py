@@ -26,6 +26,7 @@ def after_failover(keys=b"k", limit=0):
 # --- queue order
 
 
+@pytest.mark.costly
 def test_returning_waiters_are_ordered_by_age_and_precede_new_ones(harness, client):
     harness.hold(client, 1)
     harness.acquire(client, 2)
@@ -222,6 +223,7 @@ def test_each_key_of_a_set_counts_towards_the_limits(client):
 # --- semaphores
 
 
+@pytest.mark.costly
 def test_permits_share_one_entry_and_a_release_hands_its_slot_over(harness, client):
     for owner in range(1, 10_003):
         harness.want(client, owner, limit=10_000)

@@ -245,6 +245,7 @@ class Run:
                     assert not (first and harness.table.held.can_grant(tuple(keys), limit))
 
 
+@pytest.mark.costly(quick=6)
 @pytest.mark.parametrize("seed", range(150))
 def test_invariants_hold_and_nothing_is_left(seed):
     run = Run(seed)

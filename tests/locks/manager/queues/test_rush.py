@@ -57,6 +57,7 @@ class Shop:
         return seen
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize(
     ("asked", "sales"),
     [({}, 50), ({"keys": b"cart# k"}, 50), ({"limit": 3}, 150), ({"wait": 30, "cancel_after_s": 1}, 50)],
@@ -93,6 +94,7 @@ def test_shortened_waits_of_a_lagging_client_do_not_make_the_usual_wait_look_pat
     assert shop.harness.lock_manager.waiting < 50
 
 
+@pytest.mark.costly
 def test_patient_caller_is_spared_again_after_patient_losers_have_gone():
     shop = Shop(wait=2)
     shop.run(3, 1500)
@@ -121,6 +123,7 @@ def test_nobody_is_refused_by_default():
     assert set(Shop(ManagerLimits()).run(4, 1500)) == {"G", "T"}
 
 
+@pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("rate", [0, 300])
 def test_refusals_end_with_the_rush(rate):
     shop = Shop()
@@ -129,6 +132,7 @@ def test_refusals_end_with_the_rush(rate):
     assert set(shop.run(2, 300)) == {"G", "T"}
 
 
+@pytest.mark.costly
 def test_a_few_workers_who_retry_do_not_prolong_the_refusals():
     shop = Shop()
     shop.run(4, 1500)
@@ -149,6 +153,7 @@ def test_long_queue_that_loses_nobody_is_not_refused():
     assert set(Shop(wait=200).run(4, 1500)) == {"G"}
 
 
+@pytest.mark.costly
 def test_readers_behind_a_stalled_writer_are_not_refused():
     shop, writer = Shop(limit=SHARED), Client("writer")
     token = shop.harness.hold(writer, 1)
@@ -163,6 +168,7 @@ def test_small_retry_loops_are_not_refused():
     assert set(shop.run(0.1, 4000) + shop.run(3)) == {"G", "T"}
 
 
+@pytest.mark.costly
 def test_large_retry_loops_do_not_spin_on_refusals():
     shop = Shop(retry=True)
     shop.run(1, 2000)
