@@ -104,6 +104,7 @@ def _page(found: ClientList, holder: str) -> Page:
             Column("CLIENT", cut_to=24),
             Column("FROM", 2),
             Column("TOKEN NAME", 1, cut_to=12),
+            Column("SESSIONS", right=True),
             Column("LOCKS", right=True),
             Column("WAITERS", right=True),
         ),
@@ -112,6 +113,7 @@ def _page(found: ClientList, holder: str) -> Page:
                 text(one.name),
                 Cell(text(one.address), Tone.PLAIN if one.remotes else Tone.WARN),
                 text(one.token_name) if one.token_name else "",
+                count(one.sessions),
                 count(one.locks),
                 count(one.waiting),
             )
