@@ -184,7 +184,7 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     "capacity": capacity.derived_table,
     "key-capacity": sale.key_capacity,
     "figures": lambda results: figures(results, "queue_failover", "resume", "gateway"),
-    "sizing": lambda results: figures(results, "sizing"),
+    "sizing": lambda results: figures(results, "sizing", "permit_sizing"),
     "startup": lambda results: figures(results, "startup"),
     SPEED: partial(throughput, part=SPEED),
     **rush.BY_PART,

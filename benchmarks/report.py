@@ -28,7 +28,7 @@ from benchmarks.sale import measure as sale
 from benchmarks.support import peers
 from benchmarks.systems.processes import PROJECT
 
-MODULES = ("sizing", "queue_failover", "resume", "gateway", "startup")
+MODULES = ("sizing", "permit_sizing", "queue_failover", "resume", "gateway", "startup")
 """Each has a function `figures(quick)`."""
 PARTS = (
     *compare.SALE_PARTS,

@@ -78,7 +78,7 @@ async def ask_many(
 
     def reply(reply: Reply) -> None:
         nonlocal replies
-        if reply[0] == frames.GRANTED_WAITED:
+        if reply[0] in (frames.GRANTED_WAITED, frames.PERMIT):
             replies += 1
             more()
             if replies == count and not done.done():
@@ -160,7 +160,7 @@ def at_the_limits(measured: dict[str, float]) -> Figure:
         + measured[LOCK] * limits.keys
         + measured[WAITER] * limits.waiters
     )
-    return Figure("Memory at all default limits, calculated", total / MIB, "MiB")
+    return Figure("Memory at all default limits with plain locks, calculated", total / MIB, "MiB")
 
 
 def measure_all(lock_count: int, waiter_count: int, session_count: int) -> Iterator[Figure]:
