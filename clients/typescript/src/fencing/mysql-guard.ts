@@ -124,7 +124,7 @@ export class MySqlGuard extends Guard {
   #requireOpen(): void {
     this.requireConnected();
     if (this.#ended) throw this.#ended;
-    if (this.#closing) throw outlivedBlock();
+    if (this.#closing) throw this.phase === "detached" ? endedByWork(this.committed) : outlivedBlock();
   }
 
   /** A rollback never fails, because Drizzle would throw that error in place of the real one. */
