@@ -63,7 +63,7 @@ type engine struct {
 
 	calls       int // open acquires
 	callsBegun  uint64
-	markers     int // that await their release
+	markers     markers
 	waiting     waitingCalls
 	unsent      list.List             // of *acquire
 	commands    list.List             // of *command
@@ -85,6 +85,7 @@ func (e *engine) start(now instant, addresses []string) {
 	e.unconfirmed, e.waiting.byKey = map[string][]*command{}, map[string]int{}
 	e.explanations = map[string]*inspection{}
 	e.failures = map[string]*Error{}
+	e.markers.grantedAt, e.markers.warned = map[string]instant{}, map[string]bool{}
 	e.windowTimer.run = e.flush
 	e.handoverTimer.run = e.flush
 	e.huntTimer.run = e.hunt

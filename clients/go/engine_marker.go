@@ -1,14 +1,29 @@
 package ticketing
 
-import "ticketing/internal/wire"
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"ticketing/internal/wire"
+)
 
 // A marker is the lock that tells other hosts that a run of Once is taken. It is no ticket: nothing waits for it, and
-// it causes no event or warning.
+// it causes no event.
 //
 // Invariant: a call gets its marker only in the first half of its hold, and nothing releases it before the hold ends.
 
-// markersMax bounds the markers that await their release. Further ones expire.
-const markersMax = 100_000
+const (
+	markersMax    = 100_000     // that await their release; further ones expire
+	warnedJobsMax = 1000        // further jobs get no warning about their hold
+	sameRunTime   = time.Second // after a marker's grant, in which a call is not yet the schedule's next run
+)
+
+type markers struct {
+	pending   int                // that await their release
+	grantedAt map[string]instant // of the latest pending marker of each key
+	warned    map[string]bool    // by job
+}
 
 func (r *request) isMarker() bool { return r.markerEnd != 0 }
 
@@ -24,18 +39,37 @@ func (a *acquire) lateMarker() *Error {
 
 // keepMarker releases a marker when its hold ends, so that the cluster counts no expiry.
 func (e *engine) keepMarker(key string, token uint64, end instant) {
-	if e.markers >= markersMax {
+	if e.markers.pending >= markersMax {
 		return
 	}
-	e.markers++
-	domain := e.domain
+	e.markers.pending++
+	e.markers.grantedAt[key] = e.now
+	domain, grantedAt := e.domain, e.now
 	e.timers.set(&timer{run: func() {
-		if e.markers--; !e.closing && e.domain == domain {
+		if e.markers.grantedAt[key] == grantedAt {
+			delete(e.markers.grantedAt, key)
+		}
+		if e.markers.pending--; !e.closing && e.domain == domain {
 			c := &command{op: opRelease, id: token, key: key, optional: true}
 			e.submit(c)
 			e.markUnconfirmed(c, []string{key})
 		}
 	}}, end)
+}
+
+// warnOfSkip reports a skipped run that no other host makes either. The call began at start.
+func (e *engine) warnOfSkip(values context.Context, job string, refused *request, start instant) {
+	if !refused.isMarker() {
+		e.report.log(values, slog.LevelWarn, "no host runs a job this time, because the previous run still holds its key; "+
+			"if that run hangs, find it with `ticketing locks show` and stop it", "key", job)
+		return
+	}
+	grantedAt, own := e.markers.grantedAt[refused.frame.Keys[0]]
+	if own && start-grantedAt >= sameRunTime && !e.markers.warned[job] && len(e.markers.warned) < warnedJobsMax {
+		e.markers.warned[job] = true
+		e.report.log(values, slog.LevelWarn, "skipped a job, because this broker still holds the marker of its earlier "+
+			"call; make the hold shorter than the schedule's interval", "key", job)
+	}
 }
 
 // dropMarkerReleases keeps a closing broker from waiting for them.

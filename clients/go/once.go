@@ -11,7 +11,7 @@ import (
 const oncePause = 100 * time.Millisecond
 
 // Once runs a scheduled job on one of several hosts, and reports whether this call ran work. It returns false and nil
-// if another call has taken this run, or if the previous run still holds the key.
+// if another call has taken this run, or if the previous run still holds the key. The latter logs a warning.
 //
 // Of the calls that start within hold of the first, at most one runs, even if work fails or its process exits. Choose a
 // hold from 1 to 250 s that is longer than the hosts' clocks differ, and shorter than the schedule's interval. Neither
@@ -28,13 +28,17 @@ const oncePause = 100 * time.Millisecond
 func (b *Broker) Once(
 	ctx context.Context, key string, hold time.Duration, work func(context.Context, *Ticket) error, options ...Option,
 ) (ran bool, err error) {
-	marker, job, bad := b.onceRequests(ctx, key, hold, elapsed(), options)
+	start := elapsed()
+	marker, job, bad := b.onceRequests(ctx, key, hold, start, options)
 	if bad != nil {
 		return false, bad
 	}
 	var t *Ticket
 	for _, r := range []request{marker, job} {
 		if t, err = b.insist(ctx, r); t == nil {
+			if err == nil {
+				b.do(func(e *engine) { e.warnOfSkip(valuesOf(ctx), key, &r, start) })
+			}
 			return false, err
 		}
 	}

@@ -100,7 +100,7 @@ func others(ctx context.Context, broker *ticketing.Broker) {
 	fmt.Println(report(ctx, must(ticketing.New(ticketing.Config{Addrs: []string{"127.0.0.1:1"}}))))
 	leader := must(broker.Lock(ctx, "scheduler", ticketing.Note("10.0.3.7:8080")))
 	fmt.Println(must(findLeader(ctx, broker)))
-	must(0, errors.Join(backUp(ctx, broker, "Acme Ltd"), backUp(ctx, broker, "Acme Ltd")))
+	must(0, errors.Join(backUp(ctx, broker, "Anna", "Ben"), backUp(ctx, broker, "Anna", "Ben")))
 	scheduler, ran := must(newScheduler(must(connectWithTelemetry()))), make(chan string)
 	task := gocron.NewTask(func() { ran <- "the job ran" })
 	must(scheduler.NewJob(gocron.OneTimeJob(gocron.OneTimeJobStartImmediately()), task))

@@ -53,6 +53,12 @@ final class Engine {
   /** The number of markers whose timer is set. */
   int pendingMarkers;
 
+  /** The latest of those markers for each key. */
+  final Map<String, Marker> markers = new HashMap<>();
+
+  /** The jobs that have had the warning about their hold. */
+  final Set<String> warnedJobs = new HashSet<>();
+
   private final Set<Request> calls = new LinkedHashSet<>();
   private final String name;
   private final ByteBuffer entropy = ByteBuffer.allocate(4096).position(4096);

@@ -12,12 +12,17 @@ import java.time.Duration;
 final class Marker extends Timers.Task {
   private static final int PENDING_MAX = 10_000;
 
+  /** A call this soon after the grant repeats the same run, and is not the schedule's next one. */
+  private static final long SAME_RUN = Time.SECOND;
+
   private final Lease lease;
   private final Engine engine;
+  private final long granted;
 
   private Marker(Lease lease) {
     this.lease = lease;
     engine = lease.engine;
+    granted = engine.timers.now;
   }
 
   /** Every library and release must compute the same key. */
@@ -35,13 +40,22 @@ final class Marker extends Timers.Task {
     lease.abandon();
     if (lease.engine.pendingMarkers < PENDING_MAX) {
       lease.engine.pendingMarkers++;
-      lease.engine.timers.set(new Marker(lease), end);
+      Marker marker = new Marker(lease);
+      lease.engine.markers.put(lease.request.key(), marker);
+      lease.engine.timers.set(marker, end);
     }
+  }
+
+  /** Whether this broker holds the marker for an earlier run than that of a call. */
+  static boolean isFromEarlierRun(Engine engine, String key, long callBegan) {
+    Marker own = engine.markers.get(key);
+    return own != null && callBegan - own.granted >= SAME_RUN;
   }
 
   @Override
   void onTimer() {
     engine.pendingMarkers--;
+    engine.markers.remove(lease.request.key(), this);
     if (!engine.closing && lease.domain.equals(engine.pool.domain)) {
       Control release = new Control(engine, 'R', lease.token, lease.request.key(), 0, reply -> {});
       release.optional = true;

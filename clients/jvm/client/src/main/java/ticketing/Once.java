@@ -1,5 +1,6 @@
 package ticketing;
 
+import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
@@ -15,6 +16,7 @@ import ticketing.TicketException.Kind;
  */
 final class Once extends Request {
   private static final long PAUSE = 100 * Time.MS;
+  private static final int WARNED_JOBS_MAX = 1000;
 
   /** The lease of the job's key, or nothing for a skip. */
   final CompletableFuture<Optional<Lease>> result = new CompletableFuture<>();
@@ -22,6 +24,7 @@ final class Once extends Request {
   private final LockRequest job;
   private final LockRequest marker;
   private final Origin origin;
+  private final long began;
   private final long deadline;
   private final long holdEnds;
   private boolean marked;
@@ -33,6 +36,7 @@ final class Once extends Request {
     super(engine);
     check(request, hold);
     this.origin = origin;
+    this.began = began;
     job = request.withWait(Duration.ZERO).withConfirmedRelease(false);
     marker = LockRequest.of(Marker.keyOf(job.key())).withWait(Duration.ZERO).withAutoExtend(false);
     deadline = began + hold.toNanos() / 2;
@@ -102,6 +106,7 @@ final class Once extends Request {
   private void failed(TicketException error) {
     Kind kind = error.kind();
     if (error.isTaken()) {
+      warnIfNoHostRuns();
       end();
       result.complete(Optional.empty());
     } else if (kind == Kind.INSUFFICIENT_LEASE && !marked) {
@@ -116,6 +121,24 @@ final class Once extends Request {
       pause();
     } else {
       fail(error);
+    }
+  }
+
+  private void warnIfNoHostRuns() {
+    if (marked) {
+      engine.shell.log(
+          Level.WARNING,
+          "no host runs '"
+              + job.key()
+              + "' this time, because the previous run still holds its key; if that run hangs, find it with `ticketing locks show` and stop it");
+    } else if (Marker.isFromEarlierRun(engine, marker.key(), began)
+        && engine.warnedJobs.size() < WARNED_JOBS_MAX
+        && engine.warnedJobs.add(job.key())) {
+      engine.shell.log(
+          Level.WARNING,
+          "skipped '"
+              + job.key()
+              + "', because this broker still holds the marker of its earlier call; make the hold shorter than the schedule's interval");
     }
   }
 
