@@ -3,6 +3,7 @@
 import asyncio
 import functools
 import ipaddress
+import os
 import shutil
 import ssl
 
@@ -149,6 +150,17 @@ async def test_node_keeps_its_pair_without_an_alert_until_the_new_one_is_complet
     assert node.output.getvalue().count("(changed: certificate)") == 3
     assert " error " not in node.output.getvalue()
     assert "expires soon" not in node.output.getvalue()
+
+
+async def test_a_forbidden_key_is_pending_at_one_check_and_a_fault_at_the_next(
+    tmp_path, check_files, monkeypatch
+):
+    async with node_under(vault_files, tmp_path, new_pair()) as node:
+        (tmp_path / "node.key").write_bytes(b"")
+        monkeypatch.setattr("os.access", lambda _, mode: mode != os.R_OK)  # Root may read any real file.
+        for expected in ((True, False), (False, True)):
+            await check_files()
+            assert (bool(node.service.reload_pending), bool(node.service.reload_fault)) == expected
 
 
 async def test_a_renewal_that_never_finishes_is_reported(tmp_path, check_files):

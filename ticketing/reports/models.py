@@ -434,6 +434,8 @@ class ProcessStatus(Model, frozen=True):
     external_certificate: bool | None = None
     """Whether an agent on the host renews the certificate. Older nodes do not report it."""
     reload_fault: str | None = None
+    reload_pending: str | None = None
+    """Why changed TLS files are unusable, while the node still waits for their renewal to finish."""
     loaded: dict[str, list[str]] = msgspec.field(default_factory=dict)
     """Fingerprints of the credentials in use, by kind. A read-only token does not get them."""
     settings: dict[str, Any] = msgspec.field(default_factory=dict)

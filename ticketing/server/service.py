@@ -132,6 +132,8 @@ class Service:
         self.log = log
         self.reload_fault: str | None = None
         """Why the last reload failed. A successful reload clears it."""
+        self.reload_pending: str | None = None
+        """The same for a tentative reload. It is no fault yet, but the node could not start from these files."""
         self._restart_needed: list[str] = []
         """The keys that have changed in `node.toml` and that a reload does not apply."""
         self.certificate_ends_ms: int | None = None
@@ -260,12 +262,13 @@ class Service:
         """Reload tokens, secrets, certificates and the node list, all or nothing. Return the error message on failure.
 
         The sessions of a removed token stay open. `retry` marks an automatic retry, which does not log the same
-        error twice. The failure of a `tentative` reload is neither logged nor reported.
+        error twice. The failure of a `tentative` reload only sets `reload_pending`.
         """
         async with self._reloading:
             try:
                 fresh, seen, contexts, loaded = await asyncio.to_thread(self._read_credentials)
             except Exception as error:  # No bad file may stop a running node.
+                self.reload_pending = str(error) if tentative else None
                 if tentative:
                     return str(error)
                 known, self.reload_fault = self.reload_fault, str(error)
@@ -305,7 +308,7 @@ class Service:
             self._restart_needed = changed_keys(self.settings.fixed, fresh.fixed)
             self.shell.tls = contexts
             self.node.reload(node_settings)
-            self.reload_fault = None
+            self.reload_fault = self.reload_pending = None
             fields = {name: value for name, value in changes.items() if value}
             self.log("audit", "reloaded", **fields, action=AuditAction(Code.RELOADED))
             await self._check_certificate()
@@ -337,6 +340,8 @@ class Service:
             now = await self._loop.run_in_executor(None, signatures, self._signatures)
             changed = {path for path in now if now[path] != self._signatures.get(path)}
             renewal = changed and changed <= {*_tls_paths(self.settings.tls)} and self.reload_fault is None
+            if renewal and failures and await asyncio.to_thread(_any_forbidden, changed):
+                renewal = False  # An agent has had time to set the owner, so waiting longer will not help.
             if renewal and failures < RENEWAL_CHECKS:
                 failures = 0 if await self.reload(tentative=True) is None else failures + 1
                 continue
@@ -344,7 +349,7 @@ class Service:
             if changed:
                 self._signatures = now
                 await self.reload()
-            elif self.reload_fault is not None:
+            elif self.reload_fault is not None or self.reload_pending is not None:
                 # The fix may be invisible to the watch: a file that only the rejected settings name, or a
                 # certificate that has become valid.
                 await self.reload(retry=True)
@@ -429,6 +434,7 @@ class Service:
             certificate_fault=self.certificate_fault,
             external_certificate=self.settings.tls is not None and self.settings.tls.external,
             reload_fault=self.reload_fault,
+            reload_pending=self.reload_pending,
             loaded=self.loaded(),
             cluster_name=self.settings.cluster_name,
             settings=self.settings.fixed,
@@ -453,6 +459,10 @@ class Service:
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self._loop.call_exception_handler({"message": "a background task failed", "exception": error})
+
+
+def _any_forbidden(paths: set[Path]) -> bool:
+    return any(os.access(path, os.F_OK) and not os.access(path, os.R_OK) for path in paths)
 
 
 def _tls_paths(files: TlsFiles | None) -> tuple[Path, ...]:

@@ -187,6 +187,12 @@ def test_a_warning_is_printed_and_refuses_nothing(nodes, fake_admin, run_cli, an
         assert (code, words in err) == (0, True)
 
 
+def test_a_node_cannot_stop_in_the_middle_of_a_renewal(nodes, fake_admin, run_cli):
+    fake_admin.on("GET", "/v1/status", node_status(3, process={"reload_pending": "no key"}), "node-3")
+    fake_admin.on("POST", "/v1/start-check", {"version": __version__, "problem": "no key"})
+    assert [run_cli("node", "can-stop", name)[0] for name in "23"] == [0, 9]
+
+
 def test_a_moved_node_file_is_no_obstacle(file):
     file.rename(file.with_name("next.toml"))
     assert not start_check.check_start(file, [file]).get("problem")

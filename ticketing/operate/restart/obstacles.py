@@ -67,8 +67,12 @@ def known_obstacles(access: AdminAccess, leader: LeaderClient, names: Sequence[s
     heard = tuple((name, address) for name, address in access.nodes if not raft.member(name).out_of_contact)
     statuses = {name: NodeStatus() for name, _ in access.nodes}
     statuses |= _statuses(access._replace(nodes=heard), timeout_s=1.0)  # A firewall may hide a follower.
-    suspects = [name for name, status in statuses.items() if name in names and status.process.reload_fault]
+    suspects = [name for name, status in statuses.items() if name in names and _rejection(status)]
     return _outlook(names, statuses, *_ask(access, statuses, suspects))
+
+
+def _rejection(status: NodeStatus) -> str | None:
+    return status.process.reload_fault or status.process.reload_pending
 
 
 def _statuses(access: AdminAccess, timeout_s: float = TIMEOUT_S) -> dict[str, NodeStatus]:
@@ -92,7 +96,7 @@ def _outlook(
             )
         elif not own.version:
             unchecked = f"{name} {'is too old to' if name in too_old else 'could not'} check its files"
-            if fault := statuses[name].process.reload_fault:
+            if fault := _rejection(statuses[name]):
                 warnings[name] = (
                     f"{unchecked}, and may not start again until you fix its failed reload: {fault}"
                 )
