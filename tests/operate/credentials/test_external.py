@@ -8,7 +8,6 @@ import pytest
 
 from tests.operate.credentials.hosts import NODES
 from tests.support.certificates import make_authority
-from ticketing.config.external import Pair
 from ticketing.config.load import load_node
 from ticketing.inputs.problems import ConfigError
 from ticketing.operate.remote import host_certificate, ssh
@@ -29,7 +28,7 @@ def hosts(make_hosts, tmp_path, monkeypatch):
         shutil.copyfile(files.key, directory / "tls/node.key")
 
     def remote_problem(request, target):
-        pair = Pair(*(path.replace(target.directory, str(hosts._directory(target))) for path in request.pair))
+        pair = request.under(hosts._directory(target)).pair
         return host_certificate.local_problem(company.ca, pair, request.hosts)
 
     def served_certificate(node):

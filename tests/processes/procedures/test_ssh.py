@@ -106,7 +106,6 @@ def test_external_certificate_is_read_as_the_service_user(remote):
     request = Request("node-1", ("a.example",), Pair("tls/node.pem", "tls/node.key"), b"")
     make_folders(request, TARGET)
     assert permissions(remote / "tls") == (SERVICE_UID, SERVICE_UID, 0o700)
-    request = request.under(TARGET.directory)
     cannot = f"the user ticketing cannot read {TARGET.directory}/tls"
     assert remote_problem(request, TARGET) == f"{cannot}/node.pem: No such file or directory"
     (remote / "tls/node.pem").touch()

@@ -247,8 +247,8 @@ class Driver:
             request = hosts.certificate_request(source, spec, change, facts)
             if target := self._target(spec):
                 host_certificate.make_folders(request, target)
-                checks.append((request := request.under(target.directory), target))
-            say(str(request))
+                checks.append((request, target))
+            say(str(request.under(target.directory) if target else request))
         for request, target in checks:
             host_certificate.require_on_host(request, target)
 

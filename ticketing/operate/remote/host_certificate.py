@@ -6,7 +6,6 @@ import base64
 import contextlib
 import json
 from pathlib import Path
-from shlex import join
 from typing import NamedTuple
 
 from ticketing.certificates import NodeCertificate
@@ -23,6 +22,8 @@ from ticketing.operate.remote import ssh
 # Unlike a push, this keeps the user's groups, as systemd does. Agents often share a key through one.
 _CHECK = """
 report() { echo "$mark $1 $(printf '%s\\n' "$2" | base64 -w0) done"; exit 0; }
+case $certificate in /*) ;; *) certificate=$dir/$certificate;; esac
+case $key in /*) ;; *) key=$dir/$key;; esac
 cd /
 user=$(id -un)
 if [ "$(id -u)" = 0 ]; then
@@ -45,8 +46,9 @@ roots=$(mktemp /tmp/ticketing-roots.XXXXXX)
 trap 'rm -f "$roots"' EXIT
 printf %s "$bundle" | base64 -d >"$roots"
 chmod 644 "$roots"
-eval "set -- \\"\\$@\\" \\"\\$program\\" $arguments"
-report checked "$("$@" --ca "$roots" </dev/null 2>/dev/null | sed "s|$roots|tls/ca.pem|g")"
+set -- "$@" "$program" cert check --json --ca "$roots" --cert-file "$certificate" --key-file "$key"
+for host in $hosts; do set -- "$@" --host "$host"; done
+report checked "$("$@" </dev/null 2>/dev/null | sed "s|$roots|tls/ca.pem|g")"
 """
 
 
@@ -102,9 +104,8 @@ def require_here(node: LoadedNode) -> None:
 
 def require_on_host(request: Request, target: ssh.Target) -> None:
     """Raise `CommandFailed` unless the node could use its host's files. This changes nothing."""
-    request = request.under(target.directory)
     if problem := remote_problem(request, target):
-        raise request.failure(problem)
+        raise request.under(target.directory).failure(problem)
 
 
 def make_folders(request: Request, target: ssh.Target) -> None:
@@ -116,12 +117,11 @@ def make_folders(request: Request, target: ssh.Target) -> None:
 def remote_problem(request: Request, target: ssh.Target) -> str:
     """Like `local_problem`, as the node's user on its host. Raise `CommandFailed` if SSH fails."""
     certificate, key = request.pair
-    arguments = ["cert", "check", "--json", "--cert-file", certificate, "--key-file", key]
     variables = {
         "certificate": certificate,
         "key": key,
         "bundle": base64.b64encode(request.roots).decode(),
-        "arguments": join([*arguments, *(f"--host={host}" for host in request.hosts)]),
+        "hosts": " ".join(request.hosts),
         "unit": f"/etc/systemd/system/{UNIT}",
         "hidden": " ".join(HIDDEN_FOLDERS),
     }
