@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from ticketing.fencing.adapters._autocommit import guard_under_orm
 from ticketing.fencing.adapters._base import Adapter
+from ticketing.fencing.adapters._mysql import guard_under_orm
 from ticketing.fencing.adapters.drivers import (
     Override,
     dialect_named,

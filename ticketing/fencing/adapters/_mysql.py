@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from ticketing.fencing.adapters._autocommit import AutocommitGuard
+from ticketing.fencing import mysql
 from ticketing.fencing.adapters._base import Adapter
 from ticketing.fencing.adapters.drivers import (
     Override,
     close_driver,
+    is_a,
     run,
     stop_query,
 )
@@ -100,3 +101,50 @@ class MySql(Adapter):
     def _close(self) -> None:
         if self.connection.open:  # PyMySQL would fail the application's own `close` after ours.
             self.connection.close()
+
+
+class AutocommitGuard:
+    """Turns autocommit off after a deadlock or a reconnect, so that the block can roll back the body's later writes.
+
+    Refusing a reconnect instead would make a program's retry loop spin, and leave its connection closed.
+    """
+
+    def __init__(self, driver: Any) -> None:
+        self._driver = driver
+        self._lost = False
+        self.turned_off = False
+
+    def methods(self) -> dict[str, Callable[..., Any]]:
+        """Return the replacements for the driver's methods."""
+        return {
+            name: partial(self._call, name, getattr(self._driver, name))
+            for name in ("query", "next_result", "store_result", "ping", "connect")
+            if hasattr(self._driver, name)
+        }
+
+    def _call(self, name: str, method: Callable[..., Any], /, *arguments: object, **options: object) -> Any:
+        if self._lost and name == "query":
+            # After any earlier `ping(True)`, mysqlclient reports the loss once, and reconnects within a later query.
+            self.turned_off = True
+            method("SET autocommit = 0")
+        try:
+            result = method(*arguments, **options)
+        except Exception as error:
+            self._lost |= mysql.is_disconnect(error)
+            if mysql.may_have_rolled_back(error):
+                self._turn_off()
+            raise
+        if name in ("ping", "connect"):
+            self._turn_off()
+        return result
+
+    def _turn_off(self) -> None:
+        if self._driver.get_autocommit():
+            self.turned_off = True
+            self._driver.autocommit(False)
+
+
+def guard_under_orm(driver: Any) -> list[Override]:
+    """An ORM has turned autocommit off, and only mysqlclient forgets that when it reconnects."""
+    forgets = is_a(driver, "MySQLdb.connections", "Connection") and not driver.get_autocommit()
+    return [Override(driver, **AutocommitGuard(driver).methods())] if forgets else []

@@ -12,9 +12,9 @@ from typing import Any
 
 from ticketing.fencing import mysql
 from ticketing.fencing.adapters._asyncpg import CheckedTransaction, has_known_state
-from ticketing.fencing.adapters._autocommit import guard_under_orm
 from ticketing.fencing.adapters._base import Adapter, AsyncAdapter
 from ticketing.fencing.adapters._loaded_objects import LoadedObjects, warn_of_snapshot
+from ticketing.fencing.adapters._mysql import guard_under_orm
 from ticketing.fencing.adapters.drivers import (
     Override,
     dialect_named,
