@@ -24,6 +24,7 @@ import org.jspecify.annotations.Nullable;
 record MySqlMarks(
     MySqlSession session, String table, List<String> keys, long token, boolean shared) {
   private static final int RECORD_CHANGED = 1020;
+  private static final int OUT_OF_RANGE = 1690;
   private static final AtomicBoolean WARNED = new AtomicBoolean();
 
   /** Percona XtraDB Cluster and MariaDB Galera may refuse named locks with these codes. */
@@ -70,7 +71,7 @@ record MySqlMarks(
   private void checkSnapshot() throws SQLException {
     try {
       insert(0);
-      if (!Arrays.equals(lock(0), read(""))) {
+      if (!Arrays.equals(lock(0), read("token", ""))) {
         throw oldSnapshot(null);
       }
     } catch (SQLException e) { // MariaDB may refuse to lock a row that is newer than the snapshot.
@@ -127,8 +128,19 @@ record MySqlMarks(
     }
   }
 
+  /** A later mark must overflow, because MariaDB's transactionReplay ignores a repeat's rows. */
   private long[] lock(long lowest) throws SQLException {
-    long[] marks = read(shared ? " LOCK IN SHARE MODE" : " FOR UPDATE");
+    String locking = shared ? " LOCK IN SHARE MODE" : " FOR UPDATE";
+    String stale = "(CAST(token AS DECIMAL(20)) > " + token + ")";
+    long[] marks;
+    try {
+      marks = read("IF(~0 + " + stale + ", token, NULL)", locking);
+    } catch (SQLException e) {
+      if (e.getErrorCode() != OUT_OF_RANGE) {
+        throw e;
+      }
+      marks = read("token", locking);
+    }
     for (int index = 0; index < marks.length; index++) {
       if (marks[index] > token || marks[index] < lowest) {
         throw new StaleTokenException(keys.get(index), token, marks[index]);
@@ -138,10 +150,9 @@ record MySqlMarks(
   }
 
   /** With IN, the server could scan a small table and lock the rows of other keys. */
-  private long[] read(String locking) throws SQLException {
-    String columns =
-        eachKey(
-            hex -> "(SELECT token FROM " + table + " WHERE `key` = x'" + hex + "'" + locking + ")");
+  private long[] read(String value, String locking) throws SQLException {
+    String select = "(SELECT " + value + " FROM " + table;
+    String columns = eachKey(hex -> select + " WHERE `key` = x'" + hex + "'" + locking + ")");
     long[] marks = new long[keys.size()];
     try (Statement statement = session.connection().createStatement();
         ResultSet row = statement.executeQuery("SELECT " + columns)) {

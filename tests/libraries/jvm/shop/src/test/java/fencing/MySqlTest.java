@@ -10,6 +10,7 @@ import fencing.Model.Report;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import java.sql.Connection;
+import java.sql.DriverManager;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -153,6 +154,27 @@ class MySqlTest extends OnADatabase {
       assertThrows(
           StaleTokenException.class, () -> Fencing.DEFAULT.advance(db, new StubTicket(SEAT, 5)));
     }
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void aReplayedTransactionCommitsOnlyWithTheHighestToken(boolean stale) throws Exception {
+    String url = pool.getJdbcUrl().replaceFirst("mysql|mariadb", "mariadb:sequential");
+    Fencing.VoidWork<SQLException> work =
+        (db, ticket) -> {
+          other.execute("KILL " + Database.execute(db, "SELECT CONNECTION_ID()"));
+          long mark = ticket.token() + (stale ? 1 : -1);
+          other.execute("REPLACE INTO ticketing_marks VALUES ('seat', " + mark + ")");
+          Database.execute(db, SELL);
+        };
+    try (Connection db = DriverManager.getConnection(url + "&transactionReplay=true")) {
+      if (stale) {
+        assertThrows(SQLException.class, () -> LIMITED.runInTransaction(broker, SEAT, db, work));
+      } else {
+        LIMITED.runInTransaction(broker, SEAT, db, work);
+      }
+    }
+    assertEquals(stale ? 0 : 1, own.queryForObject(SOLD, Integer.class));
   }
 
   @Test
