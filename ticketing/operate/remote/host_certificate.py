@@ -91,8 +91,8 @@ def local_problem(ca: Path, pair: Pair, hosts: tuple[str, ...]) -> str:
     files = (ca, *map(Path, pair))
     if problem := next(filter(None, map(unreadable, files)), ""):
         return problem
-    error = NodeCertificate(*files).check(hosts).error
-    return error and f"{pair.certificate}: {error.removesuffix('.')}"
+    error = NodeCertificate(*files).check(hosts).error.removesuffix(".")
+    return error if not error or pair.certificate in error else f"{pair.certificate}: {error}"
 
 
 def require_here(node: LoadedNode) -> None:
