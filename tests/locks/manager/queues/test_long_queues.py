@@ -7,7 +7,7 @@ import pytest
 from tests.locks.manager.harness import Client, Harness, clients
 from tests.support.calls import recorded_calls
 from ticketing.locks.manager import manager
-from ticketing.locks.manager.granting import lost_clients, next_waiter
+from ticketing.locks.manager.granting import liveness, lost_clients, next_waiter
 from ticketing.locks.manager.queues.key_lists import INDEX_STRIDE, KeyLists, queue_from
 from ticketing.locks.manager.records import ActiveKey, Waiter
 from ticketing.locks.manager.session import ANSWERING, PROBED
@@ -15,7 +15,7 @@ from ticketing.locks.manager.session import ANSWERING, PROBED
 
 @pytest.fixture(autouse=True)
 def small_slices(monkeypatch):
-    for module in (manager, lost_clients, next_waiter):
+    for module in (manager, liveness, lost_clients, next_waiter):
         for name in vars(module):
             if name.endswith("_PER_SLICE"):
                 monkeypatch.setattr(module, name, 16)
@@ -86,6 +86,25 @@ def test_the_check_reaches_the_last_session_although_the_next_waiter_leaves():
     harness.end(next(each for each in sessions if each.liveness == ANSWERING))
     harness.run()
     assert [each.liveness for each in sessions if not each.ended] == [PROBED] * 39
+
+
+def test_the_keys_that_awaited_one_answer_are_unblocked_in_slices(harness, client):
+    checks, unblocked = harness.lock_manager.liveness, harness.lock_manager._waiters.unblocked
+    keys = [ActiveKey(b"%d" % n, free=True) for n in range(30)]
+    for key in keys:
+        checks.check(client, harness.now, key)
+    checks.end_check(client)
+    assert (list(unblocked), checks.next_due_ns) == (keys[:16], 0)
+    checks.run_due(harness.now)
+    assert list(unblocked) == keys
+
+
+def test_a_slice_of_timeouts_counts_each_key_of_a_set(harness, client):
+    harness.hold(client, 1)
+    for owner in range(2, 12):
+        harness.want(client, owner, b"k a b c", wait=1)
+    harness.wait(2)
+    assert len(harness.lock_manager._waiters.deadlines.overdue(harness.now, 16)) == 4
 
 
 def test_a_sparse_index_keeps_any_insertions_and_removals_in_order(client):

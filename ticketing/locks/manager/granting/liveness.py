@@ -10,7 +10,7 @@ each state means for a queue.
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from typing import Final
 
 from ticketing.locks.manager.queues.wait_queue import WaitQueues
@@ -22,6 +22,8 @@ TICK_NS: Final = 100 * MS
 SILENT_TICKS: Final = 5
 """The time allowed for an answer. It is counted in ticks, so that a stall of the leader uses up only one."""
 CHECKS_PER_SLICE = 1_000
+UNBLOCKS_PER_SLICE = 2_000
+"""One session's check can hold up a key for each of its waiters."""
 
 
 class _Check:
@@ -45,6 +47,8 @@ class Liveness:
         self.checks: OrderedDict[ManagerSession, _Check] = OrderedDict()
         """Ordered by their next tick."""
         self._waiters = waiters
+        self._to_unblock: deque[ActiveKey] = deque()
+        self._unblocks_left = UNBLOCKS_PER_SLICE
 
     def check(self, session: ManagerSession, now_ns: int, blocked: ActiveKey | None = None) -> None:
         """Start checking a session, unless that has begun. `blocked` is a key that waits for the result."""
@@ -59,17 +63,28 @@ class Liveness:
         """Stop checking a session, and settle the keys that waited for it."""
         session.liveness = ANSWERING
         if session in self.checks:
-            self._waiters.unblocked.update(self.checks.pop(session).keys)
+            self._to_unblock.extend(self.checks.pop(session).keys)
+            self._unblock()
+
+    def _unblock(self) -> None:
+        while self._to_unblock and self._unblocks_left:
+            self._unblocks_left -= 1
+            self._waiters.unblocked[self._to_unblock.popleft()] = None
 
     @property
     def next_due_ns(self) -> int:
         """When `run_due` has work."""
+        return 0 if self._to_unblock else self._next_tick_ns()
+
+    def _next_tick_ns(self) -> int:
         return next(iter(self.checks.values())).due_ns if self.checks else NEVER_NS
 
     def run_due(self, now_ns: int) -> None:
         """Advance one slice of the checks by a tick."""
+        self._unblocks_left = UNBLOCKS_PER_SLICE
+        self._unblock()
         for _ in range(CHECKS_PER_SLICE):
-            if self.next_due_ns > now_ns:
+            if self._next_tick_ns() > now_ns:
                 break
             session, check = next(iter(self.checks.items()))
             if not self._waiters.count_of_session(session):
@@ -81,4 +96,5 @@ class Liveness:
             self.to_probe.append(session)
             if check.ticks == SILENT_TICKS:
                 session.liveness = SILENT
-                self._waiters.unblocked.update(check.keys)
+                self._to_unblock.extend(check.keys)
+                self._unblock()

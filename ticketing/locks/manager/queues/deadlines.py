@@ -72,6 +72,7 @@ class Deadlines:
             first = waiter = self._first[slot]
             while waiter is not None and waiter.due_ns <= now_ns and len(found) < limit:
                 found.append(waiter)
+                limit -= waiter.key_count - 1  # A key set counts once for each key.
                 waiter = waiter.due_behind
             if waiter is not None or len(found) >= limit:
                 self.next_due_ns = slot << SLOT_BITS if waiter is None else waiter.due_ns
