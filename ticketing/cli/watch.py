@@ -68,13 +68,14 @@ def repeat(context: Context, fetch: Callable[[], Result], interval_s: float) -> 
 
 
 def _draw(context: Context, title: str, result: Result) -> None:
-    """Replace the screen. A page that is too long loses its end, so that its verdict does not scroll away."""
+    """Replace the screen. A page that is too long is cut, so that what matters most does not scroll away."""
     from ticketing.console.page.screen import Screen
 
     if result.page is not None:
         screen = Screen(sys.stdout, audience().selection, ascii_only=result.ascii_only)
         notes = [line for note in result.notes for line in screen.render_message(note.text)]
-        lines = screen.cut(screen.render(result.page, wide=result.wide), beside=[title, *notes])
+        lines = screen.render(result.page, wide=result.wide)
+        lines = screen.cut(lines, beside=[title, *notes], keep_end=result.newest_last)
         result = result._replace(text=lines, page=None)
     # This follows the fetch, which takes seconds during an outage, so the screen is never blank.
     write_line(_CLEAR + title)

@@ -42,6 +42,8 @@ class Result(NamedTuple):
     """Show every column of the page's tables, and cut nothing."""
     ascii_only: bool = False
     """Draw the page with ASCII characters, whatever the terminal can show."""
+    newest_last: bool = False
+    """The page is a log, so `--watch` keeps its end if it does not fit."""
 
 
 def print_result(result: Result, *, as_json: bool) -> None:

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.support.terminal import terminal
+from tests.support.terminal import on_terminal, terminal
 from ticketing.admin.errors import AdminError
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.context import Context
@@ -74,3 +74,16 @@ def test_a_long_page_keeps_its_start_and_its_warnings_on_the_screen(count, last)
     with terminal(LINES="8") as shown, pytest.raises(KeyboardInterrupt):
         repeat(Context(Invocation.split([]), "text"), Mock(side_effect=[result, KeyboardInterrupt]), 0)
     assert shown.lines[1:] == ["line 0", "line 1", "line 2", "line 3", last, "warning: stale"]
+
+
+def test_a_long_history_keeps_its_newest_events_on_the_screen(fake_admin, monkeypatch):
+    events = [
+        {"time_ms": n, "what": "granted", "key": f"seat-{n}", "token": str(n)} for n in range(15, 0, -1)
+    ]
+    fake_admin.fallback = {"events": events}
+    clock = Mock(**{"monotonic.side_effect": KeyboardInterrupt})  # It ends the pause after the first page.
+    monkeypatch.setattr("ticketing.cli.watch.time", clock)
+    lines = on_terminal("locks", "history", "--watch", LINES="10").lines
+    assert len(lines) <= 10
+    assert lines[1].endswith("enlarge the window")
+    assert "seat-15" in "".join(lines)

@@ -50,7 +50,7 @@ class Screen:
             lines = self._lines(message(text, self._selection, as_sentence=nested), self.width - len(indent))
         return [indent + line for line in (*lines, *others)]
 
-    def cut(self, lines: list[str], *, beside: list[str]) -> list[str]:
+    def cut(self, lines: list[str], *, beside: list[str], keep_end: bool) -> list[str]:
         """Return the rendered lines that fit on standard output's terminal, with `beside` and the cursor's row."""
         from rich.text import Text
 
@@ -58,14 +58,16 @@ class Screen:
             return -(-Text.from_ansi(line).cell_len // self.width) or 1
 
         def fitting(room: int) -> int:
-            return len(list(takewhile(lambda used: used <= room, accumulate(map(rows, lines)))))
+            heights = map(rows, reversed(lines) if keep_end else lines)
+            return len(list(takewhile(lambda used: used <= room, accumulate(heights))))
 
         height = shutil.get_terminal_size((0, 0)).lines
         room = height - 1 - sum(map(rows, beside))
         if not height or fitting(room) == len(lines):
             return lines
         shown = max(1, fitting(room - 1))
-        return [*lines[:shown], f"{shown} of {len(lines)} lines; enlarge the window"[: self.width]]
+        mark = f"{shown} of {len(lines)} lines; enlarge the window"[: self.width]
+        return [mark, *lines[-shown:]] if keep_end else [*lines[:shown], mark]
 
     def _lines(self, page: Page, width: int, *, wide: bool = False) -> list[str]:
         return list(map(self._paint, Layout(width, self.glyphs, self._selection, wide=wide).lines(page)))

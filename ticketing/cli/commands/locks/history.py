@@ -209,6 +209,7 @@ def _search(access: AdminAccess, query: Query, *, wide: bool) -> Result:
         notes=notes,
         page=chain(_page(recorded, with_key=with_key), [""], map(sentence, extent)),
         wide=wide,
+        newest_last=True,
     )
 
 
