@@ -2,9 +2,11 @@
 
 import contextlib
 import os
+import re
 import shutil
 import subprocess
 import sys
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,6 +14,8 @@ from tests.support.cli_process import TIMEOUT_S
 from tests.support.needs import missing
 from tests.support.runbook import examples
 from tests.support.waiting import until_sync
+from ticketing.config.load import load_node
+from ticketing.config.node_access import access_from_node
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.operate.local.log_file import FORMAT_FILE, LOG, format_after_restart
 from ticketing.operate.lookup.admin_file import current_settings
@@ -173,3 +177,16 @@ def test_no_token_comes_from_a_broken_file_a_pipe_or_another_cluster(cluster):
     ):
         file.write_text(changed)
         assert getattr(current_settings(first), "token", "") == expected
+
+
+@pytest.mark.parametrize("secret", ["admin_token", "client_tokens", "peer_secrets"])
+def test_a_pipe_that_node_toml_names_is_not_read_again(cluster, monkeypatch, secret):
+    file = shutil.copy(cluster.path / "node-1/node.toml", cluster.path / "node-1/copy.toml")
+    first = access_from_node(load_node(file))[1]
+    assert current_settings(first) == first
+    os.mkfifo(file.with_name("pipe"))
+    file.write_text(re.sub(rf"(?m)^{secret} = .*", f'{secret}_file = "pipe"', file.read_text()))
+    monkeypatch.setattr(
+        "ticketing.inputs.reader.read_secret_file", Mock(side_effect=AssertionError("blocks"))
+    )
+    assert current_settings(first) is None
