@@ -66,3 +66,14 @@ def test_long_holds_and_a_stepping_clock_give_the_rows_of_a_whole_scan(filters, 
         monkeypatch.setattr(database, "_split", lambda _: 0)
         assert all(found)
         assert found == list(map(database.search, searches))
+
+
+def test_a_search_for_one_key_does_not_read_the_other_held_locks(monkeypatch):
+    monkeypatch.setattr("ticketing.server.history.database.KEY_LASTING_GRANTS", 100)
+
+    def work_beside(held):
+        with history([(1, 1, HELD)] * held) as database:
+            assert not database.search(Search(key=b"other", since_ms=NOW_MS - 50, limit=100))
+            return len(database._db.steps)
+
+    assert work_beside(3_000) < 2 * work_beside(300)

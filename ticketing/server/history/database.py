@@ -22,6 +22,8 @@ from ticketing.server.history import sql
 SEARCH_S = 10.0
 KEY_PERIOD_TOKENS = 100_000
 """If a period has more grants than this, reading all of one key's grants usually costs less than reading the period."""
+KEY_LASTING_GRANTS = 5_000
+"""The same if this many older grants lasted into the period, as in a large table of long holds."""
 INSERT_ROWS = 50
 """Rows per statement. Each statement takes the interpreter lock from the event loop, and binds under 999 values."""
 DELETE_ROWS = 500
@@ -194,9 +196,13 @@ class HistoryDatabase:
     def _split(self, search: Search) -> int:
         """Return about the last fencing token before a search's period, or 0 to read all grants in their order."""
         split: int = self._db.execute(sql.SPLIT, search._asdict()).fetchone()[0] or 0
-        if split and search.key and self._value("SELECT max(token) FROM grants") - split > KEY_PERIOD_TOKENS:
+        if not (split and search.key):
+            return split
+        if self._value("SELECT max(token) FROM grants") - split > KEY_PERIOD_TOKENS:
             return 0
-        return split
+        values = self._parameters(search) | {"split": split, "limit": KEY_LASTING_GRANTS}
+        lasting = self._db.execute(sql.COUNT_BELOW_SPLIT, values).fetchone()[0]
+        return split if lasting < KEY_LASTING_GRANTS else 0
 
     def grants(self, search: Search, after: int) -> dict[str, Any]:
         """Return the fields of the `GrantPage` that follows a fencing token. A page never splits a key set."""

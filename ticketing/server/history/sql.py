@@ -34,6 +34,7 @@ _BELOW_SPLIT = " UNION ALL ".join(
     AND last_ms >= {"min(:since_ms, :unbroken_ms)" if outcome == HELD else ":since_ms"}"""  # noqa: S608
     for outcome in OUTCOMES
 )
+COUNT_BELOW_SPLIT = f"SELECT count(*) FROM ({_BELOW_SPLIT} LIMIT :limit)"  # noqa: S608
 
 # Exclusive mode needs no shared memory, whose mapping would kill the process if the disk failed.
 # Without `fullfsync`, a power cut during a checkpoint can corrupt the database on macOS. Other systems ignore it.
