@@ -14,6 +14,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from tests.support.waiting import until
+
 PROJECT = Path(__file__).parents[2]
 LINE_BYTES = 1024 * 1024
 ANSWER_S = 60.0
@@ -180,6 +182,11 @@ class Driver:
                 future.set_exception(AssertionError(self.fault))
                 future.exception()  # Avoid a "never retrieved" warning.
         self._open.clear()
+
+    async def logged(self, text: str) -> str:
+        """Wait for a line with this text, and return the log. A broker's earlier lines are in it too."""
+        await until(lambda: "\n" in self.stderr().partition(text)[2], f"{text!r} is logged", ANSWER_S)
+        return self.stderr()
 
     def stderr(self) -> str:
         """Return the end of the driver's standard error."""
