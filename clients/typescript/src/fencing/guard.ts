@@ -23,6 +23,16 @@ export interface Holder {
 
 export type Callback = (error: unknown, ...results: unknown[]) => void;
 type Emitter = Pick<EventEmitter, "on" | "off">;
+type Phase = "working" | "aborting" | "ending" | "closing" | "detached";
+
+/** Each phase, and where an event leads from it. `close` means that no statement may follow the guard's own. */
+const PHASES: Record<Phase, { endWork?: Phase; close?: Phase }> = {
+  working: { endWork: "ending", close: "aborting" }, // Statements pass, but a COMMIT is refused.
+  aborting: { endWork: "closing" }, // The guard rolls back without the driver, and refuses statements.
+  ending: { close: "closing" }, // A COMMIT or ROLLBACK is now the driver's. An ORM's hooks may still write.
+  closing: {}, // The guard ends the transaction, and refuses statements.
+  detached: {}, // `detach` leads here from any phase. The connection may have its next user.
+};
 
 const EXPECTED = "a function that neither commits nor rolls back";
 
@@ -44,10 +54,10 @@ export abstract class Guard {
   refusal: unknown;
 
   protected readonly errors: ConnectionErrors;
-  protected phase: "working" | "ending" | "detached" = "working";
   protected committed = false;
   /** These undo what the guard has done to the connection object. */
   protected readonly cleanUps: (() => unknown)[] = [];
+  #phase: Phase = "working";
   #endRequested: Ending | undefined;
 
   constructor(
@@ -61,39 +71,41 @@ export abstract class Guard {
   abstract finish(): Promise<void>;
   protected abstract awaitStatements(): Promise<void>;
 
+  protected isIn(...phases: Phase[]): boolean {
+    return phases.includes(this.#phase);
+  }
+
+  protected advance(event: "endWork" | "close"): void {
+    this.#phase = PHASES[this.#phase][event] ?? this.#phase;
+  }
+
   /** Throws the reason why the connection broke. TypeORM would only say that it has released the connection. */
   requireConnected(): void {
     if (this.errors.first) throw this.errors.first;
   }
 
   refuseEarlyCommit(): void {
-    if (this.phase !== "working") return;
+    if (!this.isIn("working", "aborting")) return;
     const remedy = "that commit was refused; remove it, because the block commits when the work returns";
     throw new InvalidInputError("work", "(it tried to commit)", EXPECTED, remedy);
   }
 
   /** Lets the driver end the transaction. This waits for running statements, because Knex gives up on them after 5 s. */
   async endWork(): Promise<void> {
-    if (this.phase !== "working") return;
-    await this.awaitStatements();
-    if (this.phase === "working") this.phase = "ending";
+    if (this.isIn("working", "aborting")) await this.awaitStatements();
+    this.advance("endWork");
   }
 
   /** Records that the driver means to end the transaction. During the work, such a call ends only a savepoint. */
   expectEnd(ending: Ending): void {
-    if (this.phase === "ending") this.#endRequested ??= ending;
+    if (this.isIn("ending", "closing")) this.#endRequested ??= ending;
   }
 
   /** TypeORM only releases a savepoint if the work has left a nested transaction open. */
   requireCommitted(): void {
     if (this.committed || this.#endRequested !== "commit") return;
-    const remedy = "the transaction was rolled back";
-    throw new InvalidInputError(
-      "work",
-      "(no commit followed)",
-      "a function that ends its savepoints",
-      remedy,
-    );
+    const expected = "a function that ends its savepoints";
+    throw new InvalidInputError("work", "(no commit followed)", expected, "the transaction was rolled back");
   }
 
   /** Like `finish`, but keeps a transaction that the ORM never meant to end, such as one that a test's hook lends. */
@@ -111,17 +123,14 @@ export abstract class Guard {
   }
 
   protected detach(): void {
-    this.phase = "detached";
+    this.#phase = "detached";
     for (const cleanUp of this.cleanUps.splice(0)) cleanUp();
     this.errors.stop();
   }
 }
 
 /** Answers a call of `query` in the style in which it was made. */
-export function deliver(
-  result: Promise<unknown>,
-  callback: Callback | undefined,
-): Promise<unknown> | undefined {
+export function deliver(result: Promise<unknown>, callback?: Callback): Promise<unknown> | undefined {
   if (!callback) return result;
   result.then(
     (value) => nextTick(callback, null, value),

@@ -30,7 +30,6 @@ export class MySqlGuard extends Guard {
   #lastError: Error | undefined;
   /** Why no further statement may run. */
   #ended: Error | undefined;
-  #closing = false;
 
   /** @param mayHaveRead Whether the application's code has run in this transaction already. */
   constructor(
@@ -45,7 +44,7 @@ export class MySqlGuard extends Guard {
       this.replace(connection, name, (...parameters) => {
         // A prepared statement runs without passing here.
         this.#inDoubt ||= name === "prepare";
-        return this.phase === "detached" ? original(...parameters) : this.#intercept(original, parameters);
+        return this.isIn("detached") ? original(...parameters) : this.#intercept(original, parameters);
       });
     }
   }
@@ -72,8 +71,8 @@ export class MySqlGuard extends Guard {
 
   async finish(): Promise<void> {
     // Knex gives the connection back if a rollback takes 5 s. Restoring autocommit could commit its next user's writes.
-    if (this.phase !== "detached" && this.#closing) this.#close();
-    else if (this.phase !== "detached") await this.#end("rollback");
+    if (this.isIn("aborting", "closing")) this.#close();
+    else if (!this.isIn("detached")) await this.#end("rollback");
     this.detach();
   }
 
@@ -85,7 +84,7 @@ export class MySqlGuard extends Guard {
     const sql = String(Object(parameters[0]).sql ?? parameters[0]);
     const callback = parameters.find((one) => typeof one === "function") as Callback | undefined;
     const ending = mysqlEndingOf(sql);
-    if (ending && ending !== "implicit" && this.phase === "ending") {
+    if (ending && ending !== "implicit" && this.isIn("ending", "closing")) {
       this.expectEnd(ending);
       return deliver(this.#end(ending), callback);
     }
@@ -124,23 +123,21 @@ export class MySqlGuard extends Guard {
   #requireOpen(): void {
     this.requireConnected();
     if (this.#ended) throw this.#ended;
-    if (this.#closing) throw this.phase === "detached" ? endedByWork(this.committed) : outlivedBlock();
+    if (this.isIn("aborting", "closing")) throw outlivedBlock();
+    if (this.isIn("detached")) throw endedByWork(this.committed);
   }
 
   /** A rollback never fails, because Drizzle would throw that error in place of the real one. */
   async #end(ending: Ending): Promise<object> {
-    if (ending === "commit") {
-      await this.#commit().finally(() => this.#restore());
-    } else if (!this.#closing) {
-      await this.#restore();
-    }
+    if (ending === "commit") await this.#commit().finally(() => this.#restore());
+    else if (this.isIn("working", "ending")) await this.#restore();
     return { affectedRows: 0 };
   }
 
   async #commit(): Promise<void> {
     try {
       this.#requireOpen();
-      this.#closing = true;
+      this.advance("close");
       const doubt = this.#inDoubt || this.#running.size > 0;
       if (doubt && (await this.#rolledBack())) throw rolledBack(this.#lastError);
       if (this.#ended) throw this.#ended;
@@ -156,7 +153,7 @@ export class MySqlGuard extends Guard {
 
   /** Turning autocommit on commits, so it must follow a confirmed end of the transaction. */
   async #restore(): Promise<void> {
-    this.#closing = true;
+    this.advance("close");
     try {
       this.requireConnected();
       if (!this.committed) await this.#send("ROLLBACK");
@@ -168,9 +165,8 @@ export class MySqlGuard extends Guard {
   }
 
   #close(): void {
-    this.errors.note(
-      new Error("the connection was closed, because its fenced transaction could not be ended cleanly"),
-    );
+    const message = "the connection was closed, because its fenced transaction could not be ended cleanly";
+    this.errors.note(new Error(message));
     this.connection.destroy();
   }
 }

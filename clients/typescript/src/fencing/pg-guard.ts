@@ -13,9 +13,8 @@ export class PgGuard extends Guard {
   #status: "I" | "T" | "E" | undefined;
   #lastTag = "";
   #lastError: Error | undefined;
-  #ended = false;
-  #warned = false;
-  #rollingBack = false;
+  #ended = false; // The transaction is over, or the work's own ROLLBACK is on its way.
+  #warned = false; // The server has sent a warning since the COMMIT timed out.
 
   /** Returns undefined for a client that does not show the server's messages. */
   static attach(client: unknown, holder: Holder): PgGuard | undefined {
@@ -35,8 +34,7 @@ export class PgGuard extends Guard {
 
   /** Whether the transaction is known to be open, with no failed or running statement. */
   get intact(): boolean {
-    const open = this.phase === "working" && this.#status === "T" && !this.#ended;
-    return open && this.#client.readyForQuery;
+    return this.isIn("working") && this.#status === "T" && !this.#ended && this.#client.readyForQuery;
   }
 
   protected async awaitStatements(): Promise<void> {
@@ -44,7 +42,7 @@ export class PgGuard extends Guard {
   }
 
   async finish(): Promise<void> {
-    if (this.phase !== "detached" && this.#status !== "I") await this.#force("ROLLBACK");
+    if (!this.isIn("detached") && this.#status !== "I") await this.#force("ROLLBACK");
     this.detach();
   }
 
@@ -68,21 +66,19 @@ export class PgGuard extends Guard {
   });
 
   readonly #query = (...parameters: unknown[]): unknown => {
-    if (this.phase === "detached") return this.#send(...parameters);
+    if (this.isIn("detached")) return this.#send(...parameters);
     const [config] = parameters;
     const { text = config, submit, callback: ownCallback } = Object(config);
-    const callback: Callback | undefined = [...parameters, ownCallback].find(
-      (one) => typeof one === "function",
-    );
+    const callback = [...parameters, ownCallback].find((one): one is Callback => typeof one === "function");
     const ending = typeof text === "string" ? endingOf(text) : undefined;
-    if (ending && this.phase === "ending") {
+    if (ending && this.isIn("ending", "closing")) {
       this.expectEnd(ending);
       return deliver(ending === "commit" ? this.#commit(text) : this.#rollBack(text), callback);
     }
     try {
       if (!submit) this.requireConnected();
-      if (this.#ended && this.phase === "working" && ending !== "rollback") throw endedByWork(this.committed);
-      if (this.#rollingBack) throw outlivedBlock();
+      if (this.#ended && this.isIn("working") && ending !== "rollback") throw endedByWork(this.committed);
+      if (this.isIn("aborting", "closing")) throw outlivedBlock();
       if (ending === "commit") this.refuseEarlyCommit();
     } catch (error) {
       // The caller of a cursor or stream expects no promise.
@@ -141,15 +137,13 @@ export class PgGuard extends Guard {
     if ((await this.#answers(sql)) && reusable) return;
     if (this.errors.first) return;
     // Every pool discards a client that has reported an error.
-    const error = new Error(
-      "the connection was closed, because its fenced transaction could not be rolled back",
-    );
-    this.#client.connection.emit("error", error);
+    const message = "the connection was closed, because its fenced transaction could not be rolled back";
+    this.#client.connection.emit("error", new Error(message));
     this.#client.connection.stream.destroy();
   }
 
   async #answers(sql: string): Promise<boolean> {
-    this.#rollingBack ||= endingOf(sql) === "rollback";
+    if (endingOf(sql) === "rollback") this.advance("close");
     return this.#send(sql).then(
       () => true,
       () => false,
