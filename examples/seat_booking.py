@@ -71,11 +71,14 @@ class Sales:
                 db.executemany("INSERT INTO holds VALUES (?, ?)", [(seat, order_id) for seat in seats])
             return _read_order(db, order_id)
 
+    def record_payment(self, order_id: str, payment: str) -> None:
+        """Store the provider's id at once, so that a failed lock cannot lose it. Every copy writes the same value."""
+        with self._connect() as db, db:
+            db.execute("INSERT OR IGNORE INTO payments VALUES (?, ?)", (order_id, payment))
+
     def finish(self, lock: Lock, order: Order, state: str) -> Order:
         """End a hold as `paid` or `cancelled`, unless it has expired or ended. Return the order as it is then."""
         with self._fenced(lock) as db:
-            if order.payment:  # A late one is stored too, so that a repeated request can void it.
-                db.execute("INSERT OR IGNORE INTO payments VALUES (?, ?)", (order.id, order.payment))
             state = "expired" if time.time() >= order.expires_at else state
             if _end_hold(db, order.id, state) and state == "paid":
                 _record_sale(db, order.seats, order.customer)
@@ -162,7 +165,8 @@ async def pay(broker: TicketBroker, sales: Sales, order: Order) -> Order:
     """Sell the seats if their hold still stands, and charge the customer only then. Repeating a call is safe."""
     if order.state == "held":
         # No lock is held, so this may take minutes.
-        order = order._replace(payment=await call_provider("authorize", order.id, None))
+        payment = await call_provider("authorize", order.id, None)
+        await asyncio.to_thread(sales.record_payment, order.id, payment)
     return await _finish(broker, sales, order, "paid")
 
 

@@ -9,13 +9,7 @@ from typing import Any
 
 from ticketing.fencing import mysql
 from ticketing.fencing.adapters._base import Adapter
-from ticketing.fencing.adapters.drivers import (
-    Override,
-    close_driver,
-    is_a,
-    run,
-    stop_query,
-)
+from ticketing.fencing.adapters.drivers import Override, close_driver, is_a, run, stop_query
 from ticketing.fencing.adapters.failures import log_unless_signal, refuse_commit, require_idle
 from ticketing.fencing.marks import (
     MYSQL,
