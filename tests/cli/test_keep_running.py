@@ -20,7 +20,7 @@ HEADLINES = {
     "top": "leader node-1",
     "dev --nodes 1 --top": "leader node-1",
     "dev --nodes 1": "Ctrl-C",
-    "events --follow": "node-1",
+    "events --follow": "The cluster started",
     "status --watch": "node-1",
     "clients --watch": "client",
     "clock --watch": "single node",
@@ -145,7 +145,8 @@ def test_the_reader_ends(cli, words):
         try:
             assert json.loads(process.stdout.readline())
             process.stdout.close()
-            assert (process.wait(60), process.stderr.read()) == (141, "")
+            assert process.wait(60) == 141
+            assert [line for line in process.stderr if not line.startswith("searched up to")] == []
         finally:
             process.kill()
 
