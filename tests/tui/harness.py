@@ -6,17 +6,20 @@ Every step ends with the barrier `Dashboard.drawn`, so a test needs `until` only
 from __future__ import annotations
 
 import asyncio
+import unicodedata
 from collections.abc import Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 from unittest import mock
 
 from textual import events
-from textual.keys import _character_to_key
+from textual.errors import NoWidget
+from textual.keys import KEY_NAME_REPLACEMENTS
 from textual.pilot import Pilot
 from textual.screen import Screen
+from textual.strip import Strip
 
-from tests.support.waiting import until_async
+from tests.support.waiting import soon, until_async
 from ticketing.tui.live.app import TopApp
 from ticketing.tui.reader import Reader
 from ticketing.tui.state import DashboardState
@@ -57,26 +60,21 @@ class Dashboard:
         app, quiet_rounds = self.app, 0
         async with asyncio.timeout(60):
             # A widget asks for its layout only once it is idle, so one quiet round proves nothing.
-            while quiet_rounds < 2 and not app._exit and not app._exception:
-                if app.reader.reading or app._wake.is_set() or app._resize_timer or not app.state.snapshot:
+            while quiet_rounds < 2 and app.return_code is None:
+                if self._is_refreshing():
                     quiet_rounds = 0
                     await asyncio.sleep(0.002)
                     continue
-                await self._pilot._wait_for_screen()
-                if not app._exit:
-                    quiet_rounds = 0 if self._has_work() else quiet_rounds + 1
-                    app.screen._on_timer_update()
+                screen, painted = app.screen, asyncio.Event()
+                screen.call_after_refresh(painted.set)
+                while not painted.is_set() and app.return_code is None and app.screen is screen:
+                    await self._pilot.pause(0)
+                queued = any(each.message_queue_size for each in (app, *screen.walk_children(with_self=True)))
+                quiet = painted.is_set() and not queued and not self._is_refreshing()
+                quiet_rounds = quiet_rounds + 1 if quiet else 0
 
-    def _has_work(self) -> bool:
-        app, screen = self.app, self.app.screen
-        return bool(
-            app.reader.reading
-            or app._wake.is_set()
-            or screen._layout_required
-            or screen._scroll_required
-            or screen._callbacks
-            or any(each.message_queue_size for each in (app, *screen.walk_children(with_self=True)))
-        )
+    def _is_refreshing(self) -> bool:
+        return self.app.reader.reading or self.app._wake.is_set() or not self.app.state.snapshot
 
     async def until(self, condition: Callable[[], Any], *, refresh: bool = True) -> None:
         """Wait until a condition holds on a drawn screen."""
@@ -103,13 +101,14 @@ class Dashboard:
 
     async def send(self, *keys: str) -> None:
         """Send keys without waiting between them."""
-        driver = self.app._driver
-        assert driver is not None
         for key in keys:
-            name = _character_to_key(key) if len(key) == 1 and not key.isalnum() else key
+            name = key
+            if len(key) == 1 and not key.isalnum():
+                name = unicodedata.name(key).lower().replace("-", "_").replace(" ", "_")
+                name = KEY_NAME_REPLACEMENTS.get(name, name)
             event = events.Key(name, key if len(key) == 1 else _CHARACTERS.get(key))
             event.set_sender(self.app)
-            driver.send_message(event)
+            self.app.post_message(event)
         await self.drawn()
 
     async def click(self, x: int, y: int) -> None:
@@ -118,14 +117,27 @@ class Dashboard:
 
     async def resize(self, width: int, height: int) -> None:
         await self._pilot.resize_terminal(width, height)
-        await self.drawn()
+        await self.until(lambda: self.app.screen.region.size == (width, height), refresh=False)
 
     async def write(self, text: str) -> None:
         await self.press(*text)
 
+    def strips(self) -> list[Strip]:
+        """Paint the visible widgets from back to front."""
+        screen, placed = self.app.screen, []
+        for widget in screen.walk_children(with_self=True):
+            for part in (widget, widget.vertical_scrollbar) if widget.show_vertical_scrollbar else (widget,):
+                with suppress(NoWidget):
+                    placed.append((screen.find_widget(part), part))
+        rows = [Strip.blank(screen.region.width)] * screen.region.height
+        for geometry, widget in sorted(placed, key=lambda pair: pair[0].order):
+            if widget.visible and (area := geometry.visible_region):
+                for y, strip in enumerate(widget.render_lines(area - geometry.region.offset), area.y):
+                    rows[y] = Strip.join([rows[y].crop(0, area.x), strip, rows[y].crop(area.right)])
+        return rows
+
     def lines(self) -> list[str]:
-        strips = self.app.screen._compositor.render_strips()
-        return ["".join(segment.text for segment in strip).rstrip() for strip in strips]
+        return [strip.text.rstrip() for strip in self.strips()]
 
     def shows(self, text: str) -> bool:
         return any(text in line for line in self.lines())
@@ -134,7 +146,7 @@ class Dashboard:
         return isinstance(self.app.screen, screen)
 
     def notifications(self) -> list[str]:
-        return [note.message for note in self.app._notifications]
+        return [call.args[0] for call in self.app.notify.call_args_list]
 
 
 @asynccontextmanager
@@ -143,6 +155,7 @@ async def run_dashboard(cluster, *, size=(120, 40), frozen=False, status_wait_s=
     clocks = {"clock_ns": lambda: 5_000_000_000} if frozen else {}
     reader = _ObservedReader(cluster.access(), wall_ms=lambda: WALL_MS, status_wait_s=status_wait_s, **clocks)
     app = TopApp(reader, DashboardState(interval_s=60, **clocks, **settings))
+    app.notify = mock.Mock(wraps=app.notify)
     with mock.patch("ticketing.tui.reader.LIST_TIMEOUT_S", 60):
         async with app.run_test(size=size) as pilot:
             top = Dashboard(app, pilot)
@@ -150,4 +163,4 @@ async def run_dashboard(cluster, *, size=(120, 40), frozen=False, status_wait_s=
             yield top
             # As in a terminal, stop the message loop first. `run_test` alone removes the screens under a running app.
             app.exit()
-            await app._task
+            await soon(lambda: not app.is_running)

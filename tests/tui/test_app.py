@@ -470,7 +470,7 @@ async def test_themes_cycle() -> None:
 async def test_quit_keys(key: str) -> None:
     async with FakeCluster() as cluster, run_dashboard(cluster) as top:
         await top.press(key)
-        assert not top.app.is_running or top.app._exit
+        assert top.app.return_code == 0
 
 
 async def test_no_worker_is_running_when_the_connections_close(monkeypatch) -> None:
@@ -492,7 +492,7 @@ async def test_no_worker_is_running_when_the_connections_close(monkeypatch) -> N
 async def test_ctrl_c_quits_from_the_filter() -> None:
     async with FakeCluster() as cluster, run_dashboard(cluster) as top:
         await top.press("slash", "a", "ctrl+c")
-        assert top.app._exit
+        assert top.app.return_code == 0
 
 
 async def test_click_selects_the_row_under_the_pointer():
@@ -562,7 +562,7 @@ async def test_resizing_to_any_size_and_back() -> None:
 
 
 def filtered(app: TopApp, strip: Strip) -> Strip:
-    for colors in app._filters:
+    for colors in app.get_line_filters():
         if colors.enabled:
             strip = strip.apply_filter(colors, Color(0, 0, 0))
     return strip
@@ -577,7 +577,7 @@ async def test_no_color_uses_only_default_colors(monkeypatch: pytest.MonkeyPatch
             assert top.shows("connection refused")
             colors = {
                 (segment.style.color, segment.style.bgcolor)
-                for strip in top.app.screen._compositor.render_strips()
+                for strip in top.strips()
                 for segment in filtered(top.app, strip)
                 if segment.style is not None
             }
