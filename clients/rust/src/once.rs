@@ -19,6 +19,7 @@ use crate::events::Call;
 use crate::holdings::Site;
 use crate::keys::marker_of;
 use crate::lock::DEFAULT_TIME;
+use crate::logging::warn_of_hidden_error;
 use crate::protocol::fields::{LEASE_MAX, escaped};
 use crate::shared::{Handle, ensure_granting};
 use crate::ticket::Ticket;
@@ -54,7 +55,7 @@ impl Once {
     }
 
     /// Runs `work` under the job's key and returns its result. Returns `None` if another call has taken this run, or
-    /// if the previous run still holds the key.
+    /// if the previous run still holds the key. The latter logs a warning.
     ///
     /// The call releases the key in the background, so finished work always returns its result. As under any lock, the
     /// work must watch [`Ticket::wait_lost`]. Dropping the future drops the work, and the run stays taken.
@@ -76,9 +77,25 @@ impl Once {
         let (marker, start) = (marker_of(key)?, handle.now());
         let tries = Tries { handle, deadline: start + hold / 2 };
         if tries.insist(|| tries.marker(&marker, start + hold)).await?.is_none() {
+            if handle.with(|core| core.first_marker_warning(&marker, start)) {
+                let message = format!(
+                    "skipped '{}', because this broker still holds the marker of its earlier call; make the hold \
+                     shorter than the schedule's interval",
+                    escaped(key.as_bytes())
+                );
+                warn_of_hidden_error(module_path!(), message);
+            }
             return Ok(None);
         }
-        let Some(mut ticket) = tries.insist(|| tries.job(key, lease)).await? else { return Ok(None) };
+        let Some(mut ticket) = tries.insist(|| tries.job(key, lease)).await? else {
+            let message = format!(
+                "no host runs '{}' this time, because the previous run still holds its key; if that run hangs, find \
+                 it with `ticketing locks show` and stop it",
+                escaped(key.as_bytes())
+            );
+            warn_of_hidden_error(module_path!(), message);
+            return Ok(None);
+        };
         ticket.add_to_holdings(key.into(), self.site);
         Ok(Some(ticket.with_upkeep(nanos(self.extend_for))))
     }

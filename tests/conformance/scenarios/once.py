@@ -36,6 +36,12 @@ class Leases:
         grant = self._grants.get(key)
         return grant if grant and now() < grant.until else None
 
+    def hold(self, key: bytes) -> None:
+        self._grants[key] = Grant(next(self._tokens), 0, now() + 250)
+
+    def expire(self, key: bytes) -> None:
+        self._grants.pop(key, None)
+
     def answer(self, request: Request) -> None:
         frame, grant = request.frame, self.holder(request.frame.key)
         if frame.opcode in ACQUIRE and grant:
@@ -57,10 +63,17 @@ class Leases:
         await self.server.until(lambda: key in self.released_at, f"{key!r} is released before it expires")
 
 
-async def run(broker: Broker, hold: float) -> None:
-    once = broker.once("job", hold)
+async def run(broker: Broker, hold: float, key: str = "job") -> None:
+    once = broker.once(key, hold)
     assert await once.ran()
     await once.end().answer()
+
+
+async def log_so_far(broker: Broker, leases: Leases) -> str:
+    """Logs pass through a queue, so cause one more warning and wait for it."""
+    leases.hold(b"barrier")
+    assert not await broker.once("barrier", 250).ran()
+    return await broker.driver.logged("barrier")
 
 
 @scenario(SECTION)
@@ -153,13 +166,11 @@ async def a_living_scheduler_quietly_releases_the_marker_when_the_hold_ends(ctx:
     leases = Leases(await ctx.server())
     driver = await ctx.own_driver()
     broker = await ctx.ready_broker(leases.server, driver=driver)
+    logged = await log_so_far(broker, leases)
     began = now()
     await run(broker, 8)
     marker = leases.holder(MARKER)
     assert began + 9 <= marker.until <= now() + 9
-    # Logs pass through a queue, so a driver's lines about connecting can appear after it is ready.
-    await asyncio.sleep(began + 6 - now())
-    logged = driver.stderr()
 
     def upkeep() -> list[Request]:
         return [each for each in leases.server.log if each.frame.number == marker.token]
@@ -167,9 +178,44 @@ async def a_living_scheduler_quietly_releases_the_marker_when_the_hold_ends(ctx:
     await leases.server.until(upkeep, "the marker is released")
     assert (upkeep()[0].frame.opcode, upkeep()[0].at >= began + 8) == ("R", True)
     await run(broker, 8)
-    assert not await broker.once("job", 8).ran()
     await broker.close()
     assert driver.stderr() == logged
+
+
+@scenario(SECTION)
+async def only_a_run_that_no_host_makes_causes_a_warning(ctx: Context) -> None:
+    leases = Leases(await ctx.server())
+    driver = await ctx.own_driver()
+    broker, other = [await ctx.ready_broker(leases.server, driver=driver) for _ in range(2)]
+    leases.hold(b"hung")
+    for host, key in (broker, "frequent"), (broker, "rapid"), (other, "healthy"):
+        await run(host, 250, key)
+    began = now()
+    await run(broker, 250, "repeated")
+    assert not await broker.once("repeated", 250).ran()
+    stalled = now() - began >= 1  # The library then rightly takes the call for the next run.
+    await asyncio.sleep(1.1)
+    for key in ("frequent", "rapid", "healthy", "hung") * 2:
+        assert not await broker.once(key, 250).ran()
+        leases.expire(b"hung~once")
+    log = await log_so_far(broker, leases)
+
+    def warnings(key: str, text: str = "") -> int:
+        return sum(key in line and text in line for line in log.splitlines())
+
+    assert warnings("hung", "the previous run still holds") == 2
+    assert [warnings(key, "make the hold shorter") for key in ("frequent", "rapid")] == [1, 1]
+    assert not warnings("healthy")
+    assert stalled or not warnings("repeated")
+
+
+@scenario(SECTION)
+async def a_halt_of_all_grants_is_no_skip(ctx: Context) -> None:
+    server = await ctx.server(
+        answers=lambda request: request.answer("B" if request.frame.opcode in ACQUIRE else "N")
+    )
+    broker = await ctx.ready_broker(server)
+    assert (await broker.once("job", 6).call.failure()).kind == "busy"
 
 
 @scenario(SECTION)

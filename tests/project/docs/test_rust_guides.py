@@ -73,7 +73,7 @@ def test_the_crate_takes_a_lock_without_its_optional_dependencies(shop):
     )
     calls = (
         "assert_eq!(errors::reserve_seat(&broker).await, 200);"
-        + 'job::back_up(&broker, "Acme Ltd").await?;' * 2
+        + 'job::back_up(&broker, &["Anna", "Ben"]).await?;' * 2
     )
     (shop / "src/main.rs").write_text(
         program.replace("broker.close()", calls + "broker.close()") + "mod errors; mod job;"

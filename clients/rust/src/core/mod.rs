@@ -251,6 +251,11 @@ impl Core {
         self.step(now, |dispatcher, env| dispatcher.markers.keep(env, key, grant, end));
     }
 
+    /// Returns true, once for each key, if this broker holds the marker for an earlier run than the one at `start`.
+    pub(crate) fn first_marker_warning(&mut self, key: &str, start: Nanos) -> bool {
+        self.dispatcher.markers.first_warning(key, start)
+    }
+
     /// Records a new ticket. Returns false if the broker is shutting down, so that the caller must not get it.
     pub(crate) fn add_lease(&mut self, lease: &Arc<LeaseState>) -> bool {
         lease.inner().lost |= self.pool.domains.is_superseded(lease.domain.as_ref());
