@@ -80,6 +80,16 @@ def test_a_delegated_intermediate_issues_whole_chains(hosts):
     assert "lacks the intermediate CA CN=company" in found.problem
 
 
+def test_show_never_advises_replacing_a_companys_root(hosts):
+    hosts.run("cert show --days 9000")
+    assert "cert rotate --ca" in hosts.output
+    delegate(hosts.root)
+    hosts.run("cert renew")
+    hosts.run("cert show --days 9000")
+    assert "that CA's successor" in hosts.output
+    assert "--ca" not in hosts.output
+
+
 def test_renew_checks_all_nodes_first(hosts):
     hosts.refuses("cert renew --node 7", 2)
     write_tls_files(hosts.root / "node-2/tls", "plain")

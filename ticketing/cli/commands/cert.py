@@ -85,7 +85,7 @@ def show(
     Exits with 9 if peers or clients would reject one. It reads external certificates from the running nodes, and
     also exits with 9 if one of those does not respond.
     """
-    from ticketing.config.credentials.certificate_files import describe_certificates
+    from ticketing.config.credentials.certificate_files import describe_certificates, has_built_in_ca
     from ticketing.operate.credentials.external import describe_running
 
     warning_days = None if days is None else whole_number(days, "--days", 0, 10_000)
@@ -111,9 +111,10 @@ def show(
         bool(silent),
         [warning(text + "; run " + cmd.STATUS) for _, text in found.values() if text],
     )
+    built_in = all(map(has_built_in_ca, nodes))
     for row in rows:
         subject = f"{row['place']}: {row['file']}" if external and row["place"] else row["file"]
-        remedy = "; " + _remedy(ca=not row["place"], external=external)
+        remedy = "; " + _remedy(ca=not row["place"], external=external, built_in=built_in)
         if row["faults"]:
             failed = True
             notes.append(
@@ -131,10 +132,10 @@ def show(
     return Result(fields, text, code, notes, page=_page(rows, silent, warning_days, wide=wide), wide=wide)
 
 
-def _remedy(*, ca: bool, external: bool) -> Prose:
-    if not external:
-        return "run " + cmd.CERT_ROTATE(ca=ca)
-    return f"ask for that CA's successor; for a root, see {PAGE}#change-the-roots" if ca else AGENT_HINT
+def _remedy(*, ca: bool, external: bool, built_in: bool) -> Prose:
+    if ca and (external or not built_in):
+        return f"ask for that CA's successor, and see {PAGE}"
+    return AGENT_HINT if external else "run " + cmd.CERT_ROTATE(ca=ca)
 
 
 def _left_ms(row: dict[str, Any]) -> float:

@@ -94,6 +94,14 @@ def _describe(path: Path, certificate: x509.Certificate) -> dict[str, Any]:
     }
 
 
+def has_built_in_ca(node: LoadedNode) -> bool:
+    """Whether our commands made every CA that the node trusts. Only then may a hint advise replacing them."""
+    return all(
+        is_root(ca) and ca.subject.rfc4514_string().startswith(("CN=ticketing cluster", "CN=ticketing CA "))
+        for ca in load_certificates(node.tls.ca)
+    )
+
+
 def signing_ca(root: Path) -> Pem:
     """Return `ca/ca.key` with its certificate and that one's issuers from `ca/ca.pem`, or raise `ConfigError`."""
     key_file, bundle = root / CA_FOLDER / "ca.key", root / CA_FOLDER / "ca.pem"

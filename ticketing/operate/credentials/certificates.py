@@ -6,8 +6,8 @@ from ticketing.admin.errors import AdminError
 from ticketing.advice import Prose, cmd
 from ticketing.config.credentials.ca_files import CA_BUNDLE, add_ca, next_ca, remove_old_cas, use_ca
 from ticketing.config.credentials.certificate_files import (
+    has_built_in_ca,
     is_issued_by,
-    load_certificates,
     renew_certificates,
     signing_ca,
 )
@@ -53,8 +53,8 @@ def advance_renewal(cluster: ClusterDirectory, _confirmed: bool) -> Progress:
 
 def _leak_remedy(cluster: ClusterDirectory) -> Prose:
     runbook = "see docs/operations/close-a-leak.md"
-    if len(load_certificates(cluster.nodes()[0].tls.certificate)) > 1:
-        return runbook  # An intermediate signs, and a new CA would replace the company's root.
+    if not all(map(has_built_in_ca, cluster.nodes())):
+        return runbook
     return "you also need " + cmd.CERT_ROTATE(ca=True) + f"; {runbook}"
 
 
