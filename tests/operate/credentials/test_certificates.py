@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, trusts
-from tests.support.tls_files import delegate, pem, write_tls_files
+from tests.support.tls_files import CA, CA_USAGE, delegate, issue, pem, write_tls_files
 from ticketing.config.credentials import ca_files
 from ticketing.config.credentials.certificate_files import load_certificates
 from ticketing.config.directory.cluster import ClusterDirectory
@@ -88,6 +88,18 @@ def test_show_never_advises_replacing_a_companys_root(hosts):
     hosts.run("cert show --days 9000")
     assert "that CA's successor" in hosts.output
     assert "--ca" not in hosts.output
+
+
+def test_chain_has_the_renewed_intermediate(hosts):
+    root = issue("root", None, CA, CA_USAGE)
+    expired, key = issue("team", root, CA, CA_USAGE, days=-1)
+    renewed, _ = issue("team", root, CA, CA_USAGE, key=key)
+    future, _ = issue("team", root, CA, CA_USAGE, key=key, days=200, age_days=-5)
+    (hosts.root / "ca/ca.key").write_bytes(pem(key))
+    for file in hosts.root.rglob("ca.pem"):
+        file.write_bytes(pem(root[0], expired, renewed, future))
+    hosts.run("cert renew")
+    assert load_certificates(hosts.root / "node-1/tls/node.pem")[1:] == [renewed]
 
 
 def test_renew_checks_all_nodes_first(hosts):

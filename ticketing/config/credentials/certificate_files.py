@@ -114,12 +114,27 @@ def signing_ca(root: Path) -> Pem:
         raise ConfigError(error.problems, hint) from None
     with contextlib.suppress(ValueError, TypeError):
         public_key = load_pem_private_key(key, password=None).public_key()
-        for certificate in (known := load_certificates(bundle)):
+        for certificate in (known := _without_renewed(load_certificates(bundle))):
             if certificate.public_key() == public_key:
                 chain = _chain(certificate, known)
                 return Pem(b"".join(each.public_bytes(Encoding.PEM) for each in chain), key)
     hint = "if it is the key of an intermediate CA, append that CA's certificate to ca/ca.pem; " + SWITCH_HINT
     raise config_error(f"is not the unencrypted key of a certificate in {bundle}", file=key_file, hint=hint)
+
+
+def _without_renewed(known: Sequence[x509.Certificate]) -> list[x509.Certificate]:
+    """Leave out each intermediate that was renewed with the same key, because a chain would expire with it."""
+    now = datetime.datetime.now(datetime.UTC)
+
+    def renews(new: x509.Certificate, old: x509.Certificate) -> bool:
+        return (
+            (new.subject, new.issuer) == (old.subject, old.issuer)
+            and new.not_valid_before_utc <= now
+            and new.not_valid_after_utc > old.not_valid_after_utc
+            and new.public_key() == old.public_key()
+        )
+
+    return [old for old in known if is_root(old) or not any(renews(new, old) for new in known)]
 
 
 def _chain(certificate: x509.Certificate, known: Sequence[x509.Certificate]) -> list[x509.Certificate]:
