@@ -109,6 +109,14 @@ def test_move_beside_an_older_node_needs_the_old_name_too(hosts):
     assert "needs a certificate for d.example and b.example" in hosts.output
 
 
+def test_move_without_ssh_says_where_the_files_belong(make_hosts):
+    hosts = make_hosts("manual")
+    hosts.run("cert use-external")
+    hosts.run(f"{MOVE} --no-wait")
+    (line,) = (line for line in hosts.output.splitlines() if "put tls/node.pem and tls/node.key in" in line)
+    assert "replacements/node-2-1" in line
+
+
 def test_resize_names_both_certificates_before_it_fails(hosts):
     switch(hosts)
     hosts.refuses("resize --nodes 5 --host d.example --host e.example --yes", 9)

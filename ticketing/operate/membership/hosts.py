@@ -110,6 +110,13 @@ def start(cluster: ClusterDirectory, directory: Path, target: ssh.Target | None,
             host_certificate.require_here(node)
         say(f"started {spec.name} as process {start_detached(directory)}; its log is {directory / LOG}")
     else:
+        inside = (
+            [path for path in node.pair if not Path(path).is_absolute()] if node.external_certificate else []
+        )
+        if inside and target is None:
+            say(
+                f"before {spec.name} starts, put {' and '.join(inside)} in {directory}, or in its copy on the host"
+            )
         say(delivery_for(cluster).prepare_start(spec, directory, target))
 
 
