@@ -9,6 +9,7 @@ import pytest
 from tests.node.bootstrap.steps import acquire
 from tests.node.fake_shell import formed
 from tests.support.file_times import wait_for_a_new_file_time
+from tests.support.needs import missing
 from ticketing.durable import write_atomically
 from ticketing.node.snapshots.saved_state import CannotResumeError
 from ticketing.node.state_files import LEASES, RECORD, SAVED, Epoch, LeaseBound
@@ -101,7 +102,7 @@ BACKUPS = {
 @pytest.mark.parametrize("tool", BACKUPS)
 def test_a_backup_of_a_state_that_was_used_is_refused(directory, tool, stops_again):
     if tool.startswith("rsync") and not shutil.which("rsync"):
-        pytest.skip("rsync is not installed")
+        missing("rsync is not installed")
     if tool == "hard links" and not seal.renew(directory.folder):
         pytest.skip("a new link changes the files, so they are doubtful at once without birth times")
     (directory.folder / SAVED).unlink()

@@ -47,8 +47,7 @@ def test_the_mutant_matches_the_source_and_has_a_seed(mutant):
 def test_the_recorded_seed_catches_the_mutant(worker, mutant):
     advice = advice_for(mutant)
     recorded = RECORDED[mutant.name]
-    if not recorded.rule:
-        pytest.xfail(f"the mutant has survived {recorded.searched} seeds: {advice}")
+    assert recorded.rule, f"the mutant has survived {recorded.searched} seeds: {advice}"
     passing = () if mutant in departures.MUTANTS else RUN_BY_TEST_SIM
     catch = worker.submit(first_catch, mutant, [recorded.seed], passing=passing).result()
     assert catch is not None, f"seed {recorded.seed} no longer catches the mutant: {advice}"
