@@ -239,7 +239,9 @@ def _page(cluster: Cluster, folder: Path) -> Page:
     yield ""
     if cluster.external:
         title, *requests = _requests(cluster)
-        yield from (title, *(detail(line.strip()) for line in requests), "")
+        yield title
+        yield from (detail(line.strip()) for line in requests)
+        yield ""
     # The variable names another cluster, and outranks the working directory.
     selection = Selection(config=str(folder)) if os.environ.get(CONFIG_VARIABLE) else NO_SELECTION
     command = _next_command(cluster, folder, selection)
