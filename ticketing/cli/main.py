@@ -138,7 +138,7 @@ def _fill_closed_streams() -> None:
 
 def _unbuffer_errors() -> None:
     """A buffer would keep a message that cannot be written, and Python would then replace the exit code with 120."""
-    if sys.stderr is sys.__stderr__:
+    if sys.stderr is sys.__stderr__ and sys.stderr is not None:
         file = io.FileIO(sys.stderr.fileno(), "w", closefd=False)
         sys.stderr = io.TextIOWrapper(file, sys.stderr.encoding, sys.stderr.errors, write_through=True)
 
