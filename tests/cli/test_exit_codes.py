@@ -9,7 +9,7 @@ from typing import Any, NoReturn
 from tests.cli.nodes.restarting import RestartingNodes, transfers_to
 from tests.cli.scenarios import Scenarios
 from tests.support.fake_admin import error, lock
-from ticketing.client import LockTimeout, TicketError
+from ticketing.client import KeyState, LockTimeout, TicketError
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.console.errors import CommandFailed, ExitCode
 from ticketing.operate.local.bench_load import Samples, report
@@ -146,6 +146,9 @@ class _Broker:
         if isinstance(self._answer, TicketError) and self._answer.kind == "auth":
             raise self._answer
         return self._ready
+
+    async def inspect(self, key: str) -> KeyState:
+        return KeyState(key, (), 0, 0, None, 1)
 
     async def acquire(self, *_: object) -> object:
         if isinstance(self._answer, BaseException):
