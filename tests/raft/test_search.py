@@ -5,6 +5,7 @@ from collections import Counter
 import pytest
 
 from tests.raft.search.run import QUICK, SLOW, explain, missed, run_seed
+from ticketing.native import is_compiled
 from ticketing.raft.replica import Replica
 
 
@@ -19,6 +20,7 @@ def test_no_schedule_fails_and_every_departure_is_reached(seeds):
     assert missed(reached) == []
 
 
+@pytest.mark.skipif(is_compiled(), reason="replaces a method")
 def test_failing_schedule_shrinks_to_a_few_moves(monkeypatch):
     monkeypatch.setattr(Replica, "raise_term", lambda replica, term: setattr(replica, "term", term))
     seed = next(seed for seed in QUICK if run_seed(seed).failure)
