@@ -47,6 +47,6 @@ def test_the_version_with_both_locks_excludes_both_neighbours(apps, rival):
         with old.lock("seat:1"), pytest.raises(redis.exceptions.LockError):
             names["book"](1, held.append)
         with rival.mutex("seat:1"), pytest.raises(LockTimeout):
-            names["book"](1, held.append)
+            names["book"]("01", held.append)
         assert held == [True, True]
         assert not old.lock("seat:1").locked()
