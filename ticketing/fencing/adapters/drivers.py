@@ -106,7 +106,8 @@ def close_driver(connection: Any) -> None:
 def _stays_in_step(connection: Any) -> bool:
     if is_a(connection, "MySQLdb.connections", "Connection"):
         return hasattr(connection, "store_result")  # PyMySQL can take mysqlclient's name, but lacks this.
-    return any(is_a(connection, *known) for known in _STAY_IN_STEP)
+    # A list, because Python discards a signal's exception while it closes an unfinished generator.
+    return bool([known for known in _STAY_IN_STEP if is_a(connection, *known)])
 
 
 def _may_owe_a_response(connection: Any, handled: BaseException | None) -> bool:
