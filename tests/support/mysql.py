@@ -47,7 +47,9 @@ def mysqld() -> Path:
 def run_mysql() -> Iterator[Server]:
     unused = ["--mysqlx=0", "--skip-log-bin", "--tls-version=", "--auto-generate-certs=0"]
     unused += ["--performance-schema=0", "--innodb-doublewrite=0"]
-    with _run(str(mysqld()), *unused, initialize=True) as server:
+    # Other tests need the cores.
+    no_spinning = ["--innodb-log-writer-threads=0", "--innodb-sync-spin-loops=0"]
+    with _run(str(mysqld()), *unused, *no_spinning, initialize=True) as server:
         yield server
 
 
