@@ -51,7 +51,7 @@ def _runtimes() -> list[Suite]:
 
 
 SUITES = [
-    Suite("ci", 55, ".", ".ci/run", _TOOLCHAINS),
+    Suite("ci", 65, ".", ".ci/run", _TOOLCHAINS),
     Suite("compiled", 25, _NODE, ".ci/install-packages && make test-compiled", "root cc"),
     Suite("simulator", 15, _NODE, f"{_EXHAUSTIVE}'tests/sim --ignore=tests/sim/spin'", "root"),
     Suite("models", 6, _SPIN, f"{_EXHAUSTIVE}tests/sim/spin", "root"),
