@@ -17,8 +17,9 @@ const oncePause = 100 * time.Millisecond
 // hold from 1 to 250 s that is longer than the hosts' clocks differ, and shorter than the schedule's interval. Neither
 // this call nor [Broker.Drain] waits for the hold.
 //
-// An outage is never a skip. Once asks again for half of the hold, and then fails with [ErrUnavailable]. After an
-// outage, only calls that start within half of the hold exclude each other.
+// An outage can look like a skip only if the leader's clock runs at the wrong rate. Otherwise Once asks again for
+// half of the hold, and then fails with [ErrUnavailable]. After an outage, only calls that start within half of the
+// hold exclude each other.
 //
 // The work's context ends when the lease is lost or when ctx ends. After a run, the error is that of work, joined with
 // [ErrLeaseLost] if the lease is known to be lost. A failed release is no error.

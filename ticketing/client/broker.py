@@ -395,8 +395,9 @@ class TicketBroker:
         Of the calls that start within `hold` of the first, at most one runs, even if its work fails or its process
         dies. A call also skips while the previous run continues. Neither the caller nor a drain waits for the hold.
 
-        An outage is never a skip. The call asks again for half of the hold, and then raises an error that is marked
-        `unavailable`. After an outage, only calls within half of the hold are certain to run at most once.
+        An outage can look like a skip only if the leader's clock runs at the wrong rate. Otherwise the call asks
+        again for half of the hold, and then raises an error that is marked `unavailable`. After an outage, only calls
+        within half of the hold are certain to run at most once.
 
         Args:
             key: The job's key, as for `lock`. The call also takes `key_of("", key + "~once")` for the hold.

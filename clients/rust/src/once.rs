@@ -62,9 +62,10 @@ impl Once {
     ///
     /// # Errors
     ///
-    /// After an error, the work has not run. An outage is never a skip: the call asks again for half of the hold, and
-    /// then fails with an error that [is unavailable](TicketError::is_unavailable). It repeats `Busy` likewise.
-    /// `InvalidInput` for the key, hold or lease, and `Auth`, `Denied`, `Conflict` and `Closed`, come at once.
+    /// After an error, the work has not run. An outage can look like a skip only if the leader's clock runs at the
+    /// wrong rate. Otherwise the call asks again for half of the hold, and then fails with an error that
+    /// [is unavailable](TicketError::is_unavailable). It repeats `Busy` likewise. `InvalidInput` for the key, hold or
+    /// lease, and `Auth`, `Denied`, `Conflict` and `Closed`, come at once.
     pub async fn run<T>(self, work: impl AsyncFnOnce(&Ticket) -> T) -> Result<Option<T>, TicketError> {
         let Some(ticket) = self.take().await? else { return Ok(None) };
         Ok(Some(work(&ticket).await))

@@ -170,8 +170,9 @@ export class TicketBroker {
    * Runs a scheduled job on one of the hosts that start it. Of the calls that start within `holdMs` of the first, at most
    * one runs `work`, even if that work fails or its process ends. A call also skips while the previous run goes on.
    *
-   * An outage is never a skip: the call asks again for half of the hold. After an outage, only the calls within half of
-   * the hold are sure to share one run. The call waits neither for the hold nor for the reply to its release.
+   * An outage can look like a skip only if the leader's clock runs at the wrong rate. Otherwise the call asks again
+   * for half of the hold. After an outage, only the calls within half of the hold are sure to share one run. The call
+   * waits neither for the hold nor for the reply to its release.
    *
    * @throws TicketError With `unavailable` if the outage lasted. `work` has not run here.
    * @throws LeaseLostError The lease was lost before `work` ended. An error from `work` precedes it.
