@@ -21,10 +21,13 @@ settings:
 # How long a rollout waits for a node that the majority needs. The node then saves its state and stops, and the cluster
 # pauses until it has resumed. From 120, which leaves time for the alert, to 86400. The pods' grace period is this value
 # plus stop_wait_s plus 35 s, and a change restarts them.
+# Where pod tokens expire after an hour, a longer wait ends up to 75 s late, and sees neither a second deletion nor a
+# worker's shutdown.
 rolloutWaitSeconds: 600
 # Ends that wait when the node's worker begins to shut down, so that the node can save in time. Turn it on for spot
 # workers. It works only if the kubelet reports the shutdown, which needs shutdownGracePeriod and
-# shutdownGracePeriodCriticalPods in the kubelet's configuration. Both are 0, or off, by default.
+# shutdownGracePeriodCriticalPods in the kubelet's configuration. Both are 0, or off, by default. The first minus
+# the second is the time that the node gets to save its state.
 # It adds a ClusterRole that can read the workers, so whoever installs the chart needs the right to create one.
 watchWorkerShutdown: false
 
