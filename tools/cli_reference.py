@@ -33,6 +33,8 @@ SETS = {
 """Common options that many commands take together."""
 COMMON_FROM = 3
 """An option that this many commands describe alike is described once."""
+CHART_ONLY = ("ticketing deploy admin-pod", "ticketing deploy pre-stop")
+"""No person runs these commands, so only their help describes them."""
 
 
 def contexts(command=None, name="ticketing", parent=None):
@@ -142,7 +144,8 @@ def render():
     common = _common_options(pages.values())
     table = _table("Option", sorted(common.items(), key=lambda row: _long_name(row[0])))
     sets = "\n".join(f"- *{title}*: {_listed(members)}" for title, members in SETS.items())
-    sections = (block for path in pages for block in _section(path, pages, common))
+    listed = (path for path in pages if path not in CHART_ONLY)
+    sections = (block for path in listed for block in _section(path, pages, common))
     return "\n\n".join((INTRODUCTION, sets, table, *sections)) + "\n"
 
 
