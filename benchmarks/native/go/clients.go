@@ -12,8 +12,6 @@ import (
 	"github.com/go-redsync/redsync/v4"
 	"github.com/go-redsync/redsync/v4/redis/goredis/v9"
 	"github.com/redis/go-redis/v9"
-	etcd "go.etcd.io/etcd/client/v3"
-	"go.etcd.io/etcd/client/v3/concurrency"
 
 	"ticketing"
 )
@@ -38,26 +36,8 @@ func connect(s settings) func(key string) mutex {
 		return func(key string) mutex {
 			return redsyncMutex{locks.NewMutex(key, redsync.WithExpiry(lease), redsync.WithTries(math.MaxInt))}
 		}
-	case "etcd":
-		client := must(etcd.New(etcd.Config{Endpoints: []string{etcdLeader(s.Addrs, trust)}, TLS: trust}))
-		// Mutexes of one session do not exclude each other, so each caller has its own.
-		return func(key string) mutex {
-			return concurrency.NewMutex(must(concurrency.NewSession(client, concurrency.WithTTL(s.LeaseMS/1000))), key)
-		}
 	}
 	panic(fmt.Sprintf("unknown client %q", s.Client))
-}
-
-// etcdLeader gives etcd its best case, in which no follower forwards a request.
-func etcdLeader(addresses []string, trust *tls.Config) string {
-	client := must(etcd.New(etcd.Config{Endpoints: addresses, TLS: trust}))
-	defer client.Close()
-	for _, address := range addresses {
-		if status := must(client.Status(context.Background(), address)); status.Leader == status.Header.MemberId {
-			return address
-		}
-	}
-	panic("etcd has no leader")
 }
 
 type ticketingMutex struct {

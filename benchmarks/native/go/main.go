@@ -24,13 +24,6 @@ type settings struct {
 type command struct {
 	Seconds float64
 	Pairs   int64
-	// The rest describes a rush.
-	Rate       float64
-	Prefix     string
-	Seats      int
-	WaitMS     int `json:"wait_ms"`
-	HoldMS     int `json:"hold_ms"`
-	MaxWaiting int `json:"max_waiting"`
 }
 
 type result struct {
@@ -68,10 +61,6 @@ func main() {
 			return
 		}
 		check(err)
-		if c.Rate > 0 {
-			check(json.NewEncoder(os.Stdout).Encode(rush(callers[0].(*ticketingMutex), c)))
-			continue
-		}
 		r := measure(callers, c)
 		if c.Pairs > 0 {
 			var memory runtime.MemStats
