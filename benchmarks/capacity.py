@@ -6,7 +6,6 @@ Both clusters have three nodes with TLS on loopback. They stay running and are m
 
 from __future__ import annotations
 
-import argparse
 import sys
 
 from benchmarks import load
@@ -16,7 +15,7 @@ from benchmarks.systems.ours import NO_DIRECT, ThreeNodes, ThreeNodesCompiled
 from tests.project.compiled.runs import COMPILED, is_current
 
 PART = "capacity"
-ROUNDS = 6
+ROUNDS = 4
 """Even, so that each build goes first equally often."""
 WORKLOADS = {
     load.Workload("16 processes with blocking calls", "processes", 16, warm_up_s=2.0): "",
@@ -87,19 +86,3 @@ def derived_table(results: Results) -> str:
 
     rows = [[workload, *map(rate, builds)] for workload, builds in _runs(results).items()]
     return markdown(["Clients", *_titles("pairs/s")], rows)
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=ROUNDS)
-    parser.add_argument("--seconds", type=float, default=3.0, help="measured time of each run")
-    options = parser.parse_args()
-    require_compiled_build()
-    results = Results()
-    run(results, options.rounds, options.seconds)
-    print(f"\nThe leader's CPU time for each pair, and the rate of the run:\n{measured_table(results)}")
-    print(f"\nDerived for a leader with its own core:\n{derived_table(results)}")
-
-
-if __name__ == "__main__":
-    main()

@@ -1,7 +1,5 @@
-"""Measure ticketing beside other systems and its own variants.
+"""Measure locks that nobody else wants. As a program, it compares ticketing with and without TLS on loopback.
 
-`sale` sells stock in PostgreSQL under each kind of lock, and `frozen` stops a holder in that sale.
-`network` and `loopback` take locks that nobody else wants.
 All systems stay running and are measured alternately, so that changes in machine speed affect all alike.
 """
 
@@ -9,65 +7,25 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import os
 import statistics
-from collections.abc import Collection
-from functools import partial
-
-import uvloop
 
 from benchmarks import load, page
 from benchmarks.figure import percentile
-from benchmarks.plan import LOOPBACK, NETWORK, SYSTEMS, WORKLOADS
+from benchmarks.plan import LOOPBACK, NETWORK, WORKLOADS, running
 from benchmarks.results import Results
-from benchmarks.sale import frozen, tables
-from benchmarks.sale import measure as sale
-from benchmarks.sale.recipes import RECIPES
-from benchmarks.support import disk, peers
+from benchmarks.support import disk
 from benchmarks.support.delayed_network import one_ms_apart
 from benchmarks.systems.etcd import Etcd
-from benchmarks.systems.postgres import Postgres
-from ticketing.server.run import raise_descriptor_limit
-
-SALE_PARTS = (sale.PART, frozen.PART)
-TABLES = {
-    sale.PART: tables.SALE_BLOCKS.values(),
-    frozen.PART: [tables.frozen],
-    NETWORK: [partial(page.throughput, part=NETWORK)],
-    LOOPBACK: [partial(page.throughput, part=LOOPBACK), page.ratios],
-}
 
 
-def run_sale(results: Results, part: str, rounds: int, seconds: float, without: Collection[str] = ()) -> None:
-    """Run one of `SALE_PARTS` on the delayed network."""
-    raise_descriptor_limit()
-    names = dict.fromkeys(recipe.system for recipe in RECIPES if recipe.system not in without)
-    with one_ms_apart() as network, contextlib.ExitStack() as stack:
-        systems = {
-            name: stack.enter_context(SYSTEMS[name](network.servers, network.prefix)) for name in names
-        }
-        results.versions.update({name: version for name in names if (version := systems[name].version())})
-        os.environ["SSL_CERT_FILE"] = os.devnull  # redis-py would load all public CAs for each connection.
-        if part == sale.PART:
-            uvloop.run(sale.run(results, systems, rounds, seconds))
-        else:
-            frozen.run(results, systems, rounds)
-
-
-def run(results: Results, part: str, rounds: int, seconds: float, without: Collection[str] = ()) -> None:
+def run(results: Results, rounds: int, seconds: float, part: str = NETWORK) -> None:
     """Run the workloads of a part, in reversed order of systems every other round."""
-    plan = {
-        work: [one for one in subjects if one.system not in without]
-        for work, subjects in WORKLOADS[part].items()
-    }
+    plan, syncs = WORKLOADS[part], []
     with contextlib.ExitStack() as stack:
-        hosts, pings, syncs = (), [], []
-        if part == NETWORK:
-            network = stack.enter_context(one_ms_apart())
-            hosts, pings = (network.servers, network.prefix), stack.enter_context(network.pinging())
-        names = dict.fromkeys(one.system for subjects in plan.values() for one in subjects)
-        systems = {name: stack.enter_context(SYSTEMS[name](*hosts)) for name in names}
-        results.versions.update({name: version for name in names if (version := systems[name].version())})
+        network = stack.enter_context(one_ms_apart()) if part == NETWORK else None
+        pings = stack.enter_context(network.pinging()) if network else []
+        names = (one.system for subjects in plan.values() for one in subjects)
+        systems = stack.enter_context(running(names, results, network))
         for number in range(rounds):
             if Etcd.name in systems:
                 syncs += disk.sync_times_ms(Etcd.storage)
@@ -90,25 +48,7 @@ def run(results: Results, part: str, rounds: int, seconds: float, without: Colle
             results.add("conditions", part, conditions)
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument(
-        "part", nargs="?", choices=TABLES, default=LOOPBACK, help="all but loopback need root"
-    )
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=3.0, help="measured time of each run")
-    parser.add_argument("--without", nargs="*", default=[], choices=SYSTEMS, help="systems to leave out")
-    options = parser.parse_args()
-    if options.part in SALE_PARTS and Postgres.name in options.without:
-        parser.error("the sale keeps its stock in PostgreSQL: remove postgres from --without")
-    if options.part != LOOPBACK:
-        if os.geteuid() != 0:
-            parser.error(f"the {options.part} part creates network namespaces: run it as root")
-        peers.install()  # Inside its namespace, the client host reaches no registry.
-    results, measure = Results(), run_sale if options.part in SALE_PARTS else run
-    measure(results, options.part, options.rounds, options.seconds, options.without)
-    print(*(table(results) for table in TABLES[options.part]), sep="\n\n")
-
-
 if __name__ == "__main__":
-    main()
+    argparse.ArgumentParser(description=__doc__).parse_args()
+    run(measured := Results(), rounds=3, seconds=3.0, part=LOOPBACK)
+    print(page.throughput(measured, LOOPBACK))

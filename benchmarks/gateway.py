@@ -5,7 +5,6 @@ One client has a keep-alive connection for each worker, and each worker has its 
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import contextlib
 import json
@@ -20,7 +19,7 @@ from typing import Any
 
 import uvloop
 
-from benchmarks.figure import Figure, print_figures
+from benchmarks.figure import Figure
 from benchmarks.support.cluster import serving
 from benchmarks.systems.processes import (
     HOST,
@@ -159,8 +158,3 @@ def figures(quick: bool) -> list[Figure]:
             throughput(cluster, *((1, 0.1) if quick else (3, 3.0))),
             memory(cluster, 20 if quick else 2_000),
         ]
-
-
-if __name__ == "__main__":
-    argparse.ArgumentParser(description=__doc__).parse_args()
-    print_figures(figures(quick=False))

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from benchmarks import capacity, failover, plan
+from benchmarks import capacity, plan
 from benchmarks.figure import (
     NOT_MEASURED,
     Figure,
@@ -20,11 +20,10 @@ from benchmarks.figure import (
     values,
     with_range,
 )
-from benchmarks.native.plan import SPEED
+from benchmarks.native.plan import LANGUAGES, SPEED
 from benchmarks.results import FILE, Results
 from benchmarks.rush import chart
 from benchmarks.rush import tables as rush
-from benchmarks.sale import block
 from benchmarks.sale import tables as sale
 from benchmarks.systems.processes import PROJECT
 
@@ -44,13 +43,6 @@ COLUMNS = {
     "Client CPU, µs": ("client_cpu_us", 1),
 }
 """The statistic of each column, and its divisor."""
-RATIOS = {
-    "Rate of 16 processes, TLS to plain": (plan.PROCESSES, plan.PLAIN, "rate"),
-    "Their p99 wait, TLS to plain": (plan.PROCESSES, plan.PLAIN, "p99_us"),
-    "Rate of 64 tasks, TLS to plain": (plan.TASKS, plan.PLAIN, "rate"),
-    "Rate of 16 processes, ticketing to redis-py, both with TLS": (plan.PROCESSES, plan.REDIS, "rate"),
-}
-"""A workload on loopback, the subject that ours is divided by, and the statistic."""
 
 
 def label(system: str, client: str) -> str:
@@ -75,16 +67,6 @@ def throughput(results: Results, part: str) -> str:
     return markdown(["Workload", "System", "Pairs/s", "Relative rate", *columns], rows)
 
 
-def ratios(results: Results) -> str:
-    groups = runs_of(results, plan.LOOPBACK)
-    rows = [
-        [title, ratio(groups[workload.name, *plan.OURS], groups[workload.name, *other], statistic)]
-        for title, (workload, other, statistic) in RATIOS.items()
-        if {(workload.name, *plan.OURS), (workload.name, *other)} <= groups.keys()
-    ]
-    return markdown(["Comparison", "Ratio"], rows)
-
-
 def failovers(results: Results) -> str:
     rows = [
         [
@@ -98,22 +80,6 @@ def failovers(results: Results) -> str:
     return markdown(["Fault", "Load", "Trials", "Longest gap, ms", "Failed calls and lost locks"], rows)
 
 
-def failover_sentence(results: Results) -> str:
-    """The sentence of the planning page. Each range covers every trial of both loads."""
-    if not (groups := results.grouped("failovers", "kind")):
-        return NOT_MEASURED
-
-    def span(kind: str) -> str:
-        gaps_ms = values(groups[kind,], "gap_s", 0.001)
-        return f"{min(gaps_ms):,.0f} to {max(gaps_ms):,.0f} ms"
-
-    return fill(
-        f"Over all trials, from the best to the worst, grants paused for {span(failover.SIGKILL)} when the"
-        f" leader crashed, for {span(failover.CUT)} when the leader's host fell silent,"
-        f" and for {span(failover.SIGTERM)} in a planned stop."
-    )
-
-
 def figures(results: Results, *parts: str) -> str:
     rows = [
         [one["name"], Figure(*(one[field] for field in Figure._fields)).shown()]
@@ -124,16 +90,6 @@ def figures(results: Results, *parts: str) -> str:
     return markdown(["Measurement", "Result"], rows)
 
 
-def heaps(results: Results) -> str:
-    rows = []
-    for (client,), samples in results.grouped("heaps", "client").items():
-        mib = values(samples, "heap_bytes", 2**20)
-        rows.append(
-            [client, f"{samples[-1]['pairs']:,}", *(f"{one:.2f}" for one in (mib[0], max(mib), mib[-1]))]
-        )
-    return markdown(["Client", "Pairs", "First reading, MiB", "Highest", "Last"], rows)
-
-
 def run_facts(results: Results) -> str:
     parts: dict[str, list[str]] = {}
     for part, run in results.content["finished"].items():
@@ -142,8 +98,8 @@ def run_facts(results: Results) -> str:
 
 
 def versions(results: Results, *, native: bool) -> str:
-    servers = {*plan.SYSTEMS, *block.RECIPES}
-    found = (text for name, text in results.versions.items() if native != (name in servers))
+    languages = {language.name for language in LANGUAGES}
+    found = (text for name, text in results.versions.items() if native == (name in languages))
     return fill(f"Versions: {text}.") if (text := ", ".join(dict.fromkeys(found))) else NOT_MEASURED
 
 
@@ -161,7 +117,7 @@ def conditions(results: Results) -> str:
 def durations(results: Results) -> str:
     rows = [
         [f"`{part}`", str(len({run["round"] for run in runs})), f"{seconds:g}"]
-        for kind in ("sales", "blocks", "rushes", "runs")
+        for kind in ("sales", "rushes", "runs")
         for (part, seconds), runs in results.grouped(kind, "part", "seconds").items()
     ]
     return markdown(["Part", "Rounds", "Measured seconds per round"], rows)
@@ -173,16 +129,12 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     "native-versions": partial(versions, native=True),
     "conditions": conditions,
     "durations": durations,
-    "failover-sentence": failover_sentence,
-    "headline-sale": sale.headline,
     **sale.SALE_BLOCKS,
-    **block.TABLES,
     "frozen": sale.frozen,
     "network": partial(throughput, part=plan.NETWORK),
     "failover": failovers,
     "leader-cpu": capacity.measured_table,
     "capacity": capacity.derived_table,
-    "key-capacity": sale.key_capacity,
     "figures": lambda results: figures(results, "queue_failover", "resume", "gateway"),
     "sizing": lambda results: figures(results, "sizing", "permit_sizing"),
     "startup": lambda results: figures(results, "startup"),

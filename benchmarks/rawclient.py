@@ -10,7 +10,6 @@ import ssl
 from collections.abc import Callable
 from typing import cast
 
-from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply, ReplyDecoder
 from ticketing.protocol.fields import OWNER_TOP_BIT, split_address
 from ticketing.protocol.handshake import ClientHandshake
@@ -106,52 +105,6 @@ async def connect_to_leader(
 def owner() -> int:
     """A fresh owner for one request."""
     return random.getrandbits(63) | OWNER_TOP_BIT
-
-
-class Load:
-    """Workers on one session. Each acquires its key, releases it at once and repeats."""
-
-    def __init__(self, session: RawSession, keys: list[bytes]) -> None:
-        self.pairs = 0
-        self._session = session
-        self._active = len(keys)
-        self._stopped: asyncio.Future[None] | None = None
-        session.on_reply = self.reply
-        for key in keys:
-            session.send(frames.encode_q(200, 30, owner(), key))
-
-    def reply(self, reply: Reply) -> None:
-        op, token, _owner, _waited, key = reply
-        if op == frames.GRANTED_WAITED:
-            self._session.send(frames.encode_release(token, key))
-        elif op == frames.RELEASED:
-            self.pairs += 1
-            if self._stopped is None:
-                self._session.send(frames.encode_q(200, 30, owner(), key))
-            else:
-                self._active -= 1
-                if not self._active:
-                    self._stopped.set_result(None)
-        elif op != frames.LEADER:
-            raise RuntimeError(f"unexpected reply {reply!r}")
-
-    async def stop(self) -> None:
-        """Let every worker finish its pair, and close the session."""
-        self._stopped = asyncio.get_running_loop().create_future()
-        await asyncio.wait_for(self._stopped, 60)
-        self._session.close()
-
-
-async def pairs_per_s(addresses: list[str], token: str, workers: int, keys: int, seconds: float) -> float:
-    """Measure the throughput of workers that share `keys` keys, after a fifth of the time for warming up."""
-    load = Load(await connect_to_leader(addresses, token), [b"bench-%d" % (n % keys) for n in range(workers)])
-    loop = asyncio.get_running_loop()
-    await asyncio.sleep(seconds / 5)
-    pairs, began = load.pairs, loop.time()
-    await asyncio.sleep(seconds)
-    rate = (load.pairs - pairs) / (loop.time() - began)
-    await load.stop()
-    return rate
 
 
 def open_socket(

@@ -1,73 +1,102 @@
 """Run every published benchmark and regenerate the performance pages.
 
-Needs root, an idle machine, the build from `make compiled` and the tools for Go, Node, Rust and the JVM.
-A full run discards all earlier results. Each part runs in its own process, so a failed part loses nothing else.
-Name parts to repeat only those. `rush` names all parts of the rush.
+A full run needs root, an idle machine, the build from `make compiled` and the tools for Go, Node, Rust and the JVM.
+It discards all earlier results. Each part runs in its own process, so a failed part loses nothing else.
+Name parts to repeat only those.
 """
 
 from __future__ import annotations
 
 import argparse
-import importlib
 import multiprocessing
 import os
 import signal
 import sys
 import time
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
-from benchmarks import capacity, compare, failover, page, plan
-from benchmarks.figure import print_figures
+from benchmarks import (
+    capacity,
+    compare,
+    failover,
+    gateway,
+    page,
+    plan,
+    queue_failover,
+    resume,
+    sizing,
+    startup,
+)
+from benchmarks.figure import NOT_MEASURED, print_figures
 from benchmarks.native import measure
-from benchmarks.native.plan import LANGUAGES, REFERENCE, SPEED
+from benchmarks.native.plan import LANGUAGES, SPEED
 from benchmarks.results import FILE, Results
 from benchmarks.rush import parts as rush
 from benchmarks.rush import plan as rush_plan
-from benchmarks.sale import block
+from benchmarks.sale import frozen
 from benchmarks.sale import measure as sale
 from benchmarks.support import peers
+from benchmarks.systems import mysql
 from benchmarks.systems.processes import PROJECT
 
-MODULES = ("sizing", "permit_sizing", "queue_failover", "resume", "gateway", "startup")
-"""Each has a function `figures(quick)`."""
-PARTS = (
-    *compare.SALE_PARTS,
-    block.PART,
-    *rush_plan.PARTS,
-    plan.NETWORK,
-    failover.PART,
-    capacity.PART,
-    SPEED,
-    *MODULES,
-)
-ROUNDS = dict.fromkeys(PARTS, 5) | {rush_plan.CLIENTS: 3, capacity.PART: capacity.ROUNDS}
-"""The README's figures need five. A round of all clients takes three minutes, and `MODULES` set their own trials."""
-SECONDS, QUICK_S = 3.0, 0.5
+QUICK_S = 0.5
 PART_S = 2400.0
-"""The sale is the longest part: its 180 runs take over 20 minutes."""
+"""A part that takes longer counts as stuck."""
 CLEAN_UP_S = 10.0
+
+
+class Part(NamedTuple):
+    """A benchmark with rounds. `run` takes the results, the rounds and the measured seconds of each run."""
+
+    run: Callable[[Results, int, float], None]
+    needs: Sequence[Callable[[], object]] = ()
+    """These run before the first part, so that a failed build or download does not end a long run."""
+    rounds: int = 3
+    seconds: float = 3.0
+
+
+def require_root() -> None:
+    if os.geteuid() != 0:
+        sys.exit("Network namespaces and the databases need root. Run this as root, or use `make bench`.")
+
+
+def _rush(part: str, *needs: Callable[[], object]) -> Part:
+    return Part(partial(rush.run_part, part), needs, seconds=rush_plan.SECONDS)
+
+
+PEERS = (require_root, peers.install)
+IN_ROUNDS = {
+    sale.PART: Part(sale.run, (*PEERS, mysql.install), seconds=sale.SECONDS),
+    frozen.PART: Part(lambda results, trials, _: frozen.run(results, trials), PEERS, rounds=5),
+    rush_plan.PEERS: _rush(rush_plan.PEERS, *PEERS),
+    rush_plan.CLIENTS: _rush(rush_plan.CLIENTS, *(one.build for one in rush_plan.ALL_CLIENTS if one.build)),
+    rush_plan.CRASH: _rush(rush_plan.CRASH),
+    plan.NETWORK: Part(compare.run, PEERS),
+    failover.PART: Part(lambda results, trials, _: failover.run(results, trials), [require_root], rounds=5),
+    capacity.PART: Part(capacity.run, [capacity.require_compiled_build], capacity.ROUNDS),
+    SPEED: Part(measure.speed, (peers.install, *(language.build for language in LANGUAGES))),
+}
+FIGURES = {
+    "sizing": sizing.figures,
+    "permit_sizing": sizing.permit_figures,
+    "queue_failover": queue_failover.figures,
+    "resume": resume.figures,
+    "gateway": gateway.figures,
+    "startup": startup.figures,
+}
+"""These parts set their own sizes and trials, and need only the product."""
+PARTS = (*IN_ROUNDS, *FIGURES)
 
 
 def run_part(part: str, path: Path, quick: bool) -> None:
     results = Results.read(path)
-    rounds, seconds = (1, QUICK_S) if quick else (ROUNDS[part], SECONDS)
-    if part in rush_plan.PARTS:
-        rush.run_part(rush.Run(results, part, rounds, seconds if quick else rush_plan.SECONDS))
-    elif part in compare.SALE_PARTS:
-        compare.run_sale(results, part, rounds, seconds if quick else sale.SECONDS)
-    elif part == block.PART:
-        block.run(results, rounds, seconds if quick else sale.SECONDS)
-    elif part == plan.NETWORK:
-        compare.run(results, part, rounds, seconds)
-    elif part == failover.PART:
-        failover.run(results, rounds)
-    elif part == capacity.PART:
-        capacity.run(results, rounds, seconds)
-    elif part == SPEED:
-        published = [one._replace(rows=tuple(row for row in one.rows if row.published)) for one in LANGUAGES]
-        measure.speed(results, [REFERENCE, *published], rounds, seconds)
+    if timed := IN_ROUNDS.get(part):
+        timed.run(results, *((1, QUICK_S) if quick else (timed.rounds, timed.seconds)))
     else:
-        for figure in importlib.import_module(f"benchmarks.{part}").figures(quick):
+        for figure in FIGURES[part](quick):
             results.add_figure(part, figure)
             print_figures([figure])
     results.finish(part)
@@ -102,32 +131,26 @@ def run_parts(parts: list[str], path: Path, *, quick: bool) -> list[str]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"default: {', '.join(PARTS)}")
-    parser.add_argument(
-        "--quick", action="store_true", help="only check that the parts run; write to .bench/quick"
-    )
+    parser.add_argument("--draft", action="store_true", help="print the tables, and change no page")
+    parser.add_argument("--quick", action="store_true", help="a draft that only checks that the parts run")
     options = parser.parse_args()
-    if unknown := set(options.parts) - {*PARTS, "rush"}:
+    parts, draft = options.parts or list(PARTS), options.draft or options.quick
+    if unknown := set(parts) - set(PARTS):
         parser.error(f"unknown part {min(unknown)!r}: choose from {', '.join(PARTS)}")
-    if os.geteuid() != 0:
-        parser.error("network namespaces need root: run this as root, or use `make bench`")
-    groups = {"rush": rush_plan.PARTS}
-    parts = [part for name in options.parts or PARTS for part in groups.get(name, [name])]
-    if capacity.PART in parts:
-        capacity.require_compiled_build()
-    if set(parts) - {capacity.PART, block.PART}:
-        peers.install()
-    if {SPEED, rush_plan.CLIENTS} & set(parts):
-        for client in rush_plan.ALL_CLIENTS:  # Now, so that a failed build does not end a long run.
-            if client.build:
-                client.build()
-    output = peers.TOOLS / "quick" if options.quick else PROJECT
-    if not options.parts or not (output / FILE).exists():
-        Results().write(output / FILE)
-    failed = run_parts(parts, output / FILE, quick=options.quick)
-    page.write_pages(output)
-    print(f"Wrote {output / 'benchmarks/tables/README.md'}")
+    for need in dict.fromkeys(need for part in parts if part in IN_ROUNDS for need in IN_ROUNDS[part].needs):
+        need()
+    path = peers.TOOLS / "draft.json" if draft else PROJECT / FILE
+    if draft or not options.parts:
+        Results().write(path)
+    failed = run_parts(parts, path, quick=options.quick)
+    if draft:
+        tables = (block(Results.read(path)) for block in page.BLOCKS.values())
+        print(*(table for table in tables if table != NOT_MEASURED), sep="\n\n")
+    else:
+        page.write_pages()
+        print("Wrote the pages. Start at benchmarks/tables/README.md.")
     if failed:
-        sys.exit(f"Some parts did not finish. To repeat them, add these arguments: {' '.join(failed)}")
+        sys.exit(f"These parts failed: {' '.join(failed)}. See their errors above, and repeat them by name.")
 
 
 if __name__ == "__main__":

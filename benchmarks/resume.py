@@ -7,7 +7,6 @@ Last, a follower is killed, so that it needs the leader's snapshot before it can
 
 from __future__ import annotations
 
-import argparse
 import logging
 import signal
 import time
@@ -15,7 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 import uvloop
 
-from benchmarks.figure import Figure, print_figures
+from benchmarks.figure import Figure
 from benchmarks.rawclient import connect_to_leader
 from benchmarks.sizing import acquire_frame, ask_many
 from benchmarks.support.cluster import Serving, serving
@@ -50,7 +49,7 @@ def restart(
     return stopped - began, time.monotonic() - stopped
 
 
-def measure(cluster: Serving, count: int, trials: int) -> Iterator[Figure]:
+def measure(cluster: Serving, count: int) -> Iterator[Figure]:
     uvloop.run(fill(cluster, count))
 
     def all_vote(*, resumed: bool = True) -> None:
@@ -72,19 +71,16 @@ def measure(cluster: Serving, count: int, trials: int) -> Iterator[Figure]:
 
     all_vote()
     time.sleep(1)  # A new leader approves no stop in its first second.
-    one = [restart(cluster.followers[:1], all_vote) for _ in range(trials)]
-    every = []
-    for _ in range(trials):
-        every.append(restart(cluster.dev.nodes, grants))
-        all_vote()
+    taken_s = *restart(cluster.followers[:1], all_vote), *restart(cluster.dev.nodes, grants)
+    all_vote()
     names = (
         "One node stops",
         "One node resumes",
         "Three nodes stop together",
         "Three nodes resume and grant",
     )
-    for name, taken_s in zip(names, (*zip(*one, strict=True), *zip(*every, strict=True)), strict=True):
-        yield Figure.median(f"{name}, {count:,} locks", taken_s, "s")
+    for name, seconds in zip(names, taken_s, strict=True):
+        yield Figure(f"{name}, {count:,} locks", seconds, "s")
     statuses = cluster.dev.statuses()
     follower = next(node for node in cluster.dev.nodes if statuses[node.name].role == "follower")
     _, rejoined_s = restart([follower], lambda: all_vote(resumed=False), signal.SIGKILL)
@@ -94,9 +90,4 @@ def measure(cluster: Serving, count: int, trials: int) -> Iterator[Figure]:
 def figures(quick: bool) -> Iterator[Figure]:
     logging.disable(logging.WARNING)  # The broker reports each attempt to reach a stopped node.
     with serving() as cluster:
-        yield from measure(cluster, 1_000 if quick else LOCKS, trials=1)
-
-
-if __name__ == "__main__":
-    argparse.ArgumentParser(description=__doc__).parse_args()
-    print_figures(figures(quick=False))
+        yield from measure(cluster, 1_000 if quick else LOCKS)

@@ -1,24 +1,24 @@
-"""Measure memory and CPU per lock, waiter and session, for docs/operations/plan.md.
+"""Measure memory and CPU per lock, permit, waiter and session, for docs/operations/plan.md.
 
 Memory is the growth in the leader's resident size, divided by the count. It includes Python's free pools, so use
-large counts. The cluster has three nodes and uses TLS.
+large counts. The nodes use TLS.
 """
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import os
 import ssl
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 import uvloop
 
-from benchmarks.figure import Figure, print_figures
+from benchmarks.figure import Figure
 from benchmarks.rawclient import RawSession, connect, owner
-from benchmarks.systems.ours import ThreeNodes
+from benchmarks.systems.ours import Standalone, ThreeNodes
 from benchmarks.systems.processes import cpu_ns
 from ticketing.node.settings import NodeLimits
 from ticketing.protocol import frames
@@ -27,6 +27,7 @@ from ticketing.server.run import raise_descriptor_limit
 
 PAGE = os.sysconf("SC_PAGE_SIZE")
 MIB = 1024 * 1024
+KEY = b"stock/event-2026/item-%07d"
 HELD_S = 250
 WAIT_S = 255
 IN_FLIGHT = 2_000
@@ -36,6 +37,8 @@ WAITERS_A_SESSION = 40_000
 OPENED_AT_ONCE = 10
 LOCKS = 740_000
 """The table's dicts have just grown at this size, which is the worst case per lock."""
+PERMITS = LOCKS // 8
+"""Dicts double, so they have just grown at this size too."""
 WAITERS = 80_000
 SESSIONS = 2_000
 IDLE, SESSION, LOCK, WAITER = (
@@ -110,14 +113,17 @@ class Leader(NamedTuple):
 
 
 def acquire_frame(number: int) -> bytes:
-    return frames.encode_q(WAIT_S, HELD_S, owner(), b"stock/event-2026/item-%07d" % number)
+    return frames.encode_q(WAIT_S, HELD_S, owner(), KEY % number)
 
 
-async def locks(leader: Leader, count: int) -> list[Figure]:
+def permit_frame(number: int) -> bytes:
+    return frames.encode_w(WAIT_S, HELD_S, owner(), [KEY % number], 5, 1, 1)
+
+
+async def holders(name: str, frame: Callable[[int], bytes], leader: Leader, count: int) -> list[Figure]:
     before = await settled_bytes(leader.pid)
-    await ask_many(await leader.connect(), count, acquire_frame, answered=True)
-    grown = await settled_bytes(leader.pid) - before
-    return [Figure(LOCK, grown / count, "bytes")]
+    await ask_many(await leader.connect(), count, frame, answered=True)
+    return [Figure(name, (await settled_bytes(leader.pid) - before) / count, "bytes")]
 
 
 async def waiters(leader: Leader, count: int) -> list[Figure]:
@@ -163,34 +169,25 @@ def at_the_limits(measured: dict[str, float]) -> Figure:
     return Figure("Memory at all default limits with plain locks, calculated", total / MIB, "MiB")
 
 
-def measure_all(lock_count: int, waiter_count: int, session_count: int) -> Iterator[Figure]:
-    """A count of 0 skips that measurement. Each has a new cluster, so that it cannot reuse freed memory."""
+def on_leader(
+    nodes: ThreeNodes, measure: Callable[[Leader, int], Awaitable[list[Figure]]], count: int
+) -> list[Figure]:
+    """Each measurement starts its own nodes, so that it cannot reuse freed memory."""
     raise_descriptor_limit()
-    measured = {}
-    for measure, count in ((sessions, session_count), (locks, lock_count), (waiters, waiter_count)):
-        if count:
-            with ThreeNodes() as nodes:
-                with nodes.blocking("") as lock, lock("ready"):  # The raw sessions do not retry.
-                    index = nodes.leader()
-                leader = Leader(nodes.addresses[index], nodes.token, nodes.pids()[index], nodes.tls_context)
-                found = uvloop.run(measure(leader, count))
-            measured |= {figure.name: figure.value for figure in found}
-            yield from found
-    if lock_count and waiter_count and session_count:
-        yield at_the_limits(measured)
+    with nodes:
+        with nodes.blocking("") as lock, lock("ready"):  # The raw sessions do not retry.
+            index = nodes.leader()
+        leader = Leader(nodes.addresses[index], nodes.token, nodes.pids()[index], nodes.tls_context)
+        return uvloop.run(measure(leader, count))
 
 
-def figures(quick: bool) -> Iterator[Figure]:
-    return measure_all(2_000, 1_000, 50) if quick else measure_all(LOCKS, WAITERS, SESSIONS)
+def figures(quick: bool) -> list[Figure]:
+    found = on_leader(ThreeNodes(), sessions, 50 if quick else SESSIONS)
+    found += on_leader(ThreeNodes(), partial(holders, LOCK, acquire_frame), 2_000 if quick else LOCKS)
+    found += on_leader(ThreeNodes(), waiters, 1_000 if quick else WAITERS)
+    return [*found, at_the_limits({figure.name: figure.value for figure in found})]
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    for name, count in (("locks", LOCKS), ("waiters", WAITERS), ("sessions", SESSIONS)):
-        parser.add_argument(f"--{name}", type=int, default=count, help="0 skips this measurement")
-    options = parser.parse_args()
-    print_figures(measure_all(options.locks, options.waiters, options.sessions))
-
-
-if __name__ == "__main__":
-    main()
+def permit_figures(quick: bool) -> list[Figure]:
+    permits = partial(holders, "Memory per permit or reader", permit_frame)
+    return on_leader(Standalone(), permits, 2_000 if quick else PERMITS)

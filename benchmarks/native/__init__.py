@@ -1,1 +1,1 @@
-"""The native libraries beside their rivals: `python -m benchmarks.native`."""
+"""The native libraries beside their rivals."""

@@ -10,15 +10,13 @@ from collections.abc import Callable
 from functools import cache
 from typing import NamedTuple
 
-from benchmarks.systems.etcd import Etcd
 from benchmarks.systems.ours import ThreeNodes
 from benchmarks.systems.processes import PROJECT, python_module
 from benchmarks.systems.redis import Redis
 from benchmarks.systems.system import first_line
 
 FOLDER = PROJECT / "benchmarks" / "native"
-SPEED, MEMORY = "libraries", "library_memory"
-"""The report publishes only the first of these parts."""
+SPEED = "libraries"
 
 
 class Row(NamedTuple):
@@ -27,8 +25,6 @@ class Row(NamedTuple):
     client: str
     title: str
     system: str
-    published: bool = True
-    """False leaves the row out of the report, which has a time limit."""
 
 
 class Program(NamedTuple):
@@ -114,7 +110,6 @@ LANGUAGES = (
         (
             Row("ticketing", "Go library", ThreeNodes.name),
             Row("redsync", "redsync", Redis.name),
-            Row("etcd", "etcd's mutex", Etcd.name, published=False),
         ),
     ),
     Language(
@@ -122,7 +117,6 @@ LANGUAGES = (
         build_jvm,
         (
             Row("ticketing", "JVM library", ThreeNodes.name),
-            Row("ticketing-async", "JVM library, asynchronous", ThreeNodes.name, published=False),
             Row("redisson", "Redisson", Redis.name),
         ),
     ),

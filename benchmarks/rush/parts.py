@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Sequence
 from typing import NamedTuple
 
 from benchmarks.results import Results
@@ -15,14 +14,12 @@ from benchmarks.systems.system import System
 
 
 class Run(NamedTuple):
-    """One part. Only `rush_clients` uses `clients` and `waits_s`."""
+    """One part, and where its measurements go."""
 
     results: Results
     part: str
     rounds: int
     seconds: float
-    clients: Sequence[plan.Client] = plan.ALL_CLIENTS
-    waits_s: Sequence[float] = plan.WAITS_S
 
     def record(
         self, number: int, system: System, shops: Shops, load: plan.Load, client: plan.Client = plan.PYTHON
@@ -54,13 +51,13 @@ def peers(run: Run) -> None:
 
 def clients(run: Run) -> None:
     with ThreeNodes() as system:
-        for client in run.clients:
+        for client in plan.ALL_CLIENTS:
             with open_shops(system, client) as shops:
                 for number in range(run.rounds):
                     run.record(number, system, shops, plan.CALM, client)
-                    for wait_s in run.waits_s:
-                        for limit in (0, plan.CLIENT_MAX_WAITING) if wait_s else (0,):
-                            run.record(number, system, shops, plan.Load(client.rate, wait_s, limit), client)
+                    for limit in (0, plan.CLIENT_MAX_WAITING):
+                        load = plan.Load(client.rate, plan.CLIENT_WAIT_S, limit)
+                        run.record(number, system, shops, load, client)
 
 
 def crash(run: Run) -> None:
@@ -69,6 +66,6 @@ def crash(run: Run) -> None:
             run.record(number, system, shops, plan.HEADLINE._replace(max_waiting=plan.CLIENT_MAX_WAITING))
 
 
-def run_part(run: Run) -> None:
+def run_part(part: str, results: Results, rounds: int, seconds: float) -> None:
     logging.getLogger("ticketing").setLevel(logging.ERROR)  # The bystander would report a lost leader.
-    {plan.PEERS: peers, plan.CLIENTS: clients, plan.CRASH: crash}[run.part](run)
+    {plan.PEERS: peers, plan.CLIENTS: clients, plan.CRASH: crash}[part](Run(results, part, rounds, seconds))

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from benchmarks.native.plan import Program, build_go, build_jvm, build_rust, build_typescript
+from benchmarks.native.plan import Program, build_rust, build_typescript
 from benchmarks.systems.etcd import Etcd
 from benchmarks.systems.ours import ThreeNodes, ThreeNodesLimited
 from benchmarks.systems.postgres import Postgres
 from benchmarks.systems.redis import Redis
 
-PEERS, CLIENTS, CRASH = PARTS = "rush_peers", "rush_clients", "rush_crash"
+PEERS, CLIENTS, CRASH = "rush_peers", "rush_clients", "rush_crash"
 
 
 class Load(NamedTuple):
@@ -28,11 +28,11 @@ SECONDS = 5.0
 """Every one of them counts, from the first buyer on."""
 CALM = Load(800, 30)
 """Just enough buyers to keep the seats busy, and nobody gives up."""
-WAITS_S = (0, 2)
+CLIENT_WAIT_S = 2
 CLIENT_MAX_WAITING = 10
 """The limit for one or two brokers. Their few queues must not run empty between two arrivals."""
 HEADLINE = Load(6_000, 0.5)
-CHART = (Load(500, 0.5), Load(2_000, 0.5), HEADLINE, Load(10_000, 0.5))
+CHART = (Load(500, 0.5), Load(2_000, 0.5), HEADLINE)
 CHART_SYSTEMS = (ThreeNodesLimited, ThreeNodes, Postgres, Redis, Etcd)
 
 
@@ -56,8 +56,6 @@ ALL_CLIENTS = (
     PYTHON,
     Client("rust", "Rust", build=build_rust),
     Client("typescript", "TypeScript", build=build_typescript),
-    Client("go", "Go, with a context's deadline", build=build_go),
-    Client("jvm", "JVM, with futures", build=build_jvm),
     THREADS,
     GATEWAY,
 )

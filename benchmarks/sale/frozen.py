@@ -5,18 +5,21 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import multiprocessing
+import os
 import signal
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
 import asyncpg
 import uvloop
 
+from benchmarks.plan import running
 from benchmarks.results import Results
 from benchmarks.sale.recipes import RECIPES, Recipe
 from benchmarks.sale.shop import Order, Worker, checked_orders, restock
+from benchmarks.support.delayed_network import one_ms_apart
 from benchmarks.systems.postgres import Postgres
 from benchmarks.systems.processes import die_with_parent, wait_until
 from benchmarks.systems.system import System
@@ -29,8 +32,6 @@ BUYERS = 5
 SALES = 2 * BUYERS
 """After this many sales of one worker, a fair queue has passed every waiter of the other."""
 REST_S = 0.005
-TRIALS_AT_ONCE = 5
-"""A trial mostly waits, but the database has a limited number of connections."""
 SURVIVOR, VICTIM = range(2)
 
 
@@ -54,6 +55,7 @@ class _Trial:
 
     async def _work(self, role: int) -> None:
         die_with_parent()
+        os.environ["SSL_CERT_FILE"] = os.devnull  # redis-py would load all public CAs for each connection.
         self._system.short_lease_s = LIMIT_S
         async with (
             self._database.pool(BUYERS, LIMIT_S) as pool,
@@ -99,11 +101,9 @@ def pauses_s(database: Postgres, system: System, recipe: Recipe, count: int) -> 
     return [round(trial.pause_s.value, 2) for trial in trials]
 
 
-def run(results: Results, systems: Mapping[str, System], trials: int) -> None:
-    """Measure each recipe whose system runs."""
-    for recipe in (one for one in RECIPES if one.system in systems):
-        for left in range(trials, 0, -TRIALS_AT_ONCE):
-            count = min(left, TRIALS_AT_ONCE)
-            for pause_s in pauses_s(systems[Postgres.name], systems[recipe.system], recipe, count):
+def run(results: Results, trials: int) -> None:
+    with one_ms_apart() as network, running((one.system for one in RECIPES), results, network) as systems:
+        for recipe in RECIPES:
+            for pause_s in pauses_s(systems[Postgres.name], systems[recipe.system], recipe, trials):
                 results.add("pauses", PART, {"recipe": recipe.name, "pause_s": pause_s})
                 print(f"{recipe.name}, a frozen holder: {pause_s} s", flush=True)

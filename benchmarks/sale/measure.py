@@ -5,26 +5,28 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
+import os
 import random
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 import asyncpg
+import uvloop
 
 from benchmarks.figure import percentile
 from benchmarks.load import Grant, summarize
+from benchmarks.plan import running
 from benchmarks.results import Results
-from benchmarks.sale.recipes import LOCAL_QUEUE, RECIPES, Recipe
+from benchmarks.sale.recipes import MYSQL_ROW_LOCK, RECIPES, VARIANTS, Recipe
 from benchmarks.sale.shop import Order, Worker, checked_orders, other_page_s, restock
+from benchmarks.support.delayed_network import one_ms_apart
 from benchmarks.systems.postgres import Postgres
 from benchmarks.systems.system import System
 
 PART = "sale"
 BUYERS, CONNECTIONS, WORKERS = 64, 10, 8
-FLEETS = (1, WORKERS, 100)
-IN_EVERY_FLEET = tuple(one for one in RECIPES if one is LOCAL_QUEUE or one.system != Postgres.name)
-"""The other recipes use only the shared pool, so the number of workers cannot change them."""
 SECONDS, WARM_UP_S = 5.0, 0.4
 IDLE_S = 5
 PAGE_PAUSE_S = 0.02
@@ -42,7 +44,7 @@ class Shape(NamedTuple):
 
 EQUAL = Shape("Four equal items", [range(4)] * BUYERS)
 HOT = Shape("One hot item", [[0]] * BUYERS + [[1], [2], [3], [4]])
-SHAPES = (EQUAL, HOT)
+PLAN = dict.fromkeys(RECIPES, (EQUAL, HOT)) | dict.fromkeys((*VARIANTS, MYSQL_ROW_LOCK), (EQUAL,))
 
 
 def overtaken(grants: Sequence[Grant], begin: float) -> int:
@@ -60,19 +62,17 @@ async def open_fleet(
     pool: asyncpg.Pool, system: System, recipe: Recipe, size: int
 ) -> AsyncIterator[list[Worker]]:
     """Yield workers that already have the connections and leases for at least their share of the buyers."""
-    # No worker gets more than all buyers, because redis-py's pool refuses a 101st connection.
-    items = await restock(pool, range(min(max(size, 2 * BUYERS), size * len(HOT.wanted))))
-    # Hundreds of TLS handshakes at once can time out on shared cores.
-    connecting = asyncio.Semaphore(WORKERS)
-
-    async def open_worker(own_items: Sequence[str]) -> Worker:
-        async with connecting:
-            worker = Worker(pool, await stack.enter_async_context(system.asynchronous(recipe.client)), IDLE_S)
-            await asyncio.gather(*(recipe.buy(worker, Order(item, lambda: None)) for item in own_items))
-            return worker
-
+    items, fleet = await restock(pool, range(2 * BUYERS)), []
     async with contextlib.AsyncExitStack() as stack:
-        fleet = await asyncio.gather(*(open_worker(items[number::size]) for number in range(size)))
+        for _ in range(size):
+            lock = await stack.enter_async_context(system.asynchronous(recipe.client))
+            fleet.append(Worker(pool, lock, IDLE_S))
+        await asyncio.gather(
+            *(
+                recipe.buy(fleet[number % size], Order(item, lambda: None))
+                for number, item in enumerate(items)
+            )
+        )
         gc.collect()  # Otherwise this recipe would pay for the garbage of the previous one.
         yield fleet
 
@@ -122,19 +122,35 @@ async def idle_page_us(pool: asyncpg.Pool) -> int:
     return round(percentile(pages_s, 50) * 1e6)
 
 
-async def run(results: Results, systems: Mapping[str, System], rounds: int, seconds: float) -> None:
-    """Measure each recipe whose system runs, in reversed order every other round."""
-    plan = [(recipe, WORKERS) for recipe in RECIPES]
-    plan += [(recipe, size) for size in FLEETS if size != WORKERS for recipe in IN_EVERY_FLEET]
-    plan = [(recipe, size) for recipe, size in plan if recipe.system in systems]
-    async with systems[Postgres.name].pool(CONNECTIONS, IDLE_S) as pool:
+async def _sell(results: Results, systems: Mapping[str, System], rounds: int, seconds: float) -> None:
+    # On MySQL, each buyer and the other page need a thread.
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(BUYERS + 1))
+    async with contextlib.AsyncExitStack() as stack:
+        pools = {
+            name: await stack.enter_async_context(systems[name].pool(CONNECTIONS, IDLE_S))
+            for name in {recipe.database for recipe in PLAN}
+        }
         for number in range(rounds):
-            common = {"round": number, "seconds": seconds, "idle_page_us": await idle_page_us(pool)}
-            for recipe, size in plan[:: -1 if number % 2 else 1]:
-                async with open_fleet(pool, systems[recipe.system], recipe, size) as fleet:
-                    for shape in SHAPES:
+            common = {
+                "round": number,
+                "seconds": seconds,
+                "idle_page_us": await idle_page_us(pools[Postgres.name]),
+            }
+            for recipe in list(PLAN)[:: -1 if number % 2 else 1]:
+                async with open_fleet(
+                    pools[recipe.database], systems[recipe.system], recipe, WORKERS
+                ) as fleet:
+                    for shape in PLAN[recipe]:
                         stats = await measure(fleet, recipe, shape, seconds)
-                        labels = {"shape": shape.name, "recipe": recipe.name, "workers": size}
+                        labels = {"shape": shape.name, "recipe": recipe.name}
                         results.add("sales", PART, labels | common | stats)
-                        title = f"{shape.name}, {recipe.name}, {size} workers"
-                        print(f"{number + 1}/{rounds} {title}: {stats['rate']:,.0f}/s", flush=True)
+                        title = f"{number + 1}/{rounds} {shape.name}, {recipe.name}"
+                        print(f"{title}: {stats['rate']:,.0f}/s", flush=True)
+
+
+def run(results: Results, rounds: int, seconds: float) -> None:
+    """Measure each recipe, in reversed order every other round."""
+    names = (name for recipe in PLAN for name in (recipe.database, recipe.system))
+    with one_ms_apart() as network, running(names, results, network) as systems:
+        os.environ["SSL_CERT_FILE"] = os.devnull  # redis-py would load all public CAs for each connection.
+        uvloop.run(_sell(results, systems, rounds, seconds))

@@ -27,10 +27,10 @@ async def row_lock(worker: Worker, order: Order) -> None:
     await asyncio.to_thread(buy)
 
 
-async def fenced_block(worker: Worker, order: Order, **options: Any) -> None:
+async def fenced_block(worker: Worker, order: Order) -> None:
     def buy() -> None:
         lock = worker.lock(order.item)
-        with fenced_transaction(lock, connect=worker.pool.connection, **options) as (db, _):
+        with fenced_transaction(lock, connect=worker.pool.connection, idle_timeout=worker.idle_s) as (db, _):
             sell(db, order)
 
     await asyncio.to_thread(buy)

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import closing
+from functools import partial
 from typing import NamedTuple
 
+from benchmarks.sale import mysql_recipes
 from benchmarks.sale.shop import Order, Worker, sell
 from benchmarks.systems.etcd import Etcd
+from benchmarks.systems.mysql import MySQL
 from benchmarks.systems.ours import SEMAPHORE, ThreeNodes
 from benchmarks.systems.postgres import Postgres
 from benchmarks.systems.redis import Redis
@@ -23,14 +26,12 @@ ONE_STATEMENT = """
 class Recipe(NamedTuple):
     """One row of the tables. `system` and `client` choose the workers' `lock`."""
 
+    name: str
     buy: Callable[[Worker, Order], Awaitable[None]]
     title: str
     system: str = Postgres.name
     client: str = ""
-
-    @property
-    def name(self) -> str:
-        return self.system if self.buy is unfenced else self.buy.__name__
+    database: str = Postgres.name
 
 
 async def row_lock(worker: Worker, order: Order) -> None:
@@ -71,19 +72,28 @@ async def one_update(worker: Worker, order: Order) -> None:
     order.on_lowered()
 
 
-ROW_LOCK = Recipe(row_lock, "Row lock (`FOR UPDATE`)")
-LOCAL_QUEUE = Recipe(local_queue, "Row lock behind a queue in each worker")
-PERMITS = Recipe(
-    permits, f"**Row lock behind {PERMITS_PER_ITEM} ticketing permits**", ThreeNodes.name, SEMAPHORE
-)
-BLOCK = Recipe(fenced_block, "**ticketing's fenced block**", ThreeNodes.name)
+ROW_LOCK = Recipe("row_lock", row_lock, "Row lock (`FOR UPDATE`)")
+BLOCK = Recipe("fenced_block", fenced_block, "**ticketing's fenced block**", ThreeNodes.name)
 RECIPES = (
-    Recipe(one_update, "One conditional `UPDATE`"),
+    Recipe("one_update", one_update, "One conditional `UPDATE`"),
     ROW_LOCK,
-    LOCAL_QUEUE,
-    PERMITS,
+    Recipe("local_queue", local_queue, "Row lock behind a queue in each worker"),
+    Recipe(
+        "permits",
+        permits,
+        f"**Row lock behind {PERMITS_PER_ITEM} ticketing permits**",
+        ThreeNodes.name,
+        SEMAPHORE,
+    ),
     BLOCK,
-    Recipe(advisory_lock, "Advisory lock"),
-    Recipe(unfenced, "Redis lock, unfenced", Redis.name),
-    Recipe(unfenced, "etcd lock, unfenced", Etcd.name),
+    Recipe("advisory_lock", advisory_lock, "Advisory lock"),
+    Recipe("redis", unfenced, "Redis lock, unfenced", Redis.name),
+    Recipe("etcd", unfenced, "etcd lock, unfenced", Etcd.name),
 )
+UNGUARDED = Recipe(
+    "unguarded", partial(fenced_block, commit_guard=False), "With `commit_guard=False`", ThreeNodes.name
+)
+MYSQL_BLOCK = Recipe("mysql", mysql_recipes.fenced_block, "On MySQL", ThreeNodes.name, database=MySQL.name)
+MYSQL_ROW_LOCK = Recipe("mysql_row_lock", mysql_recipes.row_lock, "MySQL's row lock", database=MySQL.name)
+VARIANTS = {UNGUARDED: ROW_LOCK, MYSQL_BLOCK: MYSQL_ROW_LOCK}
+"""Other forms of the block, and the baseline of each."""

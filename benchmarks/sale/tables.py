@@ -1,22 +1,18 @@
-"""The tables of benchmarks/tables/sale.md, and the README's."""
+"""The tables of benchmarks/tables/sale.md."""
 
 from __future__ import annotations
 
 from functools import partial
 
-from benchmarks.figure import NOT_MEASURED, Runs, fill, markdown, median, number, ratio, values, with_range
+from benchmarks.figure import NOT_MEASURED, Runs, markdown, ratio, values, with_range
 from benchmarks.results import Results
-from benchmarks.sale.measure import EQUAL, FLEETS, HOT, IN_EVERY_FLEET, SHAPES, WORKERS, Shape
-from benchmarks.sale.recipes import BLOCK, PERMITS, RECIPES, ROW_LOCK, Recipe
-from benchmarks.systems.redis import Redis
-
-HEADLINE = (BLOCK, PERMITS, ROW_LOCK, *(recipe for recipe in RECIPES if recipe.system == Redis.name))
-"""The columns of the README's table."""
+from benchmarks.sale.measure import EQUAL, HOT, PLAN, Shape
+from benchmarks.sale.recipes import RECIPES, ROW_LOCK, VARIANTS, Recipe
 
 
-def _runs(results: Results, shape: Shape, workers: int = WORKERS) -> dict[Recipe, Runs]:
-    groups = results.grouped("sales", "shape", "workers", "recipe")
-    return {recipe: runs for recipe in RECIPES if (runs := groups.get((shape.name, workers, recipe.name)))}
+def _runs(results: Results, shape: Shape) -> dict[Recipe, Runs]:
+    groups = results.grouped("sales", "shape", "recipe")
+    return {recipe: runs for recipe in PLAN if (runs := groups.get((shape.name, recipe.name)))}
 
 
 def of_shape(results: Results, shape: Shape) -> str:
@@ -35,29 +31,19 @@ def of_shape(results: Results, shape: Shape) -> str:
             *(with_range(values(runs, *column)) for column in columns.values()),
         ]
         for recipe, runs in groups.items()
+        if recipe in RECIPES
     ]
     return markdown(["Recipe", "Sales/s", "Ratio", *columns], rows)
 
 
-def fleets(results: Results) -> str:
+def variants(results: Results) -> str:
+    groups = _runs(results, EQUAL)
     rows = [
-        [
-            shape.name,
-            recipe.title,
-            str(size),
-            ratio(runs, _runs(results, shape)[ROW_LOCK]),
-            number(median(runs, "max_us", 1000)),
-            number(median(runs, "overtaken_percent")),
-            with_range(values(runs, "page_us", 1000)),
-        ]
-        for shape in SHAPES
-        for recipe in IN_EVERY_FLEET
-        for size in FLEETS
-        if (runs := _runs(results, shape, size).get(recipe))
+        [recipe.title, with_range(values(runs, "rate")), ratio(runs, groups[baseline])]
+        for recipe, baseline in VARIANTS.items()
+        if (runs := groups.get(recipe))
     ]
-    return markdown(
-        ["Sale", "Recipe", "Workers", "Ratio", "Longest wait, ms", "Overtaken, %", "Other page, ms"], rows
-    )
+    return markdown(["Fenced block", "Sales/s", "Ratio to that database's row lock"], rows)
 
 
 def idle_page(results: Results) -> str:
@@ -76,37 +62,9 @@ def frozen(results: Results) -> str:
     return markdown(["Recipe", "Trials", "Pause, s"], rows)
 
 
-def headline(results: Results) -> str:
-    """The README's table. It uses only the `sale` part, so that all of its figures come from one run."""
-    groups = _runs(results, HOT)
-    if not (shown := [recipe for recipe in HEADLINE if recipe in groups]):
-        return NOT_MEASURED
-    statistics = {
-        "Sales of that item a second": ("first_item_rate", 1),
-        "Longest wait, ms": ("max_us", 1000),
-        "Buyers overtaken, %": ("overtaken_percent", 1),
-        "Another page's query, ms": ("page_us", 1000),
-    }
-    rows = [
-        [title, *(f"{median(groups[recipe], *statistic):,.0f}" for recipe in shown)]
-        for title, statistic in statistics.items()
-    ]
-    return markdown(["One hot item", *(recipe.title for recipe in shown)], rows)
-
-
-def key_capacity(results: Results) -> str:
-    if not (runs := _runs(results, HOT).get(BLOCK)):
-        return NOT_MEASURED
-    return fill(
-        "In the [measured sale](../../benchmarks/tables/sale.md#one-hot-item), a fenced block ran three statements in"
-        " PostgreSQL, and the network added 1 ms to each round trip. The hot key changed hands"
-        f" {median(runs, 'first_item_rate'):.0f} times a second. Plan for half of that."
-    )
-
-
 SALE_BLOCKS = {
     "sale-equal": partial(of_shape, shape=EQUAL),
     "sale-hot": partial(of_shape, shape=HOT),
-    "sale-workers": fleets,
+    "sale-variants": variants,
     "sale-idle-page": idle_page,
 }

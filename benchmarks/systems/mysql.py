@@ -5,15 +5,24 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import importlib.metadata
+import importlib.util
 import queue
 import secrets
 import subprocess
+import sys
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
 from benchmarks.systems.processes import free_ports, wait_until
 from benchmarks.systems.system import System, first_line
 from tests.support.mysql import mysqld
+
+
+def install() -> None:
+    """Install the server, or exit with the command that installs its driver."""
+    if importlib.util.find_spec("MySQLdb") is None:
+        sys.exit("The sale on MySQL needs mysqlclient. Run: .ci/install-packages && make mysqlclient")
+    mysqld()
 
 
 class Pool:

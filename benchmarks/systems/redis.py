@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import AsyncIterator, Iterator
 from functools import partial
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from benchmarks.support.peers import client_library
 from benchmarks.systems.processes import HOST, free_ports, port_answers, wait_until
@@ -50,9 +50,7 @@ class Redis(System):
     @contextlib.asynccontextmanager
     async def asynchronous(self, client: str) -> AsyncIterator[LockFactory]:
         async with self._asyncio.Redis(**self._options) as redis:
-            yield partial(
-                redis.lock, timeout=self.short_lease_s or LEASE_S, lock_class=self.asynchronous_lock()
-            )
+            yield partial(redis.lock, timeout=self.short_lease_s or LEASE_S)
 
     @contextlib.asynccontextmanager
     async def for_a_rush(self) -> AsyncIterator[LockFactory]:
@@ -62,9 +60,6 @@ class Redis(System):
     def blocking_lock(self) -> type:
         return client_library("redis.lock").Lock
 
-    def asynchronous_lock(self) -> type:
-        return client_library("redis.asyncio.lock").Lock
-
     def version(self) -> str:
         server = first_line("redis-server", "--version").split("v=")[1].split()[0]
         parser = client_library("hiredis").__version__
@@ -72,7 +67,7 @@ class Redis(System):
 
 
 class RedisWithReplica(Redis):
-    """An acquire returns once the replica has it. A release does not wait, because losing one is safe.
+    """A blocking acquire returns once the replica has it. A release does not wait, because losing one is safe.
 
     `WAIT` covers only the writes of its own connection. One pipeline ensures that, and saves a round trip.
     """
@@ -84,24 +79,13 @@ class RedisWithReplica(Redis):
     def blocking_lock(self) -> type:
         class Lock(super().blocking_lock()):
             def do_acquire(self, token: bytes) -> bool:
-                return _granted(*_set_and_wait(self, token))
+                pipeline = self.redis.pipeline(transaction=False)  # In a transaction, `WAIT` does not block.
+                pipeline.set(self.name, token, nx=True, px=LEASE_S * 1000)
+                was_set, replicas = pipeline.wait(1, WAIT_MS).execute()
+                if was_set and not replicas:
+                    raise RuntimeError(
+                        f"the Redis replica confirmed no lock in {WAIT_MS} ms; repeat this part"
+                    )
+                return bool(was_set)
 
         return Lock
-
-    def asynchronous_lock(self) -> type:
-        class Lock(super().asynchronous_lock()):
-            async def do_acquire(self, token: bytes) -> bool:
-                return _granted(*await _set_and_wait(self, token))
-
-        return Lock
-
-
-def _set_and_wait(lock: Any, token: bytes) -> Any:
-    pipeline = lock.redis.pipeline(transaction=False)  # Inside a transaction, `WAIT` does not block.
-    return pipeline.set(lock.name, token, nx=True, px=LEASE_S * 1000).wait(1, WAIT_MS).execute()
-
-
-def _granted(was_set: bool | None, replicas: int) -> bool:
-    if was_set and not replicas:
-        raise RuntimeError(f"the Redis replica did not confirm a lock within {WAIT_MS} ms; repeat this part")
-    return bool(was_set)

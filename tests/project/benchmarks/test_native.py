@@ -11,5 +11,5 @@ from benchmarks.results import Results
 @pytest.mark.slow
 def test_the_reference_worker_gets_a_row():
     results = Results()
-    measure.speed(results, [REFERENCE], rounds=1, seconds=1)
+    measure.speed(results, rounds=1, seconds=1, languages=[REFERENCE])
     assert "| 64 callers | ticketing, 3 nodes; raw client |" in page.throughput(results, SPEED)

@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from benchmarks import capacity, failover, page, plan, report
-from benchmarks.figure import NOT_MEASURED
+from benchmarks import capacity, page, plan, report
+from benchmarks.figure import NOT_MEASURED, Figure
 from benchmarks.results import FILE, Results
 from benchmarks.systems.processes import PROJECT
 
@@ -43,21 +43,16 @@ def test_a_failed_part_loses_its_old_results_and_no_others(tmp_path, monkeypatch
     assert f"figures: made by benchmarks.page -->\n{NOT_MEASURED}" in details
 
 
-def add_runs(results, part, workload, subject, *rates):
-    for number, rate in enumerate(rates):
-        labels = {"workload": workload.name, **subject._asdict(), "round": number}
-        results.add("runs", part, labels | {"rate": rate, "p99_us": 1e6 / rate})
-
-
-def test_the_tls_ratios_divide_by_plain_on_loopback():
-    results = Results()
-    add_runs(results, plan.NETWORK, plan.PROCESSES, plan.OURS, 1, 1, 1)
-    add_runs(results, plan.LOOPBACK, plan.PROCESSES, plan.OURS, 50, 800, 200)
-    add_runs(results, plan.LOOPBACK, plan.PROCESSES, plan.PLAIN, 100, 1000, 200)
-    assert page.ratios(results).splitlines()[2:] == [
-        "| Rate of 16 processes, TLS to plain | 0.80 (0.50 to 1.00) |",
-        "| Their p99 wait, TLS to plain | 1.25 (1.00 to 2.00) |",
-    ]
+def test_a_draft_prints_only_its_own_tables_and_publishes_nothing(tmp_path, monkeypatch, capsys):
+    published = (PROJECT / FILE).read_text()
+    monkeypatch.setattr(report.peers, "TOOLS", tmp_path)
+    monkeypatch.setitem(report.FIGURES, "resume", lambda _: [Figure("A restart", 2, "s")])
+    monkeypatch.setattr(sys, "argv", ["report", "--draft", "resume"])
+    report.main()
+    printed = capsys.readouterr().out
+    assert "| A restart | 2 s |" in printed
+    assert NOT_MEASURED not in printed
+    assert (PROJECT / FILE).read_text() == published
 
 
 def test_the_derived_capacity_follows_from_the_printed_median_and_the_ratio_stays_within_one():
@@ -67,22 +62,8 @@ def test_the_derived_capacity_follows_from_the_printed_median_and_the_ratio_stay
         for number, (cpu_us, pairs) in enumerate(runs):
             labels = {"workload": "Load", "system": system, "round": number}
             results.add("runs", capacity.PART, labels | {"leader_cpu_us": cpu_us, "pairs": pairs, "rate": 1})
-    add_runs(results, plan.NETWORK, plan.PROCESSES, plan.OURS, 1)
+    results.add("runs", plan.NETWORK, labels)
     assert capacity.measured_table(results).splitlines()[2:] == [
         "| Load | 300 (100 to 500) | 225 (50 to 400) | 0.65 (0.50 to 0.80) | 1 | 1 |"
     ]
     assert capacity.derived_table(results).splitlines()[2:] == ["| Load | 3,300 | 4,400 |"]
-
-
-def test_the_failover_sentence_includes_the_worst_trial_of_either_load():
-    results = Results()
-    for factor, kind in enumerate(failover.KINDS, start=1):
-        for load, gap_s in zip(failover.LOADS * 2, (0.02, 0.03, 0.01, 0.4), strict=True):
-            results.add("failovers", failover.PART, {"kind": kind, "load": load, "gap_s": gap_s * factor})
-    sentence = page.failover_sentence(results).replace("\n", " ")
-    for words in (
-        "20 to 800 ms when the leader crashed",
-        "30 to 1,200 ms when the",
-        "10 to 400 ms in a planned",
-    ):
-        assert words in sentence

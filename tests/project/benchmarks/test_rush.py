@@ -24,7 +24,7 @@ def test_the_chart_and_its_table_show_each_systems_sales():
             run = {"system": system.name, "sales_per_s": sales, "arrived_percent": 100 if sales else 60}
             run |= {"workers": 100, "first_second": 50, "client_cpu_us": 100}
             results.add("rushes", plan.PEERS, load._asdict() | run)
-    assert "| 10,000 | etcd, 3 nodes on disk | 100 | 0; only 60 % arrived | 50 | 0.60 |" in tables.peers(
+    assert "| 6,000 | etcd, 3 nodes on disk | 100 | 0; only 60 % arrived | 50 | 0.36 |" in tables.peers(
         results
     )
     last = ET.fromstring(chart.draw(results)).findall(f"*[@cx='{chart.RIGHT}']")
