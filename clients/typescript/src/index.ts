@@ -38,9 +38,9 @@ export {
   NoTransactionError,
   type QueryFunction,
   type SchemaOptions,
+  StaleSnapshotError,
   StaleTokenError,
 } from "./fencing/marks.js";
-export { StaleSnapshotError } from "./fencing/mysql-marks.js";
 export type { TlsMode } from "./net/settings.js";
 export type * from "./options.js";
 export type { BrokerEvent, DetailedEvent, Logger } from "./runtime/telemetry.js";

@@ -40,7 +40,7 @@ export async function advanceMarks(
     }
     const connection = await mysqlConnectionOf(database);
     if (!connection) throw new NoTransactionError();
-    return new MySqlMarks(sender(connection), checked.table, ticket).probeAndAdvance();
+    return new MySqlMarks(sender(connection), checked.table, ticket).advanceAfterReads();
   }
   const fence = prepareFence(ticket, checked);
   const read = reader(database);

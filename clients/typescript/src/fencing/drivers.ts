@@ -1,8 +1,9 @@
 /** How each driver runs a transaction. They are recognised by their shape, so the package depends on none. */
 
 import { InvalidInputError, messageOf } from "../core/errors.js";
+import { ConnectionErrors } from "./connection.js";
 import { isMySql, mysqlConnectionOf } from "./dialect.js";
-import { ConnectionErrors, type Guard, type Holder } from "./guard.js";
+import type { Guard, Holder } from "./guard.js";
 import { type Database, type Read, reader, requireTransaction, unsupportedDatabase } from "./marks.js";
 import { MySqlGuard } from "./mysql-guard.js";
 import { isMySql2, mysqlConnection, sender, showsIdle } from "./mysql2.js";

@@ -1,6 +1,7 @@
 /**
- * Watches the connection of one block. Knex, Drizzle and TypeORM send their statements through its `query` method,
- * so replacing that method for the length of the transaction gives them all these invariants:
+ * A guard watches the connection of one block, which is a call of `fencedTransaction`. The block runs the user's
+ * function (the work), and then the driver or ORM sends COMMIT or ROLLBACK. Every statement passes through the
+ * connection's `query` method, so the guard replaces that method during the transaction, and keeps these invariants:
  *
  * - Only the block commits, and nothing runs between a rollback by the work and the end of the work.
  * - No statement queues behind the block's own ROLLBACK, where it would be stored without a mark.
@@ -9,10 +10,9 @@
  *   The ORMs give the connection back whatever the result is, and its next user would commit an open transaction.
  */
 
-import type { EventEmitter } from "node:events";
 import { InvalidInputError } from "../core/errors.js";
 import type { Ending } from "../core/sql.js";
-import { nextTick } from "../runtime/host.js";
+import { ConnectionErrors, type Emitter } from "./connection.js";
 
 /** The lock's side of a block. */
 export interface Holder {
@@ -21,17 +21,23 @@ export interface Holder {
   warn(message: string): void;
 }
 
-export type Callback = (error: unknown, ...results: unknown[]) => void;
-type Emitter = Pick<EventEmitter, "on" | "off">;
-type Phase = "working" | "aborting" | "ending" | "closing" | "detached";
+type Phase = "working" | "aborting" | "afterWork" | "finishing" | "detached";
 
-/** Each phase, and where an event leads from it. `close` means that no statement may follow the guard's own. */
-const PHASES: Record<Phase, { endWork?: Phase; close?: Phase }> = {
-  working: { endWork: "ending", close: "aborting" }, // Statements pass, but a COMMIT is refused.
-  aborting: { endWork: "closing" }, // The guard rolls back without the driver, and refuses statements.
-  ending: { close: "closing" }, // A COMMIT or ROLLBACK is now the driver's. An ORM's hooks may still write.
-  closing: {}, // The guard ends the transaction, and refuses statements.
-  detached: {}, // `detach` leads here from any phase. The connection may have its next user.
+/**
+ * The next phase after each event. An event that is not listed changes nothing, and `detach` ends any phase.
+ * The usual order is working, afterWork, finishing, detached. A successful COMMIT on `pg` skips finishing.
+ */
+const TRANSITIONS: Record<Phase, { endWork?: Phase; endTransaction?: Phase }> = {
+  // The work is running. Its statements pass, but its COMMIT is refused.
+  working: { endWork: "afterWork", endTransaction: "aborting" },
+  // The guard is rolling back before `endWork`, and refuses statements.
+  aborting: { endWork: "finishing" },
+  // An ORM's hooks may still write. A COMMIT or ROLLBACK now comes from the driver, and the guard carries it out.
+  afterWork: { endTransaction: "finishing" },
+  // The guard is ending the transaction, and refuses other statements.
+  finishing: {},
+  // The connection has its own methods back, and may have its next user.
+  detached: {},
 };
 
 const EXPECTED = "a function that neither commits nor rolls back";
@@ -58,6 +64,7 @@ export abstract class Guard {
   /** These undo what the guard has done to the connection object. */
   protected readonly cleanUps: (() => unknown)[] = [];
   #phase: Phase = "working";
+  /** How the driver first asked to end the transaction, if it has asked. */
   #endRequested: Ending | undefined;
 
   constructor(
@@ -69,14 +76,15 @@ export abstract class Guard {
 
   /** Rolls back if the driver has not, and restores the connection. */
   abstract finish(): Promise<void>;
+  /** Waits for the statements that the work has left running. */
   protected abstract awaitStatements(): Promise<void>;
 
   protected isIn(...phases: Phase[]): boolean {
     return phases.includes(this.#phase);
   }
 
-  protected advance(event: "endWork" | "close"): void {
-    this.#phase = PHASES[this.#phase][event] ?? this.#phase;
+  protected transition(event: "endWork" | "endTransaction"): void {
+    this.#phase = TRANSITIONS[this.#phase][event] ?? this.#phase;
   }
 
   /** Throws the reason why the connection broke. TypeORM would only say that it has released the connection. */
@@ -93,15 +101,15 @@ export abstract class Guard {
   /** Lets the driver end the transaction. This waits for running statements, because Knex gives up on them after 5 s. */
   async endWork(): Promise<void> {
     if (this.isIn("working", "aborting")) await this.awaitStatements();
-    this.advance("endWork");
+    this.transition("endWork");
   }
 
   /** Records that the driver means to end the transaction. During the work, such a call ends only a savepoint. */
   expectEnd(ending: Ending): void {
-    if (this.isIn("ending", "closing")) this.#endRequested ??= ending;
+    if (this.isIn("afterWork", "finishing")) this.#endRequested ??= ending;
   }
 
-  /** TypeORM only releases a savepoint if the work has left a nested transaction open. */
+  /** Throws if the ORM's commit sent no COMMIT. If the work leaves a savepoint open, TypeORM only releases that. */
   requireCommitted(): void {
     if (this.committed || this.#endRequested !== "commit") return;
     const expected = "a function that ends its savepoints";
@@ -126,33 +134,5 @@ export abstract class Guard {
     this.#phase = "detached";
     for (const cleanUp of this.cleanUps.splice(0)) cleanUp();
     this.errors.stop();
-  }
-}
-
-/** Answers a call of `query` in the style in which it was made. */
-export function deliver(result: Promise<unknown>, callback?: Callback): Promise<unknown> | undefined {
-  if (!callback) return result;
-  result.then(
-    (value) => nextTick(callback, null, value),
-    (error) => nextTick(callback, error),
-  );
-  return undefined;
-}
-
-/** Without a listener, a driver ends the process when the idle timeout closes a connection. The next statement fails anyway. */
-export class ConnectionErrors {
-  /** Why the connection broke. Later errors only say that it has. */
-  first: Error | undefined;
-  readonly note = (error: Error): void => {
-    this.first ??= error;
-  };
-
-  constructor(private readonly client: Emitter) {
-    client.on("error", this.note);
-  }
-
-  /** A broken connection keeps its listener, because it can report further errors while it closes. */
-  stop(): void {
-    if (!this.first) this.client.off("error", this.note);
   }
 }

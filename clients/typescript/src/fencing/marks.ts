@@ -99,6 +99,19 @@ export class StaleTokenError extends Error {
 // On the prototype, so that the error's JSON has only its own fields.
 StaleTokenError.prototype.httpStatus = 503;
 
+/** A MySQL transaction began reading before another holder committed. Roll back, and repeat the transaction. */
+export class StaleSnapshotError extends Error {
+  override readonly name = "StaleSnapshotError";
+  readonly httpStatus: number = 503;
+
+  constructor(readonly key: string) {
+    super(
+      `cannot fence ${quote(key)}: this transaction began reading before another holder committed, so it would read ` +
+        "outdated rows; roll back, and advance the marks before the first read",
+    );
+  }
+}
+
 /** The statements did not run in one transaction, so the mark would not protect the write that follows. */
 export class NoTransactionError extends Error {
   override readonly name = "NoTransactionError";

@@ -7,7 +7,8 @@
 
 import { InvalidInputError } from "../core/errors.js";
 import { type Ending, mysqlEndingOf } from "../core/sql.js";
-import { type Callback, deliver, endedByWork, Guard, type Holder, outlivedBlock } from "./guard.js";
+import { type Callback, deliver } from "./connection.js";
+import { endedByWork, Guard, type Holder, outlivedBlock } from "./guard.js";
 import type { CheckedOptions, Fenced } from "./marks.js";
 import { MySqlMarks } from "./mysql-marks.js";
 import { type MySqlConnection, type Send, sender, showsIdle } from "./mysql2.js";
@@ -22,14 +23,14 @@ const MARIADB_LIMITS = [
 
 export class MySqlGuard extends Guard {
   readonly #send: Send;
-  readonly #running = new Set<unknown>();
+  readonly #running = new Set<unknown>(); // The callbacks of the statements that have no answer yet.
   #restoreSql: string | undefined;
-  #rolledBack = async () => true;
+  #wasRolledBack = async () => true; // `fence` replaces this with a function that asks the server.
   /** A statement has failed, or could hide a failure, so only the server knows whether the transaction has lasted. */
   #inDoubt = false;
   #lastError: Error | undefined;
-  /** Why no further statement may run. */
-  #ended: Error | undefined;
+  /** Set once a statement is known to end the transaction early. Later statements fail with this error. */
+  #endReason: Error | undefined;
 
   /** @param mayHaveRead Whether the application's code has run in this transaction already. */
   constructor(
@@ -52,26 +53,25 @@ export class MySqlGuard extends Guard {
   /** Advances the marks, and returns the function that fails if the transaction has ended since. */
   async fence(ticket: Fenced, { table, idleTimeoutMs }: CheckedOptions): Promise<() => void> {
     const marks = new MySqlMarks(this.#send, table, ticket);
-    this.#restoreSql = setting(
-      idleTimeoutMs,
-      (name) => `SESSION ${name} = @ticketing_${name}, @ticketing_${name} = NULL`,
-    );
-    await this.#send(
-      setting(idleTimeoutMs, (name, value) => `@ticketing_${name} = @@${name}, SESSION ${name} = ${value}`),
-    );
-    await (this.mayHaveRead ? marks.probeAndAdvance() : marks.advance());
-    this.#rolledBack = await marks.watchForRollback();
+    // The session keeps its earlier settings in user variables, which saves a round trip to read them.
+    const change: Assign = (name, value) => `@ticketing_${name} = @@${name}, SESSION ${name} = ${value}`;
+    const restore: Assign = (name) => `SESSION ${name} = @ticketing_${name}, @ticketing_${name} = NULL`;
+    this.#restoreSql = setStatement(idleTimeoutMs, restore);
+    await this.#send(setStatement(idleTimeoutMs, change));
+    await (this.mayHaveRead ? marks.advanceAfterReads() : marks.advance());
+    this.#wasRolledBack = await marks.watchForRollback();
     return () => this.#requireOpen();
   }
 
   protected async awaitStatements(): Promise<void> {
-    // A statement goes on after the driver's `timeout`.
+    // `DO 0` does nothing, but waits behind any running statement. One that failed with `timeout` may still run.
     if (this.#inDoubt || this.#running.size > 0) await this.#send("DO 0").catch(() => {});
   }
 
   async finish(): Promise<void> {
-    // Knex gives the connection back if a rollback takes 5 s. Restoring autocommit could commit its next user's writes.
-    if (this.isIn("aborting", "closing")) this.#close();
+    // In these phases, an earlier attempt to end the transaction has not completed. Knex gives the connection back
+    // after 5 s anyway, and restoring autocommit could then commit its next user's writes.
+    if (this.isIn("aborting", "finishing")) this.#discardConnection();
     else if (!this.isIn("detached")) await this.#end("rollback");
     this.detach();
   }
@@ -84,7 +84,7 @@ export class MySqlGuard extends Guard {
     const sql = String(Object(parameters[0]).sql ?? parameters[0]);
     const callback = parameters.find((one) => typeof one === "function") as Callback | undefined;
     const ending = mysqlEndingOf(sql);
-    if (ending && ending !== "implicit" && this.isIn("ending", "closing")) {
+    if (ending && ending !== "implicit" && this.isIn("afterWork", "finishing")) {
       this.expectEnd(ending);
       return deliver(this.#end(ending), callback);
     }
@@ -97,7 +97,7 @@ export class MySqlGuard extends Guard {
       if (!callback) throw error;
       return deliver(Promise.reject(error), callback);
     }
-    if (ending === "rollback") this.#ended ??= endedByWork(false);
+    if (ending === "rollback") this.#endReason ??= endedByWork(false);
     // A stream reports its errors elsewhere, and a procedure can catch them.
     this.#inDoubt ||= !callback || /\b(?:call|execute|atomic|rollback)\b/i.test(sql);
     const observe = (error: Error | null, ...results: unknown[]) => {
@@ -114,33 +114,35 @@ export class MySqlGuard extends Guard {
       this.#inDoubt = true;
       this.#lastError = error;
       if (error.fatal) this.errors.note(error);
-      if (error.errno === DEADLOCK) this.#ended ??= rolledBack(error);
+      if (error.errno === DEADLOCK) this.#endReason ??= rolledBack(error);
     } else if ([result].flat().some(showsIdle)) {
-      this.#ended ??= implicitCommit("the transaction has ended, and its earlier writes may be committed");
+      this.#endReason ??= implicitCommit(
+        "the transaction has ended, and its earlier writes may be committed",
+      );
     }
   }
 
   #requireOpen(): void {
     this.requireConnected();
-    if (this.#ended) throw this.#ended;
-    if (this.isIn("aborting", "closing")) throw outlivedBlock();
+    if (this.#endReason) throw this.#endReason;
+    if (this.isIn("aborting", "finishing")) throw outlivedBlock();
     if (this.isIn("detached")) throw endedByWork(this.committed);
   }
 
   /** A rollback never fails, because Drizzle would throw that error in place of the real one. */
   async #end(ending: Ending): Promise<object> {
-    if (ending === "commit") await this.#commit().finally(() => this.#restore());
-    else if (this.isIn("working", "ending")) await this.#restore();
+    if (ending === "commit") await this.#commit().finally(() => this.#restoreSession());
+    else if (this.isIn("working", "afterWork")) await this.#restoreSession();
     return { affectedRows: 0 };
   }
 
   async #commit(): Promise<void> {
     try {
       this.#requireOpen();
-      this.advance("close");
+      this.transition("endTransaction");
       const doubt = this.#inDoubt || this.#running.size > 0;
-      if (doubt && (await this.#rolledBack())) throw rolledBack(this.#lastError);
-      if (this.#ended) throw this.#ended;
+      if (doubt && (await this.#wasRolledBack())) throw rolledBack(this.#lastError);
+      if (this.#endReason) throw this.#endReason;
       // The ORM's hooks have run since the block's last check.
       this.holder.check();
     } catch (error) {
@@ -151,28 +153,30 @@ export class MySqlGuard extends Guard {
     this.committed = true;
   }
 
-  /** Turning autocommit on commits, so it must follow a confirmed end of the transaction. */
-  async #restore(): Promise<void> {
-    this.advance("close");
+  /** Rolls back unless committed, and only then restores the settings, because turning autocommit on commits. */
+  async #restoreSession(): Promise<void> {
+    this.transition("endTransaction");
     try {
       this.requireConnected();
       if (!this.committed) await this.#send("ROLLBACK");
       if (this.#restoreSql) await this.#send(this.#restoreSql);
       this.detach();
     } catch {
-      this.#close();
+      this.#discardConnection();
     }
   }
 
-  #close(): void {
+  #discardConnection(): void {
     const message = "the connection was closed, because its fenced transaction could not be ended cleanly";
     this.errors.note(new Error(message));
     this.connection.destroy();
   }
 }
 
+type Assign = (name: string, value: number) => string;
+
 /** Returns a SET statement for the session variables that the block changes. Only MariaDB runs an `M!` comment. */
-function setting(idleMs: number | undefined, assign: (name: string, value: number) => string): string {
+function setStatement(idleMs: number | undefined, assign: Assign): string {
   const sql = `SET ${assign("autocommit", 0)}`;
   if (idleMs === undefined) return sql;
   const limit = (name: string) => assign(name, Math.ceil(idleMs / 1000));

@@ -1,8 +1,9 @@
 /** Keeps the invariants of guard.ts on a `pg` connection, by following the server's messages. */
 
 import { endingOf } from "../core/sql.js";
-import { type Callback, deliver, endedByWork, Guard, type Holder, outlivedBlock } from "./guard.js";
-import { cancelStatement, isWireClient, type PgResult, type WireClient } from "./pg.js";
+import { type Callback, deliver } from "./connection.js";
+import { endedByWork, Guard, type Holder, outlivedBlock } from "./guard.js";
+import { cancelStatement, discard, isWireClient, type PgResult, type WireClient } from "./pg.js";
 
 const WARNING = "01000";
 
@@ -11,8 +12,8 @@ export class PgGuard extends Guard {
   readonly #send: WireClient["query"];
   /** The server's last transaction status: idle, in a transaction, or in a failed one. */
   #status: "I" | "T" | "E" | undefined;
-  #lastTag = "";
-  #lastError: Error | undefined;
+  #lastTag = ""; // The server's name for the last completed command, such as "COMMIT".
+  #lastError: Error | undefined; // In a failed transaction, this stays the error that failed it.
   #ended = false; // The transaction is over, or the work's own ROLLBACK is on its way.
   #warned = false; // The server has sent a warning since the COMMIT timed out.
 
@@ -38,11 +39,13 @@ export class PgGuard extends Guard {
   }
 
   protected async awaitStatements(): Promise<void> {
-    if (!this.#client.readyForQuery && !(await this.#answers(""))) await this.#force("");
+    if (this.#client.readyForQuery) return;
+    // An empty query waits behind the running statements. It fails if they outlast `query_timeout`.
+    if (!(await this.#trySend(""))) await this.#cancelThenSend("");
   }
 
   async finish(): Promise<void> {
-    if (!this.isIn("detached") && this.#status !== "I") await this.#force("ROLLBACK");
+    if (!this.isIn("detached") && this.#status !== "I") await this.#cancelThenSend("ROLLBACK");
     this.detach();
   }
 
@@ -59,8 +62,8 @@ export class PgGuard extends Guard {
       if (this.#status !== "E") this.#lastError = error;
     },
     readyForQuery: ({ status }: { status: "I" | "T" | "E" }) => {
-      // A statement of the pool's `connect` listener may still be ahead of the BEGIN.
-      this.#ended ||= status === "I" && (this.#status ?? "I") !== "I";
+      // Only a return to idle counts, because a statement of the pool's `connect` listener may precede the BEGIN.
+      this.#ended ||= status === "I" && (this.#status === "T" || this.#status === "E");
       this.#status = status;
     },
   });
@@ -68,21 +71,21 @@ export class PgGuard extends Guard {
   readonly #query = (...parameters: unknown[]): unknown => {
     if (this.isIn("detached")) return this.#send(...parameters);
     const [config] = parameters;
-    const { text = config, submit, callback: ownCallback } = Object(config);
+    const { text = config, submit: isCursor, callback: ownCallback } = Object(config);
     const callback = [...parameters, ownCallback].find((one): one is Callback => typeof one === "function");
     const ending = typeof text === "string" ? endingOf(text) : undefined;
-    if (ending && this.isIn("ending", "closing")) {
+    if (ending && this.isIn("afterWork", "finishing")) {
       this.expectEnd(ending);
       return deliver(ending === "commit" ? this.#commit(text) : this.#rollBack(text), callback);
     }
     try {
-      if (!submit) this.requireConnected();
+      if (!isCursor) this.requireConnected();
       if (this.#ended && this.isIn("working") && ending !== "rollback") throw endedByWork(this.committed);
-      if (this.isIn("aborting", "closing")) throw outlivedBlock();
+      if (this.isIn("aborting", "finishing")) throw outlivedBlock();
       if (ending === "commit") this.refuseEarlyCommit();
     } catch (error) {
       // The caller of a cursor or stream expects no promise.
-      if (submit) throw error;
+      if (isCursor) throw error;
       return deliver(Promise.reject(error), callback);
     }
     this.#ended ||= ending === "rollback";
@@ -102,15 +105,17 @@ export class PgGuard extends Guard {
     try {
       this.requireConnected();
       await this.#send(sql);
+      // The server answers the COMMIT of a failed transaction with the tag ROLLBACK, and no error.
       this.committed = this.#lastTag !== "ROLLBACK";
     } catch (error) {
       this.#warned = false;
-      // A COMMIT goes on after `query_timeout`. Its outcome arrives before the answer to the next statement.
-      await this.#force("ROLLBACK", error);
+      const rejectedByServer = Boolean(error) && error === this.#lastError;
+      // A COMMIT goes on after `query_timeout`. If it succeeds, a listener sets `committed` before this call returns.
+      await this.#cancelThenSend("ROLLBACK", { skipCancel: rejectedByServer });
       // The server warns if the cancellation has ended its wait for a standby. A failover could lose that commit.
       if (!this.committed || this.#warned) throw error;
     } finally {
-      this.#leave();
+      this.#detachUnlessBroken();
     }
     if (this.committed) return { rows: [] };
     const cause = this.#lastError;
@@ -124,26 +129,24 @@ export class PgGuard extends Guard {
 
   /** Never fails, because Drizzle would throw that error in place of the real one. */
   async #rollBack(sql: string): Promise<PgResult> {
-    if (!(await this.#answers(sql))) await this.#force(sql);
-    this.#leave();
+    if (!(await this.#trySend(sql))) await this.#cancelThenSend(sql);
+    this.#detachUnlessBroken();
     return { rows: [] };
   }
 
-  /** Cancels the running statement and sends `sql`, or else closes the connection. */
-  async #force(sql: string, failure?: unknown): Promise<void> {
+  /** Cancels the running statement, if there is one, and sends `sql`. Closes the connection if either step fails. */
+  async #cancelThenSend(sql: string, { skipCancel = false } = {}): Promise<void> {
     if (this.errors.first) return;
-    const running = !this.#client.readyForQuery && !(failure && failure === this.#lastError);
-    const reusable = !running || (await cancelStatement(this.#client));
-    if ((await this.#answers(sql)) && reusable) return;
-    if (this.errors.first) return;
-    // Every pool discards a client that has reported an error.
-    const message = "the connection was closed, because its fenced transaction could not be rolled back";
-    this.#client.connection.emit("error", new Error(message));
-    this.#client.connection.stream.destroy();
+    const mustCancel = !skipCancel && !this.#client.readyForQuery;
+    // A failed cancel request may still arrive, and would then stop a statement of the connection's next user.
+    const cancelFailed = mustCancel && !(await cancelStatement(this.#client));
+    const sendFailed = !(await this.#trySend(sql));
+    if ((cancelFailed || sendFailed) && !this.errors.first) discard(this.#client);
   }
 
-  async #answers(sql: string): Promise<boolean> {
-    if (endingOf(sql) === "rollback") this.advance("close");
+  /** Sends the guard's own statement, and returns whether it succeeded. Nothing may queue behind a ROLLBACK. */
+  async #trySend(sql: string): Promise<boolean> {
+    if (endingOf(sql) === "rollback") this.transition("endTransaction");
     return this.#send(sql).then(
       () => true,
       () => false,
@@ -151,7 +154,7 @@ export class PgGuard extends Guard {
   }
 
   /** A sound connection may get its next user at once. A broken one gets none, only the driver's ROLLBACK. */
-  #leave(): void {
+  #detachUnlessBroken(): void {
     if (!this.errors.first) this.detach();
   }
 }

@@ -59,3 +59,10 @@ export async function cancelStatement(client: WireClient): Promise<boolean> {
   socket.write(request);
   return within(CANCEL_MS, handled, () => false).finally(() => socket.destroy());
 }
+
+/** Closes a connection that is unsafe to reuse. Every pool discards a client that has reported an error. */
+export function discard(client: WireClient): void {
+  const message = "the connection was closed, because its fenced transaction could not be rolled back";
+  client.connection.emit("error", new Error(message));
+  client.connection.stream.destroy();
+}
