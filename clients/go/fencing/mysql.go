@@ -6,47 +6,19 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"reflect"
 	"strings"
 )
 
-// This file locks the marks on MySQL and MariaDB.
+// This file locks the marks on MySQL and MariaDB. Each holder fails if a mark is above its fencing token. A writer also
+// raises the marks to its token, but a reader (a shared grant) does not.
 //
 // Invariant: no statement leaves a snapshot behind before all marks are locked. Under REPEATABLE READ, the first plain
 // SELECT opens the snapshot for all later ones, which would then miss the last holder's writes.
 
-// StaleSnapshotError means that a MySQL transaction began reading before an earlier holder committed. Roll it back.
-// The same ticket can repeat the transaction.
-type StaleSnapshotError struct{ Key string }
-
-func (e *StaleSnapshotError) Error() string {
-	return fmt.Sprintf("fencing: cannot fence %q: this transaction began reading before an earlier holder committed, so "+
-		"it would read outdated rows; roll back, and call Advance first in a new transaction", e.Key)
-}
-
-// HTTPStatus returns 503, because a repeat can succeed. ticketing.HTTPStatus calls it.
-func (e *StaleSnapshotError) HTTPStatus() int { return 503 }
-
 const (
 	mysqlColumns  = " (`key` VARBINARY(255) PRIMARY KEY, token BIGINT NOT NULL) ENGINE=InnoDB"
 	mysqlKeyBytes = 255
-
-	codeRecordChanged = 1020
-	codeUnknownError  = 1105
-	codeNotSupported  = 1235
-	codeNoSavepoint   = 1305
-	codeInTransaction = 1568
 )
-
-// mysqlCode returns the number of a server's error from go-sql-driver/mysql, or 0.
-func mysqlCode(err error) uint64 {
-	for ; err != nil; err = errors.Unwrap(err) {
-		if number := field(reflect.ValueOf(err), "Number"); number.CanUint() {
-			return number.Uint()
-		}
-	}
-	return 0
-}
 
 // mysqlMarks are the marks of one grant in one transaction. Its statements spell the keys in hex, which needs no
 // round trip to prepare them, and is independent of the connection's character set.
@@ -82,13 +54,18 @@ func advanceMySQL(ctx context.Context, given any, grant Grant, o options) error 
 	return m.advanceAfterReads(ctx)
 }
 
-// advance is enough for a transaction that has no snapshot yet.
-func (m mysqlMarks) advance(ctx context.Context) error {
-	_, err := m.lock(ctx, m.token, nil)
+// advance is for a transaction that has no snapshot yet.
+func (m mysqlMarks) advance(ctx context.Context) (err error) {
+	if m.shared {
+		_, err = m.lockAsReader(ctx, nil)
+	} else {
+		_, err = m.lockAsWriter(ctx, m.token)
+	}
 	return err
 }
 
-// advanceAfterReads also compares each locked mark with the snapshot, if the transaction has one.
+// advanceAfterReads is for a transaction that may have a snapshot. It fails if the marks that the transaction sees
+// differ from the current ones, which only a locking read returns.
 func (m mysqlMarks) advanceAfterReads(ctx context.Context) error {
 	if err := m.run(ctx, "SAVEPOINT ticketing_probe"); err != nil {
 		return err
@@ -98,8 +75,12 @@ func (m mysqlMarks) advanceAfterReads(ctx context.Context) error {
 	if err = cmp.Or(err, m.run(ctx, "ROLLBACK TO SAVEPOINT ticketing_probe")); err != nil {
 		return err
 	}
-	// The rows must stay unchanged for now, because a snapshot includes the transaction's own writes.
-	current, err := m.lock(ctx, 0, seen)
+	var current []sql.Null[uint64]
+	if m.shared {
+		current, err = m.lockAsReader(ctx, seen)
+	} else {
+		current, err = m.lockAsWriter(ctx, 0) // Raise nothing yet: a snapshot includes the transaction's own writes.
+	}
 	if err != nil {
 		return err
 	}
@@ -120,58 +101,75 @@ func (m mysqlMarks) advanceAfterReads(ctx context.Context) error {
 	return m.advance(ctx)
 }
 
-// lock locks and checks the marks. A writer raises them to floor. seen has those of the probe, if there was one.
-func (m mysqlMarks) lock(ctx context.Context, floor uint64, seen []sql.Null[uint64]) (marks []sql.Null[uint64], err error) {
-	clause := " FOR UPDATE"
-	if m.shared {
-		clause, floor = " LOCK IN SHARE MODE", 0
-		for i := 0; i < len(m.keys) && err == nil; i++ {
-			err = m.joinReaders(ctx, m.keys[i], seen != nil && seen[i].Valid)
+// lockAsWriter locks the marks exclusively, raises them to at least floor, and returns them.
+func (m mysqlMarks) lockAsWriter(ctx context.Context, floor uint64) ([]sql.Null[uint64], error) {
+	rows := m.list(func(key string) string { return fmt.Sprintf("(X'%x', %d)", key, floor) })
+	// A hand-made table may keep its tokens as text, where 5 is above 10.
+	err := m.run(ctx, fmt.Sprintf("INSERT INTO %s (`key`, token) VALUES %s"+
+		" ON DUPLICATE KEY UPDATE token = GREATEST(CAST(COALESCE(token, 0) AS DECIMAL(20)), %d)", m.table, rows, floor))
+	if err != nil {
+		return nil, err
+	}
+	return m.readAndCheck(ctx, " FOR UPDATE", floor)
+}
+
+// lockAsReader takes shared locks on the marks, and returns them. seen is the result of an earlier read, or nil.
+func (m mysqlMarks) lockAsReader(ctx context.Context, seen []sql.Null[uint64]) ([]sql.Null[uint64], error) {
+	for i, key := range m.keys {
+		insert := m.insertInTurn
+		if seen != nil && seen[i].Valid {
+			insert = m.insert // This transaction may have inserted the row, and must not queue behind its waiters.
 		}
-	} else {
-		rows := m.list(func(key string) string { return fmt.Sprintf("(X'%x', %d)", key, floor) })
-		// A hand-made table may keep its tokens as text, where 5 is above 10.
-		err = m.run(ctx, fmt.Sprintf("INSERT INTO %s (`key`, token) VALUES %s"+
-			" ON DUPLICATE KEY UPDATE token = GREATEST(CAST(COALESCE(token, 0) AS DECIMAL(20)), %d)", m.table, rows, floor))
+		if err := insert(ctx, key); err != nil {
+			return nil, err
+		}
 	}
-	if err == nil {
-		marks, err = m.read(ctx, clause)
+	return m.readAndCheck(ctx, " LOCK IN SHARE MODE", 0)
+}
+
+// readAndCheck returns the marks, and fails unless each is between floor and the grant's token.
+func (m mysqlMarks) readAndCheck(ctx context.Context, clause string, floor uint64) ([]sql.Null[uint64], error) {
+	marks, err := m.read(ctx, clause)
+	if err != nil {
+		return nil, err
 	}
-	for i := 0; i < len(marks) && err == nil; i++ {
-		if mark := marks[i]; mark.V > m.token {
-			err = &StaleTokenError{m.keys[i], m.token, mark.V}
+	for i, mark := range marks {
+		if mark.V > m.token {
+			return nil, &StaleTokenError{m.keys[i], m.token, mark.V}
 		} else if !mark.Valid || mark.V < floor { // Without strict mode, a narrow column cuts a value in silence.
-			err = fmt.Errorf("fencing: %s did not store the mark of %q, so a column may be too narrow; create the "+
+			return nil, fmt.Errorf("fencing: %s did not store the mark of %q, so a column may be too narrow; create the "+
 				"table with the statement from Schema(MySQL())", m.table, m.keys[i])
 		}
 	}
-	return marks, err
+	return marks, nil
 }
 
-// joinReaders inserts a missing row, because only a row can be locked.
-//
-// If a row's first insert is rolled back, the inserts that wait for it deadlock. Readers therefore take turns, under a
-// named lock that all libraries share. One that sees the row may have inserted it, and must not queue behind them.
-func (m mysqlMarks) joinReaders(ctx context.Context, key string, seen bool) (err error) {
-	if !seen {
-		name := fmt.Sprintf("SHA2(CONCAT_WS(' ', DATABASE(), '%s', '%x'), 256)", m.table, key)
-		err = m.run(ctx, "SELECT GET_LOCK("+name+", @@innodb_lock_wait_timeout)", new(any))
-		// Galera may refuse named locks. The row's lock alone keeps the mark safe.
-		if code := mysqlCode(err); code != codeNotSupported && code != codeUnknownError {
-			defer func() {
-				lasting, cancel := cleanupContext(ctx)
-				defer cancel()
-				err = cmp.Or(err, m.run(lasting, "SELECT RELEASE_LOCK("+name+")", new(any)))
-			}()
-			if err != nil {
-				return err
-			}
-		}
-	}
+// insert adds a key's row if it is missing, because only a row can be locked.
+func (m mysqlMarks) insert(ctx context.Context, key string) error {
 	return m.run(ctx, fmt.Sprintf("INSERT IGNORE INTO %s (`key`, token) VALUES (X'%x', 0)", m.table, key))
 }
 
-// read looks each key up by itself. For a list of keys, the server may scan and lock the whole table.
+// insertInTurn calls insert under a named lock that all libraries share. Several readers that wait for a row would
+// deadlock if its first insert were rolled back.
+func (m mysqlMarks) insertInTurn(ctx context.Context, key string) (err error) {
+	name := fmt.Sprintf("SHA2(CONCAT_WS(' ', DATABASE(), '%s', '%x'), 256)", m.table, key)
+	err = m.run(ctx, "SELECT GET_LOCK("+name+", @@innodb_lock_wait_timeout)", new(any))
+	if code := mysqlCode(err); code == codeNotSupported || code == codeUnknownError {
+		return m.insert(ctx, key) // Galera may refuse named locks. The row's lock alone keeps the mark safe.
+	}
+	defer func() { // The server may have granted the lock even if the call failed.
+		lasting, cancel := cleanupContext(ctx)
+		defer cancel()
+		err = cmp.Or(err, m.run(lasting, "SELECT RELEASE_LOCK("+name+")", new(any)))
+	}()
+	if err != nil {
+		return err
+	}
+	return m.insert(ctx, key)
+}
+
+// read returns the marks in the order of the keys, with NULL for a missing row. It looks each key up by itself,
+// because for a list of keys the server may scan and lock the whole table.
 func (m mysqlMarks) read(ctx context.Context, clause string) ([]sql.Null[uint64], error) {
 	marks, results := make([]sql.Null[uint64], len(m.keys)), make([]any, len(m.keys))
 	for i := range marks {
