@@ -2,21 +2,25 @@
 
 A session answers `get` and queries with the objects that it has. Expiring them would make asyncio code fail at its
 next attribute, and a full refresh would drop deferred columns and widen filtered collections. So one query for each
-class compares the loaded columns, and only those that differ are refreshed.
+class compares the loaded columns, and only those that differ are refreshed. Where a refresh is unsafe, the object
+stays as it is, and the block warns once.
+
+A `state` is SQLAlchemy's `InstanceState` of an object, and `state.dict` holds its loaded values. A `mapper` describes
+a class. The body is the user's code inside the block.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import partial
 from typing import Any
 from uuid import UUID
 
-from ticketing.fencing.adapters.drivers import Override, is_a
+from ticketing.fencing.adapters._deleted_rows import DeletedRows
+from ticketing.fencing.adapters.drivers import is_a
 from ticketing.fencing.adapters.failures import LOGGER, is_from_signal_handler
 from ticketing.fencing.marks import DIALECTS, MYSQL, POSTGRESQL
 
@@ -31,9 +35,6 @@ _CHOOSE = (
     " they are and refresh what you need inside the block"
 )
 
-_SEE_DELETED = ("expire", "expire_all", "expunge_all")
-"""The session's methods that must also reach the hidden objects of deleted rows, or those would keep old values."""
-
 _warned: set[str] = set()
 """The subjects of the warnings so far. The application's models bound their number."""
 
@@ -43,9 +44,7 @@ class LoadedObjects:
 
     def __init__(self, session: Any) -> None:
         self._session = session
-        self._missing: set[Any] = set()  # The states of the objects whose rows were not found.
-        self._hidden: list[Any] = []
-        self._override: Override | None = None
+        self._deleted: DeletedRows | None = None  # Created at the first missing row.
         self._by_default = False
         self._dialect = ""
 
@@ -55,29 +54,17 @@ class LoadedObjects:
         This warns of what may still be out of date. `by_default` means that the caller has not asked for the reread.
         It then also warns of what it changes, and keeps a value that the database only stores in another form.
         """
-        from sqlalchemy import inspect
-
         self._by_default, self._dialect = by_default, DIALECTS[connection.dialect.name]
-        groups: dict[tuple[Any, tuple[str, ...]], list[Any]] = defaultdict(list)
         objects = list(self._session.identity_map.values())  # The session's own references are weak.
-        for state in map(inspect, objects):
-            for relation in state.mapper.relationships:
-                if relation.key in state.dict and relation.direction.name != "MANYTOONE":
-                    _warn(str(relation), "a reload could widen a filtered relationship")
-            if not (names := _loaded_columns(state)):
-                continue
-            if state.identity_token is None:
-                groups[state.mapper, names].append(state)
-            else:
-                _warn(state.class_.__name__, "it has an identity token")
+        groups = _group_for_queries(objects)
         if by_default and (count := sum(map(len, groups.values()))) >= _MANY:
             _log_once(
                 "many objects",
                 f"The fenced transaction rereads all {count} objects of its session while it holds the lock. {_CHOOSE}",
             )
         # On PostgreSQL a failed query spoils the transaction.
-        saved = bool(groups) and connection.dialect.name == POSTGRESQL
-        if saved:
+        needs_savepoint = bool(groups) and connection.dialect.name == POSTGRESQL
+        if needs_savepoint:
             connection.exec_driver_sql("SAVEPOINT ticketing_reread")
         for (mapper, names), states in groups.items():
             try:
@@ -86,56 +73,62 @@ class LoadedObjects:
                 # The query may need something that only the body sets, such as a tenant.
                 if connection.invalidated or is_from_signal_handler(error):
                     raise
-                if saved:
+                if needs_savepoint:
                     connection.exec_driver_sql("ROLLBACK TO SAVEPOINT ticketing_reread")
                 _warn(mapper.class_.__name__, f"the query failed with {error!r}")
-        if saved:
+        if needs_savepoint:
             connection.exec_driver_sql("RELEASE SAVEPOINT ticketing_reread")
         return bool(groups)
 
     def _renew_class(self, connection: Any, mapper: Any, names: Sequence[str], states: Sequence[Any]) -> None:
+        """Compare the attributes `names` of one class's objects with their rows, and refresh those that differ."""
+        model = mapper.class_.__name__
+        if self._session.get_bind(mapper).engine is not connection.engine:
+            _warn(model, "it belongs to another engine than the marks")
+            return
+        with self._session.no_autoflush:
+            for first in range(0, len(states), _BATCH):
+                batch = {state.identity: state for state in states[first : first + _BATCH]}
+                rows = self._read_rows(mapper, names, list(batch))
+                changes = {
+                    state: changed
+                    for identity, state in batch.items()
+                    if (changed := self._changed(state, names, rows.get(identity)))
+                }
+                if changes and _has_namesake(connection, mapper):
+                    _warn(model, "several schemas have its table, and the model names none")
+                    return
+                for state, changed in changes.items():
+                    if mapper.version_id_col is not None:
+                        _warn(f"{model}.{changed[0]}", "a reload would defeat its version check")
+                    elif state.identity not in rows and _has_row_security(connection, mapper):
+                        _warn(model, "row-level security may hide its row")
+                    elif not self._refresh(state, changed):
+                        self._note_missing(state)
+
+    def _read_rows(self, mapper: Any, names: Sequence[str], identities: list[Any]) -> dict[Any, Any]:
+        """Return the stored values of `names` by primary key. A query for columns changes no object."""
         from sqlalchemy import select, tuple_
 
-        if self._session.get_bind(mapper).engine is not connection.engine:
-            _warn(mapper.class_.__name__, "it belongs to another engine than the marks")
-            return
         key = [
             getattr(mapper.class_, mapper.get_property_by_column(column).key) for column in mapper.primary_key
         ]
         query = select(*key, *(getattr(mapper.class_, name) for name in names))
-        with self._session.no_autoflush:
-            for first in range(0, len(states), _BATCH):
-                batch = {state.identity: state for state in states[first : first + _BATCH]}
-                wanted = tuple_(*key).in_(list(batch)) if key[1:] else key[0].in_([each for (each,) in batch])
-                rows = {
-                    row[: len(key)]: row[len(key) :] for row in self._session.execute(query.where(wanted))
-                }
-                # A missing row is deleted, or hidden by one of the application's filters. A refresh tells which.
-                changes = {
-                    state: changed
-                    for identity, state in batch.items()
-                    if (changed := self._changed(state, names, rows[identity]) if identity in rows else names)
-                }
-                if changes and _has_namesake(connection, mapper):
-                    _warn(mapper.class_.__name__, "several schemas have its table, and the model names none")
-                    return
-                for state, changed in changes.items():
-                    if mapper.version_id_col is not None:
-                        _warn(
-                            f"{mapper.class_.__name__}.{changed[0]}",
-                            "a reload would defeat its version check",
-                        )
-                    elif state.identity not in rows and _has_row_security(connection, mapper):
-                        _warn(mapper.class_.__name__, "row-level security may hide its row")
-                    elif not self._refresh(state, changed):
-                        self._note_missing(state)
+        wanted = tuple_(*key).in_(identities) if key[1:] else key[0].in_([each for (each,) in identities])
+        return {row[: len(key)]: row[len(key) :] for row in self._session.execute(query.where(wanted))}
 
-    def _changed(self, state: Any, names: Sequence[str], values: Sequence[object]) -> list[str]:
-        stored = zip(names, values, strict=True)
-        return [name for name, value in stored if not self._keeps(state, name, state.dict[name], value)]
+    def _changed(self, state: Any, names: Sequence[str], row: Sequence[object] | None) -> Sequence[str]:
+        """Return the names of the attributes that need a refresh."""
+        if row is None:
+            # The row is deleted, or hidden by one of the application's filters. A refresh tells which.
+            return names
+        stored = zip(names, row, strict=True)
+        return [
+            name for name, value in stored if not self._counts_as_equal(state, name, state.dict[name], value)
+        ]
 
-    def _keeps(self, state: Any, name: str, held: object, stored: object) -> bool:
-        """Return whether the object keeps its value, and warn if that differs from the stored one."""
+    def _counts_as_equal(self, state: Any, name: str, held: object, stored: object) -> bool:
+        """Compare an object's value with the stored one. By default another form counts as equal, with a warning."""
         if (held == stored) is True:  # An array's comparison returns an array, which counts as a change.
             return True
         if not (self._by_default and _is_other_form(held, stored, self._dialect)):
@@ -167,8 +160,8 @@ class LoadedObjects:
             return False
         for name in columns:
             old, new = before[name], state.dict.get(name)
-            if self._keeps(state, name, old, new):
-                if (old == new) is not True:
+            if self._counts_as_equal(state, name, old, new):
+                if (old == new) is not True:  # Only the form differs, so the caller's value comes back.
                     set_committed_value(state.obj(), name, old)
             elif self._by_default:
                 attribute = f"{state.class_.__name__}.{name}"
@@ -180,87 +173,35 @@ class LoadedObjects:
         return True
 
     def _note_missing(self, state: Any) -> None:
-        """Keep `get` from finding a deleted row. The object stays, because the body may insert the row again."""
-        session = self._session
-        if self._override is None:
-            methods: dict[str, Callable[..., Any]] = {
-                name: partial(self._with_deleted, getattr(session, name)) for name in _SEE_DELETED
-            }
-            get = "_get_impl" if hasattr(session, "_get_impl") else "get"  # `Query.get` bypasses `get`.
-            methods[get] = partial(self._get, getattr(session, get))
-            methods["merge"] = partial(self._merge, session.merge)
-            if hasattr(session, "merge_all"):
-                methods["merge_all"] = partial(self._merge_all, session.merge_all)
-            self._override = Override(session, **methods)
-            self._override.install()
-        self._missing.add(state)
-
-    def _get(self, get: Callable[..., Any], *arguments: object, **options: object) -> Any:
-        from sqlalchemy import inspect
-
-        found = get(*arguments, **options)
-        if found is None or (state := inspect(found)) not in self._missing:
-            return found
-        with self._session.no_autoflush:
-            exists = self._refresh(state, _loaded_columns(state))
-        self._missing.remove(state)
-        if exists:
-            return found
-        # The body may now add another object with this key. Unlike `expunge`, this keeps the old one usable.
-        self._hidden.append(found)
-        self._session.identity_map.safe_discard(state)
-        return None
-
-    def _merge(
-        self, merge: Callable[..., Any], instance: object, *arguments: object, **options: object
-    ) -> Any:
-        self._free_keys_of(instance)
-        return merge(instance, *arguments, **options)
-
-    def _merge_all(
-        self, merge_all: Callable[..., Any], instances: Iterable[object], **options: object
-    ) -> Any:
-        for instance in (listed := list(instances)):
-            self._free_keys_of(instance)
-        return merge_all(listed, **options)
-
-    def _free_keys_of(self, instance: object) -> None:
-        """A new object must be inserted. `merge` would copy it into the object of the deleted row that had its key."""
-        from sqlalchemy.orm import object_mapper
-        from sqlalchemy.orm.attributes import instance_state
-
-        mapper, root = object_mapper(instance), instance_state(instance)
-        for state in (root, *(child for _, _, child, _ in mapper.cascade_iterator("merge", root))):
-            if state.transient:
-                self._get(
-                    self._session.identity_map.get, state.mapper.identity_key_from_instance(state.obj())
-                )
-
-    def _with_deleted(self, method: Callable[..., None], *arguments: object, **options: object) -> None:
-        from sqlalchemy import inspect
-
-        known = self._session.identity_map
-        hidden = [each for each in map(inspect, self._hidden) if each.persistent and each.key not in known]
-        try:
-            for state in hidden:
-                known.add(state)
-            method(*arguments, **options)
-        finally:
-            for state in hidden:
-                known.safe_discard(state)
+        if self._deleted is None:
+            self._deleted = DeletedRows(
+                self._session, lambda each: self._refresh(each, _loaded_columns(each))
+            )
+            self._deleted.install()
+        self._deleted.note_missing(state)
 
     def restore_deleted(self) -> None:
-        """Return the objects of deleted rows to the session, so that it reports a write to one as it always does."""
-        from sqlalchemy import inspect
+        """Return the objects of deleted rows to the session, before the block commits or rolls back."""
+        if self._deleted is not None:
+            self._deleted.restore()
 
-        if self._override is not None:
-            self._override.remove()
-        known = self._session.identity_map
-        while self._hidden:
-            state = inspect(self._hidden[-1])
-            if state.persistent and (state.modified or state.key not in known):
-                known.replace(state)
-            self._hidden.pop()
+
+def _group_for_queries(objects: Iterable[Any]) -> dict[tuple[Any, tuple[str, ...]], list[Any]]:
+    """Group the objects' states by mapper and loaded columns, and warn of what cannot be reread."""
+    from sqlalchemy import inspect
+
+    groups: dict[tuple[Any, tuple[str, ...]], list[Any]] = defaultdict(list)
+    for state in map(inspect, objects):
+        for relation in state.mapper.relationships:
+            if relation.key in state.dict and relation.direction.name != "MANYTOONE":
+                _warn(str(relation), "a reload could widen a filtered relationship")
+        if not (names := _loaded_columns(state)):
+            continue
+        if state.identity_token is None:
+            groups[state.mapper, names].append(state)
+        else:
+            _warn(state.class_.__name__, "it has an identity token")
+    return groups
 
 
 def _loaded_columns(state: Any) -> tuple[str, ...]:
@@ -288,6 +229,7 @@ def _is_other_form(held: object, stored: object, dialect: str) -> bool:
 
 
 def _same_time(held: datetime, stored: datetime, dialect: str) -> bool:
+    """Whether the database has only added or dropped the time zone. MySQL may also drop the second's fraction."""
     if bool(held.tzinfo) == bool(stored.tzinfo):
         return False
     # PostgreSQL converts a time to the session's zone, which is usually UTC. The other drivers drop the offset.
