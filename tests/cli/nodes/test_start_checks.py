@@ -193,9 +193,12 @@ def test_a_node_cannot_stop_in_the_middle_of_a_renewal(nodes, fake_admin, run_cl
     assert [run_cli("node", "can-stop", name)[0] for name in "23"] == [0, 9]
 
 
-def test_a_moved_node_file_is_no_obstacle(file):
-    file.rename(file.with_name("next.toml"))
-    assert not start_check.check_start(file, [file]).get("problem")
+@pytest.mark.parametrize("name", ["node.toml", "tls/node.key"])
+def test_a_file_that_a_start_script_deletes_after_the_start_is_a_warning(file, name):
+    loaded = load_node(file).settings.files
+    (file.parent / name).unlink()
+    found = start_check.check_start(file, loaded)
+    assert (found["problem"], name in found["warning"]) == ("", True)
 
 
 def test_the_check_finds_a_broken_installation(file, tmp_path):
@@ -219,7 +222,7 @@ def test_real_nodes_survive_a_typing_error_and_a_harmful_setting(cluster):
     assert (code, "stop_wiat_s" in err, cluster.pids()) == (9, True, pids)
     set_values(cluster.path / "node-3/node.toml", {"node.stop_wiat_s": None})
 
-    # The path is new, then a reload reads it, and then its file is lost.
+    # The path is new, then a reload reads it, and then a start script deletes its file.
     file, secret = cluster.path / "node-3/node.toml", cluster.path / "node-3/next.secret"
     admin_token = load_node(file).settings.admin_token
 
@@ -231,6 +234,8 @@ def test_real_nodes_survive_a_typing_error_and_a_harmful_setting(cluster):
     secret.write_text(admin_token)
     until_sync(lambda: "reload_failed" not in cluster.ok("status", "--json"))
     secret.unlink()
+    until_sync(lambda: (found := can_stop())["can_stop"] and secret.name in found.get("warning", ""))
+    secret.symlink_to(secret.name)  # Even root cannot read this.
     until_sync(lambda: not (found := can_stop())["can_stop"] and secret.name in found["reason"])
     set_values(file, {"secrets.admin_token": admin_token, "secrets.admin_token_file": None})
 

@@ -51,10 +51,10 @@ def _check_files(file: Path, loaded: Collection[Path]) -> dict[str, object]:
 
 
 def _judge(file: Path, problems: Sequence[Problem], loaded: Collection[Path]) -> dict[str, object]:
-    """Only warn of a new file that is missing or forbidden, because a supervisor can give it to the next process.
+    """Only warn of a missing file, or of a new one that is forbidden. A supervisor can give it to the next process.
 
-    A file that the running process has read and can no longer read is damaged instead. The exception is a node.toml
-    that is gone, because the supervisor may name another one by now.
+    A start script may write a secret and delete it once it is loaded. But a loaded file that has become forbidden has
+    the wrong owner or mode.
     """
     from ticketing.config.load import files_by_key
     from ticketing.config.models import NodeFile
@@ -63,8 +63,7 @@ def _judge(file: Path, problems: Sequence[Problem], loaded: Collection[Path]) ->
     from ticketing.server.state_dir import StateError, read_state
 
     def may_be_provided(path: Path) -> bool:
-        moved = path == file and not os.access(path, os.F_OK)
-        return moved or (path.absolute() not in loaded and not os.access(path, os.R_OK))
+        return _is_missing(path) or (path.absolute() not in loaded and not os.access(path, os.R_OK))
 
     keys: list[str] = []
     state: Path | None = None
@@ -84,6 +83,15 @@ def _judge(file: Path, problems: Sequence[Problem], loaded: Collection[Path]) ->
         except StateError as error:
             certain.append(str(error))
     return {"problem": "\n".join(certain), "warning": "; ".join(map(str, doubts))}
+
+
+def _is_missing(path: Path) -> bool:
+    """A file in a forbidden directory does not count."""
+    try:
+        path.stat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    return False
 
 
 if __name__ == "__main__":
