@@ -41,6 +41,14 @@ def _lab(name: str, minutes: int, make: str) -> Suite:
     return Suite(name, minutes, _LAB, f"make {make}", "root micromamba")
 
 
+def _released(part: str, minutes: int, needs: str = "root micromamba cc") -> Suite:
+    """Return a suite of the last release's own tests, which bring their own pages and examples."""
+    inputs = ". :!*.md :!docs :!design :!benchmarks :!examples"
+    run = f".venv/bin/python -m tests.project.compatibility.last_release {part}"
+    command = f".ci/install-packages && make .venv/.installed VENV=.venv && {run}"
+    return Suite(f"released-{part}", minutes, inputs, command, needs)
+
+
 def _runtimes() -> list[Suite]:
     """Return a suite for each runtime that the manual calls tested."""
     (matrix,) = re.findall(r"(?m)^MATRIX := (.*)", (Path(__file__).parents[1] / "Makefile").read_text())
@@ -51,6 +59,15 @@ def _runtimes() -> list[Suite]:
 
 
 SUITES = [
+    # These come first, because undoing a break makes the other suites run again.
+    _released("commands", 15),
+    _released("python", 8),
+    _released("fencing", 12),
+    _released("rust", 6, "root cc cargo"),
+    _released("typescript", 10, "root micromamba npm"),
+    _released("go", 8, "root micromamba cc go"),
+    _released("jvm", 12, "root micromamba mvn"),
+    _released("conformance", 15, _TOOLCHAINS),
     Suite("ci", 65, ".", ".ci/run", _TOOLCHAINS),
     Suite("compiled", 25, _NODE, ".ci/install-packages && make test-compiled", "root cc"),
     Suite("simulator", 15, _NODE, f"{_EXHAUSTIVE}'tests/sim --ignore=tests/sim/spin'", "root"),

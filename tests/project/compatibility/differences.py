@@ -1,0 +1,81 @@
+"""Compares the results of the last release's tests with the list of expected differences."""
+
+import xml.etree.ElementTree as ET
+from pathlib import Path
+from typing import Literal
+
+import msgspec
+
+FILE = Path(__file__).with_suffix(".toml")
+
+
+class Explained(msgspec.Struct, forbid_unknown_fields=True):
+    kind: Literal["private name", "message for people", "corrected wrong result"]
+    why: str
+    file: str
+
+
+class Failure(Explained):
+    """Cases of pytest that must fail, each with the text `error` in its report."""
+
+    tests: list[str]
+    error: str
+
+
+class Edit(Explained):
+    """A change to a released test, without which it would not compile or would stop before its other checks."""
+
+    old: str
+    new: str
+
+
+class Differences(msgspec.Struct, forbid_unknown_fields=True):
+    skips: list[str] = []
+    failures: list[Failure] = []
+    edits: list[Edit] = []
+
+    def edit(self, tree: Path, project: Path) -> list[str]:
+        """Edit the released tests in `tree`, and return a problem for each stale entry."""
+        problems = []
+        for each in self.edits:
+            text = _read(tree / each.file)
+            if each.old not in text:
+                problems.append(f"stale entry: the released {each.file} does not contain {each.old!r}")
+            elif each.old in _read(project / each.file):
+                problems.append(f"stale entry: the current {each.file} still works with {each.old!r}")
+            else:
+                (tree / each.file).write_text(text.replace(each.old, each.new))
+        return problems
+
+    def judge(self, report: Path, folders: list[str]) -> list[str]:
+        """Return the problems in pytest's JUnit report. Every listed test in `folders` must have run."""
+        expected = {f"{_module(each.file)}::{test}": each for each in self.failures for test in each.tests}
+        problems, ran = [], set()
+        for case in ET.parse(report).iter("testcase"):
+            name = f"{case.get('classname')}::{case.get('name')}"
+            if (skip := case.find("skipped")) is not None:
+                if skip.get("message") not in self.skips:
+                    problems.append(f"{name} could not run: {skip.get('message')}")
+                continue
+            ran.add(name)
+            errors = [each.text or "" for each in case if each.tag in ("failure", "error")]
+            if name in expected and not errors:
+                problems.append(f"stale entry: {name} passes")
+            elif not all(name in expected and expected[name].error in error for error in errors):
+                problems.append(f"{name} has a failure that the list does not explain")
+        for name, each in expected.items():
+            if name not in ran and any(map(Path(each.file).is_relative_to, folders)):
+                problems.append(f"stale entry: {name} did not run")
+        return problems if ran else [*problems, "pytest ran no test"]
+
+
+def read_differences() -> Differences:
+    return msgspec.toml.decode(FILE.read_bytes(), type=Differences)
+
+
+def _module(file: str) -> str:
+    return file.removesuffix(".py").replace("/", ".")
+
+
+def _read(file: Path) -> str:
+    return file.read_text() if file.exists() else ""

@@ -1,0 +1,53 @@
+"""The run of the last release's tests accepts only what its list explains."""
+
+import pytest
+
+from tests.project.compatibility.differences import Differences, Edit, Failure, read_differences
+from tests.project.compatibility.last_release import PARTS, Part, run
+from tools.release_suites import SUITES
+
+LISTED = Differences(["too new"], [Failure("private name", "", "tests/test_a.py", ["listed"], "renamed")])
+EXPLAINED = {"listed": "<failure>it was renamed</failure>"}
+
+
+@pytest.mark.parametrize(
+    ("cases", "words"),
+    [
+        (EXPLAINED | {"good": "", "other": '<skipped message="too new"/>'}, []),
+        (EXPLAINED | {"other": "<failure>it was renamed</failure>"}, ["other has a failure"]),
+        (EXPLAINED | {"other": "<error/>"}, ["other has a failure"]),
+        (EXPLAINED | {"other": '<skipped message="no Go"/>'}, ["could not run: no Go"]),
+        ({"listed": "<failure>another cause</failure>"}, ["listed has a failure"]),
+        ({"listed": ""}, ["listed passes"]),
+        ({}, ["listed did not run", "ran no test"]),
+    ],
+)
+def test_a_report_must_match_the_list(tmp_path, cases, words):
+    xml = "".join(
+        f'<testcase classname="tests.test_a" name="{name}">{cases[name]}</testcase>' for name in cases
+    )
+    (report := tmp_path / "report.xml").write_text(f"<testsuite>{xml}</testsuite>")
+    for expected, problem in zip(words, LISTED.judge(report, ["tests"]), strict=True):
+        assert expected in problem
+
+
+@pytest.mark.parametrize(
+    ("released", "current", "stale"), [("old", "new", False), ("new", "new", True), ("old", "old", True)]
+)
+def test_an_edit_is_stale_unless_only_the_released_test_needs_it(tmp_path, released, current, stale):
+    (tree := tmp_path / "tree").mkdir()
+    (tree / "a").write_text(released)
+    (tmp_path / "a").write_text(current)
+    problems = Differences(edits=[Edit("private name", "", "a", "old", "new")]).edit(tree, tmp_path)
+    assert (bool(problems), (tree / "a").read_text()) == (stale, released if stale else "new")
+
+
+def test_a_library_that_cannot_be_built_fails(tmp_path):
+    (problem,) = run(Part("unit-go"), tmp_path, LISTED, [])
+    assert "`make unit-go` failed" in problem
+
+
+def test_the_release_check_runs_every_part_and_every_listed_failure():
+    assert {suite.command.split()[-1] for suite in SUITES if "last_release" in suite.command} == set(PARTS)
+    folders = tuple(folder for part in PARTS.values() for folder in part.folders.split())
+    assert [each.file for each in read_differences().failures if not each.file.startswith(folders)] == []
