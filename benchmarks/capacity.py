@@ -30,7 +30,7 @@ CPU = "leader_cpu_us"
 
 def require_compiled_build() -> None:
     if not is_current(COMPILED):
-        sys.exit("The compiled build is missing or differs from the source. Run `make compiled`.")
+        sys.exit("The compiled build is missing, out of date or for another Python. Run `make compiled`.")
 
 
 def measure(nodes: ThreeNodes, client: str, workload: load.Workload, seconds: float) -> dict[str, float]:

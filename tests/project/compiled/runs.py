@@ -7,6 +7,7 @@ import os
 import runpy
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 from typing import Any
 
@@ -30,12 +31,13 @@ modules = runpy.run_path(str(PROJECT / "setup.py"))["compiled_modules"]
 
 
 def is_current(tree: Path) -> bool:
-    """Whether `tree` was compiled from the sources as they are."""
+    """Whether `tree` was compiled from the sources as they are, and for this Python, which ignores other builds."""
+    suffix = sysconfig.get_config_var("EXT_SUFFIX")
     sources = (path.relative_to(PROJECT) for path in PROJECT.glob("ticketing/**/*.py"))
     return all(
         (tree / source).is_file() and (tree / source).read_bytes() == (PROJECT / source).read_bytes()
         for source in sources
-    ) and all(any(tree.glob(module.removesuffix("py") + "*.so")) for module in modules())
+    ) and all((tree / module).with_suffix(suffix).exists() for module in modules())
 
 
 class Runs:
