@@ -45,7 +45,7 @@ func advanceMySQL(ctx context.Context, given any, grant Grant, o options) error 
 	switch {
 	case !ok:
 		return fmt.Errorf("fencing: this %T is no transaction of MySQL; omit the option MySQL", given)
-	case o.inBlock:
+	case o.inBlock: // The block has just begun the transaction, so no read has taken a snapshot.
 		return m.advance(ctx)
 	case o.idleTimeout != nil:
 		return errors.New("fencing: Advance cannot apply IdleTimeout on MySQL or MariaDB, because the limit would stay on " +

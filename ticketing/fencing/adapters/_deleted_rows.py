@@ -108,6 +108,7 @@ class DeletedRows:
         known = self._session.identity_map
         while self._hidden:
             state = inspect(self._hidden[-1])
+            # A changed object displaces a new one with its key, or the flush would drop the change silently.
             if state.persistent and (state.modified or state.key not in known):
                 known.replace(state)
             self._hidden.pop()

@@ -128,7 +128,7 @@ class LoadedObjects:
         ]
 
     def _counts_as_equal(self, state: Any, name: str, held: object, stored: object) -> bool:
-        """Compare an object's value with the stored one. By default another form counts as equal, with a warning."""
+        """Compare a value with the stored one. By default, one that the database only converted is equal, and warns."""
         if (held == stored) is True:  # An array's comparison returns an array, which counts as a change.
             return True
         if not (self._by_default and _is_other_form(held, stored, self._dialect)):

@@ -116,7 +116,7 @@ export abstract class Guard {
     throw new InvalidInputError("work", "(no commit followed)", expected, "the transaction was rolled back");
   }
 
-  /** Like `finish`, but keeps a transaction that the ORM never meant to end, such as one that a test's hook lends. */
+  /** Like `finish`, but keeps a transaction that the ORM never meant to end, such as the one around a whole test. */
   async finishOrm(): Promise<void> {
     if (this.#endRequested) await this.finish();
     else this.detach();

@@ -98,7 +98,7 @@ export class MySqlGuard extends Guard {
       return deliver(Promise.reject(error), callback);
     }
     if (ending === "rollback") this.#endReason ??= endedByWork(false);
-    // A stream reports its errors elsewhere, and a procedure can catch them.
+    // A stream reports its errors elsewhere, and a procedure or BEGIN NOT ATOMIC can catch them or roll back.
     this.#inDoubt ||= !callback || /\b(?:call|execute|atomic|rollback)\b/i.test(sql);
     const observe = (error: Error | null, ...results: unknown[]) => {
       this.#running.delete(observe);

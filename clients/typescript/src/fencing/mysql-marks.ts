@@ -86,7 +86,7 @@ export class MySqlMarks {
     const sql = `INSERT INTO ${this.table} (\`key\`, token) VALUES ${rows}
       ON DUPLICATE KEY UPDATE token = IF(${stale}, ~0 + ${stale}, ${token})`;
     const result = await tolerating([OUT_OF_RANGE], this.send(sql));
-    if (Object(result).warningStatus === 0) return;
+    if (Object(result).warningStatus === 0) return; // After an overflow there is no result.
     let stored = true;
     for (const key of this.#keys) {
       const mark = (await this.#read(key, "FOR UPDATE")) ?? 0n;

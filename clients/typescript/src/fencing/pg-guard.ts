@@ -52,7 +52,7 @@ export class PgGuard extends Guard {
   readonly #listeners = Object.entries({
     commandComplete: ({ text }: { text: string }) => {
       this.#lastTag = text;
-      this.committed ||= text === "COMMIT" && !this.#ended;
+      this.committed ||= text === "COMMIT" && !this.#ended; // A COMMIT after the end is not this transaction's.
       this.#ended ||= this.committed;
     },
     notice: ({ code }: { code: string }) => {
