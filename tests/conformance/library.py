@@ -109,6 +109,7 @@ class Driver:
     async def start(self, wrapper: Sequence[str] = (), stderr: int | None = None) -> None:
         """Start the process under the `wrapper` command, and return when it is ready."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith("TICKETING_")}
+        environment.pop("NODE_EXTRA_CA_CERTS", None)  # Node would parse every root certificate at its start.
         with self._log.open("wb") as log:
             self._process = await asyncio.create_subprocess_exec(
                 *wrapper,

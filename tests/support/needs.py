@@ -8,6 +8,7 @@ import os
 import shutil
 import socket
 import subprocess
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -16,8 +17,7 @@ from tests.support.own_network import shared_network
 
 _INSTALLER = Path(__file__).parents[2] / ".ci/install-runtime"
 _INSTALL_S = 600
-_SERVERS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "ticketing-tests")
-"""Outside the checkout, so that all clones share one installation."""
+_CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "ticketing-tests")
 
 _FAKETIME = (
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1",
@@ -42,25 +42,34 @@ def missing(what: str, *, optional: bool = False) -> None:
     pytest.skip(what)
 
 
-def conda_program(server: str, program: str) -> Path:
-    """Return a program of a server that `.ci/install-runtime` knows, such as "mysql-8.4". The first use installs it."""
-    prefix = _SERVERS / server
+def installed_once(name: str, install: Callable[[Path], None]) -> Path:
+    """Return a directory that all clones on this machine share. The first use has `install` create it."""
+    prefix = _CACHE / name
     complete = prefix / ".installed"
-    _SERVERS.mkdir(parents=True, exist_ok=True)
-    with (_SERVERS / f"{server}.lock").open("w") as lock:
+    _CACHE.mkdir(parents=True, exist_ok=True)
+    with (_CACHE / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not complete.exists():
-            if shutil.which("micromamba") is None:
-                missing(f"{server} comes from conda-forge: put micromamba on PATH", optional=True)
             shutil.rmtree(prefix, ignore_errors=True)
             with shared_network():
-                done = subprocess.run(
-                    [_INSTALLER, prefix], capture_output=True, text=True, timeout=_INSTALL_S, check=False
-                )
-            if done.returncode:
-                missing(done.stderr)
+                install(prefix)
             complete.touch()
-    return prefix / "bin" / program
+    return prefix
+
+
+def conda_program(server: str, program: str) -> Path:
+    """Return a program of a server that `.ci/install-runtime` knows, such as "mysql-8.4". The first use installs it."""
+
+    def install(prefix: Path) -> None:
+        if shutil.which("micromamba") is None:
+            missing(f"{server} comes from conda-forge: put micromamba on PATH", optional=True)
+        done = subprocess.run(
+            [_INSTALLER, prefix], capture_output=True, text=True, timeout=_INSTALL_S, check=False
+        )
+        if done.returncode:
+            missing(done.stderr)
+
+    return installed_once(server, install) / "bin" / program
 
 
 def need_mysqlclient() -> None:

@@ -1,5 +1,6 @@
 """A project outside the checkout that has installed the packed TypeScript library."""
 
+import hashlib
 import json
 import os
 import shutil
@@ -8,7 +9,7 @@ import pytest
 
 from tests.libraries.typescript.guide import GUIDE, LIBRARY, SHOP
 from tests.support.mysql import mariadb_server, mysql_server  # noqa: F401 (fixtures)
-from tests.support.needs import missing
+from tests.support.needs import installed_once, missing
 from tests.support.own_network import shared_network
 from tests.support.packages import dist, run
 from tests.support.postgres import (
@@ -47,12 +48,8 @@ def built():
         missing("the TypeScript library is not built: make build-typescript")
 
 
-@pytest.fixture(scope="session")
-def project(built, tmp_path_factory):
-    """Follow the guide's installation."""
-    application = tmp_path_factory.mktemp("typescript")
-    (application / "package.json").write_text("{}")
-    (install,) = (script for language, script in GUIDE if language == "sh")
+def companions():
+    """Return a project with every package but ours. npm takes over a minute to resolve and unpack them."""
     locked = json.loads((LIBRARY / "package-lock.json").read_text())["packages"]
     tools = [
         f"{name}@{locked[f'node_modules/{name}']['version']}" for name in ("pg", "@types/pg", "@types/node")
@@ -60,13 +57,38 @@ def project(built, tmp_path_factory):
     shop = json.loads((SHOP / "package.json").read_text())
     packages = shop["dependencies"] | shop["devDependencies"]
     tools += [f"{name}@{version}" for name, version in packages.items() if "prisma" in name]
-    with shared_network(), pytest.MonkeyPatch.context() as patch:
-        patch.setenv("npm_config_prefer_offline", "true")
-        patch.setenv("DIST", str(dist("typescript")))
-        run("bash", "-ec", install, cwd=application)
-        # Prisma's scripts would download its native engines.
-        run("npm", "install", "--no-audit", "--ignore-scripts", *tools, *COMPANIONS, cwd=application)
+    # Prisma's scripts would download its native engines.
+    command = ("npm", "install", "--prefer-offline", "--no-audit", "--ignore-scripts", *tools, *COMPANIONS)
+
+    def install(folder):
+        folder.mkdir()
+        (folder / "package.json").write_text("{}")
+        run(*command, cwd=folder)
+
+    key = hashlib.sha256(repr((command, run("node", "--version"))).encode()).hexdigest()[:12]
+    return installed_once(f"npm-{key}", install)
+
+
+@pytest.fixture(scope="session")
+def project(built, tmp_path_factory):
+    """Follow the guide's installation."""
+    application = tmp_path_factory.mktemp("typescript")
+    run("cp", "-a", f"{companions()}/.", application)
+    (install,) = (script for language, script in GUIDE if language == "sh")
+    variables = {
+        "npm_config_prefer_offline": "true",
+        "npm_config_audit": "false",
+        "DIST": str(dist("typescript")),
+    }
+    with shared_network():
+        run("bash", "-ec", install, cwd=application, env=os.environ | variables)
     return application
+
+
+@pytest.fixture(autouse=True)
+def _no_extra_roots(monkeypatch):
+    """With extra CAs, which only downloads need, Node parses every root certificate at each start."""
+    monkeypatch.delenv("NODE_EXTRA_CA_CERTS", raising=False)
 
 
 @pytest.fixture(scope="module")
