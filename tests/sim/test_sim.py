@@ -16,8 +16,8 @@ from tests.support.sampling import sample
 @pytest.mark.parametrize(
     "seeds",
     [
-        QUICK[2:6],  # Few seeds that still reach everything below.
-        pytest.param(QUICK, marks=pytest.mark.slow),
+        QUICK[:6],  # Few seeds that still reach everything below.
+        pytest.param(QUICK[6:], marks=pytest.mark.slow),
         pytest.param(MAJORITY[:8], marks=pytest.mark.slow),
         pytest.param(MAJORITY[8:], marks=pytest.mark.exhaustive),
         pytest.param(CAMPAIGN, marks=pytest.mark.exhaustive),

@@ -45,8 +45,34 @@ _DEADLINES = (
 )
 """The scripted scenarios and the clusters under load. A busy machine makes them miss the product's own deadlines."""
 
-_VIRTUAL = ("locks/", "node/", "operate/membership/", "operate/settings/", "protocol/", "raft/", "sim/")
-"""These run on virtual time, so they can wait for the processor as long as necessary."""
+_COMPUTING = (
+    "cli/test_advice.py",
+    "deploy/test_admin_pod.py",
+    "operate/credentials/test_certificates.py",
+    "operate/credentials/test_generations.py",
+    "operate/credentials/test_named_tokens.py",
+    "operate/credentials/test_push.py",
+    "operate/credentials/test_replace.py",
+    "operate/credentials/test_resize.py",
+    "operate/credentials/test_settings.py",
+    "operate/credentials/test_state_machine.py",
+    "operate/credentials/test_tokens.py",
+    "processes/hostile/test_parsers.py",
+    "project/compiled/",
+)
+"""These need only processor time. They count as `costly`, so their clock stands still while they wait for it."""
+
+_VIRTUAL = (
+    "locks/",
+    "node/",
+    "operate/membership/",
+    "operate/settings/",
+    "protocol/",
+    "raft/",
+    "sim/",
+    *_COMPUTING,
+)
+"""These have no real deadlines, so they can wait for the processor as long as necessary."""
 
 _FIRST = ("libraries/", "conformance/", "fencing/", "cli/", "client/", "gateway/", "project/")
 """The longest files start early, so that the workers end together."""
@@ -152,4 +178,6 @@ def pytest_collection_modifyitems(config, items):
     for item in items:
         if names[item.path].startswith(_SLOW):
             item.add_marker(pytest.mark.slow)
+        if names[item.path].startswith(_COMPUTING):
+            item.add_marker(pytest.mark.costly)
         item.add_marker(pytest.mark.xdist_group(group(item)))
