@@ -140,6 +140,7 @@ async def test_only_auto_extended_leases_outlive_their_length(cluster):
 @pytest.mark.parametrize(
     "fault", [signal.SIGTERM, signal.SIGKILL, signal.SIGSTOP], ids=lambda each: each.name
 )
+@pytest.mark.exhaustive
 async def test_waiters_keep_their_order_when_the_leader_fails(cluster, fault):
     leader, served = await cluster.leader(), []
 

@@ -15,6 +15,14 @@ from tests.support.needs import missing
 
 pytestmark = pytest.mark.process
 
+ALSO_RUN_TOGETHER = {
+    "a_ticket_survives_a_leader_crash",
+    "locks_keep_their_order_through_a_leader_crash",
+    "the_client_leaves_a_paused_leader",
+    "waiters_move_to_the_new_leader_after_a_graceful_stop",
+}
+"""CI runs these only for Python, because test_libraries_together.py takes every library through the same faults."""
+
 
 @pytest.fixture(scope="module")
 def outcomes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory):
@@ -41,7 +49,8 @@ def _cases() -> Iterator[object]:
         for scenario in SCENARIOS:
             if not exemption(library, scenario.name):
                 name = f"{scenario.subject}-{scenario.name}-{library.name}"
-                yield pytest.param(library, scenario, id=name)
+                repeat = scenario.name in ALSO_RUN_TOGETHER and library.name != "python"
+                yield pytest.param(library, scenario, id=name, marks=pytest.mark.exhaustive if repeat else ())
 
 
 @pytest.mark.parametrize(("library", "scenario"), list(_cases()))
@@ -56,4 +65,4 @@ def test_every_library_conforms(library: Library, scenario: Scenario, outcomes) 
 
 
 def test_every_exemption_names_a_scenario() -> None:
-    assert {scenario.name for scenario in SCENARIOS} >= EXEMPT
+    assert {scenario.name for scenario in SCENARIOS} >= EXEMPT | ALSO_RUN_TOGETHER

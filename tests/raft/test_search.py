@@ -10,7 +10,7 @@ from ticketing.raft.replica import Replica
 
 
 @pytest.mark.costly
-@pytest.mark.parametrize("seeds", [QUICK, pytest.param(SLOW, marks=pytest.mark.slow)], ids=str)
+@pytest.mark.parametrize("seeds", [QUICK, pytest.param(SLOW, marks=pytest.mark.exhaustive)], ids=str)
 def test_no_schedule_fails_and_every_departure_is_reached(seeds):
     reached = Counter()
     for seed in seeds:

@@ -32,6 +32,19 @@ WITH_FAULTS = {
     "sqlite": ("sqlite3", "django", "session", "async-session"),
 }
 """Faults take most of the time, so the other forms of the same adapters leave them out."""
+WHOLE_IN_CI = {
+    "postgresql": (
+        "asyncpg-pool",
+        "psycopg",
+        "async-psycopg",
+        "psycopg2",
+        "django",
+        "session",
+        "async-session",
+    ),
+    "mariadb": WITH_FAULTS["mariadb"],
+}
+"""One form of each driver and ORM. CI runs the short contract for their other forms."""
 TRIPS_ON_MYSQL = {
     "django-manual": 6,
     "pymysql": 7,
@@ -121,8 +134,11 @@ class TestSQLite(QuickContract):
 
 class TestServers(Contract):
     drivers = (
-        *(driver("postgresql", name) for name in ON_POSTGRESQL),
-        *(driver("mariadb", name) for name in tills.OPENERS["mysql"]),
+        *(
+            driver(database, name, "all" if name in WHOLE_IN_CI[database] else "short")
+            for database, names in (("postgresql", ON_POSTGRESQL), ("mariadb", tills.OPENERS["mysql"]))
+            for name in names
+        ),
         *(driver("mysql", name, "none") for name in tills.OPENERS["mysql"]),
         *(driver(database, name, "none") for database, names in FURTHER.items() for name in names),
     )

@@ -11,18 +11,23 @@ import time
 from contextlib import suppress
 from functools import partial
 
+import pytest
+
 from tests.fencing.samples.holder import LOCK, LONG_S, Holder
-from tests.support.sampling import EXHAUSTIVE
 from ticketing import BrokerClosed
 
 MOST_REQUESTS = 80
 POLL_S = 0.025
 
+whole_in_ci = pytest.mark.parametrize("search", ["every wake-up"], indirect=True)
+"""CI otherwise runs only the last wake-up of each freeze, which can miss the fault of a conditional write."""
 
-def every_order(node, store, run, judge, patience_s=60):
+
+def every_order(node, store, run, judge, patience_s=60, *, last_wake_up=False):
     """Call `judge` with both answers after each order, and return the number of orders.
 
-    Ben may wait `patience_s` for an idle limit.
+    Ben may wait `patience_s` for an idle limit. With `last_wake_up`, Anna still freezes before each request, but wakes
+    only when Ben has ended or waits for her.
     """
     orders = 0
 
@@ -39,7 +44,7 @@ def every_order(node, store, run, judge, patience_s=60):
 
     with node.broker() as operator:
         for stop in itertools.count():
-            for wake in itertools.count():
+            for wake in itertools.count(MOST_REQUESTS if last_wake_up else 0):
                 order = play(stop, wake)
                 if not order.anna_froze:
                     assert stop > 2, "the search does not see the sample's requests"
@@ -47,8 +52,7 @@ def every_order(node, store, run, judge, patience_s=60):
                 if order.ben_ended or order.ben_waited:
                     break
             if order.ben_waited and store.shortest_idle_s:
-                # Where each of these orders costs a second, CI wakes Anna only at the end.
-                later = wake if EXHAUSTIVE or store.shortest_idle_s < 1 else MOST_REQUESTS
+                later = wake
                 while not play(stop, later, outlast=True).ben_ended:
                     later += 1
     return orders

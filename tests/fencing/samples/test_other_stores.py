@@ -49,7 +49,20 @@ def sell_the_seat(search, store, source):
 RECIPES = [(MongoDB, "db.seats"), (MongoDB, "db.marks"), (Redis, "HSET"), (S3, "put_object")]
 
 
-@pytest.mark.parametrize(("kind", "text"), RECIPES)
+# CI samples only the transaction, whose wake-ups each wait a second for its idle limit.
+@pytest.mark.parametrize(
+    ("kind", "text", "search"),
+    [
+        (MongoDB, "db.marks", "last wake-up"),
+        *(
+            pytest.param(
+                kind, text, "every wake-up", marks=pytest.mark.exhaustive if text == "db.marks" else ()
+            )
+            for kind, text in RECIPES
+        ),
+    ],
+    indirect=["search"],
+)
 def test_a_recipe(search, started, kind, text):
     sell_the_seat(search, started(kind), sample(PAGE, text))
 

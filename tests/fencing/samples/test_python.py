@@ -14,6 +14,7 @@ from sqlalchemy.exc import DBAPIError
 from tests.fencing.samples.check import DECLINED, FAILED, SEAT, WROTE, check
 from tests.fencing.samples.holder import LONG_S
 from tests.fencing.samples.published import FENCING, MOVING, PYTHON, changed, old_sample, sample
+from tests.fencing.samples.search import whole_in_ci
 from ticketing import BrokerClosed, TicketError
 from ticketing.fencing import StaleTokenError, advance_marks
 
@@ -24,6 +25,7 @@ def check_the_stock(store, anna, ben):
     check(anna, ben, 10 - store.column("SELECT units FROM stock")[0])
 
 
+@whole_in_ci
 def test_the_readme(search, sqlite):
     def run(holder):
         holder.begin()
@@ -37,6 +39,7 @@ def test_the_readme(search, sqlite):
     search(sqlite, run, lambda *answers: check(*answers, sqlite.column("SELECT buyer FROM sales"), places=1))
 
 
+@whole_in_ci
 def test_the_first_sale(search, postgresql):
     source = sample(FENCING, "def sell(").partition("\nprint(")[0]
 

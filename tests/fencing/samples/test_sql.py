@@ -7,6 +7,7 @@ import pytest
 
 from tests.fencing.samples.check import DECLINED, FAILED, WROTE, check
 from tests.fencing.samples.published import FENCING, old_sample, sample
+from tests.fencing.samples.search import whole_in_ci
 from tests.fencing.samples.sql_stores import MySQL
 from tests.support import sampling
 from tests.support.runbook import examples
@@ -101,10 +102,12 @@ def sell_a_single_row(search, store, script):
     sell_the_seat(search, store, buy, buy)
 
 
+@whole_in_ci
 def test_a_single_row(search, store):
     sell_a_single_row(search, store, sample(FENCING, "token <= :token"))
 
 
+@whole_in_ci
 def test_the_single_row_of_1_6_is_sold_twice(search, postgresql):
     with pytest.raises(AssertionError, match="sold twice"):
         sell_a_single_row(search, postgresql, READ + old_sample(FENCING, "token <= :token"))

@@ -193,13 +193,15 @@ LACKS = {
 
 class TestContract(Contract):
     drivers = (
-        *(Driver(name, pooled=True, lacks=LACKS) for name in ("sql", "sql-func", "pgxpool", "gorm")),
-        *(Driver(name, lacks=LACKS) for name in ("sql-conn", "pgx", "pgxpool-conn")),
+        *(Driver(name, pooled=True, lacks=LACKS) for name in ("sql", "pgxpool", "gorm")),
+        Driver("sql-func", pooled=True, lacks=LACKS, in_ci="short"),
+        Driver("pgx", lacks=LACKS),
+        *(Driver(name, lacks=LACKS, in_ci="short") for name in ("sql-conn", "pgxpool-conn")),
         # lib/pq prepares a statement with parameters in a trip of its own.
         Driver("pq", pooled=True, added_trips=2, lacks=LACKS),
         # This one sets binary_parameters, which saves that trip. But lib/pq hides whether a connection is in a
         # transaction, so the block asks before and after the wait.
-        Driver("pq-conn", added_trips=3, lacks=LACKS),
+        Driver("pq-conn", added_trips=3, lacks=LACKS, in_ci="short"),
         *(
             Driver(name, database, pooled=name != "sql-conn", added_trips=trips, lacks=LACKS, in_ci=in_ci)
             for name, database, trips, in_ci in (

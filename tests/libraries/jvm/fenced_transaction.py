@@ -40,7 +40,7 @@ class JvmContract(Contract):
     drivers = (
         Driver("connection", lacks=JDBC | UNGUARDED),
         Driver("pool", pooled=True, lacks=POOL),
-        Driver("spring", pooled=True, lacks=SPRING),
+        Driver("spring", pooled=True, lacks=SPRING, in_ci="short"),
         Driver("jpa", pooled=True, lacks=SPRING),
         *(
             Driver("jpa", pooled=True, lacks=SPRING, options={"reread": on}, in_ci="none")

@@ -32,6 +32,7 @@ from tests.support.fenced_writes import until_one_transaction_waits
 from tests.support.needs import missing
 from tests.support.new_user import PROJECT, code_blocks
 from tests.support.packages import run, run_on_a_cluster
+from tests.support.sampling import sample
 from tests.support.waiting import until_sync
 from ticketing.fencing import StaleTokenError, advance_marks, create_marks
 from ticketing.testing import TemporaryNode
@@ -299,7 +300,7 @@ def test_fake_timers_do_not_reach_the_broker(project, node, runner):
     run_tests(project, runner, (INSTALLED / "fake-timers.mjs").read_text())
 
 
-@pytest.mark.parametrize("runner", RUNNERS)
+@pytest.mark.parametrize("runner", sample(RUNNERS, ["vitest"]))
 def test_the_guides_tests_pass(project, node, runner):
     source, _ = EXAMPLES["report.test.mjs"]
     run_tests(project, runner, source)
@@ -519,12 +520,12 @@ class TestContract(Contract):
     drivers = (
         Driver("pool", pooled=True, lacks=NO_HOOKS),
         Driver("client", lacks=NO_HOOKS),
-        Driver("knex", pooled=True, lacks=NO_HOOKS),
-        Driver("drizzle", pooled=True, lacks=NO_HOOKS),
+        Driver("knex", pooled=True, lacks=NO_HOOKS, in_ci="short"),
+        Driver("drizzle", pooled=True, lacks=NO_HOOKS, in_ci="short"),
         Driver("typeorm", pooled=True, lacks=ONE_INTERRUPT),
         Driver("prisma", pooled=True, added_trips=2, lacks=BEHIND_A_HOOK),
-        Driver("sequelize", pooled=True, added_trips=2, lacks=BEHIND_A_HOOK),
-        Driver("kysely", pooled=True, added_trips=2, lacks=BEHIND_A_HOOK),
+        Driver("sequelize", pooled=True, added_trips=2, lacks=BEHIND_A_HOOK, in_ci="short"),
+        Driver("kysely", pooled=True, added_trips=2, lacks=BEHIND_A_HOOK, in_ci="short"),
         *(
             Driver(
                 name,

@@ -113,7 +113,7 @@ async def test_survivor_logs_lost_peers_and_the_diagnosis(make_cluster):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("commit", ["6077f92"])
-@pytest.mark.parametrize("size", sample([1, 3], [3]))
+@pytest.mark.parametrize("size", sample([1, 3], [1]))
 async def test_tokens_rise_and_leases_hold_through_upgrades_and_rollbacks(
     make_cluster, open_session, previous, size
 ):

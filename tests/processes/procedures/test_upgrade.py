@@ -199,7 +199,7 @@ with ticketing.TicketBroker.from_config(sys.argv[1]) as broker:
 """
 
 
-@pytest.mark.parametrize("commit", RESUMING_VERSIONS)
+@pytest.mark.parametrize("commit", sample(RESUMING_VERSIONS, [RESUMING_VERSIONS[0], LAST_RELEASE]))
 async def test_new_nodes_resume_a_released_state_and_serve_the_released_programs(
     make_cluster: MakeCluster, previous: Path
 ) -> None:
