@@ -54,6 +54,8 @@ def assemble(tree: Path) -> None:
         if source.is_file():
             (tree / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(source, tree / name)
+    # Without this link, Rust's tests of real clusters find no command, and pass without running.
+    (tree / ".venv").symlink_to(sys.prefix)
     # The old samples must ask for the new packages.
     subprocess.run([sys.executable, "-m", "tools.version"], cwd=tree, stdout=subprocess.DEVNULL, check=True)
 
