@@ -74,7 +74,7 @@ SUITES = [
     Suite("models", 6, _SPIN, f"{_EXHAUSTIVE}tests/sim/spin", "root"),
     Suite("mutants-match", 1, _CODE, "make check-mutants"),
     Suite("scale", 15, _CODE.replace(":!benchmarks", ":!benchmarks/tables"), "make test-scale", "npm go mvn"),
-    Suite("exhaustive", 45, _ALL, f"make build-libraries && {_EXHAUSTIVE}--ignore=tests/sim", _TOOLCHAINS),
+    Suite("exhaustive", 55, _ALL, f"make build-libraries && {_EXHAUSTIVE}--ignore=tests/sim", _TOOLCHAINS),
     _lab("systemd-and-compose", 25, f"test-deploy TESTS='tests/deploy/lab --ignore={_UPGRADE}'"),
     _lab("compose-upgrade", 20, f"test-deploy TESTS={_UPGRADE}"),
     _lab("kubernetes", 30, f"test-kubernetes TESTS='tests/deploy/lab/kubernetes --ignore={_WORKERS}'"),
