@@ -278,6 +278,12 @@ final class EventLoop implements Shell {
     }
     engine.settle();
     runCommands();
+    if (!readable.isEmpty()) {
+      // The replies have woken callers, whose next requests should not wait behind another read.
+      takeCommands(true);
+      engine.advance(Time.now());
+      runCommands();
+    }
     engine.draining |= orphaned && engine.idle();
     closeIfDue();
     engine.settle();

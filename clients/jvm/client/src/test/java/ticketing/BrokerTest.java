@@ -56,6 +56,22 @@ class BrokerTest extends OnANode {
     assertEquals(0, next.get().holderCount());
   }
 
+  /** With an older time, the command would miss a freeze or the end of a lease. */
+  @Test
+  void aCommandThatArrivesDuringAReadSeesNoEarlierTime() throws Exception {
+    Ticket ticket = broker.lock("clock");
+    Engine engine = ticket.lease.engine;
+    CompletableFuture<Long> elapsed = new CompletableFuture<>();
+    // The I/O thread runs this while it reads the reply to the release.
+    ticket.lease.lost.thenRun(
+        () -> {
+          long postedAt = Time.now();
+          ((EventLoop) engine.shell).post(() -> elapsed.complete(engine.timers.now - postedAt));
+        });
+    ticket.close();
+    assertTrue(elapsed.get() >= 0);
+  }
+
   @Test
   void aViewIsReentrantAndOwnedByItsThread() throws Exception {
     TicketLock lock = broker.asLock("view");
