@@ -18,14 +18,14 @@ from ticketing.locks.commands import ChangeOwner
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.token_names import holder_label
 from ticketing.node.admin.history import Search
-from ticketing.node.admin.recorder import RELEASED, REVOKED, Batch, Cause
+from ticketing.node.admin.recorder import RELEASED, REVOKED, Batch, Cause, rows_of
 from ticketing.raft.types import MIB
 from ticketing.reports.models import mentions
 from ticketing.server.history import store as store_module
 from ticketing.server.history import worker
 from ticketing.server.history.store import DAMAGED_FILE, FILE, FOLDER, HistoryError, HistoryStore
 from ticketing.server.settings import HistorySettings
-from ticketing.units import SECOND
+from ticketing.units import MS, SECOND
 
 START_MS = 1_800_000_000_000
 
@@ -93,6 +93,14 @@ def test_any_key_is_found_as_it_was_written(store, key):
     write(store, 1, key=b"other")
     for filters in ({"key": key.encode()}, {"prefix": key[:2].encode()}):
         assert [row.key for row in found(store, **filters).rows] == [key]
+
+
+@pytest.mark.parametrize(("wall_ms", "ended_ms"), [(at(3), at(3)), (0, at(5)), (at(0), at(1))])
+def test_short_row_of_a_release_replaces_the_running_grant_with_a_whole_row(store, wall_ms, ended_ms):
+    held = LockRecord(b"seat", 70, 0, 1, holder_label("shop", "team", "order 7"), 30, at(1), 0)
+    end = (held, at(5) * MS, 74, ChangeOwner(b"seat", 70, wall_ms=wall_ms))
+    store.write([Batch("a", at(0), "b", at(2), running=[held]), Batch("b", at(2), "c", at(9), [end])], at(9))
+    assert found(store, key=b"seat").rows == rows_of(held, ended_ms, RELEASED, 4)
 
 
 def test_key_is_found_in_every_block_before_and_after_its_index_is_upgraded(store, tmp_path):

@@ -72,6 +72,10 @@ class GrantRow(NamedTuple):
     why: str
 
 
+ReleaseRow = tuple[int, int, str, str, str, str, int, int, int, int]
+"""A `GrantRow` up to `lease`, then `granted_ms`, `last_ms` and `grants_later`. The other fields are constant."""
+
+
 def rows_of(
     held: LockRecord,
     last_ms: int,
@@ -117,9 +121,23 @@ class Batch:
     wall_offset_ns: int = 0
     """The wall clock minus the elapsed clock."""
 
-    def rows(self) -> Iterator[GrantRow]:
-        """Yield the rows. The history's thread calls this, so that the event loop only collects references."""
+    # The history's thread builds the rows, so that the event loop only collects references.
+
+    def release_rows(self) -> Iterator[ReleaseRow]:
+        """Yield the exclusive keys that their holders released. Most grants end so, and short rows cost less."""
         for held, stamp_ns, next_token, change in self.ends:
+            if self._is_plain_release(held, change):
+                token, key, granted_ms = held.token, held.key.decode(), held.granted_wall_ms
+                name, note, token_name = split_label(held.label)
+                last_ms = max(change.wall_ms or self._wall_ms(stamp_ns), granted_ms)
+                later = next_token - token
+                yield token, 0, key, name, note, token_name, held.lease, granted_ms, last_ms, later
+
+    def other_rows(self) -> Iterator[GrantRow]:
+        """Yield the rows of all other grants."""
+        for held, stamp_ns, next_token, change in self.ends:
+            if self._is_plain_release(held, change):
+                continue
             if cause := self.revocations.get(held.token):
                 outcome, who, why = REVOKED, cause.who, cause.why
             elif change.renewal != ANY_RENEWAL:  # Only an expiry depends on the number of extensions.
@@ -132,6 +150,10 @@ class Batch:
         for held in self.running:
             # Without a leader, a grant is only known to have lasted until its latest extension.
             yield from rows_of(held, self.to_ms if self.current else self._wall_ms(held.stamp_ns))
+
+    def _is_plain_release(self, held: LockRecord, change: ChangeOwner) -> bool:
+        by_holder = change.renewal == ANY_RENEWAL and not change.by and held.token not in self.revocations
+        return by_holder and held.plain
 
     def _wall_ms(self, elapsed_ns: int) -> int:
         return min(self.to_ms, (elapsed_ns + self.wall_offset_ns) // MS)

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from ticketing.node.admin.history import TIME_LIMIT_MS, Search, StoredEvents
-from ticketing.node.admin.recorder import HELD, OUTCOMES, RELEASED, Batch, GrantRow
+from ticketing.node.admin.recorder import HELD, OUTCOMES, RELEASED, Batch, GrantRow, ReleaseRow
 from ticketing.reports.models import PAGE_MAX, Coverage, HistoryGap
 from ticketing.server.history import sql
 
@@ -24,8 +24,8 @@ KEY_PERIOD_TOKENS = 100_000
 """If a period has more grants than this, reading all of one key's grants usually costs less than reading the period."""
 KEY_LASTING_GRANTS = 5_000
 """The same if this many older grants lasted into the period, as in a large table of long holds."""
-INSERT_ROWS = 50
-"""Rows per statement. Each statement takes the interpreter lock from the event loop, and binds under 999 values."""
+INSERT_VALUES = 999
+"""The most that every SQLite binds in one statement. Each statement takes the interpreter lock from the event loop."""
 DELETE_ROWS = 500
 """The size of a slice: the oldest rows of one outcome, which are deleted together."""
 DELETES_MAX = 20
@@ -97,7 +97,8 @@ class HistoryDatabase:
                 reached_ms = batch.from_ms
             if batch.dropped_from_ms is not None:
                 self._add_gap(batch.dropped_from_ms, batch.to_ms, "sampled")
-            self._add_grants(batch.rows())
+            self._add_grants(batch.release_rows(), sql.RELEASE_VALUES)
+            self._add_grants(batch.other_rows(), sql.GRANT_VALUES)
             # The bound corrects a time from a clock that has since stepped back.
             reached = batch.after, min(max(reached_ms, batch.reached_ms), batch.to_ms)
             if reached != progress:
@@ -109,13 +110,14 @@ class HistoryDatabase:
             rows = [(event["time_ms"], _lenient_json(event)) for event in events]
             db.executemany("INSERT INTO events (time_ms, event) VALUES (?, ?)", rows)
 
-    def _add_grants(self, remaining: Iterator[GrantRow]) -> None:
-        while rows := list(islice(remaining, INSERT_ROWS)):
+    def _add_grants(self, remaining: Iterator[GrantRow | ReleaseRow], row_sql: str) -> None:
+        while rows := list(islice(remaining, INSERT_VALUES // row_sql.count("?"))):
             values: list[object] = []
             for row in rows:
                 values += row
-                values.append(zlib.crc32(row.key.encode()))
-            placeholders = ", ".join([sql.GRANT_VALUES] * len(rows))
+                key = row[2]
+                values.append(zlib.crc32(key.encode()))
+            placeholders = ", ".join([row_sql] * len(rows))
             self._db.execute(f"REPLACE INTO grants VALUES {placeholders}", values)  # noqa: S608
             self._rows_since_trim += len(rows)
 

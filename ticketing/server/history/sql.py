@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ticketing.node.admin.history import Search
-from ticketing.node.admin.recorder import HELD, KIND_OF, OUTCOMES, GrantRow
+from ticketing.node.admin.recorder import HELD, KIND_OF, OUTCOMES, RELEASED, GrantRow
 
 # The index of keys begins with a block of fencing tokens, so new rows share a few of its pages. Without the block,
 # each row would rewrite a page of its own. A search looks up its key in each block.
@@ -63,6 +63,8 @@ CREATE INDEX IF NOT EXISTS events_by_time ON events (time_ms);
 """
 GRANT_VALUES = f"({', '.join('?' * (len(GrantRow._fields) + 1))})"
 """The placeholders for a `GrantRow` and its `key_crc`."""
+RELEASE_VALUES = f"(?, ?, ?, ?, ?, ?, ?, NULL, 0, NULL, ?, ?, {RELEASED}, ?, '', '', ?)"
+"""The same for a `ReleaseRow`."""
 _END_KINDS = " ".join(f"WHEN {outcome} THEN '{KIND_OF[outcome]}'" for outcome in OUTCOMES if outcome != HELD)
 GRANT_JSON = f"""json_object(
     'token', CAST(token AS TEXT), 'key', key, 'name', name, 'token_name', nullif(token_name, ''),
