@@ -301,6 +301,8 @@ async function run(call: Call): Promise<void> {
   }
 }
 
+// Without a reader, each report of the broken pipe would cause the next.
+process.stdout.on("error", () => process.exit(1));
 process.on("uncaughtException", (error) => write({ fault: error.stack }));
 process.on("warning", (warning) => write({ fault: warning.stack }));
 createInterface({ input: process.stdin })
