@@ -21,6 +21,7 @@ from benchmarks.figure import (
     with_range,
 )
 from benchmarks.native.plan import LANGUAGES, SPEED
+from benchmarks.replicated import tables as replicated
 from benchmarks.results import FILE, Results
 from benchmarks.rush import chart
 from benchmarks.rush import tables as rush
@@ -32,6 +33,7 @@ PAGES = (
     "benchmarks/tables/README.md",
     "benchmarks/tables/details.md",
     "benchmarks/tables/libraries.md",
+    "benchmarks/tables/replicated.md",
     "benchmarks/tables/rush.md",
     "benchmarks/tables/sale.md",
     "docs/operations/plan.md",
@@ -117,7 +119,7 @@ def conditions(results: Results) -> str:
 def durations(results: Results) -> str:
     rows = [
         [f"`{part}`", str(len({run["round"] for run in runs})), f"{seconds:g}"]
-        for kind in ("sales", "rushes", "runs")
+        for kind in ("replicated", "sales", "rushes", "runs")
         for (part, seconds), runs in results.grouped(kind, "part", "seconds").items()
     ]
     return markdown(["Part", "Rounds", "Measured seconds per round"], rows)
@@ -129,6 +131,7 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     "native-versions": partial(versions, native=True),
     "conditions": conditions,
     "durations": durations,
+    **replicated.BLOCKS,
     **sale.SALE_BLOCKS,
     "frozen": sale.frozen,
     "network": partial(throughput, part=plan.NETWORK),

@@ -33,12 +33,14 @@ from benchmarks import (
 from benchmarks.figure import NOT_MEASURED, print_figures
 from benchmarks.native import measure
 from benchmarks.native.plan import LANGUAGES, SPEED
+from benchmarks.replicated import measure as replicated
+from benchmarks.replicated import plan as replicated_plan
 from benchmarks.results import FILE, Results
 from benchmarks.rush import parts as rush
 from benchmarks.rush import plan as rush_plan
 from benchmarks.sale import frozen
 from benchmarks.sale import measure as sale
-from benchmarks.support import peers
+from benchmarks.support import jvm, peers
 from benchmarks.systems import mysql
 from benchmarks.systems.processes import PROJECT
 
@@ -68,7 +70,12 @@ def _rush(part: str, *needs: Callable[[], object]) -> Part:
 
 
 PEERS = (require_root, peers.install)
+REPLICATED = (*PEERS, capacity.require_compiled_build, jvm.build)
 IN_ROUNDS = {
+    replicated_plan.SPEED: Part(replicated.speed, REPLICATED, 5, replicated_plan.SECONDS),
+    replicated_plan.PAUSES: Part(
+        lambda results, trials, _: replicated.pauses(results, trials), REPLICATED, 5
+    ),
     sale.PART: Part(sale.run, (*PEERS, mysql.install), seconds=sale.SECONDS),
     frozen.PART: Part(lambda results, trials, _: frozen.run(results, trials), PEERS, rounds=5),
     rush_plan.PEERS: _rush(rush_plan.PEERS, *PEERS),

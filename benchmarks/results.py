@@ -17,7 +17,7 @@ from benchmarks.systems.processes import PROJECT
 from benchmarks.systems.system import first_line
 
 FILE = Path("benchmarks/tables/results.json")
-KINDS = ("runs", "conditions", "failovers", "figures", "rushes", "sales", "pauses")
+KINDS = ("runs", "conditions", "failovers", "figures", "rushes", "sales", "pauses", "replicated", "gaps")
 
 
 class Results:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 import subprocess
 from collections.abc import Callable
 from functools import cache
 from typing import NamedTuple
 
+from benchmarks.support import jvm
 from benchmarks.systems.ours import ThreeNodes
 from benchmarks.systems.processes import PROJECT, python_module
 from benchmarks.systems.redis import Redis
@@ -70,15 +70,8 @@ def build_go() -> Program:
 
 @cache
 def build_jvm() -> Program:
-    folder, maven = FOLDER / "jvm", ["mvn", "--batch-mode", "--quiet", "-Dmaven.test.skip"]
-    library = ["--projects", "client", "--also-make", "install"]
-    subprocess.run([*maven, *library], cwd=PROJECT / "clients" / "jvm", check=True)
-    shutil.rmtree(folder / "target/dependency", ignore_errors=True)  # An older jar could hide the new one.
-    subprocess.run([*maven, "compile", "dependency:copy-dependencies"], cwd=folder, check=True)
-    (redisson,) = re.findall(r"redisson</artifactId>\s*<version>(.+)<", (folder / "pom.xml").read_text())
-    command = ["java", "-cp", f"{folder}/target/classes:{folder}/target/dependency/*", "benchmark.Worker"]
-    versions = f"Java {first_line('java', '--version').split()[1]}, Redisson {redisson}"
-    return Program(command, versions, warm_up_s=10)
+    jvm.build()
+    return Program(jvm.command(jvm.WORKER), jvm.versions("redisson"), warm_up_s=10)
 
 
 @cache

@@ -42,10 +42,10 @@ class Worker:
         """Wait until the callers have finished."""
         return json.loads(self._line())
 
-    def measure(self, seconds: float) -> dict[str, float]:
+    def measure(self, seconds: float, **command: object) -> dict[str, float]:
         """Return pairs per second, the p99 wait, and the process's CPU time per pair."""
         before = cpu_ns([self._process.pid])
-        self.begin(seconds=seconds)
+        self.begin(seconds=seconds, **command)
         result = self.result()
         used_ns = cpu_ns([self._process.pid]) - before
         if not result["pairs"]:

@@ -14,7 +14,7 @@ from tests.support.postgres import binaries
 
 TOOLS = PROJECT / ".bench"
 """The folder for everything that benchmarks install or write."""
-LIBRARIES = TOOLS / "libraries"
+LIBRARIES = TOOLS / f"libraries-{sys.implementation.cache_tag}"
 CLIENTS = ("redis==8.1.0", "hiredis==3.5.0", "grpcio==1.85.3")
 PROGRAMS = {"redis-server": "redis-server", "etcd": "etcd-server"}
 """The Debian package of each program."""

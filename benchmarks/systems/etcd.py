@@ -14,7 +14,8 @@ import contextlib
 import json
 import ssl
 from collections.abc import AsyncIterator, Iterator
-from http.client import HTTPSConnection
+from functools import partial
+from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 from typing import Any
 
@@ -33,44 +34,45 @@ class Etcd(System):
     name = "etcd"
     title = "etcd, 3 nodes on disk"
     storage = TOOLS
+    tls = True
 
     def start(self) -> None:
         self._grpc = client_library("grpc")
         certificate, key = self.issue_certificate()
-        ports = free_ports(6)
+        secure = (
+            *("--cert-file", certificate, "--key-file", key),
+            *("--peer-cert-file", certificate, "--peer-key-file", key),
+            *("--peer-trusted-ca-file", self.ca, "--peer-client-cert-auth"),
+        )
+        scheme, ports = "https" if self.tls else "http", free_ports(6)
         self.addresses = [f"{host}:{port}" for host, port in zip(self.hosts, ports[:3], strict=True)]
-        peer_urls = [f"https://{host}:{port}" for host, port in zip(self.hosts, ports[3:], strict=True)]
+        peer_urls = [f"{scheme}://{host}:{port}" for host, port in zip(self.hosts, ports[3:], strict=True)]
         members = ",".join(f"node{number}={url}" for number, url in enumerate(peer_urls))
         for number, peer_url in enumerate(peer_urls):
-            client_url = f"https://{self.addresses[number]}"
+            client_url = f"{scheme}://{self.addresses[number]}"
             self.run(
                 *("etcd", "--name", f"node{number}", "--data-dir", str(self.folder / f"node{number}")),
                 *("--listen-client-urls", client_url, "--advertise-client-urls", client_url),
                 *("--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url),
                 *("--initial-cluster", members, "--initial-cluster-token", self.folder.name),
-                *("--cert-file", certificate, "--key-file", key),
-                *("--peer-cert-file", certificate, "--peer-key-file", key),
-                *("--peer-trusted-ca-file", self.ca, "--peer-client-cert-auth"),
-                *("--logger", "zap", "--log-level", "error"),
+                *("--logger", "zap", "--log-level", "error", *(secure if self.tls else ()), *self.options),
             )
-        wait_until(self._leader, self.title, self.processes)
+        wait_until(lambda: self.leader() is not None, self.title, self.processes)
 
-    def _leader(self) -> str | None:
+    def leader(self) -> int | None:
         tls = ssl.create_default_context(cafile=self.ca)
-        for address in self.addresses:
-            with (
-                contextlib.suppress(OSError),
-                contextlib.closing(HTTPSConnection(address, timeout=5, context=tls)) as member,
-            ):
+        connect = partial(HTTPSConnection, context=tls) if self.tls else HTTPConnection
+        for index, address in enumerate(self.addresses):
+            with contextlib.suppress(OSError), contextlib.closing(connect(address, timeout=5)) as member:
                 member.request("POST", "/v3/maintenance/status", b"{}")
                 status = json.load(member.getresponse())
                 if status.get("leader") and status["leader"] == status["header"]["member_id"]:
-                    return address
+                    return index
         return None
 
     def _channel(self, library: Any) -> Any:
         credentials = self._grpc.ssl_channel_credentials(Path(self.ca).read_bytes())
-        return library.secure_channel(self._leader() or self.addresses[0], credentials, DIRECT)
+        return library.secure_channel(self.addresses[self.leader() or 0], credentials, DIRECT)
 
     @contextlib.contextmanager
     def blocking(self, client: str) -> Iterator[LockFactory]:
@@ -115,6 +117,13 @@ class Etcd(System):
 
     def version(self) -> str:
         return f"etcd {first_line('etcd', '--version').split(': ')[1]}, grpcio {self._grpc.__version__}"
+
+
+class EtcdInMemory(Etcd):
+    """Without TLS and without a disk, as the other replicated systems run."""
+
+    storage = System.storage
+    tls = False
 
 
 # The subset of the protobuf encoding that these messages need: varint and length-delimited fields.

@@ -117,3 +117,9 @@ class ThreeNodesCompiled(ThreeNodes):
     name = "cluster-compiled"
     title = "ticketing, 3 nodes, compiled"
     sources = COMPILED
+
+
+class ThreeNodesCompiledPlain(ThreeNodesPlain):
+    """Three nodes of the compiled build, without TLS."""
+
+    sources = COMPILED

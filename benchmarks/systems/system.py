@@ -22,7 +22,7 @@ LockFactory = Callable[[str], Any]
 
 
 class System:
-    """Servers that run between entering and leaving the context. They use TLS."""
+    """Servers that run between entering and leaving the context."""
 
     name: ClassVar[str]
     """In results and on the command line."""
@@ -41,10 +41,16 @@ class System:
     """The certificate file that clients trust."""
 
     def __init__(
-        self, hosts: Sequence[str] = (HOST,) * 3, prefix: Callable[[str], Sequence[str]] = lambda _host: ()
+        self,
+        hosts: Sequence[str] = (HOST,) * 3,
+        prefix: Callable[[str], Sequence[str]] = lambda _host: (),
+        options: Sequence[str] = (),
     ) -> None:
-        """`hosts` has one address per server, and `prefix` gives the command prefix that runs a program there."""
-        self.hosts = hosts
+        """`hosts` has one address per server, and `prefix` gives the command prefix that runs a program there.
+
+        `options` are further settings for the servers of etcd, ZooKeeper or Hazelcast.
+        """
+        self.hosts, self.options = hosts, options
         self._prefix = prefix
         self.processes: list[ServerProcess] = []
 
@@ -62,10 +68,6 @@ class System:
         for process in self.processes:
             process.kill(self.stop_signal)
         shutil.rmtree(self.folder)
-
-    def __getstate__(self) -> dict[str, Any]:
-        """Give another process what it needs to connect. The servers stay with this one."""
-        return vars(self) | dict.fromkeys(("processes", "_prefix", "tls_context"))
 
     def run(self, *command: str, sources: Path = PROJECT) -> None:
         """Start a server on the next host."""
@@ -90,6 +92,10 @@ class System:
 
     def start(self) -> None:
         """Start the servers, and wait until they serve."""
+        raise NotImplementedError
+
+    def leader(self) -> int | None:
+        """Return the index of a replicated system's leader, if it has one."""
         raise NotImplementedError
 
     def blocking(self, client: str) -> AbstractContextManager[LockFactory]:

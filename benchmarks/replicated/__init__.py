@@ -1,0 +1,1 @@
+"""Compares the replicated, fair locks: ticketing, etcd, ZooKeeper and Hazelcast."""
