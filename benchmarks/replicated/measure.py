@@ -17,7 +17,7 @@ from benchmarks.support.delayed_network import DelayedNetwork, one_ms_apart
 from benchmarks.systems.system import LEASE_S, System
 
 LEAD_IN_S = 0.5
-"""Not measured, because threads that were idle must start again."""
+"""Not measured, because threads that were idle must start again. New keys first get a whole run, as their warm-up."""
 WARM_UP_TURNS = 40
 LEVEL_GAIN, LEVEL_COMPILING = 1.03, 0.1
 """A warm system's rate rises by less than this factor, and its compilers use less than this share of a core."""
@@ -47,11 +47,11 @@ def command(load: Load, groups: int = 1) -> dict[str, object]:
 
 
 def warm_up(entrant: Entrant, system: System, worker: Worker) -> float:
-    """Run all loads in turns until the rate is level, and return the seconds that this took."""
+    """Run the loads in turns until the rate is level, and return the seconds that this took."""
     began, rates, pids = time.monotonic(), [], [*system.pids(), worker.pid]
     for _ in range(WARM_UP_TURNS):
         turn_began, compiled_s = time.monotonic(), jvm.compiling_s(pids)
-        for load in LOADS:
+        for load in (each for each in LOADS if not each.new_keys):
             worker.begin(seconds=1, **command(load, min(entrant.groups[-1], load.keys)))
             worker.result()
         rates.append(worker.measure(5, **command(MANY))["rate"])
@@ -79,7 +79,9 @@ def speed(
             turns = [(each, groups) for each in entrants for groups in each.groups if groups <= load.keys]
             for entrant, groups in turns[:: -1 if number % 2 else 1]:
                 _, worker = running[entrant]
-                worker.begin(seconds=LEAD_IN_S, **command(load, groups))
+                worker.begin(
+                    seconds=seconds if load.new_keys and not number else LEAD_IN_S, **command(load, groups)
+                )
                 worker.result()
                 with network.pinging() as pings:
                     stats = worker.measure(seconds, **command(load, groups))

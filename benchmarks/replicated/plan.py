@@ -87,6 +87,7 @@ HAZELCAST = Entrant(
         "-Dhazelcast.io.thread.count=1",
         "-Dhazelcast.operation.thread.count=1",
         "-Dhazelcast.operation.response.thread.count=0",
+        "-Dhazelcast.raft.leadership.rebalance.period=3600",
         "-Dhazelcast.wait.seconds.before.join=0",
     ),
     (*hazelcast.COMMON, "-Dhazelcast.logging.type=none", "-Dhazelcast.client.response.thread.count=0"),
@@ -108,8 +109,7 @@ WITH_SHORT_TIMERS = (
             "-Dhazelcast.invocation.retry.pause.millis=50",
         ),
         (
-            "-Dhazelcast.client.heartbeat.interval=250",
-            "-Dhazelcast.client.heartbeat.timeout=1000",
+            "-Dbenchmark.call.follower=true",
             "-Dhazelcast.client.invocation.retry.pause.millis=50",
         ),
     ),

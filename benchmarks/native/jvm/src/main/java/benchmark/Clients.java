@@ -1,9 +1,6 @@
 package benchmark;
 
 import com.grack.nanojson.JsonObject;
-import com.hazelcast.client.HazelcastClient;
-import com.hazelcast.client.config.ClientConfig;
-import com.hazelcast.cp.CPSubsystem;
 import java.io.IOException;
 import java.io.InputStream;
 import java.nio.file.Files;
@@ -26,7 +23,7 @@ import ticketing.LockRequest;
 import ticketing.TicketBroker;
 import ticketing.Tls;
 
-/** Connects each system's library. All callers of a worker share one client. */
+/** Connects each system's library. All callers of a worker share its connections. */
 final class Clients {
   /** A cold JVM can need longer than Redisson's timeouts for its pool's TLS handshakes. */
   private static final int START_MS = 60_000;
@@ -48,7 +45,7 @@ final class Clients {
           case "ticketing" -> ticketing(addresses, settings);
           case "redisson" -> redisson(addresses, settings);
           case "zookeeper" -> curator(addresses, settings.getInt("lease_ms"));
-          case "hazelcast" -> hazelcast(addresses);
+          case "hazelcast" -> new HazelcastCaller(addresses);
           default -> throw new IllegalArgumentException("unknown client " + client);
         };
     return () -> shared;
@@ -82,14 +79,6 @@ final class Clients {
         return mutex::release;
       };
     };
-  }
-
-  private static Caller hazelcast(List<String> addresses) {
-    ClientConfig config = new ClientConfig();
-    config.getNetworkConfig().setAddresses(addresses);
-    config.getNetworkConfig().getAutoDetectionConfig().setEnabled(false);
-    CPSubsystem locks = HazelcastClient.newHazelcastClient(config).getCPSubsystem();
-    return key -> Caller.Mutex.of(locks.getLock(key));
   }
 
   /** Like ours, this client extends its lease automatically. */

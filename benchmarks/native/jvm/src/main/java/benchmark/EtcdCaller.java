@@ -27,7 +27,12 @@ record EtcdCaller(Lock service, long lease) implements Caller {
 
   static Callable<Caller> connect(List<String> addresses) {
     List<URI> members = addresses.stream().map(each -> URI.create("http://" + each)).toList();
-    Client client = Client.builder().endpoints(members).retryMaxAttempts(0).build();
+    Client client =
+        Client.builder()
+            .endpoints(members)
+            .retryMaxAttempts(0)
+            .keepaliveWithoutCalls(false)
+            .build();
     return () ->
         new EtcdCaller(client.getLockClient(), client.getLeaseClient().grant(TTL_S).get().getID());
   }
