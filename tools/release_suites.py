@@ -49,6 +49,12 @@ def _released(part: str, minutes: int, needs: str = "root micromamba cc") -> Sui
     return Suite(f"released-{part}", minutes, inputs, command, needs)
 
 
+def _exhaustive(stage: str, minutes: int, options: str = "") -> Suite:
+    """Each stage runs alone, so that no other cluster delays the tests with real deadlines."""
+    command = f"make build-libraries && {_EXHAUSTIVE}'--stage={stage} {options}'"
+    return Suite(f"exhaustive-{stage}", minutes, _ALL, command, _TOOLCHAINS)
+
+
 def _runtimes() -> list[Suite]:
     """Return a suite for each runtime that the manual calls tested."""
     (matrix,) = re.findall(r"(?m)^MATRIX := (.*)", (Path(__file__).parents[1] / "Makefile").read_text())
@@ -68,13 +74,15 @@ SUITES = [
     _released("go", 8, "root micromamba cc go"),
     _released("jvm", 12, "root micromamba mvn"),
     _released("conformance", 15, _TOOLCHAINS),
-    Suite("ci", 65, ".", ".ci/run", _TOOLCHAINS),
-    Suite("compiled", 25, _NODE, ".ci/install-packages && make test-compiled", "root cc"),
+    Suite("ci", 55, ".", ".ci/run", _TOOLCHAINS),
+    Suite("compiled", 30, _NODE, ".ci/install-packages && make test-compiled", "root cc"),
     Suite("simulator", 15, _NODE, f"{_EXHAUSTIVE}'tests/sim --ignore=tests/sim/spin'", "root"),
     Suite("models", 6, _SPIN, f"{_EXHAUSTIVE}tests/sim/spin", "root"),
     Suite("mutants-match", 1, _CODE, "make check-mutants"),
     Suite("scale", 15, _CODE.replace(":!benchmarks", ":!benchmarks/tables"), "make test-scale", "npm go mvn"),
-    Suite("exhaustive", 55, _ALL, f"make build-libraries && {_EXHAUSTIVE}--ignore=tests/sim", _TOOLCHAINS),
+    _exhaustive("virtual", 10, "--ignore=tests/sim"),
+    _exhaustive("deadlines", 15, "--numprocesses=1"),
+    _exhaustive("rest", 35),
     _lab("systemd-and-compose", 25, f"test-deploy TESTS='tests/deploy/lab --ignore={_UPGRADE}'"),
     _lab("compose-upgrade", 20, f"test-deploy TESTS={_UPGRADE}"),
     _lab("kubernetes", 30, f"test-kubernetes TESTS='tests/deploy/lab/kubernetes --ignore={_WORKERS}'"),
