@@ -38,7 +38,7 @@ BUSY_KEY = Load("8 callers on one key", 8, 1, hold_ms=5)
 
 
 class Entrant(NamedTuple):
-    """A system with its settings. The tables show the best of the entrants that share a title."""
+    """A system with its settings."""
 
     title: str
     system: type[System]
@@ -48,7 +48,7 @@ class Entrant(NamedTuple):
     finds_leader: bool = True
     """Otherwise the client gets the servers that suit it best: the leader, or the followers before a fault."""
     groups: tuple[int, ...] = (1,)
-    """The numbers of Raft groups over which to spread the keys."""
+    """The numbers of Raft groups over which to spread the keys. The tables show the best of them."""
 
     def plus(self, servers: tuple[str, ...], client: tuple[str, ...] = ()) -> Entrant:
         return self._replace(
