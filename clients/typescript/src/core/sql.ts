@@ -1,4 +1,4 @@
-/** Finds the statements that end a transaction. */
+/** Finds the statements that end a transaction, and those that change rows. */
 
 export type Ending = "commit" | "rollback";
 
@@ -21,6 +21,14 @@ export function endingOf(sql: string): Ending | undefined {
     else inFunction = /^create .* begin atomic(?! end$)/.test(words);
   }
   return ending;
+}
+
+const WRITE =
+  /(?:^|; )(?:with [^;]*\b)?(?:insert into|delete from|merge into|(?<!\bfor |\bfor no key )update)\b/;
+
+/** Returns whether PostgreSQL statements include an INSERT, UPDATE, DELETE or MERGE. It cannot see into functions. */
+export function changesRows(sql: string): boolean {
+  return WRITE.test(wordsOf(sql));
 }
 
 /** Returns the words and semicolons outside comments and quotes, in lower case and separated by spaces. */

@@ -4,7 +4,8 @@
  * connection's `query` method, so the guard replaces that method during the transaction, and keeps these invariants:
  *
  * - Only the block commits, and nothing runs between a rollback by the work and the end of the work.
- * - No statement queues behind the block's own ROLLBACK, where it would be stored without a mark.
+ * - No INSERT, UPDATE, DELETE or MERGE queues behind the block's own ROLLBACK, where it would be stored without a mark.
+ *   On `pg`, other statements pass, because correct programs leave reads running or share the client for them.
  * - The COMMIT succeeds if and only if the server is heard to have committed.
  * - When the driver hears the result of its COMMIT or ROLLBACK, the transaction has ended or the connection is closed.
  *   The ORMs give the connection back whatever the result is, and its next user would commit an open transaction.
@@ -30,11 +31,11 @@ type Phase = "working" | "aborting" | "afterWork" | "finishing" | "detached";
 const TRANSITIONS: Record<Phase, { endWork?: Phase; endTransaction?: Phase }> = {
   // The work is running. Its statements pass, but its COMMIT is refused.
   working: { endWork: "afterWork", endTransaction: "aborting" },
-  // The guard is rolling back before `endWork`, and refuses statements.
+  // The guard is rolling back before `endWork`, and refuses writes.
   aborting: { endWork: "finishing" },
   // An ORM's hooks may still write. A COMMIT or ROLLBACK now comes from the driver, and the guard carries it out.
   afterWork: { endTransaction: "finishing" },
-  // The guard is ending the transaction, and refuses other statements.
+  // The guard is ending the transaction, and refuses writes.
   finishing: {},
   // The connection has its own methods back, and may have its next user.
   detached: {},

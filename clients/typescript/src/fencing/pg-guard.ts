@@ -1,6 +1,6 @@
 /** Keeps the invariants of guard.ts on a `pg` connection, by following the server's messages. */
 
-import { endingOf } from "../core/sql.js";
+import { changesRows, endingOf } from "../core/sql.js";
 import { type Callback, deliver } from "./connection.js";
 import { endedByWork, Guard, type Holder, outlivedBlock } from "./guard.js";
 import { cancelStatement, discard, isWireClient, type PgResult, type WireClient } from "./pg.js";
@@ -81,7 +81,7 @@ export class PgGuard extends Guard {
     try {
       if (!isCursor) this.requireConnected();
       if (this.#ended && this.isIn("working") && ending !== "rollback") throw endedByWork(this.committed);
-      if (this.isIn("aborting", "finishing")) throw outlivedBlock();
+      if (this.isIn("aborting", "finishing") && changesRows(String(text))) throw outlivedBlock();
       if (ending === "commit") this.refuseEarlyCommit();
     } catch (error) {
       // The caller of a cursor or stream expects no promise.
@@ -144,7 +144,7 @@ export class PgGuard extends Guard {
     if ((cancelFailed || sendFailed) && !this.errors.first) discard(this.#client);
   }
 
-  /** Sends the guard's own statement, and returns whether it succeeded. Nothing may queue behind a ROLLBACK. */
+  /** Sends the guard's own statement, and returns whether it succeeded. No write may queue behind a ROLLBACK. */
   async #trySend(sql: string): Promise<boolean> {
     if (endingOf(sql) === "rollback") this.transition("endTransaction");
     return this.#send(sql).then(

@@ -95,6 +95,19 @@ check("a failed cart's other branch cannot write behind the rollback", GUARDED, 
   await assert.rejects(branch, naming(/instead of Promise.all|already complete/));
 });
 
+check("a read may outlive a failed block", ["pool", "drizzle"], 0, async (sell, database) => {
+  let prices;
+  const keepReading = async (tx) => {
+    for (let seat = 0; seat < 20; seat++) await database.execute(tx, "SELECT 20");
+  };
+  const work = (tx) => {
+    prices = keepReading(tx);
+    return soldOut();
+  };
+  await assert.rejects(sell(work), /sold out/);
+  await assert.doesNotReject(prices);
+});
+
 check("nested transactions work", GUARDED.slice(1), 2, (sell, { execute }) =>
   sell(async (tx) => {
     await tx.transaction((inner) => execute(inner, SELL));
