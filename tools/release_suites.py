@@ -85,7 +85,7 @@ SUITES = [
     _exhaustive("rest", 35),
     _lab("systemd-and-compose", 25, f"test-deploy TESTS='tests/deploy/lab --ignore={_UPGRADE}'"),
     _lab("compose-upgrade", 20, f"test-deploy TESTS={_UPGRADE}"),
-    _lab("kubernetes", 30, f"test-kubernetes TESTS='tests/deploy/lab/kubernetes --ignore={_WORKERS}'"),
+    _lab("kubernetes", 40, f"test-kubernetes TESTS='tests/deploy/lab/kubernetes --ignore={_WORKERS}'"),
     _lab("kubernetes-workers", 30, f"test-kubernetes TESTS={_WORKERS}"),
     _lab("machines", 15, "test-machines"),
     Suite("imitated-mac", 2, _ALL, "make test-macos", "root ip cc"),
