@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import shlex
 import signal
 import sys
@@ -135,7 +136,8 @@ def test_sigterm(script, words, stalled):
         send(signal.SIGTERM)
         assert exit_code() == 143
         if not stalled:
-            assert terminal.drawn("ended").strip() == "ended"
+            before_dashboard = r"Starting 1 node in\s*\S+\." if words.startswith("dev") else ""
+            assert re.fullmatch(f"{before_dashboard}ended", terminal.drawn("ended").replace("\n", "").strip())
             assert terminal.is_restored()
 
 

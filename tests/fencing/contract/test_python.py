@@ -62,7 +62,8 @@ def added_trips(database, name, commit_guard):
     if "pg8000" in name:
         return 4  # The marks take three trips to parse, describe and run. One more checks the transaction.
     if database == "postgresql":
-        return 1 if orm or (not commit_guard and ("asyncpg" in name or "autocommit" in name)) else 2
+        saves_a_trip = "asyncpg" in name or ("autocommit" in name and "psycopg2" not in name)
+        return 1 if orm or (not commit_guard and saves_a_trip) else 2
     if database == "mysql":
         return TRIPS_ON_MYSQL.get(name, 5)
     plain = 3 if name in ("django", "pymysql-autocommit") else 5 if name in TRIPS_ON_MYSQL else 4
