@@ -6,7 +6,15 @@ import { LOCK_OPTIONS, SEMAPHORE_OPTIONS } from "../demand.js";
 import type { LockOptions, SemaphoreOptions } from "../options.js";
 import { keepProcessAlive, letProcessExit } from "../runtime/alarms.js";
 import type { Ticket } from "../ticket.js";
-import { type Body, claim, type Driver, requireIdle, type Transact, transactor } from "./drivers.js";
+import {
+  type Body,
+  claim,
+  type Driver,
+  hasOwnConnection,
+  requireIdle,
+  type Transact,
+  transactor,
+} from "./drivers.js";
 import { endedByWork, type Holder } from "./guard.js";
 import {
   type CheckedOptions,
@@ -120,7 +128,7 @@ export async function fencedTransaction<Source extends TransactionSource, T>(
     await requireIdle(driver);
     return await commit(
       transact,
-      { check, warn: (message) => held.warn(message) },
+      { check, warn: (message) => held.warn(message), sharesConnection: hasOwnConnection(driver) },
       async ({ transaction, read, guard }) => {
         check();
         const requireIntact = await (guard instanceof MySqlGuard

@@ -309,6 +309,11 @@ export async function requireIdle(driver: Driver): Promise<void> {
   if (began.value === (await read(TRANSACTION_START))[0].value) throw inTransaction();
 }
 
+/** Whether the driver is bound to one connection, instead of taking one from a pool for each block. */
+export function hasOwnConnection(driver: Driver): boolean {
+  return Boolean(singleConnection(driver) ?? driver.queryRunner);
+}
+
 function singleConnection(driver: Driver): Driver | undefined {
   const source = driver.transaction ? driver.$client : driver;
   if (isMySql2(source)) return mysqlConnection(source) as Driver | undefined;

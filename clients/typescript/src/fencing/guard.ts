@@ -5,7 +5,7 @@
  *
  * - Only the block commits, and nothing runs between a rollback by the work and the end of the work.
  * - No INSERT, UPDATE, DELETE or MERGE queues behind the block's own ROLLBACK, where it would be stored without a mark.
- *   On `pg`, other statements pass, because correct programs leave reads running or share the client for them.
+ *   On `pg`, reads pass, because correct programs leave them running, and so do writes if `sharesConnection` is set.
  * - The COMMIT succeeds if and only if the server is heard to have committed.
  * - When the driver hears the result of its COMMIT or ROLLBACK, the transaction has ended or the connection is closed.
  *   The ORMs give the connection back whatever the result is, and its next user would commit an open transaction.
@@ -15,8 +15,10 @@ import { InvalidInputError } from "../core/errors.js";
 import type { Ending } from "../core/sql.js";
 import { ConnectionErrors, type Emitter } from "./connection.js";
 
-/** The lock's side of a block. */
+/** The caller's side of a block. */
 export interface Holder {
+  /** Whether the caller passed its own connection, so that a statement may come from outside the block. */
+  readonly sharesConnection: boolean;
   /** Throws if the transaction must not commit. */
   check(): void;
   warn(message: string): void;
@@ -31,11 +33,11 @@ type Phase = "working" | "aborting" | "afterWork" | "finishing" | "detached";
 const TRANSITIONS: Record<Phase, { endWork?: Phase; endTransaction?: Phase }> = {
   // The work is running. Its statements pass, but its COMMIT is refused.
   working: { endWork: "afterWork", endTransaction: "aborting" },
-  // The guard is rolling back before `endWork`, and refuses writes.
+  // The guard is rolling back before `endWork`, and refuses late statements as described above.
   aborting: { endWork: "finishing" },
   // An ORM's hooks may still write. A COMMIT or ROLLBACK now comes from the driver, and the guard carries it out.
   afterWork: { endTransaction: "finishing" },
-  // The guard is ending the transaction, and refuses writes.
+  // The guard is ending the transaction, and refuses the same statements.
   finishing: {},
   // The connection has its own methods back, and may have its next user.
   detached: {},

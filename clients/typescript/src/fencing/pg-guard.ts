@@ -70,8 +70,7 @@ export class PgGuard extends Guard {
 
   readonly #query = (...parameters: unknown[]): unknown => {
     if (this.isIn("detached")) return this.#send(...parameters);
-    const [config] = parameters;
-    const { text = config, submit: isCursor, callback: ownCallback } = Object(config);
+    const { text = parameters[0], submit: isCursor, callback: ownCallback } = Object(parameters[0]);
     const callback = [...parameters, ownCallback].find((one): one is Callback => typeof one === "function");
     const ending = typeof text === "string" ? endingOf(text) : undefined;
     if (ending && this.isIn("afterWork", "finishing")) {
@@ -81,7 +80,8 @@ export class PgGuard extends Guard {
     try {
       if (!isCursor) this.requireConnected();
       if (this.#ended && this.isIn("working") && ending !== "rollback") throw endedByWork(this.committed);
-      if (this.isIn("aborting", "finishing") && changesRows(String(text))) throw outlivedBlock();
+      const isLateWork = this.isIn("aborting", "finishing") && !this.holder.sharesConnection;
+      if (isLateWork && changesRows(String(text))) throw outlivedBlock();
       if (ending === "commit") this.refuseEarlyCommit();
     } catch (error) {
       // The caller of a cursor or stream expects no promise.
@@ -144,7 +144,7 @@ export class PgGuard extends Guard {
     if ((cancelFailed || sendFailed) && !this.errors.first) discard(this.#client);
   }
 
-  /** Sends the guard's own statement, and returns whether it succeeded. No write may queue behind a ROLLBACK. */
+  /** Sends the guard's own statement, and returns whether it succeeded. A ROLLBACK first changes the phase. */
   async #trySend(sql: string): Promise<boolean> {
     if (endingOf(sql) === "rollback") this.transition("endTransaction");
     return this.#send(sql).then(

@@ -3,6 +3,8 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { after, test } from "node:test";
+import { setImmediate } from "node:timers/promises";
+import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
 import { advanceMarks, fencedTransaction, marksSchema } from "ticketing-client";
 import { fakeTicket } from "ticketing-client/testing";
@@ -93,6 +95,29 @@ check("a failed cart's other branch cannot write behind the rollback", GUARDED, 
   };
   await assert.rejects(sell(cart), /sold out/);
   await assert.rejects(branch, naming(/instead of Promise.all|already complete/));
+});
+
+check("the caller's own client may write behind the rollback", ["client"], 2, async (_, { source }) => {
+  for (const database of [source, drizzle(source)]) {
+    let audit;
+    const work = () => {
+      audit = setImmediate().then(() => source.query(SELL));
+      return soldOut();
+    };
+    await assert.rejects(fencedTransaction(broker, "seat", database, work), /sold out/);
+    await audit;
+  }
+});
+
+check("the caller's own runner may write behind the rollback", ["typeorm"], 1, async (sell, { source }) => {
+  const runner = source.createQueryRunner();
+  let audit;
+  const work = () => {
+    audit = setImmediate().then(() => runner.query(SELL));
+    return soldOut();
+  };
+  await assert.rejects(sell(work, runner.manager), /sold out/);
+  await audit.finally(() => runner.release());
 });
 
 check("a read may outlive a failed block", ["pool", "drizzle"], 0, async (sell, database) => {
