@@ -10,10 +10,10 @@ import {
   type Body,
   claim,
   type Driver,
-  hasOwnConnection,
   requireIdle,
   type Transact,
   transactor,
+  usesPool,
 } from "./drivers.js";
 import { endedByWork, type Holder } from "./guard.js";
 import {
@@ -128,7 +128,7 @@ export async function fencedTransaction<Source extends TransactionSource, T>(
     await requireIdle(driver);
     return await commit(
       transact,
-      { check, warn: (message) => held.warn(message), sharesConnection: hasOwnConnection(driver) },
+      { check, warn: (message) => held.warn(message), pooled: usesPool(driver) },
       async ({ transaction, read, guard }) => {
         check();
         const requireIntact = await (guard instanceof MySqlGuard

@@ -30,6 +30,8 @@ export interface Driver {
   readonly promise?: unknown;
   /** A `pg` pool. */
   readonly totalCount?: number;
+  /** A Knex instance. */
+  readonly transactionProvider?: unknown;
   /** A Knex transaction. */
   readonly isTransaction?: boolean;
   /** A transaction of Knex or Drizzle. */
@@ -40,6 +42,8 @@ export interface Driver {
   readonly session?: { client?: PgClient };
   /** The number of savepoints around a Drizzle transaction. */
   readonly nestedIndex?: number;
+  /** A TypeORM data source or entity manager. */
+  readonly getRepository?: unknown;
   /** A TypeORM entity manager. */
   readonly queryRunner?: QueryRunner;
 }
@@ -309,9 +313,10 @@ export async function requireIdle(driver: Driver): Promise<void> {
   if (began.value === (await read(TRANSACTION_START))[0].value) throw inTransaction();
 }
 
-/** Whether the driver is bound to one connection, instead of taking one from a pool for each block. */
-export function hasOwnConnection(driver: Driver): boolean {
-  return Boolean(singleConnection(driver) ?? driver.queryRunner);
+/** Whether each block on `pg` is known to get a connection to itself. A wrapper may hide a shared one. */
+export function usesPool(driver: Driver): boolean {
+  if (driver.getRepository) return !driver.queryRunner;
+  return Boolean(driver.transactionProvider) || isPool(driver.$client ?? driver);
 }
 
 function singleConnection(driver: Driver): Driver | undefined {

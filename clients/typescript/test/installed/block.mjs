@@ -47,6 +47,7 @@ function check(name, drivers, sold, play, settings = {}) {
 const GUARDED = ["pool", "knex", "drizzle", "typeorm"];
 const LIMIT = { query_timeout: 1200 };
 const naming = (pattern) => (error) => pattern.test(`${error} ${error.cause}`);
+const wrapped = (orm) => ({ transaction: (run) => orm.transaction(run) });
 const soldOut = () => Promise.reject(new Error("sold out"));
 
 check("a fake ticket is released, or lost", ["pool"], 1, async (sell) => {
@@ -97,8 +98,8 @@ check("a failed cart's other branch cannot write behind the rollback", GUARDED, 
   await assert.rejects(branch, naming(/instead of Promise.all|already complete/));
 });
 
-check("the caller's own client may write behind the rollback", ["client"], 2, async (_, { source }) => {
-  for (const database of [source, drizzle(source)]) {
+check("the caller's own client may write behind the rollback", ["client"], 3, async (_, { source }) => {
+  for (const database of [source, drizzle(source), wrapped(drizzle(source))]) {
     let audit;
     const work = () => {
       audit = setImmediate().then(() => source.query(SELL));
@@ -109,15 +110,21 @@ check("the caller's own client may write behind the rollback", ["client"], 2, as
   }
 });
 
-check("the caller's own runner may write behind the rollback", ["typeorm"], 1, async (sell, { source }) => {
+check("the caller's own runner may write behind the rollback", ["typeorm"], 2, async (sell, { source }) => {
   const runner = source.createQueryRunner();
   let audit;
   const work = () => {
     audit = setImmediate().then(() => runner.query(SELL));
     return soldOut();
   };
-  await assert.rejects(sell(work, runner.manager), /sold out/);
-  await audit.finally(() => runner.release());
+  try {
+    for (const database of [runner.manager, wrapped(runner.manager)]) {
+      await assert.rejects(sell(work, database), /sold out/);
+      await audit;
+    }
+  } finally {
+    await runner.release();
+  }
 });
 
 check("a read may outlive a failed block", ["pool", "drizzle"], 0, async (sell, database) => {
