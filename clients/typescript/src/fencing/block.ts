@@ -10,10 +10,10 @@ import {
   type Body,
   claim,
   type Driver,
+  isExclusive,
   requireIdle,
   type Transact,
   transactor,
-  usesPool,
 } from "./drivers.js";
 import { endedByWork, type Holder } from "./guard.js";
 import {
@@ -128,7 +128,7 @@ export async function fencedTransaction<Source extends TransactionSource, T>(
     await requireIdle(driver);
     return await commit(
       transact,
-      { check, warn: (message) => held.warn(message), pooled: usesPool(driver) },
+      { check, warn: (message) => held.warn(message), exclusive: isExclusive(driver) },
       async ({ transaction, read, guard }) => {
         check();
         const requireIntact = await (guard instanceof MySqlGuard

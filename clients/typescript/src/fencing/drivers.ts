@@ -30,8 +30,6 @@ export interface Driver {
   readonly promise?: unknown;
   /** A `pg` pool. */
   readonly totalCount?: number;
-  /** A Knex instance. */
-  readonly transactionProvider?: unknown;
   /** A Knex transaction. */
   readonly isTransaction?: boolean;
   /** A transaction of Knex or Drizzle. */
@@ -313,10 +311,13 @@ export async function requireIdle(driver: Driver): Promise<void> {
   if (began.value === (await read(TRANSACTION_START))[0].value) throw inTransaction();
 }
 
-/** Whether each block on `pg` is known to get a connection to itself. A wrapper may hide a shared one. */
-export function usesPool(driver: Driver): boolean {
+/**
+ * Whether each block on `pg` is known to have its connection to itself. A wrapper may hide a shared one. Knex hands
+ * it on if the ROLLBACK takes 5 s, and refuses the block's late statements itself.
+ */
+export function isExclusive(driver: Driver): boolean {
   if (driver.getRepository) return !driver.queryRunner;
-  return Boolean(driver.transactionProvider) || isPool(driver.$client ?? driver);
+  return isPool(driver.$client ?? driver);
 }
 
 function singleConnection(driver: Driver): Driver | undefined {

@@ -5,7 +5,7 @@
  *
  * - Only the block commits, and nothing runs between a rollback by the work and the end of the work.
  * - No INSERT, UPDATE, DELETE or MERGE queues behind the block's own ROLLBACK, where it would be stored without a mark.
- *   On `pg`, reads pass, because correct programs leave them running, and so do writes unless `Holder.pooled` is set.
+ *   On `pg`, reads pass, because correct programs leave them running, and so do writes unless `Holder.exclusive` is set.
  * - The COMMIT succeeds if and only if the server is heard to have committed.
  * - When the driver hears the result of its COMMIT or ROLLBACK, the transaction has ended or the connection is closed.
  *   The ORMs give the connection back whatever the result is, and its next user would commit an open transaction.
@@ -17,8 +17,8 @@ import { ConnectionErrors, type Emitter } from "./connection.js";
 
 /** The caller's side of a block. */
 export interface Holder {
-  /** Whether the block took its connection from a pool. Otherwise a statement may come from outside the block. */
-  readonly pooled: boolean;
+  /** Whether the block has its connection to itself. Otherwise a statement may come from outside the block. */
+  readonly exclusive: boolean;
   /** Throws if the transaction must not commit. */
   check(): void;
   warn(message: string): void;

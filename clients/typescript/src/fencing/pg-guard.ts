@@ -80,7 +80,7 @@ export class PgGuard extends Guard {
     try {
       if (!isCursor) this.requireConnected();
       if (this.#ended && this.isIn("working") && ending !== "rollback") throw endedByWork(this.committed);
-      const isLateWork = this.isIn("aborting", "finishing") && this.holder.pooled;
+      const isLateWork = this.isIn("aborting", "finishing") && this.holder.exclusive;
       if (isLateWork && changesRows(String(text))) throw outlivedBlock();
       if (ending === "commit") this.refuseEarlyCommit();
     } catch (error) {

@@ -127,6 +127,17 @@ check("the caller's own runner may write behind the rollback", ["typeorm"], 2, a
   }
 });
 
+check("the pool's next user may write behind a slow rollback", ["knex"], 1, async (sell, { source }) => {
+  let next;
+  const work = (tx) => {
+    next = Promise.resolve(source.raw(SELL));
+    const slowRead = tx.raw("SELECT pg_sleep(0.2)").then(() => tx.raw("SELECT pg_sleep(6)"));
+    return Promise.all([slowRead, setImmediate().then(soldOut)]);
+  };
+  await assert.rejects(sell(work), /sold out/);
+  await next;
+});
+
 check("a read may outlive a failed block", ["pool", "drizzle"], 0, async (sell, database) => {
   let prices;
   const keepReading = async (tx) => {
