@@ -6,15 +6,7 @@ import { LOCK_OPTIONS, SEMAPHORE_OPTIONS } from "../demand.js";
 import type { LockOptions, SemaphoreOptions } from "../options.js";
 import { keepProcessAlive, letProcessExit } from "../runtime/alarms.js";
 import type { Ticket } from "../ticket.js";
-import {
-  type Body,
-  claim,
-  type Driver,
-  isExclusive,
-  requireIdle,
-  type Transact,
-  transactor,
-} from "./drivers.js";
+import { type Body, claim, type Driver, requireIdle, type Transact, transactor } from "./drivers.js";
 import { endedByWork, type Holder } from "./guard.js";
 import {
   type CheckedOptions,
@@ -128,7 +120,7 @@ export async function fencedTransaction<Source extends TransactionSource, T>(
     await requireIdle(driver);
     return await commit(
       transact,
-      { check, warn: (message) => held.warn(message), exclusive: isExclusive(driver) },
+      { check, warn: (message) => held.warn(message) },
       async ({ transaction, read, guard }) => {
         check();
         const requireIntact = await (guard instanceof MySqlGuard

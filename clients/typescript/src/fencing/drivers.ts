@@ -40,8 +40,6 @@ export interface Driver {
   readonly session?: { client?: PgClient };
   /** The number of savepoints around a Drizzle transaction. */
   readonly nestedIndex?: number;
-  /** A TypeORM data source or entity manager. */
-  readonly getRepository?: unknown;
   /** A TypeORM entity manager. */
   readonly queryRunner?: QueryRunner;
 }
@@ -64,6 +62,7 @@ interface KnexTransaction {
 }
 
 interface DataSource {
+  readonly manager: unknown;
   readonly subscribers: readonly { afterTransactionStart?: unknown }[];
 }
 
@@ -109,7 +108,7 @@ async function inPgTransaction(driver: Required<Driver>, body: Body, holder: Hol
   const pooled = isPool(driver);
   const client = pooled ? await driver.connect() : (driver as unknown as PgClient);
   const errors = new ConnectionErrors(client);
-  const guard = PgGuard.attach(client, holder);
+  const guard = PgGuard.attach(client, { ...holder, exclusive: pooled });
   const read = reader(client);
   try {
     // Pgpool-II does not see a BEGIN inside a script, so the marks cannot share this round trip.
@@ -149,7 +148,7 @@ async function guardMySql(transaction: Driver, holder: Holder): Promise<MySqlGua
   if (knex.isCompleted?.()) await knex.executionPromise;
   const connection = await mysqlConnectionOf(transaction);
   if (!connection) throw unsupportedDatabase();
-  const source = transaction.queryRunner?.dataSource ?? transaction.queryRunner?.connection;
+  const source = dataSourceOf(transaction);
   return new MySqlGuard(
     connection,
     holder,
@@ -172,7 +171,9 @@ async function inOrmTransaction(
       const client = mysql ? undefined : await connectionOf(transaction);
       // Knex and TypeORM listen on their connections themselves, but Drizzle does not.
       if (typeof client?.on === "function") errors = new ConnectionErrors(client);
-      guard = mysql ? await guardMySql(transaction, holder) : PgGuard.attach(client, holder);
+      guard = mysql
+        ? await guardMySql(transaction, holder)
+        : PgGuard.attach(client, { ...holder, exclusive: isExclusive(orm, transaction) });
       if (guard && transaction.isTransaction) guardKnex(transaction as KnexTransaction, guard);
       if (transaction.queryRunner) restore = guardTypeOrm(transaction.queryRunner, guard, holder);
       if (!guard && !verified.has(orm)) {
@@ -196,9 +197,9 @@ async function ormTransaction(
   orm: Required<Driver>,
   run: (transaction: Driver) => Promise<unknown>,
 ): Promise<unknown> {
+  if (!isDrizzleOnPool(orm)) return orm.transaction(run);
   const { session, $client: pool } = orm;
-  const own = session?.client;
-  if (!own || own !== pool || !isPool(pool)) return orm.transaction(run);
+  const own = session.client as PgClient;
   let beginning: { release: PgClient["release"]; errors: ConnectionErrors } | undefined;
   const connect = async () => {
     const client = await (pool as Required<Driver>).connect();
@@ -312,12 +313,20 @@ export async function requireIdle(driver: Driver): Promise<void> {
 }
 
 /**
- * Whether each block on `pg` is known to have its connection to itself. A wrapper may hide a shared one. Knex hands
+ * Whether an ORM's transaction is known to have its connection to itself. A wrapper may hide a shared one. Knex hands
  * it on if the ROLLBACK takes 5 s, and refuses the block's late statements itself.
  */
-export function isExclusive(driver: Driver): boolean {
-  if (driver.getRepository) return !driver.queryRunner;
-  return isPool(driver.$client ?? driver);
+function isExclusive(orm: Driver, transaction: Driver): boolean {
+  const source = dataSourceOf(transaction);
+  return source ? [source, source.manager].includes(orm) : isDrizzleOnPool(orm);
+}
+
+function dataSourceOf({ queryRunner }: Driver): DataSource | undefined {
+  return queryRunner?.dataSource ?? queryRunner?.connection;
+}
+
+function isDrizzleOnPool({ session, $client }: Driver): boolean {
+  return !!$client && session?.client === $client && isPool($client);
 }
 
 function singleConnection(driver: Driver): Driver | undefined {

@@ -18,7 +18,7 @@ import { ConnectionErrors, type Emitter } from "./connection.js";
 /** The caller's side of a block. */
 export interface Holder {
   /** Whether the block has its connection to itself. Otherwise a statement may come from outside the block. */
-  readonly exclusive: boolean;
+  readonly exclusive?: boolean;
   /** Throws if the transaction must not commit. */
   check(): void;
   warn(message: string): void;

@@ -47,7 +47,7 @@ function check(name, drivers, sold, play, settings = {}) {
 const GUARDED = ["pool", "knex", "drizzle", "typeorm"];
 const LIMIT = { query_timeout: 1200 };
 const naming = (pattern) => (error) => pattern.test(`${error} ${error.cause}`);
-const wrapped = (orm) => ({ transaction: (run) => orm.transaction(run) });
+const wrapped = (orm, members) => ({ ...members, transaction: (run) => orm.transaction(run) });
 const soldOut = () => Promise.reject(new Error("sold out"));
 
 check("a fake ticket is released, or lost", ["pool"], 1, async (sell) => {
@@ -98,8 +98,10 @@ check("a failed cart's other branch cannot write behind the rollback", GUARDED, 
   await assert.rejects(branch, naming(/instead of Promise.all|already complete/));
 });
 
-check("the caller's own client may write behind the rollback", ["client"], 3, async (_, { source }) => {
-  for (const database of [source, drizzle(source), wrapped(drizzle(source))]) {
+check("the caller's own client may write behind the rollback", ["client"], 5, async (_, { source }) => {
+  const orm = drizzle(source);
+  const wrappers = [{}, { $client: new pg.Pool() }, { totalCount: 1 }].map((one) => wrapped(orm, one));
+  for (const database of [source, orm, ...wrappers]) {
     let audit;
     const work = () => {
       audit = setImmediate().then(() => source.query(SELL));
@@ -110,21 +112,34 @@ check("the caller's own client may write behind the rollback", ["client"], 3, as
   }
 });
 
-check("the caller's own runner may write behind the rollback", ["typeorm"], 2, async (sell, { source }) => {
+check("the caller's own runner may write behind the rollback", ["typeorm"], 3, async (sell, { source }) => {
   const runner = source.createQueryRunner();
+  const { manager } = runner;
+  const getRepository = (entity) => manager.getRepository(entity);
   let audit;
   const work = () => {
     audit = setImmediate().then(() => runner.query(SELL));
     return soldOut();
   };
   try {
-    for (const database of [runner.manager, wrapped(runner.manager)]) {
+    for (const database of [manager, wrapped(manager), wrapped(manager, { manager, getRepository })]) {
       await assert.rejects(sell(work, database), /sold out/);
       await audit;
     }
   } finally {
     await runner.release();
   }
+});
+
+check("a pool's manager cannot write behind the rollback", ["typeorm"], 0, async (sell, { source }) => {
+  let refused;
+  const work = (tx) => {
+    const late = setImmediate().then(() => tx.query(SELL));
+    refused = assert.rejects(late, naming(/instead of Promise.all/));
+    return soldOut();
+  };
+  await assert.rejects(sell(work, source.manager), /sold out/);
+  await refused;
 });
 
 check("the pool's next user may write behind a slow rollback", ["knex"], 1, async (sell, { source }) => {
