@@ -62,7 +62,7 @@ interface KnexTransaction {
 }
 
 interface DataSource {
-  readonly manager: unknown;
+  readonly manager?: Driver;
   readonly subscribers: readonly { afterTransactionStart?: unknown }[];
 }
 
@@ -318,7 +318,9 @@ export async function requireIdle(driver: Driver): Promise<void> {
  */
 function isExclusive(orm: Driver, transaction: Driver): boolean {
   const source = dataSourceOf(transaction);
-  return source ? [source, source.manager].includes(orm) : isDrizzleOnPool(orm);
+  if (!source) return isDrizzleOnPool(orm);
+  // Some test harnesses pin the manager to one runner.
+  return [source, source.manager].includes(orm) && !source.manager?.queryRunner;
 }
 
 function dataSourceOf({ queryRunner }: Driver): DataSource | undefined {

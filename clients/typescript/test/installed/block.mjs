@@ -112,7 +112,7 @@ check("the caller's own client may write behind the rollback", ["client"], 5, as
   }
 });
 
-check("the caller's own runner may write behind the rollback", ["typeorm"], 3, async (sell, { source }) => {
+check("the caller's own runner may write behind the rollback", ["typeorm"], 5, async (sell, { source }) => {
   const runner = source.createQueryRunner();
   const { manager } = runner;
   const getRepository = (entity) => manager.getRepository(entity);
@@ -121,12 +121,16 @@ check("the caller's own runner may write behind the rollback", ["typeorm"], 3, a
     audit = setImmediate().then(() => runner.query(SELL));
     return soldOut();
   };
+  const pinned = [source, source.manager];
+  const wrappers = [wrapped(manager), wrapped(manager, { manager, getRepository })];
   try {
-    for (const database of [manager, wrapped(manager), wrapped(manager, { manager, getRepository })]) {
+    for (const database of [manager, ...wrappers, ...pinned]) {
+      if (pinned.includes(database)) source.manager.queryRunner = runner;
       await assert.rejects(sell(work, database), /sold out/);
       await audit;
     }
   } finally {
+    source.manager.queryRunner = undefined;
     await runner.release();
   }
 });
