@@ -45,7 +45,7 @@ class Processes(contextlib.ExitStack):
         """Run Python to completion and return its output."""
         process = self.start(sys.executable, *arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         output, errors = process.communicate(timeout=30)
-        assert process.returncode == 0, errors
+        assert process.returncode == 0, f"exit code {process.returncode}: {errors}"
         assert "Traceback" not in errors, errors
         return output
 

@@ -104,3 +104,25 @@ print("closed")
 """
     *events, last = apps.python("-c", patch + program).splitlines()
     assert (sorted(events), last) == (["acquired sale", "asked sale", "ended sale"], "closed")
+
+
+@pytest.mark.parametrize("ending", ["", "broker.close()", "del broker; gc.collect(); green.sleep(0.1)"])
+@pytest.mark.parametrize("patch", [GEVENT, EVENTLET], ids=["gevent", "eventlet"])
+def test_the_brokers_thread_ends_before_the_interpreter(cluster, apps, patch, ending):
+    """The process can crash if the exiting interpreter kills a thread inside a greenlet."""
+    program = """
+import asyncio, atexit, gc
+closed = []
+atexit.register(lambda: print(len(closed)))  # runs after the library's hook
+
+def close_slowly(loop, close=asyncio.SelectorEventLoop.close):
+    green.sleep(0.3)
+    closed.append(close(loop))
+
+asyncio.SelectorEventLoop.close = close_slowly
+from ticketing import TicketBroker
+broker = TicketBroker.from_config()
+with broker.lock("exit"):
+    pass
+"""
+    assert apps.python("-c", patch + program + ending) == "1\n"

@@ -17,13 +17,24 @@ from typing import Any, Generic, TypeVar
 from ticketing.client.errors import BrokerClosed, IndeterminateCancelledError, TicketError, TicketErrorKind
 from ticketing.client.system.futures import Inbox, post, raise_if_from_signal_handler
 from ticketing.client.system.stalls import WatchedLoop
-from ticketing.client.system.threads import green_library, native_lock, new_signal, start_thread
+from ticketing.client.system.threads import (
+    after_fork,
+    green_library,
+    native_lock,
+    new_signal,
+    start_thread,
+    unpatched,
+)
 
 T = TypeVar("T")
 
 _CANCEL_S = 1.0
 """How long a cancelled acquire waits to learn whether its request was sent."""
 _JOIN_S = 2.0
+
+_stopping: set[BackgroundLoop] = set()
+"""The loops that were told to stop, and whose threads still run."""
+after_fork(_stopping.clear)
 
 
 class _Call(Generic[T]):
@@ -135,7 +146,9 @@ class BackgroundLoop:
             return
         finally:
             self._ready.release()
-        with contextlib.closing(loop):
+        with contextlib.ExitStack() as stack:
+            stack.callback(_stopping.discard, self)
+            stack.callback(loop.close)
             try:
                 loop.run_forever()
             finally:
@@ -143,6 +156,11 @@ class BackgroundLoop:
                 for notify in list(self._blocked):
                     self._wake(notify)
                 loop.run_until_complete(_cancel_other_tasks())
+
+    def stop(self) -> None:
+        """Stop the loop, from its own thread."""
+        _stopping.add(self)
+        self.loop.stop()
 
     def join(self) -> None:
         """Wait briefly for the thread to exit after its loop was stopped."""
@@ -212,6 +230,16 @@ class BackgroundLoop:
                 raise IndeterminateCancelledError(TicketErrorKind.INDETERMINATE, text) from error
             raise
         return call.result()
+
+
+def wait_for_green_loops() -> None:
+    """At exit, wait briefly for the threads that `join` skips because it would block all greenlets.
+
+    A monkey-patched selector runs greenlets, and the process can crash if Python kills a thread inside one.
+    """
+    deadline_s = _Loop.time() + _JOIN_S
+    while green_library() and _stopping and _Loop.time() < deadline_s:
+        unpatched("time", "sleep")(0.001)
 
 
 async def _cancel_other_tasks() -> None:

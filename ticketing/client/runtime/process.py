@@ -11,6 +11,7 @@ from ticketing.client.errors import BrokerClosed, caused_by_closing
 from ticketing.client.net.dispatcher import DRAIN_S
 from ticketing.client.net.retries import all_answered
 from ticketing.client.runtime import shutdown
+from ticketing.client.runtime.background import wait_for_green_loops
 from ticketing.client.runtime.runtime import Phase, Runtime, running
 from ticketing.client.system.reporter import flush_reports
 from ticketing.client.system.threads import after_fork
@@ -87,3 +88,4 @@ def _after_all_threads() -> None:
         if not runtime.inherited:
             shutdown.close(runtime)
     flush_reports()
+    wait_for_green_loops()

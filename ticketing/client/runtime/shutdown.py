@@ -185,8 +185,8 @@ async def _close(runtime: Runtime) -> None:
         await _disconnect(runtime, deadline)
         flush_reports()  # This blocks the loop, which has nothing left to do.
     finally:
+        runtime.background.stop()  # first, so that the exit hook always finds the runtime or its thread
         running.discard(runtime)
-        loop.stop()
 
 
 async def _disconnect(runtime: Runtime, deadline: float) -> None:
