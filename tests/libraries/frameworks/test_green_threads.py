@@ -126,3 +126,16 @@ with broker.lock("exit"):
     pass
 """
     assert apps.python("-c", patch + program + ending) == "1\n"
+
+
+def test_a_loop_in_debug_mode_closes_without_a_log_handler(cluster, apps):
+    """A greenlet may hold the handler's lock, and cannot run while the exit waits for the broker's thread."""
+    program = """
+import logging, os, sys
+os.environ["PYTHONASYNCIODEBUG"] = "1"
+from ticketing import TicketBroker
+broker = TicketBroker.from_config()
+with broker.lock("debug"):
+    logging.basicConfig(level=logging.DEBUG, stream=sys.stdout)
+"""
+    assert "asyncio:Close <" not in apps.python("-c", GEVENT + program)

@@ -102,6 +102,11 @@ class _Loop(WatchedLoop):
         # In debug mode, a stalled process would make this thread wait for the application's log handlers.
         self.slow_callback_duration = math.inf
 
+    def close(self) -> None:
+        # Debug mode would log here, and at exit a paused greenlet may hold the handler's lock.
+        self.set_debug(False)
+        super().close()
+
     def _write_to_self(self) -> None:
         waker = getattr(self, "_csock", None)
         if waker is None:  # The loop is closed, or this Python wakes it in another way.
