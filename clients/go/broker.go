@@ -183,8 +183,8 @@ func (b *Broker) runTimers() {
 	}
 }
 
-// WaitReady waits until the broker is connected to a serving leader. Other calls wait for that themselves, so
-// use it only to find a wrong configuration at start-up.
+// WaitReady waits until the broker is connected to a serving leader. Other calls wait for that themselves. Use
+// it at start-up, to find a wrong configuration or to keep the order of the first calls.
 //
 // It fails at once with [ErrAuth], [ErrProtocol], [ErrUnsupported] or [ErrClosed]. If ctx ends first, it fails
 // with [ErrNotConnected], which gives the reason and wraps the context's error.

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 
 from tests.conformance.context import Acquire, Broker, Context, scenario
-from tests.conformance.scenarios.clusters import connected
 from tests.conformance.scenarios.contract import leader_and_broker
 from tests.conformance.scenarios.overload import CURRENT, catch_up, frames_of, keep_waiting, nearby_leader
 from tests.conformance.scenarios.unconfirmed import held
 from tests.conformance.server import Request, Server
+from tests.support.waiting import until_async
 
 SECTION = "acquire"
 
@@ -87,9 +87,14 @@ async def a_cluster_serves_calls_in_the_order_of_their_starts(ctx: Context) -> N
         assert await ticket.released()
         return ticket.token
 
+    async def election_is_known() -> bool:
+        statuses = await asyncio.gather(*(node.status() for node in cluster.nodes))
+        return all(status and status["leader_serves"] for status in statuses)
+
     cluster = await ctx.cluster()
     tls = str(cluster.folder / "ca" / "ca.pem")
-    await connected(ctx, cluster)  # The cluster serves, so only the next broker's start delays its calls.
+    # A follower names a new leader up to a heartbeat late, and a call that it gets until then has no order.
+    await until_async(election_is_known, "every node names the leader to its clients")
     broker = await ctx.broker(addrs=cluster.addresses, token=cluster.token, tls=tls)
     for state, count in (("cold", 200), ("warm", 200), ("backlogged", 1500)):
         calls = start(broker, range(count), confirm_release=False)
