@@ -260,7 +260,8 @@ export class TicketBroker {
   }
 
   /**
-   * Waits for a connection to the leader. Use it at start-up, to fail early or to keep the order of the first calls.
+   * Waits for a connection to the leader. Other calls wait for it themselves, so use this only at start-up, to fail
+   * early or to keep the order of the first calls.
    *
    * @throws TicketError `not_connected` after the timeout, or the reason why the cluster refuses the broker.
    */
