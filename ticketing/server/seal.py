@@ -59,7 +59,7 @@ def renew(folder: Path) -> Seal | None:
     with contextlib.suppress(OSError):  # The parent may be read-only.
         if (birth := _birth(folder)) and _claim(folder) != birth:
             write_atomically(_claim_path(folder), birth.encode())
-    return _current(folder)
+    return current(folder)
 
 
 def is_intact(folder: Path, seal: Seal | None, seal_changed_ns: int, *, new_record: bool) -> bool:
@@ -67,7 +67,7 @@ def is_intact(folder: Path, seal: Seal | None, seal_changed_ns: int, *, new_reco
 
     `seal_changed_ns` is what `changed_ns` returned then. With `new_record`, `record.json` may be another file.
     """
-    now = _current(folder)
+    now = current(folder)
     if now is None or seal is None:
         return False
     births = zip_longest((folder.name, RECORD, SEAL), now.births.split(), seal.births.split())
@@ -122,7 +122,8 @@ def born_after(folder: Path, time_ns: int) -> bool:
     return _birth_ns(folder / SEAL) > time_ns
 
 
-def _current(folder: Path) -> Seal | None:
+def current(folder: Path) -> Seal | None:
+    """Return the directory's seal, or None if a file is missing or has no birth time."""
     try:
         births = [_birth(path) for path in (folder, folder / RECORD, folder / SEAL)]
         return Seal(" ".join(births), (folder / "..").stat().st_mtime_ns) if all(births) else None

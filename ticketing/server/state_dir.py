@@ -212,6 +212,8 @@ class _StoredBound(msgspec.Struct):
     """The parent directory named this directory as the one in use."""
     hardware: str | msgspec.UnsetType = msgspec.UNSET
     """Only on macOS. If the reader has one too, it outranks `host`."""
+    replaced_seal: tuple[seal.Seal | None, int] | None = None
+    """The seal before this write and its change time. A power cut can keep the write but lose the new seal."""
 
     @property
     def names_its_host(self) -> bool:
@@ -276,7 +278,7 @@ class LeaseFile:
     def examine(self, now_ns: int) -> tuple[LeaseBound | None, str]:
         """Return what `read` does, and why the directory does not prove that its last process has exited, or ""."""
         stored = self._decode()
-        if stored is None or not self._is_original(stored, allow_newer_seal=True):
+        if stored is None or not self._is_original(stored, allow_unfinished=True):
             return None, ""
         # A clean stop proves the exit on any host, unless another host can still write to the directory.
         if not self._same_host(stored) and (self._shared or not stored.final):
@@ -304,13 +306,13 @@ class LeaseFile:
             return None
         cover = stored.bound.cover
         # The copy is written first, so it names the present seal if the write after it was torn.
-        original = self._is_original(stored, allow_newer_seal=whole is not None, directory=cover.directory)
+        original = self._is_original(stored, allow_unfinished=whole is not None, directory=cover.directory)
         return cover if original and (stored.final or self._same_host(stored)) else None
 
     def clean_stop(self) -> CleanStop | None:
         """Describe the stop that wrote the file, or return None if the bound is not final or may be stale."""
         stored = self._decode()
-        if stored is None or not stored.final or not self._is_original(stored, allow_newer_seal=False):
+        if stored is None or not stored.final or not self._is_original(stored, allow_unfinished=False):
             return None
         identity = hashlib.sha256(msgspec.json.encode([stored.boot, stored.elapsed_ns, stored.record]))
         elsewhere = bool(self._shared) and not self._same_host(stored)
@@ -333,10 +335,10 @@ class LeaseFile:
             return stored.hardware == self._hardware
         return bool(self._host) and stored.host == self._host
 
-    def _is_original(self, stored: _StoredBound, *, allow_newer_seal: bool, directory: int = 0) -> bool:
+    def _is_original(self, stored: _StoredBound, *, allow_unfinished: bool, directory: int = 0) -> bool:
         """Return whether the files are the ones that the last process left here.
 
-        `allow_newer_seal` accepts a crash between a new seal and the write that would have named it.
+        `allow_unfinished` accepts a crash that kept only one half of a write: the new seal or the new content.
         With a cover's `directory`, a newer record must name that id.
         """
         try:
@@ -352,11 +354,15 @@ class LeaseFile:
                 seal.is_same_folder(self._folder, stored.sealed) if new_record else record == written_for
             )
             untouched = same_files and all(each.st_mtime_ns == each.st_ctime_ns for each in statuses)
-            if seal.is_intact(self._folder, stored.sealed, stored.seal_changed_ns, new_record=new_record):
+            seals = [(stored.sealed, stored.seal_changed_ns)]
+            if allow_unfinished and stored.replaced_seal:
+                # Every finished write replaces the seal, so none has followed if this one is still there.
+                seals.append(stored.replaced_seal)
+            if any(seal.is_intact(self._folder, *each, new_record=new_record) for each in seals):
                 return True
             # Copying an older file back in place sets its times as a write does, so only the seal shows that.
-            same_seal = stored.sealed is None and stored.seal_changed_ns in (0, seal.changed_ns(self._folder))
-            interrupted = allow_newer_seal and seal.born_after(self._folder, statuses[0].st_ctime_ns)
+            same_seal = (None, 0) in seals or (None, seal.changed_ns(self._folder)) in seals
+            interrupted = allow_unfinished and seal.born_after(self._folder, statuses[0].st_ctime_ns)
         except (OSError, StateError):
             return False
         return untouched and (same_seal or interrupted)
@@ -394,9 +400,12 @@ class LeaseFile:
         record = self._record_identity()
         self._record_missing = not record
         record += "" if final else _FROM_EXIT
+        changed_ns = seal.changed_ns(self._folder)
+        replaced = (seal.current(self._folder), changed_ns) if changed_ns else None
         sealed = seal.renew(self._folder), seal.changed_ns(self._folder), seal.is_claimed(self._folder)
+        hardware = self._hardware or msgspec.UNSET
         stored = _StoredBound(
-            bound, final, self._boot, now_ns, record, self._host, *sealed, self._hardware or msgspec.UNSET
+            bound, final, self._boot, now_ns, record, self._host, *sealed, hardware, replaced
         )
         content = msgspec.json.encode(stored)
         data = msgspec.json.encode(_Leases(zlib.crc32(content), msgspec.Raw(content)))
@@ -421,7 +430,7 @@ class LeaseFile:
             file.flush()
             sync_file(file.fileno())
         if new_file or not seal_synced:
-            sync_folder(self._folder)  # After a power cut, the seal must be the one that the file names.
+            sync_folder(self._folder)  # The replaced seal must not return once the node relies on this write.
 
     def _record_identity(self) -> str:
         record = self._folder / RECORD
