@@ -93,7 +93,8 @@ BACKUPS = {
     "hard links": ("mkdir ../copy; ln state/* ../copy", "rm state/*; ln ../copy/* state"),
     "tar": ("tar -cf ../copy state", "tar -xf ../copy"),
     "tar in place": ("tar -cf ../copy state", "tar --overwrite -xf ../copy"),
-    "rsync": ("rsync -a state/ ../copy", "rsync -a --delete ../copy/ state"),
+    # Without -c, rsync skips a file of the same size that changed within the same second.
+    "rsync": ("rsync -a state/ ../copy", "rsync -ac --delete ../copy/ state"),
     "rsync in place": ("rsync -a state/ ../copy", "rsync -rc --inplace ../copy/ state"),
 }
 
@@ -109,10 +110,12 @@ def test_a_backup_of_a_state_that_was_used_is_refused(directory, tool, stops_aga
     directory.stop()
     back_up, restore = BACKUPS[tool]
     directory.run(back_up)
+    used = (directory.folder / SAVED).read_bytes()
     directory.resume()
     if stops_again:
         directory.stop()
     directory.run(restore)
+    assert (directory.folder / SAVED).read_bytes() == used, "the tool restored nothing"
     with pytest.raises(CannotResumeError, match="used before"):
         directory.load()
 

@@ -40,6 +40,7 @@ LOCK = "lock"
 
 COMMAND_ID_CHARS_MAX = 64
 FILE_BYTES_MAX = 1 << 20
+BLOCK_BYTES_MAX = 4096
 SPACE_BYTES = 32 * 1024
 """The free space that a restart needs: several small files, each written beside its predecessor."""
 TRIES = 3
@@ -424,7 +425,9 @@ class LeaseFile:
         if new_file := not os.access(path, os.W_OK):
             path.unlink(missing_ok=True)  # It may belong to root.
         with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
-            size = os.fstat(file.fileno()).st_size
+            block = min(os.fstatvfs(file.fileno()).f_frsize, BLOCK_BYTES_MAX)
+            # A power cut can keep the new content with the old size, so the file fills its block from the start.
+            size = max(os.fstat(file.fileno()).st_size, block)
             # Pad instead of truncating, so that one system call replaces the whole content.
             file.write(data.ljust(size))
             file.flush()
