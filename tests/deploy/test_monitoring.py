@@ -14,6 +14,7 @@ import yaml
 from tests.deploy.generate import deploy, init
 from tests.support.cluster import free_client_port
 from tests.support.needs import missing
+from tests.support.response_times import LAYOUTS, sites
 from tests.support.waiting import until
 from ticketing import TicketBroker
 from ticketing.cli.main import main
@@ -44,6 +45,17 @@ HEALTHY = {
     'client_events_total a event="wrong_token"': "7x20",
 }
 SHORT_CERTIFICATE = {"certificate_expiry_timestamp_seconds a": f"{6 * 3600}x20"}
+
+
+def responses(rows):
+    values = {'node_info a place="node-1"': "1x20", 'node_info b place="node-2"': "1x20"}
+    for instance, row in zip("abcde", rows, strict=False):
+        for number, ms in enumerate(row, 1):
+            if ms is not None:
+                values[f'member_response_seconds {instance} place="node-{number}"'] = f"{ms / 1000}x20"
+    return values
+
+
 CASES = [
     ({}, []),
     (dict.fromkeys(HEALTHY, "_"), ["NotServing"]),
@@ -73,6 +85,8 @@ CASES = [
     ({"reload_fault a": "1x20"}, ["ReloadFailed"]),
     ({"tokens_outdated b": "1x20"}, ["TokensOutdated"]),
     ({"loop_busy_ratio a": "0.9x20"}, ["LoopBusy"]),
+    *((responses(rows), ["LeaderSlow"] if better else []) for rows, better in LAYOUTS.values()),
+    (responses(sites("abb")) | {"loop_busy_ratio a": "0.9x20"}, ["LoopBusy"]),
     ({"loop_longest_turn_seconds a": "0.3x20"}, ["LoopStalling"]),
     ({'limit_used a limit="sessions"': "18000x20"}, ["NearLimit"]),
     ({"client_connections a": "95x20"}, ["ConnectionsNearLimit"]),
@@ -214,6 +228,7 @@ class Prometheus:
         matching = {name for name, expression in self.rules.items() if self.query(expression)}
         panels = {key: self.query(expression) for key, expression in self.queries.items()}
         return matching - {
+            "LeaderSlow",
             "LoopBusy",
             "LoopStalling",
             "LongWait",
@@ -227,7 +242,7 @@ async def monitored(make_cluster):
     out = deploy(cluster.folder, "monitoring")
     cluster.start()
     for path in out.glob("*.yml"):
-        path.write_text(re.sub(r"(interval|for): 1?5s", r"\1: 1s", path.read_text()))
+        path.write_text(re.sub(r"(interval|for): (5|15|30)s", r"\1: 1s", path.read_text()))
     prometheus, log = Prometheus(out), out / "log"
     command = [
         "prometheus",
@@ -289,3 +304,31 @@ async def test_rules_and_panels_follow_a_healthy_degraded_and_dead_cluster(monit
     firing = 'ALERTS{alertname="TicketingNotServing", alertstate="firing"} and on () sum(up) == 0'
     alerts, panels = await prometheus.evaluate_when(firing)
     assert (alerts, [panels[tile] for tile in tiles]) == ({"NodeDown", "NotServing"}, [[0], [], [0]])
+
+
+async def throttle(node):
+    """Imitate a CPU quota. The pauses are too short for an election."""
+    for _ in range(1_000):
+        node.pause()
+        try:
+            await asyncio.sleep(0.11)
+        finally:
+            node.resume()
+        await asyncio.sleep(0.02)
+
+
+@pytest.mark.process
+@pytest.mark.exhaustive
+async def test_a_throttled_leader_raises_the_alert_until_it_hands_over(monitored):
+    cluster, prometheus = monitored
+    leader = await cluster.wait_healthy()
+    firing = f'ALERTS{{alertname="TicketingLeaderSlow", alertstate="firing", place="{leader.place}"}}'
+    quota = asyncio.create_task(throttle(leader))
+    try:
+        await until(lambda: prometheus.query(firing), "the alert fires", 60)
+        await leader.admin_request("POST", "/v1/transfer", {})
+        await prometheus.evaluate_when(f"absent({firing}) and on () ticketing_serving == 1")
+        assert not prometheus.query(prometheus.rules["LeaderSlow"])
+    finally:
+        quota.cancel()
+        await asyncio.wait([quota])

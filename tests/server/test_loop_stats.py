@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.server.scripted import dial_client, scripted_server
-from ticketing.server.loop_stats import WINDOW_NS, IterationTime, LongestIteration
+from ticketing.server.loop_stats import WINDOW_NS, IterationTime, LongestIteration, LoopLoad
 
 MS = 1_000_000
 
@@ -79,3 +79,16 @@ def test_process_status_reports_the_longest_iteration(on_loop: Callable[[Any], A
             writer.close()
 
     on_loop(scenario())
+
+
+def test_the_peak_shows_a_rush_at_once_and_for_a_minute_after_it():
+    now_s = cpu_s = 0.0
+    load = LoopLoad(lambda: now_s, lambda: cpu_s)
+    now_s, cpu_s = 10.0, 9.0
+    assert (load.latest, load.peak) == (0, 0.9)
+    seen = []
+    for _ in range(8):
+        load.end_period()
+        seen.append((load.latest, load.peak))
+        now_s += 10
+    assert seen == [(0.9, 0.9), *[(0, 0.9)] * 6, (0, 0)]

@@ -13,7 +13,14 @@ Level = Literal["fault", "warning", "notice", "skipped", "ok"]
 
 CLOCK_CODES = ("clock_wrong", "time_source_failing", "time_source_lost")
 # A failed history affects no lock, but rows are being lost, and it is the first sign of a full disk.
-_URGENT_NOTICES = ("history_failed", "reduced_redundancy", "cut_off", "not_responding", *CLOCK_CODES)
+_URGENT_NOTICES = (
+    "history_failed",
+    "reduced_redundancy",
+    "cut_off",
+    "not_responding",
+    "slow_leader",
+    *CLOCK_CODES,
+)
 
 
 class Finding(msgspec.Struct, frozen=True):

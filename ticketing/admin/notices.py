@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from ticketing.admin.finding import Finding
+from ticketing.admin.slow_leader import slow_leader_findings
 from ticketing.advice import Prose, cmd
 from ticketing.protocol.fields import escaped
 from ticketing.reports.models import LimitUse, NodeStatus, StuckKey
@@ -40,6 +41,7 @@ _SHARED_SETTINGS = ("limits.", "raft.", "node.legacy_resend")
 def application_findings(leader: NodeStatus, statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
     """Yield the fault and the notices. `leader` is the serving leader's status, or an empty one."""
     yield from _shut_out(leader, statuses)
+    yield from slow_leader_findings(leader, statuses)
     yield from _wrong_tokens(statuses)
     if leader.locks.stuck.key:
         yield _stuck(leader.locks.stuck)

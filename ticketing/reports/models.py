@@ -99,6 +99,8 @@ class Member(NamedAddresses, frozen=True):
     lag: Count | None = None
     alive: bool | None = None
     """Whether the verdict counts on it. Only a leader knows, and versions up to 1.5 do not say."""
+    response_ms: Number | None = None
+    """Its usual time to answer a clock probe in the last minute. Versions up to 1.8 do not say."""
 
     @property
     def silent(self) -> bool:
@@ -424,6 +426,7 @@ class ProcessStatus(Model, frozen=True):
     clients_turned_away: Count | None = None
     peer_connections: Count | None = None
     loop_busy: Number | None = None
+    loop_busy_peak: Number | None = None
     longest_turn_ms: Number | None = None
     longest_turn_cpu_ms: Number | None = None
     tls: bool | None = None

@@ -1,8 +1,9 @@
-"""Measures the longest event-loop iteration, which is how long heartbeats and clients may have to wait."""
+"""Measures the event loop's load, and its longest iteration, for which heartbeats and clients may have to wait."""
 
 from __future__ import annotations
 
 import time
+from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -10,6 +11,43 @@ WINDOW_NS = 10_000_000_000
 """The reported maximum covers the current window and the previous one."""
 SAMPLE_NS = 1_000_000
 """Reading CPU time takes a system call, so iterations that end within this time are measured together."""
+PEAK_PERIODS = 7
+"""The peak must outlast the minute for which peers remember a busy node's response times."""
+
+
+class LoopLoad:
+    """The share of one core that the loop's thread uses. Near 1, heartbeats are late."""
+
+    def __init__(
+        self, clock: Callable[[], float] = time.monotonic, cpu_clock: Callable[[], float] = time.thread_time
+    ) -> None:
+        self._clock = clock
+        self._cpu_clock = cpu_clock
+        self._began_s = clock()
+        self._began_cpu_s = cpu_clock()
+        self._shares: deque[float] = deque([0.0], maxlen=PEAK_PERIODS)
+
+    def end_period(self) -> None:
+        """Record the current period and begin the next. Call this every ten seconds."""
+        self._shares.append(self._current())
+        self._began_s = self._clock()
+        self._began_cpu_s = self._cpu_clock()
+
+    @property
+    def latest(self) -> float:
+        """The share in the last whole period."""
+        return self._shares[-1]
+
+    @property
+    def peak(self) -> float:
+        """The highest share in the recent periods, including the current one."""
+        return max(self._current(), *self._shares)
+
+    def _current(self) -> float:
+        # One request would fill a period that has only just begun.
+        elapsed_s = max(self._clock() - self._began_s, 1.0)
+        used_s = self._cpu_clock() - self._began_cpu_s
+        return round(min(used_s / elapsed_s, 1.0), 3)
 
 
 class IterationTime(NamedTuple):

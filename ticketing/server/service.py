@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import time
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -32,6 +31,7 @@ from ticketing.server.fingerprints import (
 )
 from ticketing.server.history.worker import HistoryWorker
 from ticketing.server.log import Log
+from ticketing.server.loop_stats import LoopLoad
 from ticketing.server.net.listener import (
     ListenError,
     bind_all,
@@ -141,8 +141,7 @@ class Service:
         self.certificate_fault: str | None = None
         """Why peers or clients would reject this node's certificate."""
         self.certificate_expired = False
-        self.loop_busy = 0.0
-        """The share of one core that the loop used in the last ten seconds. Near 1, heartbeats are late."""
+        self._loop_load = LoopLoad()
         self.admin: AdminServer | None = None
         """Set once aiohttp has been imported in the background."""
         self._listeners = listeners
@@ -334,9 +333,8 @@ class Service:
     async def _watch_files(self) -> None:
         failures = 0
         while True:
-            begun_s, used_s = self._loop.time(), time.thread_time()
             await asyncio.sleep(WATCH_S)
-            self.loop_busy = (time.thread_time() - used_s) / max(self._loop.time() - begun_s, 1e-3)
+            self._loop_load.end_period()
             now = await self._loop.run_in_executor(None, signatures, self._signatures)
             changed = {path for path in now if now[path] != self._signatures.get(path)}
             renewal = changed and changed <= {*_tls_paths(self.settings.tls)} and self.reload_fault is None
@@ -425,7 +423,8 @@ class Service:
             clients_at_the_door=len(clients.admission),
             clients_turned_away=clients.rejected,
             peer_connections=len(self.shell.peers),
-            loop_busy=round(min(self.loop_busy, 1.0), 3),
+            loop_busy=self._loop_load.latest,
+            loop_busy_peak=self._loop_load.peak,
             longest_turn_ms=longest.elapsed_ns / MS,
             longest_turn_cpu_ms=longest.cpu_ns / MS,
             tls=self.settings.tls is not None,

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import ticketing
+from tests.support.response_times import measured, sites
 from tests.support.statuses import outsider, replies, voter
 from ticketing import features
 from ticketing.admin.details import DAY_MS
@@ -77,6 +78,7 @@ CASES = {
         "none reaches",
     ),
     "authentication_failing": (cluster(clients={"wrong_tokens": WRONG_TOKENS}), "failed to authenticate"),
+    "slow_leader": (measured(sites("abb")), "node-1, is slow"),
     "key_stuck": (cluster({"locks": {"stuck": {"key": "seat"}}}), "timed out"),
     "near_limit": (cluster(limits={"sessions": {"used": 9, "max": 10}}), "sessions is nearly reached"),
     "settings_differ": (cluster(setting("limits.keys", 1), **setting("limits.keys", 2)), "keys differs"),

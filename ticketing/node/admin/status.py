@@ -270,6 +270,7 @@ class StatusReporter:
     def _member(self, raft: Raft, record: MemberRecord) -> models.Member:
         progress, own = raft.progress(record.member), record.member == raft.me
         heard_ns = self._peers.heard_ns.get(record.incarnation)
+        response_ns = self._clock.response_ns(record.incarnation, self._shell.elapsed_ns())
         non_voter = "leaving" if raft.configuration.joint else "learner"
         coordinator = self._leadership.coordinator if raft.role is Role.LEADER else None
         return models.Member(
@@ -281,6 +282,7 @@ class StatusReporter:
             command_id=record.command_id or None,
             linked=own or self._peers.is_up(record.incarnation),
             heard_ms=0 if own else None if heard_ns is None else (self._shell.elapsed_ns() - heard_ns) // MS,
+            response_ms=0 if own else _scaled(response_ns, MS),
             match_index=None if progress is None else str(progress.match),
             lag=None if progress is None else max(0, raft.last_index - progress.match),
             alive=None

@@ -158,6 +158,7 @@ class ClockGate:
         if clock is None:
             return "not_awaited"
         self._open = None
+        clock.response_times.add(reply.sent_ns, now_ns)
         refusal = clock.take(reply, now_ns, wall_ns, self._round_trip_max_ns)
         if refusal is None:
             clock.probe_due_ns = max(clock.probe_due_ns, reply.sent_ns + PROBE_EVERY_NS)
@@ -364,6 +365,11 @@ class ClockGate:
         return self.source_synchronised is False or clock.difference(now_ns, wall_ns) is not None
 
     # --- reports
+
+    def response_ns(self, peer: int, now_ns: int) -> int | None:
+        """Return how long a peer usually takes to answer a probe, if that is known."""
+        clock = self._peers.get(peer)
+        return None if clock is None else clock.response_times.usual_ns(now_ns)
 
     def verdicts(self, now_ns: int, wall_ns: int) -> dict[int, ClockView]:
         """Return the status of every watched peer, by incarnation."""

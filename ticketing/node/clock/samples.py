@@ -13,6 +13,7 @@ from collections import deque
 from typing import NamedTuple
 
 from ticketing.node.clock.messages import ClockReply
+from ticketing.node.clock.response_times import ResponseTimes
 from ticketing.units import MS, SECOND
 
 PPB = 1_000_000_000
@@ -64,6 +65,7 @@ class PeerClock:
         "recheck_until_ns",
         "reported_inside",
         "reported_ns",
+        "response_times",
         "round_trip_ns",
         "sampled_ns",
         "step_ns",
@@ -87,6 +89,7 @@ class PeerClock:
         self.recheck_until_ns = 0
         """After a step of our wall clock: how long the next sample is worth waiting for."""
         self.round_trip_ns = 0
+        self.response_times = ResponseTimes()
         self._rate_samples: deque[_RateSample] = deque(maxlen=_RATE_SAMPLES_MAX)
         self.rate_low_ppb: int | None = None
         """Bounds on the peer's relative rate; None until two samples are far enough apart."""

@@ -63,6 +63,9 @@ METRICS = {
     "redundancy_limited": MetricSpec("1 while this kind of fault lowers the redundancy", label="cause"),
     "member_linked": MetricSpec("1 while the link to the voter is up", label="place"),
     "member_heard_seconds": MetricSpec("Time since the voter's last message", label="place"),
+    "member_response_seconds": MetricSpec(
+        "The voter's usual response time in the last minute", label="place"
+    ),
     "member_lag_entries": MetricSpec("Entries unacknowledged by the voter (leader only)", label="place"),
     "learner_lag_entries": MetricSpec("Entries unacknowledged by the learner (leader only)", label="place"),
     "clock_gate_open": MetricSpec("1 while this node's clock checks allow grants"),
@@ -265,6 +268,9 @@ def _raft_values(raft: RaftStatus) -> Values:
         "redundancy_limited": {kind.value: kind in causes for kind in FaultKind},
         "member_linked": _by_node((voter.place, voter.linked) for voter in raft.voters),
         "member_heard_seconds": _by_node((voter.place, _seconds(voter.heard_ms)) for voter in raft.voters),
+        "member_response_seconds": _by_node(
+            (voter.place, _seconds(voter.response_ms)) for voter in raft.voters
+        ),
         "member_lag_entries": _by_node((voter.place, voter.lag) for voter in raft.voters),
         "learner_lag_entries": _by_node((learner.place, learner.lag) for learner in learners),
     }

@@ -124,6 +124,23 @@ groups:
         annotations:
           summary: The event loop of {{ $labels.instance }} stalls. Check for CPU throttling and swap.
           runbook_url: "<<runbooks>>#ticketingloopstalling"
+      - alert: TicketingLeaderSlow
+        # A node answers itself in 0 s, so the median is the time in which it answers a majority. The counts require
+        # three witnesses. The last clause selects the leader, unless it is merely busy.
+        expr: >-
+          quantile by (job, place) (0.5, ticketing_member_response_seconds{job="<<job>>"}) > 0.01
+          > on (job) group_left () 3 * min by (job) (
+          quantile by (job, place) (0.5, ticketing_member_response_seconds{job="<<job>>"})
+          and count by (job, place) (ticketing_member_response_seconds{job="<<job>>"}) >= 3)
+          and count by (job, place) (ticketing_member_response_seconds{job="<<job>>"}) >= 3
+          and on (job, place) (ticketing_node_info{job="<<job>>"}
+          and on (instance) ticketing_serving{job="<<job>>"} == 1
+          and on (instance) max_over_time(ticketing_loop_busy_ratio{job="<<job>>"}[70s]) <= 0.7)
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: The leader {{ $labels.place }} answers the other nodes slowly, which delays every lock. Run `ticketing status`.
+          runbook_url: "<<runbooks>>#ticketingleaderslow"
       - alert: TicketingNearLimit
         expr: ticketing_limit_used{job="<<job>>"} / ticketing_limit_max{job="<<job>>"} >= 0.9
         for: 1m
