@@ -135,7 +135,8 @@ class AutocommitGuard:
     def _turn_off(self) -> None:
         if self._driver.get_autocommit():
             self.turned_off = True
-            self._driver.autocommit(False)
+            # PyMySQL would remember `autocommit(False)`, and repeat it when it reconnects after the block.
+            self._driver.query("SET autocommit = 0")
 
 
 def guard_under_orm(driver: Any) -> list[Override]:
