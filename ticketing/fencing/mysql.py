@@ -7,7 +7,7 @@ in the snapshot differs from the locked row, the snapshot is older than some hol
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
 
 from ticketing.fencing.marks import (
@@ -50,17 +50,48 @@ _FAIL_IF_OPEN = "@@transaction_read_only = @@session.transaction_read_only"
 # In a read-only session, that would undo a hook's SET TRANSACTION READ WRITE. This form fails there instead.
 _FAIL_IF_OPEN_OR_READ_ONLY = "@@transaction_read_only = IF(@@session.transaction_read_only, NULL, 0)"
 
-
-def _each_limit(assignment: str) -> str:
-    """MariaDB's own limits take precedence over `wait_timeout`. Only MariaDB runs this kind of comment."""
-    own = [assignment.format(f"idle_{kind}transaction_timeout") for kind in ("", "write_", "readonly_")]
-    return f"{assignment.format('wait_timeout')} /*M! , {', '.join(own)} */"
-
-
-_SHORTEN = _each_limit("@ticketing_{0} = @@session.{0}, SESSION {0} = {{0}}")
-RESTORE_WAIT_TIMEOUT = "SET " + _each_limit(
-    "SESSION {0} = CAST(COALESCE(@ticketing_{0}, @@session.{0}) AS UNSIGNED), @ticketing_{0} = NULL"
+# MariaDB's own limits take precedence over `wait_timeout`, so the block sets them too.
+_MARIADB_LIMITS = (
+    "idle_transaction_timeout",
+    "idle_write_transaction_timeout",
+    "idle_readonly_transaction_timeout",
 )
+
+
+def _each_limit(assignments_for: Callable[[str], str]) -> str:
+    """Join the assignments for every idle limit, so that one SET works on both servers.
+
+    MySQL would refuse MariaDB's variables, so they go into a kind of comment that only MariaDB runs. If
+    `assignments_for(limit)` returns `f"{limit} = 5"`, the result is:
+
+        wait_timeout = 5 /*M! , idle_transaction_timeout = 5, idle_write_transaction_timeout = 5, ... */
+    """
+    on_both = assignments_for("wait_timeout")
+    on_mariadb = ", ".join(assignments_for(limit) for limit in _MARIADB_LIMITS)
+    return f"{on_both} /*M! , {on_mariadb} */"
+
+
+def _shorten_limits(seconds: float) -> str:
+    """Return the assignments that save each limit in a user variable, and then set it to `seconds`, rounded up."""
+
+    def shorten_limit(limit: str) -> str:
+        save = f"@ticketing_{limit} = @@session.{limit}"
+        shorten = f"SESSION {limit} = {math.ceil(seconds)}"
+        return f"{save}, {shorten}"
+
+    return _each_limit(shorten_limit)
+
+
+def _restore_limit(limit: str) -> str:
+    """Return the assignments that give a limit its saved value, if it has one, and then forget that value."""
+    saved_or_current = f"COALESCE(@ticketing_{limit}, @@session.{limit})"
+    # A user variable that was never set counts as a string, and a limit accepts only an integer.
+    restore = f"SESSION {limit} = CAST({saved_or_current} AS UNSIGNED)"
+    forget = f"@ticketing_{limit} = NULL"
+    return f"{restore}, {forget}"
+
+
+RESTORE_WAIT_TIMEOUT = f"SET {_each_limit(_restore_limit)}"
 """Undoes `shorten_wait_timeout`, and changes nothing if that has not run."""
 
 
@@ -95,7 +126,7 @@ def is_disconnect(error: Exception) -> bool:
 
 def shorten_wait_timeout(execute: Execute, seconds: float) -> None:
     """Make the server close this session when it is idle, whether or not it is in a transaction."""
-    execute(f"SET {_SHORTEN.format(math.ceil(seconds))}", {})
+    execute(f"SET {_shorten_limits(seconds)}", {})
 
 
 def shorten_unless_open(execute: Execute, seconds: float) -> bool:
@@ -104,7 +135,7 @@ def shorten_unless_open(execute: Execute, seconds: float) -> bool:
     One statement does both, because a SET that fails changes none of its variables.
     """
     try:
-        execute(f"SET {_FAIL_IF_OPEN_OR_READ_ONLY}, {_SHORTEN.format(math.ceil(seconds))}", {})
+        execute(f"SET {_FAIL_IF_OPEN_OR_READ_ONLY}, {_shorten_limits(seconds)}", {})
     except Exception as error:
         if not _has_code(error, _IN_TRANSACTION, _WRONG_VALUE, _UNKNOWN_VARIABLE):
             raise
