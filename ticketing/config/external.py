@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ticketing.advice import cmd
+from ticketing.advice import Prose, cmd
 from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.problems import config_error
 from ticketing.node.settings import NodeSpec
@@ -18,8 +18,9 @@ from ticketing.node.settings import NodeSpec
 PAGE = "docs/operations/company-ca.md"
 SWITCH_HINT = "if your company's CA issues the certificates, run " + cmd.CERT_USE_EXTERNAL + f" (see {PAGE})"
 HOST = "{host}"
+COMMENT = "# Certificates: external"
 
-_LINE = re.compile(r"(?<![^\r\n\ufeff])[ \t]*# Certificates: external\b[^\r\n]*")
+_LINE = re.compile(rf"(?<![^\r\n\ufeff])[ \t]*{COMMENT}\b[^\r\n]*")
 _TLS_HEADER = re.compile(r"(?m)^[ \t]*\[tls\].*\n")
 
 
@@ -28,6 +29,11 @@ class Pair(NamedTuple):
 
     certificate: str = f"/etc/ticketing/{HOST}/node.pem"
     key: str = f"/etc/ticketing/{HOST}/node.key"
+
+    @property
+    def is_absolute(self) -> bool:
+        """Whether neither path depends on the node's directory."""
+        return all(path.startswith("/") for path in self)
 
     def on(self, spec: NodeSpec) -> Pair:
         """Fill in a node's host."""
@@ -64,13 +70,30 @@ def is_external(text: str) -> bool:
 def as_external(text: str, patterns: Iterable[str]) -> str:
     """Return a `node.toml` with the line."""
     paths = "".join(f' "{path}"' for path in patterns if HOST in path)
-    line = f"# Certificates: external{paths} (set by `ticketing`; keep this line)"
+    line = f"{COMMENT}{paths} (set by `ticketing`; keep this line)"
     if is_external(text):
         return _LINE.sub(lambda _: line, text)
     newline = "\r\n" if "\r\n" in text else "\n"
     if header := _TLS_HEADER.search(text):
         return text[: header.end()] + line + newline + text[header.end() :]
     return text + newline + line + newline
+
+
+def restore_hint(pair: Pair, spec: NodeSpec) -> Prose:
+    """Say how to get the line back after a tool has written a node's file without its comments."""
+    # The patterns were lost with the line. Without them, a new host would get the paths of this one.
+    host = re.escape(parse_address(spec.client).host)
+    whole_host = re.compile(rf"(?<![A-Za-z0-9]){host}(?![A-Za-z0-9])")
+    patterns = Pair(*(whole_host.sub(HOST, path) for path in pair))
+    command = cmd.CERT_USE_EXTERNAL
+    if patterns != pair and pair.is_absolute:
+        command = command(cert_file=patterns.certificate, key_file=patterns.key)
+    return (
+        "if an agent on each host provides the certificates, run "
+        + command
+        + f", which records that in a comment in node.toml (see {PAGE}); otherwise restore the files, or correct"
+        " their paths"
+    )
 
 
 def _on(pattern: str, spec: NodeSpec) -> str:

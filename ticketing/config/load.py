@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from pathlib import Path
 
 import msgspec
 
 from ticketing import __version__
-from ticketing.config.external import Pair, is_external
+from ticketing.advice import Prose
+from ticketing.config.external import COMMENT, Pair, is_external, restore_hint
 from ticketing.config.models import (
     CLIENT,
     HOUR_MS,
@@ -24,6 +26,7 @@ from ticketing.config.topology import check_nodes, listen_addresses
 from ticketing.inputs.addresses import is_loopback, parse_address, parse_destination
 from ticketing.inputs.files import parse_toml, read_bytes, read_text, reason
 from ticketing.inputs.layout import NODE_FILE
+from ticketing.inputs.platforms import Platform
 from ticketing.inputs.problems import ConfigError, Problem
 from ticketing.inputs.reader import TomlFile, read_toml
 from ticketing.inputs.values import parse_cluster_name
@@ -132,7 +135,7 @@ def load_node(
             f"is empty, so an older version would ignore {tokens_path(path).name} and admit any client;"
             " list one token with full rights",
         )
-    tls = _tls(file, model, external=is_external(text or stored), on_host=on_host)
+    tls = _tls(file, model, nodes, external=is_external(text or stored), on_host=on_host)
     _check_exposure(file, model, nodes, listen, tls=tls is not None, tokens=bool(tokens))
     _check_timing(file, model)
     _check_clock(file, model)
@@ -289,12 +292,16 @@ def _inline_or_file(file: TomlFile, key: str, inline: tuple[str, ...], path: str
     return lines
 
 
-def _tls(file: TomlFile, model: NodeFile, *, external: bool, on_host: bool) -> TlsFiles | None:
+def _tls(
+    file: TomlFile, model: NodeFile, nodes: tuple[NodeSpec, ...], *, external: bool, on_host: bool
+) -> TlsFiles | None:
     if model.tls is None:
         return None
-    for key in ("ca",) if external and not on_host else ("ca", "certificate", "key"):
-        if error := unreadable(file.beside(getattr(model.tls, key))):
-            file.problem(f"tls.{key}", error)
+    if error := unreadable(file.beside(model.tls.ca)):
+        file.problem("tls.ca", error)
+    if on_host or not external:
+        own = next((spec for spec in nodes if spec.name == model.node.place), None)
+        _check_pair(file, Pair(model.tls.certificate, model.tls.key), own, on_host=on_host)
     file.check_mode(file.beside(model.tls.key), "tls.key")
     return TlsFiles(
         ca=file.beside(model.tls.ca).absolute(),
@@ -302,6 +309,26 @@ def _tls(file: TomlFile, model: NodeFile, *, external: bool, on_host: bool) -> T
         key=file.beside(model.tls.key).absolute(),
         external=external,
     )
+
+
+def _check_pair(file: TomlFile, pair: Pair, spec: NodeSpec | None, *, on_host: bool) -> None:
+    """Require a readable certificate and key. Away from the host, the cause may be a lost `COMMENT`."""
+    errors = {}
+    for key, path in (("tls.certificate", pair.certificate), ("tls.key", pair.key)):
+        if error := unreadable(file.beside(path)):
+            errors[key] = error
+    if not errors:
+        return
+    hint: Prose = ""
+    may_have_agent = pair.is_absolute or not os.access(file.beside(pair.key), os.F_OK)
+    if may_have_agent and not on_host and spec and Platform.of([spec.client]) is not Platform.KUBERNETES:
+        hint = restore_hint(pair, spec)
+    if hint and pair.is_absolute and len(errors) == len(pair):
+        message = f'lacks the comment "{COMMENT}", so commands expect the certificate on this machine'
+        file.problem("tls.certificate", f"the file {message} ({errors['tls.certificate']})", hint)
+        return
+    for key, error in errors.items():
+        file.problem(key, error, hint)
 
 
 def unreadable(path: Path) -> str:

@@ -20,6 +20,8 @@ class Problem(NamedTuple):
     """The bad value and what is allowed."""
     line: int = 0
     """1-based, or 0 if unknown."""
+    hint: Prose = ""
+    """What to do next, if that takes a command."""
 
     def __str__(self) -> str:
         location = "" if self.file is None else str(self.file)
@@ -35,7 +37,7 @@ class ConfigError(Exception):
         assert problems, "a configuration error names at least one problem"
         super().__init__("\n".join(str(problem) for problem in problems))
         self.problems = tuple(problems)
-        self.hint = hint
+        self.hint = hint or next((problem.hint for problem in problems if problem.hint), "")
 
 
 def config_error(message: str, *, key: str = "", file: Path | None = None, hint: Prose = "") -> ConfigError:

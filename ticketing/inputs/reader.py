@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, TypeVar, cast, get_args, get_origin, get_type_hints
 
-from ticketing.advice import cmd
+from ticketing.advice import Prose, cmd
 from ticketing.inputs.files import parse_toml, read_secret_file, read_text
 from ticketing.inputs.lines import find_lines, line_of
 from ticketing.inputs.problems import ConfigError, Problem, config_error
@@ -40,10 +40,10 @@ class TomlFile:
         """Return the line of exactly this key, or 0."""
         return self._lines.get(key, 0)
 
-    def problem(self, key: str, message: str) -> None:
+    def problem(self, key: str, message: str, hint: Prose = "") -> None:
         """Record an error in the value of `key`."""
         key = key[:200]
-        self.problems.append(Problem(self.path, key, message, line_of(self._lines, key)))
+        self.problems.append(Problem(self.path, key, message, line_of(self._lines, key), hint))
         if len(self.problems) >= PROBLEMS_MAX:
             self.raise_if_invalid()
 

@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from ticketing.advice import ERROR, Prose, cmd
+from ticketing.advice import ERROR, HINT, Prose, cmd
 from ticketing.cli.commands.init import SshUser, check_ssh_user
 from ticketing.cli.context import Context
 from ticketing.cli.directory_options import DirectoryContext
@@ -66,6 +66,8 @@ def check(
     for checked in found:
         lines += [warning(str(problem)) for problem in checked.warnings]
         lines += [Note(ERROR + str(problem)) for problem in checked.problems] or [f"{checked.file}: ok"]
+    hints = [problem.hint for checked in found for problem in checked.problems if problem.hint]
+    lines += [Note(HINT + hint) for hint in dict.fromkeys(hints)]
     # JSON output replaces only the lines on standard output.
     notes = [line for line in lines if isinstance(line, Note)] if context.json else []
     fields = {"ok": ok, "files": [_file_json(checked) for checked in found]}
