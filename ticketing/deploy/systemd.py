@@ -3,16 +3,27 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 
 from ticketing.advice import cmd
 from ticketing.deploy.cluster import DeployedCluster
 from ticketing.deploy.files import Files, render
-from ticketing.inputs.problems import config_error
+from ticketing.inputs.files import read_text
+from ticketing.inputs.problems import ConfigError, config_error
 
 UNIT = "ticketing@.service"
 HIDDEN_FOLDERS = ("/home/", "/root/", "/run/user/", "/tmp/", "/var/tmp/")  # noqa: S108
 """What ProtectHome= and PrivateTmp= keep from the node."""
 _TEMPLATE_PROGRAM = "/usr/local/bin/ticketing"
+_FINAL_EXITS = """\
+# 2: invalid configuration. 12: another process has replaced this node.
+RestartPreventExitStatus=2 12
+"""
+_FINAL_EXITS_WITH_AGENT = """\
+# 12: another process has replaced this node.
+# 2 (invalid configuration) is not final, because the host's agent may not have written the certificate yet.
+RestartPreventExitStatus=12
+"""
 
 
 def systemd_files(cluster: DeployedCluster, program: str) -> Files:
@@ -32,7 +43,18 @@ def systemd_files(cluster: DeployedCluster, program: str) -> Files:
                 )
     # The template has no placeholders, so that it is also a valid unit as it stands.
     unit = render(UNIT).replace(_TEMPLATE_PROGRAM, program)
+    if any(node.external_certificate for node in cluster.nodes.values()):
+        unit = unit.replace(_FINAL_EXITS, _FINAL_EXITS_WITH_AGENT)
     return {
         UNIT: unit.replace("TimeoutStopSec=60", f"TimeoutStopSec={cluster.stop_timeout_s}"),
         "install.sh": render("install.sh", program=program),
     }
+
+
+def has_unit_that_gives_up(cluster: Path) -> bool:
+    """Whether the unit in this cluster directory leaves a node down whose certificate is missing at its start."""
+    try:
+        unit = read_text(cluster / "deploy" / "systemd" / UNIT)
+    except ConfigError:
+        return False
+    return re.search(r"(?m)^RestartPreventExitStatus=.*\b2\b", unit) is not None
