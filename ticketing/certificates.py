@@ -27,6 +27,9 @@ _REMEDIES = {
 }
 """What is missing, by OpenSSL's `X509_V_ERR` code. Its own messages name no file."""
 
+STRICT_REMEDY = "upgrade those programs and give them the CA file, or run them on Python 3.12 or older"
+"""What to do about a `strict_warning`."""
+
 Periods = tuple[tuple[int, int], ...]
 """When each certificate of a chain becomes valid and when it expires, in Unix milliseconds. The root comes last."""
 
@@ -39,21 +42,36 @@ class CertificateCheck(NamedTuple):
     """The result of checking a node's certificate."""
 
     error: str
-    """Why some peer or client would reject the certificate. Empty if all accept it."""
+    """Why peers or clients would reject the certificate. Empty if a node can use it."""
     periods: Periods = ()
-    """Empty unless the chain passes ordinary, non-strict verification."""
+    """Empty if there is an error."""
     expired: bool = False
+    warning: str = ""
+    """The `strict_warning` of a certificate that a node can use, if it has one."""
+    root: bytes = b""
+    """The chain's root in DER format. Empty if there is an error."""
 
     @property
     def expires_ms(self) -> int | None:
         """The earliest expiry in `periods`."""
         return min((ends_ms for _, ends_ms in self.periods), default=None)
 
-    def is_worse_than(self, other: CertificateCheck) -> bool:
-        """Whether replacing `other` with this certificate would lock out peers or clients."""
-        return bool(self.error) and (
-            not other.error or (self.expires_ms is None and other.expires_ms is not None)
-        )
+    def reason_to_keep(self, current: CertificateCheck) -> str:
+        """Say why a running node must not replace its `current` certificate with this one, or return ""."""
+        if current.error:
+            return ""  # Nothing can get worse, and the new files may bring the right CA.
+        # A renewal is unattended, so it must lock out nobody. Another root is the operator's decision.
+        if self.warning and not current.warning and self.root == current.root:
+            return f"{self.warning}; to use it anyway, upgrade those programs and then restart this node"
+        return self.error
+
+
+def strict_warning(reason: str) -> str:
+    """Name the programs that reject a chain which fails only OpenSSL's strict verification, for this reason."""
+    return (
+        "on Python 3.13 or later, the library, commands and gateway of ticketing 1.8 or older would reject the"
+        f" certificate ({reason})"
+    )
 
 
 class NodeCertificate:
@@ -96,13 +114,12 @@ class NodeCertificate:
                 f"peers would reject the certificate: subjectAltName must list {hosts[0]} exactly;"
                 " wildcards and the common name do not count"
             )
-        periods = chain_periods(connection)
+        usable = CertificateCheck("", chain_periods(connection), root=_chain_root(connection))
         try:
             self._handshake(self._strict_client, hosts[0])
         except ssl.SSLError as error:
-            message = f"clients on Python 3.13 or later would reject the certificate: {reason_of(error)}"
-            return CertificateCheck(message, periods)
-        return CertificateCheck("", periods)
+            return usable._replace(warning=strict_warning(reason_of(error)))
+        return usable
 
     def _handshake(self, context: ssl.SSLContext, host: str) -> ssl.SSLObject:
         to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -173,6 +190,13 @@ def chain_periods(connection: ssl.SSLObject | ssl.SSLSocket) -> Periods:
             [each.not_valid_before_utc.timestamp(), each.not_valid_after_utc.timestamp()] for each in chain
         ]
     return tuple((int(begins) * 1000, int(ends) * 1000) for begins, ends in seconds)
+
+
+def _chain_root(connection: ssl.SSLObject) -> bytes:
+    if hasattr(connection, "get_verified_chain"):  # Python 3.13 or later
+        return bytes(connection.get_verified_chain()[-1])
+    chain = connection._sslobj.get_verified_chain()  # type: ignore[attr-defined]
+    return ssl.PEM_cert_to_DER_cert(chain[-1].public_bytes())
 
 
 def subject_names(certificate: dict[str, Any]) -> tuple[str, ...]:

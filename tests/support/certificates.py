@@ -1,4 +1,4 @@
-"""A test CA whose certificates pass strict X.509 verification."""
+"""A test CA whose certificates pass strict X.509 verification, unless a test asks for easy-rsa's form."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CA_USAGE = x509.KeyUsage(
 class Authority:
     """Issues certificates into a directory. With a `parent`, it is an intermediate, and they include their chain."""
 
-    def __init__(self, folder: Path, parent: Authority | None = None) -> None:
+    def __init__(self, folder: Path, parent: Authority | None = None, *, easy_rsa: bool = False) -> None:
         self.folder = folder
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"test CA {folder.name}")])
@@ -30,8 +30,8 @@ class Authority:
         issuer = parent or self
         certificate = (
             issuer._builder(self._name, self._key.public_key(), datetime.timedelta(days=30))
-            .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-            .add_extension(CA_USAGE, critical=True)
+            .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=not easy_rsa)
+            .add_extension(CA_USAGE, critical=not easy_rsa)
             .sign(issuer._key, hashes.SHA256())
         )
         self.ca.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
@@ -91,6 +91,6 @@ class Authority:
         return ssl.create_default_context(cafile=str(self.ca))
 
 
-def make_authority(folder: Path, parent: Authority | None = None) -> Authority:
+def make_authority(folder: Path, parent: Authority | None = None, *, easy_rsa: bool = False) -> Authority:
     folder.mkdir(exist_ok=True)
-    return Authority(folder, parent)
+    return Authority(folder, parent, easy_rsa=easy_rsa)

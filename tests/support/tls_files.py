@@ -10,7 +10,10 @@ HOST = "a.locks.example"
 PEM = serialization.Encoding.PEM
 CA = x509.BasicConstraints(ca=True, path_length=None)
 CA_USAGE = x509.KeyUsage(False, False, False, False, False, True, True, False, False)
-VALID = ("plain", "intermediate")
+SIGNATURE_USAGE = x509.KeyUsage(True, *[False] * 8)
+NOT_STRICT = ("no key usage", "easy-rsa")
+"""Valid, but their roots fail OpenSSL's strict verification."""
+VALID = ("plain", "intermediate", *NOT_STRICT)
 INVALID = (
     "wildcard",
     "common name only",
@@ -19,11 +22,15 @@ INVALID = (
     "expired",
     "missing intermediate",
     "wrong key",
-    "no key usage",
+    "client only",
+    "not yet valid",
+    "intermediate that is no CA",
+    "intermediate that may not sign",
+    "other root",
 )
 
 
-def issue(name, issuer, *extensions, days=90, age_days=9, key=None):
+def issue(name, issuer, *extensions, days=90, age_days=9, key=None, critical=(CA, CA_USAGE)):
     key = key or ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name.from_rfc4514_string(f"CN={name}")
     issuer_name, issuer_key = (issuer[0].subject, issuer[1]) if issuer else (subject, key)
@@ -36,7 +43,7 @@ def issue(name, issuer, *extensions, days=90, age_days=9, key=None):
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key()), False)
     )
     for extension in extensions:
-        builder = builder.add_extension(extension, critical=extension in (CA, CA_USAGE))
+        builder = builder.add_extension(extension, critical=extension in critical)
     return builder.sign(issuer_key, hashes.SHA256()), key
 
 
@@ -65,16 +72,26 @@ def delegate(cluster):
 
 
 def write_tls_files(directory, case, *, root_days=90, intermediate_days=90):
-    root = issue("root", None, CA, *([] if case == "no key usage" else [CA_USAGE]), days=root_days)
-    issuer = (
-        issue("intermediate", root, CA, CA_USAGE, days=intermediate_days) if "intermediate" in case else root
-    )
+    usage = [] if case == "no key usage" else [CA_USAGE]
+    critical = () if case == "easy-rsa" else (CA, CA_USAGE)
+    issuer = root = issue("root", None, CA, *usage, days=root_days, critical=critical)
+    if "intermediate" in case:
+        rights = {
+            "intermediate that is no CA": [CA_USAGE],
+            "intermediate that may not sign": [CA, SIGNATURE_USAGE],
+        }.get(case, [CA, CA_USAGE])
+        issuer = issue("intermediate", root, *rights, days=intermediate_days)
+    if case == "other root":
+        issuer = issue("root", None, CA, CA_USAGE)
     name = {"wildcard": "*.locks.example", "other host": "b.locks.example"}.get(case, HOST)
     extensions = [] if case == "common name only" else [x509.SubjectAlternativeName([x509.DNSName(name)])]
     if case == "server only":
         extensions.append(x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH]))
-    leaf, key = issue(HOST, issuer, *extensions, days=-1 if case == "expired" else 90)
-    chain = [leaf, issuer[0]] if case == "intermediate" else [leaf]
+    if case == "client only":
+        extensions.append(x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.CLIENT_AUTH]))
+    dates = {"expired": {"days": -1}, "not yet valid": {"age_days": -1}}.get(case, {})
+    leaf, key = issue(HOST, issuer, *extensions, **dates)
+    chain = [leaf, issuer[0]] if case.startswith("intermediate") else [leaf]
     key = root[1] if case == "wrong key" else key
     paths = [directory / name for name in ("ca.pem", "node.pem", "node.key")]
     for path, parts in zip(paths, ([root[0]], chain, [key]), strict=True):

@@ -9,6 +9,7 @@ from pathlib import Path
 from ticketing.admin.errors import AdminError, tls_reason
 from ticketing.inputs.files import FILE_BYTES_MAX
 from ticketing.paths import is_file
+from ticketing.protocol.tls_trust import trusting
 
 
 class Trust:
@@ -19,7 +20,7 @@ class Trust:
         self._file = None if mode in ("system-roots", "insecure-skip-verify") else mode
         try:
             self._loaded = self._read()
-            self._context = ssl.create_default_context(cafile=self._file)
+            self._context = self._new_context()
         except OSError as error:
             reason = tls_reason(error) if isinstance(error, ssl.SSLError) else str(error.strerror).lower()
             raise AdminError("tls", f"cannot use the CA file {mode}: {reason}") from None
@@ -31,9 +32,12 @@ class Trust:
         """Return the context for a new connection."""
         with suppress(OSError):  # The last good CA stays while the file is being replaced.
             if (content := self._read()) != self._loaded:
-                self._context = ssl.create_default_context(cafile=self._file)
+                self._context = self._new_context()
                 self._loaded = content
         return self._context
+
+    def _new_context(self) -> ssl.SSLContext:
+        return trusting(file=self._file) if self._file else ssl.create_default_context()
 
     def _read(self) -> tuple[bytes, int] | None:
         """Return enough to notice a change. A bundle beyond the limit is valid, so its size stands for the rest."""

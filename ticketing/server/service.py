@@ -325,9 +325,8 @@ class Service:
         seen, contexts, certificates = _read_tls(fresh.tls)
         if contexts is not None and self.shell.tls is not None:
             result = contexts.certificate.check(self._hosts)
-            # If the current certificate fails too, accept the new files: they may bring the right CA.
-            if result.is_worse_than(self.shell.tls.certificate.check(self._hosts)):
-                raise ValueError(result.error)
+            if reason := result.reason_to_keep(self.shell.tls.certificate.check(self._hosts)):
+                raise ValueError(reason)
         return fresh, seen | fresh.files, contexts, loaded_secrets(fresh) | certificates
 
     async def _watch_files(self) -> None:

@@ -47,6 +47,15 @@ async def the_root_is_enough_for_a_chain_with_intermediates(ctx: Context) -> Non
 
 
 @scenario("client-library")
+async def a_root_without_critical_extensions_is_trusted(ctx: Context) -> None:
+    root = make_authority(ctx.path("easy-rsa"), easy_rsa=True)
+    server = await ctx.server(tls=tls_context(root))
+    acquire = (await ctx.ready_broker(server, tls=str(root.ca))).acquire()
+    (await server.next(ACQUIRE)).answer("B")
+    assert await acquire.kind() == "busy"
+
+
+@scenario("client-library")
 async def a_certificate_from_another_ca_is_refused(ctx: Context) -> None:
     issuer, other = ctx.ca(), ctx.ca("other")
     server = await ctx.server(tls=tls_context(other))

@@ -1,6 +1,7 @@
 """Operator commands on a cluster whose certificates belong to agents on the hosts."""
 
 import datetime
+import re
 import shutil
 from pathlib import Path
 
@@ -29,7 +30,7 @@ def hosts(make_hosts, tmp_path, monkeypatch):
 
     def remote_problem(request, target):
         pair = request.under(hosts._directory(target)).pair
-        return host_certificate.local_problem(company.ca, pair, request.hosts)
+        return host_certificate.check_here(company.ca, pair, request.hosts).error
 
     def served_certificate(node):
         if node.name not in hosts.running:
@@ -198,3 +199,58 @@ def test_unit_is_refused_for_files_that_it_would_hide(hosts):
     hosts.run(f"{INIT} --external-ca company/ca.pem --cert-file /root/a.pem --key-file /root/a.key")
     hosts.run("deploy systemd --dir new", 2)
     assert "could not read /root/a.pem" in hosts.output
+
+
+def test_switch_leads_to_a_unit_that_waits_for_the_agent(hosts):
+    unit = hosts.root / "deploy/systemd/ticketing@.service"
+    hosts.run("deploy systemd")
+    assert "\nRestartPreventExitStatus=2 12\n" in unit.read_text()
+    hosts.run("cert use-external")
+    assert "`ticketing deploy systemd --force`" in hosts.output
+    hosts.run("deploy systemd --force")
+    assert "\nRestartPreventExitStatus=12\n" in unit.read_text()
+    hosts.run("cert use-external")
+    assert "deploy systemd" not in hosts.output
+
+
+def drop_comments(cluster):
+    for file in cluster.glob("node-*/node.toml"):
+        file.write_text(re.sub(r"(?m)^#.*\n", "", file.read_text()))
+
+
+def test_revocation_names_the_command_that_restores_a_lost_comment(hosts):
+    switch(hosts)
+    hosts.run("token add --name b --prefix b/")
+    drop_comments(hosts.root)
+    for command in (
+        "token remove --name b --yes",
+        "config push",
+        "config set limits.keys 5000",
+        "config check",
+    ):
+        hosts.refuses(command, 2)
+        assert "`ticketing cert use-external`" in hosts.output
+    hosts.run("cert use-external")
+    hosts.run("token remove --name b --yes")
+
+
+def test_hint_about_a_lost_comment_keeps_the_paths_fit_for_a_new_host(hosts):
+    hosts.run(
+        f"{INIT} --external-ca company/ca.pem --cert-file /pki/{{host}}.crt --key-file /pki/{{host}}.key"
+    )
+    drop_comments(Path("new"))
+    with pytest.raises(ConfigError, match="lacks the comment") as raised:
+        load_node(Path("new/node-2"))
+    assert "tls.key" not in str(raised.value)
+    assert "--cert-file '/pki/{host}.crt' --key-file '/pki/{host}.key'" in str(raised.value.hint)
+    with pytest.raises(ConfigError, match=r"there is no file /pki/b\.example\.key") as raised:
+        load_node(Path("new/node-2"), on_host=True)
+    assert not raised.value.hint
+
+
+def test_check_accepts_a_root_from_easy_rsa_with_a_warning(tmp_path, run_cli):
+    files = make_authority(tmp_path, easy_rsa=True).issue("node", "a.example")
+    paths = (f"--ca={files.ca}", f"--cert-file={files.certificate}", f"--key-file={files.key}")
+    code, out, err = run_cli("cert", "check", "--host=a.example", *paths)
+    assert (code, out) == (0, "A node on a.example can use these files.\n")
+    assert "ticketing 1.8 or older would reject" in err

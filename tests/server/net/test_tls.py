@@ -166,7 +166,7 @@ def test_non_tls_input_is_described(start: bytes, message: str | None) -> None:
 
 
 @pytest.mark.parametrize(
-    ("case", "accepted"), [("wildcard", False), ("no key usage", False), ("intermediate", True)]
+    ("case", "accepted"), [("wildcard", False), ("easy-rsa", True), ("intermediate", True)]
 )
 async def test_reload_applies_the_shared_certificate_check(tmp_path, case, accepted):
     ca, certificate, key = write_tls_files(tmp_path, "plain")

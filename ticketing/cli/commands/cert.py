@@ -13,6 +13,7 @@ import typer
 from ticketing.admin.details import time_left
 from ticketing.admin.errors import AGENT_HINT
 from ticketing.advice import ERROR, Prose, cmd
+from ticketing.certificates import STRICT_REMEDY
 from ticketing.cli.commands.init import CertFile, KeyFile
 from ticketing.cli.directory_options import DirectoryContext, Finish, NoPause
 from ticketing.cli.options import Node, Wide, Yes, example, new_app
@@ -21,7 +22,7 @@ from ticketing.config.external import PAGE, Pair, parse_pair
 from ticketing.config.load import LoadedNode
 from ticketing.config.topology import parse_host
 from ticketing.console.cells import short_path
-from ticketing.console.errors import CommandFailed, ExitCode, usage_error, whole_number
+from ticketing.console.errors import CommandFailed, ExitCode, usage_error, warn, whole_number
 from ticketing.console.page.blocks import WIDE, Column, Page, State, Table, Verdict, done
 from ticketing.console.result import Note, Result, table, warning
 from ticketing.console.text import Tone
@@ -30,7 +31,7 @@ from ticketing.operate.confirm import confirm, name_cluster
 from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.rollout import Outcome, Policy, require_no_replacement, roll_out
 from ticketing.operate.credentials.rotation import run_rotation
-from ticketing.operate.remote.host_certificate import local_problem
+from ticketing.operate.remote.host_certificate import check_here
 from ticketing.reports.expiry import CHECK_DAYS, warning_ms
 
 app = new_app(no_args_is_help=True)
@@ -274,6 +275,7 @@ def use_external(
     Afterwards, no command issues, pushes or compares a node's certificate or key. The roots and the paths stay
     unless you give others. This works while nodes are down. Exits with 9 if a node could not use the new files.
     """
+    from ticketing.deploy.systemd import has_unit_that_gives_up
     from ticketing.operate.credentials import external
 
     patterns = parse_pair(cert_file, key_file)
@@ -292,6 +294,12 @@ def use_external(
         )
     if keys := external.unused_keys(cluster):
         lines.append("Once the hosts have their own keys, delete these: " + cmd.shell("rm")(*keys).unquoted)
+    if has_unit_that_gives_up(cluster.root):
+        warn(
+            "under the present systemd unit, a node that starts before its agent stays down; run "
+            + cmd.DEPLOY_SYSTEMD(force=True)
+            + ", and install the new unit on each host"
+        )
     return outcome.result({"unused_keys": list(map(str, keys))}, lines)
 
 
@@ -315,11 +323,17 @@ def check_files(
         hosts = tuple(map(parse_host, host))
     except ValueError as error:
         raise usage_error(f"--host: {error}") from None
-    if problem := local_problem(ca, Pair(str(cert_file), str(key_file)), hosts):
-        note = Note(ERROR + f"{problem}; see {PAGE}#what-to-ask-for")
-        return Result({"problem": problem}, [note], ExitCode.UNHEALTHY)
+    result = check_here(ca, Pair(str(cert_file), str(key_file)), hosts)
+    fields: dict[str, object] = {"problem": result.error or None}
+    if result.error:
+        note = Note(ERROR + f"{result.error}; see {PAGE}#what-to-ask-for")
+        return Result(fields, [note], ExitCode.UNHEALTHY)
+    notes = []
+    if result.warning:
+        fields["warning"] = result.warning
+        notes.append(warning(f"{result.warning}; {STRICT_REMEDY}"))
     text = f"A node on {hosts[0]} can use these files."
-    return Result({"problem": None}, text, page=done(text))
+    return Result(fields, text, notes=notes, page=done(text))
 
 
 def _open(context: DirectoryContext, *, issuing: bool = True) -> ClusterDirectory:

@@ -11,6 +11,7 @@ from ticketing.client.errors import TicketError, TicketErrorKind
 from ticketing.client.options.arguments import invalid
 from ticketing.client.telemetry import ClientLogger
 from ticketing.paths import exists
+from ticketing.protocol.tls_trust import trusting
 
 OFF = "off"
 SYSTEM_ROOTS = "system-roots"
@@ -35,12 +36,12 @@ def with_ca(mode: TlsMode, ca_pem: object) -> TlsMode:
     return ca_pem.encode(errors="replace") if isinstance(ca_pem, str) else ca_pem
 
 
-def _trusting(pem: bytes) -> ssl.SSLContext:
+def _from_pem(pem: bytes) -> ssl.SSLContext:
     # Only ASCII counts in PEM, and `ssl` refuses anything else, such as a byte order mark. With empty text it would
     # trust the system's roots.
     text = pem.decode("ascii", errors="ignore") or " "
     try:
-        return ssl.create_default_context(cadata=text)
+        return trusting(pem=text)
     except ssl.SSLError as error:
         problem = f"found no usable certificate ({error}); pass the text of the cluster's ca.pem"
         raise invalid("ca_pem", f"{len(pem)} bytes", _PEM_RANGE, problem) from None
@@ -49,7 +50,7 @@ def _trusting(pem: bytes) -> ssl.SSLContext:
 def context(mode: TlsMode, logger: Logger | ClientLogger) -> ssl.SSLContext | None:
     """Return the TLS context for a mode, or None for plain TCP. An unusable CA file raises kind `io`."""
     if isinstance(mode, bytes):
-        tls = _trusting(mode)
+        tls = _from_pem(mode)
     elif mode is None or mode == OFF:
         return None
     elif mode == SYSTEM_ROOTS:
@@ -67,7 +68,7 @@ def context(mode: TlsMode, logger: Logger | ClientLogger) -> ssl.SSLContext | No
         raise invalid("tls", "PEM text", "a mode or the path of a CA file", "pass PEM text as `ca_pem`")
     else:
         try:
-            tls = ssl.create_default_context(cafile=str(mode))
+            tls = trusting(file=str(mode))
         except OSError as error:
             hint = f"tls: no CA file {str(mode)!r}"
             if exists(Path(mode)):

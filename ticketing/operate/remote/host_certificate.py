@@ -8,7 +8,7 @@ import json
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.certificates import NodeCertificate
+from ticketing.certificates import STRICT_REMEDY, CertificateCheck, NodeCertificate
 from ticketing.config.external import PAGE, Pair
 from ticketing.config.load import LoadedNode, unreadable
 from ticketing.config.topology import checked_hosts
@@ -86,19 +86,23 @@ class Request(NamedTuple):
         )
 
 
-def local_problem(ca: Path, pair: Pair, hosts: tuple[str, ...]) -> str:
-    """Return why a node could not use these files of this machine, or ""."""
+def check_here(ca: Path, pair: Pair, hosts: tuple[str, ...]) -> CertificateCheck:
+    """Check whether a node could use these files of this machine. An error names the file."""
     files = (ca, *map(Path, pair))
-    if problem := next(filter(None, map(unreadable, files)), ""):
-        return problem
-    error = NodeCertificate(*files).check(hosts).error.removesuffix(".")
-    return error if not error or pair.certificate in error else f"{pair.certificate}: {error}"
+    for file in files:
+        if problem := unreadable(file):
+            return CertificateCheck(problem)
+    result = NodeCertificate(*files).check(hosts)
+    error = result.error.removesuffix(".")
+    if error and pair.certificate not in error:
+        error = f"{pair.certificate}: {error}"
+    return result._replace(error=error)
 
 
 def require_here(node: LoadedNode) -> None:
     """Raise `CommandFailed` unless a node that runs on this machine could use its files."""
     request = Request.of(node).under(node.file.parent)
-    if problem := local_problem(node.tls.ca, request.pair, request.hosts):
+    if problem := check_here(node.tls.ca, request.pair, request.hosts).error:
         raise request.failure(problem)
 
 
@@ -115,7 +119,7 @@ def make_folders(request: Request, target: ssh.Target) -> None:
 
 
 def remote_problem(request: Request, target: ssh.Target) -> str:
-    """Like `local_problem`, as the node's user on its host. Raise `CommandFailed` if SSH fails."""
+    """Return the error of `check_here`, run as the node's user on its host. Raise `CommandFailed` if SSH fails."""
     certificate, key = request.pair
     variables = {
         "certificate": certificate,
@@ -130,7 +134,11 @@ def remote_problem(request: Request, target: ssh.Target) -> str:
     if outcome == "unreadable":
         return text
     with contextlib.suppress(ValueError, LookupError, TypeError):
-        return str(json.loads(text)["problem"] or "")
+        result = json.loads(text)
+        problem = str(result["problem"] or "")
+        if warning := result.get("warning"):
+            warn(f"{request.name}: {printable(str(warning))}; {STRICT_REMEDY}")
+        return problem
     warn(
         f"{request.name} can read its certificate and key, but their content is unchecked, because the ticketing"
         f" command on {request.hosts[0]} is missing or older; if the node does not join, read its log"
