@@ -115,7 +115,8 @@ LOCK_COMMANDS = {
         Option(
             "--once",
             "HOLD",
-            f"Run CMD on the first host that asks. Calls within HOLD, {LEASE_MIN} to {LEASE_MAX} s, skip it.",
+            f"Run CMD on the first host that asks. Calls within HOLD, {LEASE_MIN} to {LEASE_MAX} s, skip it."
+            " Make HOLD shorter than the schedule's interval, such as 30s for a job that starts every minute.",
         ),
         Option("--max-time", "DURATION", "Stop CMD after this long. Default: 0, no limit."),
         Option(
