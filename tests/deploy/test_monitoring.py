@@ -309,8 +309,8 @@ async def test_rules_and_panels_follow_a_healthy_degraded_and_dead_cluster(monit
 async def throttle(node):
     """Imitate a CPU quota. The pauses are too short for an election."""
     for _ in range(1_000):
-        node.pause()
         try:
+            await node.pause()
             await asyncio.sleep(0.11)
         finally:
             node.resume()
@@ -325,7 +325,7 @@ async def test_a_throttled_leader_raises_the_alert_until_it_hands_over(monitored
     firing = f'ALERTS{{alertname="TicketingLeaderSlow", alertstate="firing", place="{leader.place}"}}'
     quota = asyncio.create_task(throttle(leader))
     try:
-        await until(lambda: prometheus.query(firing), "the alert fires", 60)
+        await until(lambda: prometheus.query(firing), "the alert fires", 60, 0.5)
         await leader.admin_request("POST", "/v1/transfer", {})
         await prometheus.evaluate_when(f"absent({firing}) and on () ticketing_serving == 1")
         assert not prometheus.query(prometheus.rules["LeaderSlow"])
