@@ -2,6 +2,12 @@
 
 Invariant: a `_Remainder` has every held key that follows its page, unless the key's fencing token is above
 `scanned_token`. Each page first adds those newer grants, so it has the same rows as after a whole scan.
+
+For example, take pages of two keys, while a to g are held with the fencing tokens 1 to 7. The page after b scans all
+grants, shows c and d, and keeps e, f and g with `scanned_token` 7. Then e is released, and ee is granted with token 8.
+The page after d scans only that grant, skips e, and shows ee and f.
+
+A `Scan` is a generator. Each `yield` lets the node serve requests, so the table can change there.
 """
 
 from __future__ import annotations
@@ -31,6 +37,7 @@ class _Remainder:
     heap: list[bytes] = field(default_factory=list)
     """It can also have freed keys, and repeat a key that was granted again."""
     scanned_token: int = 0
+    """The fencing token of the newest grant that was scanned."""
     idle_ticks: int = 0
 
 
@@ -39,6 +46,7 @@ class LaterPages:
 
     def __init__(self) -> None:
         self._kept: dict[tuple[Hashable, bytes], _Remainder] = {}
+        """By listing, and by the last key that it has shown."""
 
     def keys(
         self, table: LockTable, listing: Hashable, passes: Callable[[bytes], bool], after: bytes, limit: int
@@ -52,24 +60,23 @@ class LaterPages:
         if rest is None or rest.idle_ticks > KEPT_TICKS:
             rest = _Remainder()
         with closing(TokenCursor(index, table)) as cursor:
-            if (newer := _first_above(index, rest.scanned_token)) is None:
-                rest = _Remainder()
+            first_unscanned = _first_above(index, rest.scanned_token)
+            if first_unscanned is None:
+                rest = _Remainder()  # Scan everything, from the oldest grant.
             else:
-                cursor.at = newer
+                cursor.at = first_unscanned
             while not _scan_slice(cursor, rest, passes, after):
                 yield
-        found: list[bytes] = []
-        while rest.heap and len(found) <= limit:
-            key = heappop(rest.heap)
-            if key in index and key not in found[-1:] and passes(key):
-                found.append(key)
-            if not len(rest.heap) % SLICE:
-                yield
-        worth_keeping = len(found) > limit and len(rest.heap) <= 2 * (index.count + index.aliases)
-        if worth_keeping and len(self._kept) < KEPT_MAX:
-            heappush(rest.heap, found[limit])
+        found = yield from _pop_smallest(rest, index, passes, limit + 1)
+        has_next_page = len(found) > limit
+        held_keys = index.count + index.aliases
+        mostly_freed = len(rest.heap) > 2 * held_keys
+        if has_next_page and not mostly_freed and len(self._kept) < KEPT_MAX:
+            last_shown = found[limit - 1]
+            first_of_next_page = found[limit]
+            heappush(rest.heap, first_of_next_page)
             rest.idle_ticks = 0
-            self._kept[listing, found[limit - 1]] = rest
+            self._kept[listing, last_shown] = rest
         return found
 
     def tick(self) -> None:
@@ -82,8 +89,26 @@ class LaterPages:
                     del self._kept[position]
 
 
+def _pop_smallest(
+    rest: _Remainder, index: HeldKeys, passes: Callable[[bytes], bool], count: int
+) -> Scan[list[bytes]]:
+    """Take up to `count` different keys that are still held and still pass the filter."""
+    found: list[bytes] = []
+    while rest.heap and len(found) < count:
+        key = heappop(rest.heap)
+        repeated = bool(found) and key == found[-1]
+        if key in index and not repeated and passes(key):
+            found.append(key)
+        if len(rest.heap) % SLICE == 0:
+            yield
+    return found
+
+
 def _first_above(index: HeldKeys, token: int) -> LockRecord | None:
-    """Return the oldest grant above a fencing token, or the sentinel. Return None if it is too far from the newest."""
+    """Return the oldest grant above a fencing token, or None if it is too far from the newest.
+
+    The grants form a ring in token order, which the sentinel `index.tokens` closes. It is returned if none is above.
+    """
     held = index.tokens
     for _ in range(CHEAP_SLICE):
         if held.older.token <= token:
@@ -102,5 +127,6 @@ def _scan_slice(cursor: TokenCursor, rest: _Remainder, passes: Callable[[bytes],
         for key in held.stored_keys:
             if key > after and passes(key):
                 heappush(rest.heap, key)
-        rest.scanned_token, cursor.at = held.token, held.newer
+        rest.scanned_token = held.token
+        cursor.at = held.newer
     return cursor.at is end

@@ -4,6 +4,13 @@ Invariant: a node passes on, stores and judges by *settled* lists only. A list i
 that made it is committed, or once an operator has written it for a cluster without a leader. The configuration of a
 node that has yet to join is not settled, because its change can still be undone.
 
+A list has a generation, and so has each *installation* in it, which is one directory of a node. For example, take a
+cluster with list 7, whose operator prepares a new node-2 of generation 8:
+
+- The new node's file has list 7, but its own entry has generation 8. That list is not settled, so it is never sent.
+- If the change commits, every node learns list 8. It retires the old node-2, which exits.
+- If it is undone, they learn a newer list that still has the old node-2. That one retires the new node.
+
 The list outlives processes and domains, which the replicated state does not.
 """
 
@@ -59,11 +66,16 @@ def list_problem(nodes: NodeList) -> str | None:
     for spec in nodes.nodes:
         if not 0 < len(spec.name) <= 64 or nodes.names.count(spec.name) > 1:
             return f"the node name {spec.name!r} is empty, too long or used twice"
-        for address in (spec.client, spec.peer, *filter(None, (spec.admin,))):
-            if (problem := address_problem(address)) is not None:
+        addresses = [spec.client, spec.peer]
+        if spec.admin:
+            addresses.append(spec.admin)
+        for address in addresses:
+            problem = address_problem(address)
+            if problem is not None:
                 return f"{spec.name}: {problem}"
-            if users.setdefault(address, spec.name) != spec.name:
-                return f"{users[address]} and {spec.name} both use {address}"
+            first_user = users.setdefault(address, spec.name)
+            if first_user != spec.name:
+                return f"{first_user} and {spec.name} both use {address}"
     return None
 
 
@@ -72,16 +84,19 @@ class NodeLists:
 
     def __init__(self, local: LocalProcess, shell: Shell, peers: Peers) -> None:
         """Apply the stored list at once, so build this before the parts that read the nodes."""
-        self._local, self._shell = local, shell
+        self._local = local
+        self._shell = shell
         self._peers = peers
         self._configured = local.settings.node_list
+        """The list in the configuration file."""
         self._settled: NodeList | None = None
+        """The newest settled list. A node that has yet to join may know none."""
         self._attempts: dict[tuple[str, int], Attempts] = {}
         self._dismissed: set[int] = set()
         """Incarnations that were linked when the list retired them. They redial once, which is not worth a report."""
         self._repeat_ns = 0
         self._exit_ns = shell.elapsed_ns() + HAND_OVER_NS
-        self._writes = 0
+        self._pending_writes = 0
         self.on_changed: Callable[[int], None] = lambda _now_ns: None
         """Called with the time after the list or `local.retirement` has changed."""
         if self._is_settled(self._configured):
@@ -91,7 +106,7 @@ class NodeLists:
             self._take(stored)
         self._linked_digest = local.settings.cluster
         """The digest that the handshakes of the open links may have stated."""
-        self._led_ns = 0
+        self._leader_seen_ns = 0
 
     @property
     def config_outdated(self) -> bool:
@@ -101,7 +116,7 @@ class NodeLists:
     @property
     def unsaved(self) -> bool:
         """Whether the list in use is in no file yet."""
-        return self._writes > 0 and self.config_outdated
+        return self._pending_writes > 0 and self.config_outdated
 
     def retire(self, source: str) -> None:
         """Note that `source`, a list or another node, excludes this installation."""
@@ -114,7 +129,9 @@ class NodeLists:
 
     def must_exit(self, now_ns: int) -> bool:
         """Return whether this process is retired and has had its chance to pass the list on."""
-        return bool(self._local.retirement) and (self._local.member is not None or now_ns >= self._exit_ns)
+        if not self._local.retirement:
+            return False
+        return self._local.member is not None or now_ns >= self._exit_ns
 
     # --- sources
 
@@ -122,7 +139,7 @@ class NodeLists:
         """Use a settled list if it is newer than the current one."""
         if not self._take(nodes):
             return
-        self._writes += 1
+        self._pending_writes += 1
         self._shell.store(NODES, msgspec.json.encode(nodes), self._stored)
         self._shell.log(
             "audit",
@@ -136,7 +153,7 @@ class NodeLists:
         self.on_changed(now_ns)
 
     def _stored(self) -> None:
-        self._writes -= 1
+        self._pending_writes -= 1
 
     def receive(self, payload: bytes, now_ns: int) -> None:
         """Handle a peer's list. Raises `msgspec.DecodeError` if it is invalid."""
@@ -147,20 +164,20 @@ class NodeLists:
 
     def reload(self, settings: NodeSettings, now_ns: int) -> None:
         """Take reloaded settings. Their list applies if it is newer, or if it only changes addresses."""
-        current, configured = self._local.settings, settings.node_list
+        current = self._local.settings
+        configured = settings.node_list
         self._configured = configured
+        # The other settings apply at once. The list in use stays until the new one has passed the checks below.
         self._local.settings = msgspec.structs.replace(
             settings, places=current.places, generation=current.generation, cluster=current.cluster
         )
-        if (
-            current.standalone
-            or self._local.retirement
-            or list_problem(configured) is not None
-            or not self._is_settled(configured)
-        ):
+        if current.standalone or self._local.retirement:
+            return
+        if list_problem(configured) is not None or not self._is_settled(configured):
             return
         known = self._settled
-        if known is None or _generations(known) != _generations(configured):
+        same_installations = known is not None and _generations(known) == _generations(configured)
+        if not same_installations:
             self.learn(configured, now_ns)
         elif known != configured:
             self._use(configured)
@@ -168,12 +185,16 @@ class NodeLists:
 
     def formed(self, now_ns: int) -> None:
         """Settle the list of a prepared replacement that has become an initial voter instead of joining."""
-        own, settings = self._local.spec, self._local.settings
+        own = self._local.spec
+        settings = self._local.settings
         listed = None if self._settled is None else self._settled.find(own.name)
-        if own.generation > (0 if listed is None else listed.generation):
-            self.learn(NodeList(max(own.generation, settings.generation + 1), settings.places), now_ns)
+        listed_generation = 0 if listed is None else listed.generation
+        if own.generation > listed_generation:
+            generation = max(own.generation, settings.generation + 1)
+            self.learn(NodeList(generation, settings.places), now_ns)
 
     def _is_settled(self, configured: NodeList) -> bool:
+        """Return whether the file's list is settled, which it is unless this node has yet to join."""
         own = configured.find(self._local.spec.name)
         if own is not None and own.generation:
             return own.generation <= configured.generation
@@ -182,8 +203,15 @@ class NodeLists:
 
     def _take(self, nodes: NodeList) -> bool:
         """Use a list, or retire this process by it. Return False if it is not news."""
-        own, generation = self._local.spec, self._local.settings.generation
-        if nodes.generation < (generation if self._settled is None else self._settled.generation + 1):
+        own = self._local.spec
+        generation = self._local.settings.generation
+        if self._settled is None:
+            is_news = (
+                nodes.generation >= generation
+            )  # A settled list beats an unsettled one of its generation.
+        else:
+            is_news = nodes.generation > self._settled.generation
+        if not is_news:
             return False
         if nodes.retires(own.name, own.generation, generation, own.peer):
             self._settled = nodes
@@ -196,7 +224,9 @@ class NodeLists:
 
     def _use(self, nodes: NodeList) -> None:
         local = self._local
-        self._settled, local.retirement = nodes, ""
+        self._settled = nodes
+        local.retirement = ""
+        # This process keeps its own entry, because it listens at those addresses.
         places = tuple(local.spec if spec.name == local.spec.name else spec for spec in nodes.nodes)
         local.settings = local.settings.with_nodes(places, nodes.generation)
 
@@ -209,37 +239,47 @@ class NodeLists:
 
     def tick(self, now_ns: int) -> None:
         """Repeat the list, because a full link drops messages, and refresh the links if a bootstrap may follow."""
-        member, digest = self._local.member, self._local.settings.cluster
-        if member is not None and member.raft.leader is not None:
-            self._led_ns = now_ns
-        elif digest != self._linked_digest and (member is None or now_ns - self._led_ns > LEADERLESS_NS):
-            self._linked_digest = digest
-            self._peers.redial(now_ns)  # Bootstrap compares the digests of the handshakes.
+        self._refresh_links(now_ns)
         if now_ns >= self._repeat_ns and self._settled is not None:
             self._announce(self._settled, now_ns)
 
+    def _refresh_links(self, now_ns: int) -> None:
+        """Redial if the handshakes stated an older list's digest, because a bootstrap compares those."""
+        member = self._local.member
+        if member is not None and member.raft.leader is not None:
+            self._leader_seen_ns = now_ns
+            return
+        bootstrap_may_follow = member is None or now_ns - self._leader_seen_ns > LEADERLESS_NS
+        digest = self._local.settings.cluster
+        if bootstrap_may_follow and digest != self._linked_digest:
+            self._linked_digest = digest
+            self._peers.redial(now_ns)
+
     def _announce(self, nodes: NodeList, now_ns: int) -> None:
         self._repeat_ns = now_ns + REPEAT_NS
-        for peer in self._peers.reachable() if nodes.generation else ():
+        if not nodes.generation:
+            return
+        for peer in self._peers.reachable():
             self.send_to(peer.facts.incarnation)
 
     def is_retired(self, facts: LinkIdentity) -> bool:
         """Return whether a process belongs to an installation that was replaced, abandoned or removed."""
-        nodes = self._settled
-        return nodes is not None and nodes.retires(
-            facts.place, facts.generation, facts.list_generation, facts.address
-        )
+        if self._settled is None:
+            return False
+        return self._settled.retires(facts.place, facts.generation, facts.list_generation, facts.address)
 
     def refused(self, facts: LinkIdentity, remote: str, now_ns: int) -> None:
         """Count an attempt of a retired installation. Older versions do not state their address."""
         if facts.incarnation in self._dismissed:
             return
-        key, address = (facts.place, facts.generation), facts.address or remote
+        key = (facts.place, facts.generation)
+        address = facts.address or remote
         known = self._attempts.pop(key, None)
         total = 1 if known is None else known.total + 1
         self._attempts[key] = Attempts(facts.place, address, facts.generation, total, self._wall_ms(), now_ns)
         if len(self._attempts) > ATTEMPTS_MAX:
-            del self._attempts[next(iter(self._attempts))]
+            least_recent = next(iter(self._attempts))
+            del self._attempts[least_recent]
 
     def accepted(self, facts: LinkIdentity) -> None:
         """Forget the attempts from an address that a current installation has taken over."""

@@ -1,5 +1,17 @@
 """Choose the next step of a procedure. Nothing here does I/O.
 
+The driver calls `next_step` with the operator's `Goal`, fresh `Facts`, and the `Run` of what it has done. It takes
+that step and calls again. For example, `node replace --node node-2` on a healthy cluster gets these steps:
+
+    Approve, Prepare      from `_begin`: ask the operator, and write the new node's directory
+    Announce, Deliver     from `_advance`: tell the leader, and bring the files to the new host
+    Wait, ...             from `_advance`, until the nodes report a list that has the new node-2
+    Record, Distribute    from `next_step`: write that list into the files, and send those to the nodes
+    Close, Done           from `_end`: forget the change, and report
+
+A helper that returns `Step | None` checks a precondition, and None means that it holds. A *foreign* change is one that
+another copy of the cluster directory began. To *form* is to start a new domain, because the majority is lost.
+
 Invariants:
 - The newest node list is the truth. It alone says whether a change has committed, and the files follow it.
 - A generation is spent before its directory exists, and no step lowers the list's. An undo makes a newer list.
@@ -20,7 +32,7 @@ from ticketing.admin.health import cluster_health
 from ticketing.advice import NOTE, Prose, cmd, prose_of
 from ticketing.config.node_list import with_node
 from ticketing.console.errors import CommandFailed, ExitCode, admin_failure, usage_error
-from ticketing.node.settings import NodeList
+from ticketing.node.settings import NodeList, NodeSpec
 from ticketing.operate.membership import wanted
 from ticketing.operate.membership.model import (
     Announce,
@@ -65,7 +77,7 @@ _DISTRIBUTE = (
     + cmd.CONFIG_PUSH
     + ", or copy each node's directory, without state/, to its host and restart the nodes one at a time"
 )
-_PASSING = ("busy", "committing")
+_TEMPORARY_REFUSALS = ("busy", "committing")
 
 
 class Outcome(Enum):
@@ -78,31 +90,52 @@ class Outcome(Enum):
 
 def next_step(goal: Goal, facts: Facts, run: Run) -> Step:
     """Return the one thing to do now."""
-    step: Step | None
-    stored, driven = facts.files.change_for(goal), run.attempt.change
-    change = driven if driven and not driven.is_same(stored) else stored
-    if change is None and not run.closed:
-        change = _foreign_change(goal, facts)
-    ended = None if change is None else outcome(change, facts, run)
-    if goal.undo and isinstance(change, ReplaceChange) and ended is Outcome.COMMITTED:
+    change = _current_change(goal, facts, run)
+    state = None if change is None else outcome(change, facts, run)
+    committed = state is Outcome.COMMITTED
+    ended = committed or state is Outcome.ABANDONED
+    if goal.undo and committed and isinstance(change, ReplaceChange):
         return _too_late(change)
-    if facts.statuses and all(status.membership.list_unsaved for status in facts.statuses):
-        # Until then, a power cut would take back what this command records and reports.
-        return Wait(
-            None, {"waiting for a node to store the new list; " + cmd.STATUS + " names a failed disk": None}
-        )
-    need = goal.name if isinstance(goal, ReplaceGoal) else None
-    if step := follow_list(facts, run, need=need, ended=ended not in (None, Outcome.OPEN)):
+    if step := _update_files(goal, facts, run, ended=ended):
         return step
-    if run.recorded is not None and run.recorded != run.distributed:
-        return Distribute(run.recorded)
     if step := _other_changes(goal, facts, run):
         return step
     if change is None:
         return _begin(goal, facts, run)
-    if ended is not Outcome.OPEN:
-        return _end(goal, change, facts, run, committed=ended is Outcome.COMMITTED)
-    if not change.foreign and not change.is_same(stored):
+    if ended:
+        return _end(goal, change, facts, run, committed=committed)
+    return _continue(goal, change, facts, run)
+
+
+def _current_change(goal: Goal, facts: Facts, run: Run) -> Change | None:
+    """Return the change that this command works on, or None if it has yet to begin one."""
+    stored = facts.files.change_for(goal)
+    driven = run.attempt.change
+    if driven is not None and not driven.is_same(stored):
+        return driven  # The files do not have it, but this command must still report how it ends.
+    if stored is None and not run.closed:
+        return _foreign_change(goal, facts)
+    return stored
+
+
+def _update_files(goal: Goal, facts: Facts, run: Run, *, ended: bool) -> Step | None:
+    """Bring the newest list to a node's disk, then to the cluster directory, and then to all hosts."""
+    if facts.statuses and all(status.membership.list_unsaved for status in facts.statuses):
+        # Until then, a power cut would take back what this command records and reports.
+        line = "waiting for a node to store the new list; " + cmd.STATUS + " names a failed disk"
+        return Wait(None, {line: None})
+    need = goal.name if isinstance(goal, ReplaceGoal) else None
+    if step := follow_list(facts, run, need=need, ended=ended):
+        return step
+    if run.recorded is not None and run.recorded != run.distributed:
+        return Distribute(run.recorded)
+    return None
+
+
+def _continue(goal: Goal, change: Change, facts: Facts, run: Run) -> Step:
+    """Cancel, supersede or advance an open change, as the command's options ask."""
+    still_stored = change.is_same(facts.files.change_for(goal))
+    if not change.foreign and not still_stored:
         return CommandFailed(f"another command has cancelled {change.subject}", hint="run " + cmd.STATUS)
     if goal.undo:
         return _cancel(goal, change, facts, run)
@@ -124,35 +157,65 @@ def outcome(change: Change, facts: Facts, run: Run) -> Outcome:
 
 
 def _resize_outcome(change: ResizeChange, facts: Facts) -> Outcome:
-    # After a power cut the list can be ahead of the voters. The leader then still shows the resize.
-    nodes, running = facts.nodes, facts.members.resize
-    if nodes.generation < change.generation or (running and running.generation == change.generation):
+    nodes = facts.nodes
+    if nodes.generation < change.generation:
         return Outcome.OPEN
-    added = all((own := nodes.find(spec.name)) and own.generation >= spec.generation for spec in change.add)
-    return Outcome.COMMITTED if added and not set(change.remove) & set(nodes.names) else Outcome.ABANDONED
+    # After a power cut the list can be ahead of the voters. The leader then still shows the resize.
+    running = facts.members.resize
+    if running and running.generation == change.generation:
+        return Outcome.OPEN
+    all_added = all(_has_reached(nodes, spec) for spec in change.add)
+    all_removed = set(change.remove).isdisjoint(nodes.names)
+    return Outcome.COMMITTED if all_added and all_removed else Outcome.ABANDONED
+
+
+def _has_reached(nodes: NodeList, spec: NodeSpec) -> bool:
+    """Return whether the list has this node in the generation of `spec`, or in a later one."""
+    listed = nodes.find(spec.name)
+    return listed is not None and listed.generation >= spec.generation
 
 
 def _replacement_outcome(change: ReplaceChange, facts: Facts, attempt: Attempt) -> Outcome:
-    nodes, spec = facts.nodes, change.spec
+    """Judge a replacement by the list, or by the leader's responses if the nodes are too old to have generations.
+
+    For example, take a new node-2 that was prepared with generation 8:
+
+        list 7 has node-2 of generation 0    open: the list has not reached the change
+        list 8 has node-2 of generation 8    committed
+        list 9 has node-2 of generation 0    abandoned: an undo has made a list that passes the change
+    """
+    nodes = facts.nodes
+    spec = change.spec
     verdict = attempt.verdict if change.is_same(attempt.change) else None
     if change.generation:
-        own = nodes.find(spec.name)
-        if own and (own == spec or (change.foreign and own.generation >= spec.generation)):
+        if nodes.find(spec.name) == spec:
             return Outcome.COMMITTED
-        if change.name not in nodes.names or nodes.retires(change.name, change.generation, 0, spec.peer):
+        if change.foreign and _has_reached(nodes, spec):  # Its addresses are unknown, so they cannot match.
+            return Outcome.COMMITTED
+        if change.name not in nodes.names:
             return Outcome.ABANDONED
-    elif not change.foreign and verdict is not Verdict.UNDONE:
-        forgotten = attempt.announced and attempt.requests > 1 and not _is_shown(change, facts)
-        joined = old_nodes.is_replacement(
-            facts.voter(change.name),
-            change.command_id,
-            change.old_node_id,
-            prepared=change.prepared,
-            forgotten=forgotten,
-        )
-        if verdict is Verdict.REPLACED or change.recorded or joined:
-            return Outcome.COMMITTED
-    return Outcome.ABANDONED if verdict is Verdict.UNDONE else Outcome.OPEN
+        if nodes.retires(change.name, change.generation, list_generation=0, peer=spec.peer):
+            return Outcome.ABANDONED
+    if verdict is Verdict.UNDONE:
+        return Outcome.ABANDONED
+    if change.generation or change.foreign:
+        return Outcome.OPEN
+    if verdict is Verdict.REPLACED or change.recorded or _joined_old_nodes(change, facts, attempt):
+        return Outcome.COMMITTED
+    return Outcome.OPEN
+
+
+def _joined_old_nodes(change: ReplaceChange, facts: Facts, attempt: Attempt) -> bool:
+    """Return whether the new node votes in a cluster that has no generations."""
+    announced_again = attempt.announced and attempt.requests > 1
+    forgotten = announced_again and not _is_shown(change, facts)
+    return old_nodes.is_replacement(
+        facts.voter(change.name),
+        change.command_id,
+        change.old_node_id,
+        prepared=change.prepared,
+        forgotten=forgotten,
+    )
 
 
 def follow_list(
@@ -162,14 +225,17 @@ def follow_list(
 
     They do if they are older, if they lack the directory of the node `need`, or if a change has just `ended`.
     """
-    files, nodes, joined = facts.files, facts.nodes, _joined(facts, run)
+    files = facts.files
+    nodes = facts.nodes
+    joined = _joined(facts, run)
     for change in joined:
         nodes = with_node(nodes, change.spec)  # Without generations, the nodes report no list.
     behind = any(own.generation < facts.reported.generation for own in files.homes.values())
     lost = need in nodes.names and need not in files.homes
     if run.recorded == nodes or not (behind or lost or ended):
         return None
-    if nodes.generation > files.nodes.generation and not files.changes and not _same_credentials(facts):
+    changed_elsewhere = nodes.generation > files.nodes.generation and not files.changes
+    if changed_elsewhere and not _same_credentials(facts):
         return CommandFailed(
             f"{files.root} is out of date: another copy of it has changed the cluster's nodes and credentials",
             ExitCode.UNHEALTHY,
@@ -189,7 +255,11 @@ def _same_credentials(facts: Facts) -> bool:
     """One matching node is enough, because the others may have missed a rotation."""
     own = facts.files.credentials
     loaded = [status.process.loaded for status in facts.statuses if status.process.loaded]
-    return not loaded or any(all(each.get(kind, own[kind]) == own[kind] for kind in own) for each in loaded)
+    for theirs in loaded:
+        reported_kinds = own.keys() & theirs.keys()
+        if all(theirs[kind] == own[kind] for kind in reported_kinds):
+            return True
+    return not loaded
 
 
 def _foreign_change(goal: Goal, facts: Facts) -> Change | None:
@@ -207,14 +277,20 @@ def _other_changes(goal: Goal, facts: Facts, run: Run) -> Step | None:
     """Keep replacements and resizes apart."""
     files = facts.files
     if isinstance(goal, ResizeGoal):
-        other = next(iter(files.replacements.values()), None)
-        return _unfinished(other) if other and files.resize is None else None
+        replacements = list(files.replacements.values())
+        if replacements and files.resize is None:
+            return _unfinished(replacements[0])
+        return None
     if files.resize is None:
         return None
-    if (ended := _resize_outcome(files.resize, facts)) is not Outcome.OPEN:
-        return follow_list(facts, run, ended=True) or Close(files.resize, ended is Outcome.COMMITTED)
-    # A list that `--form` makes cancels the resize.
-    return None if _must_form(goal, files.change_for(goal), facts, run) else _unfinished(files.resize)
+    state = _resize_outcome(files.resize, facts)
+    if state is not Outcome.OPEN:
+        if step := follow_list(facts, run, ended=True):
+            return step
+        return Close(files.resize, committed=state is Outcome.COMMITTED)
+    if _must_form(goal, files.change_for(goal), facts, run):
+        return None  # A list that `--form` makes cancels the resize.
+    return _unfinished(files.resize)
 
 
 def _unfinished(change: Change) -> CommandFailed:
@@ -227,12 +303,7 @@ def _unfinished(change: Change) -> CommandFailed:
 
 def _begin(goal: Goal, facts: Facts, run: Run) -> Step:
     if goal.undo:
-        hint = "to reverse a finished change, replace the node or resize again"
-        if isinstance(goal, ResizeGoal):
-            return CommandFailed("no resize is unfinished", hint=hint)
-        return _need_leader(goal, facts, run) or CommandFailed(
-            f"{goal.name} is not being replaced", hint=hint
-        )
+        return _nothing_to_undo(goal, facts, run)
     if isinstance(goal, ResizeGoal) and (failure := _voters_lag(facts)):
         return failure
     if run.first_nodes and not run.closed and wanted.has_happened(goal, facts, run.first_nodes):
@@ -245,12 +316,25 @@ def _begin(goal: Goal, facts: Facts, run: Run) -> Step:
         return change
     if not forms and (step := _need_leader(goal, facts, run)):
         return step
-    return _approval(change, facts, run) or Prepare(change)
+    if approval := _approval(change, facts, run):
+        return approval
+    return Prepare(change)
+
+
+def _nothing_to_undo(goal: Goal, facts: Facts, run: Run) -> Step:
+    hint = "to reverse a finished change, replace the node or resize again"
+    if isinstance(goal, ResizeGoal):
+        return CommandFailed("no resize is unfinished", hint=hint)
+    # Only the leader would know of a foreign replacement.
+    if step := _need_leader(goal, facts, run):
+        return step
+    return CommandFailed(f"{goal.name} is not being replaced", hint=hint)
 
 
 def _voters_lag(facts: Facts) -> CommandFailed | None:
     """Refuse to judge the cluster's size by a list that a power cut has kept from the voters."""
-    members, size = facts.members, len(facts.nodes.nodes)
+    members = facts.members
+    size = len(facts.nodes.nodes)
     voters = {member.place for member in members.members if member.role == "voter"}
     if len(voters) in (0, size) or members.node_list.generation >= facts.nodes.generation:
         return None
@@ -270,11 +354,13 @@ def _caught_up(goal: Goal, facts: Facts, run: Run) -> Step:
         home = {spec.name: facts.files.root / spec.name}
         change = ReplaceChange(spec.name, spec, directories=home, prepared=True, form=True, recorded=True)
         return _end(goal, change, facts, run, committed=True)
-    return _need_leader(goal, facts, run) or _report(goal, facts)
+    if step := _need_leader(goal, facts, run):
+        return step
+    return _report(goal, facts)
 
 
 def _supersede(goal: Goal, change: Change, facts: Facts, run: Run) -> Step:
-    """Another host is an undo followed by a new replacement. Check that host first."""
+    """Give up an open replacement, because the options name another host. Check that host before the undo."""
     if isinstance(change, ResizeChange):
         hint = "resume it with " + cmd.RESIZE + ", or cancel it by adding --undo"
         return usage_error(f"an unfinished resize {wanted.summary(change)}", hint=hint)
@@ -285,13 +371,18 @@ def _supersede(goal: Goal, change: Change, facts: Facts, run: Run) -> Step:
     if isinstance(successor, CommandFailed):
         return successor
     assert successor is not None
-    return _approval(successor, facts, run) or (
-        Close(change, committed=False, then_begin=True) if forms else _cancel(goal, change, facts, run)
-    )
+    if approval := _approval(successor, facts, run):
+        return approval
+    if forms:
+        return Close(change, committed=False, then_begin=True)  # There is no leader to ask for an undo.
+    return _cancel(goal, change, facts, run)
 
 
 def _approval(change: Change, facts: Facts, run: Run) -> Approve | None:
-    if run.consent is Consent.NEW_DOMAIN or (run.consent is Consent.CHANGE and not change.form):
+    """Return the question for the operator, unless an earlier answer covers this change."""
+    if run.consent is Consent.NEW_DOMAIN:
+        return None
+    if run.consent is Consent.CHANGE and not change.form:
         return None
     if isinstance(change, ResizeChange):
         question = f"This {wanted.summary(change)}. The cluster keeps serving and keeps its locks."
@@ -302,9 +393,10 @@ def _approval(change: Change, facts: Facts, run: Run) -> Approve | None:
             " state is valid, which is for node.resume_within_s (15 minutes by default) after a clean stop."
             " Otherwise two clients may hold one key."
         )
+    elif change.name in facts.silent:
+        question = ""
     else:
-        runs = change.name not in facts.silent
-        question = f"{change.name} is running. It will be removed when its replacement has caught up." * runs
+        question = f"{change.name} is running. It will be removed when its replacement has caught up."
     return Approve(change, question)
 
 
@@ -313,42 +405,58 @@ def _approval(change: Change, facts: Facts, run: Run) -> Approve | None:
 
 def _must_form(goal: Goal, change: Change | None, facts: Facts, run: Run) -> bool:
     """Return whether the operator has asked for a new domain, now or when the change began, and one is needed."""
-    if isinstance(goal, ResizeGoal):
+    if isinstance(goal, ResizeGoal) or goal.undo:
+        return False
+    asked_now = goal.form or run.consent is Consent.NEW_DOMAIN
+    asked_earlier = change is not None and change.form
+    if not (asked_now or asked_earlier):
         return False
     # A bootstrap that waits for a dead host shows as "forming", not as a lost majority.
     stalled = bool(facts.silent) and any(status.membership.forming for status in facts.statuses)
-    asked = goal.form or run.consent is Consent.NEW_DOMAIN or (change is not None and change.form)
-    return asked and not goal.undo and (facts.diagnosis.state in _NO_MAJORITY or stalled)
+    return stalled or facts.diagnosis.state in _NO_MAJORITY
 
 
 def _advance(goal: Goal, change: Change, facts: Facts, run: Run) -> Step:
-    step: Step | None
+    """Return the next step towards the commit of an open change."""
     if isinstance(change, ReplaceChange) and not change.foreign and _must_form(goal, change, facts, run):
-        change = replace(change, form=True)
-        if step := _approval(change, facts, run) or (None if change.prepared else Prepare(change)):
-            return step
-        generation = wanted.unrivalled_generation(facts) if change.generation else 0
-        return Record(
-            NodeList(generation, with_node(facts.nodes, change.spec).nodes), (*_joined(facts, run), change)
-        )
+        return _commit_without_leader(replace(change, form=True), facts, run)
     if step := _need_leader(goal, facts, run):
         return step
     if change.foreign:
         if not _is_shown(change, facts):
             hint = "run the command that began it again, with the same options"
             return CommandFailed(f"the leader no longer expects {change.subject}", hint=hint)
-    elif not change.prepared:
-        return Prepare(change)
-    elif not (run.attempt.announced and _is_shown(change, facts)) and (
-        step := _request(Announce(change), run.attempt)
-    ):
+    elif step := _set_up(change, facts, run.attempt):
         return step
-    elif run.attempt.announced and not run.attempt.delivered:
-        return Deliver(change)
-    if not goal.wait and (run.attempt.delivered or change.foreign):
+    only_waiting_is_left = run.attempt.delivered or change.foreign
+    if only_waiting_is_left and not goal.wait:
         directory = change.directories.get(change.name) if isinstance(change, ReplaceChange) else None
         return Done("announced", facts.nodes, directory=directory)
     return _wait(change, facts, run.attempt)
+
+
+def _set_up(change: Change, facts: Facts, attempt: Attempt) -> Step | None:
+    """Prepare, announce and deliver a change. A new leader may not know of it, so the announcement can repeat."""
+    if not change.prepared:
+        return Prepare(change)
+    leader_expects_it = attempt.announced and _is_shown(change, facts)
+    if not leader_expects_it and (step := _request(Announce(change), attempt)):
+        return step
+    if attempt.announced and not attempt.delivered:
+        return Deliver(change)
+    return None
+
+
+def _commit_without_leader(change: ReplaceChange, facts: Facts, run: Run) -> Step:
+    """Write the list with the new node into the files. `_form` then starts a domain with it."""
+    if approval := _approval(change, facts, run):
+        return approval
+    if not change.prepared:
+        return Prepare(change)
+    generation = wanted.unrivalled_generation(facts) if change.generation else 0
+    specs = with_node(facts.nodes, change.spec).nodes
+    joined = (*_joined(facts, run), change)
+    return Record(NodeList(generation, specs), joined)
 
 
 def _cancel(goal: Goal, change: Change, facts: Facts, run: Run) -> Step:
@@ -356,20 +464,25 @@ def _cancel(goal: Goal, change: Change, facts: Facts, run: Run) -> Step:
     if isinstance(change, ReplaceChange) and change.foreign and generation:
         # Only the lowest possible generation is known, and the undo must outrank the highest.
         generation = max(generation, facts.files.spent, facts.sighting.clock + 1)
-    step = _need_leader(goal, facts, run) or _request(Cancel(change, generation), run.attempt)
-    return step or Wait(change, _refusal_line(run.attempt))
+    if step := _need_leader(goal, facts, run):
+        return step
+    if step := _request(Cancel(change, generation), run.attempt):
+        return step
+    return Wait(change, _refusal_line(run.attempt))
 
 
 def _request(step: Announce | Cancel, attempt: Attempt) -> Step | None:
     """Return `step` if it is due, or the failure once the leader keeps refusing it."""
-    change, refusal = step.change, attempt.refusal
+    change = step.change
+    refusal = attempt.refusal
+    exhausted = attempt.requests > REQUESTS_MAX
     if refusal is not None:
-        passing = old_nodes.reason_of(refusal) in _PASSING
-        if attempt.fresh and (not passing or attempt.requests > REQUESTS_MAX):
+        final = exhausted or old_nodes.reason_of(refusal) not in _TEMPORARY_REFUSALS
+        if final and attempt.fresh:
             return Withdraw(change, _refused(change, refusal, begun=False))
-        if attempt.requests > REQUESTS_MAX:
+        if exhausted:
             return _refused(change, refusal, begun=True)
-    if attempt.requests > REQUESTS_MAX:
+    if exhausted:
         hint = "run " + change.command + " again, or cancel it by adding --undo"
         return CommandFailed(f"the leader does not act on the request for {change.subject}", hint=hint)
     return step if attempt.may_request else None
@@ -381,17 +494,19 @@ def _refused(change: Change, error: AdminError, *, begun: bool) -> CommandFailed
         "resizing": "finish the resize with " + cmd.RESIZE + ", or cancel it by adding --undo",
         "other_replacement": "cancel it with " + change.command(undo=True),
         "node_down": cmd.STATUS + " names the node; start it, or replace it with " + cmd.NODE_REPLACE,
-        **dict.fromkeys(_PASSING, cmd.NODE_LIST + " shows that change; run this again when it has ended"),
+        **dict.fromkeys(
+            _TEMPORARY_REFUSALS, cmd.NODE_LIST + " shows that change; run this again when it has ended"
+        ),
     }
     failure.hint = failure.hint or hints.get(old_nodes.reason_of(error), "")
     if begun:
-        failure.hint += f"{'; or' if failure.hint else 'to give up,'} cancel with " + change.command(
-            undo=True
-        )
+        opening = "; or" if failure.hint else "to give up,"
+        failure.hint += f"{opening} cancel with " + change.command(undo=True)
     return failure
 
 
 def _is_shown(change: Change, facts: Facts) -> bool:
+    """Return whether the leader lists the change among those that it works on."""
     members = facts.members
     if isinstance(change, ResizeChange):
         return members.resize is not None
@@ -404,8 +519,10 @@ def _need_leader(goal: Goal, facts: Facts, run: Run) -> Step | None:
         return None
     diagnosis = facts.diagnosis
     # In the middle of a change, one observation can catch the nodes between two configurations.
-    hopeless = not run.leader.seen and (diagnosis.state in _NO_MAJORITY or not facts.statuses)
-    if not hopeless and run.leader.missing_s + diagnosis.remaining_s < LEADERLESS_S:
+    no_majority = diagnosis.state in _NO_MAJORITY or not facts.statuses
+    hopeless = no_majority and not run.leader.seen
+    leaderless_s = run.leader.missing_s + diagnosis.remaining_s
+    if not hopeless and leaderless_s < LEADERLESS_S:
         return Wait(None, {f"waiting for a leader ({diagnosis.title})": None})
     try:
         require_any(list(facts.sighting.replies))
@@ -414,7 +531,8 @@ def _need_leader(goal: Goal, facts: Facts, run: Run) -> Step | None:
     hint = (diagnosis.steps or "Run " + cmd.STATUS + ".") + " Then run this command again."
     gone = _needed(facts)
     if isinstance(goal, ReplaceGoal) and goal.name in gone and not goal.undo:
-        hint += f" If the host of {goal.name} is gone for good, add --form to this command." * (not goal.form)
+        if not goal.form:
+            hint += f" If the host of {goal.name} is gone for good, add --form to this command."
     elif gone:
         hint += " But " + ReplaceIfGone(facts.platform, gone[0]) + "."
     return CommandFailed("no leader serves: " + diagnosis.summary, ExitCode.UNREACHABLE, hint=hint)
@@ -459,17 +577,10 @@ def _too_late(change: ReplaceChange) -> CommandFailed:
 
 
 def _end(goal: Goal, change: Change, facts: Facts, run: Run, *, committed: bool) -> Step:
-    # The options of a command that finds an ended change may ask for the next one.
-    continues = wanted.continues(goal, change)
-    begins = not goal.undo and (
-        not continues or (not committed and run.attempt.change is None and wanted.is_complete(goal))
-    )
-    if (
-        isinstance(change, ReplaceChange)
-        and committed
-        and not begins
-        and (step := _form(goal, change, facts, run))
-    ):
+    """Close a change that has committed or was abandoned. Then report it, or go on to the next one."""
+    begins = _begins_another(goal, change, run, committed=committed)
+    may_form = committed and not begins
+    if isinstance(change, ReplaceChange) and may_form and (step := _form(goal, change, facts, run)):
         return step
     if isinstance(change, ReplaceChange) and begins and run.consent is Consent.NOTHING:
         # Keep the record until the next host is known to be usable, because it may hold the request to form.
@@ -488,27 +599,39 @@ def _end(goal: Goal, change: Change, facts: Facts, run: Run, *, committed: bool)
     return _report(goal, facts)
 
 
+def _begins_another(goal: Goal, ended: Change, run: Run, *, committed: bool) -> bool:
+    """Return whether the options ask for a new change after the one that has ended.
+
+    Take an ended move of node-2 to host B. `--host C` always begins another. `--host B` does so only if the
+    move was cancelled before this command took it up: a command must not restart what an operator has just undone.
+    """
+    if goal.undo:
+        return False
+    if not wanted.continues(goal, ended):
+        return True
+    cancelled_earlier = not committed and run.attempt.change is None
+    return cancelled_earlier and wanted.is_complete(goal)
+
+
 def _form(goal: Goal, change: ReplaceChange, facts: Facts, run: Run) -> Step | None:
     """Return the next step towards a domain in which the new node votes, if the operator has asked for one."""
-    if (
-        not (change.form or run.consent is Consent.NEW_DOMAIN or _must_form(goal, change, facts, run))
-        or change.foreign
-    ):
+    asked = change.form or run.consent is Consent.NEW_DOMAIN or _must_form(goal, change, facts, run)
+    if change.foreign or not asked:
         return None
-    diagnosis, name = facts.diagnosis, change.name
-    if diagnosis.state not in _FORMED and (step := _approval(replace(change, form=True), facts, run)):
-        return step
-    own = next((reply.status for reply in facts.sighting.replies if reply.name == name), None)
-    if diagnosis.state in _FORMED and own is not None and own.role in ("follower", "leader"):
-        return None
+    diagnosis = facts.diagnosis
+    name = change.name
+    if diagnosis.state in _FORMED:
+        if _votes(name, facts):
+            return None
+    elif approval := _approval(replace(change, form=True), facts, run):
+        return approval
     if not run.attempt.delivered:
         return Deliver(change)
     if not goal.wait:
         return Done("announced", facts.nodes, directory=facts.files.directory_of(change, name))
     if facts.silent:
-        why: Prose = f"waiting for {', '.join(facts.silent)} to start; " + ReplaceIfGone(
-            facts.platform, facts.silent[0]
-        )
+        remedy = ReplaceIfGone(facts.platform, facts.silent[0])
+        why: Prose = f"waiting for {', '.join(facts.silent)} to start; " + remedy
     elif facts.reported.generation < facts.nodes.generation:
         # The new node usually brings the list, but it may have started before the command made one.
         problem = f"cannot form a domain: no running node has the node list that names the new {name}"
@@ -518,6 +641,14 @@ def _form(goal: Goal, change: ReplaceChange, facts: Facts, run: Run) -> Step | N
     else:
         why = diagnosis.prose if diagnosis.advice else f"waiting for {name} to join"
     return Wait(change, {why: {"place": name, "state": "waiting", "why": str(why)}})
+
+
+def _votes(name: str, facts: Facts) -> bool:
+    """Return whether a node itself says that it is a voter."""
+    for reply in facts.sighting.replies:
+        if reply.name == name and reply.status is not None:
+            return reply.status.role in ("follower", "leader")
+    return False
 
 
 def _report(goal: Goal, facts: Facts) -> Done:

@@ -1,7 +1,12 @@
 """Find out before a stop whether a node could start again and rejoin.
 
-Invariant: only evidence is an obstacle. A file that only the next process may get is a warning. So is a node that is
-too old to check itself, or that has rejected its files and gives no result.
+An *obstacle* forbids the stop, and a *warning* does not. Invariant: only evidence is an obstacle.
+
+    The node's check of its files fails.                               obstacle
+    Its peer secret would match no other node's.                       obstacle
+    A file is missing, but a supervisor may provide it at the start.   warning
+    The node is too old to check itself.                               warning
+    It has rejected its files, and gives no result of a check.         warning
 """
 
 from __future__ import annotations
@@ -41,13 +46,15 @@ def start_obstacles(access: AdminAccess, files: Mapping[str, Path | None]) -> di
     A node with a file is one that this installation will start. Any other checks itself on its host.
     """
     statuses = _statuses(access)
-    checks, too_old = _ask(access, statuses, [name for name, file in files.items() if file is None])
-    checks |= {name: parse(StartCheck, check_start(file)) for name, file in files.items() if file}
-    if _without_link(statuses, checks) & files.keys():
-        # The files may agree already, and the nodes would notice that within seconds.
-        for _, address in access.nodes:
-            with contextlib.suppress(AdminError):
-                call(access, address, "POST", "/v1/reload", {"reason": "check before a restart"})
+    remote = [name for name, file in files.items() if file is None]
+    checks, too_old = _request_checks(access, statuses, remote)
+    for name, file in files.items():
+        if file is not None:
+            checks[name] = parse(StartCheck, check_start(file))
+    unlinked = _without_link(statuses, checks)
+    if any(name in unlinked for name in files):
+        # The other nodes' files may already have the secret, which they would load within seconds.
+        _reload_all(access)
         statuses = _statuses(access)
     outlook = _outlook(files, statuses, checks, too_old)
     for warning in outlook.warnings.values():
@@ -68,10 +75,18 @@ def known_obstacles(access: AdminAccess, leader: LeaderClient, names: Sequence[s
     statuses = {name: NodeStatus() for name, _ in access.nodes}
     statuses |= _statuses(access._replace(nodes=heard), timeout_s=1.0)  # A firewall may hide a follower.
     suspects = [name for name, status in statuses.items() if name in names and _rejection(status)]
-    return _outlook(names, statuses, *_ask(access, statuses, suspects))
+    checks, too_old = _request_checks(access, statuses, suspects)
+    return _outlook(names, statuses, checks, too_old)
+
+
+def _reload_all(access: AdminAccess) -> None:
+    for _, address in access.nodes:
+        with contextlib.suppress(AdminError):
+            call(access, address, "POST", "/v1/reload", {"reason": "check before a restart"})
 
 
 def _rejection(status: NodeStatus) -> str | None:
+    """Return why a running node has not loaded its changed files, if so."""
     return status.process.reload_fault or status.process.reload_pending
 
 
@@ -85,63 +100,96 @@ def _outlook(
     checks: Mapping[str, StartCheck],
     too_old: set[str],
 ) -> Outlook:
-    obstacles = {name: _NO_LINK for name in names if name in _without_link(statuses, checks)}
+    unlinked = _without_link(statuses, checks)
+    obstacles = {name: _NO_LINK for name in names if name in unlinked}
     warnings = {}
-    for name, own in checks.items():
-        if own.problem:
-            obstacles[name] = f"it could not start again: {own.problem}"
-        if own.warning:
+    for name, check in checks.items():
+        if check.problem:
+            obstacles[name] = f"it could not start again: {check.problem}"
+        has_result = bool(check.version)
+        if check.warning:
             warnings[name] = (
-                f"{name} will not start again unless its supervisor provides this file: {own.warning}"
+                f"{name} will not start again unless its supervisor provides this file: {check.warning}"
             )
-        elif not own.version:
-            unchecked = f"{name} {'is too old to' if name in too_old else 'could not'} check its files"
-            if fault := _rejection(statuses[name]):
-                warnings[name] = (
-                    f"{unchecked}, and may not start again until you fix its failed reload: {fault}"
-                )
-            elif name in too_old:
-                warnings[name] = f"{unchecked}, so a mistake in them will show only when it starts"
+        elif not has_result:
+            warning = _unchecked_warning(name, statuses[name], too_old=name in too_old)
+            if warning:
+                warnings[name] = warning
     return Outlook(obstacles, warnings)
 
 
-def _ask(
+def _unchecked_warning(name: str, status: NodeStatus, *, too_old: bool) -> str | None:
+    if too_old:
+        unchecked = f"{name} is too old to check its files"
+    else:
+        unchecked = f"{name} could not check its files"
+    if rejection := _rejection(status):
+        return f"{unchecked}, and may not start again until you fix its failed reload: {rejection}"
+    if too_old:
+        return f"{unchecked}, so a mistake in them will show only when it starts"
+    return None
+
+
+def _request_checks(
     access: AdminAccess, statuses: Mapping[str, NodeStatus], names: Sequence[str]
 ) -> tuple[dict[str, StartCheck], set[str]]:
-    """Return each node's check of itself, and the nodes that are too old to have one."""
+    """Return each node's check of itself, which is empty without a result, and the nodes that are too old for one."""
+    addresses = dict(access.nodes)
     too_old = set()
 
-    def ask(name: str) -> StartCheck:
+    def request(name: str) -> StartCheck:
         try:
-            body = call(access, dict(access.nodes)[name], "POST", "/v1/start-check", {}, timeout_s=CHECK_S)
+            body = call(access, addresses[name], "POST", "/v1/start-check", {}, timeout_s=CHECK_S)
         except AdminError as error:
             if old_nodes.lacks_route(error):
                 too_old.add(name)
-        else:
-            check = parse(StartCheck, body)
-            # If this command has another version than the node and its installation, the next process may come from
-            # another image or directory. That one may know a setting that this one rejects.
-            if check.version == __version__ or check.version != statuses[name].version:
-                return check
-        return StartCheck()
+            return StartCheck()
+        check = parse(StartCheck, body)
+        if not _predicts_next_start(check, statuses[name]):
+            return StartCheck()
+        return check
 
     with ThreadPoolExecutor() as pool:
-        return dict(zip(names, pool.map(ask, names), strict=True)), too_old
+        checks = list(pool.map(request, names))
+    return dict(zip(names, checks, strict=True)), too_old
+
+
+def _predicts_next_start(check: StartCheck, status: NodeStatus) -> bool:
+    """Return whether the check ran on the version that will start next. It runs on the one installed on the host.
+
+    For example, take a command of 1.8 and a node that runs 1.7. If 1.8 is installed there, its check counts. If 1.7
+    still is, the next process may come from another image or directory, and know a setting that 1.7 rejects.
+    """
+    same_as_command = check.version == __version__
+    newly_installed = check.version != status.version
+    return same_as_command or newly_installed
 
 
 def _without_link(statuses: Mapping[str, NodeStatus], checks: Mapping[str, StartCheck]) -> set[str]:
-    """Return the nodes that could link to no other. Each end presents its first secret, and accepts all of its own."""
-    secrets = {
-        name: checks.get(name, StartCheck()).peer_secrets
-        or (() if status.process.reload_fault else status.process.loaded.get("peer_secrets", ()))
-        for name, status in statuses.items()
-    }
+    """Return the nodes that could link to no other. There is no evidence while any node's secrets are unknown."""
+    secrets = {name: _peer_secrets(status, checks.get(name)) for name, status in statuses.items()}
     if len(secrets) < 2 or not all(secrets.values()):
         return set()
-    return {
-        name
-        for name, own in secrets.items()
-        if not any(
-            own[0] in theirs and theirs[0] in own for other, theirs in secrets.items() if other != name
-        )
-    }
+    unlinked = set()
+    for name, own in secrets.items():
+        others = [theirs for other, theirs in secrets.items() if other != name]
+        if not any(_can_link(own, theirs) for theirs in others):
+            unlinked.add(name)
+    return unlinked
+
+
+def _peer_secrets(status: NodeStatus, check: StartCheck | None) -> Sequence[str]:
+    """Return the fingerprints of the peer secrets in a node's files, or none if they are unknown."""
+    if check is not None and check.peer_secrets:
+        return check.peer_secrets
+    if status.process.reload_fault:
+        return ()  # The files differ from what the node has loaded.
+    return status.process.loaded.get("peer_secrets", ())
+
+
+def _can_link(own: Sequence[str], theirs: Sequence[str]) -> bool:
+    """Each end presents its first secret, and accepts all of its own.
+
+    So [old, new] links to both [old] and [new, old]. But [new, old] does not link to [old], which rejects `new`.
+    """
+    return own[0] in theirs and theirs[0] in own
