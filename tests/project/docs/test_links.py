@@ -1,5 +1,6 @@
 """Links between pages, and pointers from the code to pages, lead somewhere."""
 
+import ast
 import re
 
 from tests.project.docs.pages import PAGES
@@ -51,6 +52,26 @@ def test_pointers_from_the_code():
         if not exists(PROJECT / path, anchor)
     ]
     assert not broken, "\n".join(broken)
+
+
+def test_the_functions_on_the_path_of_one_acquire():
+    page = (PROJECT / "design/architecture.md").read_text()
+    section = page.split("## Follow one acquire")[1].split("\n## ")[0]
+    rows = re.findall(r"\| `([\w.]+)` \| `([\w/]+\.py)` \|", section)
+    assert len(rows) == 9
+    assert [name for name, file in rows if not defines(PROJECT / "ticketing" / file, name)] == []
+    others = set(re.findall(r"`([A-Z][\w.]+)`", section)) - {name for name, _ in rows}
+    sources = [file for part in ("node", "locks") for file in (PROJECT / "ticketing" / part).rglob("*.py")]
+    assert [name for name in others if not any(defines(file, name) for file in sources)] == []
+
+
+def defines(file, dotted_name):
+    """Return whether a file has this class, or this method of a class."""
+    source, parts = file.read_text(), dotted_name.split(".")
+    found = [ast.parse(source)] if f"class {parts[0]}" in source else []
+    for part in parts:
+        found = [child for node in found for child in node.body if getattr(child, "name", None) == part]
+    return bool(found)
 
 
 def test_what_released_messages_and_alert_rules_print():
