@@ -162,14 +162,14 @@ class TicketBroker:
                 raise TicketError(error.kind, f"{file.tls_source}: {error}") from error.__cause__
             raise
         if file.found_file:
-            broker._follow(file)
+            broker._follow(file.read)
         for warning in file.warnings:
             broker._settings.logger.warning("%s", warning)
         return broker
 
-    def _follow(self, file: ConfigFile) -> None:
-        """Read this configuration again whenever a connection fails."""
-        self._settings.access.read_config = file.read
+    def _follow(self, read: Callable[[], Configured]) -> None:
+        """Call `read` for the current configuration whenever a connection fails."""
+        self._settings.access.read_config = read
 
     def __repr__(self) -> str:
         return f"<TicketBroker {', '.join(self._settings.access.addresses)}>"

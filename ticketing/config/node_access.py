@@ -11,9 +11,10 @@ def access_from_node(loaded: LoadedNode) -> tuple[Access, AdminSettings]:
     settings, nodes = loaded.settings, loaded.settings.node.places
     tls = "off" if settings.tls is None else str(settings.tls.ca)
     token = settings.node.client_tokens[0] if settings.node.client_tokens else ""
+    addrs = tuple(node.client for node in nodes)
     sources = tuple((key, str(loaded.file)) for key in ("addrs", "token", "tls"))
     return (
-        Access(tuple(node.client for node in nodes), token, tls, None, sources=sources),
+        Access(addrs, token, tls, None, sources=sources, node_file=loaded.file),
         AdminSettings(
             tuple((node.name, node.admin) for node in nodes), settings.admin_token, tls, loaded.file
         ),

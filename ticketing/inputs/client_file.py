@@ -48,6 +48,8 @@ class Access(NamedTuple):
     """The source of `addrs`, `token` and `tls`: a flag, a variable, a file or `default`."""
     flags: ConnectionFlags | None = None
     """The flags that these settings were found with, so that they can be read again."""
+    node_file: Path | None = None
+    """The `node.toml` that was read instead of a `client.toml`."""
 
     @property
     def token_from(self) -> str:

@@ -34,16 +34,19 @@ from ticketing.client import (
     Ticket,
     TicketBroker,
     TicketError,
+    TicketErrorKind,
     Unavailable,
     Unsupported,
 )
 from ticketing.client.net.reasons import CertificateExpired, DomainAhead, LookupFailed, LookupPending
 from ticketing.client.once import with_marker
-from ticketing.client.options.access import PASS_TOKEN_HINT, WITHHELD_VARIABLE, ConfigFile
+from ticketing.client.options.access import PASS_TOKEN_HINT, WITHHELD_VARIABLE, ConfigFile, Configured
 from ticketing.console.errors import CommandFailed, ExitCode, say
 from ticketing.console.output import printable
 from ticketing.inputs.client_file import Access, ConnectionFlags
+from ticketing.inputs.problems import ConfigError
 from ticketing.operate import lookup
+from ticketing.operate.lookup.reread import current_access
 from ticketing.paths import is_file
 from ticketing.units import SECOND
 
@@ -147,13 +150,24 @@ async def open_broker(
 
 def _follow_files(broker: TicketBroker, access: Access) -> None:
     """Let a long job pick up a rotated client token, a new CA or new addresses."""
+    if access.node_file is not None:
+        broker._follow(functools.partial(_read_node_file, access))
+        return
     flags = access.flags
     if flags is None or not (access.file or flags.token_file):
         return
     fixed = {}
     if flags.token_file and not is_file(Path(flags.token_file)):  # A pipe can be read only once.
         flags, fixed = flags._replace(token_file=None), {"token": access.token}
-    broker._follow(ConfigFile(access.file, fixed, flags))
+    broker._follow(ConfigFile(access.file, fixed, flags).read)
+
+
+def _read_node_file(first: Access) -> Configured:
+    try:
+        now = current_access(first)
+    except ConfigError as error:
+        raise TicketError(TicketErrorKind.IO, str(error)) from None
+    return Configured(now.addrs, now.token, now.tls)
 
 
 async def wait_for_leader(

@@ -69,7 +69,7 @@ class ClusterAccess:
             addresses = arguments.addresses(configured.addrs)
             tokens = token_spellings(arguments.token_text(configured.token))
             mode = tls.absolute(configured.tls)
-            if mode != self._mode and mode not in (None, tls.OFF, tls.INSECURE):  # never a weaker mode
+            if mode != self._mode and may_switch_to(mode):
                 signature = _signature(mode)
                 self.tls = tls.context(mode, self._logger)
                 self._mode, self._ca_signature = mode, signature
@@ -92,6 +92,11 @@ class ClusterAccess:
         if str(error) != self._problem:
             self._problem = str(error)
             self._logger.warning("keeping the previous connection settings: %s", error)
+
+
+def may_switch_to(mode: TlsMode) -> bool:
+    """Return whether a changed file may select this TLS mode. A running program never switches to a weaker one."""
+    return mode not in (None, tls.OFF, tls.INSECURE)
 
 
 def _signature(mode: TlsMode) -> tuple[int, ...] | None:
