@@ -9,14 +9,14 @@ async function call(operation, body, retries = 3) {
     body: JSON.stringify(body),
     signal: AbortSignal.timeout(((body.wait ?? 0) + 15) * 1000),
   });
-  const reply = await response.json();
-  if (reply.code === "busy" && retries > 0) {
+  const reply = await response.text(); // A load balancer's own errors are not JSON.
+  if (response.status === 429 && retries > 0) {
     // The request had no effect. A random pause keeps the refused callers from returning together.
     await new Promise((resolve) => setTimeout(resolve, 1000 + Math.random() * 1000));
     return call(operation, body, retries - 1);
   }
-  if (!response.ok) throw new Error(`${reply.code}: ${reply.detail}`);
-  return reply;
+  if (!response.ok) throw new Error(`${operation} failed with ${response.status}: ${reply}`);
+  return JSON.parse(reply);
 }
 
 const sent = performance.now();
