@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from benchmarks.figure import NOT_MEASURED, Runs, fill, markdown, median, number, ratio, values, with_range
+from benchmarks.figure import NOT_MEASURED, Runs, markdown, median, number, ratio, values, with_range
 from benchmarks.replicated.plan import LOADS, OURS, PURE, SPEED
 from benchmarks.results import Results
 from benchmarks.support.delayed_network import ROUND_TRIP_S
@@ -60,13 +60,6 @@ def limits(results: Results) -> str:
     )
 
 
-def warm_ups(results: Results) -> str:
-    times = [
-        f"{runs[0]['warm_up_s']} s for {name}" for (name,), runs in results.grouped(SPEED, "system").items()
-    ]
-    return fill(f"The warm-up took {'; '.join(times)}.") if times else NOT_MEASURED
-
-
 def headline(results: Results) -> str:
     if not (rates := speeds(results)) or not (pauses := gaps(results)):
         return NOT_MEASURED
@@ -93,5 +86,4 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     "replicated-limits": limits,
     "replicated-pauses": lambda results: spread("Pause, s", gaps(results), "gap_s"),
     "replicated-pause-ratios": lambda results: ratios("Our pause, as a ratio to", gaps(results), "gap_s"),
-    "replicated-warm-ups": warm_ups,
 }
