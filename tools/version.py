@@ -13,6 +13,7 @@ _MAVEN = r"<artifactId>ticketing-\w+</artifactId>\s*<version>"
 _STATUS_ROW = r"^● node-\d .* "
 PLACES = {
     "clients/rust/Cargo.*": r'name = "ticketing"\nversion = "',
+    "tests/libraries/rust/shop/Cargo.lock": r'name = "ticketing"\nversion = "',
     "clients/typescript/package*.json": r'"name": "ticketing-client",\s*"version": "',
     "clients/jvm/pom.xml": _MAVEN,
     "clients/jvm/*/pom.xml": _MAVEN,
@@ -26,7 +27,7 @@ PLACES = {
     "docs/guides/moving.md": _MAVEN,
     "docs/getting-started.md": f"{_STATUS_ROW}|^ticketing ",
     "docs/packages.md": r"`ticketing\S*-",
-    "clients/rust/README.md": r'path = "ticketing-',
+    "clients/rust/README.md": r'"ticketing-',
 }
 """File patterns, each with a regular expression for the text before the version."""
 

@@ -1,5 +1,6 @@
 """The Rust examples of the guide, in a new project that uses the released crate."""
 
+import json
 import os
 import re
 import shutil
@@ -23,6 +24,22 @@ pytestmark = [pytest.mark.slow, pytest.mark.package]
 GUIDE = "clients/rust/README.md"
 # The same dependencies and target directory reuse what `make test-rust` has compiled.
 TARGET = PROJECT / "clients/rust/target"
+CALLS = """
+    assert_eq!(errors::reserve_seat(&broker).await, 200);
+    for _ in 0..2 {
+        job::back_up(&broker, &["Anna", "Ben"]).await.unwrap();
+    }
+    assert!(failing_job::back_up(&broker, &["Anna"]).await.unwrap_err().is::<std::io::Error>());
+
+    // A call of the shared broker outlives the runtime that used it first.
+    let first = tokio::runtime::Runtime::new().unwrap();
+    let held = first.spawn(async { shared::shared_broker()?.lock("shared").await }).await.unwrap()?;
+    let waiter = tokio::spawn(shared::shared_broker()?.lock("shared").into_future());
+    while broker.inspect("shared").await?.waiting == 0 {}
+    tokio::task::block_in_place(|| drop(first));
+    held.release().await?;
+    waiter.await.unwrap()?;
+"""
 
 
 @pytest.fixture(scope="module")
@@ -71,21 +88,32 @@ def test_the_crate_takes_a_lock_without_its_optional_dependencies(shop):
     (job,), (printed,) = (
         runbook.examples(GUIDE, "Run a scheduled job once", kind) for kind in ("rust,no_run", "text")
     )
-    calls = (
-        "assert_eq!(errors::reserve_seat(&broker).await, 200);"
-        + 'job::back_up(&broker, &["Anna", "Ben"]).await?;' * 2
-    )
+    (shared,) = runbook.examples(GUIDE, "Share a broker between runtimes", "rust,no_run")
+    failing_job = job.replace('"backup"', '"failing"').replace("(stdout(),", "(&mut [0u8; 0][..],")
+    modules = {"errors": errors, "job": job, "failing_job": failing_job, "shared": shared}
     (shop / "src/main.rs").write_text(
-        program.replace("broker.close()", calls + "broker.close()") + "mod errors; mod job;"
+        program.replace("broker.close()", CALLS + "broker.close()")
+        + "".join(f"mod {name};" for name in modules)
     )
-    for name, source in (("errors", errors), ("job", job)):
-        (shop / f"src/{name}.rs").write_text(source.replace("async fn", "pub async fn"))
+    for name, source in modules.items():
+        (shop / f"src/{name}.rs").write_text(re.sub("(?m)^(?=async fn|fn)", "pub ", source))
     with registries():
         run("cargo", "build", "--target-dir", TARGET, cwd=shop)
         assert not re.search("opentelemetry|serde_json", run("cargo", "tree", "--edges", "normal", cwd=shop))
     assert re.fullmatch(
         r"fencing token \d+\n" + re.escape(printed), run_on_a_cluster(TARGET / "debug/shop", cwd=shop)
     )
+
+
+def test_the_crate_stays_out_of_the_commands_of_a_workspace(shop, tmp_path):
+    dependencies, workspace = runbook.examples(GUIDE, "Install", "toml")
+    run("cargo", "init", "--vcs", "none", "--name", "member", tmp_path)
+    shutil.copytree(shop / f"ticketing-{__version__}", tmp_path / f"ticketing-{__version__}")
+    manifest = tmp_path / "Cargo.toml"
+    manifest.write_text(manifest.read_text().replace("[dependencies]\n", dependencies + workspace))
+    run("cargo", "fmt", "--all", "--check", cwd=tmp_path)
+    members = json.loads(run("cargo", "metadata", "--no-deps", "--format-version=1", cwd=tmp_path))
+    assert [member["name"] for member in members["packages"]] == ["member"]
 
 
 def test_the_helper_starts_its_own_nodes_and_leaves_nothing(run_example, tmp_path):

@@ -42,8 +42,8 @@ impl BoxOffice {
     async fn pay(self, seat: u32, ticket: Ticket) -> Result<String, StatusCode> {
         println!("selling seat {seat} with token {}", ticket.token());
         tokio::select! {
-            // This stands for the sale. A real one stores its fencing token before it reads the seat, and writes only
-            // while that token is still the highest. A payment needs an idempotency key instead.
+            // This stands for work that can stop anywhere. A transaction cannot, because a dropped commit may still
+            // succeed, so copy "Sell a seat" from the crate's README for one. A payment needs an idempotency key.
             () = sleep(self.payment) => {}
             _ = ticket.wait_lost() => return Err(StatusCode::SERVICE_UNAVAILABLE),
         }
