@@ -361,6 +361,11 @@ class Raft:
         self._barriers_begun += 1
         return leader_state.begin_barrier(self._barriers_begun)
 
+    def send_heartbeat(self) -> None:
+        """Tell every member the commit index with the next output. A non-leader does nothing."""
+        if self._election.leader_state is not None:
+            self._election.leader_state.want_round()
+
     def transfer(self, target: Member, now_ns: int) -> str | None:
         """Start a leadership transfer. Proposals are refused until it completes or times out.
 

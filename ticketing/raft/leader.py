@@ -156,6 +156,10 @@ class LeaderState:
         self._round_wanted = True
         return self.barriers.begin(barrier_id, self.replication.round + 1, index)
 
+    def want_round(self) -> None:
+        """Begin a round at the next flush, without waiting for the heartbeat timer."""
+        self._round_wanted = True
+
     def require_confirmation(self) -> None:
         """Require a majority to confirm leadership, after a stall long enough for another election."""
         self.confirm_round = self.replication.round + 1

@@ -42,6 +42,7 @@ class Progress:
         "acknowledged_round",
         "answered_ns",
         "batched",
+        "commit_untold",
         "delayed_through",
         "flow",
         "heard_ns",
@@ -71,6 +72,8 @@ class Progress:
         """The last index that was left for the next batch."""
         self.waiting = False
         """PROBE: an append is in flight, and the next one waits for the next round."""
+        self.commit_untold = False
+        """PROBE: the last append left out entries that are already committed, so it could not say that they are."""
         self.acknowledged = 0
         """The highest match reported on the current link. `acknowledged_round` was the newest round at that time."""
         self.acknowledged_round = 0

@@ -185,6 +185,8 @@ class Replication:
             if match >= progress.next - 1:
                 progress.flow = _REPLICATE
                 progress.waiting = False
+                if progress.commit_untold:
+                    progress.sent_round = 0  # Send the commit index now, and not with the next heartbeat.
         elif progress.flow is _SNAPSHOT:
             self._leave_snapshot(progress, match)
         return advanced
@@ -408,9 +410,11 @@ class Replication:
             last = max(log.last_fitting(first, limit), first)
             self._send_append(progress, first, min(last, log.last_index), now_ns)
             progress.waiting = True
+            progress.commit_untold = False
         elif progress.sent_round < self.round:
             # The member may be down, so repeat the probe without its entries.
             self._send_append(progress, first, first - 1, now_ns)
+            progress.commit_untold = first <= self._replica.commit_index
 
     def _send_append(self, progress: Progress, first: int, last: int, now_ns: int) -> None:
         """Send entries first..last. Members that need the same range share one message object."""
