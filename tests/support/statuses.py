@@ -46,12 +46,14 @@ def outsider(number, *, down=(), members=(), permit=False, forming=False, size=3
 
 
 def replies(*bodies):
-    """One reply per node. None stands for a node that does not respond."""
+    """One reply per node. None stands for a node that does not respond, and an error for any other failure."""
     refused = AdminError("unreachable", "connection refused")
-    return [
-        Reply(f"node-{n}", f"127.0.0.1:{n}", body, refused if body is None else None)
-        for n, body in enumerate(bodies, 1)
-    ]
+
+    def reply(n, body):
+        result = (None, body) if isinstance(body, AdminError) else (body, None)
+        return Reply(f"node-{n}", f"127.0.0.1:{n}", *result)
+
+    return [reply(n, refused if body is None else body) for n, body in enumerate(bodies, 1)]
 
 
 def corrupted(value):

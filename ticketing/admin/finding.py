@@ -16,6 +16,7 @@ CLOCK_CODES = ("clock_wrong", "time_source_failing", "time_source_lost")
 _URGENT_NOTICES = (
     "history_failed",
     "reduced_redundancy",
+    "certificate_expired",
     "cut_off",
     "not_responding",
     "slow_leader",

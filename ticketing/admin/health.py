@@ -17,6 +17,7 @@ from ticketing.admin import old_nodes
 from ticketing.admin.client import Reply, diagnose_replies, site_of, statuses_of
 from ticketing.admin.clocks import clock_findings
 from ticketing.admin.details import detail_findings, node_expiry
+from ticketing.admin.errors import EXPIRED_HINT, CertificateExpiredError
 from ticketing.admin.finding import CLOCK_CODES, Finding
 from ticketing.admin.notices import application_findings
 from ticketing.admin.power_cut import (
@@ -162,6 +163,7 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
     findings = [
         *absences,
         *_service_findings(leader, statuses, diagnosis, len(replies), explained=bool(absences)),
+        *_expired_findings(leader, replies),
         *clock_findings(leader, statuses),
         *application_findings(leader, statuses),
         *_date_findings(leader, allowed=allow_future_domain),
@@ -268,6 +270,18 @@ def _role_finding(reply: Reply, leader: NodeStatus) -> Finding | None:
         remedy = f"if this lasts, check its load and both directions of its link to {leader.place}"
         return about("not_responding", problem, "notice", remedy=remedy)
     return None
+
+
+def _expired_findings(leader: NodeStatus, replies: Sequence[Reply]) -> Iterator[Finding]:
+    """Explain a node that looks down but runs. This is a notice, because its silence already counts as a fault."""
+    for reply in replies:
+        if isinstance(reply.error, CertificateExpiredError) and leader.raft.member(reply.name).alive:
+            problem = (
+                f"{reply.name} still votes, but its certificate has expired, so it takes no new connections and"
+                f" leaves the leadership to {leader.place}"
+            )
+            remedy = "do not restart it, because it could not rejoin; " + EXPIRED_HINT
+            yield Finding("certificate_expired", problem, "notice", (reply.name,), remedy)
 
 
 def _service_findings(

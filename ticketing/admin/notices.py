@@ -16,7 +16,7 @@ from ticketing.advice import Prose, cmd
 from ticketing.protocol.fields import escaped
 from ticketing.reports.models import LimitUse, NodeStatus, StuckKey
 
-NOTICE_CODES = ("authentication_failing", "key_stuck", "near_limit", "settings_differ")
+NOTICE_CODES = ("authentication_failing", "key_stuck", "near_limit", "few_descriptors", "settings_differ")
 
 SHUT_OUT_MS = 15_000
 """A library finds a new leader sooner, even after its longest back-off (3.2 s) and an attempt that times out."""
@@ -46,6 +46,7 @@ def application_findings(leader: NodeStatus, statuses: Sequence[NodeStatus]) -> 
     if leader.locks.stuck.key:
         yield _stuck(leader.locks.stuck)
     yield from _near_limits(statuses)
+    yield from _few_descriptors(statuses)
     yield from _differing_settings(statuses)
 
 
@@ -117,6 +118,25 @@ def _near_limits(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
         else:
             problem = f"limits.{name} is nearly reached ({uses}), so {refused} may soon be refused"
         yield Finding("near_limit", problem, "notice", tuple(nodes), limit_remedy(name))
+
+
+def _few_descriptors(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
+    uses = {}
+    for status in statuses:
+        used, limit = status.process.client_connections or 0, status.process.client_connections_max
+        if limit and used / limit >= NEAR_LIMIT:
+            uses[status.place] = f"{used:,} of {limit:,} on {status.place}"
+    if uses:
+        problem = (
+            f"client connections are using up the file descriptors ({', '.join(uses.values())}),"
+            " and a node that has none left refuses new clients"
+        )
+        remedy = (
+            "find the client with "
+            + cmd.CLIENTS
+            + ", or raise the open-file limit (see docs/operations/runbooks.md#ticketingconnectionsnearlimit)"
+        )
+        yield Finding("few_descriptors", problem, "notice", tuple(uses), remedy)
 
 
 def limit_remedy(name: str) -> Prose:

@@ -10,6 +10,7 @@ from tests.support.response_times import measured, sites
 from tests.support.statuses import outsider, replies, voter
 from ticketing import features
 from ticketing.admin.details import DAY_MS
+from ticketing.admin.errors import CertificateExpiredError
 from ticketing.admin.health import cluster_health
 from ticketing.cli.commands import clock, status
 from ticketing.cli.commands.status_page import name_and_role, status_page
@@ -81,6 +82,14 @@ CASES = {
     "slow_leader": (measured(sites("abb")), "node-1, is slow"),
     "key_stuck": (cluster({"locks": {"stuck": {"key": "seat"}}}), "timed out"),
     "near_limit": (cluster(limits={"sessions": {"used": 9, "max": 10}}), "sessions is nearly reached"),
+    "few_descriptors": (
+        cluster(process={"client_connections": 90, "client_connections_max": 96}),
+        "90 of 96 on node-3",
+    ),
+    "certificate_expired": (
+        [*cluster(third_member(alive=True))[:2], CertificateExpiredError("tls", "expired")],
+        "node-3 still votes",
+    ),
     "settings_differ": (cluster(setting("limits.keys", 1), **setting("limits.keys", 2)), "keys differs"),
     "domain_refused": (cluster({"wall_ms": NOW_MS - 61 * DAY_MS}), "clients refuse"),
     "domain_ahead": (cluster({"wall_ms": NOW_MS - 9 * DAY_MS}), "days ahead"),

@@ -101,6 +101,7 @@ async def test_node_at_its_descriptor_limit_keeps_its_peers_and_recovers(
         )
         found = [one for one in json.loads(ended.out)["findings"] if one["check"] == "limits"]
         assert all(one["verdict"] == "warn" and str(CAPACITY) in one["detail"] for one in found), found
+        assert f"{CAPACITY} of {CAPACITY} on {leader.place}" in ended.out
     finally:
         for one in accepted:
             await one.close()
