@@ -137,6 +137,9 @@ class ScriptedNode:
         self.saw("form", (first, first_token))
         return None if first_token < 2**61 else "too late"
 
+    def certificate_checked(self, ends_ms: int) -> None:
+        self.certificate_ends_ms = ends_ms
+
     def clock_source(
         self, *, synchronised: bool, detail: str, lost: bool = False, error_ratio: float | None = None
     ) -> None:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from tests.sim import majority, verdict
+from tests.sim import fitness, majority, verdict
 
 QUICK = range(20)
 CAMPAIGN = range(20, 500)
 MAJORITY = range(majority.FIRST_SEED, majority.FIRST_SEED + 24)
+FITNESS = range(fitness.FIRST_SEED, fitness.FIRST_SEED + 24)
 VERDICT = range(verdict.FIRST_SEED, verdict.FIRST_SEED + 24)

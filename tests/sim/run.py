@@ -8,12 +8,13 @@ import time
 import traceback
 from typing import NamedTuple
 
-from tests.sim import majority, verdict
+from tests.sim import fitness, majority, verdict
 from tests.sim.scenario import Scenario
 
 VARIANT = 1_000_000
 """Seeds that differ by a multiple of this share their nodes, clients and fault rates, but not their events."""
 SCENARIOS = (
+    (fitness.FIRST_SEED, fitness.FitnessScenario),
     (verdict.FIRST_SEED, verdict.VerdictScenario),
     (majority.FIRST_SEED, majority.MajorityScenario),
     (0, Scenario),

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from tests.sim.campaign import Campaign
-from tests.sim.fixed_seeds import CAMPAIGN, MAJORITY, QUICK, VERDICT
+from tests.sim.fixed_seeds import CAMPAIGN, FITNESS, MAJORITY, QUICK, VERDICT
 from tests.support.sampling import sample
 
 
@@ -37,8 +37,10 @@ def test_no_seed_violates_an_invariant(seeds: range) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seeds", sample([VERDICT[:8], VERDICT[8:]], [VERDICT[:8]]), ids=str)
-def test_the_verdict_holds_when_nodes_are_lost(seeds: range) -> None:
+@pytest.mark.parametrize(
+    "seeds", sample([VERDICT[:8], VERDICT[8:], FITNESS[:3], FITNESS[3:]], [VERDICT[:8], FITNESS[:3]]), ids=str
+)
+def test_the_verdict_and_the_handovers_are_right_under_lasting_faults(seeds: range) -> None:
     violations: list[str] = []
     campaign = Campaign(say=violations.append)
     campaign.run(seeds[0], seeds[-1], jobs=2)

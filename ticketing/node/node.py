@@ -28,6 +28,8 @@ from ticketing.node.iteration import Iteration
 from ticketing.node.leader.summaries import decode_summary
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.membership.address_book import AddressBook
+from ticketing.node.membership.certificate_reports import CertificateReports
+from ticketing.node.membership.fitness_survey import FitnessSurvey
 from ticketing.node.membership.join_requests import JoinRequests
 from ticketing.node.membership.messages import JoinAccepted
 from ticketing.node.membership.node_lists import NodeLists
@@ -114,6 +116,7 @@ class Node:
             local, shell, peers, self._install, self._discarded.append
         )
         self._disk_faults = DiskFaults(shell, peers)
+        self._certificates = CertificateReports(shell, peers)
         self.quarantine = Quarantine(local, peers, journal)
         self.addresses = AddressBook(local, shell, peers)
         self.rejoin = RejoinDriver(local, shell, peers, self.addresses)
@@ -121,8 +124,20 @@ class Node:
         self._stopped = stopped = StoppedPeers()
         faults = VoterFaults(local, clock, self._disk_faults)
         self._probes = probes = ClockProbes(local, shell, peers, clock, faults)
+        survey = FitnessSurvey(shell, peers, clock, self._certificates, clients.tokens, self._disk_faults)
         self.leadership = leadership = Leadership(
-            local, shell, clients, peers, clock, snapshots, stops, faults, journal, records, probes.send_due
+            local,
+            shell,
+            clients,
+            peers,
+            clock,
+            snapshots,
+            stops,
+            faults,
+            survey,
+            journal,
+            records,
+            probes.send_due,
         )
         self.shutdown = Shutdown(
             local,
@@ -168,6 +183,7 @@ class Node:
             shell,
             peers,
             clients.tokens,
+            self._certificates,
             self.node_lists,
             leadership,
             probes,
@@ -206,6 +222,7 @@ class Node:
             PeerKind.FORMING: lambda f: self.bootstrap.receive(f.peer, f.payload, f.now_ns),
             PeerKind.RECOVERY: lambda f: self.quarantine.receive(local.member, f.peer, f.payload, f.now_ns),
             PeerKind.DISK: lambda f: self._disk_faults.receive(f.peer.facts.incarnation, f.payload, f.now_ns),
+            PeerKind.CERTIFICATE: lambda f: self._certificates.receive(f.peer, f.payload),
             PeerKind.TOKENS: lambda f: self.clients.tokens.receive(f.peer.place, f.payload),
             PeerKind.NODES: lambda f: self.node_lists.receive(f.payload, f.now_ns),
             PeerKind.MOVES: lambda f: self.addresses.receive_moves(f.peer, f.payload, f.now_ns),
@@ -295,8 +312,10 @@ class Node:
             )
             self.quarantine.update(local.member, now_ns)
             self.leadership.sync(local.member, now_ns)
-            self.leadership.transfer_if_unfit(local.member.raft, self._disk_faults, now_ns)
+            self.leadership.transfer_if_unfit(local.member.raft, now_ns)
         self._disk_faults.tick(now_ns)
+        serving = self.leadership.serving
+        self._certificates.tick(now_ns, granting=serving is not None and serving.lock_manager.gate_open)
         self.reports.search.later_pages.tick()
         self.event_source.poll(
             self.clients, self.iteration.stalls, now_ns, recovered=self.bootstrap.protocol.recovered
@@ -567,6 +586,11 @@ class Node:
         self.iteration.begin()
         self.clock.set_source_status(synchronised, detail)
         self.clock.source_lost, self.clock.source_error_ratio = lost, error_ratio
+
+    def certificate_checked(self, ends_ms: int) -> None:
+        """Take the Unix time at which this node's certificate chain expires, or 0 if it is invalid."""
+        self.iteration.begin()
+        self._certificates.set_own(ends_ms)
 
     def status(self) -> NodeStatus:
         """Return the node's part of `GET /v1/status`."""

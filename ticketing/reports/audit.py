@@ -26,6 +26,7 @@ class Code(StrEnum):
     JOINED = "joined"
     HANDOVER = "handover"
     HANDOVER_FOR_CHANGE = "handover_for_change"
+    CERTIFICATE_INVALID = "certificate_invalid"
     REPLACEMENT_ANNOUNCED = "replacement_announced"
     REPLACEMENT_UNDONE = "replacement_undone"
     LEARNER_ADDED = "learner_added"
@@ -45,8 +46,9 @@ _SENTENCES: dict[str, str] = {
     Code.STOP_APPROVED: "{reporter} approved the stop of {node}.",
     Code.RESUMED: "{reporter} is back, with its saved state.",
     Code.JOINED: "{reporter} joined the cluster, and votes once it has copied the locks.",
-    Code.HANDOVER: "{reporter} hands over the leadership, because {unfit}.",
+    Code.HANDOVER: "{reporter} hands over the leadership, because it {unfit}.",
     Code.HANDOVER_FOR_CHANGE: "{reporter} hands over the leadership to {node}, so that a membership change can go on.",
+    Code.CERTIFICATE_INVALID: "{node} avoids leading, because its certificate has expired or is invalid.",
     Code.REPLACEMENT_ANNOUNCED: "The replacement of {node} began ({attribution}).",
     Code.REPLACEMENT_UNDONE: "The replacement of {node} was undone ({who}: {why}).",
     Code.LEARNER_ADDED: "{reporter} admits a new process of {node}, which copies the locks before it votes.",
@@ -59,11 +61,13 @@ _SENTENCES: dict[str, str] = {
     Code.RESIZE_UNDONE: "The resize was undone ({attribution}).",
     Code.RESIZED: "The cluster now consists of {nodes}.",
 }
-_UNFIT = {
-    "clock": "it fails the clock check",
-    "tokens": "it has missed a change of tokens",
-    "disk": "it cannot write its state directory",
+UNFIT = {
+    "clock": "fails the clock check",
+    "certificate": "has a certificate that is about to expire or is invalid",
+    "tokens": "has missed a change of tokens",
+    "disk": "cannot write its state directory",
 }
+"""What is wrong with a leader, by the cause of its handover."""
 _ROUTES = {
     "POST /v1/leave": "stop",
     "POST /v1/transfer": "hand over the leadership",
@@ -94,7 +98,7 @@ def sentence(action: AuditAction, reporter: str, facts: Mapping[str, Any]) -> st
         who=who,
         why=why,
         attribution=attribution(who, why),
-        unfit=_UNFIT.get(action.cause, "it is unfit to lead"),
+        unfit=UNFIT.get(action.cause, "is unfit to lead"),
     )
 
 

@@ -91,5 +91,8 @@ class NodeApi(Protocol):
     ) -> None:
         """Take an external time source's verdict on the wall clock."""
 
+    def certificate_checked(self, ends_ms: int) -> None:
+        """Take the Unix time at which this node's certificate chain expires, or 0 if it is invalid."""
+
     def status(self) -> NodeStatus:
         """Return the node's part of `GET /v1/status`."""

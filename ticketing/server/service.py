@@ -55,6 +55,8 @@ DESCRIPTORS_RESERVED = 128
 """Descriptors reserved for peers, files and admin connections."""
 CLIENTS_MIN = 16
 CERTIFICATE_CHECK_S = 3600.0
+INVALID_CHECK_S = 60.0
+"""An invalid certificate is checked sooner, because it may become valid, and the node avoids leading until then."""
 EXPIRY_POLL_S = 2.0
 """Between two checks, the node compares the expiry with its clock this often, because readiness depends on it."""
 WATCH_S = 10.0
@@ -354,7 +356,7 @@ class Service:
     async def _watch_certificate(self) -> None:
         while True:
             await self._check_certificate()
-            next_s = self._loop.time() + CERTIFICATE_CHECK_S
+            next_s = self._loop.time() + (INVALID_CHECK_S if self.certificate_fault else CERTIFICATE_CHECK_S)
             while self._loop.time() < next_s:
                 await asyncio.sleep(EXPIRY_POLL_S)
                 ends_ms = self.certificate_ends_ms
@@ -369,6 +371,8 @@ class Service:
         if contexts is not self.shell.tls:
             return  # A reload replaced the certificate meanwhile, and checks the new one.
         self.certificate_fault, self.certificate_expired = result.error or None, result.expired
+        # A failed check has no dates. The known ones stay true, even if only a wrong clock made it fail.
+        self.node.certificate_checked(result.expires_ms or self.certificate_ends_ms or 0)
         if result.error:
             message = "This node's certificate is invalid. Run `ticketing doctor`."
             self.log("error", "certificate unfit", message=message, reason=result.error)

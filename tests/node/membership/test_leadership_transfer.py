@@ -47,3 +47,19 @@ def test_voter_with_the_current_tokens_comes_first(position):
     leader.call(lambda: leader.up.transfer(None))
     cluster.world.run(500 * MS)
     assert cluster.leader is followers[position]
+
+
+@pytest.mark.parametrize("lag_ms", [0, 5])
+def test_followers_name_the_new_leader_before_its_next_heartbeat(lag_ms):
+    """A follower that lags is still being probed when the leader begins to serve."""
+    cluster = formed()
+    former, (successor, lagging) = cluster.leader, cluster.followers
+    if lag_ms:
+        lagging.pause()
+    former.call(lambda: former.up.transfer(successor.spec.name))
+    cluster.world.run(5 * MS)
+    assert cluster.serving() == [successor]
+    cluster.world.run(lag_ms * MS)
+    lagging.resume()
+    cluster.world.run(5 * MS)
+    assert {machine.up.clients.leader_address for machine in cluster.machines} == {successor.spec.client}

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.cluster import Cluster, CommandResult, NodeProcess, run_ticketing, wait_status
+from tests.support.cluster import Cluster, CommandResult, NodeProcess, run_ticketing
 from tests.support.fixtures import MakeCluster, OpenSession
 from tests.support.waiting import until, until_async
 from ticketing.admin.client import AdminAccess, call
@@ -61,6 +61,13 @@ def cluster_ca(cluster: Cluster) -> Pem:
 def install(node: NodeProcess, pair: Pem) -> None:
     (node.folder / "tls" / "node.key").write_bytes(pair.key)
     (node.folder / "tls" / "node.pem").write_bytes(pair.certificate)
+
+
+async def load_certificate(cluster: Cluster, node: NodeProcess, ends: datetime.datetime) -> None:
+    issued = ends - datetime.timedelta(days=NODE_DAYS)
+    install(node, make_node_certificate(cluster_ca(cluster), "node", HOSTS, issued))
+    node.signal(1)
+    await node.logged("certificate ends soon")
 
 
 async def command(cluster: Cluster, *words: str | Path) -> CommandResult:
@@ -150,14 +157,10 @@ async def test_expired_certificates_are_rotated_without_losing_a_lock(
     leader = await cluster.leader()
     session = await open_session(leader)
     held = await session.acquire(b"held", 0, 250)
-    term = (await wait_status(leader))["raft"]["term"]
     # A reload rejects an expired certificate, so these must expire while they are in use.
-    ends = datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=6)
-    for node in cluster.nodes:
-        issued = ends - datetime.timedelta(days=NODE_DAYS)
-        install(node, make_node_certificate(cluster_ca(cluster), "node", HOSTS, issued))
-        node.signal(1)
-    await until(lambda: all("reloaded" in node.log.read_text() for node in cluster.nodes), "all have them")
+    ends = datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=8)
+    for node in (*cluster.others(leader), leader):  # In this order, no certificate outlasts the leader's.
+        await load_certificate(cluster, node, ends)
     await until(lambda: datetime.datetime.now(datetime.UTC) > ends, "they expire")
     await until(
         lambda: all("certificate unfit" in node.log.read_text() for node in cluster.nodes),
@@ -181,6 +184,5 @@ async def test_expired_certificates_are_rotated_without_losing_a_lock(
         return (await command(cluster, "acquire", "k", "--wait", "5", "--", "true")).status == 0
 
     await until_async(fresh, "new connections are accepted", within_s=20)
-    status = await until_async(leader.status, "it answers", within_s=20)
-    assert status["raft"]["term"] == term
+    session = await open_session(await cluster.leader())  # The first node to be renewed may have taken over.
     assert (await session.release(held.token, b"held")).what == "R"

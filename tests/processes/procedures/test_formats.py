@@ -32,6 +32,7 @@ from ticketing.node.clock import messages as clock_messages
 from ticketing.node.clock.messages import ClockReply
 from ticketing.node.leader.summaries import QueueSummary, decode_summary, encode_summary
 from ticketing.node.membership import messages as membership_messages
+from ticketing.node.membership.certificate_reports import CertificateReport
 from ticketing.node.membership.messages import Moves
 from ticketing.node.membership.stopped_peers import SaveNotice
 from ticketing.node.peers.framing import HEADER, PeerKind, encode_frame
@@ -375,3 +376,8 @@ def test_the_save_notice_keeps_its_bytes() -> None:
 
 def test_announced_moves_keep_their_bytes() -> None:
     assert (PeerKind.MOVES, msgspec.msgpack.encode(Moves({"a": "b:1"})).hex()) == (16, "9181a161a3623a31")
+
+
+def test_certificate_report_keeps_its_bytes() -> None:
+    report = msgspec.msgpack.encode(CertificateReport(2**40))
+    assert (PeerKind.CERTIFICATE, report.hex()) == (17, "91cf0000010000000000")

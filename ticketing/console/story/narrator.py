@@ -113,7 +113,7 @@ class _Narrator:
                 return self._joins.joined(report, ran_before=self._presence.has_come_back(report.node))
             case Code.CAUGHT_UP:
                 return self._joins.caught_up(report)
-            case Code.HANDOVER:
+            case Code.HANDOVER | Code.CERTIFICATE_INVALID:
                 return line_for(report, Tone.WARN, "leader", wording.audit_sentence(report))
             case code if code in _TOLD_BY_ANOTHER_LINE:
                 return None

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from ticketing import features
 from ticketing.locks.manager.manager import LockManager
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.stats import LockStats
-from ticketing.node.bootstrap.disk_faults import DiskFaults
 from ticketing.node.bootstrap.journal import LeaseJournal
 from ticketing.node.bootstrap.records import DomainRecords
 from ticketing.node.clients import Clients
@@ -17,9 +16,10 @@ from ticketing.node.leader.covers import CoverIssuer
 from ticketing.node.leader.state import ServingLeader, gate_open, settled_gate
 from ticketing.node.leader.summaries import QueueSummary, ReceivedSummary, SummarySender
 from ticketing.node.membership.coordinator import Coordinator
-from ticketing.node.membership.liveness import ClusterView
+from ticketing.node.membership.fitness import Unfit, choose_handover
+from ticketing.node.membership.fitness_survey import FitnessSurvey
 from ticketing.node.membership.stop_approval import PendingStops
-from ticketing.node.membership.voter_faults import LASTING_NS, VoterFaults
+from ticketing.node.membership.voter_faults import VoterFaults
 from ticketing.node.peers.links import Peers
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots.manager import SnapshotManager
@@ -27,7 +27,7 @@ from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
 from ticketing.raft.types import Configuration, Member
-from ticketing.reports.audit import Code
+from ticketing.reports.audit import UNFIT, Code
 from ticketing.reports.models import AuditAction
 from ticketing.units import SECOND
 
@@ -36,13 +36,6 @@ _LEADER = Role.LEADER
 TRANSFER_RETRY_NS = 2 * SECOND
 STEP_DOWN_SLICE = 2_000
 """Keys and waiters handled in the iteration that ends a leader's term. The rest follow in slices."""
-
-_UNFIT = {
-    "clock": ("own clock outside: giving the lead away", "fails the clock check"),
-    "tokens": ("transferring leadership", "has missed a change of tokens"),
-    "disk": ("transferring leadership", "cannot write its state directory"),
-}
-"""The log event and the words for each cause of a handover."""
 
 
 class Leadership:
@@ -58,6 +51,7 @@ class Leadership:
         snapshots: SnapshotManager,
         stops: PendingStops,
         faults: VoterFaults,
+        survey: FitnessSurvey,
         journal: LeaseJournal,
         records: DomainRecords,
         send_probes: Callable[[], None],
@@ -69,6 +63,7 @@ class Leadership:
         self._snapshots = snapshots
         self._stops = stops
         self._faults = faults
+        self._survey = survey
         self._journal = journal
         self._records = records
         self._send_probes = send_probes
@@ -85,8 +80,6 @@ class Leadership:
         self.closing: list[tuple[LockManager, list[ManagerSession]]] = []
         """Lock managers of past terms that are still refusing their waiters, each with sessions to close then."""
         self._started_ns = self._next_transfer_ns = shell.elapsed_ns()
-        self._outlier_since_ns: int | None = None
-        """Since when this leader's clock gate has been closed while another voter's was open."""
         self.synced_term = -1
         """The applied term at the last `sync`, or -1 during a transition, which needs a `sync` in every iteration.
 
@@ -125,6 +118,7 @@ class Leadership:
             if serves and not leader.serving:
                 self._open(member, leader, now_ns)
                 leader.serve(*read_together(self._shell.elapsed_ns, self._shell.wall_ns))
+                raft.send_heartbeat()  # Followers name this leader once they learn of its first commit.
                 clients.requests.serve()
                 deferred = clients.requests.drain()
                 self._shell.log("info", "serving", term=raft.term, keys=len(state.table.held))
@@ -201,7 +195,7 @@ class Leadership:
                 self._stops,
                 self._faults,
                 lambda: max(groups.level_in_flight(), token_raise.level_in_flight),
-                clients.tokens.outdated_among,
+                self._survey.of_peers,
                 now_ns,
             )
         groups.level = (
@@ -301,67 +295,28 @@ class Leadership:
             return False
         return self.covers is None or self.covers.allows(configuration, now_ns)
 
-    def transfer_if_unfit(self, raft: Raft, disks: DiskFaults, now_ns: int) -> None:
-        """Transfer leadership if this leader has a wrong clock, outdated tokens, or cannot write to `state/`."""
+    def transfer_if_unfit(self, raft: Raft, now_ns: int) -> None:
+        """Transfer leadership if this leader has a fault, and another voter is strictly fitter."""
         gate_closed = self.serving is not None and not self.serving.lock_manager.gate_open
-        if not gate_closed:
-            self._outlier_since_ns = None
-        if self.coordinator is None or now_ns < self._next_transfer_ns:
+        own = self._survey.observe_own(gate_closed=gate_closed)
+        if self.coordinator is None or own.flawless or now_ns < self._next_transfer_ns:
             return
-        tokens, disk_fault = self._clients.tokens, self._shell.disk_fault()
-        if not (gate_closed or tokens.overdue or disk_fault):
-            return
-        now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
+        now_ns = self._shell.elapsed_ns()
         view = self.coordinator.view()
-        successors, better = view.successors(now_ns), []
-        cause = "clock"
-        if gate_closed:
-            # This leader grants nothing, so a good clock is enough. A working disk is better still.
-            better = [voter for voter in self._better_clocks(raft, now_ns, wall_ns) if voter in successors]
-            better.sort(key=lambda voter: bool(disks.failed(voter.incarnation, now_ns)))
-        if not better and (tokens.overdue or disk_fault):
-            cause = "tokens" if tokens.overdue else "disk"
-            better = [voter for voter in successors if self._is_fit(voter, view, disks, now_ns, wall_ns)]
-        if better:
-            self._next_transfer_ns = now_ns + TRANSFER_RETRY_NS
-            refused = self.transfer_to(better[0], now_ns)
-            event, why = _UNFIT[cause]
-            message = f"This node {why}. Transferring leadership."
-            self._shell.log(
-                "audit",
-                event,
-                message=message,
-                to=view.name_of(better[0]),
-                refused=refused,
-                action=AuditAction(Code.HANDOVER, cause=cause),
-            )
-
-    def _better_clocks(self, raft: Raft, now_ns: int, wall_ns: int) -> Sequence[Member]:
-        """Return the voters whose gates are open while ours is closed.
-
-        At first a majority must say so. If it lasts, one is enough, because this leader may not reach the others.
-        """
-        voters, outgoing = raft.configuration.voters, raft.configuration.outgoing
-        clocks = (
-            {} if gate_open(self._clock, raft, now_ns, wall_ns) else self._clock.verdicts(now_ns, wall_ns)
-        )
-        inside = [
-            each for each in voters if each.incarnation in clocks and clocks[each.incarnation].reports_inside
-        ]
-        self._outlier_since_ns = (self._outlier_since_ns or now_ns) if inside else None
-        lasting = now_ns - (self._outlier_since_ns or now_ns) >= LASTING_NS
-        return self._clock.healthier_voters(now_ns, wall_ns, raft.me, voters, outgoing) or (
-            inside if lasting else ()
-        )
-
-    def _is_fit(self, voter: Member, view: ClusterView, disks: DiskFaults, now_ns: int, wall_ns: int) -> bool:
-        """Return whether a voter is fit in every respect. Any other would hand leadership back."""
-        tokens, name = self._clients.tokens, view.name_of(voter)
-        clock = self._clock.verdicts(now_ns, wall_ns).get(voter.incarnation)
-        # An older version reports no tokens, which matters only if they are the reason to transfer.
-        current = tokens.is_current(name) if tokens.overdue else not tokens.outdated_among([name])
-        return (
-            bool(clock and clock.reports_inside) and current and not disks.failed(voter.incarnation, now_ns)
+        better_clocks = self._survey.better_clocks(raft) if own.clock_fails else ()
+        handover = choose_handover(own, view.rated_successors(now_ns), better_clocks)
+        if handover is None:
+            return
+        self._next_transfer_ns = now_ns + TRANSFER_RETRY_NS
+        refused = self.transfer_to(handover.successor, now_ns)
+        for_clock = handover.cause is Unfit.CLOCK
+        self._shell.log(
+            "audit",
+            "own clock outside: giving the lead away" if for_clock else "transferring leadership",
+            message=f"This node {UNFIT[handover.cause]}. Transferring leadership.",
+            to=view.name_of(handover.successor),
+            refused=refused,
+            action=AuditAction(Code.HANDOVER, cause=handover.cause.value),
         )
 
     def transfer(self, now_ns: int, name: str | None = None) -> str | None:

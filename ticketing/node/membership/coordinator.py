@@ -5,12 +5,13 @@ A coordinator lives for one leader term. It builds a fresh `ClusterView` for eac
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from ticketing import features
 from ticketing.node.bootstrap.covers import all_keep_covers
 from ticketing.node.membership.actions import Done, ProposeChange, SendAccepted, Transfer
+from ticketing.node.membership.fitness import Fitness
 from ticketing.node.membership.liveness import SILENT_NS, ClusterView, MemberView
 from ticketing.node.membership.messages import JoinAccepted, JoinRequest, JoinResponse, StopRequest, encode
 from ticketing.node.membership.replacement import Replacement, ReplacementView
@@ -56,7 +57,7 @@ class Coordinator:
         stops: PendingStops,
         faults: VoterFaults,
         level_in_flight: Callable[[], int],
-        outdated_among: Callable[[Iterable[str]], list[str]],
+        fitness: Callable[[], Mapping[int, Fitness]],
         now_ns: int,
     ) -> None:
         self._raft, self._state = member.raft, member.state  # A leader never installs a snapshot.
@@ -66,7 +67,7 @@ class Coordinator:
         self._stops = stops
         self._faults = faults
         self._level_in_flight = level_in_flight
-        self._outdated_among = outdated_among
+        self._fitness = fitness
         self._since_ns = now_ns
         self.given_up: set[Member] = set()
         """Members for which Raft no longer retains the log."""
@@ -96,7 +97,7 @@ class Coordinator:
             peers=peers,
             nodes=self._local.settings.node_list,
             level_in_use=self._level_in_use(),
-            outdated=self._outdated_among(record.place for record in self._state.members.records),
+            fitness=self._fitness,
             leaving=self.approvals.approved(voters),
             stopping=tuple(voter for voter in voters if self._stops.wants_to_stop(voter, now_ns)),
             faults=self._faults.current(now_ns),

@@ -9,9 +9,10 @@ stall.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
+from ticketing.node.membership.fitness import Fitness
 from ticketing.node.membership.verdict import Conditions, Fault, halting_causes, weakening_causes
 from ticketing.node.membership.voter_faults import describe_causes
 from ticketing.node.settings import NodeList
@@ -75,8 +76,8 @@ class ClusterView(NamedTuple):
     """Other voters that want to stop. They are alive, but would pass leadership on at once."""
     level_in_use: int = 0
     """The feature level of the grants that may be held or in flight. An older version could not follow the log."""
-    outdated: Container[str] = ()
-    """The nodes that have missed a change of tokens."""
+    fitness: Callable[[], Mapping[int, Fitness]] = dict
+    """Returns the peers' fitness by incarnation. It is computed on demand, because only a transfer needs it."""
     faults: frozenset[Fault] = frozenset()
     covers: bool = False
     """Grants need a majority of working disks."""
@@ -146,9 +147,13 @@ class ClusterView(NamedTuple):
         return describe_causes(weakening_causes(conditions, voters), self.members)
 
     def successors(self, now_ns: int) -> list[Member]:
-        """Return the voters that can take over leadership, best first: current tokens, fewest faults, longest log.
+        """Return the voters that can take over leadership, best first."""
+        return list(self.rated_successors(now_ns))
 
-        Every transfer uses this rule: for an operator, a shutdown, a replacement or a wrong clock.
+    def rated_successors(self, now_ns: int) -> dict[Member, Fitness]:
+        """Return the successors with their fitness, best first: fittest, fewest faults, longest log.
+
+        Every transfer starts from this order: for an operator, a shutdown, a replacement or an unfit leader.
         """
         others = (voter for voter in self.configuration.voters if voter not in (self.me, *self.stopping))
         eligible = (voter for voter in others if self.alive(voter, now_ns) and self.peers[voter].can_lead)
@@ -156,10 +161,10 @@ class ClusterView(NamedTuple):
             each.voters for each in self.faults if all(self.alive(one, now_ns) for one in each.voters)
         )
         faults = Counter(voter for voters in among_live for voter in voters)
-        return sorted(
-            eligible,
-            key=lambda voter: (self.name_of(voter) in self.outdated, faults[voter], -self.peers[voter].match),
-        )
+        known = self.fitness()
+        rated = {voter: known.get(voter.incarnation, Fitness()) for voter in eligible}
+        order = sorted(rated, key=lambda voter: (rated[voter].rank, faults[voter], -self.peers[voter].match))
+        return {voter: rated[voter] for voter in order}
 
     def name_of(self, member: Member) -> str:
         """Return a member's node name, or its id if it has no record."""

@@ -130,7 +130,7 @@ def _grants(conditions: Conditions) -> bool:
     """Return whether leadership ends up with a voter that can grant.
 
     A fit leader stays. Otherwise any voter that reaches a majority can be elected. If that one is unfit, it transfers
-    leadership to any fit voter that it reaches (`Leadership.transfer_if_unfit`). A voter that is behind
+    leadership to any fit voter that it reaches (`fitness.choose_handover`). A voter that is behind
     cannot be the only candidate.
     """
     electable = {voter for voter in conditions.alive if _is_majority(conditions, _reached(conditions, voter))}

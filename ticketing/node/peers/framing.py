@@ -43,6 +43,7 @@ class PeerKind(IntEnum):
     SAVING = 14
     COVER = 15
     MOVES = 16
+    CERTIFICATE = 17
 
 
 def encode_frame(kind: int, *payload: bytes) -> bytes:

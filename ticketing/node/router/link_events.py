@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from ticketing.node.bootstrap.driver import BootstrapDriver
 from ticketing.node.clients.token_sync import TokenSync
 from ticketing.node.leader.transitions import Leadership
+from ticketing.node.membership.certificate_reports import CertificateReports
 from ticketing.node.membership.node_lists import NodeLists
 from ticketing.node.membership.rejoin_driver import RejoinDriver
 from ticketing.node.membership.stop_approval import PendingStops
@@ -28,6 +29,7 @@ class LinkEvents:
     _shell: Shell
     _peers: Peers
     _tokens: TokenSync
+    _certificates: CertificateReports
     _node_lists: NodeLists
     _leadership: Leadership
     _probes: ClockProbes
@@ -40,6 +42,7 @@ class LinkEvents:
         """Handle a new outbound link."""
         # This precedes every vote, so that no peer can lead before it knows our tokens.
         self._peers.send(peer.facts.incarnation, PeerKind.TOKENS, self._tokens.report(new_link=True))
+        self._certificates.send_to(peer.facts.incarnation)
         now_ns, member = self._shell.elapsed_ns(), self._local.member
         if self._stopped.linked(peer):
             self._peer_resumed(peer)

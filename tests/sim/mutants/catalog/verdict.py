@@ -81,9 +81,9 @@ MIX_OF = {
     ): "skewed follower",
     Mutant(
         "outlier-keeps-leadership",
-        "ticketing/node/leader/transitions.py",
-        "self._outlier_since_ns or now_ns) >= LASTING_NS",
-        "self._outlier_since_ns or now_ns) < 0",
+        "ticketing/node/membership/fitness_survey.py",
+        "self._outlier_since_ns >= LASTING_NS",
+        "self._outlier_since_ns < 0",
         "a leader with a closed gate gives way only to a whole majority of open ones",
         TOO_MUCH,
     ): "cut outlier",
