@@ -196,7 +196,7 @@ def _list_page(listing: Listing, order: str, prefix: str, holder: str) -> Page:
     waiters = "" if listing.stale else f", {count(waiting)} waiting"
     yield Cell(f"{first}{counted(held, 'lock')} held{below}{waiters}")
     yield ""
-    yield lock_block(locks, by_age=order == "age")
+    yield lock_block(locks)
     if listing.more and not listing.searched:
         yield ""
         yield sentence(TRUNCATED)

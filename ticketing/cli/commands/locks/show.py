@@ -282,7 +282,7 @@ def _permit_block(permits: Sequence[Lock]) -> Table:
             Column("SLOT", right=True),
             Column("TOKEN"),
             Column("HOLDER", cut_to=16),
-            Column("AGE", 2, right=True),
+            Column("HELD", 2, right=True),
             Column("LEFT", right=True),
             Column("OWN LIMIT", 3, right=True),
             Column("NOTE", 1, cut_to=12),

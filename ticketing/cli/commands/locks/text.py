@@ -54,18 +54,18 @@ def lock_table(rows: Sequence[Lock], *, with_age: bool) -> Lines:
     )
 
 
-def lock_block(rows: Sequence[Lock], *, by_age: bool) -> Table:
+def lock_block(rows: Sequence[Lock]) -> Table:
     """Return the terminal's form of `lock_table`."""
     return Table(
         (
             Column("KEY", cut_to=22),
-            Column("TOKEN"),
+            Column("TOKEN", 3),
             Column("HOLDER", cut_to=14),
-            Column("AGE", 0 if by_age else 3, right=True),
+            Column("HELD", right=True),
             Column("LEFT", right=True),
             Column("LEASE", WIDE, right=True),
             Column("WAITERS", right=True),
-            Column("TYPE", 1),
+            Column("TYPE", 1, cut_to=12, wraps=True),
             Column("NOTE", 2, cut_to=12),
         ),
         [
