@@ -9,13 +9,18 @@ import pytest
 
 from tests.support.fake_admin import error, lock
 from tests.support.needs import missing
+from tests.support.tmux import window
 from ticketing.cli.app import SECTIONS
 from ticketing.cli.main import main
+
+PLAIN = ("stock/1", "stock/2", "event:7", "좌석:가-1", "सीट/1", "می\u200cرود", "mail:a@b.example")
+QUOTED = ("tag:{a,b}#1[*]", "o'b;c|d&(e)>f")
+REFUSED = ("a b", "$(x)", "`x`", "a\\;x", "!x", "~root", "-k", "--$(x)", "a\x1b[2J", "a\u202eb", "a\u3000b")
 
 
 @pytest.fixture(autouse=True)
 def _held_keys(fake_admin):
-    keys = ("stock/1", "stock/2", "event:7", "a b", "$(rm x)", "-k", "--$(x)")
+    keys = (*PLAIN, *QUOTED, *REFUSED)
     fake_admin.on("GET", "/v1/locks", {"locks": [lock(key) for key in keys], "next": None})
     fake_admin.on("GET", "/v1/locks/stock%2F1", {"lock": lock("stock/1", 77)})
 
@@ -66,8 +71,27 @@ def test_candidates(complete, line, expected):
     assert complete(line) == expected.split()
 
 
-def test_keys_with_shell_metacharacters_are_not_offered(complete):
-    assert complete("acquire ") == ["stock/1", "stock/2", "event:7"]
+def test_a_saved_script_that_quotes_nothing_gets_only_plain_keys(complete):
+    assert complete("acquire ") == list(PLAIN)
+
+
+@pytest.mark.parametrize(
+    ("line", "replaced", "expected"),
+    [
+        ("acquire ", "", [*PLAIN, r"tag:\{a,b\}\#1\[\*\]", r"o\'b\;c\|d\&\(e\)\>f"]),
+        ("acquire '", "", [*PLAIN, QUOTED[0]]),
+        ("acquire event:", "", ["7"]),
+        ("acquire event:", "event:", ["event:7"]),
+        ("acquire --key=event:", "", ["7"]),
+        ("acquire --note 'a b' 좌석:가", "가", ["가-1"]),
+        ("release 'stock/1' ", "", ["77"]),
+    ],
+)
+def test_bash_gets_the_quoted_end_of_each_word(capsys, line, replaced, expected):
+    request = {"_TICKETING_LINE": f"ticketing {line}", "_TICKETING_WORD": replaced}
+    with mock.patch.dict(os.environ, request, _TICKETING_COMPLETE="complete_bash"):
+        assert main([]) == 0
+    assert capsys.readouterr().out.split() == expected
 
 
 def test_completion_uses_the_configuration_on_the_line(complete, monkeypatch):
@@ -83,31 +107,32 @@ def test_an_unavailable_cluster_gives_no_candidates(complete, fake_admin):
     assert complete("acquire st") == []
 
 
+def test_loading_the_bash_script_changes_no_variable_or_option(capsys):
+    main(["completion", "bash"])
+    state = "declare -p | grep -vE ' (_|BASH_[A-Z]*|PIPESTATUS)(=|$)'; shopt -p; set +o"
+    script = f"{state}; echo LOADING\n{capsys.readouterr().out}\n{state}"
+    before, after = subprocess.check_output(["bash"], input=script, text=True, timeout=60).split("LOADING\n")
+    assert "COMP_WORDBREAKS" in before
+    assert before == after
+
+
+SHELLS = {
+    "bash": ("--norc", "source <(ticketing completion bash)"),
+    "zsh": ("-f", "bindkey -e; autoload compinit; compinit -uD; source <(ticketing completion zsh)"),
+    "fish": ("--no-config --private", "ticketing completion fish | source"),
+}
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("shell", "script", "expected"),
-    [
-        (
-            "bash",
-            (
-                "source <(ticketing completion bash); COMP_WORDS=(ticketing acquire event:); COMP_CWORD=2;"
-                " _ticketing_completion ticketing; [[ $COMP_WORDBREAKS != *:* ]] && echo $COMPREPLY"
-            ),
-            "event:7",
-        ),
-        (
-            "zsh",
-            (
-                'compdef() {}; _arguments() { print -r "$@" }; source <(ticketing completion zsh);'
-                " words=(ticketing acquire event:); CURRENT=3; _ticketing_completion"
-            ),
-            r"event\\:7",
-        ),
-        ("fish", "ticketing completion fish | source; complete -C 'ticketing acquire event:'", "event:7"),
-    ],
-    ids=["bash", "zsh", "fish"],
-)
-def test_a_real_shell_completes_a_key_with_a_colon(shell, script, expected):
+@pytest.mark.parametrize("shell", SHELLS)
+def test_tab_in_a_real_shell_inserts_exactly_the_key(shell):
     if not shutil.which(shell):
         missing(f"completion tests need {shell}")
-    assert expected in subprocess.check_output([shell, "-c", script], text=True, timeout=60)
+    options, load = SHELLS[shell]
+    keys = {"좌석:": "좌석:가-1", "mail:a@": "mail:a@b.example", "tag:": QUOTED[0], "o": QUOTED[1]}
+    with window(f"exec {shell} {options}", HISTFILE="") as terminal:
+        terminal.press(f"{load}; printf '<%s>' loaded", "Enter")
+        terminal.drawn("<loaded>")
+        for typed, key in keys.items():
+            terminal.press(f"ticketing acquire {typed}", "Tab", "C-a", "printf '<%s>' ", "Enter")
+            terminal.drawn(f"<acquire><{key}>")

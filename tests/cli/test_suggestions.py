@@ -28,6 +28,13 @@ pytestmark = pytest.mark.usefixtures("isolated")
         ("locks release k", "'ticketing release'"),
         ("stauts", "'status'"),
         ("context delete a", "'context remove'"),
+        ("node restart --all", "--rolling"),
+        ("events -w", "--follow"),
+        ("locks history -f", "--watch"),
+        ("top --limit 5", "--rows"),
+        ("locks list --rows 5", "--limit"),
+        ("leader transfer 2", "'node transfer-leader'"),
+        ("move-leader", "'node transfer-leader'"),
         ("frobnicate", None),
     ],
 )
@@ -35,6 +42,32 @@ def test_a_suggestion_follows_the_meaning(run_cli, line, meant):
     code, _, err = run_cli(*line.split())
     assert code == 2
     assert err.splitlines()[0].partition("Did you mean ")[2] == (f"{meant}?" if meant else "")
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ("release seat", "`ticketing locks show seat`"),
+        ("release 77", "ticketing release KEY TOKEN"),
+        ("extend seat --lease 60", "ticketing extend seat TOKEN --lease 60"),
+        ("renew seat --lease 60", "ticketing extend KEY TOKEN"),
+        ("locks revoke seat", "`ticketing locks show seat`"),
+        ("release seat --force", "ticketing locks revoke KEY TOKEN --reason TEXT"),
+        ("unlock seat --force", "ticketing locks revoke KEY TOKEN --reason TEXT"),
+        ("release seat --force --context prod", "ticketing --context prod locks revoke"),
+        ("--context=prod destroy", "ticketing --context prod node stop --all"),
+        ("node restart 2 --yes", "omit --yes"),
+        ("doctor --check", "omit --check"),
+        ("clock check", "ticketing clock --check"),
+        ("node replace 2 --wait 60", "takes no duration"),
+        ("resize --nodes 5 --wait 2m", "takes no duration"),
+        ("support-bundle -o report.tar.gz", "--out report.tar.gz"),
+    ],
+)
+def test_a_wrong_guess_gets_the_next_step(run_cli, line, advice):
+    code, out, err = run_cli(*line.split())
+    assert (code, out) == (2, "")
+    assert advice in err.partition("hint: ")[2]
 
 
 def test_every_suggestion_exists_and_no_guess_is_a_command():

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
-import shlex
-from typing import Annotated, Any
+from typing import Annotated, Any, NoReturn
 
 import typer
 from typer.completion import completion_init  # type: ignore[attr-defined]
 
+from ticketing.advice import Prose
 from ticketing.cli.arguments import Invocation
-from ticketing.cli.completers import COMPLETE_VARIABLE
+from ticketing.cli.context import Context
 from ticketing.cli.option_table import CONTEXT, SHARED, syntax_hint
 from ticketing.cli.options import Config, example, new_app
-from ticketing.cli.suggestions import suggest_option
-from ticketing.cli.typer_classes import declare, lazy_group
+from ticketing.cli.shells import COMPLETE_VARIABLE, LINE_VARIABLE, bash_replies, request_completion
+from ticketing.cli.suggestions import option_advice, suggest_option
+from ticketing.cli.typer_classes import ADVICE, declare, lazy_group
 from ticketing.cli.version import version_line
 from ticketing.console.errors import ExitCode, usage_error
 from ticketing.console.output import printable, write_line
@@ -118,28 +120,43 @@ def _unknown_option(flag: str, ctx: Any) -> str:
     return f"{message}; `{ctx.command_path}` does not take it" if flag in SHARED else message
 
 
+def _refuse(error: Any, invocation: Invocation) -> NoReturn:
+    """Raise the parser's error with the best hint that we have."""
+    words, ctx = invocation.words, error.ctx
+    message = error.format_message().rstrip(".")
+    hint: Prose = syntax_hint(words) or f"see `{ctx.command_path if ctx else 'ticketing'} --help`"
+    if ctx is not None:
+        unknown = (
+            error.option_name if hasattr(error, "possibilities") else ""
+        )  # Only an unknown option has them.
+        if unknown:
+            message = _unknown_option(unknown, ctx)
+        name = ctx.command_path.partition(" ")[2]
+        hint = ctx.meta.get(ADVICE) or option_advice(name, unknown, words) or hint
+    if words[:1] == ["run"] and invocation.command is None:
+        hint = "put -- before the command to run; " + hint
+    raise usage_error(message[:1].lower() + message[1:], hint=hint) from None
+
+
 def run_with_typer(invocation: Invocation) -> int:
     """Parse the command line, run the command and return its exit code."""
     command, words = typer.main.get_command(app), invocation.words
     if words[:1] == ["__complete"]:
         # Completion scripts saved from version 0.1.0 call this. They read what typer prints for bash.
-        os.environ[COMPLETE_VARIABLE] = "complete_bash"
-        os.environ.update(COMP_WORDS=shlex.join(words), COMP_CWORD=str(len(words) - 1))
+        request_completion(words)
     if COMPLETE_VARIABLE in os.environ:
         completion_init()
+        complete = functools.partial(command.main, [], "ticketing", COMPLETE_VARIABLE)
         with contextlib.suppress(Exception):  # An error message would garble the line being typed.
-            command.main([], "ticketing", COMPLETE_VARIABLE)
+            if LINE_VARIABLE in os.environ:
+                write_line("\n".join(bash_replies(complete)))
+                return ExitCode.DONE
+            complete()
         return ExitCode.FAILURE
     try:
         return command.main(words, "ticketing", standalone_mode=False, obj=invocation) or ExitCode.DONE
     except typer.Abort:
         return ExitCode.INTERRUPTED
     except _UsageError as error:
-        message = error.format_message().rstrip(".")
-        path = error.ctx.command_path if error.ctx is not None else "ticketing"
-        hint = syntax_hint(words) or f"see `{path} --help`"
-        if hasattr(error, "possibilities") and error.ctx is not None:  # Only an unknown option has them.
-            message = _unknown_option(error.option_name, error.ctx)
-        if words[:1] == ["run"] and invocation.command is None:
-            hint = f"put -- before the command to run; {hint}"
-        raise usage_error(message[:1].lower() + message[1:], hint=hint) from None
+        context = Context(invocation._replace(selection=invocation.unparsed_selection()), "text")
+        return context.run(functools.partial(_refuse, error, invocation))

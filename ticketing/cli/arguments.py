@@ -7,8 +7,16 @@ import itertools
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ticketing.advice import NO_SELECTION, Selection
-from ticketing.cli.option_table import move_shared_options
+from ticketing.advice import NO_SELECTION, Command, Prose, Selection, cmd
+from ticketing.cli.option_table import (
+    ADDR,
+    ADMIN_CONFIG,
+    CONFIG,
+    CONTEXT,
+    LOCK_COMMANDS,
+    SHARED,
+    move_shared_options,
+)
 from ticketing.console.errors import usage_error, warn
 from ticketing.console.output import printable
 from ticketing.inputs.client_file import Access, ConnectionFlags
@@ -42,6 +50,21 @@ class Invocation(NamedTuple):
         return any(
             word in ("--json", "--output=json", "-ojson") or (before in ("-o", "--output") and word == "json")
             for before, word in itertools.pairwise(["", *self.words])
+        )
+
+    def unparsed_selection(self) -> Selection:
+        """Return what selects the cluster on a line that the parser has refused, so that a hint can repeat it."""
+        given = {}
+        for word, following in itertools.pairwise([*self.words, ""]):
+            flag, value = word.partition("=")[::2] if word.startswith("--") else (word[:2], word[2:])
+            if flag in SHARED:
+                given[SHARED[flag]] = value or following
+        takes_addresses = ADDR in given or bool(LOCK_COMMANDS.keys() & self.words[:1])
+        return Selection.of(
+            context=given.get(CONTEXT),
+            config=given.get(CONFIG),
+            admin_config=given.get(ADMIN_CONFIG),
+            addrs=given.get(ADDR, "").split() if takes_addresses else None,
         )
 
     @classmethod
@@ -100,3 +123,17 @@ def fencing_token(text: str) -> int:
         if text.isascii() and text.strip().isdigit() and 0 < int(text) < TOKEN_LIMIT:
             return int(text)
     raise usage_error(f"TOKEN must be a whole number, as `ticketing acquire` printed it, not {text!r}")
+
+
+def token_hint(command: Command, given: Sequence[str] = (), **options: str) -> Prose:
+    """Say where to find the fencing token that `command` needs. `given` are the arguments that the user typed."""
+    key = given[0] if len(given) == 1 else ""
+    # A lone number is probably the token.
+    if not key or key.isdigit() or key.startswith("-") or printable(key) != key:
+        key = "KEY"
+    return (
+        "TOKEN is the number that `ticketing acquire` printed, and "
+        + cmd.LOCKS_SHOW(key)
+        + " shows it with its holder. Then run: "
+        + command(key, "TOKEN", **options).unquoted
+    )

@@ -6,24 +6,20 @@ Every command imports this module, so the callbacks import what they need themse
 from __future__ import annotations
 
 import os
-import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
 import typer
 
+from ticketing.cli.shells import insertable
 from ticketing.inputs.client_file import AdminSettings, ConnectionFlags
 from ticketing.inputs.problems import ConfigError
 from ticketing.operate.lookup import admin_settings, context_path
 
-COMPLETE_VARIABLE = "_TICKETING_COMPLETE"
 TIMEOUT_S = 0.6
 KEYS_MAX = 100
-
-# Other people choose the keys, and some shells insert a completion without quoting it.
-_SHELL_SAFE = re.compile(r"[A-Za-z0-9_./:@%+=,][A-Za-z0-9_./:@%+=,-]*")
 
 
 def choices(*values: str) -> Callable[[], list[str]]:
@@ -33,14 +29,14 @@ def choices(*values: str) -> Callable[[], list[str]]:
 
 def complete_node(ctx: typer.Context) -> list[str]:
     """Offer the node names in `admin.toml`."""
-    return _safe(name for name, _ in _settings(ctx).nodes)
+    return insertable(name for name, _ in _settings(ctx).nodes)
 
 
 def complete_context() -> list[str]:
     """Offer the names of the user's contexts."""
     from ticketing.inputs.contexts import contexts_file, read_contexts
 
-    return _safe(read_contexts(contexts_file(os.environ)).paths)
+    return insertable(read_contexts(contexts_file(os.environ)).paths)
 
 
 def complete_key(ctx: typer.Context, incomplete: str) -> list[str]:
@@ -50,7 +46,7 @@ def complete_key(ctx: typer.Context, incomplete: str) -> list[str]:
     if _given(ctx):
         return []
     page = _get(ctx, f"/v1/locks?prefix={quote(incomplete, safe='')}&limit={KEYS_MAX}")
-    return _safe(lock.key for lock in parse(LockPage, page).locks)
+    return insertable(lock.key for lock in parse(LockPage, page).locks)
 
 
 def complete_key_and_token(ctx: typer.Context, incomplete: str) -> list[str]:
@@ -62,7 +58,7 @@ def complete_key_and_token(ctx: typer.Context, incomplete: str) -> list[str]:
     if not given:
         return complete_key(ctx, incomplete)
     lock = parse(LockDetail, _get(ctx, key_path(given[0]))).lock if len(given) == 1 else None
-    return _safe([lock.token or ""] if lock else [])
+    return insertable([lock.token or ""] if lock else [])
 
 
 def _given(ctx: typer.Context) -> list[str]:
@@ -89,7 +85,3 @@ def _get(ctx: typer.Context, path: str) -> dict[str, Any]:
     settings = _settings(ctx)
     replies = call_all(AdminAccess.of(settings), path, timeout_s=TIMEOUT_S)
     return next((reply.body for reply in replies if reply.body), {})
-
-
-def _safe(words: Iterable[str]) -> list[str]:
-    return [word for word in words if _SHELL_SAFE.fullmatch(word)]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from ticketing.advice import Prose
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.exit import run_command
 from ticketing.console.errors import Audience, addressing, usage_error
@@ -31,12 +32,17 @@ class Context:
 
         A command that streams calls `emit` instead, and returns only its exit code.
         """
-        if self.output not in ("text", "json"):
-            raise usage_error(f"--output must be text or json, not {self.output!r}")
         with addressing(Audience(self.invocation.selection, self.json)):
-            return run_command(lambda _: self._finish(command()), self.invocation)
+            return run_command(lambda _: self._finish(command), self.invocation)
 
-    def _finish(self, result: Result | int) -> int:
+    def output_hint(self) -> Prose:
+        """Return the hint for a value of `--output` that is no format."""
+        return ""
+
+    def _finish(self, command: Callable[[], Result | int]) -> int:
+        if self.output not in ("text", "json"):
+            raise usage_error(f"--output must be text or json, not {self.output!r}", hint=self.output_hint())
+        result = command()
         if isinstance(result, int):
             return result
         self.emit(result)

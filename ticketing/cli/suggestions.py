@@ -3,11 +3,37 @@
 from __future__ import annotations
 
 import difflib
+import itertools
 from collections.abc import Collection, Sequence
+
+from ticketing.advice import Prose, cmd
+from ticketing.cli.arguments import token_hint
 
 _NODE_VERBS = ("start", "stop", "restart", "replace", "can-stop", "transfer-leader")
 _LOCKS_VERBS = ("list", "show", "history", "revoke")
+_TRANSFER_VERBS = ("transfer", "move-leader", "transfer-leadership", "step-down", "stepdown", "failover")
+_DISCARDING = (
+    "destroy",
+    "clean",
+    "cleanup",
+    "reset",
+    "teardown",
+    "purge",
+    "cluster delete",
+    "cluster destroy",
+)
 _COMMANDS = {
+    **{
+        f"{group}{verb}": "node transfer-leader"
+        for group in ("", "node ", "leader ")
+        for verb in _TRANSFER_VERBS
+    },
+    **dict.fromkeys(("leader move", "leader set", "leader change"), "node transfer-leader"),
+    **dict.fromkeys(("force-release", "force-unlock", "break", "steal", "locks kill"), "locks revoke"),
+    **dict.fromkeys(("lock renew", "locks renew", "lease renew", "lease extend", "keepalive"), "extend"),
+    **{f"cluster {verb}": f"node {verb}" for verb in ("start", "stop", "restart")},
+    **dict.fromkeys(("cluster create", "cluster init"), "init"),
+    **dict.fromkeys(_DISCARDING, "node stop"),
     **{verb: f"node {verb}" for verb in _NODE_VERBS},
     **{f"{group}{verb}": f"locks {verb}" for group in ("", "lock ") for verb in _LOCKS_VERBS},
     **{
@@ -42,6 +68,8 @@ _COMMANDS = {
     "token revoke": "token remove",
     "lock": "acquire",
     "unlock": "release",
+    "free": "release",
+    "env": "config show",
     "exec": "run",
     "recover": "form",
     "check": "doctor",
@@ -50,7 +78,6 @@ _COMMANDS = {
 
 _OPTIONS = {
     **dict.fromkeys(("--ttl", "--expire", "--expires", "--expiry"), ("--lease",)),
-    **dict.fromkeys(("--timeout", "-w"), ("--wait",)),
     **dict.fromkeys(("--nonblock", "--no-wait", "--nowait", "--try", "-n"), ("--wait 0",)),
     **dict.fromkeys(("--permits", "--semaphore", "--concurrency", "--max", "--count"), ("--limit", "--rows")),
     **dict.fromkeys(("--read", "--reader", "-s"), ("--shared",)),
@@ -62,6 +89,11 @@ _OPTIONS = {
     **dict.fromkeys(("--daemon", "--background"), ("--detach",)),
     **dict.fromkeys(("--from", "--after"), ("--since",)),
     **dict.fromkeys(("--to", "--before"), ("--until",)),
+    "--timeout": ("--wait",),
+    "-w": ("--wait", "--follow"),
+    "--all": ("--rolling",),
+    "--limit": ("--rows",),
+    "--rows": ("--limit",),
     "--duration": ("--lease", "--time"),
     "--renew": ("--extend",),
     "--token": ("--token-file",),
@@ -73,6 +105,22 @@ _OPTIONS = {
     "-V": ("--version",),
 }
 """Options of other tools, and those with the same meaning here, best first."""
+
+_FORCE_RELEASE = (
+    "to take a lock from its holder, find its fencing token with " + cmd.LOCKS_SHOW("KEY") + ", and run: "
+) + cmd.LOCKS_REVOKE("KEY", "TOKEN", reason="TEXT").unquoted
+
+_OPTION_ADVICE: dict[tuple[str, str], Prose] = {
+    **{(command, flag): _FORCE_RELEASE for command in ("release", "acquire") for flag in ("--force", "-f")},
+    **{
+        ("node restart", flag): f"a restart asks for no confirmation, so omit {flag}"
+        for flag in ("--yes", "-y")
+    },
+    ("doctor", "--check"): "doctor always exits with 9 if a check fails, so omit --check",
+}
+"""The hints for a command and an option that it lacks, where none of its own options does the job."""
+
+_CHECKING = {"status": cmd.STATUS, "clock": cmd.CLOCK, "cert show": cmd.CERT_SHOW}
 
 _SIMILARITY_MIN = 0.75
 """Admits one wrong or two swapped letters in a word of four."""
@@ -97,6 +145,38 @@ def suggest_option(flag: str, flags: Collection[str]) -> str | None:
         return next((meant for meant in _OPTIONS[flag] if meant.split()[0] in flags), None)
     close = _closest(flag.lstrip("-"), [known[2:] for known in flags if known.startswith("--")])
     return close and f"--{close}"
+
+
+def command_advice(group: str, words: Sequence[str], meant: str | None) -> Prose:
+    """Return the hint for an unknown command, if the name that `suggest_command` found is not enough to go on."""
+    if not group and (words[0] in _DISCARDING or " ".join(words[:2]) in _DISCARDING):
+        stop = cmd.NODE_STOP(all=True).unquoted
+        return "to discard a cluster, stop its nodes before you delete its directory: " + stop
+    match (meant or "").removeprefix("ticketing "):
+        case "extend":
+            return token_hint(cmd.EXTEND, lease="DURATION")
+        case "release" if not {"--force", "-f"}.intersection(words):
+            return token_hint(cmd.RELEASE)
+        case "release" | "locks revoke":
+            return _FORCE_RELEASE
+        case "node transfer-leader":
+            return "to make node N the leader, run: " + cmd.NODE_TRANSFER_LEADER("N").unquoted
+        case _:
+            return ""
+
+
+def option_advice(command: str, unknown: str, words: Sequence[str]) -> Prose:
+    """Return the hint for a line that `command` refused, if any. `unknown` is an option that it lacks, or ""."""
+    if unknown:
+        return _OPTION_ADVICE.get((command, unknown), "")
+    if command in _CHECKING and "check" in words:
+        return "--check is an option: " + _CHECKING[command](check=True).unquoted
+    gives_wait_a_number = any(
+        flag == "--wait" and value[:1].isdigit() for flag, value in itertools.pairwise(words)
+    )
+    if command in ("node replace", "resize") and gives_wait_a_number:
+        return "this command's --wait takes no duration; omit both to wait until the change is done"
+    return ""
 
 
 def _closest(word: str, known: Collection[str]) -> str | None:

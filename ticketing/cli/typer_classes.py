@@ -21,11 +21,14 @@ from ticketing.cli.completers import choices, complete_context, complete_key, co
 from ticketing.cli.context import Context
 from ticketing.cli.help import render_help
 from ticketing.cli.option_table import CONTEXT, JSON, KEY, OUTPUT, Option, move_shared_options
-from ticketing.cli.suggestions import suggest_command
+from ticketing.cli.suggestions import command_advice, suggest_command
 from ticketing.console.errors import ExitCode, say, use_color
 from ticketing.console.output import write_line
 from ticketing.console.result import Result
 from ticketing.operate.lookup import context_path
+
+ADVICE = "ticketing.advice"
+"""The key in a typer context's `meta` of the hint for an unknown command."""
 
 _ALIASES = {"ls": "list"}
 
@@ -158,6 +161,7 @@ class Group(_Help, TyperGroup):
         if name not in names and not ctx.resilient_parsing:
             group = ctx.command_path.partition(" ")[2]
             meant = suggest_command(group, args, names)
+            ctx.meta[ADVICE] = command_advice(group, args, meant)
             ctx.fail(f"No such command {name!r}." + (f" Did you mean {meant!r}?" if meant else ""))
         return super().resolve_command(ctx, [name, *args[1:]])
 

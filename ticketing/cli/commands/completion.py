@@ -7,8 +7,9 @@ from typing import Annotated
 import typer
 from typer.completion import get_completion_script  # type: ignore[attr-defined]
 
-from ticketing.cli.completers import COMPLETE_VARIABLE, choices
+from ticketing.cli.completers import choices
 from ticketing.cli.options import example, new_app
+from ticketing.cli.shells import BASH_SCRIPT, COMPLETE_VARIABLE, ZSH_SCRIPT
 from ticketing.console.errors import usage_error
 from ticketing.console.output import write_line
 
@@ -28,10 +29,12 @@ def completion(
     Add `source <(ticketing completion bash)` to ~/.bashrc, or the same with zsh to ~/.zshrc after compinit.
 
     The script completes commands, options and node names. It also completes held keys and their fencing tokens if a
-    node responds within 0.6 s. Keys with shell metacharacters are left out.
+    node responds within 0.6 s. It quotes a key where the shell needs that, and leaves out keys that it cannot insert
+    safely, such as those with a dollar sign or a backslash.
     """
     if shell not in SHELLS:
         raise usage_error(f"SHELL must be one of {', '.join(SHELLS)}, not {shell!r}")
-    write_line(get_completion_script(prog_name="ticketing", complete_var=COMPLETE_VARIABLE, shell=shell))
-    if shell == "bash":
-        write_line("# A colon in a key must not end the word.\nCOMP_WORDBREAKS=${COMP_WORDBREAKS//:}")
+    if shell == "fish":
+        write_line(get_completion_script(prog_name="ticketing", complete_var=COMPLETE_VARIABLE, shell=shell))
+    else:
+        write_line(BASH_SCRIPT if shell == "bash" else ZSH_SCRIPT)

@@ -1,12 +1,16 @@
 """`ticketing release`."""
 
+from ticketing.advice import cmd
 from ticketing.cli.completers import complete_key_and_token
 from ticketing.cli.locking.release import execute
 from ticketing.cli.options import example, lock_command
 
-_HELP = """Release a lock.
+_HELP = f"""Release a lock.
 
-TOKEN is the fencing token that `ticketing acquire` printed. Exits with 10 if that token no longer holds the key.
+TOKEN is the fencing token that `ticketing acquire` printed, and {cmd.LOCKS_SHOW("KEY")!s} shows it. Exits with 10 if
+that token no longer holds the key.
+
+To take a stuck lock from another holder, use {cmd.LOCKS_REVOKE!s}, which records who did it and why.
 """
 _EXAMPLE = example("ticketing release stock/42 1883295816089600")
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import time
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from ticketing.admin.client import AdminAccess
+from ticketing.advice import Prose, cmd
 from ticketing.cli.commands.doctor import examine, find_target, report
 from ticketing.cli.options import AdminContext, example, new_app
 from ticketing.console.errors import CommandFailed
@@ -28,6 +30,15 @@ _READ_FIRST = "Secrets are masked. Host names, client names and lock keys are no
 app = new_app()
 
 
+@dataclass(frozen=True)
+class BundleContext(AdminContext):
+    """Explains `-o FILE`, which names the archive in other tools."""
+
+    def output_hint(self) -> Prose:
+        """Suggest `--out`."""
+        return "to name the archive, run: " + cmd.SUPPORT_BUNDLE(out=self.output).unquoted
+
+
 @app.command(epilog=example("ticketing support-bundle --out outage.tar.gz"))
 def support_bundle(
     out: Annotated[
@@ -35,7 +46,7 @@ def support_bundle(
         typer.Option(metavar="FILE", help="The archive to create. Default: ticketing-support-TIME.tar.gz."),
     ] = None,
     *,
-    context: AdminContext,
+    context: BundleContext,
 ) -> Result:
     """Write an archive to attach to a bug report.
 

@@ -6,6 +6,7 @@ import asyncio
 import math
 from argparse import Namespace
 
+from ticketing.advice import cmd
 from ticketing.cli.arguments import seconds
 from ticketing.cli.context import Context
 from ticketing.cli.locking.connection import find_cluster, open_broker, wait_for_leader
@@ -16,7 +17,7 @@ from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN
 
 def execute(options: Namespace, context: Context) -> Result:
     """Run `ticketing extend`."""
-    key, token = parse_grant(options, "extend")
+    key, token = parse_grant(options, cmd.EXTEND, lease=options.lease)
     lease_s = math.ceil(seconds(options.lease, "--lease", LEASE_MIN, LEASE_MAX, above_zero=True))
     remaining_s = asyncio.run(_extend(options, key, token, lease_s, debug=context.invocation.debug))
     extended = remaining_s is not None

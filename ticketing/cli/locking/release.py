@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from argparse import Namespace
 
-from ticketing.advice import cmd
-from ticketing.cli.arguments import fencing_token, parse_key
+from ticketing.advice import Command, cmd
+from ticketing.cli.arguments import fencing_token, parse_key, token_hint
 from ticketing.cli.context import Context
 from ticketing.cli.locking.connection import find_cluster, open_broker, wait_for_leader
 from ticketing.console.errors import CommandFailed, ExitCode, usage_error
@@ -16,19 +16,17 @@ from ticketing.console.result import Result
 
 def execute(options: Namespace, context: Context) -> Result:
     """Run `ticketing release`."""
-    key, token = parse_grant(options, "release")
+    key, token = parse_grant(options, cmd.RELEASE)
     released = asyncio.run(_release(options, key, token, debug=context.invocation.debug))
     fields = {"key": key, "token": str(token), "released": released}
     return Result(fields, "released") if released else Result(fields, (), failure=not_held(key, token))
 
 
-def parse_grant(options: Namespace, command: str) -> tuple[str, int]:
-    """Return the key and the fencing token of a command line."""
+def parse_grant(options: Namespace, command: Command, **repeated: str) -> tuple[str, int]:
+    """Return the key and the fencing token of a command line. A hint suggests `command` with `repeated` options."""
     given = options.arguments if options.key is None else [options.key, *options.arguments]
     if len(given) != 2:
-        raise usage_error(
-            "expected a key and a fencing token", hint=cmd.shell(f"ticketing {command} KEY TOKEN").unquoted
-        )
+        raise usage_error("expected a key and a fencing token", hint=token_hint(command, given, **repeated))
     return parse_key(given[0], None), fencing_token(given[1])
 
 

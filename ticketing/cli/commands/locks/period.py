@@ -38,7 +38,11 @@ Since = Annotated[
 ]
 Until = Annotated[
     str | None,
-    typer.Option(metavar="TIME", help="End at this time. It takes a missing day, year or zone from --since."),
+    typer.Option(
+        metavar="TIME",
+        help="End at this time. It takes a missing day, year or zone from --since."
+        " A day means its start, or its end if --since is on that day.",
+    ),
 ]
 
 

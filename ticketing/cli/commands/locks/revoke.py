@@ -13,7 +13,7 @@ from ticketing.admin.keys import display_key
 from ticketing.admin.leader import LeaderClient, key_path
 from ticketing.admin.listing import fetch_locks
 from ticketing.advice import cmd
-from ticketing.cli.arguments import fencing_token, parse_key
+from ticketing.cli.arguments import fencing_token, parse_key, token_hint
 from ticketing.cli.commands.locks.options import (
     Holder,
     KeyOption,
@@ -37,6 +37,7 @@ from ticketing.cli.options import (
 from ticketing.console.cells import text
 from ticketing.console.errors import CommandFailed, ExitCode, as_failure, say, usage_error, warn
 from ticketing.console.numbers import duration
+from ticketing.console.output import printable
 from ticketing.console.page.blocks import (
     Column,
     Table,
@@ -90,9 +91,8 @@ def revoke(
         name_cluster(context.access, context.root)
         return _revoke_holder(context.access, client, reason, yes=yes)
     if not words or len(words) != (2 if key is None else 1):
-        raise usage_error(
-            "expected KEY and TOKEN", hint=cmd.LOCKS_REVOKE("KEY", "TOKEN", reason="TEXT").unquoted
-        )
+        hint = token_hint(cmd.LOCKS_REVOKE, words or (), reason=printable(reason) or "TEXT")
+        raise usage_error("expected KEY and TOKEN", hint=hint)
     name, token = parse_key(words[0] if key is None else None, key), str(fencing_token(words[-1]))
     _require_reason(reason)
     name_cluster(context.access, context.root)
@@ -190,7 +190,7 @@ def _grant_table(grants: list[Lock]) -> Table:
         Column("KEY", cut_to=20, wraps=True),
         Column("TOKEN"),
         Column("HOLDER", cut_to=16, wraps=True),
-        Column("AGE", right=True),
+        Column("HELD", right=True),
     )
     return Table(
         columns,

@@ -1,0 +1,103 @@
+"""The shells' side of completion: their scripts, and which words each can insert safely.
+
+Other people choose the keys, so a completion is untrusted text on the user's command line.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import os
+import re
+import shlex
+from collections.abc import Callable, Iterable, Sequence
+
+from ticketing.protocol.fields import escaped
+
+COMPLETE_VARIABLE = "_TICKETING_COMPLETE"
+LINE_VARIABLE = "_TICKETING_LINE"
+
+# Bash splits COMP_WORDS at each colon, and the setting for that is shared by all commands. So we split the line.
+BASH_SCRIPT = r"""_ticketing_completion() {
+    local reply
+    COMPREPLY=()
+    while IFS= read -r reply; do
+        if [[ -n $reply ]]; then COMPREPLY+=("$reply"); fi
+    done <<< "$(_TICKETING_COMPLETE=complete_bash _TICKETING_LINE=${COMP_LINE:0:COMP_POINT} _TICKETING_WORD=$2 "$1")"
+}
+
+complete -o default -F _ticketing_completion ticketing"""
+
+# Typer's script for zsh evaluates the reply as code. Its reply for fish is data: a word, a tab and a description.
+ZSH_SCRIPT = r"""#compdef ticketing
+
+_ticketing_completion() {
+    local word description
+    local -a described
+    env _TICKETING_COMPLETE=complete_fish _TYPER_COMPLETE_FISH_ACTION=get-args \
+        _TYPER_COMPLETE_ARGS="${words[1,$CURRENT]}" ticketing |
+        while IFS=$'\t' read -r word description; do
+            [[ -n $word ]] && described+=("${word//:/\\:}${description:+:$description}")
+        done
+    compset -P 1 '--*='
+    _describe ticketing described || _files
+}
+
+compdef _ticketing_completion ticketing"""
+
+_NEEDS_QUOTING = re.compile(r"[^A-Za-z0-9_./:@%+=,\x80-\U0010ffff-]")
+_NEVER_OFFERED = re.compile(r'^[-~]|[ `$\\"!]')
+"""An option or a home directory, and characters whose quoting depends on what surrounds the command."""
+_OPERATORS = re.compile(r"['|&;<>()]")
+_JOINERS = re.compile("[\u200c\u200d]")
+"""They are invisible, but Persian and Indic words need them."""
+
+
+def insertable(words: Iterable[str]) -> list[str]:
+    """Return the words that the calling script inserts as plain text. Saved scripts up to 1.8 may quote nothing."""
+    quotes = LINE_VARIABLE in os.environ or os.environ.get(COMPLETE_VARIABLE) == "complete_fish"
+    offered = [word for word in words if _is_visible(word) and not _NEVER_OFFERED.search(word)]
+    return offered if quotes else [word for word in offered if not _NEEDS_QUOTING.search(word)]
+
+
+def _is_visible(word: str) -> bool:
+    letters = _JOINERS.sub("", word)
+    return bool(letters) and escaped(letters.encode("utf-8", "surrogatepass")) == letters
+
+
+def request_completion(words: Sequence[str]) -> None:
+    """Set the variables that make typer print the candidates for the last word, one in each line."""
+    os.environ[COMPLETE_VARIABLE] = "complete_bash"
+    os.environ.update(COMP_WORDS=shlex.join(words), COMP_CWORD=str(len(words) - 1))
+
+
+def bash_replies(run_typer: Callable[[], object]) -> list[str]:
+    r"""Answer `BASH_SCRIPT`.
+
+    Bash replaces only the end of a word, and quotes nothing. For the line `acquire order:4` and the key `order:42#a`,
+    it keeps `order:`, so the reply is `42\#a`.
+    """
+    line = os.environ[LINE_VARIABLE]
+    words, _ = _split(line)
+    request_completion(words)
+    with contextlib.redirect_stdout(io.StringIO()) as printed, contextlib.suppress(SystemExit):
+        run_typer()
+    candidates = printed.getvalue().split()
+    if flag := re.match(r"--[\w-]+=", words[-1]):
+        candidates = [flag[0] + value for value in candidates]
+
+    kept_words, in_quotes = _split(line.removesuffix(os.environ["_TICKETING_WORD"]))
+    endings = [candidate.removeprefix(kept_words[-1]) for candidate in candidates]
+    if in_quotes:  # A backslash would become part of the key.
+        return [ending for ending in endings if not _OPERATORS.search(ending)]
+    return [_NEEDS_QUOTING.sub(r"\\\g<0>", ending) for ending in endings]
+
+
+def _split(line: str) -> tuple[list[str], bool]:
+    """Return the words of an unfinished line, of which the last may be empty, and whether a quote is open."""
+    cursor = "\0"
+    for closing_quote in ("", "'", '"'):
+        with contextlib.suppress(ValueError):
+            words = shlex.split(line + cursor + closing_quote)
+            return [word.removesuffix(cursor) for word in words], bool(closing_quote)
+    raise ValueError(f"cannot split {line!r} into words")
