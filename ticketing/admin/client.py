@@ -14,7 +14,7 @@ import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, NamedTuple, Self, TypeVar
 from urllib.parse import quote, urlencode
@@ -37,7 +37,7 @@ from ticketing.advice import Prose, joined, prose_of
 from ticketing.advice.programs import KUBECTL
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import AdminSettings
-from ticketing.inputs.platforms import Platform, Site, in_pod
+from ticketing.inputs.platforms import Platform, Site, UnfinishedChange, in_pod
 from ticketing.protocol.tls_errors import has_expired
 from ticketing.reports.diagnosis import ClusterState, Diagnosis, diagnose
 from ticketing.reports.models import ErrorBody, NodeStatus, parse
@@ -82,6 +82,8 @@ class AdminAccess(NamedTuple):
     logins: Mapping[str, str] = {}
     """As in `Site`. They are only for advice."""
     file: AdminFile | None = None
+    unfinished: Callable[[], tuple[UnfinishedChange, ...]] = tuple
+    """Reads the changes that the cluster directory has begun. They too are only for advice."""
 
     @classmethod
     def of(cls, settings: AdminSettings) -> AdminAccess:
@@ -122,6 +124,8 @@ class Reply:
     error: AdminError | None = None
     login: str = ""
     """With an error, the node's entry in `AdminAccess.logins`."""
+    unfinished: tuple[UnfinishedChange, ...] = ()
+    """The result of `AdminAccess.unfinished` at the time of the request."""
 
     @cached_property
     def status(self) -> NodeStatus | None:
@@ -183,9 +187,11 @@ class AdminClient:
 
     async def call_all(self, path: str, *, timeout_s: float = TIMEOUT_S) -> list[Reply]:
         """GET `path` from every node concurrently. Return the replies in configured order."""
-        return await asyncio.gather(
+        replies = await asyncio.gather(
             *(self.reply(*node, path, timeout_s=timeout_s) for node in self.access.nodes)
         )
+        unfinished = self.access.unfinished()
+        return [replace(reply, unfinished=unfinished) for reply in replies]
 
     async def reply(self, name: str, address: str, path: str, *, timeout_s: float = TIMEOUT_S) -> Reply:
         """GET `path` from one node. A failure is part of the reply."""
@@ -322,9 +328,10 @@ def platform_of(replies: Iterable[Reply]) -> Platform:
 
 
 def site_of(replies: Sequence[Reply]) -> Site:
-    """Return where the nodes run, and how to log in to the hosts of those that do not respond."""
+    """Return where the nodes run, how to log in to the hosts of silent ones, and which changes are unfinished."""
     logins = {reply.name: reply.login for reply in replies if reply.login}
-    return Site.of({reply.name: reply.address for reply in replies}, logins)
+    site = Site.of({reply.name: reply.address for reply in replies}, logins)
+    return site._replace(unfinished=next((reply.unfinished for reply in replies if reply.unfinished), ()))
 
 
 def any_expired(replies: Iterable[Reply]) -> bool:

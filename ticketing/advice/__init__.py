@@ -14,13 +14,16 @@ from ticketing.advice.phrase import (
     WARNING,
     Command,
     Label,
+    NextStep,
     Phrase,
     Prose,
+    Step,
     attach,
     capitalized,
     joined,
     prose_of,
     render,
+    screen_of,
 )
 from ticketing.advice.selection import NO_SELECTION, Selection
 
@@ -32,13 +35,16 @@ __all__ = [
     "WARNING",
     "Command",
     "Label",
+    "NextStep",
     "Phrase",
     "Prose",
     "Selection",
+    "Step",
     "attach",
     "capitalized",
     "cmd",
     "joined",
     "prose_of",
     "render",
+    "screen_of",
 ]

@@ -26,6 +26,7 @@ STATUS = Command("status", "admin API")
 SUPPORT_BUNDLE = Command("support-bundle", "admin API")
 TOP = Command("top", "admin API")
 
+ACQUIRE = Command("acquire", "files")
 CERT_ADD_CA = Command("cert add-ca", "files")
 CERT_REMOVE_CA = Command("cert remove-ca", "files")
 CERT_RENEW = Command("cert renew", "files")

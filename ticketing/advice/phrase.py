@@ -39,7 +39,7 @@ class Phrase:
         return next((part for part in self.parts if isinstance(part, Command)), None)
 
     def __add__(self, other: Prose) -> Phrase:
-        return Phrase(self, other)
+        return other.after(self) if isinstance(other, NextStep) else Phrase(self, other)
 
     def __radd__(self, other: str) -> Phrase:
         return Phrase(other, self)
@@ -120,6 +120,38 @@ class Command(Phrase):
         if self.target == "files":
             selection = selection.without_admin_config()
         return f"{selection.program()} {self.words}"
+
+
+class NextStep(Phrase):
+    """Advice in two forms. Pipes, logs and JSON get `text`, which covers every case.
+
+    A terminal gets `screen`: a few sentences, and then the one thing to run now. Words that are added in front become
+    part of both forms. Words that are added behind leave only `text`, because the command would no longer be last.
+    """
+
+    __slots__ = ("screen",)
+
+    def __init__(self, text: Prose, words: Prose, *commands: Command) -> None:
+        """A step has several `commands` if it is the same on several hosts."""
+        super().__init__(text)
+        self.screen: Step = (words, *commands)
+
+    def after(self, start: Prose) -> NextStep:
+        """Return this advice with `start` in front of it."""
+        words, *commands = self.screen
+        return NextStep(Phrase(start, self), start + words, *commands)
+
+    def __radd__(self, other: str) -> NextStep:
+        return self.after(other)
+
+
+Step = tuple[Prose, *tuple[Command, ...]]
+"""Sentences, and the commands that follow them on lines of their own."""
+
+
+def screen_of(text: Prose) -> Step:
+    """Return the form of a message that a terminal shows."""
+    return text.screen if isinstance(text, NextStep) else (text,)
 
 
 ERROR, WARNING, HINT, NOTE = map(Label, ("error", "warning", "hint", "note"))

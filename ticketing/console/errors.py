@@ -8,6 +8,7 @@ import os
 import sys
 from collections.abc import Callable, Iterator
 from enum import IntEnum
+from pathlib import Path
 from typing import NamedTuple
 
 from ticketing.admin.errors import AdminError
@@ -125,6 +126,13 @@ def say(text: Prose, level: str = "info", *, wrap: bool = True) -> None:
 def person_reads() -> bool:
     """Return whether to add messages for people. A terminal merges both streams, so they would spoil JSON."""
     return not audience().as_json and _on_terminal()
+
+
+def shown_path(path: Path) -> Path:
+    """Return a path for a message. A person gets it relative to the working directory, if it is inside that."""
+    with contextlib.suppress(ValueError, OSError):
+        return path.relative_to(Path.cwd()) if person_reads() else path
+    return path
 
 
 def _on_terminal() -> bool:

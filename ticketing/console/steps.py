@@ -37,6 +37,9 @@ def showing(*, as_json: bool) -> Iterator[None]:
         with errors.addressing(errors.audience()._replace(write=board.add_message)):
             yield
         tone = Tone.GOOD
+    except KeyboardInterrupt:
+        tone = Tone.WARN
+        raise
     finally:
         _board = None
         with contextlib.suppress(OSError):
@@ -70,9 +73,21 @@ def waiting(*status: Prose, plain: Prose = "") -> None:
         errors.say(plain)
 
 
+def request(*actions: Prose) -> None:
+    """Keep what the operator must do at the end of the live progress. This replaces the last request."""
+    if _board is not None:
+        _board.requests = actions
+
+
 def finish(outcome: str = "", *, plain: str = "") -> None:
     """Finish the current step, if there is one. Call this before asking the user a question."""
     if _board is not None:
         _board.end(Tone.GOOD, outcome)
     elif plain:
         errors.say(plain)
+
+
+def abandon() -> None:
+    """End the current step without a tick."""
+    if _board is not None:
+        _board.end(Tone.WARN)

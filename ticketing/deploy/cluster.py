@@ -10,6 +10,7 @@ from ticketing.config.directory import cluster as directory
 from ticketing.config.directory.find import node_files
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.config.replacement import unfinished_replacements
+from ticketing.inputs.cluster_above import cluster_above_hint
 from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.node.settings import NodeSpec
 
@@ -34,6 +35,8 @@ class DeployedCluster(NamedTuple):
 def read_cluster(path: Path) -> DeployedCluster:
     """Load every node's configuration. Raise `ConfigError` if one is missing, invalid or inconsistent."""
     nodes = {name: load_node(file) for name, file in node_files(path).items()}
+    if not nodes and (above := cluster_above_hint()):
+        raise config_error("is not a cluster directory", file=path, hint=above)
     if not nodes:
         raise config_error("is not a cluster directory; run `ticketing init`, or pass --dir", file=path)
     first = next(iter(nodes.values()))

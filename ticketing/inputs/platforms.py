@@ -65,6 +65,21 @@ class Platform(Enum):
         return cls.KUBERNETES if all(map(pod_at, hosts)) else cls.HOSTS
 
 
+class UnfinishedChange(NamedTuple):
+    """A replacement or a resize that the cluster directory has begun."""
+
+    node: str = ""
+    """The node that is being replaced. It is empty for a resize."""
+    removes: tuple[str, ...] = ()
+    """The nodes that a resize removes."""
+    starts_here: bool = False
+    """Whether a new node belongs on this machine, and is not running yet."""
+    old_in_the_way: bool = False
+    """Whether the old process runs on the ports which that node needs."""
+    forms: bool = False
+    """Whether it ends by forming a domain, and so needs no leader."""
+
+
 class Site(NamedTuple):
     """Where the nodes run, and how an operator gets there."""
 
@@ -73,6 +88,11 @@ class Site(NamedTuple):
     """Each node's host, by the node's name."""
     logins: Mapping[str, str] = {}
     """For each node that has one, what runs a command as root on its host, such as `ssh root@a.example`."""
+    unfinished: tuple[UnfinishedChange, ...] = ()
+
+    def change_of(self, name: str) -> UnfinishedChange | None:
+        """Return the change that retires a node's present installation. Advice must not start that one."""
+        return next((each for each in self.unfinished if name in (each.node, *each.removes)), None)
 
     @property
     def pod(self) -> Pod:

@@ -15,10 +15,10 @@ from enum import StrEnum
 
 import msgspec
 
-from ticketing.advice import Phrase, Prose, capitalized, cmd
+from ticketing.advice import NextStep, Phrase, Prose, capitalized, cmd, screen_of
 from ticketing.inputs.platforms import Platform, Site
 from ticketing.reports.models import MajorityStatus, MembershipStatus, NodeStatus
-from ticketing.reports.remedies import CheckLinks, ReplaceIfGone, StartNodes
+from ticketing.reports.remedies import START_ALL, CheckLinks, ReplaceIfGone, StartNodes, finish_change
 
 NO_OLD_NODE = "no old node is still running"
 FORM_PRECONDITION = f"make sure that {NO_OLD_NODE} on any host, even paused or cut off"
@@ -26,7 +26,10 @@ FIRST_PRECONDITION = "no client is still working under an old lease"
 _FORM_ADVICE = f"{FORM_PRECONDITION}, then run " + cmd.FORM
 _CHECK_NETWORK = "check the network with " + cmd.DOCTOR
 _UNKNOWN_SITE = Site()
-_COUNTDOWN = "Wait, and follow the countdown with " + cmd.STATUS + "."
+_WATCH = cmd.STATUS(watch=True)
+_COUNTDOWN = NextStep(
+    "Wait, and follow the countdown with " + cmd.STATUS + ".", "Wait, and follow the countdown:", _WATCH
+)
 
 
 class ClusterState(StrEnum):
@@ -54,13 +57,16 @@ class Diagnosis(msgspec.Struct, frozen=True):
     """Seconds until the old leases have expired."""
     nodes: frozenset[str] = frozenset()
     """The nodes that the cluster is waiting for."""
-    last_resort: Prose = ""
+    last_resort: ReplaceIfGone | None = None
     """What to do if one of those never returns."""
 
     @property
     def advice(self) -> Prose:
         """What to do. Show this to people, never `command` alone."""
-        return self.steps + (self.last_resort and " " + capitalized(self.last_resort) + ".")
+        if self.last_resort is None:
+            return self.steps
+        text = self.steps + " " + capitalized(self.last_resort) + "."
+        return NextStep(text, *screen_of(capitalized(self.last_resort.aside()) + ". " + self.steps))
 
     @property
     def title(self) -> str:
@@ -118,7 +124,21 @@ def diagnose(
         read: Finds the commands in a text that a node sent, for a caller that points them at a cluster.
 
     """
-    known = list(statuses)
+    found = _diagnose(list(statuses), nodes, site, membership_of, read)
+    forming = next((change for change in site.unfinished if change.forms), None)
+    if forming and found.nodes and not found.remaining_s:
+        # That command knows which installation to start, and forms the domain itself.
+        return msgspec.structs.replace(found, steps=NextStep(found.steps, *finish_change(forming).screen))
+    return found
+
+
+def _diagnose(
+    known: list[NodeStatus],
+    nodes: Iterable[str],
+    site: Site,
+    membership_of: Callable[[NodeStatus], MembershipStatus],
+    read: Callable[[str], Prose],
+) -> Diagnosis:
     if not known:
         return _no_response(set(nodes), site)
     # `node start --all` cannot vouch for a process on another host.
@@ -229,9 +249,10 @@ def _with_majority(view: NodeStatus, statuses: Sequence[NodeStatus]) -> Diagnosi
     if view.serves_in_s > 0:
         advice = _COUNTDOWN
         if view.can_end_wait:
-            advice += (
-                f" If you are sure that {FIRST_PRECONDITION}, " + cmd.FORM(first=True) + " ends the wait."
+            shortcut = (
+                f"If you are sure that {FIRST_PRECONDITION}, " + cmd.FORM(first=True) + " ends the wait."
             )
+            advice = NextStep(advice + " " + shortcut, shortcut + " Otherwise, follow the countdown:", _WATCH)
         return Diagnosis(
             ClusterState.WAITING_FOR_LEASES,
             f"leases from before the restart may still be valid; serving starts in {math.ceil(view.serves_in_s)} s",
@@ -249,10 +270,11 @@ def _obstacles(reports: Sequence[MembershipStatus | MajorityStatus], read: Calla
 
 def _bootstrapping(statuses: Sequence[NodeStatus], obstacles: Prose, start: StartNodes) -> Diagnosis:
     if missing := start.names:
+        text = capitalized(start) + ". If the nodes are already running, " + _CHECK_NETWORK + "."
         return Diagnosis(
             ClusterState.WAITING_FOR_NODES,
             f"the cluster needs every node in order to start, and there is no connection to {_list(missing)}",
-            capitalized(start) + ". If the nodes are already running, " + _CHECK_NETWORK + ".",
+            NextStep(text, *start.step(_unless_running(start.site))),
             nodes=frozenset(missing),
         )
     for status in statuses:
@@ -262,28 +284,41 @@ def _bootstrapping(statuses: Sequence[NodeStatus], obstacles: Prose, start: Star
             return _clocks_apart(status)
     advice = _look_again("a few seconds") + " If this lasts, fix what " + cmd.DOCTOR + " reports, "
     cause = "the nodes are forming a new domain" + obstacles
-    return Diagnosis(ClusterState.WAITING_FOR_NODES, cause, advice + _FORM_ADVICE + ".")
+    words = "This takes a few seconds. If it lasts, fix that cause, " + FORM_PRECONDITION + ", and then run:"
+    return Diagnosis(
+        ClusterState.WAITING_FOR_NODES, cause, NextStep(advice + _FORM_ADVICE + ".", words, cmd.FORM)
+    )
+
+
+def _unless_running(site: Site) -> str:
+    """Return the condition for starting silent nodes. On one machine, no network can hide them."""
+    return (
+        "" if site.platform is Platform.LOCAL else "If the nodes are running, check the network. Otherwise, "
+    )
 
 
 def _no_response(missing: set[str], site: Site) -> Diagnosis:
-    return Diagnosis(
-        ClusterState.NO_RESPONSE,
-        "the nodes are stopped or unreachable",
-        "If they are stopped, " + _recovery(site, missing) + " If they are running, " + _CHECK_NETWORK + ".",
+    text = (
+        "If they are stopped, " + _recovery(site, missing) + " If they are running, " + _CHECK_NETWORK + "."
     )
+    advice = NextStep(text, *StartNodes(site, missing).step(_unless_running(site)))
+    return Diagnosis(ClusterState.NO_RESPONSE, "the nodes are stopped or unreachable", advice)
 
 
 def majority_stopped(until_ms: Mapping[str, float], *, site: Site) -> Diagnosis:
     """Diagnose a cluster that needs these stopped nodes, given when the saved state of each expires."""
     names, several = _list(until_ms), len(until_ms) > 1
-    deadline = f"Start {names} by {clock_time(min(until_ms.values()))}, or the saved state expires: "
+    start, expiry = StartNodes(site, until_ms.keys()), clock_time(min(until_ms.values()))
+    words, *commands = start.step(_unless_running(site))
+    urgency = f"The saved state expires at {expiry}, and each holder loses its lock when its lease expires. "
+    deadline = f"Start {names} by {expiry}, or the saved state expires: "
     rest = ". Until then, each holder loses its lock when its lease expires. If a node is running already, "
     return Diagnosis(
         ClusterState.MAJORITY_STOPPED,
         f"{names} are stopped, and can resume if they saved their state"
         if several
         else f"{names} is stopped, and can resume if it saved its state",
-        deadline + StartNodes(site, until_ms.keys()) + rest + _CHECK_NETWORK + ".",
+        NextStep(deadline + start + rest + _CHECK_NETWORK + ".", urgency + words, *commands),
         nodes=frozenset(until_ms),
     )
 
@@ -293,14 +328,13 @@ def _majority_cut_off(
 ) -> Diagnosis:
     """Enough members answer the operator, so nothing needs to be started."""
     names = _list(status.place for status in others)
+    repair = capitalized(check_links([view, *others], site.platform))
+    repair += ", and the cluster continues with its locks. Do not restart the nodes. Then run"
     return Diagnosis(
         ClusterState.MAJORITY_UNREACHABLE,
         f"{view.place} has no contact with {names}, which {'are' if len(others) > 1 else 'is'} running,"
         f" and a majority of the {len(voters)} nodes is required",
-        capitalized(check_links([view, *others], site.platform))
-        + ", and the cluster continues with its locks. Do not restart the nodes. Then run "
-        + cmd.STATUS
-        + ".",
+        NextStep(repair + " " + cmd.STATUS + ".", repair + ":", cmd.STATUS),
     )
 
 
@@ -316,38 +350,37 @@ def _majority_unreachable(
 ) -> Diagnosis:
     missing = silent - {status.place for status in known}
     names = _list(silent) or "the other nodes"
+    cases = "If the missing nodes are paused or cut off, restore them, and the cluster continues. If they have exited, "
     return Diagnosis(
         ClusterState.MAJORITY_UNREACHABLE,
         f"there is no contact with {names}, and a majority of the {len(voters)} nodes is required",
-        "If the missing nodes are paused or cut off, restore them, and the cluster continues."
-        " If they have exited, " + _recovery(site, missing),
+        NextStep(cases + _recovery(site, missing), *StartNodes(site, missing).step(cases)),
         nodes=frozenset(missing),
     )
 
 
 def _majority_lost(lost: str, missing: set[str], site: Site) -> Diagnosis:
     cause = f"{lost}, so the cluster cannot resume by itself"
-    if site.platform is Platform.LOCAL or missing:
+    if _start_recovers(site) or missing:
         return Diagnosis(
-            ClusterState.MAJORITY_LOST, cause, capitalized(_recovery(site, missing)), nodes=frozenset(missing)
+            ClusterState.MAJORITY_LOST, cause, _recovery_step(site, missing), nodes=frozenset(missing)
         )
-    return Diagnosis(ClusterState.MAJORITY_LOST, cause, "First " + _FORM_ADVICE + ".")
+    return Diagnosis(ClusterState.MAJORITY_LOST, cause, _form_step("First "))
 
 
 def _recovering(lost: str, obstacles: Prose, missing: set[str], site: Site) -> Diagnosis:
     cause: Prose = f"{lost}; with auto_recover, the cluster recovers by itself once its nodes are back"
     if obstacles and not missing:
         cause = f"{lost}; all nodes are back, but auto_recover has not formed a new domain yet" + obstacles
-    if site.platform is Platform.LOCAL:
-        advice = _recovery(site, missing)
+    if _start_recovers(site):
+        advice = _recovery_step(site, missing)
     elif missing:
-        advice = (
-            StartNodes(site, missing)
-            + f". The nodes recover by themselves once {_list(missing)} can be reached."
-        )
+        start = StartNodes(site, missing)
+        text = capitalized(start) + f". The nodes recover by themselves once {_list(missing)} can be reached."
+        advice = NextStep(text, *start.step())
     else:
-        advice = _look_again("30 seconds") + " If the nodes have not recovered by then, " + _FORM_ADVICE + "."
-    return Diagnosis(ClusterState.MAJORITY_LOST, cause, capitalized(advice), nodes=frozenset(missing))
+        advice = _form_step(_look_again("30 seconds") + " If the nodes have not recovered by then, ")
+    return Diagnosis(ClusterState.MAJORITY_LOST, cause, advice, nodes=frozenset(missing))
 
 
 def _majority_waits(remaining_s: float, missing: set[str]) -> Diagnosis:
@@ -364,18 +397,37 @@ def _majority_waits(remaining_s: float, missing: set[str]) -> Diagnosis:
 
 def _majority_incomplete(lost: str, obstacles: Prose, missing: set[str], site: Site) -> Diagnosis:
     cause = f"{lost}, and recovery needs a majority with intact state" + obstacles
-    if missing or site.platform is Platform.LOCAL:
+    if missing or _start_recovers(site):
         return Diagnosis(
-            ClusterState.MAJORITY_LOST, cause, capitalized(_recovery(site, missing)), nodes=frozenset(missing)
+            ClusterState.MAJORITY_LOST, cause, _recovery_step(site, missing), nodes=frozenset(missing)
         )
-    advice = _look_again("30 seconds") + " If it shows no countdown by then, " + _FORM_ADVICE + "."
+    advice = _form_step(_look_again("30 seconds") + " If it shows no countdown by then, ")
     return Diagnosis(ClusterState.MAJORITY_LOST, cause, advice)
+
+
+def _form_step(condition: Prose) -> NextStep:
+    return NextStep(condition + _FORM_ADVICE + ".", condition + f"{FORM_PRECONDITION}, then run:", cmd.FORM)
+
+
+def _start_recovers(site: Site) -> bool:
+    """Return whether `node start --all` would form a domain. It cannot vouch for the new nodes of a change."""
+    return site.platform is Platform.LOCAL and not site.unfinished
+
+
+def _recovery_step(site: Site, missing: set[str]) -> NextStep:
+    """A terminal shows only the start. If the nodes then need `form`, the next diagnosis says so."""
+    text = capitalized(_recovery(site, missing))
+    if _start_recovers(site):
+        return NextStep(
+            text, "Recover the cluster. If the nodes cannot resume, it begins without locks:", START_ALL
+        )
+    return NextStep(text, *StartNodes(site, missing).step())
 
 
 def _recovery(site: Site, missing: set[str]) -> Phrase:
     """Return the steps that recover a cluster after its nodes have exited."""
     start = StartNodes(site, missing)
-    if site.platform is Platform.LOCAL:
+    if _start_recovers(site):
         return (
             start
             + f". If the nodes cannot resume, it checks that {NO_OLD_NODE} and then runs "
@@ -403,15 +455,21 @@ def _clocks_apart(status: NodeStatus) -> Diagnosis:
         if peer.verdict != "inside"
     )
     repair = " to find the wrong clock, and fix time synchronization on its host."
+    words = "Fix time synchronization on the host whose clock is wrong. To find it, run:"
     if fails_chrony_check(status):
         details = str(status.clock.source)
         repair = " to see each node's chrony check. Fix chrony, or correct the [clock] table of node.toml."
+        words = "Fix chrony, or correct the [clock] table of node.toml. To see each node's check, run:"
     cause = f"the clock check fails on {status.place}" + (details and f" ({details})")
-    return Diagnosis(ClusterState.CLOCKS_APART, cause, "Run " + cmd.CLOCK + repair)
+    return Diagnosis(
+        ClusterState.CLOCKS_APART, cause, NextStep("Run " + cmd.CLOCK + repair, words, cmd.CLOCK)
+    )
 
 
 def _wait(state: ClusterState, cause: str) -> Diagnosis:
-    return Diagnosis(state, cause, _look_again("a few seconds"))
+    return Diagnosis(
+        state, cause, NextStep(_look_again("a few seconds"), "Look again in a few seconds:", cmd.STATUS)
+    )
 
 
 def _look_again(when: str) -> Phrase:

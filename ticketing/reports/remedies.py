@@ -8,10 +8,29 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from ticketing.advice import Command, Label, Phrase, Prose, cmd, joined
+from ticketing.advice import Command, Label, NextStep, Phrase, Prose, Step, cmd, joined
 from ticketing.advice.programs import kubectl
 from ticketing.inputs.addresses import is_loopback
-from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform, Site, in_tools_container
+from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform, Site, UnfinishedChange, in_tools_container
+
+START_ALL = cmd.NODE_START(all=True, detach=True)
+"""What a terminal suggests for the stopped nodes of this machine. It leaves the terminal free for the next command."""
+
+
+def resume_command(change: UnfinishedChange) -> Command:
+    """Return the command that continues a replacement or a resize."""
+    command = cmd.NODE_REPLACE(node=change.node) if change.node else cmd.RESIZE
+    return command(start=change.starts_here)
+
+
+def finish_change(change: UnfinishedChange) -> NextStep:
+    """Return the step that advances a replacement or a resize."""
+    state = f"{change.node} is being replaced" if change.node else "a resize is unfinished"
+    action, command = "to finish that, run", resume_command(change)
+    if change.old_in_the_way:
+        action, command = "the new node needs the old one's ports, so run", cmd.NODE_STOP(change.node)
+    subject = state if change.node else state.capitalize()
+    return NextStep(f"{state}; {action} " + command, f"{subject}. {action.capitalize()}:", command)
 
 
 def get_pods(site: Site) -> Command:
@@ -92,6 +111,24 @@ class StartNodes(Remedy):
         where = "for" if in_tools_container() else "on the host of"
         return "run " + cmd.NODE_START_ON_HOST + f" (or start the service) {where} each stopped node"
 
+    def step(self, condition: str = "") -> Step:
+        """Return the form for a terminal. `condition` is the start of its sentence, such as `If they have exited, `."""
+        site, names = self.site, sorted(self.names)
+        start = f"{condition}start" if condition else "Start"
+        which = _listed(names) or "the nodes"
+        if site.platform is Platform.KUBERNETES:
+            return "Find out what keeps a node's pod from running:", get_pods(site)
+        if site.platform is Platform.LOCAL:
+            return f"{start} {which}:", START_ALL
+        commands = [command for name in names if (command := start_over_ssh(site, name, enable=self.first))]
+        if names and len(commands) == len(names):
+            return f"{start} {which}:", *commands
+        if example := next((name for name in names if _host_of(site, name)), None):
+            where = _listed([f"{name} on {site.hosts.get(name, 'its host')}" for name in names])
+            words = f"{start} {where}. For example, run on {site.hosts[example]}:"
+            return words, systemctl_start(example, enable=self.first)
+        return (f"{start} the service or container of {which}.",)
+
 
 @dataclass(frozen=True, eq=False)
 class RestoreNode(Remedy):
@@ -102,6 +139,8 @@ class RestoreNode(Remedy):
 
     def words(self) -> Prose:
         platform, name = self.site.platform, self.name
+        if change := self.site.change_of(name):
+            return finish_change(change)
         if platform is Platform.KUBERNETES:
             return (
                 "find out with "
@@ -152,6 +191,15 @@ class ReplaceIfGone(Remedy):
             return f"if the worker or the volume of {self.name} is gone for good, move its pod (see {KUBERNETES_PAGE})"
         replace = cmd.NODE_REPLACE(node=self.name, host="HOST", form=True)
         return f"if the host of {self.name} is gone for good or its node exits with 12, run " + replace
+
+    def aside(self) -> Prose:
+        """Return the form for a terminal, where it precedes the next step and so has no command."""
+        if self.platform is Platform.KUBERNETES:
+            return self.words()
+        return (
+            f"if the host of {self.name} is gone for good or its node exits with 12, replace the node with --form"
+            " (see docs/operations/replace-a-node.md)"
+        )
 
 
 @dataclass(frozen=True, eq=False)

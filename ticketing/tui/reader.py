@@ -154,7 +154,10 @@ class Reader:
             await asyncio.wait(prompt, timeout=self._status_wait_s)
         for poll in polls:
             poll.collect(self._clock_ns())
-        return ClusterView([poll.view for poll in polls])
+        views = [poll.view for poll in polls]
+        if unfinished := self.client.access.unfinished():
+            views = [replace(view, reply=replace(view.reply, unfinished=unfinished)) for view in views]
+        return ClusterView(views)
 
     async def _poll_at(self, name: str, address: str) -> None:
         poll = self._polls.setdefault(name, _NodePoll(name, address))

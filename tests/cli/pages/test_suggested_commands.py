@@ -33,7 +33,7 @@ def test_a_command_gets_the_options_that_it_takes(given, command, options):
     ("words", "options"),
     [
         ("status --dir prod", "--config prod"),
-        ("--admin-config prod status", "--admin-config prod"),
+        ("--admin-config prod status", "--config prod"),
         ("acquire k --wait 0 -c prod", "--config prod"),
     ],
 )
@@ -71,8 +71,8 @@ def test_a_command_with_the_variable_is_not_broken():
 @pytest.mark.parametrize(
     ("words", "variables", "start"),
     [
-        ("status", {"TICKETING_CONFIG": "prod"}, "`TICKETING_CONFIG=prod ticketing "),
-        ("acquire k --wait 0", {"TICKETING_CONFIG": "prod"}, "`TICKETING_CONFIG=prod ticketing "),
+        ("status", {"TICKETING_CONFIG": "prod"}, "TICKETING_CONFIG=prod ticketing "),
+        ("acquire k --wait 0", {"TICKETING_CONFIG": "prod"}, "TICKETING_CONFIG=prod ticketing "),
         ("acquire k --wait 0 --addr 127.0.0.1:26300", {}, "`ticketing --config CLUSTER_DIR status`"),
         (
             "acquire k --wait 0",
@@ -109,5 +109,5 @@ def test_a_hint_keeps_the_cluster_while_a_job_runs(monkeypatch):
 @pytest.mark.parametrize("folder", ["ticketing-cluster", "new"])
 def test_init_leads_to_the_new_cluster_whatever_the_variable_names(folder):
     lines = on_terminal("init", "--no-permit", "--dir", folder, TICKETING_CONFIG="prod").lines
-    assert f"  ticketing --config {folder} node start --all" in lines
+    assert f"  ticketing --config {folder} node start --all --detach" in lines
     assert f"`ticketing --config {folder} form --first`" in " ".join(lines)

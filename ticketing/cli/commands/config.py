@@ -26,6 +26,7 @@ from ticketing.console.result import Note, Result, table, warning
 from ticketing.console.text import Cell, Tone
 from ticketing.console.words import counted, listed
 from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.inputs.cluster_above import cluster_above_hint
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
 from ticketing.inputs.problems import ConfigError, Problem
 from ticketing.operate.confirm import name_cluster
@@ -95,7 +96,8 @@ def _selected(config: str | None) -> Path:
     if found is None:
         raise usage_error(
             "no cluster is configured here, so there is nothing to check",
-            hint="name a file or a directory, or create a cluster with `ticketing init`",
+            hint=cluster_above_hint()
+            or "name a file or a directory, or create a cluster with `ticketing init`",
         )
     return found.folder if found.path.name in (CLIENT_FILE, ADMIN_FILE) and exists(found.path) else found.path
 

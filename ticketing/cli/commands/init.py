@@ -13,7 +13,7 @@ from typing import Annotated
 import msgspec
 import typer
 
-from ticketing.advice import NO_SELECTION, Command, Prose, Selection, cmd, joined
+from ticketing.advice import NO_SELECTION, WARNING, Command, Prose, Selection, cmd, joined
 from ticketing.advice.selection import CONFIG_VARIABLE
 from ticketing.cli.commands.first_token import parse_first_token
 from ticketing.cli.completers import choices
@@ -28,6 +28,7 @@ from ticketing.console.page.blocks import (
     Page,
     Verdict,
     detail,
+    message,
 )
 from ticketing.console.result import Lines, Note, Result, warning
 from ticketing.console.text import Tone
@@ -35,6 +36,7 @@ from ticketing.inputs.addresses import CLIENT_PORT, PORT_MAX
 from ticketing.inputs.layout import ADMIN_FILE, CA_FOLDER, CLIENT_FILE, CLUSTER_FOLDER
 from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform
 from ticketing.inputs.values import parse_cluster_name
+from ticketing.reports.remedies import START_ALL
 from ticketing.units import MS
 
 SshUser = Annotated[str, typer.Option(metavar="USER", help="The login that `config push` uses on the hosts.")]
@@ -228,9 +230,23 @@ def _explain(cluster: Cluster, folder: Path) -> Lines:
     for name, purpose in _contents(cluster):
         yield f"  {name:13} {purpose}"
     yield from _requests(cluster)
-    command = _next_command(cluster, folder, NO_SELECTION)
+    command = _next_command(cluster, folder, NO_SELECTION, cmd.NODE_START(all=True))
     yield "Next: " + (command.unquoted if command else _COPY)
     yield from map(Note, _cautions(cluster, NO_SELECTION))
+    if conflict := _port_conflict(cluster):
+        yield warning(conflict)
+
+
+def _port_conflict(cluster: Cluster) -> Prose:
+    if _platform(cluster) is not Platform.LOCAL:
+        return ""
+    from ticketing.operate.local.taken_ports import taken_ports, way_to_free
+
+    ports = taken_ports(cluster.places)
+    if not ports:
+        return ""
+    others = f" and {len(ports) - 1} more are" if len(ports) > 1 else " is"
+    return f"port {ports[0]}{others} in use, so the new nodes cannot start. " + way_to_free(ports)
 
 
 def _page(cluster: Cluster, folder: Path) -> Page:
@@ -244,10 +260,13 @@ def _page(cluster: Cluster, folder: Path) -> Page:
         yield ""
     # The variable names another cluster, and outranks the working directory.
     selection = Selection(config=str(folder)) if os.environ.get(CONFIG_VARIABLE) else NO_SELECTION
-    command = _next_command(cluster, folder, selection)
-    yield from ("Next, run:", command) if command else (f"Next, {_COPY}",)
-    yield ""
     yield joined(" ", _cautions(cluster, selection))
+    yield ""
+    if conflict := _port_conflict(cluster):
+        yield from message(WARNING + conflict, NO_SELECTION)
+        yield ""
+    command = _next_command(cluster, folder, selection, START_ALL)
+    yield from ("Then run:" if conflict else "Next, run:", command) if command else (f"Next, {_COPY}",)
 
 
 def _contents(cluster: Cluster) -> list[tuple[str, str]]:
@@ -264,7 +283,9 @@ def _contents(cluster: Cluster) -> list[tuple[str, str]]:
     ]
 
 
-def _next_command(cluster: Cluster, folder: Path, selection: Selection) -> Command | None:
+def _next_command(
+    cluster: Cluster, folder: Path, selection: Selection, local_start: Command
+) -> Command | None:
     """Return None if the operator must copy the files by hand."""
     platform = _platform(cluster)
     if platform is Platform.KUBERNETES:
@@ -272,7 +293,7 @@ def _next_command(cluster: Cluster, folder: Path, selection: Selection) -> Comma
     elif cluster.ssh_user:
         command = cmd.DEPLOY_SYSTEMD
     elif platform is Platform.LOCAL:
-        command = cmd.NODE_START(all=True)
+        command = local_start
     else:
         return None
     if selection.config or folder in (Path(CLUSTER_FOLDER), Path()):

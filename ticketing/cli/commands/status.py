@@ -33,7 +33,7 @@ from ticketing.console.result import Lines, Note, Result, table, warning
 from ticketing.inputs.platforms import Platform, Site
 from ticketing.reports.diagnosis import majority_stopped
 from ticketing.reports.models import LockStats, parse
-from ticketing.reports.remedies import RestoreNode
+from ticketing.reports.remedies import RestoreNode, resume_command
 
 app = new_app()
 
@@ -70,11 +70,12 @@ def status(
         if check and health.served and (health.faults or health.warnings):
             code = ExitCode.UNHEALTHY  # Also while the clocks are apart, as released.
         in_trouble = not health.grants or any(reply.error for reply in replies)
+        page_names_it = is_terminal() and not context.json
         return Result(
             health.as_json(),
             _show(health, replies),
             code,
-            notes=_unfinished(context.root) if in_trouble else (),
+            notes=_unfinished(replies) if in_trouble and not page_names_it else (),
             page=status_page(health, replies, wide=wide),
             wide=wide,
         )
@@ -82,15 +83,15 @@ def status(
     return repeat(context, fetch, interval_s) if watch else fetch()
 
 
-def _unfinished(cluster: Path) -> list[Note]:
-    """Name an interrupted replacement or resize. The nodes do not know of it, so their advice would leave it undone."""
-    from ticketing.config.replacement import unfinished_changes_in
-
-    resume = "is unfinished; unless its command still runs, resume it with "
-    return [
-        warning(f"the {subject} {resume}" + command + ", which says how to start any new node")
-        for subject, command in unfinished_changes_in(cluster).items()
-    ]
+def _unfinished(replies: Sequence[Reply]) -> list[Note]:
+    """Name each interrupted replacement or resize."""
+    notes = []
+    for change in site_of(replies).unfinished:
+        subject = f"{change.node} replacement" if change.node else "resize"
+        resume = f"the {subject} is unfinished; unless its command still runs, resume it with "
+        command = resume_command(change._replace(starts_here=False))
+        notes.append(warning(resume + command + ", which says how to start any new node"))
+    return notes
 
 
 def _resume_advice(cluster: Path, replies: Sequence[Reply]) -> Prose:

@@ -19,7 +19,14 @@ from ticketing.inputs.platforms import Platform, Site
 from ticketing.reports.diagnosis import ClusterState, serving_leader
 from ticketing.reports.models import LockStats, NodeStatus, parse
 from ticketing.reports.redundancy import consequence, problems, repairs
-from ticketing.reports.remedies import ReplaceIfGone, RestoreNode, after_start, get_pods, start_over_ssh
+from ticketing.reports.remedies import (
+    ReplaceIfGone,
+    RestoreNode,
+    after_start,
+    finish_change,
+    get_pods,
+    start_over_ssh,
+)
 
 _IN_THE_VERDICT = ("not_serving", "no_redundancy", "reduced_redundancy", "unreachable")
 _COLUMNS = (
@@ -91,6 +98,9 @@ def verdict(health: ClusterHealth, replies: Sequence[Reply]) -> Page:
         yield from (detail(sentence(each.remedy)) for each in health.having("no_redundancy") if each.remedy)
     elif any(finding.needs_attention for finding in health.findings):
         yield Verdict(Tone.WARN, f"{name} is serving, but needs attention.")
+    elif unfinished := site_of(replies).unfinished:
+        kind = "replacement" if unfinished[0].node else "resize"
+        yield Verdict(Tone.WARN, f"{name} is serving, but a {kind} is unfinished.")
     elif size == 1:
         yield Verdict(Tone.GOOD, f"{name} is healthy. It has one node, so any failure would stop it.")
     else:
@@ -116,26 +126,30 @@ def warnings(health: ClusterHealth) -> Page:
 
 
 def next_steps(health: ClusterHealth, replies: Sequence[Reply]) -> Page:
-    """Say what to do about an outage, or about the nodes that do not answer."""
+    """Say what to do about an outage, the nodes that do not answer, or an unfinished change."""
     hidden, site = hidden_nodes(replies), site_of(replies)
     leader = serving_leader(statuses_of(replies)) or NodeStatus()
+    silent = {reply.name: reply.error for reply in replies if reply.error and not site.change_of(reply.name)}
     if health.diagnosis.advice:
+        if site.unfinished and not any(change.forms for change in site.unfinished):
+            yield "A change of the nodes is unfinished, and can continue once the cluster serves."
         yield health.diagnosis.advice
     elif causes := leader.raft.redundancy_limit.causes:
         yield sentence(text(f"{repairs(causes)}, then check the result:"))
         only_clocks = all(cause.code in ("clock", "time_source") for cause in causes)
         yield cmd.CLOCK if only_clocks else cmd.DOCTOR
-    for reply in replies:
-        if reply.error is None:
-            continue
+    for name, error in silent.items():
         yield ""
-        if reply.error.refused:
-            yield f"Check the token and the CA that {reply.name} uses:"
+        if error.refused:
+            yield f"Check the token and the CA that {name} uses:"
             yield cmd.DOCTOR
-        elif reply.name in hidden:
-            yield sentence(hidden_remedy(reply.name))
+        elif name in hidden:
+            yield sentence(hidden_remedy(name))
         elif not health.diagnosis.advice:
-            yield from _restore(reply.name, site)
+            yield from _restore(name, site)
+    if site.unfinished and not health.diagnosis.advice:
+        yield ""
+        yield finish_change(site.unfinished[0])
 
 
 def _restore(name: str, site: Site) -> Page:

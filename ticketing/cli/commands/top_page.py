@@ -10,12 +10,13 @@ from ticketing.admin.errors import AdminError
 from ticketing.advice import prose_of
 from ticketing.cli.commands.status_page import next_steps, silence_page, verdict, warnings
 from ticketing.console.page.blocks import Drawn, Page, Verdict, detail
+from ticketing.console.stages import describe_stage
 from ticketing.console.terminal import width_of_terminal
 from ticketing.console.text import Tone, fit_line
 from ticketing.console.words import sentence
 from ticketing.tui.model import Snapshot
 from ticketing.tui.render.frame import evidence
-from ticketing.tui.render.summary import change_progress, totals_line
+from ticketing.tui.render.summary import totals_line
 from ticketing.tui.state import DashboardState
 
 
@@ -43,6 +44,6 @@ def top_page(state: DashboardState, snapshot: Snapshot) -> Page:
     for finding in cluster.notices:
         yield Verdict(Tone.DIM, sentence(finding.message))
     for change in snapshot.changes:
-        yield Verdict(Tone.DIM, sentence(change_progress(change)))
+        yield Verdict(Tone.DIM, sentence(describe_stage(change)))
     yield ""
     yield from next_steps(health, replies)

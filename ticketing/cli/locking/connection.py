@@ -22,6 +22,7 @@ from ticketing.cli.locking.explain import (
     describe_holder,
     describe_state,
     find_state,
+    show_outage,
     show_wait,
     with_diagnosis,
 )
@@ -41,7 +42,7 @@ from ticketing.client import (
 from ticketing.client.net.reasons import CertificateExpired, DomainAhead, LookupFailed, LookupPending
 from ticketing.client.once import with_marker
 from ticketing.client.options.access import PASS_TOKEN_HINT, WITHHELD_VARIABLE, ConfigFile, Configured
-from ticketing.console.errors import CommandFailed, ExitCode, say
+from ticketing.console.errors import CommandFailed, ExitCode, person_reads, say
 from ticketing.console.output import printable
 from ticketing.inputs.client_file import Access, ConnectionFlags
 from ticketing.inputs.problems import ConfigError
@@ -192,7 +193,8 @@ async def wait_for_leader(
         if overdue and not quiet:
             quiet = True
             failure = _unreachable(broker, access)
-            say("Still waiting: " + prose_of(failure) + "\n" + HINT + failure.hint)
+            say("Still waiting: " + prose_of(failure))
+            say(HINT + failure.hint)
 
 
 async def request_lock(broker: TicketBroker, access: Access, request: LockRequest) -> Ticket:
@@ -200,7 +202,10 @@ async def request_lock(broker: TicketBroker, access: Access, request: LockReques
     if request.once_s:
         return await _request_once(broker, access, request)
     deadline_s = time.monotonic() + request.wait_s
-    await wait_for_leader(broker, access, request.wait_s, quiet=request.quiet)
+    with contextlib.ExitStack() as stack:
+        if not request.quiet and person_reads():
+            stack.callback(asyncio.create_task(show_outage(access)).cancel)
+        await wait_for_leader(broker, access, request.wait_s, quiet=request.quiet)
     create = functools.partial(broker.lock, request.keys[0], shared=request.shared)
     if request.limit:
         create = functools.partial(

@@ -8,15 +8,16 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from ticketing.admin.errors import AdminError
-from ticketing.advice import prose_of
+from ticketing.advice import Prose, prose_of
 from ticketing.client import KeyState, TicketBroker, TicketError
 from ticketing.client.calls.inspection import describe_queue
 from ticketing.console.cells import seconds
-from ticketing.console.errors import CommandFailed, ExitCode, say
+from ticketing.console.errors import CommandFailed, ExitCode, person_reads, say
 from ticketing.console.output import printable
 from ticketing.inputs.client_file import Access, read_admin_file
 from ticketing.inputs.layout import ADMIN_FILE
 from ticketing.inputs.problems import ConfigError
+from ticketing.operate.lookup.settings import access_of
 
 if TYPE_CHECKING:
     from ticketing.admin.client import AdminAccess
@@ -67,6 +68,23 @@ async def show_wait(broker: TicketBroker, keys: Sequence[str]) -> None:
             say(f"Waiting: {text}.")
 
 
+async def show_outage(access: Access) -> None:
+    """Print the next step if the cluster is waiting for nodes, so that a person need not sit out the wait."""
+    await asyncio.sleep(SHOW_WAIT_S)
+    if advice := await asyncio.to_thread(_advice_to_start, access):
+        say("Waiting: the cluster is not serving. " + advice)
+
+
+def _advice_to_start(access: Access) -> Prose:
+    with contextlib.suppress(*_UNAVAILABLE):
+        admin = _admin_access(access)
+        from ticketing.admin.client import diagnose_replies, fetch_statuses
+
+        diagnosis = diagnose_replies(fetch_statuses(admin, timeout_s=TIMEOUT_S))
+        return diagnosis.advice if diagnosis.nodes else ""
+    return ""
+
+
 def describe_holder(access: Access, key: str) -> str:
     """Describe the key's holder, or return an empty string if it is unknown."""
     with contextlib.suppress(*_UNAVAILABLE):
@@ -99,11 +117,10 @@ def with_diagnosis(failure: CommandFailed, access: Access) -> CommandFailed:
             hint = f"write {', '.join(port.client for port in ports.values())} in the addrs of {access.file} instead"
             return CommandFailed(f"cannot reach a serving leader{causes}", failure.code, hint=hint)
         if diagnosis.advice and not any(reply.error and reply.error.refused for reply in replies):
-            return CommandFailed(
-                prose_of(failure) + "\ncluster state: " + diagnosis.summary,
-                failure.code,
-                hint=diagnosis.advice,
-            )
+            message = prose_of(failure) + "\ncluster state: " + diagnosis.summary
+            if diagnosis.nodes and failure.code == ExitCode.UNREACHABLE and person_reads():
+                message = "the cluster grants no locks: " + diagnosis.cause  # It names the silent nodes.
+            return CommandFailed(message, failure.code, hint=diagnosis.advice)
     return failure
 
 
@@ -111,7 +128,4 @@ def _admin_access(access: Access) -> AdminAccess:
     # Addresses from a flag or a variable may belong to another cluster than the file.
     if access.file is None or dict(access.sources).get("addrs") != str(access.file):
         raise FileNotFoundError(ADMIN_FILE)
-    found = read_admin_file(access.file.parent / ADMIN_FILE)
-    from ticketing.admin.client import AdminAccess
-
-    return AdminAccess.of(found)
+    return access_of(read_admin_file(access.file.parent / ADMIN_FILE))

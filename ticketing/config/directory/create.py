@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import json
 import os
@@ -13,6 +14,8 @@ from pathlib import Path
 
 import msgspec
 
+from ticketing.advice import Prose, cmd
+from ticketing.config.directory.find import is_running, node_files
 from ticketing.config.directory.templates import admin_toml, client_toml, node_toml
 from ticketing.config.external import Pair
 from ticketing.config.models import RECOVER_WITH_DEFAULT
@@ -150,7 +153,7 @@ def write_cluster(cluster: Cluster, folder: Path) -> None:
     """
     folder = folder.absolute()
     if problem := _occupied(folder):
-        raise config_error(problem, file=folder, hint="choose another directory with --dir, or move this one")
+        raise config_error(problem, file=folder, hint=_way_to_start_over(folder))
     try:
         folder.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         draft = Path(tempfile.mkdtemp(prefix=f".{folder.name}.", dir=folder.parent))
@@ -161,6 +164,18 @@ def write_cluster(cluster: Cluster, folder: Path) -> None:
             shutil.rmtree(draft, ignore_errors=True)
     except OSError as error:
         raise config_error(f"cannot write: {reason(error)}", file=Path(error.filename or folder)) from None
+
+
+def _way_to_start_over(folder: Path) -> Prose:
+    """Nodes outlive their directory, and would adopt the tokens of the next cluster at that path."""
+    with contextlib.suppress(ConfigError, OSError):
+        if any(map(is_running, node_files(folder).values())):
+            stop = cmd.NODE_STOP(all=True, config=os.path.relpath(folder))
+            return (
+                "its nodes are running. A second cluster needs another --dir and --client-port."
+                " To start over, stop the nodes before you move or delete the directory: " + stop.unquoted
+            )
+    return "choose another directory with --dir, or move this one"
 
 
 def _occupied(folder: Path) -> str:

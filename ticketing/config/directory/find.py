@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ticketing.advice import cmd
+from ticketing.inputs.cluster_above import cluster_above_hint
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE, STATE_FOLDER
 from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.inputs.reader import read_toml
@@ -48,9 +49,11 @@ def choose_node(here: Path, config: Path | None = None, node: str | None = None)
         if files := node_files(folder):
             return _choose_from(folder, files, node)
     looked = ", ".join(str(folder / NODE_FILE) for folder in folders)
+    above = cluster_above_hint() if config is None else ""
     raise config_error(
         f"no node is configured here (looked for {looked} and for node subdirectories)",
-        hint="create a cluster with `ticketing init`, or pass a node's file or directory with --config",
+        hint=above
+        or "create a cluster with `ticketing init`, or pass a node's file or directory with --config",
     )
 
 

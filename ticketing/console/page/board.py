@@ -10,7 +10,7 @@ from rich.console import Console
 from rich.live import Live
 from rich.text import Text
 
-from ticketing.advice import Prose, Selection
+from ticketing.advice import Prose, Selection, capitalized
 from ticketing.console.numbers import duration
 from ticketing.console.page.blocks import Block, Item, Verdict, detail
 from ticketing.console.page.screen import Screen
@@ -34,6 +34,8 @@ class Board:
         self.coming: Sequence[str] = ()
         self.status: Sequence[Prose] = ()
         """What the current step is waiting for."""
+        self.requests: Sequence[Prose] = ()
+        """What the operator must do. It stands below all steps."""
 
     def begin(self, step: str) -> None:
         """Finish the current step and start another. To begin the current step again changes nothing."""
@@ -98,4 +100,6 @@ class Board:
         lines = self._step(Item(Cell(f"{mark} ", Tone.BAR), self._title()), self.status)
         dot = Cell(f"{screen.glyphs.gone} ", Tone.DIM)
         lines += screen.render(Item(dot, Cell(step, Tone.DIM)) for step in self.coming)
+        if requests := self.requests:
+            lines += ["", *(line for text in requests for line in screen.render_message(capitalized(text)))]
         return Text.from_ansi("\n".join(lines), overflow="fold", no_wrap=False)

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 
-from ticketing.advice import NO_SELECTION, Command, Prose, Selection, render
+from ticketing.advice import NO_SELECTION, Command, NextStep, Prose, Selection, render
 from ticketing.console.columns import Span, fit_columns, overflow
 from ticketing.console.page.blocks import (
     WIDE,
@@ -60,6 +60,8 @@ class Layout:
                 return self._labelled(self._safe(label), text)
             case Command():
                 return [[Cell(_GAP), self._safe(Cell(block.line(self._selection), Tone.NAME))]]
+            case NextStep():
+                return self.lines(block.screen)
             case Facts(rows):
                 return self._facts(rows, _GAP)
             case Table():

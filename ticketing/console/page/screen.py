@@ -10,11 +10,11 @@ from typing import TextIO
 from rich.color import ColorSystem
 from rich.style import Style
 
-from ticketing.advice import ERROR, WARNING, Prose, Selection, render
+from ticketing.advice import ERROR, WARNING, Prose, Selection, render, screen_of
 from ticketing.console.page.blocks import Page, label_of, message
 from ticketing.console.page.layout import Layout
 from ticketing.console.terminal import glyphs_for, has_ascii_locale, width_of_terminal
-from ticketing.console.text import ANSI_STYLES, Line
+from ticketing.console.text import ANSI_STYLES, Cell, Line, Tone
 
 _STYLES = {
     tone: Style.parse(f"{attributes} {color}".removesuffix("default"))
@@ -43,26 +43,33 @@ class Screen:
         A `nested` message belongs to the line above it, so it is indented and reads as a sentence.
         """
         indent = "  " * nested
+        text, *commands = screen_of(text)
         first, *others = render(text, self._selection).split("\n")
         if not first[:1].strip() or (others and label_of(text) not in (ERROR, WARNING)):
             lines = [first]
         else:
             lines = self._lines(message(text, self._selection, as_sentence=nested), self.width - len(indent))
-        return [indent + line for line in (*lines, *others)]
+        return [indent + line for line in (*lines, *others, *self.render(commands))]
+
+    def dimmed(self, line: str) -> str:
+        """Return a line in the tone of less important text."""
+        return self._paint([Cell(line, Tone.DIM)])
+
+    def rows_of(self, line: str) -> int:
+        """Return how many rows a rendered line takes when the terminal wraps it."""
+        from rich.text import Text
+
+        return -(-Text.from_ansi(line).cell_len // self.width) or 1
 
     def cut(self, lines: list[str], *, beside: list[str], keep_end: bool) -> list[str]:
         """Return the rendered lines that fit on standard output's terminal, with `beside` and the cursor's row."""
-        from rich.text import Text
-
-        def rows(line: str) -> int:
-            return -(-Text.from_ansi(line).cell_len // self.width) or 1
 
         def fitting(room: int) -> int:
-            heights = map(rows, reversed(lines) if keep_end else lines)
+            heights = map(self.rows_of, reversed(lines) if keep_end else lines)
             return len(list(takewhile(lambda used: used <= room, accumulate(heights))))
 
         height = shutil.get_terminal_size((0, 0)).lines
-        room = height - 1 - sum(map(rows, beside))
+        room = height - 1 - sum(map(self.rows_of, beside))
         if not height or fitting(room) == len(lines):
             return lines
         shown = max(1, fitting(room - 1))

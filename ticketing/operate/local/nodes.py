@@ -19,7 +19,14 @@ from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import ConnectionFlags, read_admin_file
 from ticketing.inputs.layout import ADMIN_FILE
 from ticketing.inputs.problems import ConfigError
-from ticketing.operate.local.processes import START_S, NodeProcess, running_directory, start_nodes, stop_nodes
+from ticketing.operate.local.processes import (
+    START_S,
+    Echo,
+    NodeProcess,
+    running_directory,
+    start_nodes,
+    stop_nodes,
+)
 from ticketing.operate.lookup import admin_access
 from ticketing.operate.polling import attempts
 from ticketing.reports.models import NodeStatus
@@ -52,6 +59,11 @@ class LocalNodes:
             )
         return cls(directory, nodes, *options)
 
+    @property
+    def logs_json(self) -> bool:
+        """Whether an option or a node's file asks for JSON logs, which a program may read even from a terminal."""
+        return "json" in (*self._options, *(node.settings.log_format for node in self.nodes.values()))
+
     def stopped(self) -> list[str]:
         """Return the nodes for which neither a process nor a replacement is running."""
         return [
@@ -65,11 +77,14 @@ class LocalNodes:
         return running_pid(self.nodes[name].settings.state_dir)
 
     def start(
-        self, names: Sequence[str], *, detach: bool, cancelled: Callable[[], bool] = bool
+        self, names: Sequence[str], *, echo: Echo | None = None, cancelled: Callable[[], bool] = bool
     ) -> list[NodeProcess]:
-        """Start those of the named nodes that are stopped. If one fails, stop the others again."""
+        """Start those of the named nodes that are stopped. If one fails, stop the others again.
+
+        Without `echo`, the nodes are detached.
+        """
         with self._start_lock():
-            nodes = [self._process(name, detach=detach) for name in self.stopped() if name in names]
+            nodes = [self._process(name, echo) for name in self.stopped() if name in names]
             try:
                 start_nodes(nodes, cancelled)
             except Exception:
@@ -101,10 +116,10 @@ class LocalNodes:
                 return not unfinished_changes(ClusterDirectory(self.directory))
         return False
 
-    def _process(self, name: str, *, detach: bool) -> NodeProcess:
+    def _process(self, name: str, echo: Echo | None) -> NodeProcess:
         node = self.nodes[name]
         log_format = ("--log-format", "text") if node.settings.log_format == "auto" else ()
-        return NodeProcess(name, node.file, *log_format, *self._options, detach=detach, echo=not detach)
+        return NodeProcess(name, node.file, *log_format, *self._options, detach=echo is None, echo=echo)
 
     @contextlib.contextmanager
     def _start_lock(self) -> Iterator[None]:

@@ -13,7 +13,7 @@ from pathlib import Path
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.load import load_node
 from ticketing.config.replacement import unfinished_replacements
-from ticketing.console.errors import CommandFailed, ExitCode, say
+from ticketing.console.errors import CommandFailed, ExitCode
 from ticketing.inputs.layout import NODE_FILE, STATE_FOLDER
 from ticketing.inputs.problems import ConfigError
 from ticketing.operate.local.log_file import LOG, format_after_restart, last_lines, open_log
@@ -26,6 +26,9 @@ START_S = 20.0
 STOP_S = 35.0
 """Nodes that have not exited this long after the first signal are killed. Saving a large state takes seconds."""
 
+Echo = Callable[[str, str], None]
+"""Receives a node's name and one line of its log, on a thread of that node."""
+
 # Popen warns if it is garbage collected while its process runs.
 _detached: list[subprocess.Popen[bytes]] = []
 
@@ -36,18 +39,18 @@ class NodeProcess:
     process: subprocess.Popen[bytes]
 
     def __init__(
-        self, name: str, file: Path, *options: str, detach: bool = False, echo: bool = False
+        self, name: str, file: Path, *options: str, detach: bool = False, echo: Echo | None = None
     ) -> None:
         """Prepare the start, and fail if the node's owner could not start it.
 
-        Unless it is detached, the node dies with this process. With `echo`, it logs to our standard error.
+        Unless it is detached, the node dies with this process. With `echo`, it writes no log file.
         """
         self.name = name
         self.file = file.absolute()
         self.log = self.file.parent / LOG
         self._command = own_command("node", "start", "--config", str(self.file), *options)
         self._detach = detach
-        self._echo = threading.Thread(target=self._copy_log, daemon=True) if echo else None
+        self._echo = threading.Thread(target=self._copy_log, args=(echo,), daemon=True) if echo else None
         self._owner = node_owner(self.file)
         self._log_start = 0
         self._started = False
@@ -103,15 +106,11 @@ class NodeProcess:
         own_code = code if code in (ExitCode.USAGE, ExitCode.REMOVED) else ExitCode.FAILURE
         return CommandFailed(f"{self.name} exited with code {code}{log}", own_code)
 
-    def _copy_log(self) -> None:
+    def _copy_log(self, echo: Echo) -> None:
         assert self.process.stdout is not None
         with self.process.stdout as lines:
             for line in lines:
-                # JSON lines name their node themselves and must stay parsable.
-                say(
-                    ("" if line.startswith(b"{") else f"{self.name} | ")
-                    + line.decode(errors="replace").rstrip()
-                )
+                echo(self.name, line.decode(errors="replace").rstrip())
 
 
 def start_nodes(nodes: Sequence[NodeProcess], cancelled: Callable[[], bool] = bool) -> None:

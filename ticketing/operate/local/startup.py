@@ -13,14 +13,15 @@ from collections.abc import Sequence
 from ticketing.admin.client import Reply, call, diagnose_replies, fetch_statuses, require_any, statuses_of
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
-from ticketing.advice import cmd
-from ticketing.config.replacement import unfinished_changes_in
+from ticketing.advice import NextStep, cmd, screen_of
+from ticketing.config.unfinished import unfinished_changes_in
 from ticketing.console.errors import CommandFailed, ExitCode, say
 from ticketing.operate.local.nodes import LocalNodes
 from ticketing.operate.local.processes import NodeProcess
 from ticketing.operate.polling import attempts
 from ticketing.reports.diagnosis import FORM_PRECONDITION, ClusterState, serving_leader
 from ticketing.reports.models import NodeStatus
+from ticketing.reports.remedies import resume_command
 
 STALLED_S = 10.0
 """How long to wait in a state that only an operator can end."""
@@ -102,9 +103,13 @@ class Startup:
             )
         message = "the cluster is not serving (" + self._diagnosis.summary + ")"
         hint = self._diagnosis.advice
-        for subject, command in unfinished_changes_in(self._local.directory).items():
-            hint = f"the {subject} is unfinished, so run " + command + " and then this command again."
-            hint += f" If it finds no leader, {FORM_PRECONDITION}, and run " + cmd.FORM + " first"
+        for change in unfinished_changes_in(self._local.directory):
+            subject = f"{change.node} replacement" if change.node else "resize"
+            text = f"the {subject} is unfinished, so run " + resume_command(
+                change._replace(starts_here=False)
+            )
+            text += f" and then this command again. If it finds no leader, {FORM_PRECONDITION}, and run "
+            hint = NextStep(text + cmd.FORM + " first", *screen_of(hint))
         raise CommandFailed(message, ExitCode.UNREACHABLE, hint=hint)
 
     def _not_voting(self) -> list[str]:

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 from ticketing.advice.selection import ADDRS_VARIABLE, CONFIG_VARIABLE, CONTEXT_VARIABLE
 from ticketing.inputs import client_file
 from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.inputs.cluster_above import cluster_above_hint
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER
 from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.operate.lookup.found import CURRENT_CONTEXT, HERE, JOB_VARIABLE, USER_FOLDER, Found
@@ -157,7 +158,7 @@ def _nodes_from_files_or_default(flags: ConnectionFlags) -> Found | None:
     except PermissionError:
         return None  # As after `sudo -u`, with another user's HOME. The caller reports that it has no nodes.
     if found is None and (hint := context_hint()):
-        raise config_error("no cluster is configured here", hint=hint)
+        raise config_error("no cluster is configured here", hint=cluster_above_hint() or hint)
     return found if found and (found.context or node_files_in(found.folder)) else None
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -10,7 +11,8 @@ from ticketing.advice.selection import ADDRS_VARIABLE
 from ticketing.console.errors import warn
 from ticketing.inputs import client_file
 from ticketing.inputs.client_file import Access, AdminSettings, ConnectionFlags
-from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
+from ticketing.inputs.cluster_above import cluster_above_hint
+from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE, OPERATIONS_FILE, REPLACEMENTS_FOLDER
 from ticketing.inputs.problems import ConfigError
 from ticketing.operate.lookup.found import JOB_VARIABLE, Found
 from ticketing.operate.lookup.job import with_outer_flags
@@ -20,6 +22,7 @@ from ticketing.paths import exists, is_dir, is_file
 if TYPE_CHECKING:
     from ticketing.admin.client import AdminAccess
     from ticketing.config.load import LoadedNode
+    from ticketing.inputs.platforms import UnfinishedChange
 
 
 def client_settings(flags: ConnectionFlags) -> Access:
@@ -35,7 +38,7 @@ def client_settings(flags: ConnectionFlags) -> Access:
         return client_file.find_access(_with_context(flags, found), os.environ, Path.cwd())
     except ConfigError as error:
         if found is None and not has_addresses(flags):
-            error.hint = context_hint() or error.hint
+            error.hint = cluster_above_hint() or context_hint() or error.hint
         raise
 
 
@@ -57,7 +60,7 @@ def admin_settings(flags: ConnectionFlags) -> AdminSettings:
                 " add --context, --config or --admin-config"
             )
         elif found is None and flags.admin_config is None:
-            error.hint = context_hint() or error.hint
+            error.hint = cluster_above_hint() or context_hint() or error.hint
         raise
 
 
@@ -68,13 +71,30 @@ def admin_access(flags: ConnectionFlags) -> AdminAccess:
 
 def load_admin(flags: ConnectionFlags) -> tuple[AdminAccess, Path]:
     """Return what `admin_access` does, and the path of the file."""
-    from ticketing.admin.client import AdminAccess, AdminFile  # `--help` needs neither asyncio nor ssl.
-    from ticketing.operate.lookup.admin_file import current_settings
-
     found = admin_settings(flags)
     for problem in found.warnings:
         warn(str(problem))
-    return AdminAccess.of(found)._replace(file=AdminFile(found, current_settings)), found.file.absolute()
+    return access_of(found), found.file.absolute()
+
+
+def access_of(found: AdminSettings) -> AdminAccess:
+    """Return an access that follows its file, and the changes in the cluster directory around that."""
+    from ticketing.admin.client import AdminAccess, AdminFile  # `--help` needs neither asyncio nor ssl.
+    from ticketing.operate.lookup.admin_file import current_settings
+
+    unfinished = partial(_unfinished_changes, found.file.absolute().parent)
+    return AdminAccess.of(found)._replace(file=AdminFile(found, current_settings), unfinished=unfinished)
+
+
+def _unfinished_changes(folder: Path) -> tuple[UnfinishedChange, ...]:
+    """Skip the slow import if the directory shows no sign of a change."""
+    if not any(
+        os.access(folder / name, os.F_OK) for name in (OPERATIONS_FILE, REPLACEMENTS_FOLDER, NODE_FILE)
+    ):
+        return ()
+    from ticketing.config.unfinished import unfinished_changes_in
+
+    return unfinished_changes_in(folder)
 
 
 def _with_context(flags: ConnectionFlags, found: Found | None) -> ConnectionFlags:

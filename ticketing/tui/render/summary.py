@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ticketing.admin.client import any_expired
-from ticketing.advice import Prose, render
+from ticketing.admin.client import any_expired, site_of
+from ticketing.advice import Prose, Step, render, screen_of
 from ticketing.console.numbers import count, duration, rate, sparkline, utc
+from ticketing.console.stages import describe_stage, learner_progress
 from ticketing.console.text import Cell, Glyphs, Line, Tone, wrap
 from ticketing.reports.diagnosis import ClusterState
 from ticketing.reports.models import Change, NodeStatus
+from ticketing.reports.remedies import finish_change
 from ticketing.tui.events import Event
 from ticketing.tui.model import ClusterView, Snapshot
 from ticketing.tui.rates import Rates
@@ -93,7 +95,9 @@ def totals_line(leader: NodeStatus, glyphs: Glyphs) -> Line:
     ]
 
 
-def problems(state: DashboardState, snapshot: Snapshot, width: int) -> list[list[Line]]:
+def problems(
+    state: DashboardState, snapshot: Snapshot, width: int, *, piped: bool = False
+) -> list[list[Line]]:
     """Return each problem wrapped to `width`: the diagnosis, replacements in progress, then the other faults."""
     cluster, diagnosis = snapshot.cluster, snapshot.cluster.health.diagnosis
     found: list[tuple[Prose, Tone]] = []
@@ -101,11 +105,22 @@ def problems(state: DashboardState, snapshot: Snapshot, width: int) -> list[list
         found.append(("authentication failed: check the token and the CA in admin.toml", Tone.BAD))
     elif diagnosis.advice:
         found.append((diagnosis.prose, Tone.BAD))
-    found += [(change_progress(change), Tone.WARN) for change in snapshot.changes]
+    describe = _piped_progress if piped else describe_stage
+    found += [(describe(change), Tone.WARN) for change in snapshot.changes]
+    if not piped and not diagnosis.advice:
+        unfinished = site_of([node.reply for node in cluster.nodes]).unfinished
+        found += [(finish_change(change), Tone.WARN) for change in unfinished]
     others = (each for each in cluster.findings if each.code != "not_serving" or not diagnosis.advice)
     found += [(finding.message, Tone.WARN) for finding in others]
-    cells = (Cell(state.glyphs.safe(render(text, state.selection)), tone) for text, tone in found)
-    return [wrap(cell, width, Cell("! ", cell.tone)) for cell in cells]
+    return [_problem_lines(state, (text,) if piped else screen_of(text), tone, width) for text, tone in found]
+
+
+def _problem_lines(state: DashboardState, step: Step, tone: Tone, width: int) -> list[Line]:
+    words, *commands = step
+    lines = wrap(Cell(state.glyphs.safe(render(words, state.selection)), tone), width, Cell("! ", tone))
+    for command in commands:
+        lines += wrap(Cell(state.glyphs.safe(command.line(state.selection)), Tone.NAME), width, Cell("    "))
+    return lines
 
 
 def notices(state: DashboardState, snapshot: Snapshot, width: int) -> list[list[Line]]:
@@ -114,14 +129,8 @@ def notices(state: DashboardState, snapshot: Snapshot, width: int) -> list[list[
     return [wrap(Cell(state.glyphs.safe(text)), width, Cell("- ", Tone.DIM)) for text in texts]
 
 
-def change_progress(change: Change) -> str:
-    """Say how far a replacement has come."""
-    text = f"replacing {change.place}: {change.state.replace('_', ' ')}"
-    if change.learner.snapshot_percent is not None:
-        text += f", snapshot {change.learner.snapshot_percent:.0f}%"
-    if change.learner.lag is not None:
-        text += f", {count(change.learner.lag)} entries behind"
-    return text
+def _piped_progress(change: Change) -> str:
+    return f"replacing {change.place}: {change.state.replace('_', ' ')}{learner_progress(change)}"
 
 
 def rate_lines(rates: Rates, width: int, height: int, glyphs: Glyphs) -> list[Line]:

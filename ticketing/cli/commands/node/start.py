@@ -6,18 +6,19 @@ import contextlib
 import os
 import sys
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import typer
 
-from ticketing.advice import Prose, cmd
+from ticketing.advice import NextStep, Prose, cmd
 from ticketing.cli.arguments import seconds
 from ticketing.cli.completers import choices
 from ticketing.cli.context import Context
 from ticketing.cli.options import Node, example, new_app
 from ticketing.config.directory.find import choose_node, node_files
 from ticketing.config.load import load_node
-from ticketing.console.errors import CommandFailed, say, usage_error
+from ticketing.config.unfinished import unfinished_changes_in
+from ticketing.console.errors import CommandFailed, person_reads, say, shown_path, usage_error
 from ticketing.console.page.blocks import done
 from ticketing.console.result import Result
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
@@ -26,9 +27,11 @@ from ticketing.inputs.problems import ConfigError
 from ticketing.operate.local.foreground import run_in_foreground
 from ticketing.operate.local.json_errors import errors_as_json
 from ticketing.operate.local.nodes import LocalNodes
+from ticketing.operate.local.start_screen import not_running, step_when_serving
 from ticketing.operate.local.startup import WAIT_S, Startup
 from ticketing.operate.lookup import Found, Need, announce, locate_nodes
 from ticketing.operate.process_control import in_terminal_foreground
+from ticketing.reports.remedies import START_ALL
 
 _LOG_FORMATS = ("text", "json", "auto")
 
@@ -111,23 +114,26 @@ def start(
         found = locate_nodes(config, context.invocation.context, Need.LOCAL_NODES)
         config, cluster = _locate(config, found)
     notes: list[Prose]
+    siblings = None
     if everything and cluster is not None:
         local, notes = LocalNodes.find(cluster, *options), []
     else:
         with errors_as_json(own_format):
             chosen = choose_node(Path.cwd(), config, node)
         notes = [chosen.note] if chosen.note else []
+        if not detach or person_reads():
+            siblings = _find_stopped_siblings(cluster, chosen.file, options)
         if not everything and not detach:
-            siblings = _find_stopped_siblings(cluster, chosen.file, options, notes)
-            if (
-                siblings
-                and node is None
-                and ready_fd is None
-                and sys.stdin.isatty()
-                and in_terminal_foreground()
-            ):
-                _name_cluster(found, siblings[0], notes)
-                return run_in_foreground(*siblings)
+            if siblings:
+                notes.append(siblings.advice())
+            interactive = ready_fd is None and sys.stdin.isatty() and in_terminal_foreground()
+            if siblings and node is None and interactive:
+                _name_cluster(
+                    found, siblings.local, [] if person_reads() else notes
+                )  # The question says as much.
+                return run_in_foreground(siblings.local, siblings.name)
+            if interactive and person_reads():
+                notes.insert(0, "The node runs here until Ctrl-C, so use another terminal to go on.")
             if found is not None and found.is_implicit:
                 with errors_as_json(log_format, chosen.file):
                     notes.append(found.describe(load_node(chosen.file).model.cluster.name))
@@ -143,7 +149,7 @@ def start(
             )
         local = LocalNodes(cluster or chosen.file.parent, [load_node(chosen.file)], *options)
     _name_cluster(found, local, notes)
-    return _detach(local, wait_s) if detach else run_in_foreground(local)
+    return _detach(local, wait_s, siblings) if detach else run_in_foreground(local)
 
 
 def _locate(config: Path | None, found: Found | None) -> tuple[Path | None, Path | None]:
@@ -164,36 +170,47 @@ def _name_cluster(found: Found | None, local: LocalNodes, notes: list[Prose]) ->
         announce(found, next(iter(local.nodes.values())).model.cluster.name)
 
 
-def _find_stopped_siblings(
-    cluster: Path | None, file: Path, options: list[str], notes: list[Prose]
-) -> tuple[LocalNodes, str] | None:
-    """If other local nodes are stopped, add a note, and return the local nodes and this node's name."""
+class _Siblings(NamedTuple):
+    """The local nodes, the name of the one to start, and the others that are stopped."""
+
+    local: LocalNodes
+    name: str
+    stopped: list[str]
+
+    def advice(self) -> NextStep:
+        text = f"Not running: {', '.join(self.stopped)}. A new cluster waits for every node; "
+        words = f"{not_running(self.stopped)} To start the rest, run:"
+        return NextStep(text + cmd.NODE_START(all=True) + " starts them.", words, START_ALL)
+
+
+def _find_stopped_siblings(cluster: Path | None, file: Path, options: list[str]) -> _Siblings | None:
+    """Return None if no other local node should be started. One that is being replaced should not."""
     # A problem with another node's files must not keep this node from starting.
-    with contextlib.suppress(ConfigError, CommandFailed):
+    with contextlib.suppress(ConfigError, CommandFailed, OSError):
         if cluster is not None:
             local, name = LocalNodes.find(cluster, *options), load_node(file).name
-            if name in local.nodes and (others := [other for other in local.stopped() if other != name]):
-                notes.append(
-                    f"Not running: {', '.join(others)}. A new cluster waits for every node; "
-                    + cmd.NODE_START(all=True)
-                    + " starts them."
-                )
-                return local, name
+            skipped = {name, *(change.node for change in unfinished_changes_in(cluster))}
+            others = [other for other in local.stopped() if other not in skipped]
+            if name in local.nodes and others:
+                return _Siblings(local, name, others)
     return None
 
 
-def _detach(local: LocalNodes, wait_s: float) -> Result:
+def _detach(local: LocalNodes, wait_s: float, siblings: _Siblings | None) -> Result:
     startup = Startup(local)
-    started = local.start(list(local.nodes), detach=True)
+    started = local.start(list(local.nodes))
     for node in started:
-        say(f"Started {node.name} (pid {node.pid}), logging to {node.log}")
+        say(f"Started {node.name} (pid {node.pid}), logging to {shown_path(node.log)}")
     if not started:
         say(f"Already running: {', '.join(local.nodes)}.")
+    if siblings and person_reads():
+        say(siblings.advice())
+        say("Waiting for the cluster to serve. Ctrl-C ends only this wait.")
     leader = startup.wait(started, wait_s)
     nodes = [{"place": node.name, "pid": node.pid, "log": str(node.log)} for node in started]
     serving = f"The cluster is serving, and {leader.place} is the leader."
     return Result(
         {"domain": leader.domain, "leader": leader.place, "started": nodes},
         serving,
-        page=done(serving),
+        page=[*done(serving), "", *step_when_serving(local, siblings.local.stopped() if siblings else ())],
     )

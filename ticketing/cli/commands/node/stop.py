@@ -40,11 +40,15 @@ from ticketing.console.page.blocks import Page, Verdict
 from ticketing.console.result import Result
 from ticketing.console.text import Tone
 from ticketing.console.words import listed
+from ticketing.inputs.layout import CLUSTER_FOLDER
+from ticketing.inputs.problems import ConfigError
 from ticketing.operate.confirm import confirm, name_cluster
 from ticketing.operate.local.processes import node_pid
+from ticketing.operate.local.taken_ports import way_to_end_orphans
 from ticketing.operate.polling import attempts
 from ticketing.reports.diagnosis import clock_time
 from ticketing.reports.models import CanStop, Cause, NodeStatus, parse, to_int
+from ticketing.reports.remedies import finish_change
 
 APPROVAL_S = 45.0
 """Longer than a node's `stop_wait_s` (25 s by default), within which it decides whether it may stop."""
@@ -85,7 +89,11 @@ def stop(
     A node saves its state when it stops, and can resume within node.resume_within_s (15 minutes by default). While
     all nodes are down, nobody can extend a lease, so a holder keeps its lock only for the rest of its lease.
     """
-    access, cluster = context.access, context.root
+    try:
+        access, cluster = context.access, context.root
+    except ConfigError as error:
+        error.hint = way_to_end_orphans(Path(context.config or CLUSTER_FOLDER).resolve()) or error.hint
+        raise
     if everything == (node is not None):
         raise usage_error("give either a node or --all", hint="for example: " + cmd.NODE_STOP(2).unquoted)
     name_cluster(access, cluster)
@@ -105,14 +113,19 @@ def stop(
             joined("; ", map(prose_of, failures)), failures[0].code, hint=failures[0].hint
         )
     lines = [f"{name} has stopped" for name in stopped]
-    return Result({"stopped": stopped}, lines, failure=failure, page=_page(stopped, failed=bool(failure)))
+    return Result(
+        {"stopped": stopped}, lines, failure=failure, page=_page(access, stopped, failed=bool(failure))
+    )
 
 
-def _page(stopped: Sequence[str], *, failed: bool) -> Page:
+def _page(access: AdminAccess, stopped: Sequence[str], *, failed: bool) -> Page:
     if stopped:
         yield Verdict(Tone.GOOD, f"{listed(stopped)} {'has' if len(stopped) == 1 else 'have'} stopped.")
     elif not failed:
         yield Verdict(Tone.WARN, "No node responds, so none was stopped.")
+    for change in access.unfinished():
+        if list(stopped) == [change.node]:
+            yield from ("", finish_change(change))
 
 
 def stop_node(

@@ -1,0 +1,19 @@
+"""Name a cluster directory above the working directory. Commands never select one by themselves."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from pathlib import Path
+
+from ticketing.inputs.layout import CLIENT_FILE, CLUSTER_FOLDER
+
+
+def cluster_above_hint() -> str:
+    """Return how to use the nearest cluster above, or "" if there is none. A second `init` would reuse its ports."""
+    for parent in Path.cwd().parents:
+        for folder in (parent, parent / CLUSTER_FOLDER):
+            if os.access(folder / CLIENT_FILE, os.R_OK):
+                path = shlex.quote(os.path.relpath(folder))
+                return f"there is a cluster in {path}; to use it, add `--config {path}`"
+    return ""
