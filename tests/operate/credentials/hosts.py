@@ -26,6 +26,7 @@ from ticketing.config.directory.journal import digest
 from ticketing.config.load import load_node
 from ticketing.config.node_list import with_node
 from ticketing.config.replacement import read_command
+from ticketing.config.revision import read_revision
 from ticketing.console.errors import CommandFailed
 from ticketing.inputs.files import _check_syntax
 from ticketing.inputs.lines import find_lines
@@ -128,6 +129,10 @@ class Hosts:
         (values,) = {process.secrets[kind] for process in self.running.values()}
         return values
 
+    def newest(self):
+        """Return the running node whose tokens outrank the others'."""
+        return max(self.running.values(), key=lambda process: process.revision)
+
     def load(self, name):
         """Start or reload a node. Like a real node, it ignores a certificate that does not pass."""
         if not self.directories[name].exists():
@@ -137,6 +142,7 @@ class Hosts:
         process.nodes = node.settings.node.node_list
         process.settings = self.running[name].settings if name in self.running else node.settings.fixed
         process.secrets = {kind: secrets_of(node, kind) for kind in KINDS}
+        process.revision = node.settings.node.token_revision
         process.named = dict(node.settings.node.named_tokens)
         if node.settings.tls:
             files = (
@@ -191,7 +197,8 @@ class Hosts:
         loaded = {} if name in self.no_fingerprints else {"loaded": self.running[name].fingerprints}
         external = None if name in self.old_version else "certificate" not in process.fingerprints
         own = {"settings": process.settings, "external_certificate": external}
-        return {**loaded, "process": loaded | own, **self.leader.status(name)}
+        tokens = {"revision": process.revision, "outdated": process.revision < self.newest().revision}
+        return {**loaded, "process": loaded | own, "tokens": tokens, **self.leader.status(name)}
 
     def _probe(self, address, token, tls):
         process = self._process(address)
@@ -219,7 +226,9 @@ class Hosts:
         digests = {
             name: digest(path.read_bytes() if (path := directory / name).exists() else None) for name in names
         }
-        return RemoteFiles(digests, [path.name for path in directory.glob(f"{state}/*")])
+        file = directory / "node.toml"
+        revision = read_revision(file.read_text() if file.exists() else "")
+        return RemoteFiles(digests, [path.name for path in directory.glob(f"{state}/*")], revision)
 
     def _push(self, target, files, expected):
         for name, content in files.items():

@@ -40,7 +40,7 @@ def permissions(path):
 
 
 def test_first_push_creates_private_files_for_the_service_user(remote):
-    assert inspect(TARGET, FILES, "state") == (dict.fromkeys(FILES, "absent"), [])
+    assert inspect(TARGET, FILES, "state") == (dict.fromkeys(FILES, "absent"), [], (0, ""))
     assert not remote.exists()
     write(TARGET, FILES, {})
     assert contents(remote) == FILES
@@ -49,7 +49,11 @@ def test_first_push_creates_private_files_for_the_service_user(remote):
     assert inspect(TARGET._replace(destination="ticketing@a.example"), FILES, "state") == (
         DIGESTS,
         ["permit.json"],
+        (0, ""),
     )
+    for text in ("# Token revision: 17 ab (keep)\n[node]", "\ufeff# Token revision: 17 ab\r[node]\r"):
+        (remote / "node.toml").write_bytes(text.encode())
+        assert inspect(TARGET, FILES, "state")[1:] == (["permit.json"], (17, "ab"))
 
 
 def test_failed_push_replaces_no_file(remote):

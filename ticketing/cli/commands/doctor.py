@@ -36,6 +36,7 @@ from ticketing.inputs.layout import CLIENT_FILE, NODE_FILE
 from ticketing.inputs.problems import ConfigError
 from ticketing.operate.diagnostics import checks
 from ticketing.operate.diagnostics.replicas import replicas
+from ticketing.operate.diagnostics.token_standing import token_standing
 from ticketing.operate.lookup import admin_settings, client_settings, locate
 from ticketing.paths import exists, is_file
 from ticketing.units import MS
@@ -159,7 +160,7 @@ def examine(
     found = checks.with_port_hints(found, replies)
     found += checks.clocks(replies, time.time_ns() // MS)
     found += checks.peer_ports(replies)
-    found += checks.removed_secrets(nodes, replies)
+    found += token_standing(folder, nodes, replies)
     found += checks.statuses(replies, allow_future_domain=allow_future_domain)
     return [*found, *replicas(api, replies), *checks.recovery(replies)]
 

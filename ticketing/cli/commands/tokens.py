@@ -29,7 +29,7 @@ from ticketing.config.directory.cluster import ROTATION_PREFIX, ClusterDirectory
 from ticketing.config.models import CLIENT, READ_ONLY, SECRET_CHARS_MIN, NamedToken
 from ticketing.console.errors import CommandFailed, ExitCode, say, usage_error, warn
 from ticketing.console.page.blocks import Column, Page, Table, Verdict, done
-from ticketing.console.result import Lines, Result, table
+from ticketing.console.result import Lines, Result, table, warning
 from ticketing.console.text import Tone
 from ticketing.console.words import counted
 from ticketing.inputs.files import read_text
@@ -93,6 +93,10 @@ def rotate(
     Adds a new token, pauses while you distribute client.toml or admin.toml, then removes the old token.
     Before that, and when repeated during the pause, it lists the clients that are connected with the old token.
     Exits with 9 if a node has not loaded a step. Run it again to resume.
+
+    To cancel during the pause, run `token use` with the old fingerprint and `token remove` with the new one.
+    For a named token, remove the fingerprint that `token list` shows last, and give out its directory again.
+    Its two secrets share one quota.
     """
     cluster = _open(context, kind, name)
     if name is None:
@@ -132,7 +136,13 @@ def list_tokens(kind: Kind = "client", wide: Wide = False, *, context: Directory
         lines = [*lines, "", *named.listing_table(named_rows, len(cluster.nodes()))]
     unnamed_rows = [{"place": node, "fingerprint": digest, "used": used} for node, digest, used in rows]
     page = _list_page(kind, rows, named_rows, len(cluster.nodes()))
-    return Result({"kind": kind, "tokens": unnamed_rows, "named": named_rows}, lines, page=page, wide=wide)
+    finish = "finish it with " + cmd.TOKEN_REMOVE(disconnect=True)
+    notes = [
+        warning(f"the removal of the {each.subject} is unfinished, so it may still work; " + finish)
+        for each in removal.unfinished(cluster)
+    ]
+    fields = {"kind": kind, "tokens": unnamed_rows, "named": named_rows}
+    return Result(fields, lines, notes=notes, page=page, wide=wide)
 
 
 def _list_page(
@@ -240,7 +250,8 @@ def _add_unnamed(context: DirectoryContext, kind: str, source: Path | None, out:
                 warn(
                     f"{file.name} keeps its token, because not every node accepts the new one: {'; '.join(rejections)}"
                 )
-                say(HINT + "when they do, run: " + use_command.unquoted)
+                if not outcome.standing.behind:
+                    say(HINT + "when they do, run: " + use_command.unquoted)
             elif file:
                 tokens.switch_token(cluster, file, kind, secret)
                 delivery_for(cluster).publish()
@@ -364,7 +375,7 @@ def remove(
     remote nodes need `config push`.
 
     Exits with 9 if the new token is not in use yet or if pushing or disconnecting fails, and with 10 if there
-    is nothing to remove.
+    is nothing to remove. After a failure or an interruption, run it again to finish.
     """
     cluster = _open(context, kind, name)
     selectors = (which is not None) + (name is not None) + old
@@ -378,7 +389,7 @@ def remove(
             return removal.disconnect_removed(cluster, yes=yes)
         require_no_replacement(cluster)
         if name is not None:
-            return named.remove(cluster.whole(), name, None, disconnect=disconnect, yes=yes)
+            return removal.remove_name(cluster, name, disconnect=disconnect, yes=yes)
         if which is not None:
             return removal.remove_matching(cluster, kind, which, disconnect=disconnect, yes=yes)
         return removal.remove_old(cluster, kind, disconnect=disconnect, yes=yes)

@@ -3,12 +3,21 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.load import LoadedNode
 from ticketing.config.revision import read_revision, with_revision
 from ticketing.inputs.files import read_bytes
-from ticketing.server.fingerprints import fingerprint, loaded_secrets
+from ticketing.server.fingerprints import Loaded, fingerprint, loaded_secrets
+
+HISTORY_MAX = 200
+LOWEST = 1
+"""The revision of tokens that outrank no recorded change."""
+_NO_DIGEST = "0"
+"""Matches no tokens, so `record_revision` still sees a change."""
+_TOKEN_KINDS = ("admin_tokens", "client_tokens", "named_tokens", "read_only_tokens")
+"""Peer secrets need no revision, because a node with outdated ones gets no link."""
 
 
 def record_revision(cluster: ClusterDirectory) -> None:
@@ -24,18 +33,55 @@ def record_revision(cluster: ClusterDirectory) -> None:
     nodes = cluster.all_nodes()
     if len(nodes) == 1:
         return  # A standalone node needs none, and one host's files may have missed changes themselves.
-    texts = {node.file: read_bytes(node.file).decode("utf-8-sig") for node in nodes}
-    digests = {node.file: _digest(node) for node in nodes}
-    recorded = {file: read_revision(texts[file]) for file in digests}
-    if all(recorded[file][1] == digest for file, digest in digests.items()):
+    digests = [token_digest(loaded_secrets(node.settings)) for node in nodes]
+    recorded = [read_revision(_text(node)) for node in nodes]
+    if digests == [digest for _, digest in recorded]:
         return
-    revision = max(time.time_ns() // 1_000_000, *(number + 1 for number, _ in recorded.values()))
+    revision = max(time.time_ns() // 1_000_000, *(number + 1 for number, _ in recorded))
+    _write(cluster, nodes, revision, digests)
+
+
+def lower_revision(cluster: ClusterDirectory, *, below: int) -> bool:
+    """Take back the revisions that a directory gave to outdated tokens. Return whether there were any."""
+    nodes = cluster.all_nodes()
+    if _revision_of(nodes) < below:
+        return False
+    known = known_revisions(nodes, cluster.operations.token_revisions)
+    earlier = max([LOWEST, *(revision for revision in known if revision < below)])
+    _write(cluster, nodes, earlier, [_NO_DIGEST] * len(nodes))
+    return True
+
+
+def known_revisions(nodes: Sequence[LoadedNode], history: Sequence[int]) -> list[int]:
+    """Return every revision that a directory has had since the lowest one in the result."""
+    own = _revision_of(nodes)
+    if own in history:
+        return list(history)
+    # The files came without their history, so the revisions just before theirs are unknown.
+    return [own, *(revision for revision in history if revision > own)]
+
+
+def token_digest(loaded: Loaded) -> str:
+    """Return the digest of the client and admin tokens, with their limits."""
+    return fingerprint(repr([(kind, sorted(loaded.get(kind, ()))) for kind in _TOKEN_KINDS]))
+
+
+def _write(
+    cluster: ClusterDirectory, nodes: Sequence[LoadedNode], revision: int, digests: Sequence[str]
+) -> None:
+    known = known_revisions(nodes, cluster.operations.token_revisions)
+    cluster.operations.token_revisions = sorted({*known, revision})[-HISTORY_MAX:]
     cluster.commit(
-        {file: with_revision(texts[file], revision, digest).encode() for file, digest in digests.items()}
+        {
+            node.file: with_revision(_text(node), revision, digest).encode()
+            for node, digest in zip(nodes, digests, strict=True)
+        }
     )
 
 
-def _digest(node: LoadedNode) -> str:
-    loaded = loaded_secrets(node.settings)
-    del loaded["peer_secrets"]  # A node with outdated ones gets no link.
-    return fingerprint(repr(sorted((kind, sorted(values)) for kind, values in loaded.items())))
+def _revision_of(nodes: Sequence[LoadedNode]) -> int:
+    return max(node.settings.node.token_revision for node in nodes)
+
+
+def _text(node: LoadedNode) -> str:
+    return read_bytes(node.file).decode("utf-8-sig")

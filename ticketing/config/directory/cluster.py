@@ -46,6 +46,26 @@ class Rotation(msgspec.Struct):
     """Whether the operator has been told to give applications the new file."""
 
 
+class Removal(msgspec.Struct):
+    """A `token remove` that has changed the files, and may not have reached the nodes."""
+
+    kind: str
+    fingerprints: list[str]
+    logins: list[str]
+    """The fingerprints of the trimmed secrets, by which nodes know their sessions."""
+    name: str = ""
+    """Empty for unnamed tokens."""
+    whole: bool = False
+    """Whether the name goes too, and not only one of its two secrets."""
+
+    @property
+    def subject(self) -> str:
+        """What is removed, such as `token billing`."""
+        if not self.name:
+            return f"{self.kind} token {', '.join(self.fingerprints)}"
+        return f"token {self.name}" if self.whole else f"secret {self.fingerprints[0]} of token {self.name}"
+
+
 class PendingReplacement(msgspec.Struct):
     """An unfinished `node replace`."""
 
@@ -93,6 +113,10 @@ class Operations(msgspec.Struct):
     resize: PendingResize | None = None
     generation: int = 0
     """The highest generation in any prepared directory. A copy may outlive `--undo`, so none is used twice."""
+    removals: list[Removal] = msgspec.field(default_factory=list)
+    """Newest first."""
+    token_revisions: list[int] = msgspec.field(default_factory=list)
+    """The recent token revisions of this directory. Any other on a node came from another copy."""
 
 
 class ClusterDirectory:

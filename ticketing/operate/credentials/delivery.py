@@ -7,19 +7,20 @@ that fails before that sends nothing.
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from ticketing.admin.health import restart_remedy
 from ticketing.advice import Prose, cmd
 from ticketing.advice.programs import KUBECTL, kubectl
 from ticketing.config.credentials.revisions import record_revision
+from ticketing.config.credentials.standing import GET_CURRENT_COPY, Standing
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.find import is_running
 from ticketing.config.directory.journal import digest
 from ticketing.config.load import LoadedNode
 from ticketing.config.node_list import local_list
-from ticketing.console.errors import usage_error, warn
+from ticketing.console.errors import CommandFailed, usage_error, warn
 from ticketing.deploy.kubernetes import CHART_VALUES, SECRETS_FILE
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import root_login
@@ -29,6 +30,7 @@ from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform, Site, pod_at
 from ticketing.inputs.problems import ConfigError
 from ticketing.node.settings import NodeSpec
 from ticketing.operate.credentials.reload import size_problems
+from ticketing.operate.credentials.survey import Survey
 from ticketing.operate.remote.push import (
     HostPlan,
     plan_push,
@@ -51,6 +53,7 @@ class Delivery:
 
     def __init__(self, cluster: ClusterDirectory) -> None:
         self._cluster = cluster
+        self.survey = Survey(cluster)
 
     def push(self, nodes: Sequence[LoadedNode]) -> None:
         """Check the hosts of all these nodes, and then copy their files."""
@@ -75,6 +78,21 @@ class Delivery:
     def push_edits(self, nodes: Sequence[LoadedNode], *, force: bool, dry_run: bool) -> list[HostPlan]:  # noqa: ARG002
         """Like `push`, for files that the operator may have edited. Return what each host gets."""
         return []
+
+    def in_update_order(self, nodes: Sequence[LoadedNode]) -> Iterator[LoadedNode]:
+        """Yield the nodes in the order in which to call `update`."""
+        yield from nodes
+
+    def settle_revision(self, differing: Sequence[LoadedNode] = ()) -> Standing:  # noqa: ARG002
+        """Like `Survey.settle_revision`, after asking the nodes that have just reported other credentials.
+
+        A Secret replaces the files of all pods at once, so Kubernetes needs nothing.
+        """
+        return Standing()
+
+    def save_operations(self) -> None:
+        """Save a change of `cluster.operations` that came after the last `publish`."""
+        self._cluster.commit()
 
     def update(self, node: LoadedNode) -> None:
         """Copy a node's files, if its host already has an installation."""
@@ -159,37 +177,102 @@ def _start_by_hand(name: str, host: str, directory: Path) -> Prose:
 class HostDelivery(Delivery):
     """Uses SSH for each node that has a target in `admin.toml`. The others read the directory, or a copy of it."""
 
+    def __init__(self, cluster: ClusterDirectory) -> None:
+        super().__init__(cluster)
+        self._inspected: dict[str, HostPlan | CommandFailed | ConfigError] = {}
+
     def push(self, nodes: Sequence[LoadedNode]) -> None:
         """Include the bootstrap permit in a first installation."""
-        push(self._cluster, plan_push(self._cluster, nodes))
+        push(self._cluster, plan_push(self._cluster, nodes, self.survey.require_own_files))
 
     def push_edits(self, nodes: Sequence[LoadedNode], *, force: bool, dry_run: bool) -> list[HostPlan]:
         """`force` overwrites files that were not pushed from this directory."""
-        plans = plan_push(self._cluster, nodes, force=force)
+        review = self.survey.add_host if force else self.survey.require_own_files
+        plans = plan_push(self._cluster, nodes, review)
         require_host_certificates(plans, dry_run=dry_run)
+        if force:
+            self.survey.warn_of_forced_push(plans)
+        else:
+            self.survey.inspect_if_in_doubt()
+        behind = bool(plans) and not force and self.survey.standing().behind
+        if behind:
+            warn(f"{self.survey.standing().summary}; {GET_CURRENT_COPY}")
         if dry_run:
             require_valid_certificates(plans)
             return plans
-        record_revision(self._cluster)  # Covers tokens that were edited by hand.
-        if any(read_bytes(plan.node.file) != plan.files[NODE_FILE] for plan in plans):
-            plans = plan_push(self._cluster, nodes, force=force)
+        if behind:
+            self.survey.settle_revision()
+        else:
+            record_revision(self._cluster)  # Covers tokens that were edited by hand.
+        plans = [_with_current_revision(plan) for plan in plans]
         push(self._cluster, plans)
         return plans
+
+    def in_update_order(self, nodes: Sequence[LoadedNode]) -> Iterator[LoadedNode]:
+        """Put off the nodes that are stopped or outdated, until another has shown the cluster's tokens.
+
+        A host that has missed a change takes the files of a directory that has missed it too. `update` reuses every
+        answer that this fetches.
+        """
+        try:
+            targets = ssh_targets(self._cluster.root)
+        except ConfigError:
+            targets = {}  # `update` reports it, and the nodes are still asked to reload.
+        survey = self.survey
+        later: list[LoadedNode] = []
+        for node in nodes:
+            if node.name not in targets:
+                yield node
+                continue
+            survey.status(node)
+            # A firewall may hide every admin port, and the first push must not wait for them all.
+            only_silence = node.name in survey.silent and not later
+            if survey.current_nodes or only_silence:
+                yield node
+            else:
+                later.append(node)
+        if not survey.current_nodes:
+            for node in later:
+                if node.name not in survey.silent:
+                    self._inspect(node)
+        yield from later
+
+    def _inspect(self, node: LoadedNode) -> HostPlan | CommandFailed | ConfigError:
+        """Return a host's plan, or why it has none. Each host is asked once."""
+        if node.name not in self._inspected:
+            try:
+                (self._inspected[node.name],) = plan_push(
+                    self._cluster, [node], self.survey.require_own_files
+                )
+            except (CommandFailed, ConfigError) as error:
+                self._inspected[node.name] = error
+        return self._inspected[node.name]
+
+    def settle_revision(self, differing: Sequence[LoadedNode] = ()) -> Standing:
+        """These nodes have just answered, so no dead host is waited for."""
+        for node in differing:
+            self.survey.status(node)
+        return self.survey.settle_revision()
 
     def update(self, node: LoadedNode) -> None:
         """Leave installing to `push`, which checks every host before it sends a bootstrap permit."""
         if node.name not in ssh_targets(self._cluster.root):
             return
-        if problems := size_problems([node]):
+        if problems := size_problems([node], self.survey.status):
             raise ConfigError(problems)
-        (plan,) = plan_push(self._cluster, [node])
+        plan = self._inspect(node)
+        if not isinstance(plan, HostPlan):
+            raise plan
+        self.survey.settle_revision()
+        plan = _with_current_revision(plan)
         if plan.remote.digests[NODE_FILE] != digest(None):
             files = {name: content for name, content in plan.files.items() if name in plan.remote.digests}
             push(self._cluster, [plan._replace(files=files)])
 
     def remember(self, nodes: Sequence[LoadedNode]) -> None:
         """Check the hosts, and write only to the local push history."""
-        push(self._cluster, [plan for plan in plan_push(self._cluster, nodes) if not plan.changed])
+        plans = plan_push(self._cluster, nodes, self.survey.require_own_files)
+        push(self._cluster, [plan for plan in plans if not plan.changed])
 
     def out_of_reach(self, nodes: Sequence[LoadedNode]) -> list[str]:
         """Containers get their files from the directory, and so does a node that runs from it."""
@@ -197,6 +280,10 @@ class HostDelivery(Delivery):
             return []
         targets = ssh_targets(self._cluster.root)
         return [node.name for node in nodes if node.name not in targets and not is_running(node.file)]
+
+
+def _with_current_revision(plan: HostPlan) -> HostPlan:
+    return plan._replace(files=plan.files | {NODE_FILE: read_bytes(plan.node.file)})
 
 
 class KubectlDelivery(Delivery):
@@ -217,6 +304,11 @@ class ChartDelivery(Delivery):
         from ticketing.deploy.kubernetes import store
 
         return store.publish(self._cluster.root, refresh)
+
+    def save_operations(self) -> None:
+        """The Secret holds `operations.json` too."""
+        super().save_operations()
+        self.publish()
 
     def require_own_settings(self, key: str, value: str | None) -> None:
         """The chart would overwrite the setting, and only a change of its values restarts the pods."""

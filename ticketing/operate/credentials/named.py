@@ -30,15 +30,15 @@ from ticketing.console.page.blocks import (
 )
 from ticketing.console.result import Lines, Result, table
 from ticketing.operate.confirm import confirm
+from ticketing.operate.credentials import revocation
 from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.rollout import (
-    Disconnect,
     Policy,
     require_no_replacement,
     roll_out,
 )
 from ticketing.operate.credentials.rotation import Progress
-from ticketing.operate.credentials.tokens import new_secret, removal_question
+from ticketing.operate.credentials.tokens import ONLY_FILES_SEARCHED, new_secret, removal_question
 from ticketing.server.fingerprints import fingerprint
 
 NODES = Column("NODES", 1, cut_to=6, wraps=True)
@@ -111,9 +111,9 @@ def publish(cluster: ClusterDirectory, token: NamedToken, verb: str, out: Path |
     changed, directory = store(cluster, token, out), export_directory(cluster, token.name)
     fields = _fields(cluster, token) | {"changed": changed, "directory": str(directory)}
     lines = [f"Token {token.name} {verb if changed else 'is unchanged'}: {_describe(token)}."]
-    if verb == "added":
-        lines.append(f"Give its users the directory {directory}")
     outcome = roll_out(cluster, f"token {token.name} {verb}", Policy.BEST_EFFORT, tokens_changed=True)
+    if verb == "added" and not outcome.standing.behind:
+        lines.append(f"Give its users the directory {directory}")
     return outcome.result(fields, lines)
 
 
@@ -188,8 +188,9 @@ def remove(
         raise _unknown_name(nodes)
     secrets = sorted({own for token in found.values() for own in token.secrets})
     removed, kept = ([secret], [own for own in secrets if own != secret]) if secret else (secrets, [])
-    subject = f"secret {fingerprint(removed[0])} of token {name}" if kept else f"token {name}"
-    confirm(removal_question(subject, disconnect=disconnect), cluster=cluster, yes=yes)
+    removal = revocation.describe(next(iter(found.values())).kind, removed, name, whole=not kept)
+    confirm(removal_question(removal.subject, disconnect=disconnect), cluster=cluster, yes=yes)
+    revocation.begin(cluster, removal)
     cluster.operations.rotations.pop(ROTATION_PREFIX + name, None)
     if kept:
         store(cluster, replace(require(cluster, name), secrets=tuple(kept)))
@@ -197,15 +198,7 @@ def remove(
         cluster.commit(remove_named(nodes, name) | remove_export(cluster, name))
         with contextlib.suppress(OSError):  # The operator may keep other files there.
             export_directory(cluster, name).rmdir()
-    kind, fingerprints = next(iter(found.values())).kind, list(map(fingerprint, removed))
-    closing = Disconnect(removed, None if kept else name) if disconnect else None
-    outcome = roll_out(
-        cluster, f"{subject} removed", Policy.BEST_EFFORT, tokens_changed=True, disconnect=closing
-    )
-    return outcome.result(
-        {"kind": kind, "name": name, "fingerprints": fingerprints, "changed": list(found)},
-        [f"Removed {subject}."],
-    )
+    return revocation.finish(cluster, removal, list(found), disconnect=disconnect)
 
 
 def advance_rotation(cluster: ClusterDirectory, name: str, confirmed: bool) -> Progress:
@@ -237,7 +230,10 @@ def advance_rotation(cluster: ClusterDirectory, name: str, confirmed: bool) -> P
 
 
 def _unknown_name(nodes: Sequence[LoadedNode]) -> CommandFailed:
-    return usage_error(f"no token has that name; named tokens: {', '.join(token_names(nodes)) or 'none'}")
+    return usage_error(
+        f"no token has that name; named tokens: {', '.join(token_names(nodes)) or 'none'}",
+        hint=ONLY_FILES_SEARCHED,
+    )
 
 
 def _fields(cluster: ClusterDirectory, token: NamedToken) -> dict[str, Any]:

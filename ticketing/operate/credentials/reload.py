@@ -5,7 +5,7 @@ A node reloads the files on its own host, so only the fingerprints that it repor
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Literal, NamedTuple
 
 from ticketing.admin import old_nodes
@@ -74,14 +74,17 @@ def restart_needed(node: LoadedNode) -> list[str] | None:
     return changed_keys(running, node.settings.fixed) if running else None
 
 
-def size_problems(nodes: Sequence[LoadedNode]) -> list[Problem]:
+def size_problems(
+    nodes: Sequence[LoadedNode], ask: Callable[[LoadedNode], NodeStatus | None] = node_status
+) -> list[Problem]:
     """Report each file that lists other nodes than its running node has as voters."""
     problems = []
     for node in nodes:
         try:
-            voters = {member.place for member in node_status(node).raft.voters}
+            status = ask(node)
         except AdminError:
             continue
+        voters = {member.place for member in status.raft.voters} if status else set()
         if voters and len(voters) != (listed := len(node.settings.node.places)):
             message = f"lists {listed} nodes, but the running cluster has {len(voters)} voters"
             problems.append(

@@ -13,6 +13,7 @@ from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
 from ticketing.advice import HINT, Prose, cmd, prose_of
 from ticketing.config.credentials.revisions import record_revision
+from ticketing.config.credentials.standing import GET_CURRENT_COPY, IF_CHANGED_ELSEWHERE, Side, Standing
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.load import LoadedNode
 from ticketing.config.replacement import unfinished_changes
@@ -26,12 +27,10 @@ from ticketing.console.result import Note, Result, warning
 from ticketing.console.text import Tone
 from ticketing.inputs.platforms import Platform
 from ticketing.inputs.problems import ConfigError
-from ticketing.inputs.values import parse_token
 from ticketing.operate.credentials.delivery import Delivery, delivery_for
 from ticketing.operate.credentials.reload import ReloadResult, call_node, reload_node
 from ticketing.reports.models import Disconnected, parse
 from ticketing.reports.remedies import UpdateFiles
-from ticketing.server.fingerprints import fingerprint
 
 VERIFY_S = 15.0
 """A node whose certificate has expired cannot be asked to reload, but it notices new files within 10 s."""
@@ -55,8 +54,8 @@ class Policy(Enum):
 class Disconnect(NamedTuple):
     """The connections to close once a node has reloaded."""
 
-    secrets: Sequence[str] = ()
-    """The removed secrets. None at all means every removed secret."""
+    fingerprints: Sequence[str] = ()
+    """Those of the removed secrets, trimmed. None at all means every removed secret."""
     name: str | None = None
     """A named token, whose earlier secrets count too."""
 
@@ -73,6 +72,7 @@ class Outcome:
     platform: Platform = Platform.HOSTS
     stopped: Sequence[str] = ()
     """The nodes that read the files at their next start, and so have nothing to confirm."""
+    standing: Standing = field(default_factory=Standing)
 
     def result(self, fields: dict[str, object], lines: Sequence[Prose]) -> Result:
         """Return a command's result: its own `fields` and `lines`, and how the nodes took the change."""
@@ -99,21 +99,33 @@ class Outcome:
         )
 
     @property
+    def refused_by_all(self) -> bool:
+        """Whether every node refused to reload, as they do after another copy has rotated the admin token."""
+        return {result.outcome for result in self.reloads} - {"unreachable"} == {"refused"}
+
+    @property
     def notes(self) -> list[Note]:
         """A warning about each node that has not taken the change, and what to do about it."""
         problems: list[Prose] = []
         for name, outcome, detail in (each for each in self.reloads if each.place not in self.stopped):
             if outcome == "refused":
                 problems.append(f"{name} did not reload: {detail}")
+            elif outcome != "reloaded" and self.standing.behind:
+                problems.append(f"{name} has not confirmed the change ({detail})")
             elif outcome != "reloaded":
                 advice = UpdateFiles(self.platform, "if it is remote, run " + cmd.CONFIG_PUSH)
                 problems.append(f"{name} has not confirmed the change ({detail}); " + advice)
             elif detail:
                 problems.append(f"{name} {detail}")
         notes = [warning(text) for text in (*problems, *self.failures)]
-        if self.failures:
+        if self.standing.behind:
+            notes.append(warning(f"{self.standing.summary}, so this change is not in effect"))
+            notes.append(Note(HINT + GET_CURRENT_COPY + ", and run this command again there"))
+        elif self.failures:
             retry = cmd.CONFIG_PUSH if self.closed is None else cmd.TOKEN_REMOVE(disconnect=True)
-            notes.append(Note(HINT + "the local files are up to date; fix the above, then run " + retry))
+            notes.append(Note(HINT + "the local files have the change; fix the above, then run " + retry))
+        elif self.refused_by_all:
+            notes.append(Note(HINT + IF_CHANGED_ELSEWHERE))
         return notes
 
 
@@ -146,16 +158,23 @@ def roll_out(
         delivery.push(nodes)
     if delivery.publish():
         _wait_for_kubelets(delivery, nodes, reason)
+    names = [node.name for node in nodes]
     deadline_s = time.monotonic() + VERIFY_S
     while True:
         outcome = Outcome(closed=None if disconnect is None else 0, platform=platform)
-        for node in nodes:
+        for node in delivery.in_update_order(nodes) if policy is Policy.BEST_EFFORT else nodes:
             if policy is Policy.BEST_EFFORT:
                 _try_push(delivery, node, outcome)
             outcome.reloads.append(reload_node(node, reason))
             if disconnect is not None:
                 _try_disconnect(node, disconnect, reason, outcome)
+        outcome.reloads.sort(key=lambda result: names.index(result.place))
+        differing = {result.place for result in outcome.reloads if result.outcome == "elsewhere"}
+        outcome.standing = delivery.settle_revision([node for node in nodes if node.name in differing])
         if policy is not Policy.EVERY_NODE or _verified(outcome, deadline_s):
+            if cluster.operations.removals and _reached_every_node(nodes, outcome):
+                cluster.operations.removals = []
+                delivery.save_operations()
             return outcome
         time.sleep(POLL_S)
 
@@ -176,6 +195,11 @@ def _record_revision(cluster: ClusterDirectory) -> None:
         record_revision(cluster)
     except ConfigError as error:
         warn(f"cannot record the token revision, so a stopped node will not notice this change: {error}")
+
+
+def _reached_every_node(nodes: Sequence[LoadedNode], outcome: Outcome) -> bool:
+    reloaded = {result.place for result in outcome.reloads if result.outcome == "reloaded"}
+    return bool(nodes) and not outcome.failures and reloaded >= set(nodes[0].settings.node.names)
 
 
 def _wait_for_kubelets(delivery: Delivery, nodes: Sequence[LoadedNode], reason: str) -> None:
@@ -199,18 +223,26 @@ def _verified(outcome: Outcome, deadline_s: float) -> bool:
         verified = f"verified on {', '.join(result.place for result in reloads)}"
         steps.finish(verified, plain=f"  {verified}")
     elif time.monotonic() >= deadline_s or any(result.outcome == "elsewhere" for result in failed):
-        advice = UpdateFiles(
-            outcome.platform,
-            "start stopped nodes; for remote ones, set `ssh` and `directory` in admin.toml or copy the files yourself",
-        )
         raise CommandFailed(
             "; ".join(f"{result.place} has not loaded the files: {result.detail}" for result in failed),
             ExitCode.UNHEALTHY,
-            hint=advice + "; then run this command again to resume",
+            hint=_advice_on_rotation(outcome),
         )
     else:
         steps.waiting(*(f"{result.place} has not loaded the files: {result.detail}" for result in failed))
     return not failed
+
+
+def _advice_on_rotation(outcome: Outcome) -> Prose:
+    if outcome.standing.behind:
+        return f"{outcome.standing.summary}; {GET_CURRENT_COPY}, and run this command again there"
+    on_hosts = (
+        "start stopped nodes; for remote ones, set `ssh` and `directory` in admin.toml"
+        " or copy the files yourself"
+    )
+    if outcome.standing.side is Side.UNKNOWN:
+        on_hosts += ", unless another copy of this directory is newer"
+    return UpdateFiles(outcome.platform, on_hosts) + "; then run this command again to resume"
 
 
 def _try_push(delivery: Delivery, node: LoadedNode, outcome: Outcome) -> None:
@@ -236,9 +268,8 @@ def _try_disconnect(node: LoadedNode, disconnect: Disconnect, reason: str, outco
             outcome.failures.append(f"{node.name} did not close the sessions: " + why)
 
 
-def _disconnect(node: LoadedNode, secrets: Sequence[str], name: str | None, reason: str) -> int:
-    fingerprints = [fingerprint(parse_token(secret)) for secret in secrets]
-    body = {"id": new_id(), "reason": reason, "fingerprints": fingerprints}
+def _disconnect(node: LoadedNode, fingerprints: Sequence[str], name: str | None, reason: str) -> int:
+    body = {"id": new_id(), "reason": reason, "fingerprints": list(fingerprints)}
     try:
         response = call_node(node, "POST", "/v1/disconnect", body | ({"names": [name]} if name else {}))
     except AdminError as error:

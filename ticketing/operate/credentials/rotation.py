@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from ticketing.admin.errors import AdminError
 from ticketing.advice import Command, Prose, joined
+from ticketing.config.credentials.standing import IF_CHANGED_ELSEWHERE
 from ticketing.config.directory.cluster import ClusterDirectory, rotation_command
 from ticketing.config.load import LoadedNode
 from ticketing.console import steps
@@ -149,6 +150,8 @@ def _require_running(nodes: Sequence[LoadedNode]) -> None:
         except AdminError as error:
             if error.code != "tls":
                 hint = "a rotation needs every node; start or replace this one first"
+                if error.code == "unauthorized":
+                    hint = IF_CHANGED_ELSEWHERE
                 raise CommandFailed(
                     f"{node.name} does not respond: {error}", ExitCode.UNHEALTHY, hint=hint
                 ) from None

@@ -34,6 +34,12 @@ from ticketing.operate.diagnostics.port_probe import probe
 from ticketing.server.fingerprints import fingerprint
 
 TOKEN_BYTES = 32
+ONLY_FILES_SEARCHED = (
+    cmd.TOKEN_LIST
+    + " shows the tokens in this directory, and "
+    + cmd.DOCTOR
+    + " says whether the nodes accept others"
+)
 
 
 def new_secret() -> str:
@@ -67,7 +73,7 @@ def find_secret(cluster: ClusterDirectory, kind: str, prefix: str, *, or_name: b
         # The argument is not echoed, because people paste the token itself here.
         raise usage_error(
             f"TOKEN must be {expected} of exactly one fingerprint: {', '.join(known) or 'there are none'}",
-            hint=cmd.TOKEN_LIST + " shows all tokens",
+            hint=ONLY_FILES_SEARCHED,
         )
     return matches[0]
 

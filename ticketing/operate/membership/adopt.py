@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from ticketing.admin.client import AdminAccess
+from ticketing.admin.client import AdminAccess, Reply
 from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
 from ticketing.config.directory.journal import digest
 from ticketing.config.directory.rebuild import missing_files
 from ticketing.config.load import LoadedNode
 from ticketing.config.named_tokens import tokens_content
+from ticketing.config.replacement import copy_tokens
 from ticketing.console.errors import CommandFailed, say
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.inputs.files import read_bytes
@@ -24,12 +25,14 @@ from ticketing.operate.membership.planner import follow_list
 from ticketing.paths import exists, is_file
 
 
-def adopt_newest_list(cluster: ClusterDirectory) -> None:
-    """Update the local files if a node has a newer list."""
-    if is_file(cluster.root / ADMIN_FILE):
-        admin, files = read_admin_file(cluster.root / ADMIN_FILE), read_files(cluster)
-        facts = Facts(files, ask_nodes(AdminAccess.of(admin), files)[1])
-        _record(cluster, follow_list(facts, Run()))
+def adopt_newest_list(cluster: ClusterDirectory) -> Sequence[Reply]:
+    """Update the local files if a node has a newer list. Return the nodes' replies."""
+    if not is_file(cluster.root / ADMIN_FILE):
+        return ()
+    admin, files = read_admin_file(cluster.root / ADMIN_FILE), read_files(cluster)
+    facts = Facts(files, ask_nodes(AdminAccess.of(admin), files)[1])
+    _record(cluster, follow_list(facts, Run()))
+    return facts.sighting.replies
 
 
 def rebuild(cluster: ClusterDirectory, ssh_user: str) -> list[Path]:
@@ -38,7 +41,8 @@ def rebuild(cluster: ClusterDirectory, ssh_user: str) -> list[Path]:
     A node that does not respond gets a directory like another's, so that it can be replaced.
     """
     copies, files = cluster.all_nodes(), read_files(cluster)
-    first = copies[0].settings
+    newest = max(copies, key=lambda node: node.settings.node.token_revision)
+    first = newest.settings
     known = (spec for node in copies for spec in node.settings.node.places)
     addresses = dict.fromkeys((spec.name, spec.admin) for spec in (*files.nodes.nodes, *known))
     token, tls = parse_token(("", *first.admin_tokens)[-1]), "off" if first.tls is None else str(first.tls.ca)
@@ -64,15 +68,27 @@ def rebuild(cluster: ClusterDirectory, ssh_user: str) -> list[Path]:
         )
         hint = f"copy the node directories from the hosts at {wrong}, without state/, and run this again"
         raise config_error(message, file=cluster.root, hint=hint)
+    if not exists(cluster.root / ADMIN_FILE):
+        if not exists(cluster.root / OPERATIONS_FILE):
+            _restore_operations(cluster, copies, facts.nodes.generation)
+        _update_tokens(cluster, copies, newest)
     missing = missing_files(cluster, files.nodes, ssh_user)
     for path in missing:
         path.parent.mkdir(mode=0o700, exist_ok=True)
-    if not exists(cluster.root / OPERATIONS_FILE) and cluster.root / ADMIN_FILE in missing:
-        _restore_operations(cluster, copies, facts.nodes.generation)
     cluster.commit(missing)
     if lacking or any(nodes != facts.nodes for nodes in files.homes.values()):
         _record(cluster, follow_list(facts, Run(), ended=True))
     return list(missing)
+
+
+def _update_tokens(cluster: ClusterDirectory, copies: Sequence[LoadedNode], newest: LoadedNode) -> None:
+    """Update the files from a host that missed a change. The next revision would make its old tokens valid again."""
+    for node in copies:
+        if node.settings.node.token_revision < newest.settings.node.token_revision:
+            copy_tokens(cluster, newest, node.file.parent)
+            say(
+                f"{node.name} had missed a change of tokens, so its files here now have those of {newest.name}"
+            )
 
 
 def _restore_operations(cluster: ClusterDirectory, copies: Sequence[LoadedNode], generation: int) -> None:

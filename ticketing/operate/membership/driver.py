@@ -15,6 +15,7 @@ from ticketing.admin.leader import LeaderClient, new_id
 from ticketing.advice import Prose, cmd
 from ticketing.config import replacement
 from ticketing.config.check import check_path
+from ticketing.config.credentials.standing import GET_CURRENT_COPY, Standing
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.journal import DirectoryBusy
 from ticketing.config.load import LoadedNode, load_node
@@ -105,6 +106,7 @@ class Driver:
         self._local: list[Path] = []
         """The directories of the new nodes that run on this machine."""
         self._explained = False
+        self._standing = Standing()
 
     def run(self) -> Done:
         """Take steps until the goal is reached. Raise `CommandFailed` with a hint if it cannot be."""
@@ -178,6 +180,7 @@ class Driver:
         match step:
             case Approve(change, question):
                 self._check(change, facts)
+                self._settle_revision(facts)
                 confirm(question, cluster=cluster, yes=self._yes or not question)
                 run.consent = Consent.NEW_DOMAIN if change.form else Consent.CHANGE
                 self._leader_seen_s = time.monotonic()
@@ -191,6 +194,7 @@ class Driver:
             case Announce() | Cancel():
                 self._request(step)
             case Deliver(change):
+                self._settle_revision(facts)
                 self._deliver(change, facts)
             case Record(nodes, joined):
                 for name in sorted({change.name for change in joined if change.form}):
@@ -199,7 +203,8 @@ class Driver:
                 run.recorded, run.attempt.fresh = nodes, False
                 self._configured = hosts.with_current_nodes(self._configured, cluster)
             case Distribute(nodes):
-                hosts.distribute(cluster)
+                self._settle_revision(facts)
+                hosts.distribute(cluster, self._standing)
                 run.distributed = nodes
             case Form(replies):
                 form_domain(self._access._replace(nodes=tuple((r.name, r.address) for r in replies)), replies)
@@ -239,6 +244,14 @@ class Driver:
                 hosts.require_usable(cluster, spec, target)
         if source.external_certificate:
             self._require_certificates(source, change, facts)
+
+    def _settle_revision(self, facts: Facts) -> None:
+        """Do this once, before the first step that asks the operator or sends files."""
+        if self._standing.revision:
+            return
+        self._standing = hosts.settle_revision(self._cluster, facts)
+        if self._standing.behind:
+            warn(f"{self._standing.summary}, which a node with these files cannot accept; {GET_CURRENT_COPY}")
 
     def _require_certificates(self, source: LoadedNode, change: Change, facts: Facts) -> None:
         """Print what every new host needs before any check fails, so that one request to the CA is enough."""

@@ -7,11 +7,11 @@ and it stops an outdated copy of the directory from restoring revoked credential
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.advice import Prose, cmd
+from ticketing.advice import Prose
 from ticketing.config.check import check_certificate, check_path
 from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
 from ticketing.config.directory.journal import digest
@@ -40,6 +40,8 @@ class HostPlan(NamedTuple):
     target: ssh.Target
     files: dict[str, bytes]
     remote: ssh.RemoteFiles
+    foreign: Sequence[str] = ()
+    """The files that a push would overwrite, although they were not pushed from this directory."""
 
     @property
     def changed(self) -> dict[str, bytes]:
@@ -63,14 +65,20 @@ def ssh_target(entry: AdminNodeEntry, settings: PushTable) -> ssh.Target:
 
 
 def plan_push(
-    cluster: ClusterDirectory, nodes: Sequence[LoadedNode], *, force: bool = False
+    cluster: ClusterDirectory, nodes: Sequence[LoadedNode], review: Callable[[HostPlan], None]
 ) -> list[HostPlan]:
-    """Check the local files and the host of every node that has an SSH target. This changes nothing."""
+    """Check the local files and the host of every node that has an SSH target. This changes nothing.
+
+    `review` sees each plan before the next host is asked, and raises to refuse it.
+    """
     targets = ssh_targets(cluster.root)
     nodes = [node for node in nodes if node.name in targets]
     if nodes and (problems := [problem for file in check_path(cluster.root) for problem in file.problems]):
         raise ConfigError(problems)
-    plans = [plan_host(cluster, node, targets[node.name], force=force) for node in nodes]
+    plans = []
+    for node in nodes:
+        plans.append(plan_host(cluster, node, targets[node.name]))
+        review(plans[-1])
     # A second use of the permit could bootstrap a second domain, so only a first installation receives it.
     if not any(RECORD in plan.remote.state for plan in plans):
         for plan in plans:
@@ -79,9 +87,7 @@ def plan_push(
     return plans
 
 
-def plan_host(
-    cluster: ClusterDirectory, node: LoadedNode, target: ssh.Target, *, force: bool = False
-) -> HostPlan:
+def plan_host(cluster: ClusterDirectory, node: LoadedNode, target: ssh.Target) -> HostPlan:
     """Compare a node's configuration, secrets and certificates with those on its host."""
     files = {}
     for name in map(os.path.normpath, node.managed_files):
@@ -104,15 +110,16 @@ def plan_host(
     first_line, _, rest = files[NODE_FILE].partition(b"\n")
     if read_revision(first_line.decode(errors="replace"))[0]:
         known.add(digest(rest))
-    if not force and (foreign := [name for name in plan.changed if plan.remote.digests[name] not in known]):
-        raise CommandFailed(
-            f"{target} has a version of {', '.join(foreign)} that was not pushed from this directory",
-            ExitCode.UNHEALTHY,
-            hint=_switch_hint(node, foreign)
-            + "compare the files; if the local ones are right, run "
-            + cmd.CONFIG_PUSH(force=True),
-        )
-    return plan
+    return plan._replace(foreign=[name for name in plan.changed if remote.digests[name] not in known])
+
+
+def refusal(plan: HostPlan, advice: Prose) -> CommandFailed:
+    """Return the failure for a host with foreign files."""
+    return CommandFailed(
+        f"{plan.target} has a version of {', '.join(plan.foreign)} that was not pushed from this directory",
+        ExitCode.UNHEALTHY,
+        hint=_switch_hint(plan.node, plan.foreign) + advice,
+    )
 
 
 def _switch_hint(node: LoadedNode, names: Sequence[str]) -> Prose:

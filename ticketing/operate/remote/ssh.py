@@ -78,6 +78,12 @@ stage() {
     sync "$file.pushing"
 }
 publish() { file=$(resolve "$1"); mv -fT "$file.pushing" "$file"; }
+revision() {
+    [ -r node.toml ] || return 0
+    tr '\\r' '\\n' <node.toml | while read -r _ first second number tokens _; do
+        [ "$first $second" != "Token revision:" ] || { echo "$number,$tokens"; break; }
+    done
+}
 list() { [ ! -e "$1" ] || ls -A -I lost+found -I '*.pushing' "$1"; }
 """
 
@@ -105,15 +111,23 @@ class RemoteFiles(NamedTuple):
     """The SHA-256 of each requested file, or `absent` or `unreadable`."""
     state: list[str]
     """The names in the state directory."""
+    revision: tuple[int, str] = (0, "")
+    """The token revision in `node.toml`, and its digest."""
 
 
 def inspect(target: Target, names: Iterable[str], state_directory: str) -> RemoteFiles:
     """Check that the directory can be written, and report its content. This changes nothing."""
     digests = dict.fromkeys(names, "absent")
     lines = [f'echo {_MARK} "$(digest {_path(name)})"' for name in digests]
+    lines.append(f'echo {_MARK} "=$(revision)"')
     lines += [f"state=$(list {_path(state_directory)})", f"echo {_MARK} $state"]
     words = _run(target, lines, create=False)
-    return RemoteFiles(digests | dict(zip(digests, words, strict=False)), words[len(digests) :])
+    if not words:
+        return RemoteFiles(digests, [])  # The directory does not exist yet.
+    stamp, *state = words[len(digests) :]
+    number, _, digest = stamp.removeprefix("=").partition(",")
+    revision = (int(number), digest) if number.isdecimal() else (0, "")
+    return RemoteFiles(dict(zip(digests, words, strict=False)), state, revision)
 
 
 def write(target: Target, files: Mapping[str, bytes], expected: Mapping[str, str]) -> None:

@@ -1,0 +1,56 @@
+"""Bring the removal of a token to the nodes, and finish one that failed or was interrupted.
+
+The files lose the token first, so only a note in `operations.json` lets a repeated command recognize it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ticketing.config.directory.cluster import ClusterDirectory, Removal
+from ticketing.console.errors import ExitCode
+from ticketing.console.result import Result
+from ticketing.inputs.values import parse_token
+from ticketing.operate.credentials.delivery import delivery_for
+from ticketing.operate.credentials.rollout import Disconnect, Policy, roll_out
+from ticketing.server.fingerprints import fingerprint
+
+REMOVALS_MAX = 100
+
+
+def describe(kind: str, secrets: Sequence[str], name: str = "", *, whole: bool = False) -> Removal:
+    """Return the removal of these secrets."""
+    fingerprints = [fingerprint(secret) for secret in secrets]
+    logins = [fingerprint(parse_token(secret)) for secret in secrets]
+    return Removal(kind, fingerprints, logins, name, whole)
+
+
+def begin(cluster: ClusterDirectory, removal: Removal) -> None:
+    """Note a removal. The commit that takes its secrets out of the files saves the note."""
+    others = [each for each in cluster.operations.removals if each != removal]
+    cluster.operations.removals = [removal, *others][:REMOVALS_MAX]
+
+
+def finish(cluster: ClusterDirectory, removal: Removal, changed: list[str], *, disconnect: bool) -> Result:
+    """Roll out a removal that the files have. `changed` names the nodes whose files this command has edited."""
+    reason = f"{removal.subject} removed"
+    policy = Policy.BEST_EFFORT if removal.name or disconnect else Policy.RELOAD_ONLY
+    closing = Disconnect(removal.logins, removal.name if removal.whole else None) if disconnect else None
+    outcome = roll_out(cluster, reason, policy, tokens_changed=True, disconnect=closing)
+    if outcome.code == ExitCode.DONE and removal in cluster.operations.removals:
+        cluster.operations.removals.remove(removal)
+        delivery_for(cluster).save_operations()
+    fields: dict[str, object] = {
+        "kind": removal.kind,
+        "fingerprints": removal.fingerprints,
+        "changed": changed,
+    }
+    if not removal.name:
+        return outcome.result(
+            fields, [f"{reason} from the files of {', '.join(changed) or 'no further node'}"]
+        )
+    lines = [f"Removed {removal.subject}."]
+    failed = outcome.code != ExitCode.DONE or outcome.standing.behind
+    if failed and not any(each.outcome == "reloaded" for each in outcome.reloads):
+        lines = [f"Removed {removal.subject} from the local files, but it may still work on every node."]
+    return outcome.result(fields | {"name": removal.name}, lines)
