@@ -21,6 +21,7 @@ from tests.support.cli_process import TIMEOUT_S, Ticketing, on_terminal
 from tests.support.cluster import wait_status
 from tests.support.threaded_server import ThreadedServer
 from tests.support.waiting import until_async, until_sync
+from ticketing.cli.locking import late_skip
 from ticketing.protocol import frames
 from ticketing.testing import TemporaryNode
 
@@ -113,6 +114,17 @@ def test_a_release_whose_answer_was_lost_does_not_fail_the_job(request, repeated
 
     node.server.answer = free_first
     assert Ticketing().run("run", "job", "--once", "4m", "--addr", node.address, "--", "true")[0] == code
+
+
+@pytest.mark.parametrize("quiet", [[], ["--quiet"]], ids=["loud", "quiet"])
+def test_once_warns_of_a_skip_at_the_end_of_the_hold(run_cli, standalone, monkeypatch, quiet):
+    # The first call's marker is ending for the second, however slow this machine is.
+    monkeypatch.setattr(late_skip, "_ENDING_S", 60)
+    words = ("run", f"late{len(quiet)}", "--config", str(standalone.config), *quiet)
+    Ticketing(standalone.config).ok(*words, "--once", "45s", "--", "true")
+    code, out, err = run_cli(*words, "--once", "4m", "--", "false")
+    assert (code, out) == (0, "")
+    assert err == "" if quiet else "make --once shorter than the schedule's interval" in err
 
 
 def test_once_warns_if_the_previous_run_holds_the_key(ticketing):

@@ -26,6 +26,7 @@ from ticketing.cli.locking.explain import (
     show_wait,
     with_diagnosis,
 )
+from ticketing.cli.locking.late_skip import warn_of_late_skip
 from ticketing.client import (
     Indeterminate,
     KeyState,
@@ -39,6 +40,7 @@ from ticketing.client import (
     Unavailable,
     Unsupported,
 )
+from ticketing.client.calls.once_call import OverlapError, SkipError
 from ticketing.client.net.reasons import CertificateExpired, DomainAhead, LookupFailed, LookupPending
 from ticketing.client.once import with_marker
 from ticketing.client.options.access import PASS_TOKEN_HINT, WITHHELD_VARIABLE, ConfigFile, Configured
@@ -254,8 +256,13 @@ async def request_lock(broker: TicketBroker, access: Access, request: LockReques
 async def _request_once(broker: TicketBroker, access: Access, request: LockRequest) -> Ticket:
     """Acquire the job's key or raise `SkipError`. The hold counts from now, so nothing may wait for a leader first."""
     lock = broker.lock(request.keys[0], wait=0, lease=request.lease_s, auto_extend=False, note=request.note)
+    began_s = time.monotonic()
     try:
         return await with_marker(lock, round(request.once_s * SECOND)).acquire()
+    except SkipError as skip:
+        if not (request.quiet or isinstance(skip, OverlapError)):  # An overlap has its own warning.
+            await warn_of_late_skip(broker, request.keys[0], request.once_s, began_s)
+        raise
     except LockConflict as error:
         raise _conflict(request, error.limit) from error
     except Unavailable as error:

@@ -44,6 +44,8 @@ from ticketing.units import SECOND
 T = TypeVar("T")
 
 PAUSE_S = 0.1
+MARKER_MARGIN_S = 1
+"""A marker's lease outlasts its hold by this much, so that the release comes before the expiry."""
 _HOLD_TOO_LONG = (
     "skipped '%s', because this broker still holds the marker of its earlier call; "
     "make the hold shorter than the schedule's interval"
@@ -93,8 +95,7 @@ class OnceCall(LockCall):
     def _rest_of_hold_s(self) -> int:
         """The hold counts from the start of the call, so that a late marker does not swallow the next run."""
         left_ns = self._started_ns + self._hold_ns - self._runtime.settings.clock()
-        # With the extra second, the release comes before the expiry.
-        return min(LEASE_MAX, arguments.wire_seconds(max(0, left_ns)) + 1)
+        return min(LEASE_MAX, arguments.wire_seconds(max(0, left_ns)) + MARKER_MARGIN_S)
 
     def _keep_marker(self, marker: LeaseState) -> bool:
         """Return whether the marker came in time. A late one is released at once."""
