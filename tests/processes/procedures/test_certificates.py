@@ -14,6 +14,7 @@ import pytest
 from tests.support.cluster import Cluster, CommandResult, NodeProcess, run_ticketing
 from tests.support.fixtures import MakeCluster, OpenSession
 from tests.support.waiting import until, until_async
+from ticketing import TicketBroker
 from ticketing.admin.client import AdminAccess, call
 from ticketing.admin.errors import AdminError
 from ticketing.config.issuing import NODE_DAYS, Pem, make_ca, make_node_certificate
@@ -186,3 +187,57 @@ async def test_expired_certificates_are_rotated_without_losing_a_lock(
     await until_async(fresh, "new connections are accepted", within_s=20)
     session = await open_session(await cluster.leader())  # The first node to be renewed may have taken over.
     assert (await session.release(held.token, b"held")).what == "R"
+
+
+async def test_no_call_fails_while_one_leader_after_another_loses_its_certificate(cluster: Cluster) -> None:
+    tokens: list[int] = []
+    last_leader, done = asyncio.Event(), asyncio.Event()
+
+    async def take_turn(broker: TicketBroker) -> None:
+        async with broker.lock("busy", wait=30) as ticket:
+            tokens.append(ticket.token)
+            await asyncio.sleep(0.02)
+
+    async def load(broker: TicketBroker) -> None:
+        while not done.is_set():
+            await take_turn(broker)
+
+    async def new_clients() -> None:
+        while not last_leader.is_set():
+            async with TicketBroker.from_config(cluster.folder) as newcomer:
+                await take_turn(newcomer)
+            await asyncio.sleep(1)
+
+    async def run_out(node: NodeProcess) -> None:
+        await load_certificate(cluster, node, ago(0) + datetime.timedelta(seconds=6))
+        await node.logged("certificate unfit")
+
+    async with (
+        TicketBroker.from_config(cluster.folder) as broker,
+        broker.lock("held", wait=30, lease=15) as held,
+        asyncio.TaskGroup() as tasks,
+    ):
+        for _ in range(3):
+            tasks.create_task(load(broker))
+        arrivals = tasks.create_task(new_clients())
+        valid = list(cluster.nodes)
+        for _ in range(2):
+            leader = await cluster.leader(valid)
+            await run_out(leader)
+            log = leader.log.read_text()
+            assert log.index('"transferring leadership"') < log.index('"certificate unfit"')
+            valid.remove(leader)
+        last = await cluster.leader(valid)
+        await last.logged("peer certificate invalid", of=leader.place)
+        assert f"{leader.place} still votes" in (await command(cluster, "status", "--json")).out
+        assert f"{leader.place} avoids leading" in (await command(cluster, "events")).out
+        last_leader.set()
+        await arrivals
+
+        await run_out(last)
+        turns = len(tokens)
+        await until(lambda: len(tokens) > turns + 20, "connected clients are still served")
+        assert '"transferring leadership"' not in last.log.read_text()
+        assert held.conservative_remaining() > 0
+        done.set()
+    assert tokens == sorted(set(tokens))

@@ -11,7 +11,7 @@ from typing import Any
 
 from ticketing.client.net.connection import Connection
 from ticketing.client.net.domain import DomainMatch, DomainTracker
-from ticketing.client.net.reasons import CloseReason, DomainAhead
+from ticketing.client.net.reasons import CertificateExpired, CloseReason, DomainAhead
 from ticketing.client.net.redial import Redialer
 from ticketing.client.net.search import LeaderSearch
 from ticketing.client.net.session import FOLLOWER, LEADING, UNKNOWN, Session
@@ -103,6 +103,9 @@ class ConnectionPool:
             return None
         configured = [each for each in self.connections if each.configured]
         errors = [each.error for each in configured if each.error and not each.has_old_token]
+        if len(errors) < len(configured):
+            # Nodes with expired certificates still vote, so an address that has not failed yet may lead.
+            errors = [error for error in errors if not isinstance(error, CertificateExpired)]
         rejections = [error for error in errors if error.kind == AUTH_FAILED]
         permanent = rejections + [error for error in errors if error.kind in (PROTOCOL, "tls")]
         half_reject = rejections and len(errors) == len(configured) == 2 * len(rejections)
