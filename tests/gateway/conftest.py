@@ -43,7 +43,9 @@ def events():
 async def start(events):
     """Start gateways on the test's loop. Without a cluster, they get an address that refuses connections."""
 
-    async def start(cluster=None, identity=None, addrs=None, tls="off", allow_future=False, **limits):
+    async def start(
+        cluster=None, identity=None, addrs=None, tls="off", allow_future=False, file=None, **limits
+    ):
         addresses, token = (f"127.0.0.1:{closed.getsockname()[1]}",), "secret"
         if cluster is not None:
             addresses, token = tuple(node.spec.client for node in cluster.nodes), cluster.cluster.client_token
@@ -51,7 +53,7 @@ async def start(events):
             addresses = addrs
         limits.setdefault("check_s", TIMEOUT_S)
         settings = GatewaySettings(
-            "127.0.0.1:0", addresses, tls, identity, GatewayLimits(**limits), allow_future
+            "127.0.0.1:0", addresses, tls, identity, GatewayLimits(**limits), allow_future, file
         )
         url = await stack.enter_async_context(
             serve(settings, lambda _, event, **fields: events.append(event))

@@ -35,21 +35,24 @@ class Readiness:
         return await asyncio.shield(self._probe)
 
     async def _check(self) -> bool:
-        try:
-            problems = await self._problems()
-        except TicketError as error:
-            problems = [str(error)]
+        settings = self._settings.current()
+        problems = await self._problems(settings)
+        if problems and (changed := settings.after_failure()):
+            problems = await self._problems(changed)
         self._finished_s = time.monotonic()
         if problems:
             self._log("warning", "not ready", reason="; ".join(problems))
         return not problems
 
-    async def _problems(self) -> list[str]:
+    async def _problems(self, settings: GatewaySettings) -> list[str]:
         """Return why each node is unusable, or an empty list as soon as one is usable."""
-        # The CA file may have been renewed.
-        context = await asyncio.to_thread(tls.context, self._settings.cluster_tls, silent_logger())
+        try:
+            # The CA file may have been renewed.
+            context = await asyncio.to_thread(tls.context, settings.cluster_tls, silent_logger())
+        except TicketError as error:
+            return [str(error)]
         async with asyncio.TaskGroup() as group:
-            probes = [group.create_task(self._problem(address, context)) for address in self._settings.addrs]
+            probes = [group.create_task(self._problem(address, context)) for address in settings.addrs]
             for finished in asyncio.as_completed(probes):
                 if not await finished:
                     for probe in probes:

@@ -78,12 +78,15 @@ async def serve(settings: GatewaySettings, log: Log) -> AsyncIterator[str]:
         capacity=connections.capacity,
         rejected=lambda reason: log("warning", "connection refused", reason=reason),
     )
-    ticking = asyncio.create_task(_tick(connections, certificate))
+    tasks = [asyncio.create_task(_tick(connections, certificate))]
+    if settings.file is not None:
+        tasks.append(asyncio.create_task(settings.file.poll(log)))
     try:
         acceptor.start()
         yield f"{'https' if certificate else 'http'}://{join_address(host, port_of(sockets[0]))}"
     finally:
-        ticking.cancel()
+        for task in tasks:
+            task.cancel()
         acceptor.close()
         await brokers.close()
         await connections.close()

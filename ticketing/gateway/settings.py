@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from ticketing.gateway.cluster_file import ClusterFile
 
 BODY_BYTES_MAX = 16 * 1024
 """The largest key set fits even if JSON escapes every byte."""
@@ -68,3 +71,19 @@ class GatewaySettings(NamedTuple):
     limits: GatewayLimits = GatewayLimits()
     allow_future_domain: bool = False
     """The client library's option of this name."""
+    file: ClusterFile | None = None
+    """Has the later values of `addrs` and `cluster_tls`."""
+
+    def current(self) -> GatewaySettings:
+        """Return these settings with the addresses and the TLS mode that are in use now."""
+        if self.file is None:
+            return self
+        addrs, mode = self.file.in_use
+        return self._replace(addrs=addrs, cluster_tls=mode)
+
+    def after_failure(self) -> GatewaySettings | None:
+        """Return other settings to try after these have reached no leader, or None if the file has none."""
+        if self.file is not None:
+            self.file.adopt()
+        current = self.current()
+        return None if current == self else current

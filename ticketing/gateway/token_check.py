@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import AsyncIterator
+from functools import partial
 from weakref import WeakValueDictionary
 
 from ticketing.client import TicketBroker, TicketError
@@ -39,7 +40,7 @@ def silent_logger() -> logging.Logger:
 
 def new_broker(settings: GatewaySettings, token: str) -> TicketBroker:
     """Create a broker without connecting it."""
-    return TicketBroker(
+    broker = TicketBroker(
         settings.addrs,
         token=token,
         tls=settings.cluster_tls,
@@ -47,10 +48,24 @@ def new_broker(settings: GatewaySettings, token: str) -> TicketBroker:
         logger=silent_logger(),
         allow_future_domain=settings.allow_future_domain,
     )
+    if settings.file is not None:
+        broker._follow(partial(settings.file.reload_broker, token))
+    return broker
 
 
 async def connect(settings: GatewaySettings, token: str, log: Log) -> TicketBroker:
     """Return a new broker that the leader has accepted, or raise the problem `auth` or `unavailable`."""
+    settings = settings.current()
+    try:
+        return await _connect(settings, token, log)
+    except ProblemError as error:
+        # If all the old hosts are silent, the check ends before the broker gives up a connection.
+        if error.problem is Problem.UNAVAILABLE and (changed := settings.after_failure()):
+            return await _connect(changed, token, log)
+        raise
+
+
+async def _connect(settings: GatewaySettings, token: str, log: Log) -> TicketBroker:
     broker = None
     async with contextlib.AsyncExitStack() as cleanup:
         try:

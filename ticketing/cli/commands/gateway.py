@@ -14,6 +14,7 @@ from ticketing.console.errors import CommandFailed, ExitCode, usage_error, warn,
 from ticketing.console.result import Result
 from ticketing.gateway.settings import GatewayLimits, GatewaySettings
 from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.operate.lookup.reread import current_access
 from ticketing.protocol.fields import split_address
 
 app = new_app()
@@ -54,6 +55,7 @@ def gateway(
     # Imported here, so that `--help` does not load aiohttp.
     from ticketing.certificates import TlsFilesError
     from ticketing.client import TicketError
+    from ticketing.gateway.cluster_file import ClusterFile
     from ticketing.gateway.service import run_gateway
     from ticketing.server.net.listener import ListenError
 
@@ -71,9 +73,10 @@ def gateway(
     access = client_access(ConnectionFlags(config=config, addrs=addr or (), tls=tls))
     if access.tls == "insecure-skip-verify":
         warn("the gateway does not verify the nodes' certificates; pass the cluster's CA file with --tls")
+    file = ClusterFile(access, lambda: current_access(access))
     try:
         run_gateway(
-            GatewaySettings(listen, access.addrs, access.tls, identity, limits, allow_future_domain),
+            GatewaySettings(listen, access.addrs, access.tls, identity, limits, allow_future_domain, file),
             lambda url: context.emit(Result({"url": url}, f"Serving locks at {url}")),
         )
     except ListenError as error:

@@ -1,0 +1,127 @@
+"""A running gateway follows its client.toml."""
+
+import contextlib
+import os
+import socket
+import threading
+
+import pytest
+
+from tests.gateway.support import certificates, gateway_process
+from tests.support.waiting import eventually, soon
+from ticketing.gateway.cluster_file import ClusterFile
+from ticketing.inputs.client_file import ConnectionFlags, find_access
+from ticketing.operate.local.cluster import DevCluster
+from ticketing.operate.lookup.reread import current_access
+
+
+@pytest.fixture(autouse=True)
+def quick_polls(monkeypatch):
+    monkeypatch.setattr("ticketing.gateway.cluster_file.POLL_S", 0.005)
+
+
+@pytest.fixture
+def write(tmp_path):
+    def write(address, tls="off", token="unused"):
+        draft = tmp_path / "draft"
+        draft.write_text(f'addrs = ["{address}"]\ntls = "{tls}"\ntoken = "{token}"\n')
+        return draft.replace(tmp_path / "client.toml")
+
+    return write
+
+
+def following(path):
+    first = find_access(ConnectionFlags(config=os.fspath(path)), {}, path.parent)
+    return ClusterFile(first, lambda: current_access(first))
+
+
+@contextlib.contextmanager
+def dead_address(*, silent=False):
+    with socket.socket() as sock:
+        sock.bind(("127.0.0.1", 0))
+        if silent:
+            sock.listen()
+        yield f"127.0.0.1:{sock.getsockname()[1]}"
+
+
+@pytest.mark.parametrize("silent", [False, pytest.param(True, marks=pytest.mark.process)])
+async def test_first_request_after_a_move_reaches_the_node(cluster, start, write, events, key, silent):
+    with dead_address(silent=silent) as old:
+        api = await start(cluster, file=following(write(old)), check_s=3 if silent else 60)
+        write(cluster.nodes[0].spec.client)
+        await soon(lambda: "configuration changed" in events)
+        await api.ok("acquire", key=key)
+
+
+async def test_first_readiness_check_after_a_move_passes(cluster, start, write, events):
+    with dead_address() as old:
+        api = await start(file=following(write(old)))
+        write(cluster.nodes[0].spec.client)
+        await soon(lambda: "configuration changed" in events)
+        assert (await api.request("GET", "/readyz")).code == "ok"
+
+
+async def test_wrong_address_does_no_harm_while_the_nodes_answer(cluster, start, write, events, key):
+    api = await start(cluster, file=following(write(cluster.nodes[0].spec.client)))
+    with dead_address() as wrong:
+        write(wrong)
+        await soon(lambda: "configuration changed" in events)
+        await api.ok("acquire", key=key)
+        assert (await api.request("GET", "/readyz")).code == "ok"
+
+
+async def test_broker_gets_neither_the_files_token_nor_a_weaker_mode(start, write, events, tmp_path):
+    ca = str(certificates(tmp_path / "other")[0])
+    file = following(write("127.0.0.1:1"))
+    await start(file=file)
+    for port, mode in enumerate([ca, "off", "insecure-skip-verify"], 2):
+        write(f"127.0.0.1:{port}", mode)
+        await soon(lambda: events)
+        events.clear()
+        assert file.reload_broker("") == ((f"127.0.0.1:{port}",), "", ca)
+
+
+@pytest.mark.parametrize("text", [None, "addrs = [", 'addrs = ["127.0.0.1:2"]\ntls = "client.toml"'])
+async def test_unusable_file_changes_nothing_until_it_is_corrected(start, write, events, text):
+    path = write("127.0.0.1:1")
+    file = following(path)
+    path.unlink()
+    if text is not None:
+        path.write_text(text)
+    await start(file=file)
+    await soon(lambda: events)
+    assert file.reload_broker("own") == (("127.0.0.1:1",), "own", "off")
+    write("127.0.0.1:3")
+    await soon(lambda: "configuration changed" in events)
+    assert events == ["configuration unusable", "configuration changed"]
+
+
+async def test_stuck_disk_delays_no_request(cluster, start, key):
+    first = find_access(ConnectionFlags(), {}, cluster.home)
+    reading, answered = threading.Event(), threading.Event()
+
+    def read():
+        reading.set()
+        answered.wait(30)
+        reading.clear()
+        return first
+
+    api = await start(cluster, file=ClusterFile(first, read))
+    await soon(reading.is_set)
+    await api.ok("acquire", key=key)
+    assert reading.is_set()
+    answered.set()
+
+
+@pytest.mark.process
+async def test_command_moves_its_open_sessions(write):
+    with DevCluster(1, auth=False) as old, DevCluster(1, auth=False) as new:
+        for each in (old, new):
+            each.wait_for(each.view, "the node")
+        with gateway_process(new, "--config", write(old.nodes[0].spec.client)) as (api, _):
+            api.token = None
+            await api.ok("acquire", key="a", lease=250)
+            old.stop()
+            write(new.nodes[0].spec.client)
+            await eventually(lambda: api.code("inspect", key="a"), "ok")
+            assert (await api.ok("acquire", key="a"))["domain"] == new.view()["domain"]
