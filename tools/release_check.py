@@ -16,7 +16,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from tools.release_suites import SUITES, Suite
@@ -24,6 +24,7 @@ from tools.release_suites import SUITES, Suite
 RECORD = Path("tests/release-checks.json")
 PASSED, FAILED, DUE = "passed", "FAILED", "not run"
 CLEAN_UP_S = 30
+POLL_S = 0.1
 # make passes its own variables on, and one such as TESTS would make a suite pass with a part of its tests.
 _NARROWING = ("MAKEFLAGS", "PYTEST_ADDOPTS", "CONFORMANCE", "DIGESTS", "TESTS", "TICKETING_TESTS_SHORT")
 
@@ -70,7 +71,7 @@ def state(suite: Suite, *, again: bool = False) -> str:
     return f"cannot run: it needs {', '.join(absent)}" if absent else DUE
 
 
-def run(suite: Suite, within_s: float) -> None:
+def run(suite: Suite, must_stop: Callable[[], bool]) -> None:
     """Run the suite and record its result. A suite that is stopped, or whose inputs change meanwhile, gets none."""
     inputs, began = digest(suite), time.monotonic()
     environment = {name: value for name, value in os.environ.items() if not name.startswith(_NARROWING)}
@@ -79,11 +80,13 @@ def run(suite: Suite, within_s: float) -> None:
         suite.command, shell=True, env=environment, stdin=subprocess.DEVNULL, start_new_session=True
     )
     try:
-        result = FAILED if process.wait(within_s) else PASSED
-    except subprocess.TimeoutExpired:
-        return
+        while process.poll() is None:
+            if must_stop():
+                return
+            time.sleep(POLL_S)
     finally:
         stop(process)
+    result = FAILED if process.returncode else PASSED
     if digest(suite) == inputs:
         record(suite.name, result=result, inputs=inputs, seconds=round(time.monotonic() - began))
 
@@ -104,19 +107,23 @@ def main(suites: Sequence[Suite]) -> int:
     names = [suite.name for suite in suites]
     parser.add_argument("--only", nargs="+", choices=names, help="run these, even if they have a result")
     options = parser.parse_args()
+    # A handler that raised could cut the clean-up short, because make repeats a signal that its process group got.
+    signals: list[int] = []
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
         if number != signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
-            signal.signal(number, lambda *_: sys.exit("Stopped. Run `make release-check` to continue."))
+            signal.signal(number, lambda received, _: signals.append(received))
 
     end_s = time.monotonic() + 60 * options.minutes
     chosen = [suite for suite in suites if suite.name in (options.only or names)]
     due = [suite for suite in chosen if state(suite, again=bool(options.only)) == DUE]
     for place, suite in enumerate(due, 1):
-        if 60 * suite.minutes <= (left_s := end_s - time.monotonic()):
+        if not signals and 60 * suite.minutes <= end_s - time.monotonic():
             heading = f"=== {place} of {len(due)}: {suite.name}"
             print(f"{heading}, about {suite.minutes} min: {suite.command}", flush=True)
-            run(suite, left_s)
+            run(suite, lambda: bool(signals) or time.monotonic() >= end_s)
             print(f"{heading}: {state(suite)}", flush=True)
+    if signals:
+        sys.exit("Stopped. Run `make release-check` to continue.")
 
     states = {suite: state(suite) for suite in suites}
     for suite, found in states.items():

@@ -85,6 +85,16 @@ def test_a_signal_ends_the_suite_without_a_result(number):
     assert (process.returncode, RECORD.exists()) == (1, False)
 
 
+def test_a_second_signal_does_not_leave_a_part_of_the_suite_running(tmp_path):
+    # The shell's background job ignores SIGINT. Its trap sends the second signal during the clean-up.
+    command = f"trap 'kill $PPID; sleep 0.2; touch {tmp_path}/clean' INT; sleep 100 & echo ran; wait"
+    process = start([("stubborn", 0, "b", command)])
+    assert "ran\n" in process.stdout
+    process.terminate()
+    process.communicate(timeout=60)  # A surviving job would keep the pipe open.
+    assert (tmp_path / "clean").exists()
+
+
 def test_the_time_limit_passes_over_a_long_suite_and_stops_a_late_one():
     assert check([("long", 30, "a", "echo ran long"), FIRST], "--minutes=20") == (1, ["first"])
     assert check([HANGS], "--minutes=0.01", HANG="1", says="hangs not run")[0] == 1
