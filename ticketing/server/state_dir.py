@@ -362,6 +362,7 @@ class LeaseFile:
             if any(seal.is_intact(self._folder, *each, new_record=new_record) for each in seals):
                 return True
             # Copying an older file back in place sets its times as a write does, so only the seal shows that.
+            # (None, 0) stands for a file that names no seal, as version 0.2 wrote it.
             same_seal = (None, 0) in seals or (None, seal.changed_ns(self._folder)) in seals
             interrupted = allow_unfinished and seal.born_after(self._folder, statuses[0].st_ctime_ns)
         except (OSError, StateError):

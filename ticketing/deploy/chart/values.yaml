@@ -32,6 +32,8 @@ rolloutWaitSeconds: 600
 watchWorkerShutdown: false
 
 # Set no CPU limit, because a throttled node misses heartbeats.
+# 2 GiB hold a full table of plain locks, or 500,000 permits or readers on separate keys. If you can have more of
+# those, give each node 3 GiB, or set settings.limits.keys to 500000.
 resources:
   requests: {cpu: "1", memory: 512Mi}
   limits: {memory: 2Gi}
