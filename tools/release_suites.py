@@ -67,6 +67,7 @@ def _runtimes() -> list[Suite]:
 SUITES = [
     # These come first, because undoing a break makes the other suites run again.
     _released("commands", 15),
+    _released("interfaces", 8),
     _released("python", 8),
     _released("fencing", 12),
     _released("rust", 6, "root cc cargo"),

@@ -12,8 +12,8 @@ from tests.support.needs import missing
 from tests.support.own_network import shared_network
 
 RELEASE = "9c2d369"
-LAST_RELEASE = "01ce0006"
-"""Version 1.7.0."""
+LAST_RELEASE = "8cdf2af3"
+"""Version 1.8.0."""
 
 
 @pytest.fixture

@@ -23,7 +23,16 @@ from ticketing.node.peers.handshake import FORMAT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
-RESUMING_VERSIONS = ["0817268", "f5aab883", "758f3c81", "d76df217", "d9709964", "6fa27123", LAST_RELEASE]
+RESUMING_VERSIONS = [
+    "0817268",  # 1.1.0
+    "f5aab883",  # 1.2.0
+    "758f3c81",  # 1.3.0
+    "d76df217",  # 1.4.0
+    "d9709964",  # 1.5.0
+    "6fa27123",  # 1.6.0
+    "01ce0006",  # 1.7.0
+    LAST_RELEASE,
+]
 """These save their state when they stop, so a restart needs no snapshot."""
 OLDER_VERSIONS = {"4eab79b": 1, "9c2d369": 2, "6077f92": 2, "5b25216": 2, "2abb2ef": 2, "0817268": 2}
 """Each commit with its peer link format."""

@@ -24,6 +24,7 @@ class Part(NamedTuple):
 
 PARTS = {
     "commands": Part(folders="tests/cli tests/operate"),
+    "interfaces": Part(folders="tests/gateway tests/admin tests/server/admin tests/config"),
     "python": Part(folders="tests/client tests/testing tests/libraries/frameworks"),
     "fencing": Part("mysqlclient", "tests/fencing"),
     "rust": Part("unit-rust"),
