@@ -30,7 +30,7 @@ from ticketing.inputs.cluster_above import cluster_above_hint
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
 from ticketing.inputs.problems import ConfigError, Problem
 from ticketing.operate.confirm import name_cluster
-from ticketing.operate.credentials.delivery import delivery_for
+from ticketing.operate.credentials.delivery import Delivery, delivery_for
 from ticketing.operate.credentials.reload import restart_needed, size_problems
 from ticketing.operate.credentials.rollout import Policy, roll_out
 from ticketing.operate.lookup import client_settings, locate, locate_nodes
@@ -203,14 +203,16 @@ def push_files(
     Uses the targets in admin.toml, checks every host before it writes to any, and never overwrites state/.
     Running nodes reload their credentials and node list, and the output names each change that needs a restart.
     Exits with 9 if a host's file was changed by someone else, or if a running node does not load the files.
+
+    From an outdated copy of the directory, --force revives revoked tokens. Add --dry-run to list them first.
     """
     cluster = context.cluster
     name_cluster(cluster)
     delivery = delivery_for(cluster)
     with contextlib.nullcontext() if dry_run else cluster.lock():
         if not dry_run:
-            adopt.adopt_newest_list(cluster)
-        nodes = _nodes_to_push(cluster, node)
+            delivery.survey.add_replies(adopt.adopt_newest_list(cluster))
+        nodes = _nodes_to_push(cluster, delivery, node)
         plans = delivery.push_edits(nodes, force=force, dry_run=dry_run)
         reloads = (
             []
@@ -280,10 +282,10 @@ def rebuild(ssh_user: SshUser = "", *, context: DirectoryContext) -> Result:
     return Result({"files": [str(path) for path in files]}, lines or summary, page=page)
 
 
-def _nodes_to_push(cluster: ClusterDirectory, only: str | None) -> list[LoadedNode]:
-    if not (nodes := delivery_for(cluster).remote_nodes(only)):
+def _nodes_to_push(cluster: ClusterDirectory, delivery: Delivery, only: str | None) -> list[LoadedNode]:
+    if not (nodes := delivery.remote_nodes(only)):
         return []
-    if problems := size_problems(nodes):
+    if problems := size_problems(nodes, delivery.survey.status):
         raise ConfigError(problems)
     free = pushable(cluster, nodes)
     for name in (node.name for node in nodes if node not in free):

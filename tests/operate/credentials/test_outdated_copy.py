@@ -1,0 +1,252 @@
+"""Two operators have a copy of the cluster directory each, and one has missed the other's change."""
+
+import json
+import shutil
+from itertools import count
+
+import pytest
+
+from tests.operate.credentials.hosts import INTERRUPTED, NODES
+from ticketing.admin.client import AdminAccess
+from ticketing.config.credentials.standing import GET_CURRENT_COPY
+from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.inputs.client_file import read_admin_file
+from ticketing.operate.credentials import reload
+from ticketing.operate.credentials.removal import remove_name
+from ticketing.operate.diagnostics.token_standing import token_standing
+from ticketing.operate.remote import ssh
+
+pytestmark = pytest.mark.slow
+
+BEHIND = "this directory is out of date"
+REPLACE = "node replace --node 2 --host d.example --yes"
+REVOKE = "token remove leaked --disconnect --yes"
+CHANGES = (
+    REVOKE,
+    "token rotate --yes",
+    "token rotate --kind admin --yes",
+    "token rotate --kind peer",
+    "token rotate --name leaked --yes",
+    "token add --name team",
+    "token update --name leaked --max-held 1",
+)
+COMMANDS = (
+    "token add --name reports",
+    "token add",
+    "token update --name billing --max-held 2",
+    "token remove billing --yes",
+    "token remove --disconnect --yes",
+    "token rotate --yes",
+    "token rotate --name billing --yes",
+    "cert rotate",
+    "cert rotate --ca --yes",
+    "config set limits.keys 500",
+    "config push",
+)
+
+
+@pytest.fixture
+def hosts(make_hosts):
+    hosts = make_hosts("ssh")
+    hosts.run("token add --name billing")
+    hosts.run("token add --name leaked")
+    return hosts
+
+
+def miss(hosts, change, code=0):
+    """Make a change from another copy of the directory, and return that copy."""
+    other = shutil.copytree(hosts.root, hosts.root.with_name(".other"))
+    hosts.run(f"{change} --dir {other}", code)
+    return other
+
+
+def in_force(hosts):
+    return hosts.newest().secrets, hosts.newest().named
+
+
+def names(process):
+    return {rights.name for rights in process.named.values()}
+
+
+def doctor(hosts):
+    replies = list(hosts._statuses(AdminAccess.of(read_admin_file(hosts.root / "admin.toml"))))
+    found = token_standing(hosts.root, ClusterDirectory(hosts.root).nodes(), replies)
+    return "\n".join(f"{each.problem!s}; {each.remedy!s}" for each in found)
+
+
+def take_files_from_hosts(hosts):
+    key = (hosts.root / "ca/ca.key").rename("ca.key")
+    shutil.rmtree(hosts.root)
+    (hosts.root / "ca").mkdir(parents=True)
+    key.rename(hosts.root / "ca/ca.key")
+    for name, directory in hosts.directories.items():
+        shutil.copytree(directory, hosts.root / name, ignore=shutil.ignore_patterns("state"))
+    hosts.run("config rebuild --ssh-user root")
+    hosts.run("config push")
+
+
+def forget_revisions(hosts):
+    """Leave `operations.json` as 1.8 writes it."""
+    file = hosts.root / "operations.json"
+    operations = json.loads(file.read_text())
+    del operations["token_revisions"]
+    file.write_text(json.dumps(operations))
+
+
+def pairs():
+    for row, change in enumerate(CHANGES):
+        for column, command in enumerate(COMMANDS):
+            sampled = column % len(CHANGES) == row
+            yield pytest.param(change, command, marks=() if sampled else pytest.mark.exhaustive)
+
+
+@pytest.mark.parametrize(("change", "command"), list(pairs()))
+def test_hints_lead_to_the_current_files(hosts, change, command):
+    miss(hosts, change)
+    current = in_force(hosts)
+    assert GET_CURRENT_COPY in doctor(hosts)
+    hosts.run(command, None)
+    if "`ticketing config push`" in hosts.output:
+        hosts.run("config push", 9)
+    assert GET_CURRENT_COPY in hosts.output
+    assert "config push --force`" not in hosts.output
+    take_files_from_hosts(hosts)
+    assert in_force(hosts) == current
+    hosts.run(command)
+
+
+@pytest.mark.parametrize("command", [REPLACE, "resize --nodes 5 --host d.example --host e.example --yes"])
+@pytest.mark.parametrize("stamped", ["online", "offline", "by 1.8"])
+def test_new_node_does_not_bring_old_tokens(hosts, stamped, command):
+    miss(hosts, "token rotate --yes")
+    current, running = in_force(hosts), hosts.running
+    if stamped != "online":
+        hosts.running, hosts.ssh_down = {}, {"a.example", "b.example", "c.example"}
+    hosts.run("token add --name reports", 9)
+    hosts.running, hosts.ssh_down = running, set()
+    if stamped == "by 1.8":
+        forget_revisions(hosts)
+    hosts.run(command)
+    assert BEHIND in hosts.output
+    assert in_force(hosts) == current
+    take_files_from_hosts(hosts)
+    assert [(each.secrets, each.named) for each in hosts.running.values()] == [current] * len(hosts.running)
+
+
+@pytest.mark.parametrize("stopped", [(), NODES[:1], NODES])
+def test_host_that_missed_the_same_change_does_not_spread_old_tokens(hosts, stopped):
+    hosts.ssh_down.add("a.example")
+    miss(hosts, REVOKE, 9)
+    hosts.ssh_down.clear()
+    for name in stopped:
+        del hosts.running[name]
+    hosts.run("token remove billing --yes", 9)
+    assert BEHIND in hosts.output
+    for name in stopped:
+        hosts.load(name)
+    assert names(hosts.running["node-1"]) == {"leaked"}  # The check did not hold the revocation back.
+    assert names(hosts.newest()) == {"billing"}
+    hosts.run("config push --node 1")
+    assert names(hosts.newest()) == {"billing"}
+
+
+def test_refused_revocation_claims_no_success(hosts):
+    miss(hosts, "token add --name team")
+    cluster = ClusterDirectory(hosts.root)
+    with cluster.lock():
+        result = remove_name(cluster, "leaked", disconnect=False, yes=True)
+    assert result.code == 9
+    assert "may still work on every node" in result.text[0]
+
+
+def test_force_says_what_it_revives(hosts):
+    other = miss(hosts, REVOKE)
+    hosts.run(f"token add --name team --dir {other}")
+    for option, accepted in (("--dry-run", "team"), ("", "leaked")):
+        hosts.run(f"config push --force {option}")
+        assert "accept the token leaked" in hosts.output
+        assert "refuse the token team" in hosts.output
+        assert names(hosts.newest()) == {"billing", accepted}
+    assert doctor(hosts) == ""
+
+
+@pytest.mark.parametrize("command", ["token add", "config set limits.keys 500", "token rotate"])
+def test_without_ssh_the_files_keep_a_lower_revision(make_hosts, command):
+    hosts = make_hosts("manual")
+    other = miss(hosts, "token add --name team")
+    for name in NODES:
+        shutil.copytree(other / name, hosts.directories[name], dirs_exist_ok=True)
+    hosts.run(command, 9 if "rotate" in command else 0)
+    assert BEHIND in hosts.output
+    assert ClusterDirectory(hosts.root).nodes()[0].settings.node.token_revision < hosts.newest().revision
+
+
+@pytest.mark.parametrize("has_history", [True, False])
+def test_own_unpushed_changes_are_not_outdated(hosts, has_history):
+    hosts.run("token add")
+    assert "this directory has newer tokens" in doctor(hosts)
+    if not has_history:
+        forget_revisions(hosts)
+    hosts.run("token add")
+    assert BEHIND not in hosts.output + doctor(hosts)
+    hosts.run("config push --node 2")
+    assert len(hosts.newest().secrets["client"]) == 3
+
+
+def test_operator_can_revert_own_change(hosts):
+    before = {file: file.read_bytes() for file in hosts.root.glob("node-*/*.toml")}
+    hosts.run("token add --name team")
+    forget_revisions(hosts)
+    for file, content in before.items():
+        file.write_bytes(content)
+    hosts.run("config push")
+    assert BEHIND not in hosts.output
+    assert names(hosts.newest()) == {"billing", "leaked"}
+
+
+@pytest.mark.parametrize("dead", ["a", "b", "c"])
+def test_revocation_waits_for_a_dead_host_only_in_its_turn(hosts, monkeypatch, dead):
+    asked = []
+
+    def call(access, address, method, path, body):
+        asked.append((address[0], path))
+        return hosts._call(access, address, method, path, body)
+
+    def inspect(target, *arguments):
+        asked.append((target.destination.removeprefix("root@")[0], "ssh"))
+        return hosts._inspect(target, *arguments)
+
+    monkeypatch.setattr(reload, "call", call)
+    monkeypatch.setattr(ssh, "inspect", inspect)
+    monkeypatch.setattr("ticketing.operate.credentials.survey.SILENT_S", 0)
+    del hosts.running[NODES["abc".index(dead)]]
+    hosts.ssh_down.add(f"{dead}.example")
+    hosts.run("token remove leaked --yes", 9)
+    assert asked == [(host, what) for host in "abc" for what in ("/v1/status", "ssh", "/v1/reload")]
+
+
+@pytest.mark.parametrize("selector", ["leaked", "--name leaked", "--old", "{old}"])
+def test_failed_removal_is_finished_by_a_repeat(hosts, selector):
+    old = hosts.running["node-1"].fingerprints["client_tokens"][0]
+    if "leaked" not in selector:
+        hosts.run("token rotate")
+    command, before = f"token remove {selector.format(old=old)} --disconnect --yes", in_force(hosts)
+    hosts.ssh_down = {"a.example", "b.example", "c.example"}
+    first = hosts.run(command, 9)
+    hosts.run("token list")
+    assert "is unfinished" in hosts.output
+    hosts.ssh_down.clear()
+    assert hosts.run(command)["fingerprints"] == first["fingerprints"]
+    assert all((each.secrets, each.named) != before for each in hosts.running.values())
+    hosts.refuses(command, 10 if selector == "--old" else 2)
+
+
+def test_removal_can_be_interrupted_at_every_step(hosts):
+    for step in count():
+        hosts.run(REVOKE, None, kill_after=step)
+        if hosts.code != INTERRUPTED:
+            break
+        hosts.run(REVOKE, None)
+        assert [names(each) for each in hosts.running.values()] == [{"billing"}] * 3, step
+        hosts.run("token add --name leaked")
+    assert step > len(NODES)
