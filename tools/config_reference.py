@@ -38,7 +38,7 @@ for a restart.
 | `tokens/NAME/` | Connection settings for a named token |
 | `node-N/` | `node.toml`, `node.tokens.toml`, `tls/` and [`state/`](state-files.md) |
 | `replacements/`, `former/` | Prepared and replaced node directories |
-| `operations.json` | Unfinished operations and digests of pushed files |
+| `operations.json` | Unfinished operations, digests of pushed files and recent token revisions |
 | `.journal.json` | An interrupted change, which the next changing command completes |
 
 Files with secrets should have mode 0600, or 0640 if root owns them. Edits keep a file's owner and comments.
