@@ -1,4 +1,4 @@
-"""Checks of a path that answer False only if it is absent, and raise `OSError` if they cannot tell.
+"""Checks of a path that take it for absent only if it is. All but `is_missing` raise `OSError` if they cannot tell.
 
 Since Python 3.14, the methods of `pathlib.Path` also answer False for a path that the user may not read. A command
 would then skip an unreadable configuration and use another cluster's, and a node would miss its stored state.
@@ -49,3 +49,12 @@ def is_symlink(path: Path) -> bool:
 def lexists(path: Path) -> bool:
     """Return whether `path` names anything, even a dangling link."""
     return _file_type(path, follow_symlinks=False) is not None
+
+
+def is_missing(path: Path) -> bool:
+    """Whether a file is known not to exist. One in a forbidden directory does not count."""
+    try:
+        path.stat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    return False

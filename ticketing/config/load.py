@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 from pathlib import Path
 
@@ -31,7 +30,7 @@ from ticketing.inputs.problems import ConfigError, Problem
 from ticketing.inputs.reader import TomlFile, read_toml
 from ticketing.inputs.values import parse_cluster_name
 from ticketing.node.settings import NodeLimits, NodeSettings, NodeSpec, cluster_digest
-from ticketing.paths import is_dir, is_file
+from ticketing.paths import is_dir, is_file, is_missing
 from ticketing.raft.types import MIB, RaftSettings
 from ticketing.server.fingerprints import signatures
 from ticketing.server.settings import HistorySettings, ServerSettings, ShellLimits, TlsFiles
@@ -320,7 +319,7 @@ def _check_pair(file: TomlFile, pair: Pair, spec: NodeSpec | None, *, on_host: b
     if not errors:
         return
     hint: Prose = ""
-    may_have_agent = pair.is_absolute or not os.access(file.beside(pair.key), os.F_OK)
+    may_have_agent = pair.is_absolute or is_missing(file.beside(pair.key))
     if may_have_agent and not on_host and spec and Platform.of([spec.client]) is not Platform.KUBERNETES:
         hint = restore_hint(pair, spec)
     if hint and pair.is_absolute and len(errors) == len(pair):

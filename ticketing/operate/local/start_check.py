@@ -60,10 +60,11 @@ def _judge(file: Path, problems: Sequence[Problem], loaded: Collection[Path]) ->
     from ticketing.config.models import NodeFile
     from ticketing.inputs.problems import ConfigError
     from ticketing.inputs.reader import read_toml
+    from ticketing.paths import is_missing
     from ticketing.server.state_dir import StateError, read_state
 
     def may_be_provided(path: Path) -> bool:
-        return _is_missing(path) or (path.absolute() not in loaded and not os.access(path, os.R_OK))
+        return is_missing(path) or (path.absolute() not in loaded and not os.access(path, os.R_OK))
 
     keys: list[str] = []
     state: Path | None = None
@@ -83,15 +84,6 @@ def _judge(file: Path, problems: Sequence[Problem], loaded: Collection[Path]) ->
         except StateError as error:
             certain.append(str(error))
     return {"problem": "\n".join(certain), "warning": "; ".join(map(str, doubts))}
-
-
-def _is_missing(path: Path) -> bool:
-    """A file in a forbidden directory does not count."""
-    try:
-        path.stat()
-    except OSError as error:
-        return isinstance(error, FileNotFoundError)
-    return False
 
 
 if __name__ == "__main__":
