@@ -202,3 +202,11 @@ def test_a_failed_import_of_the_client_shows_its_cause() -> None:
 def test_both_packages_say_that_they_are_typed() -> None:
     for package in OWN:
         assert (PROJECT / package / "py.typed").exists()
+
+
+@pytest.mark.parametrize("file", ["pyproject.toml", "clients/python/pyproject.toml"])
+def test_every_shell_program_is_package_data(file) -> None:
+    setuptools = tomllib.loads((PROJECT / file).read_text(encoding="utf-8"))["tool"]["setuptools"]
+    package = PROJECT / "ticketing"
+    shipped = {path for pattern in setuptools["package-data"]["ticketing"] for path in package.glob(pattern)}
+    assert set(package.rglob("*.sh")) <= shipped

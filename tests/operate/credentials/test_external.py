@@ -46,7 +46,7 @@ def hosts(make_hosts, tmp_path, monkeypatch):
     hosts.issue = issue
     monkeypatch.setattr(host_certificate, "remote_problem", remote_problem)
     monkeypatch.setattr(ssh, "make_folders", lambda *_: None)
-    monkeypatch.setattr("ticketing.operate.credentials.external.served_certificate", served_certificate)
+    monkeypatch.setattr("ticketing.operate.credentials.inspection.served_certificate", served_certificate)
     return hosts
 
 

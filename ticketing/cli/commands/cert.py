@@ -6,7 +6,7 @@ import datetime
 import time
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
@@ -17,6 +17,7 @@ from ticketing.certificates import STRICT_REMEDY
 from ticketing.cli.commands.init import CertFile, KeyFile
 from ticketing.cli.directory_options import DirectoryContext, Finish, NoPause
 from ticketing.cli.options import Node, Wide, Yes, example, new_app
+from ticketing.config.credentials.certificate_info import CertificateInfo, expires_soon
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.external import PAGE, Pair, parse_pair
 from ticketing.config.load import LoadedNode
@@ -32,7 +33,6 @@ from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.rollout import Outcome, Policy, require_no_replacement, roll_out
 from ticketing.operate.credentials.rotation import run_rotation
 from ticketing.operate.remote.host_certificate import check_here
-from ticketing.reports.expiry import CHECK_DAYS, warning_ms
 
 app = new_app(no_args_is_help=True)
 
@@ -86,50 +86,34 @@ def show(
     Exits with 9 if peers or clients would reject one. It reads external certificates from the running nodes, and
     also exits with 9 if one of those does not respond.
     """
-    from ticketing.config.credentials.certificate_files import describe_certificates, has_built_in_ca
-    from ticketing.operate.credentials.external import describe_running
+    from ticketing.config.credentials.certificate_files import has_built_in_ca
+    from ticketing.operate.credentials.inspection import inspect_node
 
     warning_days = None if days is None else whole_number(days, "--days", 0, 10_000)
     nodes = _open(context, issuing=False).nodes()
     external = any(node.external_certificate for node in nodes)
-    found = {
-        node.name: describe_running(node) if node.external_certificate else (describe_certificates(node), "")
-        for node in nodes
-    }
-    rows = [row for own, _ in found.values() for row in own]
-    silent = [name for name, (own, _) in found.items() if not own]
-    cells = [
-        (
-            row["place"] or "CA",
-            _expiry(row),
-            str(row["days_left"]),
-            ", ".join(row["names"]) or "-",
-            row["file"],
-        )
-        for row in rows
-    ]
-    failed, notes = (
-        bool(silent),
-        [warning(text + "; run " + cmd.STATUS) for _, text in found.values() if text],
-    )
     built_in = all(map(has_built_in_ca, nodes))
+    found = {node.name: inspect_node(node) for node in nodes}
+    rows = [row for each in found.values() for row in each.certificates]
+    silent = [name for name, each in found.items() if not each.certificates]
+    notes = [warning(each.warning + "; run " + cmd.STATUS) for each in found.values() if each.warning]
+    failed = bool(silent)
     for row in rows:
-        subject = f"{row['place']}: {row['file']}" if external and row["place"] else row["file"]
-        remedy = "; " + _remedy(ca=not row["place"], external=external, built_in=built_in)
-        if row["faults"]:
+        # External certificates may have the same path on every host.
+        subject = f"{row.node}: {row.file}" if external and not row.is_ca else str(row.file)
+        remedy = "; " + _remedy(ca=row.is_ca, external=external, built_in=built_in)
+        if row.fault:
             failed = True
-            notes.append(
-                warning(
-                    f"{subject}: {'; '.join(row['faults'])}"
-                    + (remedy if external or not row["place"] else "")
-                )
-            )
+            notes.append(warning(f"{subject}: {row.fault}" + (remedy if external or row.is_ca else "")))
         elif _expires_soon(row, warning_days):
             failed |= check
             notes.append(warning(f"{subject}: expires in {time_left(_left_ms(row))}" + remedy))
+    cells = [(row.owner, *_details(row), str(row.file)) for row in rows]
     text = table(("NODE", "EXPIRES", "DAYS", "NAMES", "FILE"), cells)
     code = ExitCode.UNHEALTHY if failed else ExitCode.DONE
-    fields: dict[str, object] = {"certificates": rows, **({"unreachable": silent} if external else {})}
+    fields: dict[str, object] = {"certificates": [row.as_json() for row in rows]}
+    if external:
+        fields["unreachable"] = silent
     return Result(fields, text, code, notes, page=_page(rows, silent, warning_days, wide=wide), wide=wide)
 
 
@@ -139,21 +123,29 @@ def _remedy(*, ca: bool, external: bool, built_in: bool) -> Prose:
     return AGENT_HINT if external else "run " + cmd.CERT_ROTATE(ca=ca)
 
 
-def _left_ms(row: dict[str, Any]) -> float:
-    return float(row["ends_ms"]) - time.time() * 1_000
+def _details(row: CertificateInfo) -> tuple[str, str, str]:
+    """Return the cells of the columns EXPIRES, DAYS and NAMES."""
+    return _expiry(row), str(row.days_left), ", ".join(row.names) or "-"
 
 
-def _expires_soon(row: dict[str, Any], warning_days: int | None) -> bool:
+def _left_ms(row: CertificateInfo) -> float:
+    return row.ends_ms - time.time() * 1_000
+
+
+def _expires_soon(row: CertificateInfo, warning_days: int | None) -> bool:
     if warning_days is None:
-        return time.time() * 1_000 > warning_ms((row["begins_ms"], row["ends_ms"]), CHECK_DAYS)
-    return bool(row["days_left"] < warning_days)
+        return expires_soon(row.period)
+    return row.days_left < warning_days
 
 
-def _page(rows: list[dict[str, Any]], silent: list[str], warning_days: int | None, *, wide: bool) -> Page:
-    def tone(row: dict[str, Any]) -> Tone:
-        return Tone.BAD if row["faults"] else Tone.WARN if _expires_soon(row, warning_days) else Tone.GOOD
+def _page(rows: list[CertificateInfo], silent: list[str], warning_days: int | None, *, wide: bool) -> Page:
+    def tone(row: CertificateInfo) -> Tone:
+        if row.fault:
+            return Tone.BAD
+        return Tone.WARN if _expires_soon(row, warning_days) else Tone.GOOD
 
-    tones, left = set(map(tone, rows)), time_left(min(map(_left_ms, rows), default=0))
+    tones = set(map(tone, rows))
+    left = time_left(min(map(_left_ms, rows), default=0))
     if Tone.BAD in tones:
         yield Verdict(Tone.BAD, "Peers or clients would reject a certificate.")
     elif silent:
@@ -171,14 +163,8 @@ def _page(rows: list[dict[str, Any]], silent: list[str], warning_days: int | Non
     )
     # Every node has a copy of the CA's certificate. Without their files, the equal rows become one.
     cells = dict.fromkeys(
-        (
-            State(row["place"] or "CA", tone(row)),
-            _expiry(row),
-            str(row["days_left"]),
-            ", ".join(row["names"]) or "-",
-            short_path(row["file"]) if wide else "",
-        )
-        for row in sorted(rows, key=lambda row: not row["place"])
+        (State(row.owner, tone(row)), *_details(row), short_path(str(row.file)) if wide else "")
+        for row in sorted(rows, key=lambda row: row.is_ca)
     )
     yield Table(columns, list(cells))
 
@@ -358,11 +344,12 @@ def _reload_renewed(cluster: ClusterDirectory, nodes: list[LoadedNode], extra: d
     from ticketing.config.credentials.certificate_files import describe_certificates
 
     outcome = roll_out(cluster, "certificate renewed", Policy.RELOAD_ONLY, nodes=nodes)
+    renewed = [describe_certificates(node)[0] for node in nodes]
     rows = [
-        describe_certificates(node)[0] | {"reload": result.outcome}
-        for node, result in zip(nodes, outcome.reloads, strict=True)
+        certificate.as_json() | {"reload": result.outcome}
+        for certificate, result in zip(renewed, outcome.reloads, strict=True)
     ]
-    lines = [f"{row['place']}: renewed until {_expiry(row)}" for row in rows]
+    lines = [f"{certificate.node}: renewed until {_expiry(certificate)}" for certificate in renewed]
     return Result(
         {**extra, "renewed": rows},
         lines,
@@ -372,5 +359,5 @@ def _reload_renewed(cluster: ClusterDirectory, nodes: list[LoadedNode], extra: d
     )
 
 
-def _expiry(row: dict[str, Any]) -> str:
-    return f"{datetime.datetime.fromtimestamp(row['ends_ms'] / 1000, datetime.UTC):%Y-%m-%d}"
+def _expiry(row: CertificateInfo) -> str:
+    return f"{datetime.datetime.fromtimestamp(row.ends_ms / 1000, datetime.UTC):%Y-%m-%d}"

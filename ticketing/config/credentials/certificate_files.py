@@ -7,7 +7,6 @@ import datetime
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -15,6 +14,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 
 from ticketing.advice import Prose, cmd
 from ticketing.config.check import check_certificate
+from ticketing.config.credentials.certificate_info import CertificateInfo, expires_soon
 from ticketing.config.directory.journal import Changes
 from ticketing.config.external import SWITCH_HINT
 from ticketing.config.issuing import Pem, is_root, make_node_certificate
@@ -25,7 +25,7 @@ from ticketing.inputs.layout import CA_FOLDER
 from ticketing.inputs.platforms import in_pod
 from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.paths import exists
-from ticketing.reports.expiry import CHECK_DAYS, DAY_MS, Period, warning_ms
+from ticketing.reports.expiry import DAY_MS, Period
 
 
 def load_certificates(path: Path) -> list[x509.Certificate]:
@@ -45,53 +45,61 @@ def host_names(certificate: x509.Certificate) -> list[str]:
     return [*names.get_values_for_type(x509.DNSName), *map(str, names.get_values_for_type(x509.IPAddress))]
 
 
-def describe_certificates(node: LoadedNode) -> list[dict[str, Any]]:
-    """Return the rows of `cert show` for a node: its own certificate, then the CAs that it trusts.
+def describe_certificates(node: LoadedNode) -> list[CertificateInfo]:
+    """Describe a node's files: its own certificate first, and the CAs that it trusts last.
 
-    An intermediate CA has a row if it is the first of the chain to expire, or expires soon.
+    An intermediate CA is listed between them if it is the first of the chain to expire, or expires soon.
     """
-    own, *intermediates = (
-        _describe(node.tls.certificate, each) for each in load_certificates(node.tls.certificate)
-    )
-    result, now_ms = check_certificate(node), time.time() * 1_000
-    soon = {period[1] for period in result.periods if now_ms > warning_ms(period, CHECK_DAYS)}
-    limiting = [
-        row for row in intermediates if row["ends_ms"] in {result.expires_ms, *soon} - {own["ends_ms"]}
-    ]
-    own |= {"place": node.name, "faults": [result.error] if result.error else []}
-    return [own, *limiting, *(_describe(node.tls.ca, ca) for ca in load_certificates(node.tls.ca))]
+    own, *intermediates = _describe_file(node.tls.certificate)
+    result = check_certificate(node)
+    soon = {period[1] for period in result.periods if expires_soon(period)}
+    notable_ends = {result.expires_ms, *soon} - {own.ends_ms}
+    limiting = [each for each in intermediates if each.ends_ms in notable_ends]
+    own = own._replace(node=node.name, fault=result.error)
+    return [own, *limiting, *_describe_file(node.tls.ca)]
 
 
 def describe_loaded(
     node: LoadedNode, served: x509.Certificate, periods: Sequence[Period], fault: str
-) -> list[dict[str, Any]]:
-    """Like `describe_certificates`, from what a node serves. Of an intermediate CA, it reports only the period."""
-    now_ms, own = time.time() * 1_000, _describe(Path(node.pair.certificate), served)
-    unnamed = own | {"subject": "intermediate CA", "names": [], "faults": []}
-    limiting = [
-        unnamed
-        | {"begins_ms": int(begins), "ends_ms": int(ends), "days_left": int((ends - now_ms) // DAY_MS)}
-        for begins, ends in periods[1:-1]
-        if ends < own["ends_ms"] or now_ms > warning_ms((begins, ends), CHECK_DAYS)
-    ]
-    own |= {"place": node.name, "faults": [fault] if fault else own["faults"]}
-    return [own, *limiting, *(_describe(node.tls.ca, ca) for ca in load_certificates(node.tls.ca))]
+) -> list[CertificateInfo]:
+    """Like `describe_certificates`, from the certificate that a node serves and the `periods` of its chain."""
+    own = _describe(Path(node.pair.certificate), served)
+    own = own._replace(node=node.name, fault=fault or own.fault)
+    intermediates = [_describe_intermediate(own.file, period) for period in periods[1:-1]]
+    limiting = [each for each in intermediates if each.ends_ms < own.ends_ms or expires_soon(each.period)]
+    return [own, *limiting, *_describe_file(node.tls.ca)]
 
 
-def _describe(path: Path, certificate: x509.Certificate) -> dict[str, Any]:
+def _describe_file(path: Path) -> list[CertificateInfo]:
+    return [_describe(path, certificate) for certificate in load_certificates(path)]
+
+
+def _describe(path: Path, certificate: x509.Certificate) -> CertificateInfo:
     now = datetime.datetime.now(datetime.UTC)
     start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     common_name = certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
-    return {
-        "place": None,
-        "file": str(path),
-        "subject": str(common_name[0].value) if common_name else certificate.subject.rfc4514_string(),
-        "names": host_names(certificate),
-        "begins_ms": int(start.timestamp() * 1000),
-        "ends_ms": int(end.timestamp() * 1000),
-        "days_left": (end - now).days,
-        "faults": [] if start <= now < end else [f"is valid only from {start} to {end}"],
-    }
+    return CertificateInfo(
+        file=path,
+        subject=str(common_name[0].value) if common_name else certificate.subject.rfc4514_string(),
+        names=tuple(host_names(certificate)),
+        begins_ms=int(start.timestamp() * 1000),
+        ends_ms=int(end.timestamp() * 1000),
+        days_left=(end - now).days,
+        fault="" if start <= now < end else f"is valid only from {start} to {end}",
+    )
+
+
+def _describe_intermediate(path: Path, period: Period) -> CertificateInfo:
+    """A running node reports nothing about an intermediate CA but its period."""
+    begins_ms, ends_ms = period
+    return CertificateInfo(
+        file=path,
+        subject="intermediate CA",
+        names=(),
+        begins_ms=int(begins_ms),
+        ends_ms=int(ends_ms),
+        days_left=int((ends_ms - time.time() * 1_000) // DAY_MS),
+    )
 
 
 def has_built_in_ca(node: LoadedNode) -> bool:

@@ -1,4 +1,4 @@
-"""Hand the nodes' certificates over to an external CA, and read them back from the nodes.
+"""Hand the nodes' certificates over to an external CA, or change its roots or paths.
 
 Importing this module loads `cryptography`.
 """
@@ -9,14 +9,11 @@ import contextlib
 import ssl
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 from cryptography import x509
 
-from ticketing.admin.errors import AdminError, tls_reason
-from ticketing.admin.names import connect
+from ticketing.admin.errors import tls_reason
 from ticketing.config.credentials.ca_files import CA_BUNDLE
-from ticketing.config.credentials.certificate_files import describe_loaded
 from ticketing.config.credentials.exports import prepare_exports
 from ticketing.config.credentials.external_files import as_pem, external_changes, load_as_external, read_roots
 from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
@@ -27,18 +24,14 @@ from ticketing.config.load import LoadedNode
 from ticketing.config.ownership import give_folder_to_owner
 from ticketing.config.replacement import unfinished_replacements
 from ticketing.console.errors import CommandFailed, ExitCode, usage_error, warn
-from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import CA_FOLDER, NODE_FILE, TLS_FOLDER
 from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform
-from ticketing.operate.credentials.reload import node_status
+from ticketing.operate.credentials.inspection import served_certificate
 from ticketing.operate.credentials.rollout import Outcome, Policy, require_no_replacement, roll_out
-from ticketing.operate.diagnostics.port_probe import connection_error
 from ticketing.operate.remote import host_certificate
 from ticketing.operate.remote.push import ssh_targets
 from ticketing.paths import is_dir
-
-TIMEOUT_S = 3.0
 
 
 def use_external(cluster: ClusterDirectory, ca_files: Sequence[Path], patterns: Pair | None) -> Outcome:
@@ -58,23 +51,23 @@ def use_external(cluster: ClusterDirectory, ca_files: Sequence[Path], patterns: 
                 hint=f"pass only --ca first, for the old and the new root; see {PAGE}#change-the-roots",
             )
         require_no_replacement(cluster)
-    for node in nodes if set(trusted) - set(roots) else ():
-        _require_trusted(node, roots)
+    drops_a_root = not set(trusted) <= set(roots)
+    if drops_a_root:
+        for node in nodes:
+            _require_trusted(node, roots)
     for node in moving:
         assert patterns is not None
         _require_files(cluster, node, patterns.on(node.spec))
     prepared = unfinished_replacements(cluster)
-    _write(
-        cluster,
-        [*nodes, *(load_as_external(path / NODE_FILE) for path in prepared.values())],
-        roots,
-        patterns,
-    )
+    successors = [load_as_external(path / NODE_FILE) for path in prepared.values()]
+    _write(cluster, [*nodes, *successors], roots, patterns)
     outcome = Outcome()
-    # The host of a node that is being replaced may already hold its successor's files.
-    for node in (node for node in cluster.nodes() if node.name not in prepared):
+    for node in cluster.nodes():
+        if node.name in prepared:
+            continue  # Its host may already hold its successor's files.
         own = roll_out(cluster, "external certificates", Policy.BEST_EFFORT, nodes=[node])
         outcome.reloads += own.reloads
+        # A node that is down fails only a change of the roots, whose next step needs every node to have them.
         if ca_files or own.reloads[0].outcome != "unreachable":
             outcome.failures += own.failures
     return outcome
@@ -86,39 +79,6 @@ def unused_keys(cluster: ClusterDirectory) -> list[Path]:
     in_use = {node.tls.key.resolve() for node in nodes if node.name not in targets}
     found = (*root.glob(f"{CA_FOLDER}/*.key"), *root.glob(f"**/{TLS_FOLDER}/*.key"))
     return sorted(path for path in found if path.resolve() not in in_use)
-
-
-def describe_running(node: LoadedNode) -> tuple[list[dict[str, Any]], str]:
-    """Return the rows of `cert show` for what a node has loaded, if it responds, and a warning or ""."""
-    try:
-        served = served_certificate(node)
-    except OSError as error:
-        return [], f"cannot ask {node.name} for its certificate: {connection_error(error)}"
-    except ValueError as error:  # OpenSSL accepts some certificates that this parser does not.
-        return [], f"cannot decode the certificate of {node.name}: {error}"
-    try:
-        process = node_status(node).process
-    except AdminError as error:
-        if error.code == "tls":
-            return describe_loaded(node, served, (), str(error)), ""
-        return [], f"cannot ask {node.name} for its status: {error}"
-    rows = describe_loaded(node, served, process.certificate_periods_ms, process.certificate_fault or "")
-    return (
-        rows,
-        f"{node.name} has refused newer files: {process.reload_fault}" if process.reload_fault else "",
-    )
-
-
-def served_certificate(node: LoadedNode, roots: Sequence[x509.Certificate] = ()) -> x509.Certificate:
-    """Return the certificate on a node's admin port, or raise `OSError`. Only `roots` turn verification on."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    if roots:
-        context.load_verify_locations(cadata=as_pem(roots).decode())
-    else:
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    host, port = parse_address(node.spec.admin)
-    with connect(host, port, TIMEOUT_S) as plain, context.wrap_socket(plain, server_hostname=host) as secured:
-        return x509.load_der_x509_certificate(secured.getpeercert(binary_form=True) or b"")
 
 
 def _require_supported(nodes: Sequence[LoadedNode]) -> None:

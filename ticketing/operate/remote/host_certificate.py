@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import json
+from importlib import resources
 from pathlib import Path
 from typing import NamedTuple
 
@@ -18,38 +19,6 @@ from ticketing.deploy.systemd import HIDDEN_FOLDERS, UNIT
 from ticketing.inputs.files import read_bytes
 from ticketing.node.settings import NodeSpec
 from ticketing.operate.remote import ssh
-
-# Unlike a push, this keeps the user's groups, as systemd does. Agents often share a key through one.
-_CHECK = """
-report() { echo "$mark $1 $(printf '%s\\n' "$2" | base64 -w0) done"; exit 0; }
-case $certificate in /*) ;; *) certificate=$dir/$certificate;; esac
-case $key in /*) ;; *) key=$dir/$key;; esac
-cd /
-user=$(id -un)
-if [ "$(id -u)" = 0 ]; then
-    [ ! -d "$dir" ] || user=$(stat -Lc %U "$dir")
-    [ "$user" != root ] || ! id "$owner" >/dev/null 2>&1 || user=$owner
-    set -- setpriv --reuid "$user" --regid "$(id -g "$user")" --init-groups
-fi
-for file in "$certificate" "$key"; do
-    cause=$(LC_ALL=C "$@" head -c1 "$file" 2>&1 >/dev/null) ||
-        report unreadable "the user $user cannot read $file: ${cause##*: }"
-    [ -f "$unit" ] && ! grep -qsE '^(Bind|ProtectHome|PrivateTmp)' "${unit%.service}"*.d/*.conf || continue
-    for folder in $hidden; do
-        case $(readlink -f "$file") in "$folder"*)
-            report unreadable "$file leads into $folder, which the systemd unit hides from the node";;
-        esac
-    done
-done
-program=$(sed -n 's/^ExecStart=\\([^ ]*\\).*/\\1/p' "$unit" 2>/dev/null) || program=ticketing
-roots=$(mktemp /tmp/ticketing-roots.XXXXXX)
-trap 'rm -f "$roots"' EXIT
-printf %s "$bundle" | base64 -d >"$roots"
-chmod 644 "$roots"
-set -- "$@" "$program" cert check --json --ca "$roots" --cert-file "$certificate" --key-file "$key"
-for host in $hosts; do set -- "$@" --host "$host"; done
-report checked "$("$@" </dev/null 2>/dev/null | sed "s|$roots|tls/ca.pem|g")"
-"""
 
 
 class Request(NamedTuple):
@@ -129,7 +98,8 @@ def remote_problem(request: Request, target: ssh.Target) -> str:
         "unit": f"/etc/systemd/system/{UNIT}",
         "hidden": " ".join(HIDDEN_FOLDERS),
     }
-    outcome, encoded = ssh.run_script(target, _CHECK, variables)[-2:]
+    script = resources.files("ticketing.operate.remote").joinpath("host_certificate.sh").read_text("utf-8")
+    outcome, encoded = ssh.run_script(target, script, variables)[-2:]
     text = base64.b64decode(encoded).decode(errors="replace").strip()
     if outcome == "unreadable":
         return text
