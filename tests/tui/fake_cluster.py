@@ -27,6 +27,7 @@ class Waiter:
     wait_left_ms: int = 20_000
     lease_s: int = 30
     note: str | None = None
+    renews: bool = False
 
 
 @dataclass

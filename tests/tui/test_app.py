@@ -38,7 +38,7 @@ async def test_overview_shows_health_nodes_locks_and_events() -> None:
             assert top.shows("seat/A-12")
             for text in (
                 "leader node-1 term 4",
-                "3/3 nodes up  1 may fail",
+                "3/3 nodes up  can lose 1",
                 "clocks OK",
                 "31 held",
                 "5 waiting",
@@ -75,7 +75,7 @@ async def test_replacement_progress_and_new_id_are_shown() -> None:
                 "learner": {"snapshot_percent": 43, "lag": 7},
             }
         ]
-        await top.until_shown("replacing node-2: catching up, snapshot 43%")
+        await top.until_shown("the new node-2 is catching up (step 2 of 3), snapshot 43%")
         cluster.admin.requests.clear()
         cluster.restart("node-2", node_id=4)
         cluster.changes = []
@@ -88,7 +88,7 @@ async def test_replacement_progress_and_new_id_are_shown() -> None:
             {"kind": "member", "what": "lost", "place": "node-3", "time_ms": 1 << 41}
         )
         await top.until_shown("node-3 stopped answering.")
-        await top.until(lambda: not top.shows("replacing"))
+        await top.until(lambda: not top.shows("catching up"))
         # The dashboard learned the node's new port from the leader.
         assert any(request.place == "node-2" for request in cluster.admin.requests)
         await top.press("tab", "down", "enter")
@@ -376,7 +376,8 @@ async def test_help_lists_the_keys_of_the_current_screen() -> None:
             assert top.on(HelpScreen)
             assert top.shows("Find keys, holders or notes")
             assert top.shows("Switch between")
-            assert not top.shows("Revoke")
+            assert top.shows("Revoke this lock, to free a stuck key (needs --admin)")
+            assert top.shows("Time since the lock was granted")
             assert not top.shows("Focus"), "textual's built-in bindings are hidden"
             await top.press("escape", "enter")
             assert top.on(KeyScreen)
@@ -593,9 +594,9 @@ async def test_admin_keys_need_the_admin_flag() -> None:
         some_locks(cluster)
         async with run_dashboard(cluster) as top:
             assert top.shows("seat/A-12")
-            bound = top.app.screen.active_bindings
-            assert not {"X", "T", "R", "upper_x", "upper_t", "upper_r"} & set(bound)
-            await top.press("X", "T", "R", "y")
+            assert not top.shows("Revoke")
+            await top.press("X", "T", "tab", "R", "y")
+            assert [text.splitlines()[-1] for text in top.notifications()] == ["ticketing top --admin"] * 3
             assert top.on(MainScreen)
             assert cluster.admin.commands() == []
 

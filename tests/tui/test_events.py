@@ -7,7 +7,7 @@ from ticketing.admin.events import Report
 from ticketing.admin.old_nodes import with_values
 from ticketing.console.story.story import REPORTS_MAX
 from ticketing.reports.models import Contact, Lock, LockDetail, StreamEvent
-from ticketing.tui.events import EVENTS_MAX, EventLog, KeyHistory
+from ticketing.tui.events import EVENTS_MAX, EventLog, KeyHistory, most_notable
 from ticketing.tui.model import KeyView
 
 
@@ -30,6 +30,15 @@ def test_refusals_are_one_line_and_never_displace_an_election():
         "n is the leader now.",
         "2,048 requests were refused in the past 34 min: a key's queue was full.",
     ]
+
+
+def test_reloads_get_only_the_lines_that_other_events_leave():
+    reloads = [
+        Report("n", with_values(StreamEvent("audit", time_ms=time_ms, event="reloaded")), {}, "message")
+        for time_ms in (10_000, 20_000)
+    ]
+    log = EventLog([report(0, "leader", leader=Contact("n"), term="2"), *reloads])
+    assert [event.wall_ms for event in most_notable(log.events, 2)] == [0, 20_000]
 
 
 @pytest.mark.parametrize(

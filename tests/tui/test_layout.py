@@ -1,14 +1,24 @@
 """Column widths and panel heights."""
 
 import itertools
+import re
 
 import pytest
 
 from ticketing.console.text import ASCII, UNICODE, Cell, plain
 from ticketing.tui.render.columns import Column, column_widths, header_line, row_line
 from ticketing.tui.render.layout import HEIGHT_MIN, WIDTH_MIN, border_lines, panel_heights
-from ticketing.tui.render.locks import LOCK_COLUMNS, WAITER_COLUMNS
-from ticketing.tui.render.nodes import NODE_COLUMNS
+from ticketing.tui.render.locks import (
+    CLIENT_COLUMNS,
+    LOCK_COLUMNS,
+    PERMIT_COLUMNS,
+    WAITER_COLUMNS,
+    hot_header,
+    lock_columns,
+    lock_header,
+)
+from ticketing.tui.render.nodes import NODE_COLUMNS, node_header
+from ticketing.tui.state import DashboardState
 
 
 @pytest.mark.parametrize("columns", [LOCK_COLUMNS, WAITER_COLUMNS, tuple(NODE_COLUMNS.values())])
@@ -25,6 +35,32 @@ def test_narrow_table_keeps_the_essential_columns():
         "LEFT",
         "WAITERS",
     ]
+
+
+def test_two_spaces_separate_the_titles_on_a_terminal():
+    state, titles = DashboardState(), set()
+    for width in range(60, 160):
+        headers = [header(state, width) for header in (lock_header, node_header, hot_header)]
+        headers += [
+            header_line(each, width, UNICODE) for each in (WAITER_COLUMNS, PERMIT_COLUMNS, CLIENT_COLUMNS)
+        ]
+        titles.update(title for header in headers for title in re.split(" {2,}", plain(header).strip()))
+    assert {title for title in titles if " " in title} == {
+        "MAX WAIT",
+        "CLOCK ms",
+        "PER S",
+        "TIMEOUT IN",
+        "TOKEN NAME",
+    }
+
+
+@pytest.mark.parametrize(("width", "key", "holder"), [(78, 8, 28), (138, 40, 45)])
+def test_minor_columns_give_way_to_whole_keys_and_holders(width, key, holder):
+    columns = lock_columns(DashboardState(key_width=key, holder_width=holder), width)
+    widths = {column.title: cells for column, cells in column_widths(columns, width).items()}
+    assert widths["KEY"] >= key
+    assert widths["HOLDER"] >= holder
+    assert "FROM" not in widths
 
 
 def test_arrow_marks_the_sorted_column():

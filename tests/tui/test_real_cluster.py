@@ -100,7 +100,7 @@ async def test_killed_leader_is_replaced(cluster: DevCluster) -> None:
         await asyncio.to_thread(former.start)
         rejoined = "without saved state, and joined the cluster"
         await top.until(lambda: any(rejoined in event.text for event in top.app.state.log.events))
-        await top.until_shown("3/3 nodes up  1 may fail")
+        await top.until_shown("3/3 nodes up  can lose 1")
 
 
 def test_once_and_json_need_no_terminal(cluster: DevCluster) -> None:

@@ -34,7 +34,7 @@ def test_search_suspend_and_resume(cluster):
 
     command = shlex.join([sys.executable, "-m", "ticketing", "top", "--config", str(cluster.config)])
     with window() as terminal:
-        send(command, "Enter", until=["╭─ Nodes", "DATA AGE", "clocks OK", "4 shown"])
+        send(command, "Enter", until=["╭─ Nodes", "SEEN", "clocks OK", "4 shown"])
         send("/seat", "Enter", until=["2 shown", "concert/2026/seat-0"])
         send("Escape", until=["4 shown"])
         send("/좌석", "Enter", until=["2 shown", "좌석-17  ", "좌석-17 (NFD)"])

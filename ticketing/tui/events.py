@@ -25,6 +25,7 @@ class Event(NamedTuple):
     wall_ms: float
     text: str
     tone: Tone = Tone.PLAIN
+    routine: bool = False
 
 
 class EventLog:
@@ -46,7 +47,13 @@ class EventLog:
     def events(self) -> list[Event]:
         """What happened, oldest first and with repeats folded."""
         lines = shorten(self._story.lines(time.monotonic()))[-EVENTS_MAX:]
-        return [Event(line.time_ms, line.text[:EVENT_CHARS_MAX], line.tone) for line in lines]
+        return [Event(line.time_ms, line.text[:EVENT_CHARS_MAX], line.tone, line.routine) for line in lines]
+
+
+def most_notable(events: Sequence[Event], count: int) -> list[Event]:
+    """Return the newest `count` events in their order. Routine ones get only the places that the others leave."""
+    best_first = sorted(range(len(events)), key=lambda at: (events[at].routine, -at))
+    return [events[at] for at in sorted(best_first[: max(0, count)])]
 
 
 def history_line(event: HistoryEvent) -> Event:

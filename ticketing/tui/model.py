@@ -9,6 +9,8 @@ from ticketing.admin.client import Reply
 from ticketing.admin.health import cluster_health
 from ticketing.admin.keys import with_token_name
 from ticketing.admin.notices import NOTICE_CODES
+from ticketing.console.numbers import count
+from ticketing.console.text import Glyphs
 from ticketing.reports.diagnosis import serving_leader
 from ticketing.reports.models import (
     Change,
@@ -142,6 +144,8 @@ class Snapshot:
     changes: tuple[Change, ...] = ()
     hot: HotList | None = None
     clients: ClientsView | None = None
+    stuck: frozenset[str | None] = frozenset()
+    """The fencing tokens of the listed grants that may be stuck."""
 
 
 def age_ms(then_ns: int, now_ns: int) -> float | None:
@@ -152,6 +156,18 @@ def age_ms(then_ns: int, now_ns: int) -> float | None:
 def held_ms(lock: Lock, wall_ms: float | None) -> float | None:
     """Return how long a lock has been held. This uses wall clocks, so it is for display only."""
     return max(0, wall_ms - lock.granted_at_ms) if wall_ms and lock.granted_at_ms else None
+
+
+def key_label(lock: Lock, glyphs: Glyphs) -> str:
+    """Return the escaped key, with the number of further keys if it belongs to a key set."""
+    return glyphs.safe_key(lock.key) + (f" +{len(lock.keys) - 1}" if lock.keys else "")
+
+
+def members_label(lock: Lock) -> str:
+    """Return how many readers or permits a key has, or an empty string for a plain lock."""
+    if lock.shared:
+        return f"{count(lock.in_use)} {'reader' if lock.in_use == 1 else 'readers'}"
+    return f"{count(lock.in_use)} of {count(lock.limit)} permits" if lock.limit else ""
 
 
 def holder_name(lock: Lock) -> str:

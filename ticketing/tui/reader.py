@@ -35,6 +35,7 @@ from ticketing.reports.models import (
 )
 from ticketing.tui.model import ClientsView, ClusterView, HotList, KeyView, LockList, NodeView, Snapshot
 from ticketing.tui.query import Query
+from ticketing.tui.stuck import WAITERS_READ, StuckHolders
 from ticketing.units import MS, SECOND
 
 STATUS_WAIT_S = REFUSAL_DELAY_S + 0.5
@@ -107,6 +108,7 @@ class Reader:
         self._status_wait_s = status_wait_s
         self._polls = {name: _NodePoll(name, address) for name, address in access.nodes}
         self._locks = LockList(Query())
+        self._stuck_holders = StuckHolders()
         self._key: KeyView | None = None
         self._clients: ClientsView | None = None
         self._changes: tuple[Change, ...] = ()
@@ -133,6 +135,7 @@ class Reader:
             self._read_hot(cluster, query),
             self._read_clients(cluster, query, force),
         )
+        stuck = await self._stuck_holders.find(self._locks, partial(self._read_queue, cluster))
         return Snapshot(
             self._clock_ns(),
             self._wall_ms(),
@@ -142,6 +145,7 @@ class Reader:
             self._changes,
             hot,
             self._clients,
+            stuck,
         )
 
     async def _read_statuses(self) -> ClusterView:
@@ -237,6 +241,9 @@ class Reader:
         # Still older nodes reject `contains` too, so filter their largest page here.
         page = await self._get(cluster, LockPage, "/v1/locks", **common, limit=PAGE_MAX)
         return old_nodes.filter_page(page, query.contains, query.limit, by_key=order == "key"), PAGE_MAX
+
+    async def _read_queue(self, cluster: ClusterView, key: str) -> LockDetail:
+        return await self._get(cluster, LockDetail, key_path(key), limit=WAITERS_READ)
 
     async def _read_key(self, cluster: ClusterView, query: Query) -> KeyView | None:
         if query.key is None:

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from ticketing.advice import NO_SELECTION, Selection
-from ticketing.console.text import UNICODE, Glyphs
+from ticketing.console.text import UNICODE, Glyphs, width_of
 from ticketing.tui.events import EventLog, KeyHistory
-from ticketing.tui.model import NodeView, Snapshot, age_ms
+from ticketing.tui.model import NodeView, Snapshot, age_ms, holder_name, key_label, members_label
 from ticketing.tui.query import Query
 from ticketing.tui.rates import Rates
 
@@ -34,6 +34,11 @@ class DashboardState:
     key_history: KeyHistory = field(default_factory=KeyHistory)
     handed_over: set[tuple[str, int | None]] = field(default_factory=set)
     """The keys and slots whose holder changed in the latest refresh."""
+    key_width: int = 0
+    holder_width: int = 0
+    """The cells that the widest key and holder so far need. They never shrink, so the columns soon stand still."""
+    piped: bool = False
+    """Whether the text goes to a pipe, whose columns and words stay as released."""
 
     def update(self, snapshot: Snapshot) -> None:
         """Apply the result of a refresh."""
@@ -44,6 +49,11 @@ class DashboardState:
             if tokens.get(lock.identity, lock.token) != lock.token
         }
         self.snapshot = snapshot
+        for lock in snapshot.locks.locks:
+            self.key_width = max(self.key_width, width_of(key_label(lock, self.glyphs)))
+            if lock.token:
+                holder = members_label(lock) or self.glyphs.safe(holder_name(lock))
+                self.holder_width = max(self.holder_width, width_of(holder))
         if self.leader is not None:
             self.leader_seen_ns = self.leader.status_ns
         self.rates.add(self.leader)

@@ -38,4 +38,6 @@ def refused(report: Report) -> Line | None:
 def reloaded(report: Report, index: Index) -> Line:
     """Tell of a reload, and of who asked for it."""
     cause = wording.requested(index.after(report, is_command("POST /v1/reload"), report.node, SAME_POLL_MS))
-    return line_about(report, report.node, Tone.PLAIN, f"reloaded the settings{cause}.", "audit")
+    return line_about(
+        report, report.node, Tone.PLAIN, f"reloaded the settings{cause}.", "audit", routine=True
+    )

@@ -31,6 +31,8 @@ class Line(NamedTuple):
     """A report of the next few seconds may withdraw it."""
     hint: Prose = ""
     """The next step, if `ticketing status` would not give it."""
+    routine: bool = False
+    """It gives way to other lines where only a few fit."""
 
     @property
     def text(self) -> str:

@@ -147,7 +147,7 @@ class TopApp(TerminalApp):
         self.notify(self.state.glyphs.safe(text), severity="error" if error else "information", markup=False)
 
     def action_help(self) -> None:
-        """List the keys of the current screen."""
+        """Explain the keys and the columns of the current screen."""
         if not isinstance(self.screen, HelpScreen):
             self.push_screen(HelpScreen(help_text(self.screen)))
 

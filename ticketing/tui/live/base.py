@@ -3,21 +3,26 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, ClassVar
 
 from textual.binding import Binding
 from textual.message import Message
 from textual.screen import Screen
 
+from ticketing.advice import cmd
 from ticketing.reports.models import Lock
 from ticketing.tui.live import commands
 from ticketing.tui.live.dialogs import ConfirmScreen
+from ticketing.tui.render.legends import Legend
 from ticketing.tui.state import DashboardState
+
+ADMIN_ACTIONS = ("revoke", "transfer", "replace")
+"""They change the cluster, so without `--admin` they only say how to enable them."""
 
 LOCK_BINDINGS = (
     Binding("c", "copy_key", "Copy the key", show=False),
     Binding("t", "copy_token", "Copy the fencing token", show=False),
-    Binding("X", "revoke", "Revoke", tooltip="Revoke this lock"),
+    Binding("X", "revoke", "Revoke", tooltip="Revoke this lock, to free a stuck key"),
 )
 NODE_BINDINGS = (
     Binding("T", "transfer", "Transfer", tooltip="Transfer leadership"),
@@ -39,6 +44,8 @@ class CommandConfirmed(Message):
 
 class DashboardScreen(Screen[None]):
     """A screen that draws the dashboard state and acts on the selected lock or node."""
+
+    LEGEND: ClassVar[Legend] = {}
 
     def __init__(self, state: DashboardState) -> None:
         super().__init__()
@@ -63,10 +70,6 @@ class DashboardScreen(Screen[None]):
             self.state.query = query
             self.app.post_message(QueryChanged())
 
-    def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:  # noqa: ARG002
-        """Disable and hide the keys that change the cluster, unless `--admin` was given."""
-        return self.state.admin or action not in ("revoke", "transfer", "replace")
-
     def action_copy_key(self) -> None:
         """Copy the selected key, unescaped."""
         if lock := self.selected_lock():
@@ -79,19 +82,33 @@ class DashboardScreen(Screen[None]):
 
     def action_revoke(self) -> None:
         """Revoke the selected lock after confirmation."""
-        if (lock := self.selected_lock()) and lock.token:
+        if self._allows("revoke a lock") and (lock := self.selected_lock()) and lock.token:
             self._confirm(commands.revoke(lock, self.glyphs))
 
     def action_transfer(self) -> None:
         """Transfer leadership after confirmation."""
-        self._confirm(commands.transfer(self.selected_node(), self.glyphs))
+        if self._allows("transfer leadership"):
+            self._confirm(commands.transfer(self.selected_node(), self.glyphs))
 
     def action_replace(self) -> None:
         """Announce the selected node's replacement after confirmation."""
+        if not self._allows("replace a node"):
+            return
         if node := self.selected_node():
             self._confirm(commands.replace(node, self.glyphs))
         else:
             self.notify("select a node first: press tab")
+
+    def _allows(self, change: str) -> bool:
+        """Return whether `--admin` was given. If not, tell the user how to make the change."""
+        if not self.state.admin:
+            command = self.glyphs.safe(cmd.TOP(admin=True).line(self.state.selection))
+            self.notify(
+                f"This dashboard is read-only. To {change}, quit and run:\n{command}",
+                markup=False,
+                timeout=10,
+            )
+        return self.state.admin
 
     def _copy(self, text: str) -> None:
         self.app.copy_to_clipboard(text)

@@ -21,6 +21,7 @@ from ticketing.tui.live.rows import Rows
 from ticketing.tui.live.styles import panel
 from ticketing.tui.model import ClientsView, HotList, KeyView, holder_name
 from ticketing.tui.query import rows_for
+from ticketing.tui.render import legends
 from ticketing.tui.render.columns import header_line
 from ticketing.tui.render.layout import border_lines
 from ticketing.tui.render.locks import (
@@ -68,6 +69,7 @@ class KeyScreen(_DetailScreen):
     """One key or semaphore: its holders, its queue and its recent holders."""
 
     AUTO_FOCUS = "#waiters"
+    LEGEND = legends.KEY
     BINDINGS: ClassVar[list[BindingType]] = [*LOCK_BINDINGS]
 
     def compose(self) -> ComposeResult:
@@ -134,6 +136,7 @@ class HotScreen(_DetailScreen):
     """The keys with the most grants, waiting time, timeouts or refusals, whether or not they are held now."""
 
     AUTO_FOCUS = "#hot"
+    LEGEND = legends.HOT
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("s", "next_order", "Sort", tooltip="Sort by grants, waiting time, timeouts or refusals")
     ]
@@ -156,7 +159,8 @@ class HotScreen(_DetailScreen):
         found = (state.snapshot and state.snapshot.hot) or HotList()
         self.query_one("#health", Lines).show([health_line(state)])
         title = (
-            "Hottest keys" + (f" of the last {found.hot.window_s:.0f} s" if found.hot.window_s else ""),
+            "Hottest keys"
+            + (f" of the last {duration(found.hot.window_s * 1_000)}" if found.hot.window_s else ""),
             state.query.prefix and f"prefix {state.query.prefix}",
             state.query.contains and f"containing {state.query.contains}",
             found.error,
@@ -186,6 +190,7 @@ class ClientsScreen(_DetailScreen):
     """The clients that are connected or hold locks."""
 
     AUTO_FOCUS = "#clients"
+    LEGEND = legends.CLIENTS
 
     def compose(self) -> ComposeResult:
         """Create the widgets."""

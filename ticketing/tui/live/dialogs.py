@@ -14,7 +14,7 @@ from ticketing.tui.live.commands import Command
 
 
 class HelpScreen(ModalScreen[None]):
-    """Lists the keys of the screen below."""
+    """Explains the keys and the columns of the screen below."""
 
     BINDINGS: ClassVar[list[BindingType]] = [Binding("escape,q,question_mark", "dismiss", "Close")]
 
@@ -25,7 +25,7 @@ class HelpScreen(ModalScreen[None]):
     def compose(self) -> ComposeResult:
         """Create the widgets."""
         with VerticalScroll(classes="dialog") as box:
-            box.border_title = "Keys (esc closes, arrows scroll)"
+            box.border_title = "Help (esc closes, arrows scroll)"
             yield Static(self._text, markup=False)
 
 

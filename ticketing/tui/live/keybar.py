@@ -7,6 +7,7 @@ from textual.keys import format_key
 from textual.screen import Screen
 
 from ticketing.console.text import Cell, Tone
+from ticketing.tui.live.base import ADMIN_ACTIONS, DashboardScreen
 from ticketing.tui.live.lines import Lines
 
 _HIDDEN_ACTIONS = ("_left", "_right", "copy_text", "help_quit", "focus_next", "focus_previous")
@@ -33,12 +34,27 @@ def _active_bindings(screen: Screen[object]) -> list[list[Binding]]:
     return [sorted(group, key=lambda binding: not binding.show) for group in groups.values() if group]
 
 
+def _needs_admin(screen: Screen[object], binding: Binding) -> bool:
+    return binding.action in ADMIN_ACTIONS and isinstance(screen, DashboardScreen) and not screen.state.admin
+
+
 def help_text(screen: Screen[object]) -> str:
-    """Return one line per action, with all its keys."""
-    return "\n".join(
-        f"{' '.join(_key_name(binding.key) for binding in group):12}{group[0].tooltip or group[0].description}"
-        for group in _active_bindings(screen)
-    )
+    """Return the main keys, the meaning of the columns, and then the other keys."""
+    main_keys: dict[str, str] = {}
+    more_keys: dict[str, str] = {}
+    for group in _active_bindings(screen):
+        first = group[0]
+        keys = " ".join(_key_name(binding.key) for binding in group)
+        condition = " (needs --admin)" if _needs_admin(screen, first) else ""
+        section = main_keys if first.show and first.action != "help" else more_keys
+        section[keys] = (first.tooltip or first.description) + condition
+    legend = screen.LEGEND if isinstance(screen, DashboardScreen) else {}
+    sections = {"Keys": main_keys, **legend, "More keys": more_keys}
+    return "\n".join(_section(title, meanings) for title, meanings in sections.items() if meanings)
+
+
+def _section(title: str, meanings: dict[str, str]) -> str:
+    return "\n".join([title, *(f"  {label:12}{meaning}" for label, meaning in meanings.items())])
 
 
 class KeyBar(Lines):
@@ -53,7 +69,7 @@ class KeyBar(Lines):
         if screen is self.app.screen:
             line: list[Cell] = []
             for binding, *_ in _active_bindings(screen):
-                if binding.show:
+                if binding.show and not _needs_admin(screen, binding):
                     line += [
                         Cell(_key_name(binding.key), Tone.NAME),
                         Cell(f" {binding.description}  ", Tone.DIM),

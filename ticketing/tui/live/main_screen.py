@@ -12,6 +12,7 @@ from textual.content import Content
 from textual.widgets import Input, Static
 
 from ticketing.reports.models import Lock
+from ticketing.tui.events import most_notable
 from ticketing.tui.live.base import LOCK_BINDINGS, NODE_BINDINGS, DashboardScreen
 from ticketing.tui.live.detail_screens import ClientsScreen, HotScreen, KeyScreen, NodeScreen
 from ticketing.tui.live.keybar import KeyBar
@@ -19,8 +20,9 @@ from ticketing.tui.live.lines import Lines
 from ticketing.tui.live.rows import Rows
 from ticketing.tui.live.styles import panel
 from ticketing.tui.query import rows_for
+from ticketing.tui.render import legends
 from ticketing.tui.render.layout import HEIGHT_MIN, WIDTH_MIN, border_lines, panel_heights
-from ticketing.tui.render.locks import ORDERS, lock_header, lock_row, locks_title
+from ticketing.tui.render.locks import ORDERS, lock_header, lock_row, locks_title, no_locks_lines
 from ticketing.tui.render.nodes import node_header, node_row
 from ticketing.tui.render.summary import event_lines, health_line, notices, problems, rate_lines, totals_line
 
@@ -31,6 +33,7 @@ class MainScreen(DashboardScreen):
     """The first screen."""
 
     AUTO_FOCUS = "#locks"
+    LEGEND = legends.MAIN
     BINDINGS: ClassVar[list[BindingType]] = [
         # Priority moves the focus before the next key is dispatched, so fast typing goes into the filter.
         Binding(
@@ -87,7 +90,7 @@ class MainScreen(DashboardScreen):
 
     def action_revoke(self) -> None:
         """Revoke the selected lock, or say how to choose one of several holders."""
-        if self.selected_lock() is not self._locks.row:
+        if self.state.admin and self.selected_lock() is not self._locks.row:
             self.notify("this key has permits or readers: press enter and select one")
         super().action_revoke()
 
@@ -126,11 +129,11 @@ class MainScreen(DashboardScreen):
         self.query_one("#rates", Lines).show(
             rate_lines(state.rates, width - 2, max(0, heights["rates"] - border), glyphs)
         )
-        self.query_one("#events", Lines).show(
-            event_lines(state.log.events, heights["events"] - border, glyphs)
-        )
+        events = most_notable(state.log.events, heights["events"] - border)
+        self.query_one("#events", Lines).show(event_lines(events, len(events), glyphs))
         # A plain string would be parsed as markup, and the title contains keys.
         self._locks.border_title = Content(locks_title(state, snapshot))
+        self._locks.when_empty = no_locks_lines(state, snapshot, width - 2)
         self._locks.show(snapshot.locks.rows(), partial(lock_row, state, snapshot.locks.wall_ms))
 
     def _lay_out(self, nodes: int, problem_lines: list[int]) -> dict[str, int]:

@@ -67,6 +67,7 @@ class Rows(ScrollView, can_focus=True):
         self._identify = identify
         self._draw: Callable[[Any, int], Line] = lambda _row, _width: ()
         self.rows: Sequence[Any] = ()
+        self.when_empty: Sequence[Line] = ()
         self.cursor = 0
         self._followed: object = None
         self._styles: dict[Tone, Style] | None = None
@@ -111,6 +112,8 @@ class Rows(ScrollView, can_focus=True):
         if y == 0:
             return strip_of(self._header(width), width, self._styles, self._glyphs)
         index = y - 1 + round(self.scroll_y)
+        if not self.rows and index < len(self.when_empty):
+            return strip_of(self.when_empty[index], width, self._styles, self._glyphs)
         if index >= len(self.rows):
             return strip_of((), width, self._styles, self._glyphs)
         over = None

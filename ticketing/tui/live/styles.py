@@ -18,6 +18,7 @@ MainScreen Input, #problems, #permits { display: none; }
 ModalScreen { align: center middle; }
 .dialog { width: 70; max-width: 100%; height: auto; max-height: 100%; border: round $primary; background: $panel;
     padding: 0 1; }
+HelpScreen .dialog { width: 80; }
 ConfirmScreen .dialog { border: round $error; }
 App.ascii .panel, App.ascii .dialog { border: ascii $primary; }
 App Screen.-compact .panel { border-bottom: none; }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import lru_cache
+from itertools import pairwise
 from typing import NamedTuple
 
 from ticketing.console.columns import Span, fit_columns, overflow
@@ -22,6 +23,19 @@ class Column(NamedTuple):
     """This column's share of the spare width."""
     cut_middle: bool = False
     max_width: int = 1_000
+    indent: int = 0
+    """The cells at its start that stay empty. The widths include them."""
+
+
+@lru_cache(maxsize=32)
+def spaced(*columns: Column) -> tuple[Column, ...]:
+    """Widen each column whose title could stand one space after its neighbour's, and so read as a part of it."""
+    result = [columns[0]]
+    for before, column in pairwise(columns):
+        fills_its_width = len(column.title) >= column.min_width
+        touches = fills_its_width if column.right else before.right
+        result.append(column._replace(min_width=column.min_width + 1, indent=1) if touches else column)
+    return tuple(result)
 
 
 @lru_cache(maxsize=32)
@@ -55,7 +69,10 @@ def row_line(columns: tuple[Column, ...], cells: Sequence[Cell], width: int, gly
     line: list[Cell] = []
     for column, cell in zip(columns, cells, strict=True):
         if column in widths:
-            text = fit(cell.text, widths[column], glyphs, right=column.right, middle=column.cut_middle)
+            indent = min(column.indent, widths[column])
+            text = " " * indent + fit(
+                cell.text, widths[column] - indent, glyphs, right=column.right, middle=column.cut_middle
+            )
             line += [Cell(" ", Tone.HEAD if cell.tone is Tone.HEAD else Tone.PLAIN), Cell(text, cell.tone)]
     return line[1:]
 

@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from ticketing.admin.keys import with_token_name
+from ticketing.advice import cmd
 from ticketing.console.numbers import bar, count, duration
 from ticketing.console.text import Cell, Glyphs, Line, Tone, wrap
 from ticketing.reports.models import Client, HotKey, Lock, Waiter
-from ticketing.tui.model import KeyView, Snapshot, held_ms, holder_name
-from ticketing.tui.render.columns import Column, column_widths, header_line, joined_row_line, row_line
+from ticketing.tui.model import KeyView, Snapshot, held_ms, holder_name, key_label, members_label
+from ticketing.tui.render.columns import Column, column_widths, header_line, joined_row_line, row_line, spaced
 from ticketing.tui.render.names import shorten
 from ticketing.tui.state import DashboardState
 
 BAR_WIDTH = 8
 LEASE_WARNING = 0.2
 """A lock is highlighted when less than this fraction of its lease remains."""
+NAME_WIDTH_MAX = 60
+"""A longer key or holder displaces no further columns."""
 
 LOCK_COLUMNS = (
     Column("KEY", 23, grow=3, cut_middle=True),
@@ -26,11 +31,13 @@ LOCK_COLUMNS = (
     Column("WAITERS", 8, right=True),
     Column("MAX WAIT", 8, rank=2, right=True),
 )
-PERMIT_COLUMNS = (
+"""What a pipe gets. `lock_columns` adapts them to a terminal."""
+_MINOR_COLUMNS = ("FROM", "TOKEN", "LEASE")
+PERMIT_COLUMNS = spaced(
     Column("SLOT", 6, right=True),
     *(column for column in LOCK_COLUMNS if column.title in ("HOLDER", "TOKEN", "HELD", "LEFT", "LEASE")),
 )
-WAITER_COLUMNS = (
+WAITER_COLUMNS = spaced(
     Column("#", 5, right=True),
     Column("CLIENT", 20, grow=2),
     Column("FROM", 15, rank=1, grow=1, max_width=45, cut_middle=True),
@@ -44,14 +51,14 @@ HOT_COLUMNS = (
     Column("GRANTS", 8, right=True),
     Column("PER S", 7, rank=2, right=True),
     Column("WAITED", 8, right=True),
-    Column("TIMEOUTS", 9, right=True),
-    Column("REFUSED", 8, right=True),
+    Column("TIMEOUTS", 10, right=True),
+    Column("REFUSED", 9, right=True),
     Column("WAITERS", 8, rank=1, right=True),
 )
-CLIENT_COLUMNS = (
+CLIENT_COLUMNS = spaced(
     Column("CLIENT", 20, grow=3),
     Column("FROM", 21, rank=1, grow=1, max_width=50, cut_middle=True),
-    Column("TOKEN NAME", 10, rank=2, grow=1, max_width=32),
+    Column("TOKEN NAME", 11, rank=2, grow=1, max_width=32),
     Column("LOCKS", 7, right=True),
     Column("WAITERS", 7, right=True),
 )
@@ -82,6 +89,8 @@ def locks_title(state: DashboardState, snapshot: Snapshot) -> str:
     if listed.query.page == query.page:
         total = f" of {count(held)}" if not query.filtered and listed.grants < held else ""
         parts.append(f"{count(len(listed.rows()))}{total} shown")
+        if snapshot.stuck and not state.piped:
+            parts.append(f"{count(len(snapshot.stuck))} may be stuck (!)")
         if query.contains and not listed.locks:
             parts.append("enter opens this key")
         if listed.searched:
@@ -93,43 +102,90 @@ def locks_title(state: DashboardState, snapshot: Snapshot) -> str:
     return state.glyphs.safe(", ".join(parts))
 
 
+def lock_columns(state: DashboardState, width: int) -> tuple[Column, ...]:
+    """Return the lock table's columns. A terminal gives up the minor ones before it cuts a key or a holder."""
+    if state.piped:
+        return LOCK_COLUMNS
+    held_width = len("! 59m59s" if state.snapshot and state.snapshot.stuck else "59m59s")
+    return _fitted_columns(state.key_width, state.holder_width, held_width, width)
+
+
+@lru_cache(maxsize=8)
+def _fitted_columns(key_width: int, holder_width: int, held_width: int, width: int) -> tuple[Column, ...]:
+    whole_widths = {
+        "KEY": min(max(12, key_width), NAME_WIDTH_MAX),
+        "HOLDER": min(max(12, holder_width), NAME_WIDTH_MAX),
+        "HELD": held_width,
+        "WAITERS": len(" WAITERS▼"),
+    }
+    whole = spaced(
+        *(each._replace(min_width=whole_widths.get(each.title, each.min_width)) for each in LOCK_COLUMNS)
+    )
+    major = [each for each in whole if each.title not in _MINOR_COLUMNS]
+    if column_widths(whole, width).keys() >= set(major):
+        return whole
+    key, holder, *numbers = major
+    return (
+        key._replace(min_width=min(key.min_width, 22), max_width=key.min_width),
+        holder._replace(min_width=min(holder.min_width, 17), max_width=holder.min_width),
+        *numbers,
+    )
+
+
+def no_locks_lines(state: DashboardState, snapshot: Snapshot, width: int) -> list[Line]:
+    """Return what stands in place of the rows of an empty lock table. Without a current list, that is nothing."""
+    listed = snapshot.locks
+    if listed.locks or listed.error or listed.query.page != state.query.page:
+        return []
+    if state.query.filtered or state.query.after:
+        return [[Cell("No lock matches. Press esc to see all locks.", Tone.DIM)]]
+    if not snapshot.cluster.health.grants:
+        return []
+    acquire = cmd.ACQUIRE("my-key", lease=30)
+    return [
+        [Cell("No lock is held. To take one, run this in another terminal:", Tone.DIM)],
+        *wrap(Cell(state.glyphs.safe(acquire.line(state.selection)), Tone.NAME), width, Cell("  ")),
+    ]
+
+
 def lock_header(state: DashboardState, width: int) -> Line:
     """Return the titles of the lock table."""
     _, column, rising = ORDERS[state.query.order]
-    return header_line(LOCK_COLUMNS, width, state.glyphs, column, rising)
+    return header_line(lock_columns(state, width), width, state.glyphs, column, rising)
 
 
 def lock_row(state: DashboardState, wall_ms: float | None, lock: Lock, width: int) -> Line:
     """Return one row of the lock table. For a semaphore or readers, the times are those of one holder."""
-    glyphs, left, members = state.glyphs, _lease_fraction(lock), ""
-    if lock.shared:
-        members = f"{count(lock.in_use)} {'reader' if lock.in_use == 1 else 'readers'}"
-    elif lock.limit:
-        members = f"{count(lock.in_use)} of {count(lock.limit)} permits"
+    glyphs, left, members = state.glyphs, _lease_fraction(lock), members_label(lock)
+    columns = lock_columns(state, width)
     changed = Tone.CHANGED if lock.identity in state.handed_over else None
     names = frozenset(map(holder_name, state.snapshot.locks.locks if state.snapshot else ()))
     holder = (
-        _name(holder_name(lock), names, LOCK_COLUMNS, width, glyphs)
+        _name(holder_name(lock), names, columns, width, glyphs)
         if lock.token
         else glyphs.safe(holder_name(lock))
     )
     expiring = Tone.WARN if left is not None and left < LEASE_WARNING else None
-    cells = [
-        Cell(glyphs.safe_key(lock.key) + (f" +{len(lock.keys) - 1}" if lock.keys else ""), Tone.NAME),
-        Cell(members or holder, (changed or Tone.PLAIN) if lock.token else Tone.WARN),
-        Cell("" if members else glyphs.safe(lock.remote), Tone.DIM),
-        Cell("" if members else glyphs.safe(lock.token), changed or Tone.DIM),
-        Cell(duration(held_ms(lock, wall_ms))),
-        Cell("expired", Tone.BAD)
+    held = duration(held_ms(lock, wall_ms))
+    stuck = not state.piped and state.snapshot is not None and lock.token in state.snapshot.stuck
+    draw_bar = bar if state.piped else _thin_bar
+    by_title = {
+        "KEY": Cell(key_label(lock, glyphs), Tone.NAME),
+        "HOLDER": Cell(members or holder, (changed or Tone.PLAIN) if lock.token else Tone.WARN),
+        "FROM": Cell("" if members else glyphs.safe(lock.remote), Tone.DIM),
+        "TOKEN": Cell("" if members else glyphs.safe(lock.token), changed or Tone.DIM),
+        "HELD": Cell(f"! {held}", Tone.WARN) if stuck else Cell(held),
+        "LEFT": Cell("expired", Tone.BAD)
         if left == 0
         else Cell(duration(lock.lease_left_ms), expiring or Tone.PLAIN),
-        Cell(bar(left, BAR_WIDTH, glyphs), expiring or Tone.BAR),
-        Cell(count(lock.waiting), Tone.NAME if lock.waiting else Tone.DIM),
-        Cell(duration(lock.longest_wait_ms), Tone.PLAIN if lock.waiting else Tone.DIM),
-    ]
+        "LEASE": Cell(draw_bar(left, BAR_WIDTH, glyphs), expiring or Tone.BAR),
+        "WAITERS": Cell(count(lock.waiting), Tone.NAME if lock.waiting else Tone.DIM),
+        "MAX WAIT": Cell(duration(lock.longest_wait_ms), Tone.PLAIN if lock.waiting else Tone.DIM),
+    }
+    cells = [by_title[column.title] for column in columns]
     if lock.blocked_by:  # A free key has no holder or lease, so the blocking key gets their columns.
-        return joined_row_line(LOCK_COLUMNS, cells, width, glyphs, LOCK_COLUMNS[1:7])
-    return row_line(LOCK_COLUMNS, cells, width, glyphs)
+        return joined_row_line(columns, cells, width, glyphs, columns[1:-2])
+    return row_line(columns, cells, width, glyphs)
 
 
 def hot_header(state: DashboardState, width: int) -> Line:
@@ -166,7 +222,9 @@ def client_row(glyphs: Glyphs, names: frozenset[str], client: Client, width: int
 def _name(name: str, names: frozenset[str], columns: tuple[Column, ...], width: int, glyphs: Glyphs) -> str:
     column = next(column for column in columns if column.title in ("HOLDER", "CLIENT"))
     return glyphs.safe(
-        shorten(name, names, column_widths(columns, width).get(column, width), glyphs.ellipsis)
+        shorten(
+            name, names, column_widths(columns, width).get(column, width) - column.indent, glyphs.ellipsis
+        )
     )
 
 
@@ -189,7 +247,7 @@ def permit_row(
         Cell(glyphs.safe(permit.token), Tone.DIM),
         Cell(duration(held_ms(permit, wall_ms))),
         Cell(duration(permit.lease_left_ms)),
-        Cell(bar(_lease_fraction(permit), BAR_WIDTH, glyphs), Tone.BAR),
+        Cell(_thin_bar(_lease_fraction(permit), BAR_WIDTH, glyphs), Tone.BAR),
     ]
     return row_line(PERMIT_COLUMNS, cells, width, glyphs)
 
@@ -242,7 +300,7 @@ def key_lines(state: DashboardState, view: KeyView, width: int) -> list[Line]:
         remote = next(iter(lock.remotes), lock.remote)
         rows["holder"].append(Cell(glyphs.safe(f"{f' from {remote}' if remote else ''}  token {lock.token}")))
         rows["lease"] = [
-            Cell(bar(_lease_fraction(lock), 2 * BAR_WIDTH, glyphs), Tone.BAR),
+            Cell(_thin_bar(_lease_fraction(lock), 2 * BAR_WIDTH, glyphs), Tone.BAR),
             Cell(
                 f" {duration(lock.lease_left_ms)} left of {duration(lock.lease_s and lock.lease_s * 1_000)}"
             ),
@@ -256,6 +314,11 @@ def key_lines(state: DashboardState, view: KeyView, width: int) -> list[Line]:
         rows["error"] = [Cell(glyphs.safe(age + view.error), Tone.BAD)]
     key_set = wrap(Cell(", ".join(map(glyphs.safe_key, lock.keys))), width, Cell("key set ", Tone.DIM))
     return [*([Cell(label.ljust(8), Tone.DIM), *cells] for label, cells in rows.items()), *key_set]
+
+
+def _thin_bar(fraction: float | None, width: int, glyphs: Glyphs) -> str:
+    """Draw a bar that does not merge with those of the rows above and below it."""
+    return bar(fraction, width, glyphs if glyphs.ascii else glyphs._replace(bars="━", empty="·"))
 
 
 def _lease_fraction(lock: Lock) -> float | None:

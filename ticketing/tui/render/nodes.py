@@ -6,7 +6,7 @@ from ticketing.admin.details import certificate_days
 from ticketing.console.numbers import count, difference, duration, percent
 from ticketing.console.text import UNKNOWN, Cell, Line, Tone, wrap
 from ticketing.tui.model import ClusterView, NodeView
-from ticketing.tui.render.columns import Column, header_line, row_line
+from ticketing.tui.render.columns import Column, header_line, row_line, spaced
 from ticketing.tui.state import DashboardState
 
 NODE_COLUMNS = {
@@ -23,20 +23,32 @@ NODE_COLUMNS = {
     "certificate left": Column("CERT", 5, rank=4, right=True),
     "data age": Column("DATA AGE", 8, rank=1, right=True),
 }
-"""The columns, by their label on the node's own screen."""
-_COLUMNS = tuple(NODE_COLUMNS.values())
+"""The columns, by their label on the node's own screen. A pipe gets them as they are here."""
 
 _LABEL_WIDTH = 19
 
 
+def _columns(state: DashboardState) -> dict[str, Column]:
+    if state.piped:
+        return NODE_COLUMNS
+    columns = NODE_COLUMNS | {"data age": Column("SEEN", 6, rank=1, right=True)}
+    nodes = state.snapshot.cluster.nodes if state.snapshot else ()
+    processes = [node.status.process for node in nodes]
+    if not any(process.certificate_ends_ms or process.certificate_fault for process in processes):
+        del columns["certificate left"]
+    return dict(zip(columns, spaced(*columns.values()), strict=True))
+
+
 def node_header(state: DashboardState, width: int) -> Line:
     """Return the titles of the node table."""
-    return header_line(_COLUMNS, width, state.glyphs)
+    return header_line(tuple(_columns(state).values()), width, state.glyphs)
 
 
 def node_row(state: DashboardState, cluster: ClusterView, node: NodeView, width: int) -> Line:
     """Return one row. An unreachable node shows the error in place of its values."""
-    line = row_line(_COLUMNS, _cells(state, cluster, node), width, state.glyphs)
+    columns = _columns(state)
+    cells = dict(zip(NODE_COLUMNS, _cells(state, cluster, node), strict=True))
+    line = row_line(tuple(columns.values()), [cells[label] for label in columns], width, state.glyphs)
     if not node.error:
         return line
     seen = f", last seen {duration(state.age_ms(node.status_ns))} ago" if node.status_ns else ""

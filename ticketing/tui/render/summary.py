@@ -43,11 +43,7 @@ def health_line(state: DashboardState) -> Line:
             f"{glyphs.alive} {glyphs.safe(f'leader {leader.place} term {leader.raft.term}')}", Tone.GOOD
         )
         if cluster.redundancy is not None:
-            parts.append(
-                Cell(
-                    f"{cluster.redundancy or 'none'} may fail", Tone.GOOD if cluster.redundancy else Tone.WARN
-                )
-            )
+            parts.append(_redundancy(cluster.redundancy, piped=state.piped))
         parts.append(_clocks(cluster))
     else:
         problem = "leader unreachable" if diagnosis.state is ClusterState.SERVING else diagnosis.title
@@ -60,6 +56,12 @@ def health_line(state: DashboardState) -> Line:
         parts.sort(key=lambda part: part.tone not in (Tone.WARN, Tone.BAD))
         title, parts = Cell(glyphs.safe(name)), [title, *parts]
     return [title, *(cell for part in parts for cell in (_GAP, part))]
+
+
+def _redundancy(nodes: int, *, piped: bool) -> Cell:
+    if piped:
+        return Cell(f"{nodes or 'none'} may fail")
+    return Cell(f"can lose {nodes}", Tone.GOOD) if nodes > 0 else Cell("cannot lose any", Tone.WARN)
 
 
 def _clocks(cluster: ClusterView) -> Cell:
