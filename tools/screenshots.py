@@ -1,10 +1,9 @@
-"""Regenerate docs/images/top*.svg from a real temporary cluster: `make screenshots`."""
+"""Regenerate docs/images/top.svg from a real temporary cluster: `make screenshots`."""
 
 from __future__ import annotations
 
 import asyncio
 import re
-import signal
 import sys
 from pathlib import Path
 
@@ -16,7 +15,7 @@ from ticketing.tui.reader import Reader
 from ticketing.tui.state import DashboardState
 
 FOLDER = Path(__file__).parents[1] / "docs" / "images"
-WIDE, NARROW = (124, 34), (80, 24)
+SIZE = (124, 34)
 WARM_UP_S = 24
 """Time for the sparklines to fill."""
 
@@ -35,26 +34,10 @@ def clean(svg: str) -> str:
 
 async def draw(cluster: DevCluster) -> None:
     app = TopApp(Reader(cluster.access()), DashboardState())
-    async with app.run_test(size=WIDE) as pilot:
-
-        async def save(name: str) -> None:
-            await pilot.pause(0.3)
-            (FOLDER / f"{name}.svg").write_text(clean(app.export_screenshot(title="ticketing top")), "utf-8")
-            print(f"docs/images/{name}.svg")
-
+    async with app.run_test(size=SIZE) as pilot:
         await pilot.pause(WARM_UP_S)
-        await save("top")
-        await pilot.press("enter")
-        await pilot.pause(4)
-        await save("top-key")
-        await pilot.press("escape")
-        snapshot = app.state.snapshot
-        assert snapshot is not None
-        leader = next(node for node in cluster.nodes if node.name == snapshot.cluster.leader.place)
-        leader.send(signal.SIGKILL)
-        await pilot.resize_terminal(*NARROW)
-        await pilot.pause(6)
-        await save("top-leader-killed")
+        (FOLDER / "top.svg").write_text(clean(app.export_screenshot(title="ticketing top")), "utf-8")
+        print("docs/images/top.svg")
 
 
 def main() -> int:
