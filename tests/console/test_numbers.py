@@ -4,8 +4,19 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ticketing.console.numbers import bar, count, difference, duration, percent, rate, sparkline
+from ticketing.advice import Duration
+from ticketing.console.numbers import (
+    bar,
+    count,
+    difference,
+    duration,
+    percent,
+    rate,
+    sparkline,
+    with_durations,
+)
 from ticketing.console.text import ASCII, UNICODE
+from ticketing.console.words import length_of_time
 
 
 @pytest.mark.parametrize(
@@ -100,3 +111,10 @@ def test_ascii_bar() -> None:
 )
 def test_sparkline(values: list[float | None], shown: str) -> None:
     assert sparkline(values, 5, UNICODE) == shown
+
+
+def test_a_sentence_has_the_tables_form_of_a_duration_only_on_a_terminal(monkeypatch):
+    message = "serving starts in " + Duration(109_000, "109 s")
+    assert (str(message), length_of_time(109_000)) == ("serving starts in 109 s", "109 s")
+    monkeypatch.setattr("ticketing.console.words.is_terminal", lambda: True)
+    assert (str(with_durations(message)), length_of_time(109_000)) == ("serving starts in 1m49s", "1m49s")

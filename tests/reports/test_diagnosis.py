@@ -97,7 +97,7 @@ def test_the_addresses_reveal_the_platform(hosts, platform):
 
 def test_cause_has_the_countdown_and_the_missing_nodes():
     diagnosis = diagnosis_of([voter(1, serves_in_s=16.2)])
-    assert (diagnosis.remaining_s, "17 s" in diagnosis.cause) == (16.2, True)
+    assert (diagnosis.remaining_s, "17 s" in str(diagnosis.cause)) == (16.2, True)
     cause = diagnosis_of([outsider(1, permit=True, down=[3])]).cause
     assert ("node-2" in cause, "node-3" in cause) == (False, True)
 

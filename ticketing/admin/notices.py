@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 
 from ticketing.admin.finding import Finding
 from ticketing.admin.slow_leader import slow_leader_findings
-from ticketing.advice import Prose, cmd
+from ticketing.advice import Duration, Prose, cmd
 from ticketing.protocol.fields import escaped
 from ticketing.reports.models import LimitUse, NodeStatus, StuckKey
 
@@ -84,8 +84,11 @@ def _wrong_tokens(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
     problem = (
         f"clients at {shown}{' and other addresses' * (len(sources) > SOURCES_SHOWN)} failed to authenticate"
         f" {sum(run.count for run in runs.values()):,} times"
-        f" in {_duration(max(run.first_ago_ms for run in runs.values()))},"
-        f" most recently {_duration(min(run.last_ago_ms for run in runs.values()))} ago"
+        " in "
+        + _duration(max(run.first_ago_ms for run in runs.values()))
+        + ", most recently "
+        + _duration(min(run.last_ago_ms for run in runs.values()))
+        + " ago"
     )
     remedy = "give them the current client token, or close the client port to them if they are not yours"
     yield Finding("authentication_failing", problem, "notice", tuple(runs), remedy)
@@ -96,7 +99,7 @@ def _stuck(stuck: StuckKey) -> Finding:
     holder = _untrusted(stuck.name) if stuck.name else "one client"
     problem = (
         f"{stuck.timeouts:,} calls timed out in the last minute on the key {key},"
-        f" which {holder} has held for {_duration(stuck.held_ms)}"
+        f" which {holder} has held for " + _duration(stuck.held_ms)
     )
     typable = key == stuck.key and not key.startswith("-")
     command = cmd.LOCKS_SHOW(key) if typable else cmd.LOCKS_LIST(sort="queue")
@@ -170,7 +173,7 @@ def _untrusted(text: str) -> str:
     return escaped(text.encode()).replace("`", r"\x60")
 
 
-def _duration(ms: float) -> str:
+def _duration(ms: float) -> Duration:
     if ms < 120_000:
-        return f"{ms / 1_000:.0f} s"
-    return f"{ms / 60_000:.0f} min" if ms < 7_200_000 else f"{ms / 3_600_000:,.0f} h"
+        return Duration(ms, f"{ms / 1_000:.0f} s")
+    return Duration(ms, f"{ms / 60_000:.0f} min" if ms < 7_200_000 else f"{ms / 3_600_000:,.0f} h")

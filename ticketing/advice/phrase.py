@@ -20,7 +20,7 @@ class Phrase:
     __slots__ = ("_parts",)
 
     def __init__(self, *pieces: Prose) -> None:
-        parts: list[str | Command | Label] = []
+        parts: list[Part] = []
         for part in (part for piece in pieces for part in _parts_of(piece)):
             if isinstance(part, str) and parts and isinstance(parts[-1], str):
                 parts[-1] += part
@@ -29,7 +29,7 @@ class Phrase:
         self._parts = tuple(parts)
 
     @property
-    def parts(self) -> tuple[str | Command | Label, ...]:
+    def parts(self) -> tuple[Part, ...]:
         """The words and the commands, in order."""
         return self._parts
 
@@ -122,6 +122,18 @@ class Command(Phrase):
         return f"{selection.program()} {self.words}"
 
 
+class Duration(Phrase):
+    """A length of time. Pipes, logs and JSON get `plain`, and a terminal shows `ms` as its tables do."""
+
+    __slots__ = ("ms", "plain")
+
+    def __init__(self, ms: float, plain: str) -> None:
+        self.ms, self.plain, self._parts = ms, plain, (self,)
+
+
+Part = str | Command | Label | Duration
+
+
 class NextStep(Phrase):
     """Advice in two forms. Pipes, logs and JSON get `text`, which covers every case.
 
@@ -162,13 +174,15 @@ def render(text: Prose, selection: Selection = NO_SELECTION) -> str:
     return "".join(_render_part(part, selection) for part in _parts_of(text))
 
 
-def _render_part(part: str | Command | Label, selection: Selection) -> str:
+def _render_part(part: Part, selection: Selection) -> str:
     if isinstance(part, Command):
         return f"`{part.line(selection)}`" if part.quoted else part.line(selection)
+    if isinstance(part, Duration):
+        return part.plain
     return f"{part.word}: " if isinstance(part, Label) else part
 
 
-def _parts_of(text: Prose) -> tuple[str | Command | Label, ...]:
+def _parts_of(text: Prose) -> tuple[Part, ...]:
     return (text,) if isinstance(text, str) else text.parts
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 
+from ticketing.advice import Duration, Phrase, Prose
 from ticketing.console.text import UNKNOWN, Glyphs
 
 
@@ -28,6 +29,11 @@ def duration(ms: float | None) -> str:
         return f"{whole // 3_600}h{whole % 3_600 // 60:02d}m"
     days = whole // 86_400
     return f"{days}d{whole % 86_400 // 3_600:02d}h" if days < 100 else f"{days}d"
+
+
+def with_durations(text: Prose) -> Phrase:
+    """Return a message for a terminal, with each of its durations in the form of `duration`."""
+    return Phrase(*(duration(part.ms) if isinstance(part, Duration) else part for part in Phrase(text).parts))
 
 
 def count(value: float | None) -> str:

@@ -6,6 +6,8 @@ from collections.abc import Iterable
 from typing import overload
 
 from ticketing.advice import Phrase, Prose, capitalized
+from ticketing.console.numbers import duration
+from ticketing.console.output import is_terminal
 
 
 @overload
@@ -33,7 +35,9 @@ def listed(names: Iterable[str]) -> str:
 
 
 def length_of_time(ms: float) -> str:
-    """Return `412 ms`, `65 s`, `4 min` or `3 h`."""
+    """Return a duration for standard output. A pipe gets `412 ms`, `65 s`, `4 min` or `3 h`."""
+    if is_terminal():
+        return duration(ms)
     for unit, size_ms, below in (("ms", 1, 1_000), ("s", 1_000, 120), ("min", 60_000, 120)):
         if round(ms / size_ms) < below:
             return f"{ms / size_ms:.0f} {unit}"

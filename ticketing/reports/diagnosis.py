@@ -15,7 +15,7 @@ from enum import StrEnum
 
 import msgspec
 
-from ticketing.advice import NextStep, Phrase, Prose, capitalized, cmd, screen_of
+from ticketing.advice import Duration, NextStep, Phrase, Prose, capitalized, cmd, screen_of
 from ticketing.inputs.platforms import Platform, Site
 from ticketing.reports.models import MajorityStatus, MembershipStatus, NodeStatus
 from ticketing.reports.remedies import START_ALL, CheckLinks, ReplaceIfGone, StartNodes, finish_change
@@ -255,7 +255,8 @@ def _with_majority(view: NodeStatus, statuses: Sequence[NodeStatus]) -> Diagnosi
             advice = NextStep(advice + " " + shortcut, shortcut + " Otherwise, follow the countdown:", _WATCH)
         return Diagnosis(
             ClusterState.WAITING_FOR_LEASES,
-            f"leases from before the restart may still be valid; serving starts in {math.ceil(view.serves_in_s)} s",
+            "leases from before the restart may still be valid; serving starts in "
+            + _time_left(view.serves_in_s),
             advice,
             view.serves_in_s,
         )
@@ -388,7 +389,7 @@ def _majority_waits(remaining_s: float, missing: set[str]) -> Diagnosis:
     without = f" without {_list(missing)}" if missing else ""
     return Diagnosis(
         ClusterState.MAJORITY_LOST,
-        f"the nodes wait for old leases to expire, and recover{without} in {math.ceil(remaining_s)} s",
+        f"the nodes wait for old leases to expire, and recover{without} in " + _time_left(remaining_s),
         _COUNTDOWN,
         remaining_s,
         frozenset(missing),
@@ -543,3 +544,8 @@ def _is_majority(part: set[str], whole: set[str]) -> bool:
 def _list(names: Iterable[str]) -> str:
     ordered = sorted(names)
     return " and ".join(filter(None, (", ".join(ordered[:-1]), *ordered[-1:])))
+
+
+def _time_left(seconds: float) -> Duration:
+    whole = math.ceil(seconds)
+    return Duration(whole * 1_000, f"{whole} s")

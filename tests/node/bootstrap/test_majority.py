@@ -115,7 +115,7 @@ def test_status_counts_down_and_a_late_host_does_not_restart_the_wait():
     power_cut(cluster, cluster.machines[1:])
     cluster.world.run(30_500 * MS)
     assert diagnosis(cluster).state is ClusterState.MAJORITY_LOST
-    assert diagnosis(cluster).cause.endswith("recover without a in 10 s")
+    assert str(diagnosis(cluster).cause).endswith("recover without a in 10 s")
     cluster.machines[0].start()
     assert 9.5 < seconds_to_service(cluster) < 13
 

@@ -12,12 +12,21 @@ from typing import Annotated, Any
 
 import typer
 
-from ticketing.advice import cmd
+from ticketing.advice import Selection, cmd
 from ticketing.cli.commands.top import require_terminal, run_dashboard
 from ticketing.cli.context import Context
 from ticketing.cli.options import example, new_app
 from ticketing.config.topology import size_error
-from ticketing.console.errors import CommandFailed, ExitCode, say, usage_error, warn, whole_number
+from ticketing.console.errors import (
+    Audience,
+    CommandFailed,
+    ExitCode,
+    addressing,
+    say,
+    usage_error,
+    warn,
+    whole_number,
+)
 from ticketing.console.output import write_json
 from ticketing.console.page.blocks import (
     Facts,
@@ -148,7 +157,8 @@ def _dashboard(cluster: DevCluster) -> int:
     """Run the dashboard with admin actions enabled until the user quits it."""
     from ticketing.operate.local.dev_load import Load
 
-    with Load(read_client_file(cluster.config)):
+    selection = Selection(config=str(cluster.config))
+    with Load(read_client_file(cluster.config)), addressing(Audience(selection)):
         return run_dashboard(
             admin_access(ConnectionFlags(admin_config=str(cluster.admin_config))), admin=True
         )

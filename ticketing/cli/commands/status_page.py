@@ -11,10 +11,10 @@ from ticketing.admin.down_nodes import hidden_nodes, hidden_remedy
 from ticketing.admin.health import ClusterHealth, NodeHealth
 from ticketing.advice import Prose, capitalized, cmd
 from ticketing.console.cells import cell, measurement, text
-from ticketing.console.numbers import count
+from ticketing.console.numbers import count, duration
 from ticketing.console.page.blocks import WIDE, Column, Facts, Page, State, Table, Verdict, detail
 from ticketing.console.text import Cell, Tone
-from ticketing.console.words import counted, length_of_time, sentence
+from ticketing.console.words import counted, sentence
 from ticketing.inputs.platforms import Platform, Site
 from ticketing.reports.diagnosis import ClusterState, serving_leader
 from ticketing.reports.models import LockStats, NodeStatus, parse
@@ -110,7 +110,7 @@ def verdict(health: ClusterHealth, replies: Sequence[Reply]) -> Page:
     for reply in replies:
         if reply.status is None:
             silent_ms = None if reply.name in hidden else leader.raft.member(reply.name).heard_ms
-            how = f"has not answered for {length_of_time(silent_ms)}" if silent_ms else "does not answer"
+            how = f"has not answered for {duration(silent_ms)}" if silent_ms else "does not answer"
             yield detail(f"{reply.name} {how} ({reply.error}).")
 
 

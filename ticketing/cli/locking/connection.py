@@ -45,6 +45,7 @@ from ticketing.client.net.reasons import CertificateExpired, DomainAhead, Lookup
 from ticketing.client.once import with_marker
 from ticketing.client.options.access import PASS_TOKEN_HINT, WITHHELD_VARIABLE, ConfigFile, Configured
 from ticketing.console.errors import CommandFailed, ExitCode, person_reads, say
+from ticketing.console.numbers import duration
 from ticketing.console.output import printable
 from ticketing.inputs.client_file import Access, ConnectionFlags
 from ticketing.inputs.problems import ConfigError
@@ -303,7 +304,8 @@ async def _timed_out(
 
 def _not_acquired(access: Access, request: LockRequest, state: KeyState | None) -> CommandFailed:
     key = ", ".join(map(printable, request.keys))
-    within = f" within {request.wait_s:g} s" if request.wait_s else ""
+    wait = duration(request.wait_s * 1_000) if person_reads() else f"{request.wait_s:g} s"
+    within = f" within {wait}" if request.wait_s else ""
     cause = "" if state is None else describe_state(state)
     if request.limit:
         message = f"no permit of {key} (limit {request.limit}) was available{within}" + (

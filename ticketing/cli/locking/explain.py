@@ -13,6 +13,7 @@ from ticketing.client import KeyState, TicketBroker, TicketError
 from ticketing.client.calls.inspection import describe_queue
 from ticketing.console.cells import seconds
 from ticketing.console.errors import CommandFailed, ExitCode, person_reads, say
+from ticketing.console.numbers import duration
 from ticketing.console.output import printable
 from ticketing.inputs.client_file import Access, read_admin_file
 from ticketing.inputs.layout import ADMIN_FILE
@@ -28,6 +29,10 @@ SHOW_WAIT_S = 1.0
 _UNAVAILABLE = (ImportError, ConfigError, AdminError, OSError)
 
 
+def _time_left(ms: float | None) -> str:
+    return duration(ms) if person_reads() else seconds(ms)
+
+
 def describe_state(state: KeyState, subject: str = "") -> str:
     """Say who holds or reserves a key, or return an empty string if it is free. `subject` replaces the key's name."""
     key = subject or printable(state.key)
@@ -36,7 +41,7 @@ def describe_state(state: KeyState, subject: str = "") -> str:
         others = f" and {state.holder_count - 1} more" if state.holder_count > 1 else ""
         note = f'note "{printable(first.note)}", ' if first.note else ""
         queue = f", {state.waiting} waiting" if state.waiting else ""
-        left = seconds(round(first.lease_left_s * 1000))
+        left = _time_left(round(first.lease_left_s * 1000))
         name = printable(first.name or "an unnamed client")
         held = f"{key} is held by {name} ({note}fencing token {first.token}, lease expires in {left}{queue}){others}"
         return f"{held}; {reason}" if (reason := describe_queue(state)) else held
@@ -96,9 +101,7 @@ def describe_holder(access: Access, key: str) -> str:
         if (lock := found.lock) is not None:
             queue = f", {found.waiting} waiting" if found.waiting else ""
             name = printable(lock.name or "an unnamed client")
-            return (
-                f"{name} (fencing token {lock.token}, lease expires in {seconds(lock.lease_left_ms)}{queue})"
-            )
+            return f"{name} (fencing token {lock.token}, lease expires in {_time_left(lock.lease_left_ms)}{queue})"
     return ""
 
 

@@ -8,6 +8,7 @@ from itertools import zip_longest
 
 from ticketing.advice import NO_SELECTION, Command, NextStep, Prose, Selection, render
 from ticketing.console.columns import Span, fit_columns, overflow
+from ticketing.console.numbers import with_durations
 from ticketing.console.page.blocks import (
     WIDE,
     Block,
@@ -96,7 +97,8 @@ class Layout:
 
     def _wrap(self, text: Words, width: int) -> list[list[Cell]]:
         if isinstance(text, Prose):
-            return wrap_pieces(prose_pieces(self._safe(Cell(render(text, self._selection))).text), width)
+            words = render(with_durations(text), self._selection)
+            return wrap_pieces(prose_pieces(self._safe(Cell(words)).text), width)
         return wrap_pieces(value_pieces(map(self._safe, [text] if isinstance(text, Cell) else text)), width)
 
     # --- tables

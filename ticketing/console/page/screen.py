@@ -11,6 +11,7 @@ from rich.color import ColorSystem
 from rich.style import Style
 
 from ticketing.advice import ERROR, WARNING, Prose, Selection, render, screen_of
+from ticketing.console.numbers import with_durations
 from ticketing.console.page.blocks import Page, label_of, message
 from ticketing.console.page.layout import Layout
 from ticketing.console.terminal import glyphs_for, has_ascii_locale, width_of_terminal
@@ -44,6 +45,7 @@ class Screen:
         """
         indent = "  " * nested
         text, *commands = screen_of(text)
+        text = with_durations(text)
         first, *others = render(text, self._selection).split("\n")
         if not first[:1].strip() or (others and label_of(text) not in (ERROR, WARNING)):
             lines = [first]

@@ -24,7 +24,7 @@ def frame(state: DashboardState, snapshot: Snapshot, width: int) -> list[str]:
         [Cell(f"ticketing top  {utc(snapshot.wall_ms, '%Y-%m-%d %H:%M:%S UTC')}")],
         health_line(state),
         totals_line(cluster.leader, glyphs),
-        *(line for problem in problems(state, snapshot, width, piped=True) for line in problem),
+        *(line for problem in problems(state, snapshot, width) for line in problem),
         [],
         *evidence(state, snapshot, width),
     ]

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from ticketing.admin.client import any_expired, site_of
 from ticketing.advice import Prose, Step, render, screen_of
-from ticketing.console.numbers import count, duration, rate, sparkline, utc
+from ticketing.console.numbers import count, duration, rate, sparkline, utc, with_durations
 from ticketing.console.stages import describe_stage, learner_progress
 from ticketing.console.text import Cell, Glyphs, Line, Tone, wrap
 from ticketing.reports.diagnosis import ClusterState
@@ -97,9 +97,7 @@ def totals_line(leader: NodeStatus, glyphs: Glyphs) -> Line:
     ]
 
 
-def problems(
-    state: DashboardState, snapshot: Snapshot, width: int, *, piped: bool = False
-) -> list[list[Line]]:
+def problems(state: DashboardState, snapshot: Snapshot, width: int) -> list[list[Line]]:
     """Return each problem wrapped to `width`: the diagnosis, replacements in progress, then the other faults."""
     cluster, diagnosis = snapshot.cluster, snapshot.cluster.health.diagnosis
     found: list[tuple[Prose, Tone]] = []
@@ -107,18 +105,22 @@ def problems(
         found.append(("authentication failed: check the token and the CA in admin.toml", Tone.BAD))
     elif diagnosis.advice:
         found.append((diagnosis.prose, Tone.BAD))
-    describe = _piped_progress if piped else describe_stage
+    describe = _piped_progress if state.piped else describe_stage
     found += [(describe(change), Tone.WARN) for change in snapshot.changes]
-    if not piped and not diagnosis.advice:
+    if not state.piped and not diagnosis.advice:
         unfinished = site_of([node.reply for node in cluster.nodes]).unfinished
         found += [(finish_change(change), Tone.WARN) for change in unfinished]
     others = (each for each in cluster.findings if each.code != "not_serving" or not diagnosis.advice)
     found += [(finding.message, Tone.WARN) for finding in others]
-    return [_problem_lines(state, (text,) if piped else screen_of(text), tone, width) for text, tone in found]
+    return [
+        _problem_lines(state, (text,) if state.piped else screen_of(text), tone, width)
+        for text, tone in found
+    ]
 
 
 def _problem_lines(state: DashboardState, step: Step, tone: Tone, width: int) -> list[Line]:
     words, *commands = step
+    words = words if state.piped else with_durations(words)
     lines = wrap(Cell(state.glyphs.safe(render(words, state.selection)), tone), width, Cell("! ", tone))
     for command in commands:
         lines += wrap(Cell(state.glyphs.safe(command.line(state.selection)), Tone.NAME), width, Cell("    "))
@@ -127,7 +129,7 @@ def _problem_lines(state: DashboardState, step: Step, tone: Tone, width: int) ->
 
 def notices(state: DashboardState, snapshot: Snapshot, width: int) -> list[list[Line]]:
     """Return each notice wrapped to `width`."""
-    texts = (render(finding.message, state.selection) for finding in snapshot.cluster.notices)
+    texts = (render(with_durations(finding.message), state.selection) for finding in snapshot.cluster.notices)
     return [wrap(Cell(state.glyphs.safe(text)), width, Cell("- ", Tone.DIM)) for text in texts]
 
 

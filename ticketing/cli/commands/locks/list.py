@@ -203,7 +203,7 @@ def _list_page(listing: Listing, order: str, prefix: str, holder: str) -> Page:
 
 
 def _hot_page(hot: HotKeys) -> Page:
-    window = f"the last {hot.window_s:.0f} s"
+    window = f"the last {duration(hot.window_s * 1_000)}"
     if not hot.keys:
         yield f"No key was used in {window}."
         return

@@ -35,7 +35,7 @@ from ticketing.cli.options import (
     new_app,
 )
 from ticketing.console.cells import text
-from ticketing.console.errors import CommandFailed, ExitCode, as_failure, say, usage_error, warn
+from ticketing.console.errors import CommandFailed, ExitCode, as_failure, person_reads, say, usage_error, warn
 from ticketing.console.numbers import duration
 from ticketing.console.output import printable
 from ticketing.console.page.blocks import (
@@ -103,7 +103,7 @@ def revoke(
     # The holder may be beyond the first page of permits or readers. The leader then decides.
     if lock is not None or more_permits(detail):
         say(
-            describe(name, lock)
+            describe(name, lock, on_terminal=person_reads())
             if lock
             else f"This revokes the grant of {display_key(name)} with token {token}."
         )

@@ -107,9 +107,10 @@ def more_permits(detail: LockDetail) -> bool:
     return detail.lock is not None and (detail.lock.in_use or 0) > len(detail.permits)
 
 
-def describe(key: str, lock: Lock) -> str:
+def describe(key: str, lock: Lock, *, on_terminal: bool = False) -> str:
     """Say who holds a grant, and for how long."""
-    since = f" for {seconds(held_ms(lock))}" if lock.granted_at_ms else ""
+    shown = duration if on_terminal else seconds
+    since = f" for {shown(held_ms(lock))}" if lock.granted_at_ms else ""
     subject = f"the key set {', '.join(map(display_key, lock.keys))}" if lock.keys else display_key(key)
     if lock.limit:
         subject = f"slot {lock.slot} of {subject}"
@@ -118,5 +119,5 @@ def describe(key: str, lock: Lock) -> str:
     holder = with_token_name(text(lock.name or "an unnamed client"), lock.token_name)
     return (
         f"{subject} is held by {holder} (token {text(lock.token)}){since},"
-        f" {seconds(lock.lease_left_ms)} of its lease left"
+        f" {shown(lock.lease_left_ms)} of its lease left"
     )
