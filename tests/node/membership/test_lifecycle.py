@@ -422,8 +422,11 @@ def test_uncommitted_promotion_keeps_the_operator_command() -> None:
         place == leader.spec.name and kind == PeerKind.RAFT
     )
     cluster.world.until(lambda: new.up.raft is not None and new.up.raft.configuration.joint)
+    new.pause()  # It could win the election, and would then commit its promotion.
     leader.kill()
     old.drops = other.drops = lambda *_: False
+    cluster.world.until(cluster.serving)
+    new.resume()
     cluster.world.run(2 * SECOND)
     leader.start()
     cluster.world.until(lambda: exited(new))
