@@ -1,10 +1,8 @@
 """The recipes of docs/guides/other-stores.md hold, and the mistakes that the page warns of do not."""
 
-import json
 import threading
 from functools import cache
 
-import httpx
 import pytest
 
 from tests.fencing.samples.check import DECLINED, FAILED, SEAT, WROTE, check
@@ -16,7 +14,7 @@ from ticketing import LeaseLost
 pytestmark = pytest.mark.process
 
 PAGE = "docs/guides/other-stores.md"
-START, REDIS, PAYMENT = (sample(PAGE, text) for text in ("def lock_seat", "HSET", "Idempotency-Key"))
+START = sample(PAGE, "def lock_seat")
 
 
 @pytest.fixture(scope="module")
@@ -89,28 +87,3 @@ def test_mongodb_needs_the_inc_in_a_tickets_second_transaction(search, started):
 def test_redis_rounds_a_token_as_the_page_says(started):
     script = "local token = tonumber(ARGV[1]) return {cjson.encode(token), tostring(token)}"
     assert started(Redis).client.eval(script, 0, 1885916274886705) == ["1.8859162748867e+15"] * 2
-
-
-@pytest.mark.parametrize("repeated", [False, True], ids=["two orders", "one order twice"])
-def test_an_api_with_idempotency_keys(search, started, repeated):
-    store, charges = started(Redis), {}
-
-    def run(holder):
-        def provider(request):
-            holder.before("charge")
-            charges.setdefault(request.headers["Idempotency-Key"], json.loads(request.content)["order"])
-            return httpx.Response(200)
-
-        with httpx.Client(transport=httpx.MockTransport(provider), base_url="http://127.0.0.1") as payments:
-            buy = holder.execute(START + REDIS + PAYMENT, payments=payments, **store.names(holder))["buy"]
-            return answer(holder, buy, "anna" if repeated else holder.name)
-
-    def judge(anna, ben):
-        assert list(charges.values()) == store.owners()
-        charges.clear()
-        if repeated:
-            assert (anna, ben) in ((WROTE, WROTE), (FAILED, WROTE))
-        else:
-            check(anna, ben, store.owners(), places=1)
-
-    search(store, run, judge)

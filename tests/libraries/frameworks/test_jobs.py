@@ -93,11 +93,8 @@ except LeaseLost as error:
 
 
 def test_error_names_the_gil(apps):
-    def shape(text):
-        return re.sub(r"[\d.]+", "N", " ".join(text.split()))
-
-    (shown,) = examples("jobs.md", "Python jobs that keep the GIL", "text")
-    assert shape(apps.python("-c", CRUNCH, "2", "3", "1")).endswith(shape(shown))
+    error = apps.python("-c", CRUNCH, "2", "3", "1")
+    assert "because C calls kept the GIL or the process was paused; move such calls to a subprocess" in error
 
 
 @pytest.mark.exhaustive
