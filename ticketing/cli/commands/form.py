@@ -17,7 +17,7 @@ from ticketing.admin.client import (
     site_of,
     statuses_of,
 )
-from ticketing.advice import Prose, cmd
+from ticketing.advice import Duration, Prose, cmd
 from ticketing.cli.commands.first_token import parse_first_token
 from ticketing.cli.options import (
     AdminContext,
@@ -26,7 +26,8 @@ from ticketing.cli.options import (
     new_app,
 )
 from ticketing.console import steps
-from ticketing.console.errors import CommandFailed, ExitCode
+from ticketing.console.errors import CommandFailed, ExitCode, person_reads
+from ticketing.console.numbers import duration
 from ticketing.console.page.blocks import done
 from ticketing.console.result import Result
 from ticketing.console.words import sentence
@@ -90,7 +91,7 @@ def _form(access: AdminAccess, *, first: bool, floor: int, yes: bool) -> Result:
         leader = form_domain(access, replies, first=first, floor=floor, discard=discard)
     elif first:
         confirm(
-            f"Old leases may be valid for another {math.ceil(diagnosis.remaining_s)} s. {_SKIP_WAIT}",
+            f"Old leases may be valid for another {_in_question(diagnosis.remaining_s)}. {_SKIP_WAIT}",
             cluster=access,
             yes=yes,
         )
@@ -103,11 +104,16 @@ def _form(access: AdminAccess, *, first: bool, floor: int, yes: bool) -> Result:
 
 def _report(leader: NodeStatus, outcome: str) -> Result:
     wait_s = leader.serves_in_s
-    when = f"in {math.ceil(wait_s)} s, when the old leases have expired" if wait_s else "now"
+    whole_s = math.ceil(wait_s or 0)
+    when: Prose = (
+        "in " + Duration(whole_s * 1_000, f"{whole_s} s") + ", when the old leases have expired"
+        if wait_s
+        else "now"
+    )
     return Result(
         {"domain": leader.domain, "first_token": str(leader.seniority[0]), "serves_in_s": wait_s},
-        f"{outcome} domain {leader.domain}; it serves {when}",
-        page=done(f"The cluster serves {when}.", sentence(f"{outcome} domain {leader.domain}")),
+        f"{outcome} domain {leader.domain}; it serves " + when,
+        page=done("The cluster serves " + when + ".", sentence(f"{outcome} domain {leader.domain}")),
     )
 
 
@@ -128,12 +134,17 @@ def _check_can_form(replies: Sequence[Reply], *, discard: bool) -> None:
         raise CommandFailed(message, hint="run " + cmd.STATUS + " to see the cluster")
 
 
+def _in_question(wait_s: float) -> str:
+    whole_s = math.ceil(wait_s)
+    return duration(whole_s * 1_000) if person_reads() else f"{whole_s} s"
+
+
 def _question(statuses: Sequence[NodeStatus], *, first: bool) -> str:
     old = ", ".join(sorted({status.domain for status in statuses if status.domain}))
     waits_s = (status.membership.form_wait_s for status in statuses)
     wait_s = math.ceil(max(QUARANTINE_S if known is None else known for known in waits_s))
     wait = (
-        f"The nodes expect to wait {wait_s} s for old leases."
+        f"The nodes expect to wait {_in_question(wait_s)} for old leases."
         if wait_s
         else "The nodes expect to serve at once."
     )
