@@ -75,9 +75,9 @@ def exit_code():
 
 def toggle_help(terminal):
     terminal.press("?")
-    terminal.drawn("Sort by key")
+    terminal.drawn("Change the sort order")
     terminal.press("q")
-    terminal.drawn(without="Sort by key")
+    terminal.drawn(without="Change the sort order")
 
 
 @commands(usual=("top", "dev --nodes 1", "events --follow", "status --watch"))
