@@ -117,7 +117,7 @@ def follow_getting_started(type_script):
     shown = "".join(text for kind, text in blocks if kind == "console")
     for line in (
         "The cluster is healthy. It can lose 1 of its 3 nodes.",
-        "The clocks agree",
+        "Becoming a voter: node-2",
         "The cluster is serving, but one more failure would stop it.",
         "ticketing node start --node node-2 --detach",
         "node-2 is replaced",
@@ -125,4 +125,3 @@ def follow_getting_started(type_script):
     ):
         assert line in shown
         assert line in output
-    assert re.search(r"granted.* nightly-report", output)

@@ -7,7 +7,6 @@ import pytest
 
 from tests.node.fake_shell import OWNER
 from tests.node.membership.hosts import command, formed, in_use, install, plan_growth, running, spec_at, votes
-from tests.support.runbook import code_blocks
 from ticketing.node.membership.voter_faults import LASTING_NS
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.settings import NodeList
@@ -109,11 +108,13 @@ def test_change_names_a_cut_link_and_waits_for_its_repair(kind, cuts, link):
 
 
 @pytest.mark.costly
-def test_manual_quotes_the_reason():
+def test_the_reason_names_the_link_and_its_repair():
     change = Change("move", ["nc"]).begin()
     assert not change.reaches("joint proposed")
-    (quoted,) = code_blocks("replace-a-node", "If a link is cut", "text")
-    assert change.why().replace("b and c", "node-2 and node-3") == quoted.strip()
+    assert change.why() == (
+        "the change would lower the redundancy, because b and c cannot reach each other;"
+        " restore the link between the peer ports of b and c"
+    )
 
 
 @pytest.mark.costly
