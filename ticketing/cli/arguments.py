@@ -122,7 +122,7 @@ def fencing_token(text: str) -> int:
     with contextlib.suppress(ValueError):
         if text.isascii() and text.strip().isdigit() and 0 < int(text) < TOKEN_LIMIT:
             return int(text)
-    raise usage_error(f"TOKEN must be a whole number, as `ticketing acquire` printed it, not {text!r}")
+    raise usage_error(f"TOKEN must be a whole number, as {cmd.ACQUIRE!s} printed it, not {text!r}")
 
 
 def token_hint(command: Command, given: Sequence[str] = (), **options: str) -> Prose:
@@ -132,7 +132,7 @@ def token_hint(command: Command, given: Sequence[str] = (), **options: str) -> P
     if not key or key.isdigit() or key.startswith("-") or printable(key) != key:
         key = "KEY"
     return (
-        "TOKEN is the number that `ticketing acquire` printed, and "
+        f"TOKEN is the number that {cmd.ACQUIRE!s} printed, and "
         + cmd.LOCKS_SHOW(key)
         + " shows it with its holder. Then run: "
         + command(key, "TOKEN", **options).unquoted

@@ -35,7 +35,7 @@ from ticketing.inputs.layout import (
     TLS_FOLDER,
     TOKENS_FILE,
 )
-from ticketing.inputs.problems import ConfigError, config_error
+from ticketing.inputs.problems import config_error
 from ticketing.node.settings import NodeList, OperatorCommand
 from ticketing.node.state_files import REPLACE
 from ticketing.paths import exists, is_dir, is_file, is_symlink
@@ -66,21 +66,15 @@ def unfinished_replacements(cluster: ClusterDirectory) -> dict[str, Path]:
 
 def unfinished_changes(cluster: ClusterDirectory) -> dict[str, Command]:
     """Map each unfinished replacement or resize, such as `node-2 replacement`, to the command that resumes it."""
+    resize = {"resize": cmd.RESIZE} if cluster.operations.resize else {}
+    return resize | {f"{name} replacement": cmd.NODE_REPLACE(node=name) for name in being_replaced(cluster)}
+
+
+def being_replaced(cluster: ClusterDirectory) -> list[str]:
+    """Return the nodes whose replacement is unfinished."""
     resize, pending = cluster.operations.resize, cluster.operations.replacements
     names = {*unfinished_replacements(cluster), *(name for name in pending if pending[name].recorded)}
-    return ({"resize": cmd.RESIZE} if resize else {}) | {
-        f"{name} replacement": cmd.NODE_REPLACE(node=name)
-        for name in sorted(names - set(resize.directories if resize else ()))
-    }
-
-
-def unfinished_changes_in(folder: Path) -> dict[str, Command]:
-    """Like `unfinished_changes`, for advice that must not fail: a directory that cannot be read has none."""
-    try:
-        return unfinished_changes(ClusterDirectory(folder))
-    # Before Python 3.13, a loop of links is a RuntimeError.
-    except (ConfigError, OSError, RuntimeError, ValueError):
-        return {}
+    return sorted(names - set(resize.directories if resize else ()))
 
 
 def read_command(directory: Path) -> OperatorCommand | None:

@@ -7,7 +7,7 @@ from pathlib import Path
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.find import is_running
 from ticketing.config.load import load_node
-from ticketing.config.replacement import unfinished_replacements
+from ticketing.config.replacement import being_replaced, unfinished_replacements
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE
 from ticketing.inputs.platforms import Platform, UnfinishedChange
@@ -16,18 +16,12 @@ from ticketing.node.settings import NodeSpec
 from ticketing.paths import is_file
 
 
-def _being_replaced(cluster: ClusterDirectory) -> list[str]:
-    resize, pending = cluster.operations.resize, cluster.operations.replacements
-    names = {*unfinished_replacements(cluster), *(name for name in pending if pending[name].recorded)}
-    return sorted(names - set(resize.directories if resize else ()))
-
-
 def unfinished_changes_in(folder: Path) -> tuple[UnfinishedChange, ...]:
     """Describe the unfinished changes for advice, which must not fail: a directory that cannot be read has none."""
     try:
         cluster = ClusterDirectory(folder)
         prepared = unfinished_replacements(cluster)
-        changes = [_replacement(cluster, name, prepared.get(name)) for name in _being_replaced(cluster)]
+        changes = [_replacement(cluster, name, prepared.get(name)) for name in being_replaced(cluster)]
         if resize := cluster.operations.resize:
             starts_here = any(_starts_here(cluster, spec, prepared.get(spec.name)) for spec in resize.add)
             changes.append(UnfinishedChange(removes=tuple(resize.remove), starts_here=starts_here))

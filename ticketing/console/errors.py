@@ -22,6 +22,7 @@ from ticketing.advice import (
     cmd,
     prose_of,
     render,
+    screen_of,
 )
 from ticketing.inputs.problems import ConfigError
 from ticketing.inputs.syslog import is_journal, with_priority
@@ -145,12 +146,17 @@ def _on_terminal() -> bool:
 def _fitted(text: Prose, selection: Selection) -> str:
     # `run` replaces the stream while it holds a lock, and then has no time to import rich.
     if not isinstance(sys.stderr, io.TextIOWrapper):
-        return render(text, selection)
+        return _unwrapped(text, selection)
     try:
         from ticketing.console.page.screen import Screen
     except ModuleNotFoundError:  # The client's install has no rich.
-        return render(text, selection)
+        return _unwrapped(text, selection)
     return "\n".join(Screen(sys.stderr, selection).render_message(text))
+
+
+def _unwrapped(text: Prose, selection: Selection) -> str:
+    words, *commands = screen_of(text)
+    return "\n  ".join([render(words, selection), *(command.line(selection) for command in commands)])
 
 
 def warn(text: Prose) -> None:

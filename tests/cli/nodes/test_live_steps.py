@@ -24,12 +24,12 @@ def test_each_long_command_names_the_cluster_and_leaves_its_finished_steps(clust
         ("node stop 3", "node-3 has stopped.", "node-3 has stopped."),
         (
             "node replace 3 --start --yes",
-            "Delivering the files of node-3",
+            "Catching up: node-3",
             "node-3 is replaced; its node id is 4.",
         ),
         (
             "resize --nodes 5 --start --yes",
-            "Preparing the files of node-4 and node-5",
+            "Becoming a voter: node-4 and node-5",
             "The cluster has 5 nodes.",
         ),
     ]:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from ticketing.admin.client import AdminAccess, fetch_statuses
 from ticketing.admin.finding import Finding, skipped, warned
-from ticketing.advice import HINT, Command, Prose, cmd
+from ticketing.advice import HINT, Command, NextStep, Prose, cmd
 from ticketing.cli.options import (
     AdminContext,
     AllowFutureDomain,
@@ -236,7 +236,10 @@ def _page(found: list[Finding], *, show_all: bool) -> Page:
         for finding in group:
             for line in _sentences(finding, subjects[finding], answer):
                 yield Verdict(_TONES[level], line)
-        if hint:
+        if isinstance(hint, NextStep):
+            words, *commands = hint.screen
+            yield from (detail(words), *commands)
+        elif hint:
             yield detail(f"`{hint.line()}`" if isinstance(hint, Command) else sentence(hint))
     if answer is not None and answer.level == "ok":
         yield from ("", "After a power cut now, " + answer.problem + ".")

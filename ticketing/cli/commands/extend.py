@@ -7,7 +7,7 @@ from ticketing.cli.options import example, lock_command
 
 _HELP = f"""Extend a lock's lease.
 
-TOKEN is the fencing token that `ticketing acquire` printed, and {cmd.LOCKS_SHOW("KEY")!s} shows it. A lease is never
+TOKEN is the fencing token that {cmd.ACQUIRE!s} printed, and {cmd.LOCKS_SHOW("KEY")!s} shows it. A lease is never
 shortened. Exits with 10 if that token no longer holds the key.
 """
 _EXAMPLE = example("ticketing extend stock/42 1883295816089600 --lease 2m")

@@ -233,11 +233,11 @@ def _explain(cluster: Cluster, folder: Path) -> Lines:
     command = _next_command(cluster, folder, NO_SELECTION, cmd.NODE_START(all=True))
     yield "Next: " + (command.unquoted if command else _COPY)
     yield from map(Note, _cautions(cluster, NO_SELECTION))
-    if conflict := _port_conflict(cluster):
+    if conflict := _port_conflict(cluster, folder):
         yield warning(conflict)
 
 
-def _port_conflict(cluster: Cluster) -> Prose:
+def _port_conflict(cluster: Cluster, folder: Path) -> Prose:
     if _platform(cluster) is not Platform.LOCAL:
         return ""
     from ticketing.operate.local.taken_ports import taken_ports, way_to_free
@@ -246,7 +246,7 @@ def _port_conflict(cluster: Cluster) -> Prose:
     if not ports:
         return ""
     others = f" and {len(ports) - 1} more are" if len(ports) > 1 else " is"
-    return f"port {ports[0]}{others} in use, so the new nodes cannot start. " + way_to_free(ports)
+    return f"port {ports[0]}{others} in use, so the new nodes cannot start. " + way_to_free(ports, folder)
 
 
 def _page(cluster: Cluster, folder: Path) -> Page:
@@ -262,7 +262,7 @@ def _page(cluster: Cluster, folder: Path) -> Page:
     selection = Selection(config=str(folder)) if os.environ.get(CONFIG_VARIABLE) else NO_SELECTION
     yield joined(" ", _cautions(cluster, selection))
     yield ""
-    if conflict := _port_conflict(cluster):
+    if conflict := _port_conflict(cluster, folder):
         yield from message(WARNING + conflict, NO_SELECTION)
         yield ""
     command = _next_command(cluster, folder, selection, START_ALL)
@@ -276,7 +276,7 @@ def _contents(cluster: Cluster) -> list[tuple[str, str]]:
         else "the certificate authority; keep its key on this machine"
     )
     return [
-        ("client.toml", "for applications and `ticketing acquire`"),
+        ("client.toml", f"for applications and {cmd.ACQUIRE!s}"),
         ("admin.toml", "for operators only"),
         *([("ca/", ca)] if cluster.tls else []),
         *((f"{node.name}/", f"clients at {node.client}") for node in cluster.places),

@@ -7,7 +7,7 @@ from ticketing.cli.options import example, lock_command
 
 _HELP = f"""Release a lock.
 
-TOKEN is the fencing token that `ticketing acquire` printed, and {cmd.LOCKS_SHOW("KEY")!s} shows it. Exits with 10 if
+TOKEN is the fencing token that {cmd.ACQUIRE!s} printed, and {cmd.LOCKS_SHOW("KEY")!s} shows it. Exits with 10 if
 that token no longer holds the key.
 
 To take a stuck lock from another holder, use {cmd.LOCKS_REVOKE!s}, which records who did it and why.

@@ -16,9 +16,9 @@ from ticketing.cli.options import (
     new_app,
 )
 from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.console import steps
 from ticketing.console.errors import usage_error, whole_number
 from ticketing.console.page.blocks import (
+    Verdict,
     outcome,
 )
 from ticketing.console.result import Result
@@ -66,8 +66,8 @@ def resize(
 ) -> Result:
     """Grow to five nodes or shrink to three, keeping all locks.
 
-    Every node must be running. New nodes get their files over SSH if admin.toml has SSH targets, and catch up
-    before they vote. Removed nodes exit with 12. Run the command again to resume.
+    Every node must be running. New nodes get their files over SSH if admin.toml has SSH targets. They join as
+    learners, catch up and become voters. Removed nodes exit with 12. Run the command again to resume.
     """
     size = None if nodes is None else whole_number(nodes, "--nodes", 0, 1000)
     hosts, names = tuple(split_list(host or ())), tuple(map(parse_node_name, split_list(remove or ())))
@@ -78,8 +78,8 @@ def resize(
         )
     goal = ResizeGoal(size, names, is_free, hosts=hosts, reason=reason, undo=undo, wait=wait)
     name_cluster(access, root)
-    with steps.showing(as_json=context.json):
-        done = Driver(access, ClusterDirectory(root), goal, here=start, yes=yes, emit=context.emit).run()
+    driver = Driver(access, ClusterDirectory(root), goal, here=start, yes=yes, emit=context.emit)
+    done = driver.run_for_operator(as_json=context.json)
     texts: dict[str, Prose] = {
         "announced": "the resize has begun; finish it with " + cmd.RESIZE,
         "undone": "the resize is cancelled",
@@ -87,5 +87,7 @@ def resize(
         "done": f"the cluster has {len(done.nodes.nodes)} nodes",
     }
     state = "done" if done.state == "unchanged" else done.state
-    page = outcome(Tone.WARN if state == "announced" else Tone.GOOD, [texts[done.state]])
+    page = outcome(Tone.GOOD, [texts[done.state]])
+    if state == "announced":
+        page = [Verdict(Tone.WARN, "The resize has begun."), *driver.screen.next_step()]
     return Result({"state": state, "nodes": done.nodes.names}, texts[done.state], page=page)

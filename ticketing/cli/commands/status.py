@@ -10,7 +10,7 @@ from typing import Annotated
 import msgspec
 import typer
 
-from ticketing.admin.client import Reply, fetch_statuses, require_any, site_of
+from ticketing.admin.client import AdminAccess, Reply, fetch_statuses, require_any, site_of
 from ticketing.admin.down_nodes import hidden_nodes
 from ticketing.admin.errors import AdminError
 from ticketing.admin.health import ClusterHealth, cluster_health
@@ -75,7 +75,7 @@ def status(
             health.as_json(),
             _show(health, replies),
             code,
-            notes=_unfinished(replies) if in_trouble and not page_names_it else (),
+            notes=_unfinished(context.access) if in_trouble and not page_names_it else (),
             page=status_page(health, replies, wide=wide),
             wide=wide,
         )
@@ -83,10 +83,10 @@ def status(
     return repeat(context, fetch, interval_s) if watch else fetch()
 
 
-def _unfinished(replies: Sequence[Reply]) -> list[Note]:
+def _unfinished(access: AdminAccess) -> list[Note]:
     """Name each interrupted replacement or resize."""
     notes = []
-    for change in site_of(replies).unfinished:
+    for change in access.unfinished():
         subject = f"{change.node} replacement" if change.node else "resize"
         resume = f"the {subject} is unfinished; unless its command still runs, resume it with "
         command = resume_command(change._replace(starts_here=False))

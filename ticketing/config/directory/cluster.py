@@ -12,6 +12,7 @@ from ticketing.advice import Command, cmd
 from ticketing.config.directory.find import node_paths, search_path
 from ticketing.config.directory.journal import Changes, commit, lock_directory
 from ticketing.config.load import LoadedNode, load_node
+from ticketing.inputs.cluster_above import cluster_above_hint
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import (
     ADMIN_FILE,
@@ -137,9 +138,10 @@ class ClusterDirectory:
         for candidate in candidates:
             if node_paths(candidate):
                 return cls(candidate)
+        above = cluster_above_hint() if path is None else ""
         raise config_error(
             f"found no {NODE_FILE} in {' or '.join(map(str, candidates))}, nor in a subdirectory",
-            hint=directory_hint("pass a node or cluster directory with --dir"),
+            hint=directory_hint(above or "pass a node or cluster directory with --dir"),
         )
 
     def nodes(self, only: str | None = None) -> list[LoadedNode]:

@@ -8,7 +8,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 
-from ticketing.admin.client import AdminAccess, diagnose_replies, fetch_statuses
+from ticketing.admin.client import AdminAccess, Reply, diagnose_replies, fetch_statuses
 from ticketing.advice import Step, cmd
 from ticketing.config.unfinished import unfinished_changes_in
 from ticketing.console.errors import addressing, audience, say
@@ -121,13 +121,17 @@ class LiveOutput(PlainOutput):
         if not self._shows_state:
             self._shows_state = True
             self.footer.show([])
-        if self._access is None:
-            return
-        diagnosis = diagnose_replies(fetch_statuses(self._access.current(), timeout_s=REQUEST_S))
+        if self._access is not None:
+            with contextlib.suppress(ConfigError, OSError):  # An error here would stop the nodes.
+                self._show_state(fetch_statuses(self._access.current(), timeout_s=REQUEST_S))
         self._next_refresh_s = time.monotonic() + _REFRESH_S
+
+    def _show_state(self, replies: Sequence[Reply]) -> None:
+        diagnosis = diagnose_replies(replies)
         self._bad_polls = 0 if diagnosis.state is ClusterState.SERVING else self._bad_polls + 1
         if not self._bad_polls:
-            stopped = [name for name in self._local.stopped() if name in dict(self._access.current().nodes)]
+            silent = {reply.name for reply in replies if reply.error}
+            stopped = [name for name in self._local.stopped() if name in silent]
             verdict = Verdict(Tone.GOOD, "The cluster is serving, and " + diagnosis.cause + ".")
             self._show(verdict, *step_when_serving(self._local, stopped))
         elif self._bad_polls >= _STEADY_POLLS:

@@ -27,19 +27,22 @@ def taken_ports(nodes: Iterable[NodeSpec]) -> list[int]:
     return sorted({address.port for address in addresses if not is_free(address)})
 
 
-def way_to_free(ports: Collection[int]) -> Prose:
-    """Return advice that ends with a command. It says `kill` only for nodes that have lost their directory."""
-    locks = _node_locks(ports)
+def way_to_free(ports: Collection[int], new: Path) -> Prose:
+    """Return advice for the cluster directory `new`. It says `kill` only for nodes that have lost their directory."""
     other_ports = "delete the new directory and create it again with another --client-port"
-    if orphans := [pid for pid, lock in locks.items() if lock.endswith(_DELETED)]:
+    if listening := _node_locks(ports):
+        old = _cluster_of(Path(min(listening.values())))
+        nodes = {pid: lock for pid, lock in _node_locks(None).items() if _cluster_of(Path(lock)) == old}
+        deleted = [pid for pid, lock in nodes.items() if lock.endswith(_DELETED)]
+        moved = any(_started_from(pid, new) for pid in nodes)
+        if moved or listening.keys() & deleted:
+            return (
+                "The nodes of a deleted or moved cluster are still running, and may adopt the new cluster's tokens."
+                " End them, which discards their locks: " + _kill(nodes if moved else deleted)
+            )
+        folder, pids = os.path.relpath(old), ", ".join(map(str, sorted(nodes)))
         return (
-            "The nodes of a deleted cluster are still running, and may adopt the new cluster's tokens."
-            " End them before you start the new nodes: " + _kill(orphans)
-        )
-    if locks:
-        folder = os.path.relpath(_cluster_of(Path(min(locks.values()))))
-        return (
-            f"The nodes of {folder} are running. To keep them, {other_ports}. Otherwise, stop them: "
+            f"The nodes in {folder}/ are running (pid {pids}). To keep them, {other_ports}. Otherwise, stop them: "
             + cmd.NODE_STOP(all=True, config=folder).unquoted
         )
     find = cmd.shell(f"lsof -nP -sTCP:LISTEN -iTCP:{','.join(map(str, ports))}")
@@ -61,6 +64,13 @@ def way_to_end_orphans(folder: Path) -> Prose:
 def _kill(pids: Iterable[int]) -> Command:
     """A clean stop would save the old cluster's state into a new directory at the same path."""
     return cmd.shell("kill -KILL")(*sorted(pids)).unquoted
+
+
+def _started_from(pid: int, folder: Path) -> bool:
+    """A node keeps reading the path in its command line, even after its directory has moved away."""
+    with contextlib.suppress(OSError):
+        return os.fsencode(f"\0{folder.absolute()}/") in Path(f"/proc/{pid}/cmdline").read_bytes()
+    return False
 
 
 def _cluster_of(lock: Path) -> Path:

@@ -15,7 +15,7 @@ from ticketing.config.directory.cluster import ClusterDirectory, PendingReplacem
 from ticketing.config.directory.journal import Changes
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.config.node_list import is_adoptable, list_changes, local_list, with_node
-from ticketing.console.errors import CommandFailed, say
+from ticketing.console.errors import CommandFailed, say, shown_path
 from ticketing.inputs.layout import NODE_FILE, REPLACEMENTS_FOLDER, STATE_FOLDER
 from ticketing.inputs.problems import ConfigError
 from ticketing.node.settings import NodeList, OperatorCommand
@@ -101,7 +101,9 @@ def record(cluster: ClusterDirectory, nodes: NodeList, replaced: Sequence[Replac
         if is_adoptable(root, path):
             wait_for_exit(root / name)
             if former := replacement.adopt(root, name, path, running=node_pid(path) is not None):
-                say(f"{root / name} now holds the new node; the old directory is {former}")
+                say(
+                    f"{shown_path(root / name)} now holds the new node; the old directory is {shown_path(former)}"
+                )
     cluster.commit(prepare_exports(cluster))
 
 

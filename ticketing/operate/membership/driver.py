@@ -21,8 +21,8 @@ from ticketing.config.directory.journal import DirectoryBusy
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.config.topology import node_addresses
 from ticketing.console import steps
-from ticketing.console.errors import CommandFailed, say, warn
-from ticketing.console.result import Note, Result
+from ticketing.console.errors import CommandFailed, person_reads, say, shown_path, warn
+from ticketing.console.result import Note, Result, tell
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.node.settings import NodeSpec
@@ -62,9 +62,9 @@ from ticketing.operate.membership.model import (
     Withdraw,
 )
 from ticketing.operate.membership.observe import ask_leader, ask_nodes, read_files
-from ticketing.operate.membership.planner import next_step
-from ticketing.operate.membership.progress import in_words
-from ticketing.operate.membership.titles import action_title, wait_title
+from ticketing.operate.membership.planner import Outcome, next_step, outcome
+from ticketing.operate.membership.screen import ChangeScreen
+from ticketing.operate.membership.titles import action_title
 from ticketing.operate.remote import host_certificate, ssh
 from ticketing.paths import exists
 
@@ -106,7 +106,18 @@ class Driver:
         self._local: list[Path] = []
         """The directories of the new nodes that run on this machine."""
         self._explained = False
+        self.screen = ChangeScreen(cluster.root, goal)
         self._standing = Standing()
+
+    def run_for_operator(self, *, as_json: bool) -> Done:
+        """Like `run`, with live progress on a terminal, and the ways on after Ctrl-C."""
+        try:
+            with steps.showing(as_json=as_json):
+                return self.run()
+        except KeyboardInterrupt:
+            if person_reads():
+                tell((), self.screen.ways_out())
+            raise
 
     def run(self) -> Done:
         """Take steps until the goal is reached. Raise `CommandFailed` with a hint if it cannot be."""
@@ -175,7 +186,13 @@ class Driver:
 
     def _act(self, step: Action, facts: Facts) -> None:
         run, cluster = self._run, self._cluster
-        if title := action_title(step):
+        if isinstance(step, Record | Close | Form):
+            driven = run.attempt.change
+            voting = driven is not None and outcome(driven, facts, run) is Outcome.COMMITTED
+            self.screen.end_stages(voting=voting)
+        # A new leader must be asked again, and that does not end the stage.
+        repeated = isinstance(step, Announce) and run.attempt.delivered
+        if not repeated and (title := action_title(step)):
             steps.begin(title)
         match step:
             case Approve(change, question):
@@ -361,27 +378,30 @@ class Driver:
     def _deliver(self, change: Change, facts: Facts) -> None:
         cluster, run = self._cluster, self._run
         run.attempt.change, run.attempt.delivered = change, True
+        self.screen.expect(change)
         for spec in change.add:
             path, target = facts.files.directory_of(change, spec.name), self._target(spec)
             if change.recorded and spec.name not in facts.silent:
                 continue
             if not change.recorded:
                 replacement.refresh_credentials(cluster, directory.template(cluster, spec.name), path)
-                say(f"the files of the new {spec.name} are in {path}")
+                say(f"the files of the new {spec.name} are in {shown_path(path)}")
                 if node_pid(path) is None:
                     self._require_ports(spec)
             in_the_way = facts.runs_predecessor_of(spec) or (
                 not change.recorded and self._old_node_uses(spec)
             )
             if in_the_way and not self._delivery.apply_steps:  # Those steps stop it.
-                say("stop the old node, which uses the same ports: " + cmd.NODE_STOP(spec.name).unquoted)
+                self.screen.instruct(
+                    "stop the old node, which uses the same ports: " + cmd.NODE_STOP(spec.name).unquoted
+                )
             try:
                 if target:
                     hosts.deliver(cluster, path, target)
             except CommandFailed as failure:
                 failure.hint += "; " + wanted.way_out(change)
                 raise
-            hosts.start(cluster, path, target, here=self._here)
+            hosts.start(cluster, path, target, here=self._here, instruct=self.screen.instruct)
             if self._here or node_pid(path) is not None:
                 self._local.append(path)
         for status in facts.statuses if change.form else ():
@@ -431,11 +451,10 @@ class Driver:
 
     def _wait(self, step: Wait) -> None:
         attempt, change = self._run.attempt, step.change
-        steps.begin(wait_title(step, undo=self._goal.undo))
-        steps.waiting(*(in_words(line, value) for line, value in step.lines.items()))
+        self.screen.wait(step)
         if change is not None:
             attempt.change = change
-            if change.add and not (self._explained or self._local or self._goal.undo):
+            if change.add and not (self._explained or self._local or self._goal.undo or steps.is_live()):
                 resume = "after Ctrl-C, resume with " + change.command
                 say(f"waiting for {change.subject}; " + resume + "; " + wanted.way_out(change))
             self._explained = True

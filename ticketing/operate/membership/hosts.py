@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import msgspec
 
 from ticketing.admin import old_nodes
 from ticketing.admin.client import AdminAccess
-from ticketing.advice import cmd
+from ticketing.advice import Prose, cmd
 from ticketing.config.credentials.standing import GET_CURRENT_COPY, Standing
 from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.config.node_list import admin_entry, local_list
 from ticketing.config.replacement import unfinished_replacements
 from ticketing.config.topology import checked_hosts, node_addresses
-from ticketing.console.errors import CommandFailed, say, warn
+from ticketing.console.errors import CommandFailed, say, shown_path, warn
 from ticketing.durable import write_atomically
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import read_admin_file
@@ -108,8 +108,15 @@ def deliver(cluster: ClusterDirectory, directory: Path, target: ssh.Target) -> N
     push(cluster, [plan])
 
 
-def start(cluster: ClusterDirectory, directory: Path, target: ssh.Target | None, *, here: bool) -> None:
-    """Start a new node on this machine, or tell the operator how to start it."""
+def start(
+    cluster: ClusterDirectory,
+    directory: Path,
+    target: ssh.Target | None,
+    *,
+    here: bool,
+    instruct: Callable[[Prose], None],
+) -> None:
+    """Start a new node on this machine, or `instruct` the operator how to start it."""
     if node_pid(directory) is not None:
         return
     node = load_node(directory)
@@ -117,7 +124,9 @@ def start(cluster: ClusterDirectory, directory: Path, target: ssh.Target | None,
     if here:
         if node.external_certificate:
             host_certificate.require_here(node)
-        say(f"started {spec.name} as process {start_detached(directory)}; its log is {directory / LOG}")
+        say(
+            f"started {spec.name} as process {start_detached(directory)}; its log is {shown_path(directory / LOG)}"
+        )
     else:
         inside = (
             [path for path in node.pair if not Path(path).is_absolute()] if node.external_certificate else []
@@ -126,7 +135,7 @@ def start(cluster: ClusterDirectory, directory: Path, target: ssh.Target | None,
             say(
                 f"before {spec.name} starts, put {' and '.join(inside)} in {directory}, or in its copy on the host"
             )
-        say(delivery_for(cluster).prepare_start(spec, directory, target))
+        instruct(delivery_for(cluster).prepare_start(spec, directory, target))
 
 
 def give_up(cluster: ClusterDirectory, name: str, nodes: NodeList) -> None:

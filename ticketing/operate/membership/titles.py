@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from ticketing.console.stages import STAGES, stage_of
 from ticketing.console.words import listed
 from ticketing.operate.membership.model import (
     Action,
     Announce,
     Cancel,
+    Change,
     Close,
     Deliver,
     Distribute,
@@ -38,8 +40,18 @@ def action_title(step: Action) -> str:
 
 def wait_title(step: Wait, *, undo: bool) -> str:
     """Say what a wait is for. Its lines give the details."""
-    if step.change is None or undo:
+    if step.change is None or undo or step.change.form:
         return "Waiting for the cluster"
-    if names := [spec.name for spec in step.change.add]:
-        return f"Waiting for {listed(names)} to catch up and vote"
     return "Waiting for the change to commit"
+
+
+def stage_titles(change: Change) -> list[str]:
+    """Return the steps in which the new nodes of a change become voters."""
+    names = listed(spec.name for spec in change.add)
+    return [f"{stage.capitalize()}: {names}" for stage in STAGES]
+
+
+def reported_stage(step: Wait) -> int | None:
+    """Return the stage that the leader reports for the whole change, if it does."""
+    states = [value.get("state") for value in step.lines.values() if isinstance(value, dict)]
+    return stage_of(str(states[-1])) if states else None

@@ -5,13 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ticketing.admin.client import any_expired, site_of
+from ticketing.admin.down_nodes import down_nodes
 from ticketing.advice import Prose, Step, render, screen_of
 from ticketing.console.numbers import count, duration, rate, sparkline, utc, with_durations
 from ticketing.console.stages import describe_stage, learner_progress
 from ticketing.console.text import Cell, Glyphs, Line, Tone, wrap
+from ticketing.console.words import listed
+from ticketing.inputs.platforms import Platform
 from ticketing.reports.diagnosis import ClusterState
 from ticketing.reports.models import Change, NodeStatus
-from ticketing.reports.remedies import finish_change
+from ticketing.reports.remedies import START_ALL, finish_change
 from ticketing.tui.events import Event
 from ticketing.tui.model import ClusterView, Snapshot
 from ticketing.tui.rates import Rates
@@ -108,14 +111,23 @@ def problems(state: DashboardState, snapshot: Snapshot, width: int) -> list[list
     describe = _piped_progress if state.piped else describe_stage
     found += [(describe(change), Tone.WARN) for change in snapshot.changes]
     if not state.piped and not diagnosis.advice:
-        unfinished = site_of([node.reply for node in cluster.nodes]).unfinished
-        found += [(finish_change(change), Tone.WARN) for change in unfinished]
+        found += [(step, Tone.WARN) for step in _next_steps(snapshot)]
     others = (each for each in cluster.findings if each.code != "not_serving" or not diagnosis.advice)
     found += [(finding.message, Tone.WARN) for finding in others]
     return [
         _problem_lines(state, (text,) if state.piped else screen_of(text), tone, width)
         for text, tone in found
     ]
+
+
+def _next_steps(snapshot: Snapshot) -> list[Prose]:
+    """Say how a serving cluster finishes its changes, or else how to start its stopped nodes on this machine."""
+    replies = [node.reply for node in snapshot.cluster.nodes]
+    site = site_of(replies)
+    changing = site.unfinished or snapshot.changes
+    if site.platform is Platform.LOCAL and not changing and (down := down_nodes(replies)):
+        return [f"to start {listed(sorted(down))}, run " + START_ALL]
+    return list(map(finish_change, site.unfinished))
 
 
 def _problem_lines(state: DashboardState, step: Step, tone: Tone, width: int) -> list[Line]:

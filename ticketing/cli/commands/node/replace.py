@@ -17,9 +17,9 @@ from ticketing.cli.options import (
     new_app,
 )
 from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.console import steps
 from ticketing.console.errors import usage_error
 from ticketing.console.page.blocks import (
+    Verdict,
     outcome,
 )
 from ticketing.console.result import Result
@@ -62,7 +62,9 @@ def replace(
 ) -> Result:
     """Replace a node or move it to another host.
 
-    Prepares a node directory, pushes it if admin.toml has an SSH target, and shows the new node's progress.
+    Prepares a node directory, and pushes it if admin.toml has an SSH target. The new node joins as a learner, catches
+    up and becomes a voter. On one machine, stop the old node and add --start.
+
     Run it again to resume, or with another --host to use that host instead. A node whose directory is intact
     needs no replacement: start it. The cluster refuses the old installation from then on.
 
@@ -80,8 +82,8 @@ def replace(
         # Released versions report an unreachable cluster or a wrong token before the missing directories.
         require_any(fetch_statuses(access))
     name_cluster(access, root)
-    with steps.showing(as_json=context.json):
-        done = Driver(access, cluster, goal, here=start, yes=yes, emit=context.emit).run()
+    driver = Driver(access, cluster, goal, here=start, yes=yes, emit=context.emit)
+    done = driver.run_for_operator(as_json=context.json)
     result: dict[str, object] = {"place": name, "state": done.state}
     if done.state == "undone":
         text = f"the replacement of {name} is cancelled"
@@ -91,4 +93,6 @@ def replace(
     else:
         result["folder"] = done.directory and str(done.directory)
         text = f"{name} is ready to start; afterwards, run this command again without --no-wait"
-    return Result(result, text, page=outcome(Tone.WARN if "folder" in result else Tone.GOOD, [text]))
+        page = [Verdict(Tone.WARN, f"The replacement of {name} has begun."), *driver.screen.next_step()]
+        return Result(result, text, page=page)
+    return Result(result, text, page=outcome(Tone.GOOD, [text]))

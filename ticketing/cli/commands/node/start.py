@@ -204,8 +204,8 @@ def _detach(local: LocalNodes, wait_s: float, siblings: _Siblings | None) -> Res
     if not started:
         say(f"Already running: {', '.join(local.nodes)}.")
     if siblings and person_reads():
-        say(siblings.advice())
         say("Waiting for the cluster to serve. Ctrl-C ends only this wait.")
+        say(siblings.advice())
     leader = startup.wait(started, wait_s)
     nodes = [{"place": node.name, "pid": node.pid, "log": str(node.log)} for node in started]
     serving = f"The cluster is serving, and {leader.place} is the leader."
