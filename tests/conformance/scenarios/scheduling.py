@@ -27,6 +27,29 @@ def assert_keeps_position(first: Request, repeat: Request, began: float) -> None
     assert repeat.frame.number != first.frame.number
     assert repeat.frame.keys == (first.frame.keys or (first.frame.key,))
     assert 0.29 <= repeat.frame.age_s <= repeat.at - began + 0.01
+    if first.frame.opcode == "W":
+        assert repeat.frame.first_us == first.frame.first_us
+
+
+@scenario("client-library")
+async def every_request_of_a_call_states_the_same_start(ctx: Context) -> None:
+    """A new leader pauses a key until it has seen the start of each call that waited at the old one."""
+    server = await ctx.server()
+    broker = await ctx.broker(server)
+    keys = [f"key-{number}" for number in range(8)]
+    for key in keys[:4]:  # These may have to wait for a session.
+        broker.lock(key, wait=200)
+    await broker.ready()
+    for key in keys[4:]:
+        broker.lock(key, wait=200)
+    requests = [await server.next("W") for _ in keys]
+    starts = {request.frame.key: request.frame.first_us for request in requests}
+    for _change_of_leader in range(2):
+        for request in requests:
+            request.answer("V")
+        server.name_leader(server.address)
+        requests = [await server.next("W") for _ in keys]
+        assert {request.frame.key: request.frame.first_us for request in requests} == starts
 
 
 @scenario("client-library")

@@ -193,8 +193,7 @@ pub(crate) struct Session {
     probe_id: u64,
     pending: Pending,
     last_received: Nanos,
-    /// The start time that the latest new `W` stated, and when the latest request without one was written.
-    latest_start: Nanos,
+    /// When the latest request without a start time was written.
     undated_at: Option<Nanos>,
     handshake_deadline: Nanos,
     deposed_deadline: Nanos,
@@ -246,7 +245,6 @@ impl Session {
             probe_id: u64::MAX,
             pending: Pending::default(),
             last_received: now,
-            latest_start: 0,
             undated_at: None,
             handshake_deadline: now + HANDSHAKE_TIMEOUT,
             deposed_deadline: NEVER,
@@ -696,17 +694,10 @@ impl Session {
         }
     }
 
-    /// The start time by which the leader ranks a request. A repeat keeps its position, and a new request never
-    /// claims one before an earlier request of this session.
-    fn stated_start(&mut self, request: &Acquire, now: Nanos) -> Nanos {
-        let since = request.claim.since;
-        if request.leader_only {
-            return since;
-        }
-        // Equal times mean "new request", which the leader appends without estimating this clock's offset.
-        let has_age = request.delayed && Some(since) > self.undated_at;
-        self.latest_start = if has_age { since.max(self.latest_start) } else { now };
-        self.latest_start
+    /// Whether a request states how long its call has waited. A repeat does, to keep its position. So does a call
+    /// that has waited for a session, unless it could then pass an earlier request that stated no start.
+    fn states_age(&self, request: &Acquire) -> bool {
+        request.leader_only || (request.delayed && Some(request.claim.since) > self.undated_at)
     }
 
     /// Encodes an acquire, with its wait rounded up. From `now` onward it may have been sent.
@@ -728,14 +719,16 @@ impl Session {
             let text = self.readers().then(|| {
                 frames::with_options(&claim.keys, wait_ms, claim.other_limits, &claim.holds, &claim.note)
             });
-            let first = self.stated_start(request, now);
+            // A leader recognises a call by its start, so every request states the same one. Equal times mean
+            // "new request", which the leader appends without estimating this clock's offset.
+            let stated_now = if self.states_age(request) { now } else { claim.since };
             frames::encode_w(
                 out,
                 wait,
                 lease,
                 owner,
                 claim.limit,
-                [first / 1000, now / 1000],
+                [claim.since / 1000, stated_now / 1000],
                 text.as_deref().unwrap_or(&claim.keys).as_bytes(),
             );
         } else {

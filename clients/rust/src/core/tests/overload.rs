@@ -285,11 +285,11 @@ fn a_delayed_call_claims_no_position_before_those_that_were_written_at_once() {
         for _ in 0..WINDOW {
             lock(&mut harness, 60 * SECOND, earlier_have_times);
         }
+        let began = harness.now;
         // A backlog is delayed like this while its session is in doubt.
         let last = lock(&mut harness, 60 * SECOND, true);
         harness.core.dispatcher.acquires.requests.get_mut(&last).unwrap().delayed = true;
         harness.advance(MILLISECOND);
-        let written_at = harness.now;
         let probe = harness.written(session).into_iter().find(|one| one.opcode == b'I').unwrap();
         harness.advance(MILLISECOND);
         harness.send(session, &state(&probe));
@@ -297,7 +297,9 @@ fn a_delayed_call_claims_no_position_before_those_that_were_written_at_once() {
         harness.core.poll_session(session, true, &mut out, harness.now);
         let skipped = if out[0] == b'I' { 27 } else { 0 };
         assert_eq!(out[skipped], b'W');
-        let stated = u64::from_be_bytes(out[skipped + 15..skipped + 23].try_into().unwrap());
-        assert_eq!(stated * 1000, if earlier_have_times { written_at } else { harness.now });
+        let time_at = |at: usize| 1000 * u64::from_be_bytes(out[skipped + at..][..8].try_into().unwrap());
+        // The leader orders a session's calls by their starts. Behind a request without one, a call must look new.
+        let stated_now = if earlier_have_times { harness.now } else { began };
+        assert_eq!([time_at(15), time_at(23)], [began, stated_now]);
     }
 }

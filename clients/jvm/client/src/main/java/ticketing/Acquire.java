@@ -244,12 +244,10 @@ final class Acquire extends Request {
     partial = leftMs > WAIT_MAX_MS;
     long waitMs = Math.min(leftMs, WAIT_MAX_MS);
     int wireWait = (int) Time.secondsRoundedUp(waitMs * Time.MS);
-    long first = began;
-    if (owner == 0) {
-      // Equal times mark a newcomer. No new call may claim a position before an earlier one.
-      first = delayed ? Math.max(began, target.window.latestStart) : now;
-      target.window.latestStart = first;
-    }
+    // A leader recognises a call by its start, so every request states the same one.
+    // Equal times mark a newcomer, which the leader appends to the queue.
+    boolean newcomer = owner == 0 && !delayed;
+    long statedNow = newcomer ? began : now;
     number = target.window.write(now);
     session = target;
     owner = engine.newId();
@@ -267,8 +265,8 @@ final class Acquire extends Request {
             request.leaseSeconds,
             owner,
             request.limit,
-            first / 1000,
-            now / 1000,
+            began / 1000,
+            statedNow / 1000,
             Wire.acquireText(request, target.timesWaits ? waitMs : 0, holds)));
     // An older leader counts whole seconds. If its timeout comes on time, no leader check is
     // needed.

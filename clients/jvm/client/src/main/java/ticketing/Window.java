@@ -15,9 +15,6 @@ final class Window {
 
   long writtenAt;
 
-  /** The start time that the latest new call has stated. */
-  long latestStart;
-
   /** The shortest one measured. */
   long roundTrip;
 
