@@ -12,7 +12,7 @@ use crate::core::lease::LeaseState;
 use crate::core::requests::{Claim, Grant, Outcome};
 use crate::core::types::RequestId;
 use crate::core::{HANDOVER, UNSENT_MAX};
-use crate::error::{CUT_SHORT, TicketError, outage};
+use crate::error::{CUT_SHORT, TicketError, outage, runtime_ended};
 use crate::events::Call;
 use crate::explain::explain;
 use crate::protocol::fields::{SHARED, escaped};
@@ -180,8 +180,12 @@ pub(crate) fn into_grant(
     match outcome? {
         Outcome::Granted(grant) => Ok(grant),
         outcome => {
-            let (problems, open) = handle.with(|core| (core.pool.last_problems(), ensure_granting(core).is_ok()));
-            Err(handle.reported(failure(args, &outcome, problems, open)))
+            let state = handle.with(|core| BrokerState {
+                problems: core.pool.last_problems(),
+                open: ensure_granting(core).is_ok(),
+                lost_runtime: core.runtime_ended_since(args.claim.since) && !core.pool.is_shutting_down(),
+            });
+            Err(handle.reported(failure(args, &outcome, &state)))
         }
     }
 }
@@ -215,8 +219,17 @@ fn into_ticket(handle: &Arc<Handle>, args: &AcquireArgs, grant: Grant) -> Result
     })
 }
 
-/// `open` is false if the broker itself has ended the request.
-fn failure(args: &AcquireArgs, outcome: &Outcome, problems: String, open: bool) -> TicketError {
+/// What the broker knows when a call fails.
+struct BrokerState {
+    problems: String,
+    /// False if the broker itself has ended the request.
+    open: bool,
+    /// The broker's runtime shut down during the call, although nobody had closed the broker.
+    lost_runtime: bool,
+}
+
+fn failure(args: &AcquireArgs, outcome: &Outcome, state: &BrokerState) -> TicketError {
+    let problems = &state.problems;
     let key = escaped(args.claim.keys.as_bytes());
     let wait = args.wait as f64 / SECOND as f64;
     match outcome {
@@ -261,11 +274,12 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, problems: String, open: bool) 
         },
         Outcome::Denied => TicketError::denied("acquire", &key),
         Outcome::Refused(end) => refused(end),
-        Outcome::Closed => TicketError::Closed {
-            detail: format!("{CUT_SHORT}, or its runtime ended; nothing was sent for '{key}'"),
-        },
+        Outcome::Closed if state.lost_runtime => {
+            TicketError::Closed { detail: runtime_ended(&format!("nothing was sent for '{key}'")) }
+        }
+        Outcome::Closed => TicketError::Closed { detail: format!("{CUT_SHORT}; nothing was sent for '{key}'") },
         // A first `acquire` gets `B` for a conflict, so its repeat reports the same error.
-        Outcome::Conflict(_) if !args.claim.resumable => failure(args, &Outcome::Busy, problems, open),
+        Outcome::Conflict(_) if !args.claim.resumable => failure(args, &Outcome::Busy, state),
         Outcome::Conflict(limit) => {
             let name =
                 if args.claim.keys == args.claim.key { format!("'{key}'") } else { format!("one of '{key}'") };
@@ -295,9 +309,13 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, problems: String, open: bool) 
             let detail = format!(
                 "the acquire of '{key}' got no reply and may have been granted; treat the lock as not held and retry"
             );
-            TicketError::Indeterminate {
-                detail: if open { outage(&detail) } else { format!("{CUT_SHORT}: {detail}") },
-            }
+            let detail = match (state.open, state.lost_runtime) {
+                (true, false) => outage(&detail),
+                (true, true) => runtime_ended(&detail),
+                (false, false) => format!("{CUT_SHORT}: {detail}"),
+                (false, true) => format!("{CUT_SHORT}: {}", runtime_ended(&detail)),
+            };
+            TicketError::Indeterminate { detail }
         }
     }
 }

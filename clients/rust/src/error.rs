@@ -6,6 +6,8 @@ use crate::protocol::fields::escaped;
 /// a new field would stop released programs from compiling, and a new variant would escape their `Timeout` arms. No
 /// key can forge it, because keys contain no spaces and no detail starts with a note.
 const UNAVAILABLE: &str = "the cluster is unavailable: ";
+/// Takes the place of `UNAVAILABLE` if the broker's runtime ended during the call. A retry helps here too.
+const RUNTIME_ENDED: &str = "the broker's Tokio runtime has shut down: ";
 /// Likewise starts the detail of a `Timeout` that `max_waiting` or the leader gave at once.
 const NOT_QUEUED: &str = "the call was not queued: ";
 /// Part of the error of a lock call that was waiting when the broker began to drain or close. It survives in the text
@@ -187,7 +189,8 @@ impl TicketError {
 
     /// Whether the call failed because no serving leader answered. Such an error says nothing about who holds the key.
     ///
-    /// This is true for `NotConnected`, and can be true for `Timeout`, `Busy`, `Indeterminate` and `Io`.
+    /// This is true for `NotConnected`, and can be true for `Timeout`, `Busy`, `Indeterminate` and `Io`. The last
+    /// two include a reply that was missed because the broker's runtime shut down.
     #[must_use]
     pub fn is_unavailable(&self) -> bool {
         match self {
@@ -195,7 +198,7 @@ impl TicketError {
             Self::Timeout { detail }
             | Self::Busy { detail }
             | Self::Indeterminate { detail }
-            | Self::Io { detail } => detail.starts_with(UNAVAILABLE),
+            | Self::Io { detail } => detail.starts_with(UNAVAILABLE) || detail.starts_with(RUNTIME_ENDED),
             _ => false,
         }
     }
@@ -277,6 +280,14 @@ impl TicketError {
 /// Marks an error's detail as that of an outage.
 pub(crate) fn outage(detail: &str) -> String {
     format!("{UNAVAILABLE}{detail}")
+}
+
+/// The detail of an error that the end of the broker's runtime has caused.
+pub(crate) fn runtime_ended(detail: &str) -> String {
+    format!(
+        "{RUNTIME_ENDED}{detail}; create a shared broker on a runtime that outlives its callers, which that of a \
+         `#[tokio::test]` does not"
+    )
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::core::lease::{Inner, LeaseState};
 use crate::core::requests::{Claim, Retry};
 use crate::core::types::{Key, Response};
 use crate::core::{RETRY_TIMEOUT, expires_by};
-use crate::error::{TicketError, outage};
+use crate::error::{TicketError, outage, runtime_ended};
 use crate::events::Call;
 use crate::holdings::{HoldingId, Site};
 use crate::protocol::fields::escaped;
@@ -172,6 +172,9 @@ impl Ticket {
 
     /// Waits until the ticket is lost (true) or released (false).
     ///
+    /// Do not race a database transaction against this, because a dropped commit can still succeed. Copy
+    /// [the sale](crate#sell-a-seat) instead.
+    ///
     /// ```no_run
     /// # async fn example(ticket: ticketing::Ticket, work: impl Future<Output = ()>) {
     /// tokio::select! {
@@ -224,6 +227,7 @@ impl Ticket {
             return self.release_unconfirmed();
         }
         self.give_up();
+        let began = self.handle.now();
         self.handle.bind()?;
         let mut changed = pin!(self.state.changed.notified());
         changed.as_mut().enable();
@@ -245,7 +249,7 @@ impl Ticket {
                 let response = inner.failure;
                 // The core's lock must be taken before the lease's.
                 drop(inner);
-                return Err(self.failure("release", response, "it may be held until its lease expires"));
+                return Err(self.failure("release", began, response, "it may be held until its lease expires"));
             }
         }
     }
@@ -276,7 +280,7 @@ impl Ticket {
     }
 
     /// The error for a release or extension that the server did not confirm.
-    fn failure(&self, operation: &str, response: Response, result: &str) -> TicketError {
+    fn failure(&self, operation: &str, began: Nanos, response: Response, result: &str) -> TicketError {
         let key = escaped(self.state.key.as_bytes());
         if response == Response::Denied {
             return TicketError::denied(operation, &key);
@@ -286,6 +290,10 @@ impl Ticket {
                 return TicketError::Auth {
                     detail: format!("cannot {operation} '{key}': {}; {result}", reason.detail),
                 };
+            }
+            if core.runtime_ended_since(began) {
+                let detail = format!("cannot {operation} '{key}': no reply was read; try again, or {result}");
+                return TicketError::Io { detail: runtime_ended(&detail) };
             }
             let cause = format!("no reply within {} s{}", RETRY_TIMEOUT / SECOND, core.pool.last_problems());
             TicketError::Io {
@@ -343,12 +351,13 @@ impl Ticket {
             let released = self.state.inner().result.is_some();
             return if released { Err(TicketError::released(self.key())) } else { Ok(!self.lost()) };
         }
+        let began = self.handle.now();
         self.handle.bind()?;
         let Some(response) = begin_extension(&self.handle, &self.state, lease, false)? else { return Ok(false) };
         match response.await.unwrap_or(Response::Missing) {
             Response::Extended => Ok(!self.lost()),
             Response::NotHeld => Ok(false),
-            response => Err(self.failure("extend", response, "the old lease still applies")),
+            response => Err(self.failure("extend", began, response, "the old lease still applies")),
         }
     }
 

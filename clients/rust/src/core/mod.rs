@@ -77,6 +77,8 @@ pub(crate) struct Core {
     pub(crate) dispatcher: Dispatcher,
     pub(crate) effects: Effects,
     runtime: Option<Handle>,
+    /// When a runtime last shut down under the broker.
+    runtime_ended_at: Option<Nanos>,
     /// The ids of the live connection tasks and the timer task.
     tasks: HashSet<u64>,
     timer_task: u64,
@@ -97,6 +99,7 @@ impl Core {
             dispatcher: Dispatcher::default(),
             effects: Effects::default(),
             runtime: None,
+            runtime_ended_at: None,
             tasks: HashSet::new(),
             timer_task: 0,
             leases: HashMap::new(),
@@ -413,6 +416,11 @@ impl Core {
         self.runtime.as_ref()
     }
 
+    /// Whether the broker has lost its runtime since a call began. Another call may have bound it again.
+    pub(crate) fn runtime_ended_since(&self, began: Nanos) -> bool {
+        self.runtime_ended_at >= Some(began)
+    }
+
     pub(crate) fn has_tasks(&self) -> bool {
         !self.tasks.is_empty()
     }
@@ -489,6 +497,7 @@ impl Core {
     /// Handles runtime shutdown. The next call binds the broker again.
     fn unbind(&mut self, now: Nanos) {
         self.runtime = None;
+        self.runtime_ended_at = Some(now);
         self.tasks.clear();
         self.step(now, Dispatcher::flush_on_exit);
         self.step(now, Dispatcher::stop);

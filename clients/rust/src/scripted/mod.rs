@@ -255,8 +255,40 @@ fn runtime_shutdown_fails_calls_waiting_on_other_runtimes() {
     drop(first);
     let lost = second.block_on(sent).unwrap().unwrap_err();
     assert_eq!(lost.kind(), TicketErrorKind::Indeterminate, "{lost}");
+    assert!(lost.to_string().contains("Tokio runtime has shut down"), "{lost}");
     assert_eq!(second.block_on(held.release()), Ok(true));
     second.block_on(broker.close());
+}
+
+#[test]
+fn errors_name_the_runtime_that_has_ended_even_after_the_broker_has_a_new_one() {
+    use TicketErrorKind::{Indeterminate, Io};
+
+    let server = LockServer::start();
+    let (first, second) = (runtime(), runtime());
+    let broker = first.block_on(async { broker(&[&server]) });
+    let [released, extended] = ["a", "b"].map(|key| second.block_on(acquire(&broker, key)).unwrap());
+    let mut lock = Box::pin(acquire(&broker, "a"));
+    let mut release = Box::pin(released.release());
+    let mut extension = Box::pin(extended.extend(None));
+    second.block_on(async {
+        let mut context = Context::from_waker(Waker::noop());
+        assert!(lock.as_mut().poll(&mut context).is_pending());
+        until("it is queued", || server.waiting("a") == 1).await;
+        server.read(false);
+        assert!(release.as_mut().poll(&mut context).is_pending());
+        assert!(extension.as_mut().poll(&mut context).is_pending());
+    });
+    drop(first);
+    server.read(true);
+    second.block_on(async {
+        assert!(broker.wait_ready(5 * SECOND).await);
+        let errors = [lock.await.unwrap_err(), release.await.unwrap_err(), extension.await.unwrap_err()];
+        for (error, kind) in errors.iter().zip([Indeterminate, Io, Io]) {
+            assert_eq!((error.kind(), error.is_unavailable()), (kind, true), "{error}");
+            assert!(error.to_string().starts_with("the broker's Tokio runtime has shut down"), "{error}");
+        }
+    });
 }
 
 #[test]
