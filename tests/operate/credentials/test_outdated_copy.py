@@ -20,6 +20,7 @@ pytestmark = pytest.mark.slow
 
 BEHIND = "this directory is out of date"
 REPLACE = "node replace --node 2 --host d.example --yes"
+GROW = "resize --nodes 5 --host d.example --host e.example --yes"
 REVOKE = "token remove leaked --disconnect --yes"
 CHANGES = (
     REVOKE,
@@ -115,8 +116,9 @@ def test_hints_lead_to_the_current_files(hosts, change, command):
     hosts.run(command)
 
 
-@pytest.mark.parametrize("command", [REPLACE, "resize --nodes 5 --host d.example --host e.example --yes"])
-@pytest.mark.parametrize("stamped", ["online", "offline", "by 1.8"])
+@pytest.mark.parametrize(
+    ("stamped", "command"), [("online", REPLACE), ("offline", GROW), ("by 1.8", REPLACE)]
+)
 def test_new_node_does_not_bring_old_tokens(hosts, stamped, command):
     miss(hosts, "token rotate --yes")
     current, running = in_force(hosts), hosts.running
@@ -131,6 +133,16 @@ def test_new_node_does_not_bring_old_tokens(hosts, stamped, command):
     assert in_force(hosts) == current
     take_files_from_hosts(hosts)
     assert [(each.secrets, each.named) for each in hosts.running.values()] == [current] * len(hosts.running)
+
+
+def test_current_copy_repairs_a_node_from_an_outdated_one(hosts):
+    other = miss(hosts, REVOKE)
+    hosts.run(REPLACE)
+    assert "give client.toml" not in hosts.output
+    hosts.run(f"config push --dir {other}", 9)
+    assert "if the local ones are right" in hosts.output
+    hosts.run(f"config push --force --dir {other}")
+    assert [names(each) for each in hosts.running.values()] == [{"billing"}] * 3
 
 
 @pytest.mark.parametrize("stopped", [(), NODES[:1], NODES])

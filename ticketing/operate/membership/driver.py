@@ -15,7 +15,8 @@ from ticketing.admin.leader import LeaderClient, new_id
 from ticketing.advice import Prose, cmd
 from ticketing.config import replacement
 from ticketing.config.check import check_path
-from ticketing.config.credentials.standing import GET_CURRENT_COPY, Standing
+from ticketing.config.credentials.revisions import LOWEST
+from ticketing.config.credentials.standing import GET_CURRENT_COPY, IF_CHANGED_ELSEWHERE, Side, Standing
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.journal import DirectoryBusy
 from ticketing.config.load import LoadedNode, load_node
@@ -269,6 +270,8 @@ class Driver:
         self._standing = hosts.settle_revision(self._cluster, facts)
         if self._standing.behind:
             warn(f"{self._standing.summary}, which a node with these files cannot accept; {GET_CURRENT_COPY}")
+        elif self._standing.side is Side.UNKNOWN and self._standing.revision > LOWEST:
+            warn(f"{self._standing.summary}; {IF_CHANGED_ELSEWHERE}")
 
     def _require_certificates(self, source: LoadedNode, change: Change, facts: Facts) -> None:
         """Print what every new host needs before any check fails, so that one request to the CA is enough."""
@@ -416,7 +419,8 @@ class Driver:
             if isinstance(change, ReplaceChange) and step.committed and not step.then_begin:
                 self._require_credentials(change.name)
             directory.close(cluster, change, facts.files.spent, committed=step.committed)
-        if step.committed and not step.then_begin:
+        # The client.toml of an outdated directory may hold a token that the nodes refuse.
+        if step.committed and not step.then_begin and not self._standing.behind:
             say("updated all local files; if an address has changed, give client.toml to applications")
         elif not step.committed and (not own or step.then_begin):
             # The address is unknown if another copy of the cluster directory began the replacement.
