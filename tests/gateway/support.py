@@ -118,5 +118,4 @@ def gateway_process(cluster, *options, **popen):
         finally:
             process.kill()
     assert "Traceback" not in log.read_text()
-    if token := cluster.cluster.client_token:
-        assert token not in log.read_text()
+    assert cluster.cluster.client_token not in log.read_text()

@@ -12,6 +12,7 @@ from tests.support.waiting import eventually, soon
 from ticketing.gateway.cluster_file import ClusterFile
 from ticketing.inputs.client_file import ConnectionFlags, find_access
 from ticketing.operate.local.cluster import DevCluster
+from ticketing.operate.local.processes import stop_nodes
 from ticketing.operate.lookup.reread import current_access
 
 
@@ -114,14 +115,14 @@ async def test_stuck_disk_delays_no_request(cluster, start, key):
 
 
 @pytest.mark.process
-async def test_command_moves_its_open_sessions(write):
-    with DevCluster(1, auth=False) as old, DevCluster(1, auth=False) as new:
-        for each in (old, new):
-            each.wait_for(each.view, "the node")
-        with gateway_process(new, "--config", write(old.nodes[0].spec.client)) as (api, _):
-            api.token = None
-            await api.ok("acquire", key="a", lease=250)
-            old.stop()
-            write(new.nodes[0].spec.client)
-            await eventually(lambda: api.code("inspect", key="a"), "ok")
-            assert (await api.ok("acquire", key="a"))["domain"] == new.view()["domain"]
+async def test_command_moves_its_open_sessions():
+    with DevCluster(1) as cluster, gateway_process(cluster) as (api, _):
+        cluster.wait_for(cluster.view, "the node")
+        grant = await api.ok("acquire", key="a", lease=250)
+        (node,) = cluster.nodes
+        with dead_address() as new:
+            stop_nodes([node])
+        for file in (node.file, cluster.config):
+            file.write_text(file.read_text().replace(node.spec.client, new))
+        node.start()
+        await eventually(lambda: api.code("extend", **grant), "ok")

@@ -7,12 +7,12 @@ wrong hosts, therefore does not stop a gateway whose nodes all answer.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable
 
 from ticketing.client import TicketError
 from ticketing.client.options import arguments, tls
 from ticketing.client.options.access import Configured, may_switch_to
-from ticketing.gateway.token_check import silent_logger
 from ticketing.inputs.client_file import Access
 from ticketing.inputs.problems import ConfigError
 from ticketing.server.log import Log
@@ -62,6 +62,6 @@ class ClusterFile:
         arguments.addresses(found.addrs)  # Raises if a broker would refuse them.
         _, mode = self._latest
         if found.tls != mode and may_switch_to(found.tls):
-            tls.context(found.tls, silent_logger())  # Raises if the CA file is unusable.
+            tls.context(found.tls, logging.getLogger(__name__))  # Raises if the CA file is unusable.
             mode = found.tls
         return found.addrs, mode
