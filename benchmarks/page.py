@@ -139,6 +139,7 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     "leader-cpu": capacity.measured_table,
     "capacity": capacity.derived_table,
     "figures": lambda results: figures(results, "queue_failover", "resume", "gateway"),
+    "balancers": lambda results: figures(results, "balancers"),
     "sizing": lambda results: figures(results, "sizing", "permit_sizing"),
     "startup": lambda results: figures(results, "startup"),
     SPEED: partial(throughput, part=SPEED),

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks import (
+    balancers,
     capacity,
     compare,
     failover,
@@ -92,9 +93,10 @@ FIGURES = {
     "queue_failover": queue_failover.figures,
     "resume": resume.figures,
     "gateway": gateway.figures,
+    "balancers": balancers.figures,
     "startup": startup.figures,
 }
-"""These parts set their own sizes and trials, and need only the product."""
+"""These parts set their own sizes and trials. Only `balancers` needs more than the product."""
 PARTS = (*IN_ROUNDS, *FIGURES)
 
 
