@@ -48,7 +48,7 @@ def test_timeouts_fit_the_gateway(name):
         return int(re.search(rf"(?:{pattern}) (\d+)s", (SAMPLES / FILES[name]).read_text())[1])
 
     assert seconds("timeout server|proxy_read_timeout") >= WAIT_MAX + 15
-    assert seconds("http-keep-alive|keepalive_timeout") < GatewayLimits().idle_s
+    assert seconds("pool-purge-delay|keepalive_timeout") < GatewayLimits().idle_s
 
 
 @each_layout

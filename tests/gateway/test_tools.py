@@ -1,5 +1,6 @@
 """The guide and the OpenAPI document with curl, Node, Go and schemathesis."""
 
+import asyncio
 import json
 import os
 import re
@@ -8,7 +9,8 @@ import sys
 
 import pytest
 
-from tests.gateway.support import program
+from tests.gateway.scripted import GRANT, scripted_gateways
+from tests.gateway.support import Api, program
 from tests.libraries.frameworks.harness import PROJECT
 from tests.support.runbook import examples
 
@@ -27,6 +29,27 @@ def test_curl_example(api):
     (script,), (shown,) = examples("http.md", language="sh"), examples("http.md", language="json")
     for line, expected in zip(run(api, "sh", "-c", script).splitlines(), shown.splitlines(), strict=True):
         assert list(json.loads(line)) == list(json.loads(expected))
+
+
+async def test_curl_example_with_retry_keeps_the_error_out_of_the_grant():
+    program("curl")
+    (sample,) = examples("http.md", language="sh")
+    async with scripted_gateways() as script:
+        script.faults = [429]
+        api = Api(f"http://{script.addresses[0]}", "secret")
+        await asyncio.to_thread(run, api, "sh", "-c", sample.replace("curl -", "curl --retry 1 -"))
+    assert [json.loads(body) for _, body, _ in script.requests[2:]] == [GRANT, GRANT]
+
+
+@pytest.mark.parametrize("command", ["node lock.mjs", "go run lock.go"])
+async def test_program_example_repeats_only_a_refused_acquire(command):
+    name, *words = command.split()
+    async with scripted_gateways() as script:
+        script.faults = [429, 504]
+        api = Api(f"http://{script.addresses[0]}", "secret")
+        with pytest.raises(AssertionError, match=r"504.*It failed"):
+            await asyncio.to_thread(run, api, program(name), *words, cwd=PROJECT / "examples/http")
+    assert [operation for operation, *_ in script.requests] == ["acquire", "acquire"]
 
 
 @pytest.mark.parametrize("command", ["node lock.mjs", "go run lock.go"])
