@@ -9,8 +9,9 @@ import time
 from concurrent.futures import FIRST_COMPLETED, wait
 
 from tests.sim import majority, verdict
+from tests.sim.fixed_seeds import FITNESS
 from tests.sim.mutants import seeds
-from tests.sim.mutants.catalog import MUTANTS, departures
+from tests.sim.mutants.catalog import MUTANTS, departures, fitness
 from tests.sim.mutants.catalog.majority import HAZARD_OF
 from tests.sim.mutants.catalog.verdict import MIX_OF
 from tests.sim.mutants.mutant import ROOT, Mutant
@@ -29,6 +30,8 @@ def _candidate(mutant: Mutant, entry: seeds.Recorded, number: int) -> int:
         return number
     if mutant in HAZARD_OF:
         return majority.seed_with(HAZARD_OF[mutant], number)
+    if mutant in fitness.MUTANTS:
+        return FITNESS.start + number
     if mutant in MIX_OF:
         return verdict.seed_with(MIX_OF[mutant], number)
     return fitting_seed(PROFILES[mutant.name], number) if mutant.name in PROFILES else entry.candidate(number)

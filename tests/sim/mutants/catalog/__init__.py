@@ -1,6 +1,16 @@
 """Plausible mistakes that a review could miss and that the simulator or the Raft search must catch."""
 
-from tests.sim.mutants.catalog import clocks, departures, locks, majority, node, raft, resuming, verdict
+from tests.sim.mutants.catalog import (
+    clocks,
+    departures,
+    fitness,
+    locks,
+    majority,
+    node,
+    raft,
+    resuming,
+    verdict,
+)
 
 MUTANTS = (
     *raft.MUTANTS,
@@ -11,4 +21,5 @@ MUTANTS = (
     *resuming.MUTANTS,
     *majority.MUTANTS,
     *verdict.MUTANTS,
+    *fitness.MUTANTS,
 )

@@ -1,0 +1,40 @@
+"""Mutants of the decision whether a leader hands over. The runs of `tests.sim.fitness` expose them."""
+
+from tests.sim.mutants.mutant import Mutant
+
+FITNESS = "ticketing/node/membership/fitness.py"
+
+MUTANTS = (
+    Mutant(
+        "handover-to-an-equal-certificate",
+        FITNESS,
+        "other.certificate_left_ms + CLEARLY_LONGER_MS",
+        "other.certificate_left_ms",
+        "certificates that expire together move the leadership",
+        "a successor is strictly fitter",
+    ),
+    Mutant(
+        "handover-to-an-expired-node",
+        FITNESS,
+        " and not own.outlasts(other)",
+        "",
+        "a leader with a failed disk hands over to a node that no new client can reach",
+        "a successor is strictly fitter",
+    ),
+    Mutant(
+        "older-node-hands-back",
+        FITNESS,
+        " and not hands_back",
+        "",
+        "an expired leader and an older version with a failed disk pass the leadership back and forth",
+        "leadership stays",
+    ),
+    Mutant(
+        "handover-only-after-expiry",
+        FITNESS,
+        "self.certificate_left_ms < EXPIRING_MS",
+        "self.certificate_left_ms == 0",
+        "a leader waits until new clients fail",
+        "an unfit leader hands over",
+    ),
+)
