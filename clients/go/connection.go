@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"io"
 	"log/slog"
@@ -178,8 +179,11 @@ func (c *connection) secure(config *tls.Config, host, tlsSource string) *Error {
 	c.socket.SetDeadline(time.Now().Add(stepTimeout))
 	err := stream.Handshake()
 	if untrusted := new(*tls.CertificateVerificationError); errors.As(err, untrusted) {
-		return newError(ErrIO, "its certificate is not trusted: %v; set tls%s to the cluster's ca.pem, and use an "+
+		failure := newError(ErrIO, "its certificate is not trusted: %v; set tls%s to the cluster's ca.pem, and use an "+
 			"address that the certificate names", (*untrusted).Err, tlsSource)
+		var invalid x509.CertificateInvalidError
+		failure.expired = errors.As(err, &invalid) && invalid.Reason == x509.Expired
+		return failure
 	} else if err != nil {
 		return newError(ErrNotConnected, "the TLS handshake failed: %v; check that the node uses TLS, or turn off tls%s",
 			rootCause(err), tlsSource)

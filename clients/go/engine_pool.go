@@ -202,9 +202,12 @@ func (e *engine) judgeRefusal() {
 	e.refusal = nil
 	var permanent, rejected, down int
 	var kind Kind
+	undecided := slices.ContainsFunc(e.addresses, func(address string) bool { return e.failures[address] == nil })
 	for _, address := range e.addresses {
 		switch failure := e.failures[address]; {
 		case failure == nil:
+		case failure.expired && undecided:
+			// Nodes with expired certificates still vote, so an address that has not failed yet may lead.
 		case failure.Kind == ErrNotConnected:
 			down++
 		default:

@@ -67,6 +67,7 @@ type Error struct {
 	message   string
 	cause     error
 	queueFull bool
+	expired   bool // the node's certificate or its CA has expired
 	stopping  bool // the node refused or closed a session because it is shutting down
 	cutShort  bool // the call was already waiting when a drain or close told the leaders to stop
 }

@@ -86,9 +86,13 @@ async fn connect(target: SocketAddr) -> io::Result<TcpStream> {
 }
 
 fn tls_failure(error: &io::Error) -> CloseReason {
+    use rustls::CertificateError::{Expired, ExpiredContext};
+
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     if matches!(cause, Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented)) {
-        return CloseReason::new(CloseKind::Tls, format!("cannot verify the server's certificate: {error}"));
+        let reason = CloseReason::new(CloseKind::Tls, format!("cannot verify the server's certificate: {error}"));
+        let expired = matches!(cause, Some(rustls::Error::InvalidCertificate(Expired | ExpiredContext { .. })));
+        return CloseReason { expired, ..reason };
     }
     CloseReason::new(CloseKind::Io, format!("the TLS handshake failed: {error}"))
 }

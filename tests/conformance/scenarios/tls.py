@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+from datetime import timedelta
 
 import pytest
 
@@ -13,9 +14,9 @@ from tests.conformance.wire import ACQUIRE
 from tests.support.certificates import Authority, make_authority
 
 
-def tls_context(issuer: Authority, name: str = "127.0.0.1") -> ssl.SSLContext:
+def tls_context(issuer: Authority, name: str = "127.0.0.1", days_left: int = 30) -> ssl.SSLContext:
     """Return a server TLS context with a certificate for `name`."""
-    files = issuer.issue(f"server-{name}", name)
+    files = issuer.issue(f"server-{name}", name, ends_in=timedelta(days=days_left))
     made = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     made.load_cert_chain(files.certificate, files.key)
     return made
@@ -72,6 +73,19 @@ async def a_certificate_for_another_name_is_refused(ctx: Context) -> None:
     broker = await ctx.broker(server, tls=str(issuer.ca))
     assert await broker.acquire().kind() == "io"
     assert received_nothing(server)
+
+
+@scenario("connections")
+async def expired_certificates_refuse_a_broker_only_once_every_address_has_failed(ctx: Context) -> None:
+    issuer = ctx.ca()
+    expired = [await ctx.server(tls=tls_context(issuer, days_left=-1)) for _ in range(2)]
+    leader = await ctx.server(tls=tls_context(issuer), round_trip_s=0.3)
+    acquire = (await ctx.broker(*expired, leader, tls=str(issuer.ca))).acquire(wait=30)
+    (await leader.next(ACQUIRE)).answer("B")
+    assert await acquire.kind() == "busy"
+    await leader.stop()
+    refused = await ctx.broker(*expired, leader, tls=str(issuer.ca))
+    assert await refused.acquire(wait=30).kind() == "io"
 
 
 @scenario("client-library")

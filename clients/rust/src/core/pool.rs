@@ -357,7 +357,9 @@ impl Pool {
         let (total, rejections) =
             (configured().count(), reasons().filter(|one| one.kind == CloseKind::Auth).count());
         let all_failed = configured().all(|one| one.refusal.is_some() || (one.attempted && one.failures > 0));
-        let refused = (2 * reasons().count() > total || (2 * rejections == total && all_failed))
+        // Nodes with expired certificates still vote, so an address that has not failed yet may lead.
+        let permanent = reasons().filter(|one| all_failed || !one.expired).count();
+        let refused = (2 * permanent > total || (2 * rejections == total && all_failed))
             && !self.sessions.values().any(|session| session.open);
         self.refusal = reasons().min_by_key(|reason| reason.kind != CloseKind::Auth).filter(|_| refused).cloned();
         if self.refusal.is_some() {

@@ -51,11 +51,13 @@ pub(crate) struct CloseReason {
     pub(crate) kind: CloseKind,
     /// On one line.
     pub(crate) detail: String,
+    /// The server's certificate or its CA has expired.
+    pub(crate) expired: bool,
 }
 
 impl CloseReason {
     pub(crate) fn new(kind: CloseKind, detail: impl Into<String>) -> Self {
-        Self { kind, detail: detail.into() }
+        Self { kind, detail: detail.into(), expired: false }
     }
 }
 

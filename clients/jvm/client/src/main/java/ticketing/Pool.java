@@ -1,6 +1,7 @@
 package ticketing;
 
 import java.lang.System.Logger.Level;
+import java.security.cert.CertificateExpiredException;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -293,6 +294,10 @@ final class Pool {
             slot.address, slot.failure, (a, b) -> a.kind() == Kind.NOT_CONNECTED ? b : a);
       }
     }
+    if (failures.size() < addresses.size()) {
+      // Nodes with expired certificates still vote, so an address that has not failed may lead.
+      failures.values().removeIf(Pool::hasExpired);
+    }
     List<TicketException> permanent =
         failures.values().stream().filter(each -> each.kind() != Kind.NOT_CONNECTED).toList();
     List<TicketException> auth =
@@ -302,6 +307,11 @@ final class Pool {
       return (auth.isEmpty() ? permanent : auth).get(0);
     }
     return null;
+  }
+
+  private static boolean hasExpired(Throwable failure) {
+    Throwable cause = failure.getCause();
+    return failure instanceof CertificateExpiredException || cause != null && hasExpired(cause);
   }
 
   /** Says why there is no session with the leader. */
