@@ -15,8 +15,8 @@ from ticketing.console.numbers import (
     sparkline,
     with_durations,
 )
+from ticketing.console.story.wording import length_of_time
 from ticketing.console.text import ASCII, UNICODE
-from ticketing.console.words import length_of_time
 
 
 @pytest.mark.parametrize(
@@ -116,5 +116,5 @@ def test_sparkline(values: list[float | None], shown: str) -> None:
 def test_a_sentence_has_the_tables_form_of_a_duration_only_on_a_terminal(monkeypatch):
     message = "serving starts in " + Duration(109_000, "109 s")
     assert (str(message), length_of_time(109_000)) == ("serving starts in 109 s", "109 s")
-    monkeypatch.setattr("ticketing.console.words.is_terminal", lambda: True)
+    monkeypatch.setattr("ticketing.console.story.wording.is_terminal", lambda: True)
     assert (str(with_durations(message)), length_of_time(109_000)) == ("serving starts in 1m49s", "1m49s")

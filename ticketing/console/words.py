@@ -1,4 +1,4 @@
-"""Put counts, lists and durations into sentences."""
+"""Put counts and lists into sentences."""
 
 from __future__ import annotations
 
@@ -6,8 +6,6 @@ from collections.abc import Iterable
 from typing import overload
 
 from ticketing.advice import Phrase, Prose, capitalized
-from ticketing.console.numbers import duration
-from ticketing.console.output import is_terminal
 
 
 @overload
@@ -32,13 +30,3 @@ def listed(names: Iterable[str]) -> str:
     """Return `a`, `a and b` or `a, b and c`."""
     *others, last = list(names) or [""]
     return f"{', '.join(others)} and {last}" if others else last
-
-
-def length_of_time(ms: float) -> str:
-    """Return a duration for standard output. A pipe gets `412 ms`, `65 s`, `4 min` or `3 h`."""
-    if is_terminal():
-        return duration(ms)
-    for unit, size_ms, below in (("ms", 1, 1_000), ("s", 1_000, 120), ("min", 60_000, 120)):
-        if round(ms / size_ms) < below:
-            return f"{ms / size_ms:.0f} {unit}"
-    return f"{ms / 3_600_000:,.0f} h"

@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from ticketing.advice import Command, Label, NextStep, Phrase, Prose, Step, cmd, joined
+from ticketing.advice import Command, NextStep, Phrase, Prose, Step, cmd, joined
+from ticketing.advice.phrase import Part
 from ticketing.advice.programs import kubectl
 from ticketing.inputs.addresses import is_loopback
 from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform, Site, UnfinishedChange, in_tools_container
@@ -80,7 +81,7 @@ class Remedy(Phrase):
         raise NotImplementedError
 
     @property
-    def parts(self) -> tuple[str | Command | Label, ...]:
+    def parts(self) -> tuple[Part, ...]:
         """Those of `words`."""
         return Phrase(self.words()).parts
 

@@ -242,7 +242,8 @@ def _page(found: list[Finding], *, show_all: bool) -> Page:
         elif hint:
             yield detail(f"`{hint.line()}`" if isinstance(hint, Command) else sentence(hint))
     if answer is not None and answer.level == "ok":
-        yield from ("", "After a power cut now, " + answer.problem + ".")
+        yield ""
+        yield "After a power cut now, " + answer.problem + "."
 
 
 def _sentences(finding: Finding, subjects: list[str], answer: Finding | None) -> list[Prose]:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from ticketing.console.story import wording
 from ticketing.console.story.line import Line, named
-from ticketing.console.words import length_of_time
+from ticketing.console.story.wording import length_of_time
 
 TOGETHER_MS = 3_000
 SERIES_GAP_MS = 120_000

@@ -21,8 +21,8 @@ from ticketing.console.story.index import (
 )
 from ticketing.console.story.leaders import Leaders
 from ticketing.console.story.line import Line, line_about, line_for, named
+from ticketing.console.story.wording import length_of_time
 from ticketing.console.text import Tone
-from ticketing.console.words import length_of_time
 from ticketing.reports.audit import Code
 from ticketing.reports.models import StreamEvent
 

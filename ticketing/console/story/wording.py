@@ -9,6 +9,8 @@ from collections.abc import Sequence
 from ticketing.admin.events import Report
 from ticketing.admin.keys import with_token_name
 from ticketing.advice import Prose, cmd
+from ticketing.console.numbers import duration
+from ticketing.console.output import is_terminal
 from ticketing.console.story.line import Line, named
 from ticketing.console.text import Tone
 from ticketing.console.words import counted, listed, sentence
@@ -141,3 +143,13 @@ def audit_sentence(report: Report) -> str:
 def short_paths(text: str) -> str:
     """Name the history's files from the state directory on, because a whole path may not fit a line."""
     return re.sub(r"/\S*/(?=history/)", "", text)
+
+
+def length_of_time(ms: float) -> str:
+    """Return a duration for standard output. A pipe gets `412 ms`, `65 s`, `4 min` or `3 h`."""
+    if is_terminal():
+        return duration(ms)
+    for unit, size_ms, below in (("ms", 1, 1_000), ("s", 1_000, 120), ("min", 60_000, 120)):
+        if round(ms / size_ms) < below:
+            return f"{ms / size_ms:.0f} {unit}"
+    return f"{ms / 3_600_000:,.0f} h"
