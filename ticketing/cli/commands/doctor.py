@@ -238,7 +238,8 @@ def _page(found: list[Finding], *, show_all: bool) -> Page:
                 yield Verdict(_TONES[level], line)
         if isinstance(hint, NextStep):
             words, *commands = hint.screen
-            yield from (detail(words), *commands)
+            yield detail(words)
+            yield from commands
         elif hint:
             yield detail(f"`{hint.line()}`" if isinstance(hint, Command) else sentence(hint))
     if answer is not None and answer.level == "ok":
