@@ -102,6 +102,24 @@ def test_missing_configuration_lists_the_search_path(tmp_path: Path) -> None:
         find_access(ConnectionFlags(config="nowhere.toml"), {}, tmp_path)
 
 
+@pytest.mark.parametrize(
+    ("config", "advice"),
+    [
+        ("typo", "check the path"),
+        ("typo/client.toml", "check the path"),
+        ("localhost:9000", "check the path"),
+        ("cluster", "config rebuild"),
+        ("cluster/admin.toml", "config rebuild"),
+        ("cluster/shop.toml", "config rebuild"),
+    ],
+)
+def test_a_wrong_path_is_not_called_a_lost_admin_file(tmp_path: Path, config: str, advice: str) -> None:
+    put(tmp_path / "cluster" / "shop.toml", CLIENT)
+    with pytest.raises(ConfigError) as error:
+        find_admin(ConnectionFlags(config=config), {}, tmp_path)
+    assert advice in str(error.value.hint)
+
+
 def test_missing_file_error_names_the_flag_or_variable(tmp_path: Path) -> None:
     gone = tmp_path / "gone.toml"
     for typed, environment, name in (
@@ -113,7 +131,7 @@ def test_missing_file_error_names_the_flag_or_variable(tmp_path: Path) -> None:
         assert str(error.value) == f"{gone}: {name}: no such file"
         with pytest.raises(ConfigError) as error:
             find_admin(typed, environment, tmp_path)
-        assert str(error.value).startswith(f"{tmp_path / 'admin.toml'}: {name}: no such file")
+        assert str(error.value) == f"{gone}: {name}: no such file"
         everything = {"TICKETING_TOKEN": "t", "TICKETING_TLS": "off", "TICKETING_ADDRS": "10.0.0.9:1"}
         assert find_access(typed, environment | everything, tmp_path).addrs == ("10.0.0.9:1",)
 

@@ -175,6 +175,9 @@ def find_admin(flags: ConnectionFlags, environment: Mapping[str, str], here: Pat
     path = client.parent / ADMIN_FILE
     if not exists(path):
         named_by = _named_by(flags, environment)
+        names_a_cluster_file = client.name in (CLIENT_FILE, ADMIN_FILE) and is_dir(client.parent)
+        if not names_a_cluster_file and not exists(client):
+            raise ConfigError([Problem(client, named_by, "no such file")], hint=_WRONG_PATH_HINT)
         problem = Problem(path, named_by, "no such file; this command needs it to reach the admin API")
         raise ConfigError([problem], hint=_ADMIN_HINT)
     return read_admin_file(path)
@@ -270,6 +273,7 @@ _NO_CLUSTER_HINT = (
     "create a cluster with `ticketing init` or `ticketing dev`,"
     " or pass an existing one with --config or --admin-config"
 )
+_WRONG_PATH_HINT = "check the path; it must name the cluster's directory or its client.toml"
 _ADMIN_HINT = "pass the cluster's admin.toml with --admin-config; if it is lost, run " + cmd.CONFIG_REBUILD
 
 
