@@ -40,6 +40,7 @@ CONFIG_SET = Command("config set", "files")
 CONFIG_UNSET = Command("config unset", "files")
 DEPLOY_COMPOSE = Command("deploy compose", "files")
 DEPLOY_KUBERNETES = Command("deploy kubernetes", "files")
+DEPLOY_MONITORING = Command("deploy monitoring", "files")
 DEPLOY_SYSTEMD = Command("deploy systemd", "files")
 EXTEND = Command("extend", "files")
 NODE_START = Command("node start", "files")
@@ -54,6 +55,7 @@ TOKEN_USE = Command("token use", "files")
 
 CONTEXT_ADD = Command("context add", "no cluster")
 CONTEXT_USE = Command("context use", "no cluster")
+INIT = Command("init", "no cluster")
 NODE_START_ON_HOST = Command("node start", "no cluster")
 """For the node's own host, which has neither this machine's contexts nor its paths."""
 

@@ -106,14 +106,15 @@ def root(
         )
 
 
+def _flags(ctx: Any) -> list[str]:
+    return [each for option in ctx.command.get_params(ctx) for each in (*option.opts, *option.secondary_opts)]
+
+
 def _unknown_option(flag: str, ctx: Any) -> str:
     message = f"no such option: {printable(flag)}"
     if hasattr(ctx.command, "list_commands") and flag in SHARED:
         return f"a command must follow {flag}; put the command's own options after its name"
-    flags = [
-        each for option in ctx.command.get_params(ctx) for each in (*option.opts, *option.secondary_opts)
-    ]
-    if meant := suggest_option(flag, flags):
+    if meant := suggest_option(flag, _flags(ctx)):
         return f"{message}. Did you mean {meant}?"
     if hasattr(ctx.command, "list_commands"):
         return f"{message} before the command; put a command's own options after its name"
@@ -132,7 +133,7 @@ def _refuse(error: Any, invocation: Invocation) -> NoReturn:
         if unknown:
             message = _unknown_option(unknown, ctx)
         name = ctx.command_path.partition(" ")[2]
-        hint = ctx.meta.get(ADVICE) or option_advice(name, unknown, words) or hint
+        hint = ctx.meta.get(ADVICE) or option_advice(name, unknown, words, _flags(ctx)) or hint
     if words[:1] == ["run"] and invocation.command is None:
         hint = "put -- before the command to run; " + hint
     raise usage_error(message[:1].lower() + message[1:], hint=hint) from None

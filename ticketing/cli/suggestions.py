@@ -32,7 +32,7 @@ _COMMANDS = {
     **dict.fromkeys(("force-release", "force-unlock", "break", "steal", "locks kill"), "locks revoke"),
     **dict.fromkeys(("lock renew", "locks renew", "lease renew", "lease extend", "keepalive"), "extend"),
     **{f"cluster {verb}": f"node {verb}" for verb in ("start", "stop", "restart")},
-    **dict.fromkeys(("cluster create", "cluster init"), "init"),
+    **dict.fromkeys(("cluster create", "cluster init", "cluster new", "cluster --nodes"), "init"),
     **dict.fromkeys(_DISCARDING, "node stop"),
     **{verb: f"node {verb}" for verb in _NODE_VERBS},
     **{f"{group}{verb}": f"locks {verb}" for group in ("", "lock ") for verb in _LOCKS_VERBS},
@@ -76,19 +76,21 @@ _COMMANDS = {
 }
 """What users of other tools type, and the command that does it here."""
 
+_ADDRESS_OPTIONS = ("--addr", "--server", "--endpoint", "--endpoints", "--host", "--url")
 _OPTIONS = {
     **dict.fromkeys(("--ttl", "--expire", "--expires", "--expiry"), ("--lease",)),
     **dict.fromkeys(("--nonblock", "--no-wait", "--nowait", "--try", "-n"), ("--wait 0",)),
     **dict.fromkeys(("--permits", "--semaphore", "--concurrency", "--max", "--count"), ("--limit", "--rows")),
     **dict.fromkeys(("--read", "--reader", "-s"), ("--shared",)),
     **dict.fromkeys(("--message", "--comment", "-m", "--note", "--reason"), ("--note", "--reason")),
-    **dict.fromkeys(("--server", "--endpoint", "--endpoints", "--host", "--url"), ("--addr", "--config")),
+    **dict.fromkeys(_ADDRESS_OPTIONS, ("--addr",)),
     **dict.fromkeys(("--cluster", "--profile", "--env"), ("--context",)),
     **dict.fromkeys(("--watch", "--follow", "--tail", "-f"), ("--follow", "--watch")),
     **dict.fromkeys(("--ca", "--cacert", "--ca-file"), ("--tls",)),
     **dict.fromkeys(("--daemon", "--background"), ("--detach",)),
     **dict.fromkeys(("--from", "--after"), ("--since",)),
     **dict.fromkeys(("--to", "--before"), ("--until",)),
+    "--port": ("--client-port",),
     "--timeout": ("--wait",),
     "-w": ("--wait", "--follow"),
     "--all": ("--rolling",),
@@ -110,12 +112,24 @@ _FORCE_RELEASE = (
     "to take a lock from its holder, find its fencing token with " + cmd.LOCKS_SHOW("KEY") + ", and run: "
 ) + cmd.LOCKS_REVOKE("KEY", "TOKEN", reason="TEXT").unquoted
 
+_METRICS = (
+    "each node serves /metrics on the admin address that admin.toml lists."
+    " Send that file's token in the header `Authorization: Bearer TOKEN`. "
+    + cmd.TOP
+    + " shows the main figures. To set up Prometheus and Grafana, run: "
+    + cmd.DEPLOY_MONITORING.unquoted
+)
+
 _OPTION_ADVICE: dict[tuple[str, str], Prose] = {
     **{(command, flag): _FORCE_RELEASE for command in ("release", "acquire") for flag in ("--force", "-f")},
     **{
         ("node restart", flag): f"a restart asks for no confirmation, so omit {flag}"
         for flag in ("--yes", "-y")
     },
+    ("node start", "--port"): (
+        "a node reads its ports from node.toml. For a new cluster on other ports, run: "
+        + cmd.INIT(dir="DIR", client_port="PORT").unquoted
+    ),
     ("doctor", "--check"): "doctor always exits with 9 if a check fails, so omit --check",
 }
 """The hints for a command and an option that it lacks, where none of its own options does the job."""
@@ -152,6 +166,8 @@ def command_advice(group: str, words: Sequence[str], meant: str | None) -> Prose
     if not group and (words[0] in _DISCARDING or " ".join(words[:2]) in _DISCARDING):
         stop = cmd.NODE_STOP(all=True).unquoted
         return "to discard a cluster, stop its nodes before you delete its directory: " + stop
+    if words[0] in ("metrics", "prometheus", "grafana"):
+        return _METRICS
     match (meant or "").removeprefix("ticketing "):
         case "extend":
             return token_hint(cmd.EXTEND, lease="DURATION")
@@ -165,12 +181,16 @@ def command_advice(group: str, words: Sequence[str], meant: str | None) -> Prose
             return ""
 
 
-def option_advice(command: str, unknown: str, words: Sequence[str]) -> Prose:
-    """Return the hint for a line that `command` refused, if any. `unknown` is an option that it lacks, or ""."""
+def option_advice(command: str, unknown: str, words: Sequence[str], flags: Collection[str]) -> Prose:
+    """Return the hint for a line that `command` refused, if any. `unknown` is an option outside its `flags`, or ""."""
+    if unknown in _ADDRESS_OPTIONS and "--admin-config" in flags and "--addr" not in flags:
+        return "this command reads the addresses from admin.toml; pass the cluster's directory with --config"
     if unknown:
         return _OPTION_ADVICE.get((command, unknown), "")
     if command in _CHECKING and "check" in words:
         return "--check is an option: " + _CHECKING[command](check=True).unquoted
+    if command == "status" and len(words) > 1 and not words[1].startswith("-"):
+        return "status shows the whole cluster. To see one lock, run: " + cmd.LOCKS_SHOW("KEY").unquoted
     gives_wait_a_number = any(
         flag == "--wait" and value[:1].isdigit() for flag, value in itertools.pairwise(words)
     )
