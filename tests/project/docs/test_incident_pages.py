@@ -61,8 +61,10 @@ def test_the_reference_lists_the_log_events():
     ]
     ids = (call.args[1] for call in calls(sources, {"log", "_log", "http_log"}) if len(call.args) > 1)
     logged = {event.value for event in ids if isinstance(event, ast.Constant)}
-    cells = re.findall(r"^\| (`.*?`) \|", page("reference/log-events.md"), re.MULTILINE)
-    listed = set(re.findall(r"`(.*?)`", "".join(cells)))
+    text = page("reference/log-events.md")
+    cells = re.findall(r"^\| (`.*?`) \|", text, re.MULTILINE)
+    others = re.findall(r"^Other events:([^.]*)", text, re.MULTILINE)
+    listed = set(re.findall(r"`(.*?)`", "".join(cells + others)))
     assert logged - listed == set(), "add these to docs/reference/log-events.md"
     code = "".join(path.read_text() for path in sources)
     formatted = ("leave to stop given to ", "asks for its place at ", "asks to be dialled at ")
