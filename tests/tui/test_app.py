@@ -10,6 +10,7 @@ from textual.widgets import Input
 from tests.tui.fake_cluster import FIRST_TOKEN, FakeCluster, Lock, Waiter, contended
 from tests.tui.harness import run_dashboard
 from ticketing.admin.client import operator
+from ticketing.advice import screen_of
 from ticketing.console.text import LEFT_TO_RIGHT_MARK
 from ticketing.tui.live.app import TopApp
 from ticketing.tui.live.detail_screens import KeyScreen, NodeScreen
@@ -125,7 +126,7 @@ async def test_streamed_events_are_logged() -> None:
         leader.events.put_nowait(
             {"kind": "gate", "what": "step", "step_ms": -412, "time_ms": 1_796_051_045_000}
         )
-        await top.until(lambda: top.shows("The clock of node-1 jumped 412 ms back."), refresh=False)
+        await top.until(lambda: top.shows("The clock of node-1 jumped 412ms back."), refresh=False)
 
 
 async def test_streamed_event_triggers_a_refresh() -> None:
@@ -533,7 +534,8 @@ async def test_problems_are_never_cut(size):
                 await top.drawn()
                 seen |= enumerate(top.lines()[box.region.y : box.region.bottom], offset)
             text = " ".join(line[2 : size[0] - 1].strip() for line in seen.values())
-            assert all(problem in text for problem in (str(health.diagnosis.prose), *health.faults))
+            words, command = screen_of(health.diagnosis.prose)
+            assert all(problem in text for problem in (str(words), command.line(), *health.faults))
 
 
 async def test_a_notice_is_shown_until_its_cause_ends():

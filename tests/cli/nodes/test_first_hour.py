@@ -55,7 +55,7 @@ def test_four_commands_and_one_enter_show_a_lock_in_top(cluster):
         first.press("clear; ticketing node start", "Enter")
         assert last_line(first.drawn("Cluster state:", QUESTION)) == QUESTION
         first.press(ACQUIRE, "Enter")
-        assert last_line(first.drawn("was not run")) == QUESTION
+        until_sync(lambda: last_line(first.drawn("was not run")) == QUESTION, "the question is asked again")
         first.press("Enter")
         assert last_line(first.drawn("another terminal", "take a lock")) == ACQUIRE
 
@@ -89,6 +89,9 @@ def test_each_last_line_advances_a_replacement(cluster):
         assert (last_line(status), "healthy" in status) == (stop, False)
         assert last_line(run(terminal, stop)) == finish
         assert last_line(run(terminal, "ticketing status")) == finish
+        for words in ("status", "doctor", "token rotate"):
+            piped = cluster.run(*words.split())[2]
+            assert ("node replace --node node-2" in piped, "node start" in piped) == (True, False), piped
 
         terminal.press("clear; ticketing node replace 2", "Enter")
         until_sync(lambda: last_line(terminal.drawn("Joining as a learner", without="--undo")) == finish)

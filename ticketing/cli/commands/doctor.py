@@ -12,7 +12,7 @@ from typing import Annotated
 import typer
 from msgspec.structs import replace
 
-from ticketing.admin.client import AdminAccess, fetch_statuses
+from ticketing.admin.client import fetch_statuses
 from ticketing.admin.finding import Finding, skipped, warned
 from ticketing.advice import HINT, Command, NextStep, Prose, cmd
 from ticketing.cli.options import (
@@ -38,6 +38,7 @@ from ticketing.operate.diagnostics import checks
 from ticketing.operate.diagnostics.replicas import replicas
 from ticketing.operate.diagnostics.token_standing import token_standing
 from ticketing.operate.lookup import admin_settings, client_settings, locate
+from ticketing.operate.lookup.settings import access_of
 from ticketing.paths import exists, is_file
 from ticketing.units import MS
 
@@ -154,7 +155,7 @@ def examine(
         found += checks.secrets(nodes, access, admin)
     if admin is None:
         return checks.with_port_hints(found, [])
-    api = AdminAccess.of(admin)
+    api = access_of(admin)
     replies = fetch_statuses(api)
     found = checks.with_wrong_ports(checks.without_down_addresses(found, replies), replies)
     found = checks.with_port_hints(found, replies)

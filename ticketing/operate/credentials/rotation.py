@@ -16,6 +16,7 @@ from ticketing.advice import Command, Prose, joined
 from ticketing.config.credentials.standing import IF_CHANGED_ELSEWHERE
 from ticketing.config.directory.cluster import ClusterDirectory, rotation_command
 from ticketing.config.load import LoadedNode
+from ticketing.config.unfinished import unfinished_changes_in
 from ticketing.console import steps
 from ticketing.console.errors import CommandFailed, ExitCode, say, usage_error
 from ticketing.console.page.blocks import (
@@ -30,6 +31,7 @@ from ticketing.operate.confirm import name_cluster
 from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.old_clients import OldClients, find_old_clients
 from ticketing.operate.credentials.reload import node_status, size_problems
+from ticketing.reports.remedies import finish_change
 
 
 class Progress(NamedTuple):
@@ -149,7 +151,10 @@ def _require_running(nodes: Sequence[LoadedNode]) -> None:
             node_status(node)
         except AdminError as error:
             if error.code != "tls":
-                hint = "a rotation needs every node; start or replace this one first"
+                hint: Prose = "a rotation needs every node; start or replace this one first"
+                for change in unfinished_changes_in(node.file.parent):
+                    if node.name in (change.node, *change.removes):
+                        hint = finish_change(change)
                 if error.code == "unauthorized":
                     hint = IF_CHANGED_ELSEWHERE
                 raise CommandFailed(
