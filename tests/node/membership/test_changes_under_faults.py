@@ -94,7 +94,7 @@ class Change:
     ("kind", "cuts", "link"),
     [
         ("move", ["nc"], "b and c"),
-        ("grow", ["db", "dc", "eb", "ec"], "c and d"),
+        ("grow", ["db", "dc", "eb", "ec"], "c and e"),  # The order of joining chooses between d and e.
         ("shrink", ["bc"], "b and c"),
     ],
 )
