@@ -14,6 +14,9 @@ final class JdbcTransaction implements Fencing.Transaction {
   private static final String ACTIVE_TRANSACTION = "25001";
   private static final String FAILED_TRANSACTION = "25P02";
 
+  // A driver that reconnects by itself first reports the loss, and only then works again.
+  private static final int RESTORE_ATTEMPTS = 2;
+
   // PostgreSQL numbers its own relations below 16384.
   private static final String UNTOUCHED =
       """
@@ -22,7 +25,8 @@ final class JdbcTransaction implements Fencing.Transaction {
 
   private final @Nullable DataSource pool;
   private @Nullable Connection connection;
-  private boolean restoreAutoCommit;
+  private boolean hadAutoCommit;
+  private boolean rollbackFailed;
   private Runnable reset = () -> {};
 
   JdbcTransaction(DataSource pool) {
@@ -100,9 +104,8 @@ final class JdbcTransaction implements Fencing.Transaction {
         connection = pool.getConnection();
       }
       check(); // The caller's own may have begun a transaction during the wait.
-      boolean autoCommit = connection.getAutoCommit();
+      hadAutoCommit = connection.getAutoCommit();
       connection.setAutoCommit(false);
-      restoreAutoCommit = autoCommit;
       begun = true;
       return connection;
     } finally {
@@ -126,12 +129,10 @@ final class JdbcTransaction implements Fencing.Transaction {
 
   @Override
   public void rollback() throws SQLException {
-    // Switching autocommit on would commit a transaction whose rollback has failed.
-    boolean restore = restoreAutoCommit;
-    restoreAutoCommit = false;
+    rollbackFailed = true;
     try {
       connection.rollback();
-      restoreAutoCommit = restore;
+      rollbackFailed = false;
     } catch (SQLException | RuntimeException e) {
       if (mayBeOpen()) {
         discard(connection, e);
@@ -168,11 +169,43 @@ final class JdbcTransaction implements Fencing.Transaction {
   private void giveBack() {
     try (Connection borrowed = pool == null ? null : connection) {
       reset.run();
-      if (restoreAutoCommit) {
-        (borrowed == null ? connection : borrowed).setAutoCommit(true);
+      if (hadAutoCommit) {
+        restoreAutoCommit(borrowed == null ? connection : borrowed);
       }
     } catch (SQLException | RuntimeException e) {
       Reports.LOG.log(Level.WARNING, "cannot reset the connection after a fenced transaction", e);
     }
+  }
+
+  private void restoreAutoCommit(Connection db) throws SQLException {
+    if (rollbackFailed) {
+      restoreOrClose(db);
+      return;
+    }
+    try {
+      db.setAutoCommit(true);
+    } catch (SQLException e) {
+      restoreOrClose(db);
+      throw e;
+    }
+  }
+
+  /**
+   * With a failover URL, MariaDB's driver reconnects even after an abort, and keeps autocommit off.
+   * The caller's later writes would then never be committed.
+   */
+  private static void restoreOrClose(Connection db) throws SQLException {
+    for (int attempt = 0; attempt < RESTORE_ATTEMPTS && !db.isClosed(); attempt++) {
+      try {
+        if (!db.getAutoCommit()) {
+          db.rollback(); // Switching autocommit on would commit an open or replayed transaction.
+          db.setAutoCommit(true);
+        }
+        return;
+      } catch (SQLException e) {
+        Reports.LOG.log(Level.DEBUG, "cannot switch autocommit back on", e);
+      }
+    }
+    db.close();
   }
 }

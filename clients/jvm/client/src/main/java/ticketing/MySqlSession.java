@@ -15,8 +15,12 @@ record MySqlSession(Connection connection) {
       """
       SET @ticketing_wait = @@SESSION.wait_timeout, SESSION wait_timeout = %1$s
       /*M! , @ticketing_idle = @@SESSION.idle_transaction_timeout, SESSION idle_transaction_timeout = %1$s */""";
+  // If the driver has reconnected, the new session has no saved limits and keeps its own.
   private static final String RESTORE =
-      "SET SESSION wait_timeout = @ticketing_wait /*M! , SESSION idle_transaction_timeout = @ticketing_idle */";
+      """
+      SET SESSION wait_timeout = CAST(COALESCE(@ticketing_wait, @@SESSION.wait_timeout) AS UNSIGNED)
+      /*M! , SESSION idle_transaction_timeout =
+        CAST(COALESCE(@ticketing_idle, @@SESSION.idle_transaction_timeout) AS UNSIGNED) */""";
 
   void execute(String sql) throws SQLException {
     try (Statement statement = connection.createStatement()) {
