@@ -5,6 +5,7 @@ import json
 import os
 import queue
 import signal
+import sqlite3
 import sys
 import threading
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
@@ -69,6 +70,18 @@ class DbApi:
         mode = getattr(self.db, "autocommit", None)
         return str(self.db.get_autocommit()) if callable(mode) else mode
 
+    def autocommits(self):
+        mode = self.state()
+        if isinstance(self.db, sqlite3.Connection) and not isinstance(mode, bool):
+            return self.db.isolation_level is None
+        return mode in (True, "True")
+
+    def ping(self):
+        self.db.ping(True)
+
+    async def reconnect(self):
+        self.ping()
+
 
 class Psycopg(DbApi):
     async def sql(self, statement):
@@ -85,6 +98,9 @@ class Asyncpg(DbApi):
     async def sql(self, statement):
         return await self.db.fetchval(statement)
 
+    def autocommits(self):
+        return True
+
     def transaction(self):
         return self.db.transaction()
 
@@ -99,6 +115,12 @@ class Django(DbApi):
 
     def state(self):
         return self.db.get_autocommit()
+
+    def ping(self):
+        self.db.connection.ping(True)
+
+    async def reconnect(self):
+        self.db.close_if_unusable_or_obsolete()  # Django does this between requests.
 
     def add_hook(self, _name):
         transaction.on_commit(fail)
@@ -119,6 +141,9 @@ class SqlAlchemy(DbApi):
 
     def transaction(self):
         return self.db.begin()
+
+    async def reconnect(self):
+        await self.end("rollback")
 
     def add_hook(self, name):
         def spoil(db):
@@ -167,7 +192,7 @@ class Seller:
             elif do in ("interrupt", "extend"):
                 getattr(self, do)(**command)
                 report("ok")
-            elif do in ("open", "query", "outer_begin", "outer_commit"):
+            elif do in ("open", "query", "write", "reconnect", "outer_begin", "outer_commit"):
                 self.submit(self.answer(getattr(self, do)(**command)))
             elif self.is_async:
                 self.loop.call_soon_threadsafe(self.steps.put_nowait, (do, command))
@@ -210,6 +235,18 @@ class Seller:
         else:
             db, _ = await enter(self.opened, OPENERS[url.get_backend_name()][driver](url, **options))
             self.connect, self.source = partial(nullcontext, db), {"connection": db}
+        async with AsyncExitStack() as stack:
+            self.autocommits = handle(await enter(stack, self.connect())).autocommits()
+
+    async def write(self, sql):
+        async with AsyncExitStack() as stack:
+            db = handle(await enter(stack, self.connect()))
+            await db.sql(sql)
+            if not self.autocommits:
+                await db.end("commit")
+
+    async def reconnect(self):
+        await handle(self.source["connection"]).reconnect()
 
     async def query(self, sql):
         async with AsyncExitStack() as stack:
@@ -269,7 +306,12 @@ class Seller:
             if do in ("fail", "panic"):
                 raise (RuntimeError if do == "fail" else Panic)("sold out")
             with suppress(Exception) if step.get("swallow") else nullcontext():
-                await (db.sql(step["sql"]) if do == "sql" else db.end(do))
+                if do == "sql":
+                    await db.sql(step["sql"])
+                elif do == "ping":
+                    db.ping()
+                else:
+                    await db.end(do)
             report("ran")
 
     def extend(self):

@@ -307,6 +307,34 @@ def fault_in_the_body(shop, fault):
     shop.check(sold=False, cause=CAUSES[fault], status=503 if fault == "lost lease" else None)
 
 
+def lost_connection(shop, options):
+    """A driver that reconnects must not bring back a setting of the block, whenever it lost the connection."""
+
+    def begin():
+        shop.begin(**options)
+        if shop.driver.pings:
+            assert shop.step("ping")
+
+    def cut():
+        links = set(shop.relay.links)
+        shop.relay.cut()
+        until(lambda: not links & shop.relay.links, "the connection closes")
+
+    for ending in ({"do": "return"}, {"do": "fail"}, {"do": "sql", "sql": PASS_GATE}):
+        print(f"losing the connection before {ending}")
+        begin()
+        cut()
+        shop.seller.send(ending)
+        shop.carry_on()
+        shop.check(sold=False, cause=f"{BROKEN}|sold out")
+    for ending in ("return", "fail"):
+        print(f"losing the connection after {ending}")
+        begin()
+        assert not shop.step(ending)
+        cut()
+        shop.check(sold=ending == "return", cause="sold out")
+
+
 def unnoticed_loss(shop):
     shop.begin()
     shop.node.expire(KEY)
@@ -598,6 +626,10 @@ SCENARIOS = [
     *(Scenario(f"{fault} in the queue", fault_in_the_queue, fault, needs=fault) for fault in INTERRUPTS),
     *(Scenario(f"{fault} in the body", fault_in_the_body, fault, needs=fault) for fault in INTERRUPTS),
     Scenario("ended session in the body", fault_in_the_body, "ended session", on=SERVERS),
+    Scenario("a write after a lost connection", lost_connection, {}, on=SERVERS),
+    Scenario(
+        "a write after a lost connection without a limit", lost_connection, {"idle_ms": None}, on=INNODB
+    ),
     Scenario("lost lease in the body", fault_in_the_body, "lost lease"),
     Scenario(
         "lost lease in a blocked commit", fault_in_a_blocked_step, "lost lease", "commit", on=POSTGRESQL
@@ -649,6 +681,7 @@ SHORT = {
     "a transaction is open",
     "cancel in the body",
     "ended session in the body",
+    "a write after a lost connection",
     "a reader blocks an old writer",
     "the marks match an old worker's",
     "a frozen holder",

@@ -8,6 +8,9 @@ Between sales, it answers `ok`, with an `error` if the command raised one:
   connection, so a leak stops the next sale. `config` is the broker's client.toml.
 - `query {sql}` runs a statement in the driver's own transaction, and adds the first column as `value`. It may add a
   `state` with the driver's client-side settings, which a sale must not change either.
+- `write {sql}` runs a statement as a program does outside a block. It commits only if the driver was opened without
+  autocommit, so the write is lost if a sale has left autocommit off or a transaction open.
+- `reconnect` makes the same connection object work again after a loss. Only a driver that `reconnects` gets it.
 - `outer_begin {sql}` runs a statement in a transaction of the program's own. Sales get that connection until
   `outer_commit`. Without a pool, this command also comes while a sale waits for its lock.
 
@@ -18,6 +21,8 @@ of `SELECT * FROM missing`. The body obeys these steps, and the seller drops tho
 
 - `sql {sql, swallow?}` reports `ran`. An error leaves the body, unless `swallow` is set.
 - `commit` and `rollback` call the driver's method, and report `ran`.
+- `ping` calls the method that checks the connection and reconnects, and reports `ran`. Only a driver that `pings`
+  gets it.
 - `return` ends the body. `fail` raises "sold out", and `panic` does so in a way that ordinary handlers do not catch.
 
 At any time, it answers `ok` to these:
@@ -56,6 +61,10 @@ class Driver:
     """Further fields of every `sell`, for the options that only this library's block has."""
     in_ci: Literal["all", "short", "none"] = "all"
     """The scenarios that CI runs. The others are marked `exhaustive`."""
+    reconnects: bool = False
+    """Whether a program can go on with its connection object after a loss. Such a driver may remember settings."""
+    pings: bool = False
+    """Whether a program can also ask for that inside the block."""
 
 
 class Seller:

@@ -141,15 +141,30 @@ class Shop:
         with self.broker.lock(KEY, wait=PATIENCE_S) as ticket:
             self.db.fence(ticket)
 
-    def check_connection(self):
-        """The connection is as before or closed, and its next sale commits nothing of the last."""
-        settings = self.read_settings()
-        if settings.get("error") and self.driver.pooled:
-            settings = self.read_settings()  # A pool may learn of a broken connection only by using it.
-        elif settings.get("error"):
-            until(lambda: not self.relay.links, f"the connection is closed after {settings}")
+    def write_outside(self):
+        """Write without the block, and return the error if there is one."""
+        self.seller.tell("write", sql="INSERT INTO sales VALUES (0)")
+        return self.seller.hear("ok").get("error")
+
+    def recover(self, error, links):
+        """Do what a program does after it has met a broken connection."""
+        if self.driver.pooled:
+            return  # A pool may learn of a broken connection only by using it.
+        until(lambda: not links & self.relay.links, f"the connection is closed after {error}")
+        if self.driver.reconnects:
+            self.seller.ask("reconnect")
+        else:
             self.connect()
-            settings = self.settings
-        assert settings == self.settings
+
+    def check_connection(self):
+        """The connection is as before, if need be after a reconnect, and commits nothing of the last sale."""
+        links = set(self.relay.links)  # A driver may open another by itself.
+        # The write comes first, because reading the settings would end a transaction that the sale has left open.
+        if error := self.write_outside():
+            self.recover(error, links)
+            assert not self.write_outside()
+        assert self.db.sales() == [0], "another connection must see exactly the write after the block"
+        self.db.run("DELETE FROM sales")
+        assert self.read_settings() == self.settings
         assert [self.sell()] == self.db.sales()
         self.clear()

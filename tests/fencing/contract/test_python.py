@@ -9,6 +9,7 @@ from tests.fencing import tills
 from tests.fencing.contract import Contract, Driver, ProcessSeller
 from tests.fencing.contract.python_drivers import FURTHER, MYSQLCLIENT, POOLS
 from tests.fencing.contract.runner import QuickContract
+from tests.fencing.contract.scenarios import INNODB
 from tests.support.needs import need_mysqlclient
 
 ORMS = ("django", "sqlalchemy", "session", "engine")
@@ -53,6 +54,13 @@ TRIPS_ON_MYSQL = {
     "sqlalchemy-connector": 14,  # It pings the server for each new cursor.
 }
 """With an idle limit, where the count is not 5."""
+KEEP_SETTINGS_AFTER_A_PING = (
+    "pymysql",
+    "pymysql-autocommit",
+    "django",
+    "django-manual",
+    "mysqlclient-autocommit",
+)
 LATE = "a transaction begins during the wait"
 
 
@@ -116,6 +124,10 @@ def driver(database, name, in_ci="all", **options):
         ("signal", "timeout") if blocking else (),
         options,
         in_ci,
+        # mysqlclient cannot reopen what the block has closed, and Django would forget `set_autocommit(False)`.
+        reconnects=has("pymysql", *ORMS) and name != "django-manual",
+        # After a ping, mysqlclient reconnects with the server's defaults, with or without a block.
+        pings=database in INNODB and name in KEEP_SETTINGS_AFTER_A_PING,
     )
 
 

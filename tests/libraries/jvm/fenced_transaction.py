@@ -11,6 +11,7 @@ import pytest
 
 from tests.conformance.library import JAVA_OPTIONS, PROJECT
 from tests.fencing.contract import Contract, Driver, ProcessSeller
+from tests.fencing.contract.scenarios import SCENARIOS
 from tests.libraries.jvm.maven import BOOT_3, BOOT_4, java_options, jdbc_url_of
 from tests.project.examples.service import assert_quoted
 from tests.project.examples.shop_databases import MySQL, WithReplica
@@ -36,6 +37,15 @@ def java_for_tests(folder):
     return ["java", *options, f"{folder}/target/test-classes:{path}"]
 
 
+def reconnecting(name, database, in_ci):
+    """A JDBC driver whose URL lets it reconnect by itself, with the autocommit mode that it last had."""
+    losses = ("a write after a lost connection", "lost request", "lost answer")
+    others = [scenario.name for scenario in SCENARIOS if not scenario.name.startswith(losses)]
+    lacks = dict.fromkeys(others, "the option matters only when the connection is lost")
+    own = name.startswith("connection")
+    return Driver(name, database, pooled=not own, lacks=lacks, in_ci=in_ci, reconnects=own)
+
+
 class JvmContract(Contract):
     drivers = (
         Driver("connection", lacks=JDBC | UNGUARDED),
@@ -53,6 +63,13 @@ class JvmContract(Contract):
         # The suffix selects MariaDB's own JDBC driver.
         Driver("pool_mariadb", "mariadb", pooled=True, added_trips=8, lacks=POOL, in_ci="none"),
         Driver("jpa_mariadb", "mariadb", pooled=True, added_trips=11, lacks=SPRING, in_ci="none"),
+        reconnecting("connection_reconnecting", "mysql", "none"),
+        reconnecting("connection_reconnecting_mariadb", "mariadb", "all"),
+        *(reconnecting(f"{name}_reconnecting", "mysql", "none") for name in ("pool", "spring", "jpa")),
+        *(
+            reconnecting(f"{name}_reconnecting_mariadb", "mariadb", "none")
+            for name in ("pool", "spring", "jpa")
+        ),
     )
 
     @pytest.fixture(scope="class")

@@ -5,7 +5,7 @@ import { PrismaClient } from "@prisma/client";
 import { drizzle as drizzleMySql } from "drizzle-orm/mysql2";
 import { drizzle } from "drizzle-orm/node-postgres";
 import knex from "knex";
-import { Kysely, PostgresDialect } from "kysely";
+import { CompiledQuery, Kysely, PostgresDialect } from "kysely";
 import mysql from "mysql2/promise";
 import pg from "pg";
 import { Sequelize } from "sequelize";
@@ -60,20 +60,23 @@ const DRIVERS = {
     // Prisma cannot read a column of the type void.
     const execute = ({ tx }, sql) =>
       sql.includes("advisory") ? tx.$executeRawUnsafe(sql) : tx.$queryRawUnsafe(sql);
-    return { source: prismaHook(prisma), execute, close: () => prisma.$disconnect() };
+    const write = (sql) => prisma.$executeRawUnsafe(sql);
+    return { source: prismaHook(prisma), execute, write, close: () => prisma.$disconnect() };
   },
   sequelize({ connectionString, ...dialectOptions }) {
     const sequelize = new Sequelize(connectionString, { dialectOptions, pool: { max: 1 }, logging: false });
     return {
       source: sequelizeHook(sequelize),
       end: ({ tx }, how) => tx[how](),
+      write: (sql) => sequelize.query(sql),
       close: () => sequelize.close(),
     };
   },
   kysely(settings) {
     const pool = newPool(settings).on("connect", (client) => client.on("error", ignore));
     const db = new Kysely({ dialect: new PostgresDialect({ pool }) });
-    return { source: kyselyHook(db), close: () => db.destroy() };
+    const write = (sql) => db.executeQuery(CompiledQuery.raw(sql));
+    return { source: kyselyHook(db), write, close: () => db.destroy() };
   },
 };
 
@@ -111,11 +114,15 @@ const MYSQL_DRIVERS = {
   typeorm: ({ connectionString }) => DRIVERS.typeorm({ connectionString, type: "mysql" }),
 };
 
-/** `source` is what the block takes, `transaction` is the driver's own, and `end` commits or rolls back from inside. */
+/**
+ * `source` is what the block takes, `transaction` is the driver's own, and `end` commits or rolls back from inside.
+ * `write` runs a statement outside any transaction.
+ */
 export async function open(driver, settings) {
   const drivers = settings.connectionString.startsWith("mysql:") ? MYSQL_DRIVERS : DRIVERS;
   const { source, ...own } = await drivers[driver](settings);
   const execute = (transaction, sql) => transaction.query(sql);
   const transaction = (run) => source.transaction(run);
-  return { source, execute, end: execute, transaction, close: () => source.destroy(), ...own };
+  const write = (sql) => (own.execute ?? execute)(source, sql);
+  return { source, execute, end: execute, transaction, write, close: () => source.destroy(), ...own };
 }

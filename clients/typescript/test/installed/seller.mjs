@@ -73,6 +73,9 @@ const COMMANDS = {
     const result = await database.transaction((transaction) => database.execute(transaction, sql));
     return { value: String(Object.values((result.rows ?? result)[0])[0]) };
   },
+  async write({ sql }) {
+    await database.write(sql);
+  },
   outer_begin: ({ sql }) =>
     new Promise((begun, reject) => {
       const ended = database.transaction(async (transaction) => {

@@ -22,7 +22,9 @@ type database struct {
 	handle any
 	block  block
 	begin  func() (*transaction, error)
-	close  func()
+	// write runs a statement outside any transaction.
+	write func(string) error
+	close func()
 }
 
 type transaction struct {
@@ -68,8 +70,13 @@ func ofGORM(tx *gorm.DB) *transaction {
 	}
 }
 
+func writeWith[Result any](exec func(context.Context, string, ...any) (Result, error)) func(string) error {
+	return func(text string) error { _, err := exec(ctx, text); return err }
+}
+
 func newDatabase[Tx any](
-	handle any, wrap func(Tx) *transaction, begin func(context.Context) (Tx, error), close func(),
+	handle any, wrap func(Tx) *transaction, begin func(context.Context) (Tx, error),
+	write func(string) error, close func(),
 ) *database {
 	return &database{handle, blockOf(wrap), func() (*transaction, error) {
 		tx, err := begin(ctx)
@@ -82,7 +89,7 @@ func newDatabase[Tx any](
 			wrapped.handle = handle
 		}
 		return wrapped, nil
-	}, close}
+	}, write, close}
 }
 
 func open(c command) *database {
@@ -101,16 +108,16 @@ func open(c command) *database {
 	switch c.Driver {
 	case "pgx":
 		conn := must(pgx.Connect(ctx, url))
-		return newDatabase(conn, ofPgx, conn.Begin, func() { conn.Close(ctx) })
+		return newDatabase(conn, ofPgx, conn.Begin, writeWith(conn.Exec), func() { conn.Close(ctx) })
 	case "pgxpool", "pgxpool-conn":
 		config := must(pgxpool.ParseConfig(url))
 		config.MaxConns = 1
 		pool := must(pgxpool.NewWithConfig(ctx, config))
 		if c.Driver == "pgxpool" {
-			return newDatabase(pool, ofPgx, pool.Begin, pool.Close)
+			return newDatabase(pool, ofPgx, pool.Begin, writeWith(pool.Exec), pool.Close)
 		}
 		conn := must(pool.Acquire(ctx))
-		return newDatabase(conn, ofPgx, conn.Begin, func() { conn.Release(); pool.Close() })
+		return newDatabase(conn, ofPgx, conn.Begin, writeWith(conn.Exec), func() { conn.Release(); pool.Close() })
 	}
 	pool := must(sql.Open(driver, url))
 	pool.SetMaxOpenConns(1)
@@ -118,11 +125,11 @@ func open(c command) *database {
 	begin := func(ctx context.Context) (*sql.Tx, error) { return pool.BeginTx(ctx, nil) }
 	switch c.Driver {
 	case "sql-func":
-		return newDatabase(begin, ofSQL, begin, closePool)
+		return newDatabase(begin, ofSQL, begin, writeWith(pool.ExecContext), closePool)
 	case "sql-conn", "pq-conn":
 		conn := must(pool.Conn(ctx))
 		begin = func(ctx context.Context) (*sql.Tx, error) { return conn.BeginTx(ctx, nil) }
-		return newDatabase(conn, ofSQL, begin, func() { conn.Close(); pool.Close() })
+		return newDatabase(conn, ofSQL, begin, writeWith(conn.ExecContext), func() { conn.Close(); pool.Close() })
 	case "gorm", "gorm-prepared":
 		// With PrepareStmt, GORM has a transaction type of its own.
 		config := &gorm.Config{Logger: logger.Discard, PrepareStmt: c.Driver == "gorm-prepared"}
@@ -132,7 +139,7 @@ func open(c command) *database {
 		}
 		db := must(gorm.Open(dialect, config))
 		begin := func(context.Context) (*gorm.DB, error) { tx := db.Begin(); return tx, tx.Error }
-		return newDatabase(db, ofGORM, begin, closePool)
+		return newDatabase(db, ofGORM, begin, func(text string) error { return db.Exec(text).Error }, closePool)
 	}
-	return newDatabase(pool, ofSQL, begin, closePool)
+	return newDatabase(pool, ofSQL, begin, writeWith(pool.ExecContext), closePool)
 }

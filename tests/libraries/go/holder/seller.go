@@ -78,6 +78,8 @@ func serve() {
 			if tx, err = db.begin(); err == nil {
 				err = errors.Join(tx.scan(c.SQL, &value), tx.commit())
 			}
+		case "write":
+			err = db.write(c.SQL)
 		case "outer_begin":
 			outer = must(db.begin())
 			err = outer.exec(ctx, c.SQL)

@@ -20,9 +20,9 @@ import ticketing.spring.FencedTransactions;
 /** One of the seller's drivers: connection, pool, spring or jpa. */
 final class Database implements AutoCloseable {
   private final HikariDataSource pool = new HikariDataSource();
-  private final Connection own;
   private final EntityManagerFactory factory;
   private final PlatformTransactionManager manager;
+  private Connection own;
   private TransactionStatus outer;
 
   Database(String driver, String url) throws SQLException {
@@ -64,6 +64,21 @@ final class Database implements AutoCloseable {
       db.commit();
       db.setAutoCommit(autoCommit);
       return value;
+    }
+  }
+
+  void write(String sql) throws SQLException {
+    try (Connection borrowed = own == null ? pool.getConnection() : null) {
+      execute(own == null ? borrowed : own, sql);
+    }
+  }
+
+  /** The driver reconnects within a statement, unless the block has closed the connection. */
+  void reconnect() throws SQLException {
+    try {
+      execute(own, "SELECT 1");
+    } catch (SQLException e) {
+      own = DriverManager.getConnection(pool.getJdbcUrl());
     }
   }
 

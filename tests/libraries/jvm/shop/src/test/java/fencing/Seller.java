@@ -76,6 +76,14 @@ public final class Seller {
                   database.query(command.getString("sql")),
                   "state",
                   database.state()));
+      case "write" -> {
+        database.write(command.getString("sql"));
+        say(OK);
+      }
+      case "reconnect" -> {
+        database.reconnect();
+        say(OK);
+      }
       case "outer_begin", "outer_commit" ->
           say(
               database.bindsToThreads()
@@ -120,7 +128,7 @@ public final class Seller {
       config = command.getString("config");
       broker = TicketBroker.fromConfig(Path.of(config));
     }
-    database = new Database(command.getString("driver").replace("_mariadb", ""), jdbcUrl(command));
+    database = new Database(command.getString("driver").split("_")[0], jdbcUrl(command));
     say(OK);
   }
 
@@ -136,6 +144,13 @@ public final class Seller {
               "sslmode=disable&socketTimeout=%d&prepareThreshold=%d"
                   .formatted((timeoutMs + 999) / 1000, command.getBoolean("pgbouncer") ? 0 : 5);
         };
+    if (command.getString("driver").contains("_reconnecting")) {
+      if ("mysql".equals(scheme)) {
+        options += "&autoReconnect=true";
+      } else {
+        scheme += ":sequential";
+      }
+    }
     return "jdbc:%s://%s:%d%s?user=%s&%s"
         .formatted(scheme, url.getHost(), url.getPort(), url.getPath(), url.getUserInfo(), options);
   }
