@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 import time
 from collections.abc import Sequence
 
@@ -12,6 +13,7 @@ from ticketing.inputs.files import read_bytes
 from ticketing.server.fingerprints import Loaded, fingerprint, loaded_secrets
 
 HISTORY_MAX = 200
+STEP_MAX = 10_000_000
 LOWEST = 1
 """The revision of tokens that outrank no recorded change."""
 _NO_DIGEST = "0"
@@ -37,8 +39,18 @@ def record_revision(cluster: ClusterDirectory) -> None:
     recorded = [read_revision(_text(node)) for node in nodes]
     if digests == [digest for _, digest in recorded]:
         return
-    revision = max(time.time_ns() // 1_000_000, *(number + 1 for number, _ in recorded))
-    _write(cluster, nodes, revision, digests)
+    highest = max(number for number, _ in recorded)
+    _write(cluster, nodes, _revision_after(highest), digests)
+
+
+def _revision_after(highest: int) -> int:
+    now_ms = time.time_ns() // 1_000_000
+    if now_ms > highest:
+        return now_ms
+    # A clock is or was wrong. If two copies both added 1, each would take the other's revision for its own.
+    # The random step stays small beside the clock's error, so that the time catches up.
+    step_max = min((highest - now_ms) // 100, STEP_MAX)
+    return highest + 1 + secrets.randbelow(step_max + 1)
 
 
 def lower_revision(cluster: ClusterDirectory, *, below: int) -> bool:
