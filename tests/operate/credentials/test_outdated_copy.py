@@ -2,14 +2,19 @@
 
 import json
 import shutil
+import time
 from itertools import count
+from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES
 from ticketing.admin.client import AdminAccess
+from ticketing.admin.errors import AdminError, NameNotResolvedError
 from ticketing.config.credentials.standing import GET_CURRENT_COPY
 from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.deploy.kubernetes import CHART_VALUES
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.operate.credentials import reload
 from ticketing.operate.credentials.removal import remove_name
@@ -135,6 +140,19 @@ def test_new_node_does_not_bring_old_tokens(hosts, stamped, command):
     assert [(each.secrets, each.named) for each in hosts.running.values()] == [current] * len(hosts.running)
 
 
+def test_copies_stay_distinct_after_a_clock_was_ahead(hosts):
+    next_year = SimpleNamespace(time_ns=lambda: time.time_ns() + 365 * 86_400 * 10**9)
+    with mock.patch("ticketing.config.credentials.revisions.time", next_year):
+        hosts.run("token add --name early")
+    miss(hosts, REVOKE)
+    current = in_force(hosts)
+    hosts.run("token add --name reports", 9)
+    hosts.run("token add --name team", 9)
+    hosts.run(REPLACE)
+    assert in_force(hosts) == current
+    assert BEHIND in hosts.output
+
+
 def test_current_copy_repairs_a_node_from_an_outdated_one(hosts):
     other = miss(hosts, REVOKE)
     hosts.run(REPLACE)
@@ -235,6 +253,31 @@ def test_revocation_waits_for_a_dead_host_only_in_its_turn(hosts, monkeypatch, d
     hosts.ssh_down.add(f"{dead}.example")
     hosts.run("token remove leaked --yes", 9)
     assert asked == [(host, what) for host in "abc" for what in ("/v1/status", "ssh", "/v1/reload")]
+
+
+def test_revocation_through_a_jump_host_does_not_wait_for_later_hosts(hosts, monkeypatch):
+    revoked_on_first_host = []
+
+    def inspect(target, *arguments):
+        tokens = hosts.directories["node-1"] / "node.tokens.toml"
+        revoked_on_first_host.append("leaked" not in tokens.read_text())
+        return hosts._inspect(target, *arguments)
+
+    monkeypatch.setattr(reload, "call", mock.Mock(side_effect=NameNotResolvedError("unreachable", "unknown")))
+    monkeypatch.setattr(ssh, "inspect", inspect)
+    hosts.run("token remove leaked --yes")
+    assert revoked_on_first_host == [False, True, True]
+
+
+def test_finished_removal_succeeds_although_the_secret_cannot_be_stored_again(make_hosts, monkeypatch):
+    hosts = make_hosts("local")
+    hosts.run("token add --name leaked")
+    publish = mock.Mock(side_effect=[True, AdminError("kubernetes", "cannot reach the Kubernetes API")])
+    monkeypatch.setenv(CHART_VALUES, "{}")
+    monkeypatch.setattr("ticketing.deploy.kubernetes.store.publish", publish)
+    assert list(hosts.run("token remove leaked --yes"))[:4] == ["kind", "name", "fingerprints", "changed"]
+    assert "cannot reach the Kubernetes API" in hosts.output
+    assert names(hosts.newest()) == set()
 
 
 @pytest.mark.parametrize("selector", ["leaked", "--name leaked", "--old", "{old}"])

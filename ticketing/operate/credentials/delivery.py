@@ -10,12 +10,13 @@ import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from ticketing.admin.errors import AdminError
 from ticketing.admin.health import restart_remedy
 from ticketing.advice import Prose, cmd
 from ticketing.advice.programs import KUBECTL, kubectl
 from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.credentials.standing import GET_CURRENT_COPY, Standing
-from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.directory.cluster import ClusterDirectory, Removal
 from ticketing.config.directory.find import is_running
 from ticketing.config.directory.journal import digest
 from ticketing.config.load import LoadedNode
@@ -90,7 +91,20 @@ class Delivery:
         """
         return Standing()
 
-    def save_operations(self) -> None:
+    def forget_removals(self, finished: Sequence[Removal]) -> None:
+        """Drop the notes of these removals. They have succeeded, so a failure here is only a warning."""
+        operations = self._cluster.operations
+        operations.removals = [each for each in operations.removals if each not in finished]
+        try:
+            self._save_operations()
+        except (AdminError, ConfigError, OSError) as error:
+            warn(
+                f"cannot record that the removal has finished ({error}); repeat it if "
+                + cmd.TOKEN_LIST
+                + " says so"
+            )
+
+    def _save_operations(self) -> None:
         """Save a change of `cluster.operations` that came after the last `publish`."""
         self._cluster.commit()
 
@@ -305,9 +319,9 @@ class ChartDelivery(Delivery):
 
         return store.publish(self._cluster.root, refresh)
 
-    def save_operations(self) -> None:
+    def _save_operations(self) -> None:
         """The Secret holds `operations.json` too."""
-        super().save_operations()
+        super()._save_operations()
         self.publish()
 
     def require_own_settings(self, key: str, value: str | None) -> None:

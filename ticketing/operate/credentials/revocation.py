@@ -38,10 +38,10 @@ def finish(cluster: ClusterDirectory, removal: Removal, changed: list[str], *, d
     closing = Disconnect(removal.logins, removal.name if removal.whole else None) if disconnect else None
     outcome = roll_out(cluster, reason, policy, tokens_changed=True, disconnect=closing)
     if outcome.code == ExitCode.DONE and removal in cluster.operations.removals:
-        cluster.operations.removals.remove(removal)
-        delivery_for(cluster).save_operations()
+        delivery_for(cluster).forget_removals([removal])
     fields: dict[str, object] = {
         "kind": removal.kind,
+        **({"name": removal.name} if removal.name else {}),
         "fingerprints": removal.fingerprints,
         "changed": changed,
     }
@@ -53,4 +53,4 @@ def finish(cluster: ClusterDirectory, removal: Removal, changed: list[str], *, d
     failed = outcome.code != ExitCode.DONE or outcome.standing.behind
     if failed and not any(each.outcome == "reloaded" for each in outcome.reloads):
         lines = [f"Removed {removal.subject} from the local files, but it may still work on every node."]
-    return outcome.result(fields | {"name": removal.name}, lines)
+    return outcome.result(fields, lines)

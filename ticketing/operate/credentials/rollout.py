@@ -173,8 +173,7 @@ def roll_out(
         outcome.standing = delivery.settle_revision([node for node in nodes if node.name in differing])
         if policy is not Policy.EVERY_NODE or _verified(outcome, deadline_s):
             if cluster.operations.removals and _reached_every_node(nodes, outcome):
-                cluster.operations.removals = []
-                delivery.save_operations()
+                delivery.forget_removals(cluster.operations.removals)
             return outcome
         time.sleep(POLL_S)
 

@@ -15,7 +15,7 @@ import time
 from collections.abc import Iterable, Sequence
 
 from ticketing.admin.client import Reply
-from ticketing.admin.errors import AdminError
+from ticketing.admin.errors import AdminError, NameNotResolvedError
 from ticketing.advice import Prose, cmd
 from ticketing.config.credentials.revisions import LOWEST, lower_revision, record_revision
 from ticketing.config.credentials.standing import (
@@ -50,7 +50,7 @@ class Survey:
         self._unauthorized: set[str] = set()
         self._lowered = False
         self.silent: set[str] = set()
-        """The nodes whose hosts are probably dead."""
+        """The nodes whose hosts are probably dead, or hidden behind a firewall or a jump host."""
 
     def add_replies(self, replies: Iterable[Reply]) -> None:
         """Note statuses that were fetched for another purpose."""
@@ -66,9 +66,9 @@ class Survey:
             began_s = time.monotonic()
             try:
                 self._statuses[node.name] = node_status(node)
-            except AdminError:
+            except AdminError as error:
                 self._statuses[node.name] = None
-                if time.monotonic() - began_s >= SILENT_S:
+                if isinstance(error, NameNotResolvedError) or time.monotonic() - began_s >= SILENT_S:
                     self.silent.add(node.name)
         return self._statuses[node.name]
 
