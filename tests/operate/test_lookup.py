@@ -8,11 +8,11 @@ from unittest import mock
 
 import pytest
 
-from tests.support.terminal import on_terminal
+from tests.support.terminal import on_terminal, terminal
 from ticketing.cli.main import main
 from ticketing.inputs.addresses import ADMIN_OFFSET
 from ticketing.inputs.client_file import ConnectionFlags
-from ticketing.operate.lookup import admin_settings, client_settings, locate
+from ticketing.operate.lookup import admin_access, admin_settings, client_settings, locate
 
 pytestmark = pytest.mark.usefixtures("isolated")
 PORTS = {"production": 26100, "staging": 26200}
@@ -272,3 +272,17 @@ def test_the_shells_context_outranks_nearby_files_but_no_other_variable(
     assert "unset TICKETING_CONTEXT" in run_cli("status")[2]
     monkeypatch.setenv("TICKETING_CONFIG", "ticketing-cluster")
     assert selected() == everywhere("production")
+
+
+@pytest.mark.parametrize(("config", "warns"), [("typo", True), ("client.toml", False), (".", False)])
+def test_only_a_terminal_is_warned_of_a_missing_path_beside_admin_toml(
+    place, tmp_path, capsys, config, warns
+):
+    place("production", ".")
+    (tmp_path / "client.toml").unlink()
+    flags = ConnectionFlags(config=config)
+    assert admin_access(flags).nodes[0][1].endswith(str(PORTS["production"] + ADMIN_OFFSET))
+    assert capsys.readouterr().err == ""
+    with terminal(200) as shown:
+        admin_access(flags)
+    assert any(f"--config names {config}, which does not exist" in line for line in shown.lines) == warns

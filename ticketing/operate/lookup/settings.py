@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ticketing.advice.selection import ADDRS_VARIABLE
-from ticketing.console.errors import warn
+from ticketing.console.errors import person_reads, shown_path, warn
 from ticketing.inputs import client_file
 from ticketing.inputs.client_file import Access, AdminSettings, ConnectionFlags
 from ticketing.inputs.cluster_above import cluster_above_hint
@@ -17,7 +17,7 @@ from ticketing.inputs.problems import ConfigError
 from ticketing.operate.lookup.found import JOB_VARIABLE, Found
 from ticketing.operate.lookup.job import with_outer_flags
 from ticketing.operate.lookup.search import context_hint, has_addresses, locate, node_files_in
-from ticketing.paths import exists, is_dir, is_file
+from ticketing.paths import exists, is_dir, is_file, is_missing
 
 if TYPE_CHECKING:
     from ticketing.admin.client import AdminAccess
@@ -74,7 +74,19 @@ def load_admin(flags: ConnectionFlags) -> tuple[AdminAccess, Path]:
     found = admin_settings(flags)
     for problem in found.warnings:
         warn(str(problem))
+    if flags.admin_config is None and person_reads():
+        _warn_of_missing_path(locate(flags), found.file)
     return access_of(found), found.file.absolute()
+
+
+def _warn_of_missing_path(selected: Found | None, used: Path) -> None:
+    """Admin commands read only the `admin.toml` beside the selected path. Scripts rely on that, but it hides a typo."""
+    # The users of a read-only token rightly have no client.toml.
+    if selected and selected.path.name != CLIENT_FILE and is_missing(selected.path):
+        warn(
+            f"{selected.source} names {selected.path}, which does not exist, so this command uses"
+            f" {shown_path(used)} beside it; if you meant another cluster, correct the path"
+        )
 
 
 def access_of(found: AdminSettings) -> AdminAccess:
