@@ -80,6 +80,16 @@ def test_with_one_node_each_command_names_the_start_of_the_rest(cluster):
         assert last_line(terminal.drawn("Waiting: the cluster is not serving.", START_ALL)) == START_ALL
 
 
+def test_a_standalone_node_names_the_next_command(cluster):
+    shutil.rmtree(cluster.path)
+    with shell(cluster) as terminal:
+        run(terminal, f"ticketing init --nodes 1 --client-port {free_client_port(1)}")
+        terminal.press("clear; ticketing node start", "Enter")
+        terminal.drawn("another terminal", ACQUIRE)
+        terminal.press("C-c")
+        terminal.drawn("shell>")
+
+
 def test_each_last_line_advances_a_replacement(cluster):
     finish = "ticketing node replace --node node-2 --start"
     cluster.ok(*START_ALL.split()[1:])

@@ -28,8 +28,12 @@ def run_in_process(
     log_format: str | None = None,
     ready_fd: int | None = None,
     notes: Sequence[Prose] = (),
+    guidance: Prose = "",
 ) -> int:
-    """Run the node that `file` configures until it stops, and return its exit code. The log begins with `notes`."""
+    """Run the node that `file` configures until it stops, and return its exit code.
+
+    The log begins with `notes`. Only a text log gets `guidance` before them, because a program may read the other.
+    """
     file = file.absolute()
     messages = [("info", note) for note in notes]
     with errors_as_json(log_format, file):
@@ -44,7 +48,7 @@ def run_in_process(
     check = tuple(own_command(str(file), module="ticketing.operate.local.start_check"))
     settings = msgspec.structs.replace(loaded.settings, start_check=check, **overrides)
     adopt_log(file.parent, settings.log_format, loaded.settings.log_format)
-    _begin_log(settings, messages)
+    _begin_log(settings, messages, guidance)
     return run_node(
         settings,
         ready_fd=ready_fd,
@@ -53,9 +57,11 @@ def run_in_process(
     )
 
 
-def _begin_log(settings: ServerSettings, messages: list[tuple[str, Prose]]) -> None:
+def _begin_log(settings: ServerSettings, messages: list[tuple[str, Prose]], guidance: Prose) -> None:
     """Print the messages in the format of the log, because a JSON parser would stop at a line of plain text."""
     if settings.log_format == "text" or (settings.log_format == "auto" and sys.stderr.isatty()):
+        if guidance:
+            say(guidance)
         for level, text in messages:
             (warn if level == "warning" else say)(text)
     elif messages:

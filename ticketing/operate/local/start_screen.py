@@ -7,6 +7,7 @@ import os
 import sys
 import time
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 
 from ticketing.admin.client import AdminAccess, Reply, diagnose_replies, fetch_statuses
 from ticketing.advice import Step, cmd
@@ -36,13 +37,13 @@ def not_running(names: Sequence[str]) -> str:
     return f"{listed(names)} {'is' if len(names) == 1 else 'are'} not running."
 
 
-def step_when_serving(local: LocalNodes, stopped: Sequence[str]) -> Step:
+def step_when_serving(directory: Path, stopped: Sequence[str]) -> Step:
     """Return what to type once the cluster serves. `stopped` are the other nodes of this machine that do not run."""
-    if unfinished := unfinished_changes_in(local.directory):
+    if unfinished := unfinished_changes_in(directory):
         return finish_change(unfinished[0]).screen
     if stopped:
         return f"Next, start {listed(stopped)}:", START_ALL
-    if os.access(local.directory / CLIENT_FILE, os.R_OK):
+    if os.access(directory / CLIENT_FILE, os.R_OK):
         return "Next, take a lock:", cmd.ACQUIRE("key", wait=5, lease=30)
     return "Next, check the cluster:", cmd.STATUS
 
@@ -133,7 +134,7 @@ class LiveOutput(PlainOutput):
             silent = {reply.name for reply in replies if reply.error}
             stopped = [name for name in self._local.stopped() if name in silent]
             verdict = Verdict(Tone.GOOD, "The cluster is serving, and " + diagnosis.cause + ".")
-            self._show(verdict, *step_when_serving(self._local, stopped))
+            self._show(verdict, *step_when_serving(self._local.directory, stopped))
         elif self._bad_polls >= _STEADY_POLLS:
             verdict = Verdict(Tone.WARN, f"The cluster grants no locks: {diagnosis.title}.")
             self._show(

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
+import socket
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
 from ticketing.advice import Command, Prose, cmd
-from ticketing.inputs.addresses import parse_address
+from ticketing.inputs.addresses import Address, parse_address
 from ticketing.inputs.layout import REPLACEMENTS_FOLDER, STATE_FOLDER
 from ticketing.node.settings import NodeSpec
-from ticketing.operate.local.cluster import is_free
 from ticketing.server.state_dir import LOCK
 
 _LISTENING = "0A"
@@ -20,11 +21,22 @@ _DELETED = " (deleted)"
 
 
 def taken_ports(nodes: Iterable[NodeSpec]) -> list[int]:
-    """Return the ports on which these nodes could not listen."""
+    """Return the ports of these nodes that another process uses."""
     addresses = [
         parse_address(each) for node in nodes for each in (node.client, node.peer, node.admin) if each
     ]
-    return sorted({address.port for address in addresses if not is_free(address)})
+    return sorted({address.port for address in addresses if _is_taken(address)})
+
+
+def _is_taken(address: Address) -> bool:
+    """Other errors do not count, because the nodes may run as another user or on another machine."""
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            probe.bind(address)
+    except OSError as error:
+        return error.errno == errno.EADDRINUSE
+    return False
 
 
 def way_to_free(ports: Collection[int], new: Path) -> Prose:

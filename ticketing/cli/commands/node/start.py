@@ -132,8 +132,7 @@ def start(
                     found, siblings.local, [] if person_reads() else notes
                 )  # The question says as much.
                 return run_in_foreground(siblings.local, siblings.name)
-            if interactive and person_reads():
-                notes.insert(0, "The node runs here until Ctrl-C, so use another terminal to go on.")
+            guidance = _guidance(cluster, siblings) if interactive and person_reads() else ""
             if found is not None and found.is_implicit:
                 with errors_as_json(log_format, chosen.file):
                     notes.append(found.describe(load_node(chosen.file).model.cluster.name))
@@ -146,10 +145,20 @@ def start(
                 log_format=log_format,
                 ready_fd=ready_fd,
                 notes=notes,
+                guidance=guidance,
             )
         local = LocalNodes(cluster or chosen.file.parent, [load_node(chosen.file)], *options)
     _name_cluster(found, local, notes)
     return _detach(local, wait_s, siblings) if detach else run_in_foreground(local)
+
+
+def _guidance(cluster: Path | None, siblings: _Siblings | None) -> Prose:
+    """Say how to go on while one node occupies the terminal. Stopped siblings have a note of their own."""
+    busy = "The node runs here until Ctrl-C, so use another terminal to go on."
+    if siblings or cluster is None:
+        return busy
+    words, *commands = step_when_serving(cluster, ())
+    return NextStep(busy, busy + " Wait until the cluster serves. " + words, *commands)
 
 
 def _locate(config: Path | None, found: Found | None) -> tuple[Path | None, Path | None]:
@@ -212,5 +221,9 @@ def _detach(local: LocalNodes, wait_s: float, siblings: _Siblings | None) -> Res
     return Result(
         {"domain": leader.domain, "leader": leader.place, "started": nodes},
         serving,
-        page=[*done(serving), "", *step_when_serving(local, siblings.local.stopped() if siblings else ())],
+        page=[
+            *done(serving),
+            "",
+            *step_when_serving(local.directory, siblings.local.stopped() if siblings else ()),
+        ],
     )
