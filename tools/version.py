@@ -24,7 +24,6 @@ PLACES = {
     "ticketing/deploy/chart/Chart.yaml": r"^(?:version|appVersion): ",
     "clients/jvm/README.md": _MAVEN,
     "clients/jvm/spring/README.md": _MAVEN,
-    "docs/guides/moving.md": _MAVEN,
     "docs/getting-started.md": f"{_STATUS_ROW}|^ticketing ",
     "docs/packages.md": r"`ticketing\S*-",
     "clients/rust/README.md": r'"ticketing-',

@@ -3,10 +3,11 @@
 import asyncio
 import sqlite3
 from contextlib import closing
+from unittest.mock import create_autospec
 
 import pytest
 
-from ticketing import FakeTicket, Ticket, TicketError
+from ticketing import FakeTicket, LockTimeout, Ticket, TicketBroker, TicketError
 from ticketing.fencing import StaleTokenError, advance_marks, create_marks
 
 
@@ -40,3 +41,15 @@ def test_fencing_accepts_it():
         advance_marks(db, FakeTicket("pool", token=2, slot=1))
         with pytest.raises(StaleTokenError, match="pool 1"):
             advance_marks(db, FakeTicket("pool", token=1, slot=1))
+
+
+def test_a_mocked_broker_can_return_one_or_raise_an_error():
+    broker = create_autospec(TicketBroker, instance=True)
+    broker.lock.return_value = FakeTicket("report", token=7)
+    with broker.lock("report") as ticket:
+        assert ticket.token == 7
+    assert ticket.released
+
+    broker.lock.side_effect = LockTimeout("the key is held")
+    with pytest.raises(LockTimeout, match="the key is held"):
+        broker.lock("report")

@@ -46,7 +46,7 @@ def shell(script, environment):
 @pytest.mark.parametrize(
     "block",
     re.findall(r"```console\n(.*?)```", GUIDE, re.DOTALL),
-    ids=["run", "sets and semaphores", "acquire"],
+    ids=["run", "acquire"],
 )
 def test_guide_example(ticketing, block):
     script = "\n".join(re.findall(r"(?m)^\$ (.*)", block))

@@ -13,7 +13,7 @@ from sqlalchemy.exc import DBAPIError
 
 from tests.fencing.samples.check import DECLINED, FAILED, SEAT, WROTE, check
 from tests.fencing.samples.holder import LONG_S
-from tests.fencing.samples.published import FENCING, MOVING, PYTHON, changed, old_sample, sample
+from tests.fencing.samples.published import FENCING, PYTHON, changed, old_sample, sample
 from tests.fencing.samples.search import whole_in_ci
 from ticketing import BrokerClosed, TicketError
 from ticketing.fencing import StaleTokenError, advance_marks
@@ -110,26 +110,6 @@ def test_asyncio(search, postgresql):
             return WROTE
 
     search(postgresql, lambda holder: asyncio.run(run(holder)), partial(check_the_stock, postgresql))
-
-
-def test_the_move_from_advisory_locks(search, postgresql):
-    source = sample(MOVING, "pg_advisory_lock")
-
-    def run(holder):
-        holder.begin()
-        try:
-            holder.execute(
-                source, {"psycopg": {"connect": partial(psycopg.connect, str(postgresql.url(holder)))}}
-            )
-        except (TicketError, psycopg.Error):
-            return FAILED
-        return WROTE
-
-    def judge(anna, ben):
-        check(anna, ben, len(numbers := postgresql.column("SELECT number FROM invoices")))
-        assert len(set(numbers)) == len(numbers)
-
-    search(postgresql, run, judge)
 
 
 def keep_the_ledger(search, store, source):

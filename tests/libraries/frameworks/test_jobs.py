@@ -1,6 +1,5 @@
 """The Python samples of docs/guides/jobs.md and testing.md, in the real frameworks."""
 
-import re
 import signal
 import sys
 from subprocess import PIPE
@@ -35,12 +34,6 @@ def test_apscheduler_runs_a_short_job_on_the_first_host(apps, rival):
     assert apps.python("host.py") == "None\n"
 
 
-def test_result_of_a_run_and_of_a_skip(apps, rival, capsys):
-    sample = examples("jobs.md", "APScheduler")[1]
-    exec(sample, {"broker": rival})
-    assert capsys.readouterr().out.splitlines() == re.findall("# (.*)", sample)
-
-
 def test_only_the_elected_scheduler_runs_and_another_takes_over(apps, rival):
     # A background job of a shell inherits an ignored SIGINT.
     work = (
@@ -58,9 +51,16 @@ def test_only_the_elected_scheduler_runs_and_another_takes_over(apps, rival):
     assert int(second.stdout.readline()) > token
 
 
-ONCE_AGAIN = """
+TASK_TESTS = """
+import pytest
+from tasks import locks, send_invoice
+from ticketing import LockTimeout
+
+def test_a_second_invoice_is_refused(ticketing_broker):
+    with ticketing_broker.lock("invoice/7"), pytest.raises(LockTimeout):
+        send_invoice(7)
+
 def test_expiring_the_marker_ends_the_hold(ticketing_node):
-    from tasks import locks
     job = locks.once("backup", hold=200)
     assert job.run_sync(repr) and not job.run_sync(repr)
     ticketing_node.expire("backup~once")
@@ -69,11 +69,11 @@ def test_expiring_the_marker_ends_the_hold(ticketing_node):
 
 
 def test_module_level_broker_reaches_the_test_node_instead_of_the_developers(cluster, tmp_path):
-    conftest, test = examples("testing.md", "Test a module-level broker")
+    (conftest,) = examples("testing.md", "Test a module-level broker")
     own = {"TICKETING_CONFIG": cluster["config"], "TICKETING_ADDRS": cluster["nodes"][0]["client"]}
     with Processes(tmp_path, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1", **own) as project:
         project.write(
-            conftest=conftest, test_tasks=test + ONCE_AGAIN, tasks=examples("jobs.md", "Celery")[0], work=""
+            conftest=conftest, test_tasks=TASK_TESTS, tasks=examples("jobs.md", "Celery")[0], work=""
         )
         assert "2 passed" in project.python("-m", "pytest", "-p", "pytest_ticketing")
 

@@ -2,15 +2,10 @@
 
 import shutil
 
-import psycopg
 import pytest
 import redis
 
 from tests.support.needs import missing
-from tests.support.postgres import (
-    USER,
-    postgres,  # noqa: F401 (a fixture)
-)
 from tests.support.runbook import examples
 from tests.support.waiting import until_sync
 from ticketing import LockTimeout
@@ -24,15 +19,6 @@ pytestmark = pytest.mark.process
 def test_a_sample_prints_what_the_page_says(apps, page, title):
     (source,), (output,) = (examples(page, title, kind) for kind in ("python", "text"))
     assert apps.python("-c", source) == output
-
-
-def test_the_sample_for_advisory_locks_makes_a_fenced_write(apps, postgres):  # noqa: F811
-    url = f"host={postgres.folder} dbname={postgres.new_database()} user={USER}"
-    (source,) = examples("moving.md", "From advisory locks")
-    with psycopg.connect(url, autocommit=True) as db:
-        db.execute("CREATE TABLE invoices (number int)")
-        assert apps.python("-c", source.replace("connect(", f"connect({url!r}, ")) == "invoice 1\n"
-        assert db.execute("SELECT number, key FROM invoices, ticketing_marks").fetchall() == [(1, "invoices")]
 
 
 def test_the_version_with_both_locks_excludes_both_neighbours(apps, rival):

@@ -98,18 +98,13 @@ func others(ctx context.Context, broker *ticketing.Broker) {
 	fmt.Println(report(ctx, broker))
 	must(0, held.Release(ctx))
 	fmt.Println(report(ctx, must(ticketing.New(ticketing.Config{Addrs: []string{"127.0.0.1:1"}}))))
-	leader := must(broker.Lock(ctx, "scheduler", ticketing.Note("10.0.3.7:8080")))
-	fmt.Println(must(findLeader(ctx, broker)))
 	must(0, errors.Join(backUp(ctx, broker, "Anna", "Ben"), backUp(ctx, broker, "Anna", "Ben")))
 	scheduler, ran := must(newScheduler(must(connectWithTelemetry()))), make(chan string)
 	task := gocron.NewTask(func() { ran <- "the job ran" })
 	must(scheduler.NewJob(gocron.OneTimeJob(gocron.OneTimeJobStartImmediately()), task))
 	scheduler.Start()
 	fmt.Println(<-ran)
-	must(0, leader.Release(ctx))
 }
-
-var _ = connect // Its addresses are only examples, so it is compiled but not run.
 """
 
 
@@ -174,7 +169,7 @@ def examples(module):
 
 def test_the_other_examples_work(examples, module):
     output = run_on_a_cluster(examples, "others", cwd=module)
-    assert output == f"writing the report\n200\n423\n503\n10.0.3.7:8080\n{blocks('text')[1]}the job ran\n"
+    assert output == f"writing the report\n200\n423\n503\n{blocks('text')[1]}the job ran\n"
 
 
 @pytest.fixture

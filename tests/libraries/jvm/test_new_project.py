@@ -300,10 +300,7 @@ async def test_spring_replicas_sell_each_seat_once_and_share_a_job(shop_commands
 
 
 def test_the_sample_for_redisson_prints_what_the_page_says(project, node, tmp_path):
-    (dependency,), (source,), (output,) = (
-        runbook.examples("moving.md", "From Redisson", kind) for kind in ("xml", "java", "text")
-    )
-    assert "".join(dependency.split()) in "".join((project / "pom.xml").read_text().split())
+    (source,), (output,) = (runbook.examples("moving.md", "From Redisson", kind) for kind in ("java", "text"))
     (tmp_path / "Moved.java").write_text(source)
     command = ["java", *java_options(project), tmp_path / "Moved.java"]
     assert subprocess.check_output(command, env=configured(node), text=True, timeout=120) == output

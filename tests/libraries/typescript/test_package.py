@@ -24,7 +24,7 @@ import pytest
 from tests.fencing.contract import Contract, Driver, ProcessSeller
 from tests.fencing.samples.check import DECLINED, FAILED, SEAT, WROTE, check, freeze_before
 from tests.libraries.typescript.guide import GUIDE, LIBRARY, SHOP
-from tests.project.examples.service import SERVICES, ServiceChecks, assert_quoted
+from tests.project.examples.service import SERVICES, ServiceChecks
 from tests.project.examples.shop_databases import WithReplica
 from tests.project.examples.shop_rush import Shop, check_oversells, check_rush
 from tests.support import runbook
@@ -42,7 +42,7 @@ pytestmark = pytest.mark.slow
 EXAMPLES = {
     re.match(r"// (\S+)\n", source)[1]: (source, output if following == "text" else None)
     for (language, source), (following, output) in zip(GUIDE, [*GUIDE[1:], ("", "")], strict=True)
-    if language in ("js", "ts") and not source.startswith("// From ")
+    if language in ("js", "ts")
 }
 """The source and the printed output of each example, by file name."""
 SALES = [name for name in EXAMPLES if name.startswith("sell")]
@@ -110,6 +110,7 @@ def examples(project):
     prisma(project, "generate")
     typed = {name for name in EXAMPLES if name.endswith(".mts")}
     with_orms = {name for name in typed if re.search("drizzle|knex|kysely|mysql|typeorm", EXAMPLES[name][0])}
+    with_orms.add("inferred-types.mts")
     # The ORMs' own declarations do not all compile.
     run(*TSC, "--skipLibCheck", *with_orms, shutil.copy(SHOP / "shop.mts", project), cwd=project)
     run(*TSC, *typed - with_orms, cwd=project)
@@ -394,10 +395,6 @@ def service_command(project):
 
 class TestService(ServiceChecks):
     pass
-
-
-def test_the_guide_quotes_the_service():
-    assert_quoted("clients/typescript/README.md", SERVICES / "typescript/box-office.mts")
 
 
 @pytest.fixture

@@ -25,7 +25,6 @@ GUIDE = "clients/rust/README.md"
 # The same dependencies and target directory reuse what `make test-rust` has compiled.
 TARGET = PROJECT / "clients/rust/target"
 CALLS = """
-    assert_eq!(errors::reserve_seat(&broker).await, 200);
     for _ in 0..2 {
         job::back_up(&broker, &["Anna", "Ben"]).await.unwrap();
     }
@@ -84,13 +83,12 @@ def run_example(shop):
 
 def test_the_crate_takes_a_lock_without_its_optional_dependencies(shop):
     (program,) = runbook.examples(GUIDE, "Take your first lock", "rust,no_run")
-    (errors,) = runbook.examples(GUIDE, "Handle errors", "rust,no_run")
     (job,), (printed,) = (
         runbook.examples(GUIDE, "Run a scheduled job once", kind) for kind in ("rust,no_run", "text")
     )
     (shared,) = runbook.examples(GUIDE, "Share a broker between runtimes", "rust,no_run")
     failing_job = job.replace('"backup"', '"failing"').replace("(stdout(),", "(&mut [0u8; 0][..],")
-    modules = {"errors": errors, "job": job, "failing_job": failing_job, "shared": shared}
+    modules = {"job": job, "failing_job": failing_job, "shared": shared}
     (shop / "src/main.rs").write_text(
         program.replace("broker.close()", CALLS + "broker.close()")
         + "".join(f"mod {name};" for name in modules)

@@ -93,6 +93,5 @@ def test_the_rush_fails_if_the_sale_reads_the_replica(shop, tmp_path):
     check_oversells(with_router(shop, tmp_path, *READS_OF_THE_REPLICA[shop]), tmp_path, WithReplica)
 
 
-def test_the_guide_quotes_the_shops():
-    assert_quoted("docs/guides/python-web.md", FASTAPI.cwd / "shop.py")
+def test_the_guide_quotes_the_django_shop():
     assert_quoted("docs/guides/python-web.md", DJANGO.cwd / "shop/views.py")
