@@ -45,10 +45,11 @@ def dead_address(*, silent=False):
         yield f"127.0.0.1:{sock.getsockname()[1]}"
 
 
-@pytest.mark.parametrize("silent", [False, pytest.param(True, marks=pytest.mark.process)])
+@pytest.mark.process
+@pytest.mark.parametrize("silent", [False, True])
 async def test_first_request_after_a_move_reaches_the_node(cluster, start, write, events, key, silent):
     with dead_address(silent=silent) as old:
-        api = await start(cluster, file=following(write(old)), check_s=3 if silent else 60)
+        api = await start(cluster, file=following(write(old)), check_s=3)
         write(cluster.nodes[0].spec.client)
         await soon(lambda: "configuration changed" in events)
         await api.ok("acquire", key=key)
@@ -68,6 +69,32 @@ async def test_wrong_address_does_no_harm_while_the_nodes_answer(cluster, start,
         write(wrong)
         await soon(lambda: "configuration changed" in events)
         await api.ok("acquire", key=key)
+        assert (await api.request("GET", "/readyz")).code == "ok"
+
+
+@pytest.mark.process
+async def test_wrong_token_does_not_switch_the_addresses(cluster, start, write, events):
+    address = cluster.nodes[0].spec.client
+    file = following(write(address))
+    api = await start(cluster, file=file)
+    with dead_address() as wrong:
+        write(wrong)
+        await soon(lambda: "configuration changed" in events)
+        assert await api.using("wrong").code("inspect", key="a") == "auth"
+    assert file.in_use == ((address,), "off")
+
+
+async def test_gateway_returns_to_the_addresses_that_worked_last(cluster, start, write, events):
+    with dead_address() as first, dead_address() as wrong:
+        file = following(write(first))
+        api = await start(cluster, file=file)
+        write(cluster.nodes[0].spec.client)
+        await soon(lambda: "configuration changed" in events)
+        file.reload_broker("")  # A connection has failed.
+        await api.ok("inspect", key="a")
+        write(wrong)
+        await soon(lambda: events.count("configuration changed") == 2)
+        file.reload_broker("")
         assert (await api.request("GET", "/readyz")).code == "ok"
 
 

@@ -1,7 +1,7 @@
 """Follow the file that names the cluster's addresses and TLS mode.
 
-As in a library, a change takes effect only after a connection has failed. A file that arrives too early, or lists the
-wrong hosts, therefore does not stop a gateway whose nodes all answer.
+As in a library, a change takes effect only after a connection has failed. If the new addresses then fail too, the
+gateway returns to those that worked last. A file that arrives before its hosts run therefore stops no gateway.
 """
 
 from __future__ import annotations
@@ -28,15 +28,19 @@ class ClusterFile:
         self._read = read
         self._latest = self.in_use = first.addrs, first.tls
         """The addresses and the TLS mode for new brokers and probes."""
+        self.working_addrs = first.addrs
+        """The addresses of the last token check or probe that succeeded."""
 
-    def adopt(self) -> None:
-        """Switch to the latest settings, because a connection has failed. Any thread may call this."""
-        self.in_use = self._latest
+    def switch_from(self, addrs: tuple[str, ...], mode: str) -> None:
+        """Choose what to try after these settings have failed. The TLS mode never goes back."""
+        if (addrs, mode) == self._latest:
+            self.in_use = self.working_addrs, mode
+        else:
+            self.in_use = self._latest
 
     def reload_broker(self, token: str) -> Configured:
         """Return the settings for a broker whose connection has failed. It keeps its caller's client token."""
-        self.adopt()
-        addrs, mode = self.in_use
+        addrs, mode = self.in_use = self._latest  # One read, because any thread may call this.
         return Configured(addrs, token, mode)
 
     async def poll(self, log: Log) -> None:

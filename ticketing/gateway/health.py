@@ -55,6 +55,7 @@ class Readiness:
             probes = [group.create_task(self._problem(address, context)) for address in settings.addrs]
             for finished in asyncio.as_completed(probes):
                 if not await finished:
+                    settings.record_success()
                     for probe in probes:
                         probe.cancel()
                     return []

@@ -81,9 +81,14 @@ class GatewaySettings(NamedTuple):
         addrs, mode = self.file.in_use
         return self._replace(addrs=addrs, cluster_tls=mode)
 
-    def after_failure(self) -> GatewaySettings | None:
-        """Return other settings to try after these have reached no leader, or None if the file has none."""
+    def record_success(self) -> None:
+        """Remember that these addresses have reached the cluster."""
         if self.file is not None:
-            self.file.adopt()
+            self.file.working_addrs = self.addrs
+
+    def after_failure(self) -> GatewaySettings | None:
+        """Return other settings to try after these have reached no leader, or None if there are none."""
+        if self.file is not None:
+            self.file.switch_from(self.addrs, self.cluster_tls)
         current = self.current()
         return None if current == self else current

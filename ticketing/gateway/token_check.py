@@ -40,7 +40,7 @@ def silent_logger() -> logging.Logger:
 
 def new_broker(settings: GatewaySettings, token: str) -> TicketBroker:
     """Create a broker without connecting it."""
-    broker = TicketBroker(
+    return TicketBroker(
         settings.addrs,
         token=token,
         tls=settings.cluster_tls,
@@ -48,9 +48,6 @@ def new_broker(settings: GatewaySettings, token: str) -> TicketBroker:
         logger=silent_logger(),
         allow_future_domain=settings.allow_future_domain,
     )
-    if settings.file is not None:
-        broker._follow(partial(settings.file.reload_broker, token))
-    return broker
 
 
 async def connect(settings: GatewaySettings, token: str, log: Log) -> TicketBroker:
@@ -59,7 +56,6 @@ async def connect(settings: GatewaySettings, token: str, log: Log) -> TicketBrok
     try:
         return await _connect(settings, token, log)
     except ProblemError as error:
-        # If all the old hosts are silent, the check ends before the broker gives up a connection.
         if error.problem is Problem.UNAVAILABLE and (changed := settings.after_failure()):
             return await _connect(changed, token, log)
         raise
@@ -71,6 +67,10 @@ async def _connect(settings: GatewaySettings, token: str, log: Log) -> TicketBro
         try:
             broker = await cleanup.enter_async_context(new_broker(settings, token))
             if await broker.wait_ready(settings.limits.check_s):
+                settings.record_success()
+                if settings.file is not None:
+                    # Not earlier, or one caller's wrong token would switch the addresses for everybody.
+                    broker._follow(partial(settings.file.reload_broker, token))
                 cleanup.pop_all()
                 return broker
             reason = ""
