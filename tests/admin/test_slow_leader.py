@@ -20,7 +20,10 @@ def test_the_leader_is_named_only_if_another_voter_would_be_much_faster(layout):
     assert remedies(measured(rows)) == ([remedy] if better else [])
 
 
-def test_a_leader_is_not_named_during_or_just_after_a_rush():
+@pytest.mark.parametrize(
+    "load", [{"loop_busy": 0.01, "loop_busy_peak": 0.9}, pytest.param({"loop_busy": 0.9}, id="1.8")]
+)
+def test_a_leader_is_not_named_during_or_just_after_a_rush(load):
     bodies = measured(LAYOUTS["delayed leader"][0])
-    bodies[0]["process"] |= {"loop_busy": 0.01, "loop_busy_peak": 0.9}
+    bodies[0]["process"] |= load
     assert remedies(bodies) == []

@@ -51,6 +51,7 @@ def responses(rows):
     values = {'node_info a place="node-1"': "1x20", 'node_info b place="node-2"': "1x20"}
     for instance, row in zip("abcde", rows, strict=False):
         for number, ms in enumerate(row, 1):
+            values[f'member_linked {instance} place="node-{number}"'] = "1x20"
             if ms is not None:
                 values[f'member_response_seconds {instance} place="node-{number}"'] = f"{ms / 1000}x20"
     return values

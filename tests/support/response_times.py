@@ -9,6 +9,11 @@ def sites(names):
     return [[0 if a == b else 1 if names[a] == names[b] else 40 for b in nodes] for a in nodes]
 
 
+def without(rows, *numbers):
+    """Drop the measurements of these nodes, which are older or have just restarted."""
+    return [[None] * len(row) if number in numbers else row for number, row in enumerate(rows, 1)]
+
+
 # Row N has the milliseconds that node N measures. node-1 leads, and the second value is a better leader.
 LAYOUTS = {
     "one site": (sites("aaa"), None),
@@ -17,6 +22,8 @@ LAYOUTS = {
     "delayed leader": (sites("abb"), "node-2"),
     "leader in the larger site": (sites("aaabb"), None),
     "leader in the smaller site": (sites("aabbb"), "node-3"),
+    "the leader's neighbours do not measure": (without(sites("aaabb"), 2, 3), None),
+    "one of five does not measure": (without(sites("abbbb"), 5), "node-2"),
     "no site has a majority": (sites("abbcc"), None),
     "throttled leader": ([[0, 1, 1], [40, 0, 1], [40, 1, 0]], "node-2"),
     "slower but fast": ([[0, 4, 4], [4, 0, 0.2], [4, 0.2, 0]], None),

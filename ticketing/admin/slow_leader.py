@@ -17,13 +17,17 @@ from ticketing.reports.models import NodeStatus
 SLOW_MS = 10
 SLOW_RATIO = 3
 """A slow leader needs more than `SLOW_MS`, and more than this multiple of the fastest voter's time."""
-WITNESSES_MIN = 3
-"""Two nodes cannot tell which end of their link is slow."""
+WITNESS_SHARE = 0.7
+"""More than this share of the voters must have measured a node: three of three, or four of five.
+
+Two nodes cannot tell which end of their link is slow. Among three of five, the smaller site could pass for a majority.
+"""
 
 
 def slow_leader_findings(leader: NodeStatus, statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
     """Yield the notice, unless the leader is merely busy, because its load would move with the leadership."""
-    if (leader.process.loop_busy_peak or 0) > BUSY_WARNING:
+    load = leader.process.loop_busy_peak or leader.process.loop_busy or 0  # Up to 1.8, there is no peak.
+    if load > BUSY_WARNING:
         return
     times_ms = _majority_times_ms(leader, statuses)
     if leader.place not in times_ms:
@@ -49,6 +53,6 @@ def _majority_times_ms(leader: NodeStatus, statuses: Sequence[NodeStatus]) -> di
     for voter in leader.raft.voters:
         reported = (status.raft.member(voter.place).response_ms for status in statuses)
         measured = [ms for ms in reported if ms is not None]
-        if len(measured) >= WITNESSES_MIN:
+        if len(measured) > WITNESS_SHARE * len(leader.raft.voters):
             times_ms[voter.place] = median(measured)
     return times_ms

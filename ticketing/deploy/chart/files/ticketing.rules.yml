@@ -126,13 +126,15 @@ groups:
           runbook_url: "<<runbooks>>#ticketingloopstalling"
       - alert: TicketingLeaderSlow
         # A node answers itself in 0 s, so the median is the time in which it answers a majority. The counts require
-        # three witnesses. The last clause selects the leader, unless it is merely busy.
+        # three witnesses of three, or four of five. The last clause selects the leader, unless it is merely busy.
         expr: >-
           quantile by (job, place) (0.5, ticketing_member_response_seconds{job="<<job>>"}) > 0.01
           > on (job) group_left () 3 * min by (job) (
           quantile by (job, place) (0.5, ticketing_member_response_seconds{job="<<job>>"})
-          and count by (job, place) (ticketing_member_response_seconds{job="<<job>>"}) >= 3)
-          and count by (job, place) (ticketing_member_response_seconds{job="<<job>>"}) >= 3
+          and count by (job, place) (ticketing_member_response_seconds{job="<<job>>"})
+          > on (job) group_left () 0.7 * count by (job) (count by (job, place) (ticketing_member_linked{job="<<job>>"})))
+          and count by (job, place) (ticketing_member_response_seconds{job="<<job>>"})
+          > on (job) group_left () 0.7 * count by (job) (count by (job, place) (ticketing_member_linked{job="<<job>>"}))
           and on (job, place) (ticketing_node_info{job="<<job>>"}
           and on (instance) ticketing_serving{job="<<job>>"} == 1
           and on (instance) max_over_time(ticketing_loop_busy_ratio{job="<<job>>"}[70s]) <= 0.7)
