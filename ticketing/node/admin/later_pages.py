@@ -107,7 +107,8 @@ def _pop_smallest(
 def _first_above(index: HeldKeys, token: int) -> LockRecord | None:
     """Return the oldest grant above a fencing token, or None if it is too far from the newest.
 
-    The grants form a ring in token order, which the sentinel `index.tokens` closes. It is returned if none is above.
+    The grants form a ring in token order, which the sentinel `index.tokens` closes. If no grant is above the token,
+    the result is that sentinel.
     """
     held = index.tokens
     for _ in range(CHEAP_SLICE):

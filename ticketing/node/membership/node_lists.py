@@ -202,13 +202,12 @@ class NodeLists:
         return self._settled is not None or self._local.settings.operator_command is None
 
     def _take(self, nodes: NodeList) -> bool:
-        """Use a list, or retire this process by it. Return False if it is not news."""
+        """Use a list, or retire this process by it. Return False if it is not newer, or has yet to add this node."""
         own = self._local.spec
         generation = self._local.settings.generation
         if self._settled is None:
-            is_news = (
-                nodes.generation >= generation
-            )  # A settled list beats an unsettled one of its generation.
+            # A settled list beats an unsettled one of its generation.
+            is_news = nodes.generation >= generation
         else:
             is_news = nodes.generation > self._settled.generation
         if not is_news:

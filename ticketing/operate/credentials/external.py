@@ -38,14 +38,21 @@ def use_external(cluster: ClusterDirectory, ca_files: Sequence[Path], patterns: 
     """Switch every node to external certificates, or change their roots or paths. The caller holds the lock.
 
     This needs no running node, because replacing a dead one may depend on it.
+
+    Args:
+        cluster: The cluster directory.
+        ca_files: All roots to trust from now on. If it is empty, the roots stay.
+        patterns: The paths of the certificate and the key, in which `{host}` stands for each node's host. With None,
+            the paths stay.
+
     """
     nodes = [load_as_external(file) for file in node_paths(cluster.root)]
     _require_supported(nodes)
     trusted = read_roots(node.tls.ca for node in nodes)
     roots = read_roots(ca_files) or trusted
-    moving = [node for node in nodes if patterns and patterns.on(node.spec) != node.pair]
+    with_new_paths = [node for node in nodes if patterns and patterns.on(node.spec) != node.pair]
     if set(roots) != set(trusted):
-        if moving:
+        if with_new_paths:
             raise usage_error(
                 "cannot change the roots and the certificates at once, because applications need the new root first",
                 hint=f"pass only --ca first, for the old and the new root; see {PAGE}#change-the-roots",
@@ -55,7 +62,7 @@ def use_external(cluster: ClusterDirectory, ca_files: Sequence[Path], patterns: 
     if drops_a_root:
         for node in nodes:
             _require_trusted(node, roots)
-    for node in moving:
+    for node in with_new_paths:
         assert patterns is not None
         _require_files(cluster, node, patterns.on(node.spec))
     prepared = unfinished_replacements(cluster)
@@ -67,7 +74,7 @@ def use_external(cluster: ClusterDirectory, ca_files: Sequence[Path], patterns: 
             continue  # Its host may already hold its successor's files.
         own = roll_out(cluster, "external certificates", Policy.BEST_EFFORT, nodes=[node])
         outcome.reloads += own.reloads
-        # A node that is down fails only a change of the roots, whose next step needs every node to have them.
+        # A node that is down is a failure only with --ca, because the next step needs every node to have those roots.
         if ca_files or own.reloads[0].outcome != "unreachable":
             outcome.failures += own.failures
     return outcome
@@ -94,6 +101,7 @@ def _require_supported(nodes: Sequence[LoadedNode]) -> None:
 
 
 def _require_trusted(node: LoadedNode, roots: Sequence[x509.Certificate]) -> None:
+    """Refuse roots that do not verify the certificate which the node serves now."""
     try:
         served_certificate(node, roots)
     except ssl.SSLCertVerificationError as error:
@@ -107,7 +115,9 @@ def _require_trusted(node: LoadedNode, roots: Sequence[x509.Certificate]) -> Non
 
 
 def _require_files(cluster: ClusterDirectory, node: LoadedNode, pair: Pair) -> None:
-    request, problem = host_certificate.Request.of(node)._replace(pair=pair), ""
+    """Refuse paths whose files the node could not use. Only a host with SSH access can be checked."""
+    request = host_certificate.Request.of(node)._replace(pair=pair)
+    problem = ""
     if target := ssh_targets(cluster.root).get(node.name):
         with contextlib.suppress(CommandFailed):  # The roll-out reports a host that is down.
             problem = host_certificate.remote_problem(request, target)
@@ -121,6 +131,7 @@ def _write(
     roots: list[x509.Certificate],
     patterns: Pair | None,
 ) -> None:
+    """Write the roots and the nodes' files, and drop any unfinished rotation by the built-in CA."""
     changes: Changes = {cluster.root / CA_BUNDLE: as_pem(roots)}
     operations, targets = cluster.operations, ssh_targets(cluster.root)
     for node in nodes:

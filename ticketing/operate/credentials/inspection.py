@@ -49,7 +49,7 @@ def _inspect_running(node: LoadedNode) -> Inspection:
     try:
         process = node_status(node).process
     except AdminError as error:
-        if error.code == "tls":  # This machine rejects the certificate, so that is its fault.
+        if error.code == "tls":  # This machine rejects the certificate, so show it as faulty.
             return Inspection(describe_loaded(node, served, (), str(error)))
         return Inspection([], f"cannot ask {node.name} for its status: {error}")
     loaded = describe_loaded(node, served, process.certificate_periods_ms, process.certificate_fault or "")

@@ -9,13 +9,15 @@ that step and calls again. For example, `node replace --node node-2` on a health
     Record, Distribute    from `next_step`: write that list into the files, and send those to the nodes
     Close, Done           from `_end`: forget the change, and report
 
-A helper that returns `Step | None` checks a precondition, and None means that it holds. A *foreign* change is one that
-another copy of the cluster directory began. To *form* is to start a new domain, because the majority is lost.
+A helper that returns None has no step to take, so its caller goes on. A *foreign* change is one that another copy of
+the cluster directory began. To *form* is to start a new domain, because the majority is lost. A *generation* is the
+number that orders node lists, and the directories of one node.
 
 Invariants:
 - The newest node list is the truth. It alone says whether a change has committed, and the files follow it.
 - A generation is spent before its directory exists, and no step lowers the list's. An undo makes a newer list.
-- A replacement's generation is above the clock's, so it outranks what another copy of the directory has prepared.
+- A replacement's generation is above `clock_generation`, which counts seconds. It therefore outranks what another
+  copy of the directory has prepared earlier.
 - Every refusal names a command or an action that leads on, and every wait says what it waits for.
 """
 
@@ -196,10 +198,12 @@ def _replacement_outcome(change: ReplaceChange, facts: Facts, attempt: Attempt) 
             return Outcome.ABANDONED
         if nodes.retires(change.name, change.generation, list_generation=0, peer=spec.peer):
             return Outcome.ABANDONED
+    # The list has not decided, so only the leader can have ended the change.
     if verdict is Verdict.UNDONE:
         return Outcome.ABANDONED
     if change.generation or change.foreign:
         return Outcome.OPEN
+    # What remains is our own change on nodes without generations, which report no list.
     if verdict is Verdict.REPLACED or change.recorded or _joined_old_nodes(change, facts, attempt):
         return Outcome.COMMITTED
     return Outcome.OPEN
@@ -521,8 +525,9 @@ def _need_leader(goal: Goal, facts: Facts, run: Run) -> Step | None:
     # In the middle of a change, one observation can catch the nodes between two configurations.
     no_majority = diagnosis.state in _NO_MAJORITY or not facts.statuses
     hopeless = no_majority and not run.leader.seen
-    leaderless_s = run.leader.missing_s + diagnosis.remaining_s
-    if not hopeless and leaderless_s < LEADERLESS_S:
+    # The time without a leader so far, plus any countdown that must end before one serves.
+    expected_outage_s = run.leader.missing_s + diagnosis.remaining_s
+    if not hopeless and expected_outage_s < LEADERLESS_S:
         return Wait(None, {f"waiting for a leader ({diagnosis.title})": None})
     try:
         require_any(list(facts.sighting.replies))

@@ -82,7 +82,10 @@ def require_on_host(request: Request, target: ssh.Target) -> None:
 
 
 def make_folders(request: Request, target: ssh.Target) -> None:
-    """Create the folders for files inside the node's directory, which would otherwise get the agent's owner."""
+    """Create the certificate's and the key's folders, if they lie inside the node's directory.
+
+    Otherwise the host's renewal agent, such as certbot, would create them, and its user would own them.
+    """
     if folders := [str(Path(path).parent) for path in request.pair if not Path(path).is_absolute()]:
         ssh.make_folders(target, folders)
 

@@ -43,7 +43,8 @@ class Outlook(NamedTuple):
 def start_obstacles(access: AdminAccess, files: Mapping[str, Path | None]) -> dict[str, str]:
     """Check the named nodes, and return why each one that fails could not come back. Print any warnings.
 
-    A node with a file is one that this installation will start. Any other checks itself on its host.
+    `files` has the `node.toml` of each node that this program will start, and so checks here. A node with None checks
+    itself on its host.
     """
     statuses = _statuses(access)
     remote = [name for name, file in files.items() if file is None]
