@@ -255,6 +255,23 @@ def test_revocation_waits_for_a_dead_host_only_in_its_turn(hosts, monkeypatch, d
     assert asked == [(host, what) for host in "abc" for what in ("/v1/status", "ssh", "/v1/reload")]
 
 
+def test_revocation_on_an_outdated_node_does_not_wait_for_a_dead_host(hosts, monkeypatch):
+    hosts.ssh_down = {"a.example"}
+    hosts.run("token add --name team", 9)
+    hosts.ssh_down = {"b.example"}
+    del hosts.running["node-2"]
+    accepted_during_wait = set()
+
+    def call(access, address, method, path, body):
+        if address.startswith("b.example"):
+            accepted_during_wait.update(*map(names, hosts.running.values()))
+        return hosts._call(access, address, method, path, body) | {"links": {"missing": ["node-2"]}}
+
+    monkeypatch.setattr(reload, "call", call)
+    hosts.run("token remove leaked --yes", 9)
+    assert accepted_during_wait == {"billing", "team"}
+
+
 def test_revocation_through_a_jump_host_does_not_wait_for_later_hosts(hosts, monkeypatch):
     revoked_on_first_host = []
 

@@ -234,9 +234,13 @@ class HostDelivery(Delivery):
             targets = {}  # `update` reports it, and the nodes are still asked to reload.
         survey = self.survey
         later: list[LoadedNode] = []
+        last: list[LoadedNode] = []
         for node in nodes:
             if node.name not in targets:
                 yield node
+                continue
+            if later and survey.is_unlinked(node.name):
+                last.append(node)  # The nodes that were put off must not wait for its timeout.
                 continue
             survey.status(node)
             # A firewall may hide every admin port, and the first push must not wait for them all.
@@ -250,6 +254,7 @@ class HostDelivery(Delivery):
                 if node.name not in survey.silent:
                     self._inspect(node)
         yield from later
+        yield from last
 
     def _inspect(self, node: LoadedNode) -> HostPlan | CommandFailed | ConfigError:
         """Return a host's plan, or why it has none. Each host is asked once."""

@@ -77,6 +77,10 @@ class Survey:
         """The statuses so far that show the cluster's tokens."""
         return [status for status in self._statuses.values() if status and speaks_for_cluster(status)]
 
+    def is_unlinked(self, name: str) -> bool:
+        """Return whether a node that has answered has no link to this one, whose host may therefore be dead."""
+        return any(status and name in status.links.missing for status in self._statuses.values())
+
     def add_host(self, plan: HostPlan) -> None:
         """Note the token revision on a host."""
         pushed_from_here: bool | None = NODE_FILE not in plan.foreign
