@@ -59,7 +59,8 @@ class ClusterFile:
             reported = ""
             if (addrs, mode) != self._latest:
                 self._latest = addrs, mode
-                log("info", "configuration changed", addrs=",".join(addrs), tls=mode)
+                message = "The cluster's addresses or TLS mode have changed."
+                log("info", "configuration changed", message=message, addrs=",".join(addrs), tls=mode)
 
     def _load(self) -> tuple[tuple[str, ...], str]:
         found = self._read()
