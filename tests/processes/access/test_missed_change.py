@@ -33,6 +33,7 @@ def test_revision_rises_with_each_change_of_the_tokens(tmp_path, monkeypatch):
 
     with monkeypatch.context() as patch:
         patch.setattr("time.time_ns", lambda: 0)
+        patch.setattr("secrets.randbelow", lambda _: 0)  # The smallest step must still rise.
         set_values(root / "node-1/node.toml", {"secrets.client_tokens": ["a token edited by hand"]})
         assert recorded(root) == first + 1
     set_values(backup / "node-2/node.toml", {"secrets.admin_token": "a later change in a restored copy"})
