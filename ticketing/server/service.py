@@ -143,6 +143,7 @@ class Service:
         self.certificate_fault: str | None = None
         """Why peers or clients would reject this node's certificate."""
         self.certificate_expired = False
+        self._certificate_check_s = CERTIFICATE_CHECK_S
         self._loop_load = LoopLoad()
         self.admin: AdminServer | None = None
         """Set once aiohttp has been imported in the background."""
@@ -356,7 +357,7 @@ class Service:
     async def _watch_certificate(self) -> None:
         while True:
             await self._check_certificate()
-            next_s = self._loop.time() + (INVALID_CHECK_S if self.certificate_fault else CERTIFICATE_CHECK_S)
+            next_s = self._loop.time() + self._certificate_check_s
             while self._loop.time() < next_s:
                 await asyncio.sleep(EXPIRY_POLL_S)
                 ends_ms = self.certificate_ends_ms
@@ -368,11 +369,16 @@ class Service:
         if contexts is None:
             return
         result = await asyncio.to_thread(contexts.certificate.check, self._hosts)
+        for_peers = result
+        if result.error:
+            # A missing client or admin host is no reason to avoid leading, because callers may use another name.
+            for_peers = await asyncio.to_thread(contexts.certificate.check, self._hosts[:1])
         if contexts is not self.shell.tls:
             return  # A reload replaced the certificate meanwhile, and checks the new one.
         self.certificate_fault, self.certificate_expired = result.error or None, result.expired
+        self._certificate_check_s = INVALID_CHECK_S if for_peers.error else CERTIFICATE_CHECK_S
         # A failed check has no dates. The known ones stay true, even if only a wrong clock made it fail.
-        self.node.certificate_checked(result.expires_ms or self.certificate_ends_ms or 0)
+        self.node.certificate_checked(for_peers.expires_ms or self.certificate_ends_ms or 0)
         if result.error:
             message = "This node's certificate is invalid. Run `ticketing doctor`."
             self.log("error", "certificate unfit", message=message, reason=result.error)

@@ -241,3 +241,22 @@ async def test_no_call_fails_while_one_leader_after_another_loses_its_certificat
         assert held.conservative_remaining() > 0
         done.set()
     assert tokens == sorted(set(tokens))
+
+
+async def test_a_node_keeps_leading_if_its_certificate_only_omits_its_admin_host(
+    make_cluster: MakeCluster,
+) -> None:
+    cluster = make_cluster(options=["--tls"])
+    chosen = cluster.nodes[0]
+    by_name = chosen.admin.replace("127.0.0.1", "localhost")
+    for node in cluster.nodes:
+        node.config.write_text(node.config.read_text().replace(chosen.admin, by_name))
+    install(chosen, make_node_certificate(cluster_ca(cluster), "node", ("127.0.0.1",), ago(0)))
+    cluster.start()
+    await chosen.logged("certificate unfit")
+    leader = await cluster.wait_healthy()
+    if leader is not chosen:
+        await leader.admin_request("POST", "/v1/transfer", {"to": chosen.place})
+    await chosen.logged("serving")
+    await asyncio.sleep(2)  # An unfit leader would hand over meanwhile.
+    assert '"transferring leadership"' not in chosen.log.read_text()
