@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use rustls::AlertDescription;
 use tokio::net::TcpStream;
 
 use crate::clock::timeout;
@@ -86,13 +87,17 @@ async fn connect(target: SocketAddr) -> io::Result<TcpStream> {
 }
 
 fn tls_failure(error: &io::Error) -> CloseReason {
-    use rustls::CertificateError::{Expired, ExpiredContext};
-
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     if matches!(cause, Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented)) {
         let reason = CloseReason::new(CloseKind::Tls, format!("cannot verify the server's certificate: {error}"));
-        let expired = matches!(cause, Some(rustls::Error::InvalidCertificate(Expired | ExpiredContext { .. })));
-        return CloseReason { expired, ..reason };
+        return CloseReason { expired: cause.is_some_and(has_expired), ..reason };
     }
     CloseReason::new(CloseKind::Io, format!("the TLS handshake failed: {error}"))
+}
+
+/// Judges by the TLS alert, because the error's variant differs between the versions of rustls 0.23 that a program
+/// may have pinned. That alert also covers a certificate that is not valid yet.
+fn has_expired(error: &rustls::Error) -> bool {
+    let rustls::Error::InvalidCertificate(fault) = error else { return false };
+    AlertDescription::from(fault.clone()) == AlertDescription::CertificateExpired
 }
