@@ -20,8 +20,6 @@ def links(page):
 def exists(target, anchor):
     if not (anchor and target.is_file()):
         return target.exists()
-    if f'<a id="{anchor}">' in prose(target):  # The section has moved, and its old link still works.
-        return True
     headings = re.findall(r"^#+ (.*)", prose(target), re.MULTILINE)
     return anchor in {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
