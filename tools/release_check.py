@@ -30,10 +30,12 @@ _NARROWING = ("MAKEFLAGS", "PYTEST_ADDOPTS", "CONFORMANCE", "DIGESTS", "TESTS", 
 
 
 def digest(suite: Suite) -> str | None:
-    """Return a hash of the suite's command and inputs, or None if an input has changes that are not committed."""
+    """Return a hash of the suite's command, inputs and pages, or None if a file has changes that are not committed."""
 
     def git(*words: str) -> bytes:
-        return subprocess.check_output(["git", *words, "--", *suite.inputs.split(), f":!{RECORD}"])
+        return b"".join(
+            subprocess.check_output(["git", *words, "--", *paths, f":!{RECORD}"]) for paths in suite.pathspecs
+        )
 
     if git("status", "--porcelain"):
         return None

@@ -14,22 +14,41 @@ class Suite(NamedTuple):
     minutes: float
     """An estimate for two slow cores. A run with a time limit starts only the suites that fit."""
     inputs: str
-    """The git pathspecs of the files that can change the result."""
+    """The git pathspecs of the files that can change the result, apart from `pages`."""
     command: str
     needs: str = ""
     """The programs that the command does not install itself, and `root` if it needs that."""
+    pages: str = ""
+    """The git pathspecs of the pages that the suite reads. In `inputs`, an exclusion would override them."""
+
+    @property
+    def pathspecs(self) -> list[list[str]]:
+        """The lists that select the suite's files. Each needs its own call of git."""
+        return [each.split() for each in (self.inputs, self.pages) if each]
 
 
 # Most inputs list what does not matter, so that a new file counts until somebody says otherwise.
-_ALL = ". :!CHANGELOG.md"
-_CODE = ". :(glob,exclude)*.md :!docs/guides :!design :!benchmarks :!examples"
+_ALL = ". :!*.md :!docs :!design :!benchmarks/tables"
+_CODE = f"{_ALL} :!benchmarks :!examples"
 _NODE = f"{_CODE} :!clients :!ticketing/fencing :!tests/fencing :!tests/libraries"
 _LAB = (
     "ticketing :!ticketing/fencing *_ticketing/* pyproject.toml setup.py Makefile .ci Dockerfile .dockerignore"
-    " constraints.txt docs/operations docs/guides/jobs.md docs/reference/kubernetes.md"
-    " tests/conftest.py tests/support tests/deploy tests/processes/workload tests/sim"
+    " constraints.txt tests/conftest.py tests/support tests/deploy tests/processes/workload tests/sim :!*.md"
 )
 _SPIN = "tests/sim/spin tests/support Makefile"
+
+_EVERY_PAGE = "*.md docs design benchmarks/tables"
+_FIRST_STEPS = "README.md docs/getting-started.md"
+_RUST_GUIDE = "clients/rust/README.md"  # The crate includes it as its documentation.
+# Every stage builds the crate and loads each conftest.py, and TypeScript's reads its guide.
+_STAGE_PAGES = f"{_RUST_GUIDE} clients/typescript/README.md"
+_COMPOSE_PAGE = "docs/operations/compose.md"
+_HOST_PAGES = (
+    f"{_COMPOSE_PAGE} docs/guides/jobs.md docs/operations/company-ca.md docs/operations/credentials.md"
+    " docs/operations/quorum-loss.md docs/operations/replace-a-node.md docs/operations/restart-and-upgrade.md"
+    " docs/operations/runbooks.md docs/operations/troubleshooting.md"
+)
+_KUBERNETES_PAGES = "docs/operations/kubernetes.md docs/reference/kubernetes.md"
 
 _TOOLCHAINS = "root micromamba cc cargo npm go mvn"
 _EXHAUSTIVE = ".ci/install-packages && make test-exhaustive TESTS="
@@ -37,31 +56,36 @@ _UPGRADE = "tests/deploy/lab/test_compose_upgrade.py"
 _WORKERS = "tests/deploy/lab/kubernetes/test_workers.py"
 
 
-def _lab(name: str, minutes: int, make: str) -> Suite:
-    return Suite(name, minutes, _LAB, f"make {make}", "root micromamba")
+def _lab(name: str, minutes: int, make: str, pages: str = "") -> Suite:
+    """The lab builds the package, which contains the README, and installs it as set-up.md says."""
+    pages = f"README.md docs/operations/set-up.md {pages}"
+    return Suite(name, minutes, _LAB, f"make {make}", "root micromamba", pages)
 
 
 def _released(part: str, minutes: int, needs: str = "root micromamba cc") -> Suite:
     """Return a suite of the last release's own tests, which bring their own pages and examples."""
-    inputs = ". :!*.md :!docs :!design :!benchmarks :!examples"
     run = f".venv/bin/python -m tests.project.compatibility.last_release {part}"
     command = f".ci/install-packages && make .venv/.installed VENV=.venv && {run}"
-    return Suite(f"released-{part}", minutes, inputs, command, needs)
+    return Suite(f"released-{part}", minutes, _CODE, command, needs)
 
 
-def _exhaustive(stage: str, minutes: int, options: str = "") -> Suite:
+def _exhaustive(stage: str, minutes: int, options: str = "", pages: str = _STAGE_PAGES) -> Suite:
     """Each stage runs alone, so that no other cluster delays the tests with real deadlines."""
     command = f"make build-libraries && {_EXHAUSTIVE}'--stage={stage} {options}'"
-    return Suite(f"exhaustive-{stage}", minutes, _ALL, command, _TOOLCHAINS)
+    return Suite(f"exhaustive-{stage}", minutes, _ALL, command, _TOOLCHAINS, pages)
+
+
+def _runtime(name: str) -> Suite:
+    """Each Python runs `make test`, which checks every page. The other runtimes run one library's tests."""
+    pages = {"python": _EVERY_PAGE, "rust": _RUST_GUIDE}.get(name.partition("-")[0], "")
+    command = f".ci/install-packages && make test-on-{name}"
+    return Suite(name, 10, _ALL, command, "root micromamba cc mvn", pages)
 
 
 def _runtimes() -> list[Suite]:
     """Return a suite for each runtime that the manual calls tested."""
     (matrix,) = re.findall(r"(?m)^MATRIX := (.*)", (Path(__file__).parents[1] / "Makefile").read_text())
-    return [
-        Suite(name, 10, _ALL, f".ci/install-packages && make test-on-{name}", "root micromamba cc mvn")
-        for name in matrix.split()
-    ]
+    return [_runtime(name) for name in matrix.split()]
 
 
 SUITES = [
@@ -80,17 +104,30 @@ SUITES = [
     Suite("simulator", 15, _NODE, f"{_EXHAUSTIVE}'tests/sim --ignore=tests/sim/spin'", "root"),
     Suite("models", 6, _SPIN, f"{_EXHAUSTIVE}tests/sim/spin", "root"),
     Suite("mutants-match", 1, _CODE, "make check-mutants"),
-    Suite("scale", 15, _CODE.replace(":!benchmarks", ":!benchmarks/tables"), "make test-scale", "npm go mvn"),
+    Suite("scale", 15, f"{_ALL} :!examples", "make test-scale", "npm go mvn"),
     _exhaustive("virtual", 10, "--ignore=tests/sim"),
     _exhaustive("deadlines", 15, "--numprocesses=1"),
-    _exhaustive("rest", 35),
-    _lab("systemd-and-compose", 25, f"test-deploy TESTS='tests/deploy/lab --ignore={_UPGRADE}'"),
-    _lab("compose-upgrade", 20, f"test-deploy TESTS={_UPGRADE}"),
-    _lab("kubernetes", 40, f"test-kubernetes TESTS='tests/deploy/lab/kubernetes --ignore={_WORKERS}'"),
-    _lab("kubernetes-workers", 30, f"test-kubernetes TESTS={_WORKERS}"),
+    # This stage imports the tests of the manual, and many of them read their pages at import.
+    _exhaustive("rest", 35, pages=f"{_EVERY_PAGE} :!CHANGELOG.md"),
+    _lab("systemd-and-compose", 25, f"test-deploy TESTS='tests/deploy/lab --ignore={_UPGRADE}'", _HOST_PAGES),
+    _lab("compose-upgrade", 20, f"test-deploy TESTS={_UPGRADE}", _COMPOSE_PAGE),
+    _lab(
+        "kubernetes",
+        40,
+        f"test-kubernetes TESTS='tests/deploy/lab/kubernetes --ignore={_WORKERS}'",
+        _KUBERNETES_PAGES,
+    ),
+    _lab("kubernetes-workers", 30, f"test-kubernetes TESTS={_WORKERS}", _KUBERNETES_PAGES),
     _lab("machines", 15, "test-machines"),
-    Suite("imitated-mac", 2, _ALL, "make test-macos", "root ip cc"),
-    Suite("wine", 5, _ALL, ".ci/install-packages wine && make test-windows", "root micromamba"),
-    Suite("oldest-dependencies", 4, _ALL, ".ci/install-packages && make test-bounds", "root"),
+    Suite("imitated-mac", 2, _ALL, "make test-macos", "root ip cc", _FIRST_STEPS),
+    Suite(
+        "wine",
+        5,
+        _ALL,
+        ".ci/install-packages wine && make test-windows",
+        "root micromamba",
+        f"{_FIRST_STEPS} clients/python/README.md",
+    ),
+    Suite("oldest-dependencies", 4, _ALL, ".ci/install-packages && make test-bounds", "root", _FIRST_STEPS),
     *_runtimes(),
 ]

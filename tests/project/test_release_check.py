@@ -6,6 +6,7 @@ import re
 import signal
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -64,6 +65,15 @@ def test_a_result_holds_until_its_inputs_or_its_command_change(repository):
     assert check([FIRST, SECOND]) == (0, ["second"])
     assert check([(*FIRST[:3], "echo ran another"), SECOND]) == (0, ["another"])
     assert list(json.loads(RECORD.read_text())) == ["first", "second"]
+
+
+def test_a_listed_page_counts_although_the_inputs_exclude_it(repository: Path) -> None:
+    suites = [("reads", 0, ". :!b", "echo ran reads", "", "b"), ("other", 0, ". :!b", "echo ran other")]
+    assert check(suites) == (0, ["reads", "other"])
+    (repository / "b").write_text("changed")
+    assert check(suites, says="reads cannot run: commit") == (1, [])
+    commit()
+    assert check(suites) == (0, ["reads"])
 
 
 def test_a_killed_check_continues_in_a_fresh_clone(tmp_path, monkeypatch):

@@ -1,0 +1,115 @@
+"""A changed page voids the results of the release suites that read it."""
+
+import functools
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support.needs import missing
+from tests.support.source_tree import PROJECT
+from tests.support.suites import stages_of
+from tools.release_suites import SUITES, Suite
+
+TESTS = PROJECT / "tests"
+SOURCES = {
+    "compiled": "protocol raft locks node server processes/e2e project/compiled",
+    "simulator": "sim",
+    "models": "sim/spin",
+    "mutants-match": "processes/chaos/mutants.py conformance/mutants.py",
+    "systemd-and-compose": "deploy/lab/*.py",
+    "compose-upgrade": "deploy/lab/test_compose_upgrade.py",
+    "kubernetes.*": "deploy/lab/kubernetes",
+    "machines": "deploy/lab/emulated",
+    "imitated-mac": "macos server cli/inspect/test_form.py",
+    "wine": "libraries/windows",
+    "oldest-dependencies": "project/docs/test_first_steps.py",
+    "freethreaded-.*": "client",
+    "(node|go|jdk|rust)-.*": "conformance/test_conformance.py libraries/go/with_node.py",
+}
+"""For each pattern of suite names, what the Makefile runs in tests/."""
+UNCHECKED = "ci|python-.*|exhaustive-rest|released-.*|scale"
+"""These depend on the whole manual, or run none of this checkout's tests."""
+
+
+@functools.cache
+def tracked(*pathspecs: str) -> set[str]:
+    if not (PROJECT / ".git").exists():
+        missing("this copy of the project is not a git checkout", optional=True)
+    command = ["git", "-c", "safe.directory=*", "ls-files", "--", *pathspecs]
+    return set(subprocess.check_output(command, cwd=PROJECT, text=True).splitlines())
+
+
+def voids(page: str, suite: Suite) -> bool:
+    return any(page in tracked(*paths) for paths in suite.pathspecs)
+
+
+@functools.cache
+def loaded_with(source: Path) -> set[Path]:
+    """Return the test modules that a source names, and the conftest.py files above it."""
+    text = source.read_text()
+    modules = re.findall(r"tests\.([\w.]+)", text)
+    for package, names in re.findall(r"from tests\.(\S+) import (\([^)]*|.*)", text):
+        modules += [f"{package}.{name}" for name in re.findall(r"\w+", names)]
+    files = {TESTS / (name.replace(".", "/") + end) for name in modules for end in (".py", "/__init__.py")}
+    files |= {TESTS / folder / "conftest.py" for folder in source.relative_to(TESTS).parents}
+    return set(filter(Path.is_file, files))
+
+
+@functools.cache
+def pages_named(source: Path) -> set[str]:
+    """Return the pages that a source names by their path, or by a short name of support/runbook.py."""
+    text = source.read_text()
+    names = re.findall(r'"([\w/-]+\.\w+)"', text)
+    paths = {folder + name for name in names for folder in ("", "docs/", "docs/guides/")}
+    if re.search(r"runbook|\.follow\(", text):
+        paths |= {f"docs/operations/{name}.md" for name in re.findall(r'[(=]\s*"([\w-]+)"', text)}
+    return paths & tracked("*.md", "docs", "design", "benchmarks/tables")
+
+
+def sources(suite: Suite) -> set[Path]:
+    """Return the suite's tests, and the test modules that they load."""
+    if suite.name.startswith("exhaustive-"):
+        stage = suite.name.removeprefix("exhaustive-")
+        found = {
+            file for file in TESTS.rglob("test_*.py") if stage in stages_of(str(file.relative_to(TESTS)))
+        }
+    else:
+        listed = " ".join(paths for names, paths in SOURCES.items() if re.fullmatch(names, suite.name))
+        patterns = [path if path.endswith(".py") else f"{path}/**/*.py" for path in listed.split()]
+        found = {file for pattern in patterns for file in TESTS.glob(pattern)}
+    assert found, f"the tests of {suite.name} are unknown; add them to SOURCES"
+    while new := {file for source in found for file in loaded_with(source)} - found:
+        found |= new
+    return found
+
+
+@pytest.mark.parametrize(
+    ("page", "others"),
+    [
+        ("design/raft.md", []),
+        ("docs/operations/plan.md", []),
+        ("docs/operations/compose.md", ["systemd-and-compose", "compose-upgrade"]),
+        ("clients/rust/README.md", ["exhaustive-virtual", "exhaustive-deadlines", "rust"]),
+    ],
+)
+def test_a_page_voids_only_its_readers(page: str, others: list[str]) -> None:
+    readers = {"ci", "exhaustive-rest", "python", *others}
+    expected = [suite.name for suite in SUITES if re.sub(r"-[\d.]+$", "", suite.name) in readers]
+    assert [suite.name for suite in SUITES if voids(page, suite)] == expected
+
+
+def test_every_listed_page_exists() -> None:
+    listed = {page.removeprefix(":!") for suite in SUITES for page in suite.pages.split()}
+    assert [page for page in listed if not any(PROJECT.glob(page))] == []
+
+
+@pytest.mark.parametrize(
+    "suite",
+    [suite for suite in SUITES if not re.fullmatch(UNCHECKED, suite.name)],
+    ids=lambda suite: suite.name,
+)
+def test_a_suite_lists_the_pages_that_its_tests_name(suite: Suite) -> None:
+    unlisted = {page: file for file in sources(suite) for page in pages_named(file) if not voids(page, suite)}
+    assert not unlisted, f"add these to the pages of {suite.name} in tools/release_suites.py"
