@@ -275,7 +275,8 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, state: &BrokerState) -> Ticket
         Outcome::Denied => TicketError::denied("acquire", &key),
         Outcome::Refused(end) => refused(end),
         Outcome::Closed if state.lost_runtime => {
-            TicketError::Closed { detail: runtime_ended(&format!("nothing was sent for '{key}'")) }
+            let detail = runtime_ended(&format!("nothing was sent for '{key}'"));
+            TicketError::Closed { detail: format!("{CUT_SHORT}: {detail}") }
         }
         Outcome::Closed => TicketError::Closed { detail: format!("{CUT_SHORT}; nothing was sent for '{key}'") },
         // A first `acquire` gets `B` for a conflict, so its repeat reports the same error.

@@ -51,7 +51,7 @@ pub(crate) struct CloseReason {
     pub(crate) kind: CloseKind,
     /// On one line.
     pub(crate) detail: String,
-    /// The server's certificate or its CA has expired.
+    /// The server's certificate or its CA has expired, or is not valid yet.
     pub(crate) expired: bool,
 }
 

@@ -292,6 +292,23 @@ fn errors_name_the_runtime_that_has_ended_even_after_the_broker_has_a_new_one() 
 }
 
 #[test]
+fn an_election_recognises_an_unsent_call_that_ended_with_the_runtime() {
+    let server = LockServer::start();
+    // Nothing drives this runtime, so the broker never connects.
+    let first = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let entered = first.enter();
+    let broker = broker(&[&server]);
+    let mut lock = Box::pin(acquire(&broker, "k"));
+    assert!(lock.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    drop(entered);
+    drop(first);
+    let error = runtime().block_on(lock).unwrap_err();
+    assert_eq!(error.kind(), TicketErrorKind::Closed, "{error}");
+    assert!(error.to_string().contains("Tokio runtime has shut down"), "{error}");
+    assert!(error.to_string().contains(crate::error::CUT_SHORT), "{error}");
+}
+
+#[test]
 fn every_call_reports_an_invalid_address() {
     runtime().block_on(async {
         let broker = TicketBroker::connect(["localhost:0"]);
