@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from importlib.machinery import SOURCE_SUFFIXES
 from importlib.util import find_spec
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, cast
 
 if TYPE_CHECKING:
     from mypy_extensions import mypyc_attr
 else:
 
-    def mypyc_attr(**_attributes):
-        """Stand in for the compiler's class decorator, which has no effect at run time."""
-        return lambda cls: cls
+    def mypyc_attr(*, acyclic=False, **_attributes):
+        """Stand in for the compiler's class decorator. The garbage collector tracks no `acyclic` class."""
+        return _as_untracked_struct if acyclic else lambda cls: cls
 
 
 __all__ = ["is_compiled", "mypyc_attr"]
@@ -24,3 +24,28 @@ def is_compiled() -> bool:
     assert spec is not None
     assert spec.origin is not None
     return not spec.origin.endswith(tuple(SOURCE_SUFFIXES))
+
+
+def _as_untracked_struct(cls: type) -> type:
+    """Rebuild a class as a msgspec struct, because Python cannot hide a plain class from the garbage collector.
+
+    The struct replaces `__init__`, so that method must only store its arguments under their own names. The names
+    that the class body annotates become further fields, which must be set before they are read.
+    """
+    import inspect
+
+    import msgspec
+
+    if issubclass(cls, msgspec.Struct):  # Its base class has been rebuilt.
+        return cls
+    arguments = inspect.signature(cls).parameters
+    set_later = [(name, Any, None) for name in inspect.get_annotations(cls)]
+    replaced = ("__init__", "__annotations__", "__dict__", "__weakref__")
+    body = {name: value for name, value in vars(cls).items() if name not in replaced}
+    struct: Any = msgspec.defstruct(
+        cls.__name__, [*arguments, *set_later], namespace=body, gc=False, eq=False
+    )
+    # msgspec's setter only maintains the tracking. With the standard one, CPython stores straight into the slot.
+    struct.__setattr__ = object.__setattr__
+    struct.__delattr__ = object.__delattr__
+    return cast("type", struct)

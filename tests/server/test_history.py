@@ -14,8 +14,7 @@ from tests.support.standalone import standalone
 from tests.support.waiting import until
 from ticketing.admin.client import Reply
 from ticketing.admin.health import cluster_health
-from ticketing.locks.commands import ChangeOwner
-from ticketing.locks.table.record import LockRecord
+from ticketing.locks.table.record import Ended, LockRecord
 from ticketing.locks.token_names import holder_label
 from ticketing.node.admin.history import Search
 from ticketing.node.admin.recorder import RELEASED, REVOKED, Batch, Cause, rows_of
@@ -37,7 +36,7 @@ def write(store, first, count=1, outcome=RELEASED, key=None, note=""):
     for number in range(first, end):
         name, token = key or rng.randbytes(64).hex().encode(), (1 << 51) + number
         held = LockRecord(name, token, 0, 1, holder_label("n" * 64, "", note), 30, at(number), 0)
-        batch.ends.append((held, 0, token + 1, ChangeOwner(name, token, wall_ms=at(number))))
+        batch.ends.append(Ended(held, 0, token + 1, at(number), expired=False, by=""))
         if outcome == REVOKED:
             batch.revocations[token] = Cause("operator", "stuck")
     store.write([batch], at(end))
@@ -95,12 +94,35 @@ def test_any_key_is_found_as_it_was_written(store, key):
         assert [row.key for row in found(store, **filters).rows] == [key]
 
 
+@pytest.mark.parametrize("sqlite", [(3, 23, 1), sqlite3.sqlite_version_info], ids=["replace", "upsert"])
 @pytest.mark.parametrize(("wall_ms", "ended_ms"), [(at(3), at(3)), (0, at(5)), (at(0), at(1))])
-def test_short_row_of_a_release_replaces_the_running_grant_with_a_whole_row(store, wall_ms, ended_ms):
+def test_short_row_of_a_release_replaces_the_running_grant_with_a_whole_row(
+    store, wall_ms, ended_ms, sqlite, monkeypatch
+):
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", sqlite)
     held = LockRecord(b"seat", 70, 0, 1, holder_label("shop", "team", "order 7"), 30, at(1), 0)
-    end = (held, at(5) * MS, 74, ChangeOwner(b"seat", 70, wall_ms=wall_ms))
+    end = Ended(held, at(5) * MS, 74, wall_ms, expired=False, by="")
     store.write([Batch("a", at(0), "b", at(2), running=[held]), Batch("b", at(2), "c", at(9), [end])], at(9))
     assert found(store, key=b"seat").rows == rows_of(held, ended_ms, RELEASED, 4)
+
+
+def test_each_release_of_a_batch_keeps_its_own_holder(store):
+    labels = ["", holder_label("shop", "team", "order 7"), "shop", "shop", ""]
+    grants = [LockRecord(b"seat", token, 0, 1, label, 30, at(1), 0) for token, label in enumerate(labels, 1)]
+    ends = [Ended(held, 0, held.token + 1, at(2), expired=False, by="") for held in grants]
+    store.write([Batch("a", at(0), "b", at(3), ends)], at(3))
+    expected = [row for held in grants for row in rows_of(held, at(2), RELEASED, 1)]
+    assert sorted(found(store, key=b"seat").rows) == expected
+
+
+def test_a_statement_that_fails_halfway_stores_none_of_its_rows(store):
+    write(store, 0, key=b"k")
+    store.close()
+    with closing(sqlite3.connect(store.path)) as db:
+        db.execute(f"CREATE UNIQUE INDEX obstacle ON grants (key) WHERE last_ms > {at(2)}")
+    write(store, 1, count=5, key=b"k")
+    assert "UNIQUE" in store.fault
+    assert [row.last_ms for row in found(store, key=b"k").rows] == [at(0)]
 
 
 def test_key_is_found_in_every_block_before_and_after_its_index_is_upgraded(store, tmp_path):

@@ -4,8 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from ticketing.locks.commands import ChangeOwner
-from ticketing.locks.table.record import LockRecord
+from ticketing.locks.table.record import Ended, LockRecord
 from ticketing.locks.token_names import holder_label
 from ticketing.node.admin.recorder import Batch
 from ticketing.server.history.store import HistoryStore
@@ -19,7 +18,7 @@ def test_default_size_holds_about_two_million_typical_rows(tmp_path):
     for number in range(ROWS):
         key, token = b"stock/event-2026/item-%07d" % number, (1 << 50) + number
         held = LockRecord(key, token, 0, 1, holder_label("n" * 36, "", f"order {number:07}"), 30, NOW_MS, 0)
-        batch.ends.append((held, 0, token + 1, ChangeOwner(key, token, wall_ms=NOW_MS)))
+        batch.ends.append(Ended(held, 0, token + 1, NOW_MS, expired=False, by=""))
     with closing(HistoryStore(tmp_path, settings)) as store:
         store.write([batch], NOW_MS)
     assert ROWS * settings.max_bytes / store.path.stat().st_size == pytest.approx(2e6, rel=0.1)

@@ -6,12 +6,14 @@ order, and a command whose condition fails does not affect the others.
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 FORMAT = 1
 """The encoding version. A node must read its own version and the previous one."""
 
-ANY_RENEWAL = -1
+ANY_RENEWAL: Final = -1
 
 
 class ChangeOwner(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):

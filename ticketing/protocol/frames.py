@@ -105,6 +105,8 @@ _pack_acquire: Final = ACQUIRE_HEADER.pack
 _pack_extend: Final = EXTEND_HEADER.pack
 _pack_granted: Final = GRANTED_HEADER.pack
 _pack_granted_waited: Final = GRANTED_WAITED_HEADER.pack
+_unpack_w_options: Final = W_OPTIONS.unpack_from
+_W_KEYS_AT: Final = W_OPTIONS.size
 
 
 class Options(NamedTuple):
@@ -167,8 +169,10 @@ def encode_w(
 
 def split_w(tail: bytes) -> tuple[list[bytes], int, int, int]:
     """Return (keys, limit, first_us, now_us) from the last field of a decoded `W`."""
-    limit, first_us, now_us = W_OPTIONS.unpack_from(tail)
-    return tail[W_OPTIONS.size :].partition(b"\r")[0].split(b" "), limit, first_us, now_us
+    limit, first_us, now_us = _unpack_w_options(tail)
+    text = tail[_W_KEYS_AT:].partition(b"\r")[0]
+    keys = text.split(b" ") if SPACE in text else [text]
+    return keys, limit, first_us, now_us
 
 
 def options_of(tail: bytes) -> Options | None:
@@ -178,7 +182,7 @@ def options_of(tail: bytes) -> Options | None:
         ValueError: An option is unknown or out of range. The server replies `U`.
 
     """
-    start = tail.find(b"\r", W_OPTIONS.size)
+    start = tail.find(b"\r", _W_KEYS_AT)
     return None if start < 0 else _cached_options(tail[start + 1 :])
 
 

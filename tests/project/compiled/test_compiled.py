@@ -18,7 +18,7 @@ from ticketing.native import is_compiled
 
 
 def test_logic_is_compiled_and_struct_definitions_are_not() -> None:
-    assert {"ticketing/raft/core.py", "ticketing/locks/table/table.py"} <= set(modules())
+    assert {"ticketing/raft/core.py", "ticketing/locks/table/record.py"} <= set(modules())
     assert {"ticketing/raft/messages.py", "ticketing/locks/commands.py"}.isdisjoint(modules())
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
+from typing import Final
 
 from ticketing.locks.commands import Cancel, ChangeOwner, Grant, LockCommand, RaiseTokens, Revoke
 from ticketing.locks.manager import views
@@ -73,7 +74,9 @@ KEYS_PER_SLICE = 256
 UNBLOCKED_PER_SLICE = 1_000
 BARRIER_REPLIES_PER_SLICE = 6_000  # one iteration cannot read more requests, so no backlog builds up
 
-_WAITS_MS = [wait * 1000 for wait in range(WAIT_MAX + 1)]  # Sharing the integers saves 32 bytes per waiter.
+_WAITS_MS: Final = [
+    wait * 1000 for wait in range(WAIT_MAX + 1)
+]  # Sharing the integers saves 32 bytes per waiter.
 
 
 class LockManager:
@@ -298,9 +301,7 @@ class LockManager:
 
     # --- applied entries and barriers
 
-    def applied(
-        self, commands: Sequence[LockCommand], outcomes: Sequence[int], now_ns: int, *, mine: bool
-    ) -> None:
+    def applied(self, commands: list[LockCommand], outcomes: list[int], now_ns: int, *, mine: bool) -> None:
         """Reply to the requests of an entry that the table has applied, and propose what follows from it.
 
         Call this in log order. `mine` is False for an entry of an earlier term, which its own leader may have

@@ -1,4 +1,4 @@
-"""The record of a held key.
+"""The records of a held key and of its end.
 
 Each record is in two intrusive circular lists with sentinels: token order and expiry order. Insertion and removal
 take constant time. A removed record links to `DETACHED`, so reference counting frees it at once.
@@ -6,49 +6,63 @@ take constant time. A removed record links to `DETACHED`, so reference counting 
 
 from __future__ import annotations
 
-import msgspec
+from typing import Final
 
 from ticketing.locks.token_names import NOTE_SEPARATOR, SEPARATOR
+from ticketing.native import mypyc_attr
 from ticketing.protocol.fields import SHARED
 from ticketing.units import SECOND
 
-EARLIEST_NS = -(1 << 62)
+EARLIEST_NS: Final = -(1 << 62)
 """Earlier than every timestamp. A timestamp can be negative, because a grant can predate this machine's boot."""
 
 
-class LockRecord(msgspec.Struct, gc=False, eq=False):
+@mypyc_attr(acyclic=True)
+class LockRecord:
     """One grant of one key. A hand-over creates a new record, and an extension changes the existing one.
 
     The garbage collector does not track records, which saves 16 bytes each and avoids long pauses. Code that
     removes a record must therefore clear its links, and a discarded table must be dismantled.
     """
 
-    key: bytes
-    token: int
-    renewal: int
-    """The number of extensions applied so far."""
-    owner: int
-    label: str
-    """The client name, note and token name; see `holder_label`."""
-    lease: int
-    """Whole seconds, 1..250."""
-    granted_wall_ms: int
-    """The leader's Unix time in milliseconds, for display only."""
-    stamp_ns: int
-    """The lease's start by this node's elapsed clock. It is never before the grant or extension, and not replicated."""
     # The table sets the links when it inserts the record.
-    newer: LockRecord = None  # type: ignore[assignment]
+    newer: LockRecord
     """The next record in fencing-token order."""
-    older: LockRecord = None  # type: ignore[assignment]
-    due_next: LockRecord = None  # type: ignore[assignment]
+    older: LockRecord
+    due_next: LockRecord
     """The next record with the same lease length, in timestamp order."""
-    due_prev: LockRecord = None  # type: ignore[assignment]
+    due_prev: LockRecord
 
-    # These have no annotation, so they are class attributes: they take no memory per lock, and no call to read.
+    # These have no annotation, so in pure Python they take no memory per lock, and no call to read.
     plain = True
     """The grant is one exclusive key, as opposed to a key set, a permit or a shared lock."""
     limit = 0
     slot = 0
+
+    def __init__(
+        self,
+        key: bytes,
+        token: int,
+        renewal: int,
+        owner: int,
+        label: str,
+        lease: int,
+        granted_wall_ms: int,
+        stamp_ns: int,
+    ) -> None:
+        self.key = key
+        self.token = token
+        self.renewal = renewal
+        """The number of extensions applied so far."""
+        self.owner = owner
+        self.label = label
+        """The client name, note and token name; see `holder_label`."""
+        self.lease = lease
+        """Whole seconds, 1..250."""
+        self.granted_wall_ms = granted_wall_ms
+        """The leader's Unix time in milliseconds, for display only."""
+        self.stamp_ns = stamp_ns
+        """The lease's start by this node's elapsed clock. It is never before the grant or extension, and is local."""
 
     @property
     def keys(self) -> tuple[bytes, ...]:
@@ -89,7 +103,8 @@ class LockRecord(msgspec.Struct, gc=False, eq=False):
         return f"LockRecord({self.key!r}, token={self.token}, renewal={self.renewal}, lease={self.lease})"
 
 
-class GroupRecord(LockRecord, gc=False, eq=False):
+@mypyc_attr(acyclic=True)
+class GroupRecord(LockRecord):
     """A held key set, permit or shared lock. It is one record, so it is extended, expired and released as a whole.
 
     `key` is a set's first key, or else a `permit_key`. A reader holds a permit whose limit is SHARED.
@@ -109,10 +124,22 @@ class GroupRecord(LockRecord, gc=False, eq=False):
         return (self.key,) if self.limit else self.keys
 
 
-# msgspec's setter only maintains garbage collector tracking, which records do not have. With the standard setter,
-# CPython stores straight into the slot, and a lock makes 16 such stores. This does not work inside the class body.
-LockRecord.__setattr__ = object.__setattr__  # type: ignore[method-assign]
-LockRecord.__delattr__ = object.__delattr__  # type: ignore[method-assign]
+@mypyc_attr(acyclic=True)
+class Ended:
+    """A grant that has ended, with what the history needs to know of its end."""
+
+    def __init__(
+        self, held: LockRecord, stamp_ns: int, next_token: int, wall_ms: int, expired: bool, by: str
+    ) -> None:
+        self.held = held
+        self.stamp_ns = stamp_ns
+        """When this node received the end, by its elapsed clock."""
+        self.next_token = next_token
+        self.wall_ms = wall_ms
+        """The leader's Unix time in milliseconds. Leaders up to 0.2.0 give 0 for a release."""
+        self.expired = expired
+        self.by = by
+        """The `holder_label` of another client that released the grant, or ""."""
 
 
 def permit_key(name: bytes, slot: int) -> bytes:
@@ -127,5 +154,5 @@ def sentinel() -> LockRecord:
     return held
 
 
-DETACHED = sentinel()
+DETACHED: Final = sentinel()
 """The link target of records that are in no list."""

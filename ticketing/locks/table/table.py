@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections import deque
-from collections.abc import Container, Sequence
+from collections.abc import Container
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -28,7 +28,7 @@ from ticketing.locks.table.cancelled_owners import CancelledOwners
 from ticketing.locks.table.checksum import TableChecksum
 from ticketing.locks.table.index import HeldKeys
 from ticketing.locks.table.listing import KeyPage
-from ticketing.locks.table.record import DETACHED, GroupRecord, LockRecord, permit_key, sentinel
+from ticketing.locks.table.record import DETACHED, Ended, GroupRecord, LockRecord, permit_key, sentinel
 from ticketing.locks.table.snapshot import SnapshotReader
 from ticketing.locks.table.snapshot_header import SNAPSHOT_FORMATS, SnapshotHeader
 from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT, is_valid_group
@@ -56,6 +56,8 @@ class Revocation(NamedTuple):
     """The name of the revoked holder's client token, or ""."""
 
 
+_LAST_TOKEN: Final = TOKEN_LIMIT - 1
+"""mypyc keeps this number in a machine word, but would box both sides of a comparison with the limit itself."""
 _NO_KEYS: frozenset[bytes] = frozenset()
 
 
@@ -78,8 +80,8 @@ class LockTable:
         """The ids of the last 1,024 admin commands, oldest first."""
         self.revocations: list[Revocation] = []
         """Revocations that the node has not audited yet. The node clears the list."""
-        self.ended: deque[tuple[LockRecord, int, int, ChangeOwner]] = deque(maxlen=ENDED_MAX)
-        """Ended grants that the node has not taken yet, each with its timestamp, `next_token` and command."""
+        self.ended: deque[Ended] = deque(maxlen=ENDED_MAX)
+        """Ended grants that the node has not taken yet."""
         self.due_floor_ns = NEVER_NS
         """No lease expires before this time. It can lag, because a release does not raise it."""
         # Interned client names: a few names appear in many records.
@@ -88,7 +90,7 @@ class LockTable:
 
     # --- apply
 
-    def apply(self, commands: Sequence[LockCommand], stamp_ns: int) -> list[int]:
+    def apply(self, commands: list[LockCommand], stamp_ns: int) -> list[int]:
         """Apply one entry. `stamp_ns` is its receive timestamp on this node, and does not affect the outcomes.
 
         Returns:
@@ -142,13 +144,13 @@ class LockTable:
             if change.expect or key in self.held.semaphores:
                 return NO_EFFECT
         else:
-            if change.expect != held.token or (
-                change.renewal != ANY_RENEWAL and change.renewal != held.renewal
-            ):
+            expired = change.renewal != ANY_RENEWAL  # Only an expiry depends on the number of extensions.
+            if change.expect != held.token or (expired and change.renewal != held.renewal):
                 return NO_EFFECT
+            end = Ended(held, stamp_ns, self.next_token, change.wall_ms, expired, change.by)
             if type(held) is GroupRecord:
-                return self._end_group(held, change, stamp_ns)
-            self.ended.append((held, stamp_ns, self.next_token, change))
+                return self._end_group(held, change, end)
+            self.ended.append(end)
             key = held.key  # the index keeps this object, so sharing it saves memory
         owner = change.owner
         if not owner:
@@ -159,7 +161,7 @@ class LockTable:
         lease = change.lease
         token = self.next_token
         assert 0 < lease <= LEASE_MAX, change
-        assert token < TOKEN_LIMIT, token
+        assert token <= _LAST_TOKEN, token
         self.next_token = token + 1
         name = self._names.get(change.name)
         if name is None:
@@ -189,16 +191,16 @@ class LockTable:
         self.held.add_group(new)
         return new.token
 
-    def _end_group(self, held: GroupRecord, change: ChangeOwner, stamp_ns: int) -> int:
+    def _end_group(self, held: GroupRecord, change: ChangeOwner, end: Ended) -> int:
         # Commands must name the record's own key, which is where the leader serializes them. Only permits hand over.
         if change.key != held.key or (change.owner and not held.limit):
             return NO_EFFECT
-        self.ended.append((held, stamp_ns, self.next_token, change))
+        self.ended.append(end)
         self._unlink_due(held)
         if not change.owner:
             self.held.remove_group(held)
             return 0
-        new = self._new_group(held.key, change, stamp_ns)
+        new = self._new_group(held.key, change, end.stamp_ns)
         new.keys, new.limit, new.slot = held.keys, held.limit, held.slot
         self.held.replace_permit(held, new)
         return new.token

@@ -7,11 +7,10 @@ from __future__ import annotations
 
 from collections import Counter, deque
 
-from ticketing.locks.commands import ANY_RENEWAL
 from ticketing.locks.manager.stats import LockStats
-from ticketing.locks.table.record import LockRecord
+from ticketing.locks.table.record import Ended
 from ticketing.locks.table.table import LockTable, Revocation
-from ticketing.node.admin.recorder import Cause, Ended, Recorder
+from ticketing.node.admin.recorder import Cause, Recorder
 from ticketing.node.events import EventLog
 from ticketing.node.shell import Shell
 from ticketing.units import MS, SECOND
@@ -84,9 +83,9 @@ class Activity:
                 self._shell.log("info", "leases expired", message=message, count=skipped)
             self._expiries = 0
         if table.ended:
-            keys = self._file_ends(table.ended, now_ns)
             if leading:
-                self.grants.add(keys)
+                self.grants.add(_keys_of(table.ended))
+            self._file_ends(table.ended, now_ns)
         for totals, sums in (
             (self.wait_ns, self._stats.key_wait_ns),
             (self.timeouts, self._stats.key_timeouts),
@@ -102,32 +101,26 @@ class Activity:
         self.collect(table, self._shell.elapsed_ns(), leading=False)
         self.recorder.finish(table, current=False)
 
-    def _file_ends(self, ended: deque[Ended], now_ns: int) -> list[bytes]:
-        """Empty the table's queue, and return the key of each end."""
+    def _file_ends(self, ended: deque[Ended], now_ns: int) -> None:
+        """Empty the table's queue."""
         if len(ended) == ended.maxlen:
             self.recorder.mark_dropped()
         self.recorder.add(ended, self._revocations)
-        # Plain releases take one pass. Anything else makes `keys` shorter.
-        keys = [held.key for held, _, _, change in ended if change.renewal == ANY_RENEWAL and held.plain]
-        if len(keys) < len(ended):
-            keys = []
-            for held, _, _, change in ended:
-                keys += held.keys
-                if change.renewal != ANY_RENEWAL and held.token not in self._revocations:
-                    self._report_expiry(
-                        held, held.keys[0], change.wall_ms or self._shell.wall_ns() // MS, now_ns
-                    )
+        for end in ended:
+            if end.expired and end.held.token not in self._revocations:
+                self._report_expiry(end, now_ns)
         ended.clear()
         self._revocations.clear()
-        return keys
 
-    def _report_expiry(self, held: LockRecord, key: bytes, ended_ms: int, now_ns: int) -> None:
+    def _report_expiry(self, end: Ended, now_ns: int) -> None:
+        held = end.held
+        ended_ms = end.wall_ms or self._shell.wall_ns() // MS
         if not self._expiries:
             self._second_ends_ns = now_ns + SECOND
         self._expiries += 1
         if self._expiries <= EXPIRIES_PER_S:
             fields = {
-                "key": key.decode("utf-8", "replace"),
+                "key": held.keys[0].decode("utf-8", "replace"),
                 "token": str(held.token),
                 "name": held.name,
                 "token_name": held.token_name or None,
@@ -136,3 +129,13 @@ class Activity:
             message = "A lease expired, because its holder neither released nor extended it."
             self._shell.log("info", "lease expired", message=message, **fields)
             self._events.add("lock", what="expired", **fields)
+
+
+def _keys_of(ended: deque[Ended]) -> list[bytes]:
+    keys: list[bytes] = []
+    for end in ended:
+        if end.held.plain:  # This saves a call and a tuple for most grants.
+            keys.append(end.held.key)
+        else:
+            keys += end.held.keys
+    return keys

@@ -8,14 +8,14 @@ batches do not join. An answer can therefore always say where it is incomplete.
 
 from __future__ import annotations
 
+import zlib
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner
-from ticketing.locks.table.record import LockRecord
+from ticketing.locks.table.record import Ended, LockRecord
 from ticketing.locks.table.table import LockTable
 from ticketing.locks.token_names import split_label
 from ticketing.node.shell import Shell
@@ -36,8 +36,8 @@ REFRESHED_MAX = 1_000
 """The oldest running grants are written again, so that they outlast a gap and the deletion of old rows."""
 BATCHES_MAX = 8
 
-Ended = tuple[LockRecord, int, int, ChangeOwner]
-"""An item of `LockTable.ended`: the grant, the elapsed time, the next fencing token and the command that ended it."""
+key_crc: Final = zlib.crc32
+"""What the index of keys stores in place of a key."""
 
 
 class Cause(NamedTuple):
@@ -72,8 +72,8 @@ class GrantRow(NamedTuple):
     why: str
 
 
-ReleaseRow = tuple[int, int, str, str, str, str, int, int, int, int]
-"""A `GrantRow` up to `lease`, then `granted_ms`, `last_ms` and `grants_later`. The other fields are constant."""
+ReleaseRow = tuple[int, str, str, str, str, int, int, int, int, int]
+"""The fields of a `GrantRow` that differ between plain releases, and the `key_crc`."""
 
 
 def rows_of(
@@ -125,35 +125,52 @@ class Batch:
 
     def release_rows(self) -> Iterator[ReleaseRow]:
         """Yield the exclusive keys that their holders released. Most grants end so, and short rows cost less."""
-        for held, stamp_ns, next_token, change in self.ends:
-            if self._is_plain_release(held, change):
-                token, key, granted_ms = held.token, held.key.decode(), held.granted_wall_ms
-                name, note, token_name = split_label(held.label)
-                last_ms = max(change.wall_ms or self._wall_ms(stamp_ns), granted_ms)
-                later = next_token - token
-                yield token, 0, key, name, note, token_name, held.lease, granted_ms, last_ms, later
+        label = name = note = token_name = ""
+        for end in self.ends:
+            if not self._is_plain_release(end):
+                continue
+            held = end.held
+            if held.label != label:
+                label = held.label
+                name, note, token_name = split_label(label)
+            token, key, granted_ms = held.token, held.key.decode(), held.granted_wall_ms
+            last_ms = max(end.wall_ms or self._wall_ms(end.stamp_ns), granted_ms)
+            later = end.next_token - token
+            yield (
+                token,
+                key,
+                name,
+                note,
+                token_name,
+                held.lease,
+                granted_ms,
+                last_ms,
+                later,
+                key_crc(held.key),
+            )
 
     def other_rows(self) -> Iterator[GrantRow]:
         """Yield the rows of all other grants."""
-        for held, stamp_ns, next_token, change in self.ends:
-            if self._is_plain_release(held, change):
+        for end in self.ends:
+            if self._is_plain_release(end):
                 continue
+            held = end.held
             if cause := self.revocations.get(held.token):
                 outcome, who, why = REVOKED, cause.who, cause.why
-            elif change.renewal != ANY_RENEWAL:  # Only an expiry depends on the number of extensions.
+            elif end.expired:
                 outcome, who, why = EXPIRED, "", ""
             else:
-                outcome, who, why = TAKEN if change.by else RELEASED, change.by, ""
-            # Leaders up to 0.2.0 do not date a release.
-            ended_ms = change.wall_ms or self._wall_ms(stamp_ns)
-            yield from rows_of(held, ended_ms, outcome, next_token - held.token, who, why)
+                outcome, who, why = TAKEN if end.by else RELEASED, end.by, ""
+            ended_ms = end.wall_ms or self._wall_ms(end.stamp_ns)
+            yield from rows_of(held, ended_ms, outcome, end.next_token - held.token, who, why)
         for held in self.running:
             # Without a leader, a grant is only known to have lasted until its latest extension.
             yield from rows_of(held, self.to_ms if self.current else self._wall_ms(held.stamp_ns))
 
-    def _is_plain_release(self, held: LockRecord, change: ChangeOwner) -> bool:
-        by_holder = change.renewal == ANY_RENEWAL and not change.by and held.token not in self.revocations
-        return by_holder and held.plain
+    def _is_plain_release(self, end: Ended) -> bool:
+        if self.revocations and end.held.token in self.revocations:
+            return False
+        return end.held.plain and not end.expired and not end.by
 
     def _wall_ms(self, elapsed_ns: int) -> int:
         return min(self.to_ms, (elapsed_ns + self.wall_offset_ns) // MS)
@@ -200,13 +217,13 @@ class Recorder:
         batch = self._batch
         room = max(0, self._allowance.grants - len(batch.ends))
         batch.ends += islice(ends, room)
-        batch.reached_ms = _ended_ms(ends[-1])
+        batch.reached_ms = ends[-1].wall_ms
         if len(ends) > room:
-            self.mark_dropped(_ended_ms(ends[room]))
+            self.mark_dropped(ends[room].wall_ms)
         # Revocations are rare and matter most, so they may exceed the room.
         if revocations and (room or len(batch.revocations) < QUEUE_MAX):
             batch.revocations.update(revocations)
-            batch.ends += (end for end in islice(ends, room, None) if end[0].token in revocations)
+            batch.ends += (end for end in islice(ends, room, None) if end.held.token in revocations)
 
     def mark_dropped(self, from_ms: int = 0) -> None:
         """Note that the open batch lacks grants, from its start or from an earlier time."""
@@ -246,9 +263,8 @@ class Recorder:
         """Return the finished batches, oldest first. Call this only when the previous ones have been written."""
         batches = list(self._finished)
         self._finished.clear()
-        self._allowance.refill(
-            self._shell.elapsed_ns()
-        )  # Only here, so that a stuck disk cannot grow the queue.
+        # Only here, so that a stuck disk cannot grow the queue.
+        self._allowance.refill(self._shell.elapsed_ns())
         return batches
 
 
@@ -259,11 +275,6 @@ def newest_grants(table: LockTable) -> Iterator[LockRecord]:
     while held is not end:
         yield held
         held = held.older
-
-
-def _ended_ms(end: Ended) -> int:
-    *_, change = end
-    return change.wall_ms
 
 
 def _position(table: LockTable) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from enum import Enum
-from typing import Protocol
+from typing import Final, Protocol
 
 from ticketing.locks.manager.session import ANSWERING, UNCHECKABLE
 from ticketing.node.clients.access import SessionAccess
@@ -18,7 +18,7 @@ from ticketing.protocol.decoder import Request
 
 DEFERRED_SLICE = 1_000
 """Deferred requests dispatched per iteration."""
-_ACQUIRE_OPS = (frames.W, frames.Q, frames.ACQUIRE)
+_ACQUIRE_OPS: Final = (frames.W, frames.Q, frames.ACQUIRE)
 _FREEING_OPS = (frames.RELEASE, frames.CANCEL)
 """Requests that free a key. They take effect even if their session has closed since."""
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import struct
 from enum import IntEnum
+from typing import Final
 
 HANDSHAKE_BYTES_MAX = 4 * 1024
 """The largest frame length before authentication."""
@@ -17,11 +18,11 @@ FRAME_BYTES_MAX = 4 * 1024 * 1024
 PARTS_MAX = 256
 """Buffered chunks are joined at this count, because tiny chunks cost many times their size in memory."""
 
-HEADER = struct.Struct(">IB")
+HEADER: Final = struct.Struct(">IB")
 """The combined length of kind and payload, then the kind."""
 
-_HEADER_BYTES = HEADER.size
-_unpack_header = HEADER.unpack_from
+_HEADER_BYTES: Final = HEADER.size
+_unpack_header: Final = HEADER.unpack_from
 
 
 class PeerKind(IntEnum):

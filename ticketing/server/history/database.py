@@ -6,7 +6,6 @@ import json
 import re
 import sqlite3
 import time
-import zlib
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from pathlib import Path
@@ -15,7 +14,7 @@ from typing import Any
 import msgspec
 
 from ticketing.node.admin.history import TIME_LIMIT_MS, Search, StoredEvents
-from ticketing.node.admin.recorder import HELD, OUTCOMES, RELEASED, Batch, GrantRow, ReleaseRow
+from ticketing.node.admin.recorder import HELD, OUTCOMES, RELEASED, Batch, GrantRow, key_crc
 from ticketing.reports.models import PAGE_MAX, Coverage, HistoryGap
 from ticketing.server.history import sql
 
@@ -98,7 +97,8 @@ class HistoryDatabase:
             if batch.dropped_from_ms is not None:
                 self._add_gap(batch.dropped_from_ms, batch.to_ms, "sampled")
             self._add_grants(batch.release_rows(), sql.RELEASE_VALUES)
-            self._add_grants(batch.other_rows(), sql.GRANT_VALUES)
+            other_rows = ((*row, key_crc(row.key.encode())) for row in batch.other_rows())
+            self._add_grants(other_rows, sql.GRANT_VALUES)
             # The bound corrects a time from a clock that has since stepped back.
             reached = batch.after, min(max(reached_ms, batch.reached_ms), batch.to_ms)
             if reached != progress:
@@ -110,15 +110,12 @@ class HistoryDatabase:
             rows = [(event["time_ms"], _lenient_json(event)) for event in events]
             db.executemany("INSERT INTO events (time_ms, event) VALUES (?, ?)", rows)
 
-    def _add_grants(self, remaining: Iterator[GrantRow | ReleaseRow], row_sql: str) -> None:
+    def _add_grants(self, remaining: Iterator[tuple[object, ...]], row_sql: str) -> None:
         while rows := list(islice(remaining, INSERT_VALUES // row_sql.count("?"))):
             values: list[object] = []
             for row in rows:
                 values += row
-                key = row[2]
-                values.append(zlib.crc32(key.encode()))
-            placeholders = ", ".join([row_sql] * len(rows))
-            self._db.execute(f"REPLACE INTO grants VALUES {placeholders}", values)  # noqa: S608
+            self._db.execute(sql.write_grants(row_sql, len(rows)), values)
             self._rows_since_trim += len(rows)
 
     def _add_gap(self, from_ms: int, to_ms: int, why: str) -> None:
@@ -247,7 +244,7 @@ class HistoryDatabase:
     def _parameters(self, search: Search) -> dict[str, Any]:
         literal_note = re.sub(r"[*?[]", r"[\g<0>]", search.note)
         return search._asdict() | {
-            "crc": zlib.crc32(search.key),
+            "crc": key_crc(search.key),
             "note_pattern": f"*[^0-9A-Za-z]{literal_note}[^0-9A-Za-z]*",
             "unbroken_ms": self._unbroken_since_ms(search.since_ms),
         }

@@ -5,6 +5,7 @@ A source is the text that follows FROM. Its parameters are those of `HistoryData
 
 from __future__ import annotations
 
+import sqlite3
 from collections.abc import Iterator
 
 from ticketing.node.admin.history import Search
@@ -63,8 +64,10 @@ CREATE INDEX IF NOT EXISTS events_by_time ON events (time_ms);
 """
 GRANT_VALUES = f"({', '.join('?' * (len(GrantRow._fields) + 1))})"
 """The placeholders for a `GrantRow` and its `key_crc`."""
-RELEASE_VALUES = f"(?, ?, ?, ?, ?, ?, ?, NULL, 0, NULL, ?, ?, {RELEASED}, ?, '', '', ?)"
+RELEASE_VALUES = f"(?, 0, ?, ?, ?, ?, ?, NULL, 0, NULL, ?, ?, {RELEASED}, ?, '', '', ?)"
 """The same for a `ReleaseRow`."""
+_NEW_COLUMNS = ", ".join(f"{name} = excluded.{name}" for name in (*GrantRow._fields[2:], "key_crc"))
+_UPSERT_SINCE = (3, 24)
 _END_KINDS = " ".join(f"WHEN {outcome} THEN '{KIND_OF[outcome]}'" for outcome in OUTCOMES if outcome != HELD)
 GRANT_JSON = f"""json_object(
     'token', CAST(token AS TEXT), 'key', key, 'name', name, 'token_name', nullif(token_name, ''),
@@ -75,6 +78,15 @@ GRANT_JSON = f"""json_object(
     'who_token_name', nullif(substr(who, instr(who || char(10), char(10)) + 1), ''), 'why', nullif(why, '')
 )"""
 """A `models.Grant`. SQLite builds it, because it does so without the interpreter lock. `who` is a `holder_label`."""
+
+
+def write_grants(row: str, count: int) -> str:
+    """Return the statement that adds or replaces `count` rows. If it fails, the transaction must roll back."""
+    rows = ", ".join([row] * count)
+    if sqlite3.sqlite_version_info < _UPSERT_SINCE:
+        return f"REPLACE INTO grants VALUES {rows}"  # noqa: S608
+    # REPLACE copies each page that it changes, so that it can undo itself alone. OR FAIL needs no such copies.
+    return f"INSERT OR FAIL INTO grants VALUES {rows} ON CONFLICT (token, part) DO UPDATE SET {_NEW_COLUMNS}"  # noqa: S608
 
 
 def _where(search: Search) -> str:
