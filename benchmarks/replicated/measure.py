@@ -10,10 +10,11 @@ from collections.abc import Iterator, Sequence
 
 from benchmarks.native.worker import Worker
 from benchmarks.replicated import plan
-from benchmarks.replicated.plan import LOADS, MANY, Entrant, Load
+from benchmarks.replicated.plan import FULL, LOADS, Entrant, Load
 from benchmarks.results import Results
 from benchmarks.support import jvm
 from benchmarks.support.delayed_network import DelayedNetwork, one_ms_apart
+from benchmarks.systems.processes import cpu_ns
 from benchmarks.systems.system import LEASE_S, System
 
 LEAD_IN_S = 0.5
@@ -33,7 +34,7 @@ def started(
             leader = addresses.pop(system.leader())
             addresses = addresses if for_fault else [leader]
         settings = {"client": entrant.client, "addrs": addresses, "token": getattr(system, "token", "")}
-        settings |= {"lease_ms": LEASE_S * 1000, **command(plan.BUSY_KEY if for_fault else MANY)}
+        settings |= {"lease_ms": LEASE_S * 1000, **command(plan.BUSY_KEY if for_fault else FULL)}
         options = (*plan.HEAP, *entrant.client_options, *([plan.QUICK_START] if for_fault else []))
         with contextlib.closing(Worker(jvm.command(jvm.WORKER, *options), settings)) as worker:
             yield system, worker
@@ -51,10 +52,10 @@ def warm_up(entrant: Entrant, system: System, worker: Worker) -> float:
     began, rates, pids = time.monotonic(), [], [*system.pids(), worker.pid]
     for _ in range(WARM_UP_TURNS):
         turn_began, compiled_s = time.monotonic(), jvm.compiling_s(pids)
-        for load in (each for each in LOADS if not each.new_keys):
+        for load in (each for each in entrant.loads if not each.new_keys):
             worker.begin(seconds=1, **command(load, min(entrant.groups[-1], load.keys)))
             worker.result()
-        rates.append(worker.measure(5, **command(MANY))["rate"])
+        rates.append(worker.measure(5, **command(FULL))["rate"])
         compiling = (jvm.compiling_s(pids) - compiled_s) / (time.monotonic() - turn_began)
         print(f"{entrant.title} warms up: {rates[-1]:,.0f}/s, compiling {compiling:.0%}", flush=True)
         if (
@@ -64,6 +65,16 @@ def warm_up(entrant: Entrant, system: System, worker: Worker) -> float:
         ):
             return time.monotonic() - began
     raise RuntimeError(f"the rate of {entrant.title} did not become level; repeat on an idle machine")
+
+
+def one_run(system: System, worker: Worker, load: Load, groups: int, seconds: float) -> dict[str, float]:
+    """Return the worker's statistics, and the CPU time that all servers together use for a pair."""
+    before_ns = cpu_ns(system.pids())
+    stats = worker.measure(seconds, **command(load, groups))
+    used_ns = cpu_ns(system.pids()) - before_ns
+    # The servers also serve each caller's last pair, which ends too late for the rate.
+    pairs = stats["rate"] * seconds + load.callers
+    return stats | {"server_cpu_us": round(used_ns / pairs / 1000, 1)}
 
 
 def speed(
@@ -76,15 +87,16 @@ def speed(
         running = {each: stack.enter_context(started(each, network)) for each in entrants}
         warm_up_s = {each: round(warm_up(each, *running[each])) if warm else 0 for each in entrants}
         for load, number in itertools.product(LOADS, range(rounds)):
-            turns = [(each, groups) for each in entrants for groups in each.groups if groups <= load.keys]
+            chosen = [each for each in entrants if load in each.loads]
+            turns = [(each, groups) for each in chosen for groups in each.groups if groups <= load.keys]
             for entrant, groups in turns[:: -1 if number % 2 else 1]:
-                _, worker = running[entrant]
+                system, worker = running[entrant]
                 worker.begin(
                     seconds=seconds if load.new_keys and not number else LEAD_IN_S, **command(load, groups)
                 )
                 worker.result()
                 with network.pinging() as pings:
-                    stats = worker.measure(seconds, **command(load, groups))
+                    stats = one_run(system, worker, load, groups, seconds)
                 labels = {"workload": load.title, "system": entrant.title}
                 labels |= {"groups": groups, "round": number, "seconds": seconds}
                 stats |= {"warm_up_s": warm_up_s[entrant], "ping_us": round(statistics.median(pings) * 1e6)}

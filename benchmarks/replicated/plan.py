@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from benchmarks.systems import hazelcast
 from benchmarks.systems.etcd import EtcdInMemory
-from benchmarks.systems.ours import ThreeNodesCompiledPlain, ThreeNodesPlain
+from benchmarks.systems.ours import ThreeNodesCompiledPlain, ThreeNodesPlain, ThreeNodesWithoutHistory
 from benchmarks.systems.system import System
 from benchmarks.systems.zookeeper import ZooKeeper
 
@@ -27,11 +27,15 @@ class Load(NamedTuple):
 
 
 MANY = Load("64 callers", 64, 64)
+FULL = Load("512 callers", 512, 512)
+"""Enough callers that the processor limits the rate, and not the round trips."""
+ONE_KEY = Load("16 callers on one key", 16, 1, hold_ms=0.1)
 # New keys come last, because ZooKeeper and Hazelcast keep a record of each.
 LOADS = (
     Load("One caller", 1, 1),
     MANY,
-    Load("16 callers on one key", 16, 1, hold_ms=0.1),
+    FULL,
+    ONE_KEY,
     Load("64 callers, new keys", 64, 64, new_keys=True),
 )
 BUSY_KEY = Load("8 callers on one key", 8, 1, hold_ms=5)
@@ -49,6 +53,7 @@ class Entrant(NamedTuple):
     """Otherwise the client gets the servers that suit it best: the leader, or the followers before a fault."""
     groups: tuple[int, ...] = (1,)
     """The numbers of Raft groups over which to spread the keys. The tables show the best of them."""
+    loads: tuple[Load, ...] = LOADS
 
     def plus(self, servers: tuple[str, ...], client: tuple[str, ...] = ()) -> Entrant:
         return self._replace(
@@ -63,6 +68,7 @@ _RAFT = "-Dhz.cp-subsystem.raft-algorithm."
 
 OURS = Entrant("ticketing", ThreeNodesCompiledPlain, "ticketing")
 PURE = Entrant("ticketing, pure Python", ThreeNodesPlain, "ticketing")
+NO_HISTORY = Entrant("ticketing, no history", ThreeNodesWithoutHistory, "ticketing", loads=(FULL,))
 ETCD = Entrant("etcd", EtcdInMemory, "etcd", ("--auto-compaction-retention=1s",), finds_leader=False)
 ZOOKEEPER = Entrant(
     "ZooKeeper",
@@ -72,6 +78,7 @@ ZOOKEEPER = Entrant(
         *HEAP,
         "forceSync=no",
         "digest.enabled=false",
+        "globalOutstandingLimit=10000",
         "nio.numWorkerThreads=0",
         "commitProcessor.numWorkerThreads=0",
         "-Dznode.container.checkIntervalMs=3600000",
@@ -89,11 +96,18 @@ HAZELCAST = Entrant(
         "-Dhazelcast.operation.response.thread.count=0",
         "-Dhazelcast.raft.leadership.rebalance.period=3600",
         "-Dhazelcast.wait.seconds.before.join=0",
+        f"{_RAFT}uncommitted-entry-count-to-reject-new-appends=2000",
+        f"{_RAFT}append-request-max-entry-count=1000",
     ),
     (*hazelcast.COMMON, "-Dhazelcast.logging.type=none", "-Dhazelcast.client.response.thread.count=0"),
     groups=(1, 3),
 )
-FOR_SPEED = (OURS, PURE, ETCD, ZOOKEEPER, HAZELCAST)
+FOR_SPEED = (ETCD, PURE, NO_HISTORY, OURS, HAZELCAST, ZOOKEEPER)
+"""The closest rivals are neighbours, because a machine's speed drifts.
+
+The first and the last run twice in a row. Our history would then record fewer grants, so ours are in the middle.
+"""
+PEERS = (ETCD, ZOOKEEPER, HAZELCAST)
 WITH_SHORT_TIMERS = (
     OURS,
     ETCD.plus(("--heartbeat-interval=50", "--election-timeout=400"), ("-Dbenchmark.release.ms=200",)),

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from benchmarks.figure import NOT_MEASURED, Runs, markdown, median, number, ratio, values, with_range
-from benchmarks.replicated.plan import LOADS, OURS, PURE, SPEED
+from benchmarks.replicated.plan import FULL, LOADS, NO_HISTORY, OURS, PEERS, PURE, SPEED, Entrant
 from benchmarks.results import Results
 from benchmarks.support.delayed_network import ROUND_TRIP_S
 
 Grid = dict[str, dict[str, Runs]]
 """Runs by load or fault, and then by system."""
+CPU = "server_cpu_us"
 
 
 def speeds(results: Results) -> Grid:
@@ -29,18 +30,33 @@ def gaps(results: Results) -> Grid:
     return grid
 
 
+def measured(grid: Grid, entrants: Iterable[Entrant]) -> list[str]:
+    """Return the titles of the entrants that every row has."""
+    return [each.title for each in entrants if all(each.title in row for row in grid.values())]
+
+
 def spread(title: str, grid: Grid, statistic: str, unit: float = 1) -> str:
+    systems = measured(grid, (OURS, PURE, *PEERS))
     rows = [
-        [name, *(with_range(values(runs, statistic, unit)) for runs in row.values())]
+        [name, *(with_range(values(row[system], statistic, unit)) for system in systems)]
         for name, row in grid.items()
     ]
-    return markdown([title, *next(iter(grid.values()), ())], rows)
+    return markdown([title, *systems], rows)
 
 
 def ratios(title: str, grid: Grid, statistic: str, ours: str = OURS.title) -> str:
-    peers = [name for name in next(iter(grid.values()), ()) if name not in (OURS.title, PURE.title)]
+    peers = measured(grid, PEERS)
     rows = [[name, *(ratio(row[ours], row[peer], statistic) for peer in peers)] for name, row in grid.items()]
     return markdown([title, *peers], rows)
+
+
+def history_cost(results: Results) -> str:
+    rows = [
+        [load, *(ratio(row[NO_HISTORY.title], row[OURS.title], each) for each in ("rate", "p99_us", CPU))]
+        for load, row in speeds(results).items()
+        if NO_HISTORY.title in row
+    ]
+    return markdown(["Without the history, as a ratio", "Rate", "p99 wait", "Servers' CPU time"], rows)
 
 
 def limits(results: Results) -> str:
@@ -61,16 +77,20 @@ def limits(results: Results) -> str:
 
 
 def headline(results: Results) -> str:
-    if not (rates := speeds(results)) or not (pauses := gaps(results)):
+    if FULL.title not in (rates := speeds(results)) or not (pauses := gaps(results)):
         return NOT_MEASURED
-    systems = list(next(iter(pauses.values())))
+    systems = measured(pauses, (OURS, *PEERS))
+
+    def medians(row: dict[str, Runs], statistic: str, digits: str = ",.0f") -> list[str]:
+        return [format(median(row[system], statistic), digits) for system in systems]
+
+    full = rates[FULL.title]
+    without_history = full | {OURS.title: full[NO_HISTORY.title]}
     rows = [
-        [f"{name}: {unit}", *(format(median(row[system], statistic), digits) for system in systems)]
-        for grid, statistic, unit, digits in (
-            (rates, "rate", "locks/s", ",.0f"),
-            (pauses, "gap_s", "pause, s", ".2f"),
-        )
-        for name, row in grid.items()
+        *([f"{load}: locks/s", *medians(row, "rate")] for load, row in rates.items()),
+        [f"{FULL.title}: servers' CPU time for a lock, µs", *medians(full, CPU)],
+        ["The same without our history of grants", *medians(without_history, CPU)],
+        *([f"{fault}: pause, s", *medians(row, "gap_s", ".2f")] for fault, row in pauses.items()),
     ]
     return markdown(["Three nodes", *systems], rows)
 
@@ -83,6 +103,8 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     ),
     "replicated-rates": lambda results: spread("Pairs a second", speeds(results), "rate"),
     "replicated-waits": lambda results: spread("p99 wait, ms", speeds(results), "p99_us", 1000),
+    "replicated-cpu": lambda results: spread("Servers' CPU time for a pair, µs", speeds(results), CPU),
+    "replicated-history": history_cost,
     "replicated-limits": limits,
     "replicated-pauses": lambda results: spread("Pause, s", gaps(results), "gap_s"),
     "replicated-pause-ratios": lambda results: ratios("Our pause, as a ratio to", gaps(results), "gap_s"),

@@ -5,10 +5,13 @@ from __future__ import annotations
 import contextlib
 import ssl
 import time
+import tomllib
 from collections.abc import AsyncIterator, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
+
+import tomli_w
 
 from benchmarks.rawclient import open_socket
 from benchmarks.systems.processes import PROJECT, free_ports, python_module, wait_until
@@ -34,6 +37,8 @@ class ThreeNodes(System):
     nodes: ClassVar[int] = 3
     tls: ClassVar[bool] = True
     sources: ClassVar[Path] = PROJECT
+    settings: ClassVar[dict[str, Any]] = {}
+    """Further tables for each node.toml."""
 
     def start(self) -> None:
         ports = iter(free_ports(3 * self.nodes))
@@ -50,8 +55,10 @@ class ThreeNodes(System):
         admins = tuple((spec.name, spec.admin) for spec in specs)
         self._admin = AdminAccess(admins, cluster.admin_token, self.ca if self.tls else "off")
         for spec in specs:
-            config = str(home / spec.name / NODE_FILE)
-            self.run(*python_module("ticketing", "node", "start", "--config", config), sources=self.sources)
+            config = home / spec.name / NODE_FILE
+            config.write_text(tomli_w.dumps(tomllib.loads(config.read_text()) | self.settings))
+            command = python_module("ticketing", "node", "start", "--config", str(config))
+            self.run(*command, sources=self.sources)
         wait_until(lambda: self.leader() is not None, self.title, self.processes)
 
     def leader(self) -> int | None:
@@ -123,3 +130,9 @@ class ThreeNodesCompiledPlain(ThreeNodesPlain):
     """Three nodes of the compiled build, without TLS."""
 
     sources = COMPILED
+
+
+class ThreeNodesWithoutHistory(ThreeNodesCompiledPlain):
+    """The same, but they keep no history of grants."""
+
+    settings: ClassVar[dict[str, Any]] = {"history": {"enabled": False}}
