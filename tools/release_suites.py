@@ -33,7 +33,8 @@ _CODE = f"{_ALL} :!benchmarks :!examples"
 _NODE = f"{_CODE} :!clients :!ticketing/fencing :!tests/fencing :!tests/libraries"
 _LAB = (
     "ticketing :!ticketing/fencing *_ticketing/* pyproject.toml setup.py Makefile .ci Dockerfile .dockerignore"
-    " constraints.txt tests/conftest.py tests/support tests/deploy tests/processes/workload tests/sim :!*.md"
+    " constraints.txt tests/conftest.py tests/support tests/deploy tests/processes/workload tests/sim"
+    " tests/locks tests/node tests/raft :!*.md"
 )
 _SPIN = "tests/sim/spin tests/support Makefile"
 
