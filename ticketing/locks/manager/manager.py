@@ -74,9 +74,8 @@ KEYS_PER_SLICE = 256
 UNBLOCKED_PER_SLICE = 1_000
 BARRIER_REPLIES_PER_SLICE = 6_000  # one iteration cannot read more requests, so no backlog builds up
 
-_WAITS_MS: Final = [
-    wait * 1000 for wait in range(WAIT_MAX + 1)
-]  # Sharing the integers saves 32 bytes per waiter.
+# Sharing the integers saves 32 bytes per waiter.
+_WAITS_MS: Final = [wait * 1000 for wait in range(WAIT_MAX + 1)]
 
 
 class LockManager:
