@@ -32,7 +32,7 @@ GUIDE, SECTION = "clients/rust/README.md", "Sell a seat"
 CRATE = PROJECT / "clients/rust"
 MANIFEST = Path(__file__).with_name("shop") / "Cargo.toml"
 KEY = "seat/17"
-STATEMENTS = ["BEGIN", "INSERT INTO ticketing_marks", "SELECT owner", "UPDATE seats", "COMMIT"]
+STATEMENTS = ["BEGIN", "SET LOCAL", "INSERT INTO ticketing_marks", "SELECT owner", "UPDATE seats", "COMMIT"]
 PATIENCE_S = 120
 
 
@@ -199,6 +199,15 @@ def test_a_failed_statement_holds_the_key_until_the_rollback(shop, db, gate, riv
         assert_stays_held(rival)
         gate.open()
         assert connection.getresponse().status == 503
+    assert shop.buy("ben") == 201
+
+
+def test_a_statement_that_hangs_fails_and_frees_the_key(shop, db, rival):
+    with db.transaction():
+        db.execute("LOCK TABLE seats")
+        assert shop.buy("anna") == 503
+        with rival.lock(KEY, wait=PATIENCE_S):
+            assert owners(db) == []
     assert shop.buy("ben") == 201
 
 
