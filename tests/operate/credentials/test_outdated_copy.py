@@ -313,6 +313,20 @@ def test_failed_removal_is_finished_by_a_repeat(hosts, selector):
     hosts.refuses(command, 10 if selector == "--old" else 2)
 
 
+@pytest.mark.parametrize(("delivery", "selector"), [("ssh", "--old"), ("manual", "leaked")])
+def test_repeat_that_delivers_nothing_leaves_the_removal_unfinished(make_hosts, delivery, selector):
+    hosts = make_hosts(delivery)
+    hosts.run("token rotate" if selector == "--old" else "token add --name leaked")
+    if delivery == "manual":
+        for name in NODES:
+            shutil.copytree(hosts.root / name, hosts.directories[name], dirs_exist_ok=True)
+    hosts.ssh_down = {"a.example", "b.example", "c.example"}
+    hosts.run(f"token remove {selector} --disconnect --yes", 9)
+    hosts.run(f"token remove {selector} --yes")
+    hosts.run("token list")
+    assert "is unfinished" in hosts.output
+
+
 def test_removal_can_be_interrupted_at_every_step(hosts):
     for step in count():
         hosts.run(REVOKE, None, kill_after=step)

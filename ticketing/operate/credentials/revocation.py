@@ -38,7 +38,10 @@ def finish(cluster: ClusterDirectory, removal: Removal, changed: list[str], *, d
     closing = Disconnect(removal.logins, removal.name if removal.whole else None) if disconnect else None
     outcome = roll_out(cluster, reason, policy, tokens_changed=True, disconnect=closing)
     if outcome.code == ExitCode.DONE and removal in cluster.operations.removals:
-        delivery_for(cluster).forget_removals([removal])
+        delivery = delivery_for(cluster)
+        # A repeat that cannot deliver the files has finished nothing.
+        if changed or (policy is Policy.BEST_EFFORT and not delivery.out_of_reach(cluster.nodes())):
+            delivery.forget_removals([removal])
     fields: dict[str, object] = {
         "kind": removal.kind,
         **({"name": removal.name} if removal.name else {}),
