@@ -52,7 +52,7 @@ def way_to_free(ports: Collection[int], new: Path) -> Prose:
                 "The nodes of a deleted or moved cluster are still running, and may adopt the new cluster's tokens."
                 " End them, which discards their locks: " + _kill(nodes if moved else deleted)
             )
-        folder, pids = os.path.relpath(old), ", ".join(map(str, sorted(nodes)))
+        folder, pids = _relative(old), ", ".join(map(str, sorted(nodes)))
         return (
             f"The nodes in {folder}/ are running (pid {pids}). To keep them, {other_ports}. Otherwise, stop them: "
             + cmd.NODE_STOP(all=True, config=folder).unquoted
@@ -66,11 +66,22 @@ def way_to_free(ports: Collection[int], new: Path) -> Prose:
 
 def way_to_end_orphans(folder: Path) -> Prose:
     """Return how to end the nodes that still run from this deleted cluster directory, or "" if there are none."""
+    try:
+        folder = folder.resolve()
+    except (OSError, RuntimeError):  # The working directory was deleted, or the path is a loop of links.
+        return ""
     locks = _node_locks(None).items()
     orphans = [pid for pid, lock in locks if lock.endswith(_DELETED) and _cluster_of(Path(lock)) == folder]
     if not orphans:
         return ""
     return f"{folder.name} was deleted while its nodes were running. End them: " + _kill(orphans)
+
+
+def _relative(folder: Path) -> str:
+    try:
+        return os.path.relpath(folder)
+    except OSError:  # The working directory was deleted.
+        return str(folder)
 
 
 def _kill(pids: Iterable[int]) -> Command:

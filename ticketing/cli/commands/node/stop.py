@@ -92,7 +92,7 @@ def stop(
     try:
         access, cluster = context.access, context.root
     except ConfigError as error:
-        error.hint = way_to_end_orphans(Path(context.config or CLUSTER_FOLDER).resolve()) or error.hint
+        error.hint = way_to_end_orphans(Path(context.config or CLUSTER_FOLDER)) or error.hint
         raise
     if everything == (node is not None):
         raise usage_error("give either a node or --all", hint="for example: " + cmd.NODE_STOP(2).unquoted)
