@@ -1,6 +1,7 @@
 """What `acquire` reports when it cannot connect. The retry loop is tested with the client library."""
 
 import asyncio
+import itertools
 import json
 import os
 import socket
@@ -116,10 +117,13 @@ def test_an_outage_is_reported_as_one_and_keeps_the_released_exit_codes(
         ("acquire k --wait 200", 0),
         ("release k 7", 10),
         ("run k --wait 1h -- true", 0),
-        ("bench --time 0.1", 0),
+        ("bench --clients 1 --time 60", 0),
     ],
 )
-def test_domain_dated_ahead_names_the_flag_that_accepts_it(isolated, run_cli, line, code):
+def test_domain_dated_ahead_names_the_flag_that_accepts_it(isolated, run_cli, monkeypatch, line, code):
+    # On the real clock, a pause of this process could use up a short run before its first request.
+    clock = mock.Mock(perf_counter_ns=itertools.count(0, 20 * 10**9).__next__)
+    monkeypatch.setattr("ticketing.cli.commands.bench.time", clock)
     node = ThreadedServer()
     node.server.domain = f"{int(time.time() + 90 * 86_400) << 20}.00112233445566ff"
     name, *words = line.split()
