@@ -98,6 +98,24 @@ def test_mysqlclient(own_process, url, name, reconnect):
     own_process.submit(sell_across_a_reconnect, url, name, reconnect).result(120)
 
 
+def close_after_a_lost_connection(url, name):
+    async def scenario():
+        driver = await native(till)
+        with pytest.raises(NoTransactionError):
+            async with till.fenced(FakeTicket(), idle_timeout=60):
+                till.outside(f"KILL {driver.thread_id()}")
+        assert not driver.open
+        till.connection.close()
+
+    till = Till(url, name, ON_MYSQL)
+    till.run(scenario)
+
+
+@pytest.mark.parametrize("name", ["mysqlclient", "mysqlclient-autocommit"])
+def test_the_owner_can_close_what_the_block_has_closed(own_process, url, name):
+    own_process.submit(close_after_a_lost_connection, url, name).result(120)
+
+
 @pytest.mark.parametrize("closes", [False, True])
 @pytest.mark.parametrize("database", ["sqlite", "postgresql", "mysql"])
 def test_djangos_connect_is_refused(request, database, closes):

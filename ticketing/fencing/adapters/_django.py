@@ -10,6 +10,7 @@ from ticketing.fencing.adapters._base import Adapter
 from ticketing.fencing.adapters._mysql import guard_under_orm
 from ticketing.fencing.adapters.drivers import (
     Override,
+    close_driver,
     dialect_named,
     run,
     stop_query,
@@ -139,6 +140,6 @@ class Django(Adapter):
     def _close(self) -> None:
         if not self._manual:
             self.connection.close()
-        elif getattr(self.connection.connection, "open", True):
+        else:
             # After its own `close`, Django would reconnect and silently forget `set_autocommit(False)`.
-            self.connection.connection.close()
+            close_driver(self.connection.connection)

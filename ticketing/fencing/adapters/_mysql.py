@@ -93,8 +93,7 @@ class MySql(Adapter):
             self.connection.autocommit(True)
 
     def _close(self) -> None:
-        if self.connection.open:  # PyMySQL would fail the application's own `close` after ours.
-            self.connection.close()
+        close_driver(self.connection)
 
 
 class AutocommitGuard:

@@ -97,15 +97,24 @@ def stop_query(connection: Any, handled: BaseException | None) -> None:
 
 
 def close_driver(connection: Any) -> None:
-    """Close a connection that may be broken or closed already."""
+    """Close a connection that may be broken or closed already, and let its owner close it again.
+
+    The `close` of PyMySQL and mysqlclient raises at a second call, which Django or a `with` statement will make.
+    """
     with suppress(Exception):
-        # PyMySQL's `close` raises at a second call, which the application may still make.
         getattr(connection, "_force_close", connection.close)()
+        if _is_mysqlclient(connection):
+            connection.close = lambda: None  # This driver cannot reopen a connection.
+
+
+def _is_mysqlclient(connection: Any) -> bool:
+    # PyMySQL can take mysqlclient's name, but lacks this method.
+    return is_a(connection, "MySQLdb.connections", "Connection") and hasattr(connection, "store_result")
 
 
 def _stays_in_step(connection: Any) -> bool:
-    if is_a(connection, "MySQLdb.connections", "Connection"):
-        return hasattr(connection, "store_result")  # PyMySQL can take mysqlclient's name, but lacks this.
+    if _is_mysqlclient(connection):
+        return True
     # A list, because Python discards a signal's exception while it closes an unfinished generator.
     return bool([known for known in _STAY_IN_STEP if is_a(connection, *known)])
 
