@@ -98,22 +98,26 @@ def test_mysqlclient(own_process, url, name, reconnect):
     own_process.submit(sell_across_a_reconnect, url, name, reconnect).result(120)
 
 
-def close_after_a_lost_connection(url, name):
+def close_after_a_lost_connection(url, name, pooled):
     async def scenario():
-        driver = await native(till)
+        driver, pool = till.connection, []
+        if pooled:
+            driver.close = lambda: pool.append(driver)
         with pytest.raises(NoTransactionError):
             async with till.fenced(FakeTicket(), idle_timeout=60):
                 till.outside(f"KILL {driver.thread_id()}")
-        assert not driver.open
-        till.connection.close()
+        pool.clear()
+        driver.close()
+        assert (driver.open, pool) == ((True, [driver]) if pooled else (False, []))
 
     till = Till(url, name, ON_MYSQL)
     till.run(scenario)
 
 
 @pytest.mark.parametrize("name", ["mysqlclient", "mysqlclient-autocommit"])
-def test_the_owner_can_close_what_the_block_has_closed(own_process, url, name):
-    own_process.submit(close_after_a_lost_connection, url, name).result(120)
+@pytest.mark.parametrize("pooled", [False, True])
+def test_the_owner_can_close_what_the_block_has_closed(own_process, url, name, pooled):
+    own_process.submit(close_after_a_lost_connection, url, name, pooled).result(120)
 
 
 @pytest.mark.parametrize("closes", [False, True])

@@ -140,6 +140,6 @@ class Django(Adapter):
     def _close(self) -> None:
         if not self._manual:
             self.connection.close()
-        else:
+        elif getattr(self.connection.connection, "open", True):
             # After its own `close`, Django would reconnect and silently forget `set_autocommit(False)`.
             close_driver(self.connection.connection)

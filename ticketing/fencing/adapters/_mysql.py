@@ -93,7 +93,8 @@ class MySql(Adapter):
             self.connection.autocommit(True)
 
     def _close(self) -> None:
-        close_driver(self.connection)
+        if self.connection.open:  # A subclass's `close` must not run twice.
+            close_driver(self.connection)
 
 
 class AutocommitGuard:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 import sys
 import time
@@ -102,9 +103,12 @@ def close_driver(connection: Any) -> None:
     The `close` of PyMySQL and mysqlclient raises at a second call, which Django or a `with` statement will make.
     """
     with suppress(Exception):
-        getattr(connection, "_force_close", connection.close)()
-        if _is_mysqlclient(connection):
-            connection.close = lambda: None  # This driver cannot reopen a connection.
+        close = connection.close
+        getattr(connection, "_force_close", close)()
+        # A subclass or a proxy keeps its own `close`, which may return the connection to a pool.
+        if _is_mysqlclient(connection) and inspect.isbuiltin(close):
+            driver: Any = close.__self__
+            driver.close = lambda: close() if driver.open else None
 
 
 def _is_mysqlclient(connection: Any) -> bool:
