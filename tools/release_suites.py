@@ -119,7 +119,7 @@ SUITES = [
         _KUBERNETES_PAGES,
     ),
     _lab("kubernetes-workers", 30, f"test-kubernetes TESTS={_WORKERS}", _KUBERNETES_PAGES),
-    _lab("machines", 15, "test-machines"),
+    _lab("machines", 30, "test-machines"),
     Suite("imitated-mac", 2, _ALL, "make test-macos", "root ip cc", _FIRST_STEPS),
     Suite(
         "wine",

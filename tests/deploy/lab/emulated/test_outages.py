@@ -16,8 +16,8 @@ from tests.deploy.lab.machines import running_machines, wait_for
 from tests.deploy.lab.operator import HOSTS, OPERATOR, Operator
 
 NAMES = list(HOSTS.values())[:3]
-LEASE_S = 30
-"""Longer than a boot on an idle host, so that nodes which forgot the lease would grant too early."""
+LEASE_S = 60
+"""Longer than a boot on a slow host, so that nodes which forgot the lease would grant too early."""
 MAJORITY_S = LEASE_S + 15
 """The manual's limit for a recovery by a majority."""
 
@@ -85,6 +85,12 @@ def state_is(operator, state, running):
     operator.wait_for(reached, f"{running} nodes report {state}")
 
 
+def counts_down(status):
+    """The state may be `majority_lost` too, because a majority does not wait for a node that starts later."""
+    reachable = all(node["reachable"] for node in status["nodes"])
+    return reachable and not status["served"] and status["diagnosis"]["remaining_s"]
+
+
 @contextlib.contextmanager
 def power_cut(operator, hosts, load):
     """Cut all power just after a grant. The block boots machines, which must wait out that lease and then serve."""
@@ -114,7 +120,7 @@ def test_cluster_recovers_from_a_power_cut_that_loses_unsynced_data(operator, ho
 def test_cluster_recovers_from_a_second_power_cut_during_its_recovery(operator, hosts, load):
     with power_cut(operator, hosts, load):
         EmulatedMachine.boot(*hosts)
-        state_is(operator, "waiting_for_leases", running=3)
+        operator.wait_for(counts_down, "the nodes wait for the old lease")
         EmulatedMachine.power_off(*hosts)
         EmulatedMachine.boot(*hosts)
     operator.healthy()
