@@ -38,10 +38,13 @@ for a restart.
 | `tokens/NAME/` | Connection settings for a named token |
 | `node-N/` | `node.toml`, `node.tokens.toml`, `tls/` and [`state/`](state-files.md) |
 | `replacements/`, `former/` | Prepared and replaced node directories |
-| `operations.json` | Unfinished operations, digests of pushed files and recent token revisions |
+| `operations.json` | Unfinished operations and digests of pushed files |
+| `token-changes.json` | Recent token revisions and unfinished removals |
 | `.journal.json` | An interrupted change, which the next changing command completes |
 
 Files with secrets should have mode 0600, or 0640 if root owns them. Edits keep a file's owner and comments.
+`token-changes.json` starts with the owner and the group access of `admin.toml`. A user who may not read or write it can
+still run every command, but may get no warning of an unfinished removal or an outdated directory.
 
 ## Lookup
 

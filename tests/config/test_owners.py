@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from ticketing.config.credentials.ca_files import add_ca, use_ca
+from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.credentials.secret_files import add_secret
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.create import plan_cluster, write_cluster
@@ -82,6 +83,46 @@ def test_root_keeps_credentials_readable(cluster: Path) -> None:
     assert foreign(cluster) == []
     assert as_user(NODE_USER, lambda: load_node(cluster / "node-1")) == "done"
     assert as_user(NODE_USER, (cluster / "node-1/tls/node.key").read_bytes) == "done"
+
+
+def add_token(cluster, secret="a-second-client-token"):
+    directory = ClusterDirectory(cluster)
+    directory.commit(add_secret(directory.nodes(), "client", secret))
+    record_revision(directory)
+
+
+def revision(cluster):
+    return load_node(cluster / "node-1").settings.node.token_revision
+
+
+def test_group_reads_every_file_after_root_has_changed_a_token(cluster):
+    for path in (cluster, *cluster.rglob("*")):
+        os.chown(path, 0, NODE_GROUP)
+        path.chmod(0o750 if path.is_dir() else 0o640)
+    add_token(cluster)
+    files = [path for path in cluster.rglob("*") if path.is_file()]
+    assert as_user(NODE_USER, lambda: [path.read_bytes() for path in files]) == "done"
+    assert as_user(NODE_USER, lambda: ClusterDirectory(cluster)) == "done"
+
+
+def test_user_of_one_node_opens_it_after_root_has_changed_a_token(cluster):
+    for path in (cluster, cluster / "admin.toml"):
+        os.chown(path, 0, 0)
+    cluster.chmod(0o755)
+    add_token(cluster)
+    assert as_user(NODE_USER, lambda: ClusterDirectory(cluster / "node-1").nodes()) == "done"
+
+
+@pytest.mark.parametrize("mode", [0o600, 0o640])
+@pytest.mark.parametrize("roots", [".", "admin.toml"])
+def test_owner_of_the_nodes_changes_a_token_after_root(cluster, roots, mode):
+    (cluster / "admin.toml").chmod(mode)
+    cluster.chmod(0o770)
+    os.chown(cluster / roots, 0, NODE_GROUP)
+    add_token(cluster)
+    before = revision(cluster)
+    assert as_user(NODE_USER, lambda: add_token(cluster, "a-third-client-token")) == "done"
+    assert revision(cluster) > before
 
 
 @pytest.mark.parametrize("closed", ["tls/node.key", "tls"])

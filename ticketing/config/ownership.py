@@ -8,9 +8,12 @@ import pwd
 import stat
 from pathlib import Path
 
-from ticketing.inputs.layout import NODE_FILE, TOKENS_FILE
-from ticketing.inputs.problems import config_error
+from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE, TOKEN_CHANGES_FILE, TOKENS_FILE
+from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.paths import exists
+
+_CREATED_LIKE = {TOKENS_FILE: NODE_FILE, TOKEN_CHANGES_FILE: ADMIN_FILE}
+"""Files that appear later, and the file beside each whose readers must be able to read both."""
 
 
 def permissions_for(path: Path) -> tuple[int, tuple[int, int] | None]:
@@ -24,8 +27,8 @@ def permissions_for(path: Path) -> tuple[int, tuple[int, int] | None]:
     """
     if not os.access(path.parent, os.W_OK | os.X_OK):
         raise config_error("cannot write: its directory is missing or read-only", file=path)
-    if path.name == TOKENS_FILE and not exists(path):
-        path = path.with_name(NODE_FILE)  # The node must be able to read both.
+    if path.name in _CREATED_LIKE and not exists(path):
+        path = path.with_name(_CREATED_LIKE[path.name])
     found = exists(path)
     old = (path if found else path.parent).stat()
     group_reads = found and old.st_mode & 0o047 == 0o040
@@ -35,6 +38,15 @@ def permissions_for(path: Path) -> tuple[int, tuple[int, int] | None]:
         message = f"cannot write without changing its owner ({user_name(old.st_uid)}) or group"
         raise config_error(message, file=path, hint="run this command as the owner or as root")
     return 0o640 if group_reads else 0o600, (old.st_uid, old.st_gid) if is_root or group_reads else None
+
+
+def may_replace(path: Path) -> bool:
+    """Return whether the current user can write `path` without changing who can read it."""
+    try:
+        permissions_for(path.resolve())
+    except ConfigError:
+        return False
+    return True
 
 
 def give_to_owner(created: int, reference: Path) -> None:

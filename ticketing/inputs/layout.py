@@ -24,6 +24,8 @@ FORMER_FOLDER = "former"
 """Directories of nodes that have been replaced or removed."""
 OPERATIONS_FILE = "operations.json"
 """Progress of rotations, replacements, resizes and pushes."""
+TOKEN_CHANGES_FILE = "token-changes.json"  # noqa: S105 - a name
+"""Recent token revisions and unfinished removals."""
 JOURNAL_FILE = ".journal.json"
 """Exists only while a change to several files is incomplete."""
 REMOTE_FOLDER = "/var/lib/ticketing"

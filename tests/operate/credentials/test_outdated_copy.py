@@ -1,6 +1,5 @@
 """Two operators have a copy of the cluster directory each, and one has missed the other's change."""
 
-import json
 import shutil
 import time
 from itertools import count
@@ -92,11 +91,8 @@ def take_files_from_hosts(hosts):
 
 
 def forget_revisions(hosts):
-    """Leave `operations.json` as 1.8 writes it."""
-    file = hosts.root / "operations.json"
-    operations = json.loads(file.read_text())
-    del operations["token_revisions"]
-    file.write_text(json.dumps(operations))
+    """Leave the directory as 1.8 writes it."""
+    (hosts.root / "token-changes.json").unlink()
 
 
 def pairs():

@@ -125,3 +125,13 @@ def test_lost_cluster_directory_is_rebuilt_from_the_hosts(make_hosts):
     assert [row["changed"] for row in hosts.run("config push")["nodes"]] == [[]] * 3
     hosts.run("cert rotate --ca --yes")
     hosts.run("node replace --node 2 --host d.example --yes")
+
+
+def test_rebuild_after_a_change_of_tokens_accepts_the_hosts_files(make_hosts):
+    hosts = make_hosts("manual")
+    hosts.run("token add --name billing")
+    hosts.copy_by_hand()
+    (hosts.root / "admin.toml").unlink()
+    hosts.run("config rebuild --ssh-user root")
+    set_values(hosts.root / "node-1/node.toml", {"limits.keys": 500})
+    assert hosts.run("config push")["nodes"][0]["changed"] == ["node.toml"]

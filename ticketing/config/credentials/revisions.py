@@ -58,7 +58,7 @@ def lower_revision(cluster: ClusterDirectory, *, below: int) -> bool:
     nodes = cluster.all_nodes()
     if _revision_of(nodes) < below:
         return False
-    known = known_revisions(nodes, cluster.operations.token_revisions)
+    known = known_revisions(nodes, cluster.token_changes.revisions)
     earlier = max([LOWEST, *(revision for revision in known if revision < below)])
     _write(cluster, nodes, earlier, [_NO_DIGEST] * len(nodes))
     return True
@@ -81,8 +81,8 @@ def token_digest(loaded: Loaded) -> str:
 def _write(
     cluster: ClusterDirectory, nodes: Sequence[LoadedNode], revision: int, digests: Sequence[str]
 ) -> None:
-    known = known_revisions(nodes, cluster.operations.token_revisions)
-    cluster.operations.token_revisions = sorted({*known, revision})[-HISTORY_MAX:]
+    known = known_revisions(nodes, cluster.token_changes.revisions)
+    cluster.token_changes.revisions = sorted({*known, revision})[-HISTORY_MAX:]
     cluster.commit(
         {
             node.file: with_revision(_text(node), revision, digest).encode()

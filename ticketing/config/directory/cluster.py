@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Iterator
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 
@@ -12,6 +14,7 @@ from ticketing.advice import Command, cmd
 from ticketing.config.directory.find import node_paths, search_path
 from ticketing.config.directory.journal import Changes, commit, lock_directory
 from ticketing.config.load import LoadedNode, load_node
+from ticketing.config.ownership import may_replace
 from ticketing.inputs.cluster_above import cluster_above_hint
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import (
@@ -20,6 +23,7 @@ from ticketing.inputs.layout import (
     CLIENT_FILE,
     NODE_FILE,
     OPERATIONS_FILE,
+    TOKEN_CHANGES_FILE,
 )
 from ticketing.inputs.platforms import directory_hint
 from ticketing.inputs.problems import ConfigError, config_error
@@ -29,6 +33,8 @@ from ticketing.paths import exists, is_file
 
 ROTATION_PREFIX = "name:"
 """Precedes a token's name in the keys of `Operations.rotations`."""
+
+_Record = TypeVar("_Record", bound=msgspec.Struct)
 
 
 def rotation_command(key: str) -> Command:
@@ -114,9 +120,18 @@ class Operations(msgspec.Struct):
     resize: PendingResize | None = None
     generation: int = 0
     """The highest generation in any prepared directory. A copy may outlive `--undo`, so none is used twice."""
+
+
+class TokenChanges(msgspec.Struct):
+    """The content of `token-changes.json`. It holds no secrets.
+
+    Any change of tokens creates the file, perhaps as root. So a user who may not read or write it works without it,
+    whereas no command may ignore `operations.json`.
+    """
+
     removals: list[Removal] = msgspec.field(default_factory=list)
     """Newest first."""
-    token_revisions: list[int] = msgspec.field(default_factory=list)
+    revisions: list[int] = msgspec.field(default_factory=list)
     """The recent token revisions of this directory. Any other on a node came from another copy."""
 
 
@@ -130,6 +145,8 @@ class ClusterDirectory:
         self.root = parent if in_cluster and is_file(path / NODE_FILE) else self.path
         self.operations = self._read_operations()
         """Callers modify this under the lock, and `commit` saves it."""
+        self.token_changes = self._read_token_changes()
+        """Like `operations`, but saved only if this user may do that."""
 
     @classmethod
     def open(cls, path: Path | None) -> ClusterDirectory:
@@ -174,17 +191,40 @@ class ClusterDirectory:
         """Exclude other commands. Anything that was read before taking the lock may be stale."""
         with lock_directory(self.root):
             self.operations = self._read_operations()
+            self.token_changes = self._read_token_changes()
             yield
 
     def commit(self, changes: Changes | None = None) -> None:
-        """Write `changes` and `operations` as one unit."""
-        content = None if self.operations == Operations() else msgspec.json.encode(self.operations)
-        commit(self.root, {**(changes or {}), self.root / OPERATIONS_FILE: content})
+        """Write `changes`, `operations` and `token_changes` as one unit."""
+        records = {self.root / OPERATIONS_FILE: _encoded(self.operations)}
+        path = self.root / TOKEN_CHANGES_FILE
+        if may_replace(path) and not _is_unreadable(path):
+            records[path] = _encoded(self.token_changes)
+        commit(self.root, {**(changes or {}), **records})
 
     def _read_operations(self) -> Operations:
-        path = self.root / OPERATIONS_FILE
-        try:
-            return msgspec.json.decode(read_bytes(path), type=Operations) if exists(path) else Operations()
-        except (msgspec.DecodeError, RecursionError) as error:
-            hint = "restore it, or delete it to forget unfinished rotations and earlier pushes"
-            raise config_error(f"is damaged: {error}", file=path, hint=hint) from None
+        forgets = "unfinished rotations and earlier pushes"
+        return _read_record(self.root / OPERATIONS_FILE, Operations, forgets)
+
+    def _read_token_changes(self) -> TokenChanges:
+        path = self.root / TOKEN_CHANGES_FILE
+        if _is_unreadable(path):
+            return TokenChanges()
+        return _read_record(path, TokenChanges, "unfinished removals and earlier token revisions")
+
+
+def _is_unreadable(path: Path) -> bool:
+    return exists(path) and not os.access(path, os.R_OK)
+
+
+def _read_record(path: Path, kind: type[_Record], forgets: str) -> _Record:
+    try:
+        return msgspec.json.decode(read_bytes(path), type=kind) if exists(path) else kind()
+    except (msgspec.DecodeError, RecursionError) as error:
+        hint = f"restore it, or delete it to forget {forgets}"
+        raise config_error(f"is damaged: {error}", file=path, hint=hint) from None
+
+
+def _encoded(record: msgspec.Struct) -> bytes | None:
+    """An empty record has no file."""
+    return None if record == type(record)() else msgspec.json.encode(record)

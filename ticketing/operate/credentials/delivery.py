@@ -93,10 +93,10 @@ class Delivery:
 
     def forget_removals(self, finished: Sequence[Removal]) -> None:
         """Drop the notes of these removals. They have succeeded, so a failure here is only a warning."""
-        operations = self._cluster.operations
-        operations.removals = [each for each in operations.removals if each not in finished]
+        changes = self._cluster.token_changes
+        changes.removals = [each for each in changes.removals if each not in finished]
         try:
-            self._save_operations()
+            self._save_token_changes()
         except (AdminError, ConfigError, OSError) as error:
             warn(
                 f"cannot record that the removal has finished ({error}); repeat it if "
@@ -104,8 +104,8 @@ class Delivery:
                 + " says so"
             )
 
-    def _save_operations(self) -> None:
-        """Save a change of `cluster.operations` that came after the last `publish`."""
+    def _save_token_changes(self) -> None:
+        """Save a change of `cluster.token_changes` that came after the last `publish`."""
         self._cluster.commit()
 
     def update(self, node: LoadedNode) -> None:
@@ -324,9 +324,9 @@ class ChartDelivery(Delivery):
 
         return store.publish(self._cluster.root, refresh)
 
-    def _save_operations(self) -> None:
-        """The Secret holds `operations.json` too."""
-        super()._save_operations()
+    def _save_token_changes(self) -> None:
+        """The Secret holds `token-changes.json` too."""
+        super()._save_token_changes()
         self.publish()
 
     def require_own_settings(self, key: str, value: str | None) -> None:

@@ -17,14 +17,14 @@ from ticketing.server.fingerprints import fingerprint
 
 def unfinished(cluster: ClusterDirectory) -> list[Removal]:
     """Return the removals that may not have reached the nodes. A token that was added again does not count."""
-    if not cluster.operations.removals:
+    if not cluster.token_changes.removals:
         return []
     nodes = cluster.nodes()
     present = {*by_fingerprint(nodes, "client"), *by_fingerprint(nodes, "admin")}
     present |= {
         fingerprint(secret) for node in nodes for token in node.named_tokens for secret in token.secrets
     }
-    return [each for each in cluster.operations.removals if present.isdisjoint(each.fingerprints)]
+    return [each for each in cluster.token_changes.removals if present.isdisjoint(each.fingerprints)]
 
 
 def remove_name(cluster: ClusterDirectory, name: str, *, disconnect: bool, yes: bool) -> Result:

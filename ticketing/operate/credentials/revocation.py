@@ -1,6 +1,6 @@
 """Bring the removal of a token to the nodes, and finish one that failed or was interrupted.
 
-The files lose the token first, so only a note in `operations.json` lets a repeated command recognize it.
+The files lose the token first, so only a note in `token-changes.json` lets a repeated command recognize it.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ def describe(kind: str, secrets: Sequence[str], name: str = "", *, whole: bool =
 
 def begin(cluster: ClusterDirectory, removal: Removal) -> None:
     """Note a removal. The commit that takes its secrets out of the files saves the note."""
-    others = [each for each in cluster.operations.removals if each != removal]
-    cluster.operations.removals = [removal, *others][:REMOVALS_MAX]
+    others = [each for each in cluster.token_changes.removals if each != removal]
+    cluster.token_changes.removals = [removal, *others][:REMOVALS_MAX]
 
 
 def finish(cluster: ClusterDirectory, removal: Removal, changed: list[str], *, disconnect: bool) -> Result:
@@ -37,7 +37,7 @@ def finish(cluster: ClusterDirectory, removal: Removal, changed: list[str], *, d
     policy = Policy.BEST_EFFORT if removal.name or disconnect else Policy.RELOAD_ONLY
     closing = Disconnect(removal.logins, removal.name if removal.whole else None) if disconnect else None
     outcome = roll_out(cluster, reason, policy, tokens_changed=True, disconnect=closing)
-    if outcome.code == ExitCode.DONE and removal in cluster.operations.removals:
+    if outcome.code == ExitCode.DONE and removal in cluster.token_changes.removals:
         delivery = delivery_for(cluster)
         # A repeat that cannot deliver the files has finished nothing.
         if changed or (policy is Policy.BEST_EFFORT and not delivery.out_of_reach(cluster.nodes())):

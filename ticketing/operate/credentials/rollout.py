@@ -172,8 +172,8 @@ def roll_out(
         differing = {result.place for result in outcome.reloads if result.outcome == "elsewhere"}
         outcome.standing = delivery.settle_revision([node for node in nodes if node.name in differing])
         if policy is not Policy.EVERY_NODE or _verified(outcome, deadline_s):
-            if cluster.operations.removals and _reached_every_node(nodes, outcome):
-                delivery.forget_removals(cluster.operations.removals)
+            if cluster.token_changes.removals and _reached_every_node(nodes, outcome):
+                delivery.forget_removals(cluster.token_changes.removals)
             return outcome
         time.sleep(POLL_S)
 

@@ -118,7 +118,7 @@ class Survey:
             nodes = self._cluster.all_nodes()
         except ConfigError:
             return Standing()  # Another node's damaged file must not stop a revocation.
-        history = self._cluster.operations.token_revisions
+        history = self._cluster.token_changes.revisions
         return compare(nodes, history, self.current_nodes, list(self._hosts.values()))
 
     def settle_revision(self) -> Standing:

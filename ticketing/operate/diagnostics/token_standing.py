@@ -46,6 +46,6 @@ def token_standing(
 
 def _history(folder: Path) -> list[int]:
     try:
-        return ClusterDirectory(folder).operations.token_revisions
+        return ClusterDirectory(folder).token_changes.revisions
     except ConfigError:
         return []  # `unfinished_operations` reports the damaged file.
