@@ -375,7 +375,8 @@ def remove(
     remote nodes need `config push`.
 
     Exits with 9 if the new token is not in use yet or if pushing or disconnecting fails, and with 10 if there
-    is nothing to remove. After a failure or an interruption, run it again to finish.
+    is nothing to remove. If a removal with --disconnect or of a named token fails or is interrupted, run it
+    again to finish.
     """
     cluster = _open(context, kind, name)
     selectors = (which is not None) + (name is not None) + old
