@@ -6,6 +6,7 @@ import multiprocessing
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import suppress
 
+import pymysql
 import pytest
 
 from tests.fencing.contract.python_drivers import FURTHER, MYSQLCLIENT, OPENERS
@@ -118,6 +119,32 @@ def close_after_a_lost_connection(url, name, pooled):
 @pytest.mark.parametrize("pooled", [False, True])
 def test_the_owner_can_close_what_the_block_has_closed(own_process, url, name, pooled):
     own_process.submit(close_after_a_lost_connection, url, name, pooled).result(120)
+
+
+class Pooled(pymysql.connections.Connection):
+    """Like pymysql-pool's connection, it commits when it returns to its pool."""
+
+    def close(self):
+        self.commit()
+        self.returns += 1
+
+
+@pytest.mark.parametrize("name", ["pymysql", "pymysql-autocommit"])
+def test_a_pool_gets_its_connection_once_and_without_the_sale_after_an_unread_error(url, name):
+    async def scenario():
+        driver = till.connection
+        driver.__class__, driver.returns = Pooled, 0
+        with pytest.raises(ZeroDivisionError):
+            async with till.fenced(FakeTicket(), idle_timeout=60):
+                await till.sell(1)
+                driver.query("BEGIN NOT ATOMIC SELECT 1; SIGNAL SQLSTATE '45000'; END")
+                raise ZeroDivisionError
+        driver.close()
+        assert (driver.returns, driver.open, till.sold()) == (1, True, [])
+        driver.__class__ = pymysql.connections.Connection
+
+    till = Till(url, name)
+    till.run(scenario)
 
 
 @pytest.mark.parametrize("closes", [False, True])

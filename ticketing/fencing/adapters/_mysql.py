@@ -10,7 +10,12 @@ from typing import Any
 from ticketing.fencing import mysql
 from ticketing.fencing.adapters._base import Adapter
 from ticketing.fencing.adapters.drivers import Override, close_driver, is_a, run, stop_query
-from ticketing.fencing.adapters.failures import log_unless_signal, refuse_commit, require_idle
+from ticketing.fencing.adapters.failures import (
+    is_database_error,
+    log_unless_signal,
+    refuse_commit,
+    require_idle,
+)
 from ticketing.fencing.marks import (
     MYSQL,
     Marks,
@@ -84,9 +89,18 @@ class MySql(Adapter):
         self._remove_overrides()
         stop_query(self.connection, self._handled)
         if self._owns_transaction:
-            self.execute("ROLLBACK", {})
+            self._send_rollback()
         self._restore_autocommit()
         self._restore_wait_timeout()
+
+    def _send_rollback(self) -> None:
+        """PyMySQL sends nothing if the body has left an error unread, but raises that. Closing would harm a pool."""
+        try:
+            self.execute("ROLLBACK", {})
+        except Exception as error:
+            if not is_database_error(error) or mysql.is_disconnect(error):
+                raise
+            self.execute("ROLLBACK", {})
 
     def _restore_autocommit(self) -> None:
         if self._had_autocommit and self._guard.turned_off:
